@@ -5,7 +5,7 @@ use crate::say;
 use crate::tally::Tally;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use client::{Client, Cluster, Error, Expect};
+use client::{Client, Cluster, Error, WritePrecondition};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -91,7 +91,7 @@ async fn latencies(args: &AgreeArgs, client: &Client, cluster: &Cluster, gate: &
                 0 => drop(client.put(&together[0], &value).await?),
                 _ => {
                     let [one, other] = if kind == 1 { &together } else { &apart };
-                    let transaction = client.transaction().when(one, Expect::Present);
+                    let transaction = client.transaction().when(one, WritePrecondition::Present);
                     let done = transaction.put(one, &value).put(other, &value).commit().await?;
                     ensure!(done.held, "a key is gone that nobody else has");
                 }

@@ -4,7 +4,7 @@
 //! first closes it, which waits for operations in flight.
 
 use anyhow::{Context, Result, bail};
-use client::{Client, Error, Expect, Operation, Range};
+use client::{Client, Error, Operation, Range, WritePrecondition};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +77,9 @@ impl Own {
         let (mut scan, mut removed) = (client.scan(range), 0);
         while let Some(page) = scan.next_page().await? {
             let own = page.records.iter().filter(|record| (self.has)(&record.key));
-            for reply in client.batch(own.map(|record| Operation::delete(&record.key, Expect::Any))).await {
+            for reply in
+                client.batch(own.map(|record| Operation::delete(&record.key, WritePrecondition::Any))).await
+            {
                 match reply {
                     Ok(_) => removed += 1,
                     Err(Error::NotFound) => {}

@@ -7,7 +7,7 @@ use crate::leftovers::{Ended, Gate, Own, removed_after};
 use crate::say;
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use client::{Client, Expect, Operation};
+use client::{Client, Operation, WritePrecondition};
 use hdrhistogram::Histogram;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -484,7 +484,7 @@ async fn fill(nodes: &[String], args: &MoveArgs, gate: &Gate, tags: &[u32]) -> R
 }
 
 async fn put_all(client: &Client, keys: impl Iterator<Item = String>, value: &[u8]) -> Result<()> {
-    for reply in client.batch(keys.map(|key| Operation::put(key, value, Expect::Any))).await {
+    for reply in client.batch(keys.map(|key| Operation::put(key, value, WritePrecondition::Any))).await {
         reply?;
     }
     Ok(())

@@ -5,7 +5,7 @@ use crate::leftovers::Gate;
 use crate::measure::Worker;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use client::{Client, Error, Expect, PAGE_RECORDS, Range, Version};
+use client::{Client, Error, PAGE_RECORDS, Range, Version, WritePrecondition};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::HashMap;
@@ -216,7 +216,8 @@ impl Load {
     }
 
     async fn batch(&self, puts: &[(String, Vec<u8>)]) -> Result<u64> {
-        let put = |(key, value): &(String, Vec<u8>)| client::Operation::put(key, value, Expect::Any);
+        let put =
+            |(key, value): &(String, Vec<u8>)| client::Operation::put(key, value, WritePrecondition::Any);
         for reply in self.client.batch(puts.iter().map(put)).await {
             reply?;
         }

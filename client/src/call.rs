@@ -18,13 +18,13 @@ use crate::session::{SessionTable, Ticket};
 use crate::space::Space;
 use crate::{Error, TimeSource};
 use bytes::Bytes;
-use proto::{Code, Consistency, Outcome, ShardId, WriteToken, keys_of_shards, shard_of};
+use proto::{Code, Consistency, FailureOutcome, ShardId, WriteToken, keys_of_shards, shard_of};
 use std::sync::atomic::AtomicU8;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use traces::Context as TraceContext;
+use traces::TraceContext;
 
 /// How often a call restarts under a new session before it fails.
 const RESTAMPS_MAX: u32 = 3;
@@ -235,7 +235,7 @@ impl<'c> Call<'c> {
                 self.last = Some(fault);
                 continue;
             }
-            self.unsettled |= self.is_write() && fault.outcome == Outcome::Unknown;
+            self.unsettled |= self.is_write() && fault.outcome == FailureOutcome::Unknown;
             if fault.is_final_answer() {
                 ticket.inspect(|ticket| ticket.confirm());
                 return Err(answer_of(fault));
@@ -268,7 +268,7 @@ impl<'c> Call<'c> {
                 self.tried.add(&lane);
             }
             let named = directory.learn(aim, &lane, &fault);
-            let unsent = fault.node_failed && fault.outcome == Outcome::None;
+            let unsent = fault.node_failed && fault.outcome == FailureOutcome::None;
             let at_once = (named || unsent) && directory.has_untried(&self.tried);
             let retry_after = fault.retry_after;
             self.last = Some(fault);

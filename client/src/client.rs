@@ -9,10 +9,10 @@ use crate::operation::{Answered, Deleted, Operation, Reply, Value, Written, mism
 use crate::space::Space;
 use crate::{Cluster, Credentials, DEADLINE_MAX, Error, TimeSource};
 use futures_util::future::join_all;
-use proto::{Consistency, Expect, Version};
+use proto::{Consistency, Version, WritePrecondition};
 use std::sync::Arc;
 use std::time::Duration;
-use traces::Context as TraceContext;
+use traces::TraceContext;
 
 /// A connection to a cluster; see the [crate documentation](crate).
 #[derive(Clone, Debug)]
@@ -142,7 +142,7 @@ impl Client {
     /// [`Error::Indeterminate`] if the write may have taken effect; [`Error::Unavailable`] or [`Error::Rejected`] if it did
     /// not.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Written, Error> {
-        self.put_if(key, value, Expect::Any).await
+        self.put_if(key, value, WritePrecondition::Any).await
     }
 
     /// Sets `key` to `value` if `expect` holds.
@@ -153,7 +153,7 @@ impl Client {
         &self,
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
-        expect: Expect,
+        expect: WritePrecondition,
     ) -> Result<Written, Error> {
         self.written(Operation::put(key, value, expect)).await
     }
@@ -168,7 +168,11 @@ impl Client {
         current: Version,
         value: impl AsRef<[u8]>,
     ) -> Result<Written, Error> {
-        let expect = if current == Version(0) { Expect::Absent } else { Expect::Version(current) };
+        let expect = if current == Version(0) {
+            WritePrecondition::Absent
+        } else {
+            WritePrecondition::Version(current)
+        };
         self.put_if(key, value, expect).await
     }
 
@@ -177,7 +181,7 @@ impl Client {
     /// # Errors
     /// As [`put`](Self::put).
     pub async fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Written, Error> {
-        self.append_if(key, value, Expect::Any).await
+        self.append_if(key, value, WritePrecondition::Any).await
     }
 
     /// Appends `value` to the value of `key` if `expect` holds.
@@ -188,7 +192,7 @@ impl Client {
         &self,
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
-        expect: Expect,
+        expect: WritePrecondition,
     ) -> Result<Written, Error> {
         self.written(Operation::append(key, value, expect)).await
     }
@@ -198,14 +202,18 @@ impl Client {
     /// # Errors
     /// As [`put`](Self::put), and [`Error::NotFound`] if the key does not exist.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, Error> {
-        self.delete_if(key, Expect::Any).await
+        self.delete_if(key, WritePrecondition::Any).await
     }
 
     /// Removes `key` if `expect` holds.
     ///
     /// # Errors
     /// As [`delete`](Self::delete), and [`Error::VersionMismatch`] if the condition did not hold.
-    pub async fn delete_if(&self, key: impl AsRef<[u8]>, expect: Expect) -> Result<Deleted, Error> {
+    pub async fn delete_if(
+        &self,
+        key: impl AsRef<[u8]>,
+        expect: WritePrecondition,
+    ) -> Result<Deleted, Error> {
         match self.one(Operation::delete(key, expect)).await? {
             Reply::Deleted(deleted) => Ok(deleted),
             other => mismatched(&other),

@@ -16,7 +16,7 @@ use crate::transaction::{Key, stay_for};
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::{Expect, LeaseId, Stay};
+use proto::{KeyExpiry, LeaseId, WritePrecondition};
 use state::{BufferedWrite, DraftState, Precondition};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -54,7 +54,7 @@ impl Draft {
 
     /// Sets `key` at the commit.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.write(key, BufferedWrite::Put(owned(value), Stay::Forever));
+        self.write(key, BufferedWrite::Put(owned(value), KeyExpiry::Forever));
     }
 
     /// Sets `key` at the commit. It expires `ttl` later, unless it is written again before.
@@ -65,7 +65,7 @@ impl Draft {
     /// Sets `key` at the commit and attaches it to `lease`. If the lease has ended, the transaction fails with
     /// [`Code::LeaseEnded`](crate::Code::LeaseEnded).
     pub fn put_leased(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) {
-        self.write(key, BufferedWrite::Put(owned(value), Stay::WithLease(lease)));
+        self.write(key, BufferedWrite::Put(owned(value), KeyExpiry::WithLease(lease)));
     }
 
     /// Adds `value` to the end of the value of `key` at the commit; an absent key counts as empty. The key keeps its lease or TTL.
@@ -81,7 +81,7 @@ impl Draft {
 
     /// Commits only if `expect` holds for the stored `key`. Otherwise the transaction fails with [`Error::VersionMismatch`]
     /// and is not retried.
-    pub fn when(&self, key: impl AsRef<[u8]>, expect: Expect) {
+    pub fn when(&self, key: impl AsRef<[u8]>, expect: WritePrecondition) {
         lock(&self.state).preconditions.push(Precondition::Key(self.key(key), expect));
     }
 

@@ -1,7 +1,7 @@
 //! The errors of a call, grouped by what the caller does next: accept the result, fix the request, retry, or check the
 //! outcome first.
 
-use proto::{Code, Outcome, Version};
+use proto::{Code, FailureOutcome, Version};
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -54,14 +54,14 @@ pub enum Error {
 
 impl Error {
     /// Whether the request may have taken effect despite the error.
-    pub fn outcome(&self) -> Outcome {
+    pub fn outcome(&self) -> FailureOutcome {
         match self {
-            Self::Indeterminate { .. } => Outcome::Unknown,
+            Self::Indeterminate { .. } => FailureOutcome::Unknown,
             Self::NotFound
             | Self::VersionMismatch { .. }
             | Self::Rejected { .. }
             | Self::Unavailable { .. }
-            | Self::Config { .. } => Outcome::None,
+            | Self::Config { .. } => FailureOutcome::None,
         }
     }
 
@@ -103,13 +103,13 @@ impl proto::IntoError for Error {
             Self::Rejected { code, message } => (code, outcome, message),
             Self::Unavailable { .. } => (Code::Unavailable, outcome, text),
             Self::Indeterminate { .. } => (Code::Timeout, outcome, text),
-            Self::Config { .. } => (Code::Internal, Outcome::Unknown, text),
+            Self::Config { .. } => (Code::Internal, FailureOutcome::Unknown, text),
         };
         proto::Error { code, outcome, message }
     }
 
     /// Repeating a write whose outcome is unknown would be another write.
     fn is_safe_to_repeat(&self) -> bool {
-        self.outcome() == Outcome::None
+        self.outcome() == FailureOutcome::None
     }
 }

@@ -8,7 +8,7 @@ use crate::health::Wait;
 use crate::lane::{ANSWER_GRACE, Lane, Timing};
 use crate::{Client, Error};
 use proto::request::{Operation, Reply, Request};
-use proto::{Code, Outcome};
+use proto::{Code, FailureOutcome};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -106,7 +106,7 @@ impl Client {
                 Err(fault) => fault,
             };
             // Only a service's own node creates a missing space for it.
-            let lacks_space = fault.code == Code::UnknownSpace && fault.outcome == Outcome::None;
+            let lacks_space = fault.code == Code::UnknownSpace && fault.outcome == FailureOutcome::None;
             next = directory.local_lane().filter(|_| lacks_space && !lane.is_local()).cloned();
             match fault.cause {
                 _ if next.is_some() => continue,
@@ -117,7 +117,7 @@ impl Client {
                 _ => last = format!("{}: {}", lane.address(), fault.describe()),
             }
             is_unsettled |=
-                fault.outcome == Outcome::Unknown && matches!(retry, Retry::Idempotent | Retry::Never);
+                fault.outcome == FailureOutcome::Unknown && matches!(retry, Retry::Idempotent | Retry::Never);
             may_recover |= fault.retryable;
             let has_untried = directory.has_untried(&tried);
             // Another node may have a later build or more services.

@@ -3,7 +3,7 @@
 
 use crate::transport::{Response, TransportError};
 use crate::{Error, Misfit};
-use proto::{Code, Outcome};
+use proto::{Code, FailureOutcome};
 use serde::Deserialize;
 use std::num::NonZeroU128;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const UNKNOWN_PATH: &str = "unknown_path";
 pub(crate) struct Fault {
     pub(crate) code: Code,
     /// Whether this attempt may have taken effect.
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: FailureOutcome,
     /// Whether another attempt under the same stamp may succeed.
     pub(crate) retryable: bool,
     /// The wait that the node asked for.
@@ -61,11 +61,11 @@ struct Problem {
     detail: String,
     retryable: bool,
     #[serde(with = "ProblemOutcome")]
-    outcome: Outcome,
+    outcome: FailureOutcome,
 }
 
 #[derive(Deserialize)]
-#[serde(remote = "Outcome", rename_all = "lowercase")]
+#[serde(remote = "FailureOutcome", rename_all = "lowercase")]
 enum ProblemOutcome {
     None,
     Unknown,
@@ -74,15 +74,15 @@ enum ProblemOutcome {
 impl Fault {
     /// The attempt never left this process.
     pub(crate) fn not_sent(message: impl Into<String>) -> Self {
-        Self::transport(Outcome::None, message.into())
+        Self::transport(FailureOutcome::None, message.into())
     }
 
     /// The attempt may have reached a node, and no valid reply came back.
     pub(crate) fn no_answer(message: impl Into<String>) -> Self {
-        Self::transport(Outcome::Unknown, message.into())
+        Self::transport(FailureOutcome::Unknown, message.into())
     }
 
-    fn transport(outcome: Outcome, message: String) -> Self {
+    fn transport(outcome: FailureOutcome, message: String) -> Self {
         Self {
             code: Code::Unavailable,
             outcome,
@@ -157,7 +157,8 @@ impl Fault {
 
     /// Whether this is the state machine's own result for this write, which holds regardless of earlier attempts.
     pub(crate) fn is_final_answer(&self) -> bool {
-        matches!(self.code, Code::NotFound | Code::VersionMismatch { .. }) && self.outcome == Outcome::None
+        matches!(self.code, Code::NotFound | Code::VersionMismatch { .. })
+            && self.outcome == FailureOutcome::None
     }
 
     /// The error that the caller gets if this was the only attempt.
@@ -241,24 +242,34 @@ mod tests {
     fn explained_refusals() {
         let fault =
             refusal(429, r#"{"code":"overloaded","detail":"full","retryable":true,"outcome":"none"}"#);
-        assert_eq!((fault.code, fault.outcome, fault.retryable), (Code::Overloaded, Outcome::None, true));
+        assert_eq!(
+            (fault.code, fault.outcome, fault.retryable),
+            (Code::Overloaded, FailureOutcome::None, true)
+        );
         assert_eq!(fault.retry_after, Some(RETRY_AFTER_MAX));
         let fault = refusal(504, r#"{"code":"timeout","retryable":true,"outcome":"unknown"}"#);
-        assert_eq!((fault.code, fault.outcome, fault.node_failed), (Code::Timeout, Outcome::Unknown, true));
+        assert_eq!(
+            (fault.code, fault.outcome, fault.node_failed),
+            (Code::Timeout, FailureOutcome::Unknown, true)
+        );
         let fault = refusal(418, r#"{"code":"new_one","retryable":false,"outcome":"none"}"#);
         assert_eq!((fault.code, fault.retryable), (Code::BadRequest, false));
         let fault = refusal(409, r#"{"code":"session_expired","retryable":false,"outcome":"unknown"}"#);
-        assert_eq!((fault.code, fault.outcome), (Code::BadRequest, Outcome::Unknown), "no word on a stamp");
+        assert_eq!(
+            (fault.code, fault.outcome),
+            (Code::BadRequest, FailureOutcome::Unknown),
+            "no word on a stamp"
+        );
     }
 
     /// An unexplained failure of a server or a proxy may have taken effect; an unexplained refusal did not.
     #[test]
     fn unexplained_refusals() {
         for status in [500, 502, 503, 504, 408, 200, 302] {
-            assert_eq!(refusal(status, "<html>").outcome, Outcome::Unknown, "{status}");
+            assert_eq!(refusal(status, "<html>").outcome, FailureOutcome::Unknown, "{status}");
         }
         for status in [400, 401, 403, 404, 413, 429] {
-            assert_eq!(refusal(status, "<html>").outcome, Outcome::None, "{status}");
+            assert_eq!(refusal(status, "<html>").outcome, FailureOutcome::None, "{status}");
         }
     }
 }

@@ -3,8 +3,8 @@
 use crate::Error;
 use crate::operation::owned;
 use crate::space::Space;
-use proto::request::KeyPlace;
-use proto::{Code, Expect, Revision, Version};
+use proto::request::QualifiedKey;
+use proto::{Code, Revision, Version, WritePrecondition};
 
 /// Identifies one acquisition of a lock; obtained from [`Held::fence`](crate::Held::fence) or
 /// [`Lock::fence`](crate::Lock::fence). A transaction that is conditional on it
@@ -20,9 +20,9 @@ pub struct Fence {
 
 impl Fence {
     /// The holder's key, and what must hold of it.
-    pub(crate) fn condition(&self) -> (KeyPlace<Space>, Expect) {
-        let key = KeyPlace { space: self.space.clone(), key: owned(&self.key) };
-        (key, Expect::Exactly { version: Version(1), revision: Revision(self.token) })
+    pub(crate) fn condition(&self) -> (QualifiedKey<Space>, WritePrecondition) {
+        let key = QualifiedKey { space: self.space.clone(), key: owned(&self.key) };
+        (key, WritePrecondition::Exactly { version: Version(1), revision: Revision(self.token) })
     }
 
     pub(crate) fn lost(&self) -> Error {

@@ -22,7 +22,7 @@ use std::iter::successors;
 use std::pin::pin;
 use std::str::FromStr;
 use std::time::Duration;
-use traces::{Context as TraceContext, TRACEPARENT, TRACESTATE};
+use traces::{TRACEPARENT, TRACESTATE, TraceContext};
 
 /// No answer may be longer: what [`proto::decode`] would refuse need not be read.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

@@ -23,8 +23,10 @@ use crate::sync::lock;
 use crate::transport::{LocalTransport, Transport};
 use crate::{Config, Error};
 use bytes::Bytes;
-use proto::request::{self, BatchAnswer, Request};
-use proto::{Answer, BatchReply, BatchRequest, Code, Consistency, Item, Limits, Stamp, WriteToken};
+use proto::request::{self, EncodedBatchReply, Request};
+use proto::{
+    BatchReply, BatchRequest, Code, Consistency, Item, Limits, OperationResult, SessionStamp, WriteToken,
+};
 use std::collections::VecDeque;
 use std::num::NonZeroU128;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -33,7 +35,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::Instant;
-use traces::Context as TraceContext;
+use traces::TraceContext;
 
 /// Extra wait beyond the deadline, so that the node can report the timeout itself; its reply says more than silence.
 pub(crate) const ANSWER_GRACE: Duration = Duration::from_millis(250);
@@ -84,7 +86,7 @@ pub(crate) struct Attempt {
     /// Where its keys are.
     pub(crate) space: Space,
     /// For writes.
-    pub(crate) stamp: Option<Stamp>,
+    pub(crate) stamp: Option<SessionStamp>,
     /// For reads.
     pub(crate) consistency: Option<Consistency>,
     /// The write that a replica must have applied to serve the read.
@@ -287,7 +289,7 @@ impl Lane {
         left.unwrap_or_default().min(max).max(Duration::from_millis(1))
     }
 
-    fn answer(&self, batch: Vec<Waiting>, answer: &BatchAnswer, request_id: u128) {
+    fn answer(&self, batch: Vec<Waiting>, answer: &EncodedBatchReply, request_id: u128) {
         self.shared.epoch.fetch_max(answer.epoch.map_or(0, |epoch| epoch.0), Ordering::Relaxed);
         // A service's own node forwards whatever others lead, which says nothing of the client's view.
         let forwarded = answer.forwarded > 0 && self.shared.local.is_none();
@@ -300,7 +302,8 @@ impl Lane {
             }
             Err(error) => return self.refuse(batch, Fault::no_answer(error.to_string()), request_id),
         };
-        let timed_out = |answer: &Answer<'_>| matches!(answer, Err(error) if error.code == Code::Timeout);
+        let timed_out =
+            |answer: &OperationResult<'_>| matches!(answer, Err(error) if error.code == Code::Timeout);
         self.note(!answers.iter().any(timed_out));
         let mut state = lock(&self.state);
         state.items_max = (state.items_max + 1).min(self.shared.config.batch_items_max);

@@ -7,8 +7,8 @@ use crate::operation::{self, Answered, Kind, mismatched, owned};
 use crate::space::Space;
 use crate::{Client, Error};
 use bytes::Bytes;
-use proto::request::{LeaseAsk, LeaseView, Operation, Request, item};
-use proto::{DEFAULT_SPACE, LeaseId, LeaseWord};
+use proto::request::{LeaseRequest, LeaseView, Operation, Request, item};
+use proto::{DEFAULT_SPACE, LeaseCommand, LeaseId};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -74,7 +74,7 @@ impl Client {
         let lane = self.core.directory.lane_at(address).await?;
         let timing = Timing::new(self.options.deadline, Duration::ZERO, None);
         let (request_id, operation) =
-            (self.core.shared.random.request_id(), Operation::Lease(LeaseAsk::Look(lease)));
+            (self.core.shared.random.request_id(), Operation::Lease(LeaseRequest::Look(lease)));
         match lane
             .send(Request::new(DEFAULT_SPACE, timing.deadline, request_id, operation), timing, || {})
             .await
@@ -90,7 +90,7 @@ impl Client {
 
     async fn grant_lease(&self, near: Option<Bytes>, ttl: Duration) -> Result<Lease, Error> {
         let (mut client, began) = (self.linearizable_in(Space::default()), Instant::now());
-        let grant = LeaseAsk::Grant { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), near };
+        let grant = LeaseRequest::Grant { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), near };
         // If the grant's reply is lost, the lease simply expires.
         let LeaseView { lease, ttl_ms, .. } = client.send(Operation::Lease(grant), Retry::Harmless).await?;
         let ttl = Duration::from_millis(ttl_ms);
@@ -131,7 +131,7 @@ impl Lease {
             Err(error) if error == Error::NotFound || Instant::now() >= deadline => return Err(error),
             // Any node that answers will do: it finds the leader, or says why it cannot.
             Err(_) => {
-                let renew = Operation::Lease(LeaseAsk::KeepAlive(self.id));
+                let renew = Operation::Lease(LeaseRequest::KeepAlive(self.id));
                 let reply = client.send_until(renew, Retry::HarmlessWithin(timeout), deadline).await?;
                 Duration::from_millis(LeaseView::try_from(reply).map_err(Error::malformed_reply)?.ttl_ms)
             }
@@ -145,7 +145,7 @@ impl Lease {
         let Client { core, mut options } = self.client.clone();
         options.deadline = options.deadline.min(timeout);
         let key = core.key_of(self.id.shard()).ok_or(Error::NotFound)?;
-        let renew = item::Operation::Lease { key, word: LeaseWord::KeepAlive(self.id) };
+        let renew = item::Operation::Lease { key, word: LeaseCommand::KeepAlive(self.id) };
         match core.call(operation::Operation(Kind::Item(renew)), &options).await? {
             Answered::Kept(ttl) => Ok(ttl),
             other => mismatched(&other),
@@ -158,7 +158,7 @@ impl Lease {
     /// [`Error::Indeterminate`] if the lease may have been revoked; [`Error::Unavailable`] if no node received the request,
     /// in which case it expires by itself. Revoking an expired lease succeeds.
     pub async fn revoke(self) -> Result<(), Error> {
-        match self.client.send(Operation::Lease(LeaseAsk::Revoke(self.id)), Retry::Idempotent).await {
+        match self.client.send(Operation::Lease(LeaseRequest::Revoke(self.id)), Retry::Idempotent).await {
             Ok(LeaseView { .. }) | Err(Error::NotFound) => Ok(()),
             Err(error) => Err(error),
         }

@@ -11,7 +11,7 @@
 //! travel in **batches** on a **lane**, one for each node. A write carries a **stamp**: its place in the
 //! client's **session** with the key's shard. All attempts of a call carry the same stamp, so the cluster
 //! recognises them. A call whose attempts may have taken effect without an answer is **unsettled**; an answer
-//! under the same stamp settles it, and a call that ends unsettled fails with [`Outcome::Unknown`].
+//! under the same stamp settles it, and a call that ends unsettled fails with [`FailureOutcome::Unknown`].
 //!
 //! ## How a call flows
 //! ```text
@@ -37,7 +37,7 @@
 //! If a request gets no response for 250 ms, the client probes its node. If the node ignores the probe for 750 ms while
 //! another node responds, the request fails over, and all calls avoid that node until a probe finds it ready. Watches and
 //! subscriptions fail over after 2 s. A write that cannot be retried, such as a transaction, goes only to a node that has
-//! just responded, and ends as [`Outcome::Unknown`] after 2 s of silence. These times grow with [`Config::connect_timeout`].
+//! just responded, and ends as [`FailureOutcome::Unknown`] after 2 s of silence. These times grow with [`Config::connect_timeout`].
 //!
 //! ## Spaces
 //! Keys live in spaces, each with its own limits and permissions. A new client uses `default`. [`Client::space`] returns a
@@ -70,7 +70,7 @@
 //!   process's clock must run at least half as fast.
 //! - If the server loses a session anyway, the client replaces it. The rejection proves that this attempt had no effect. The
 //!   write is resent under the new session if no earlier attempt can have taken effect, and otherwise ends as
-//!   [`Outcome::Unknown`].
+//!   [`FailureOutcome::Unknown`].
 //! - A sequence is closed when its call has ended or was dropped, because no attempt follows.
 //! - A node that reports "no effect" for a write never applies that attempt.
 //!
@@ -139,8 +139,8 @@ pub use principal::Principal;
 pub use proto::request::item::Record;
 pub use proto::request::{Cluster, Group, LastChange, Node};
 pub use proto::{
-    Code, Consistency, Expect, GroupId, LeaseId, Limits, NodeId, Outcome, Revision, SCANNED_KEYS_MAX,
-    ShardId, Version,
+    Code, Consistency, FailureOutcome, GroupId, LeaseId, Limits, NodeId, Revision, SCANNED_KEYS_MAX, ShardId,
+    Version, WritePrecondition,
 };
 pub use recipes::{Election, Held, Holder, Lock};
 pub use scan::{PAGE_BYTES, PAGE_RECORDS, Page, Range, Scan};
@@ -149,7 +149,7 @@ pub use sequence::Numbered;
 pub use session::{IDLE_MAX, WINDOW};
 pub use time::{ClusterTime, TimeSource};
 pub use topics::{Delivery, Message, Published, Subscription};
-pub use traces::{Context as TraceContext, NoContext};
+pub use traces::{ParseTraceContextError, TraceContext};
 pub use transaction::{Transacted, Transaction};
 pub use transport::{
     BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, Listening, LocalTransport, REQUEST_ID_HEADER,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proto::request::item::{Operation as Item, Record};
-use proto::{Expect, Revision, Version};
+use proto::{Revision, Version, WritePrecondition};
 use std::time::Duration;
 
 /// What an operation costs in a batch beside its keys and values: stamp, tags and lengths, rounded up.
@@ -26,23 +26,23 @@ impl Operation {
     }
 
     /// Creates or replaces a value if `expect` holds.
-    pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: Expect) -> Self {
+    pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
         Self(Kind::Item(Item::Put { key: owned(key), value: owned(value), expect }))
     }
 
     /// Appends to a value if `expect` holds; an absent key counts as empty.
-    pub fn append(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: Expect) -> Self {
+    pub fn append(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
         Self(Kind::Item(Item::Append { key: owned(key), value: owned(value), expect }))
     }
 
     /// Removes a key if `expect` holds.
-    pub fn delete(key: impl AsRef<[u8]>, expect: Expect) -> Self {
+    pub fn delete(key: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
         Self(Kind::Item(Item::Delete { key: owned(key), expect }))
     }
 
     pub(crate) fn wire(&self) -> proto::Operation<'_> {
         match &self.0 {
-            Kind::Item(item) => item.wire(),
+            Kind::Item(item) => item.to_wire(),
             Kind::Last { prefix, before, limit, bytes_max } => proto::Operation::Last {
                 prefix,
                 before: before.as_deref(),
@@ -80,8 +80,8 @@ pub struct Value {
 
 impl Value {
     /// The condition that a key is unchanged since it was read as `found`, or is still absent if `found` is `None`.
-    pub fn unchanged(found: Option<&Self>) -> Expect {
-        found.map_or(Expect::Absent, |Self { version, revision, .. }| Expect::Exactly {
+    pub fn unchanged(found: Option<&Self>) -> WritePrecondition {
+        found.map_or(WritePrecondition::Absent, |Self { version, revision, .. }| WritePrecondition::Exactly {
             version: *version,
             revision: *revision,
         })

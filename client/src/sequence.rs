@@ -5,7 +5,7 @@ use crate::operation::owned;
 use crate::{Client, Error};
 use bytes::Bytes;
 use proto::Revision;
-use proto::request::{KeyNumbered, LeaseTerms, Operation};
+use proto::request::{Operation, SequencedKey, WriteLeaseOptions};
 
 /// The result of a write under a sequence number.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,9 +29,12 @@ impl Client {
         prefix: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<Numbered, Error> {
-        let operation =
-            Operation::PutNext { prefix: owned(prefix), value: owned(value), terms: LeaseTerms::default() };
-        let KeyNumbered { key, number, revision, .. } = self.send(operation, Retry::Never).await?;
+        let operation = Operation::PutNext {
+            prefix: owned(prefix),
+            value: owned(value),
+            terms: WriteLeaseOptions::default(),
+        };
+        let SequencedKey { key, number, revision, .. } = self.send(operation, Retry::Never).await?;
         if let Some(following) = &self.options.following {
             following.transacted([self.core.shard_of(&key)]);
         }

@@ -13,7 +13,7 @@ use crate::config::{ATTEMPT_TIMEOUT_MAX, DEADLINE_MAX};
 use crate::lane::ON_THE_WAY_MAX;
 use crate::random::Random;
 use crate::sync::lock;
-use proto::{ClientId, Sequence, ShardId, Stamp};
+use proto::{ClientId, Sequence, SessionStamp, ShardId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -113,7 +113,7 @@ impl Session {
     }
 
     /// The next stamp, unless the session was superseded since its window was entered.
-    fn begin(&self) -> Option<(Stamp, Instant)> {
+    fn begin(&self) -> Option<(SessionStamp, Instant)> {
         let mut state = lock(&self.state);
         if !state.would_be_known() {
             return None;
@@ -124,7 +124,7 @@ impl Session {
             state.next - state.lowest_open <= u64::from(WINDOW),
             "the window's permits bound the open writes"
         );
-        let stamp = Stamp {
+        let stamp = SessionStamp {
             client: self.client,
             sequence: Sequence(sequence),
             lowest_open: Sequence(state.lowest_open),
@@ -162,13 +162,13 @@ impl State {
 #[derive(Debug)]
 pub(crate) struct Ticket {
     session: Arc<Session>,
-    stamp: Stamp,
+    stamp: SessionStamp,
     opened_at: Instant,
 }
 
 impl Ticket {
     /// The same for every attempt, so that a retry is the same write.
-    pub(crate) fn stamp(&self) -> Stamp {
+    pub(crate) fn stamp(&self) -> SessionStamp {
         self.stamp
     }
 

@@ -6,8 +6,8 @@ use crate::fence::Fence;
 use crate::operation::owned;
 use crate::space::{Space, check_name};
 use crate::{Client, Error, Value};
-use proto::request::{self, KeyAction, KeyFound, KeyPlace, KeyTest, Operation, Reply};
-use proto::{Code, Expect, ExtendedReply, LEASE_TTL_MS_MAX, LeaseId, Stay};
+use proto::request::{self, KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Reply};
+use proto::{Code, ExtendedReply, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, WritePrecondition};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ pub struct Transaction {
 }
 
 /// A key with its space.
-pub(crate) type Key = KeyPlace<Space>;
+pub(crate) type Key = QualifiedKey<Space>;
 
 /// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,12 +63,12 @@ impl Client {
         transaction: request::Transaction,
         deadline: Instant,
     ) -> Result<(bool, Reply), Error> {
-        for space in transaction.places().filter_map(|place| place.space.as_deref()) {
+        for space in transaction.qualified_keys().filter_map(|place| place.space.as_deref()) {
             check_name(space)?;
         }
         let written_shards = |actions: &[KeyAction]| -> Vec<_> {
             let writes = actions.iter().filter(|action| !matches!(action, KeyAction::Get(_)));
-            writes.map(|action| self.core.shard_of(&action.place().key)).collect()
+            writes.map(|action| self.core.shard_of(&action.qualified_key().key)).collect()
         };
         let (then, otherwise) = (written_shards(&transaction.then), written_shards(&transaction.otherwise));
         let retry = if then.is_empty() && otherwise.is_empty() { Retry::Harmless } else { Retry::Never };
@@ -76,7 +76,7 @@ impl Client {
         let reply = reply.map_err(explain_earlier_build)?;
         let held = matches!(
             reply,
-            Reply::Transaction(request::Transacted { held: true, .. })
+            Reply::Transaction(request::TransactionResult { held: true, .. })
                 | Reply::Extended(ExtendedReply { held: true, .. })
         );
         if let Some(following) = &self.options.following {
@@ -86,8 +86,8 @@ impl Client {
     }
 
     /// A key as a transaction of this client names it: without a space if that is the client's.
-    pub(crate) fn place(&self, key: Key) -> KeyPlace {
-        key.within(&|space| (space != self.options.space).then(|| space.name().to_owned()))
+    pub(crate) fn place(&self, key: Key) -> QualifiedKey {
+        key.map_space(&|space| (space != self.options.space).then(|| space.name().to_owned()))
     }
 }
 
@@ -97,26 +97,26 @@ impl Transaction {
         Self { space: Space::named(name.as_ref()), ..self }
     }
 
-    fn key(&self, key: impl AsRef<[u8]>) -> KeyPlace {
+    fn key(&self, key: impl AsRef<[u8]>) -> QualifiedKey {
         self.client.place(Key { space: self.space.clone(), key: owned(key) })
     }
 
     /// Requires that `expect` holds for `key`.
-    pub fn when(mut self, key: impl AsRef<[u8]>, expect: Expect) -> Self {
-        self.request.conditions.push((self.key(key), KeyTest::Is(expect)));
+    pub fn when(mut self, key: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
+        self.request.conditions.push((self.key(key), KeyCondition::Is(expect)));
         self
     }
 
     /// The holder of `fence` must still have its lock.
     pub fn when_held(mut self, fence: &Fence) -> Self {
         let (key, expect) = fence.condition();
-        self.request.conditions.push((self.client.place(key), KeyTest::Is(expect)));
+        self.request.conditions.push((self.client.place(key), KeyCondition::Is(expect)));
         self
     }
 
     /// Requires that `key` has this value.
     pub fn when_value(mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        self.request.conditions.push((self.key(key), KeyTest::Holds(owned(value))));
+        self.request.conditions.push((self.key(key), KeyCondition::Holds(owned(value))));
         self
     }
 
@@ -139,7 +139,7 @@ impl Transaction {
     /// Sets a key.
     pub fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         let key = self.key(key);
-        self.with(KeyAction::Put(key, owned(value), Stay::Forever))
+        self.with(KeyAction::Put(key, owned(value), KeyExpiry::Forever))
     }
 
     /// Removes a key if it exists.
@@ -152,7 +152,7 @@ impl Transaction {
     /// is alive.
     pub fn put_leased(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Self {
         let key = self.key(key);
-        self.with(KeyAction::Put(key, owned(value), Stay::WithLease(lease)))
+        self.with(KeyAction::Put(key, owned(value), KeyExpiry::WithLease(lease)))
     }
 
     /// Sets a key that expires after `ttl`, unless it is overwritten first.
@@ -174,15 +174,16 @@ impl Transaction {
     pub async fn commit(self) -> Result<Transacted, Error> {
         let deadline = self.client.options.until();
         let (_, reply) = self.client.commit(self.request, deadline).await?;
-        let request::Transacted { held, results } = reply.try_into().map_err(Error::malformed_reply)?;
-        let value = |KeyFound { value, version, revision }| Value { bytes: value, version, revision };
+        let request::TransactionResult { held, results } =
+            reply.try_into().map_err(Error::malformed_reply)?;
+        let value = |KeyReadResult { value, version, revision }| Value { bytes: value, version, revision };
         Ok(Transacted { held, results: results.into_iter().map(|found| found.map(value)).collect() })
     }
 }
 
 /// A TTL within the bounds that nodes accept.
-pub(crate) fn stay_for(ttl: Duration) -> Stay {
-    Stay::For(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, LEASE_TTL_MS_MAX))
+pub(crate) fn stay_for(ttl: Duration) -> KeyExpiry {
+    KeyExpiry::For(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, LEASE_TTL_MS_MAX))
 }
 
 /// Explains how a node refuses a message whose extension its build does not know.

@@ -8,7 +8,7 @@ use futures_util::stream::BoxStream;
 use proto::request;
 use std::fmt;
 use std::time::Duration;
-use traces::Context as TraceContext;
+use traces::TraceContext;
 
 /// The content type of batches, both ways.
 pub const BATCH_CONTENT_TYPE: &str = "application/vnd.flotilla.batch";

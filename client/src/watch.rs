@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::try_unfold;
-use proto::request::{self, KeyChange, Operation, WatchRequest, Watched as Keys};
+use proto::request::{self, KeyChange, Operation, WatchRequest, WatchTarget as Keys};
 use proto::{Code, Revision, ShardId, Version};
 use serde::Deserialize;
 use std::fmt;
@@ -94,7 +94,7 @@ pub struct Watch {
 
 /// A request for what follows the watch's token. It outlives a dropped call of `next`, so that a caller with a short timeout
 /// neither repeats the request nor restarts the wait for a keep-alive. The mutex only keeps [`Watch`] `Sync`.
-struct InflightPoll(Mutex<BoxFuture<'static, Result<request::Changes, Error>>>);
+struct InflightPoll(Mutex<BoxFuture<'static, Result<request::WatchPollResult, Error>>>);
 
 impl fmt::Debug for InflightPoll {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -173,7 +173,7 @@ impl Watch {
         });
         let reply = poll_fn(|context| lock(poll).as_mut().poll(context)).await;
         self.in_flight = None;
-        let request::Changes { changes, compacted, token } = reply?;
+        let request::WatchPollResult { changes, compacted, token } = reply?;
         self.token = token;
         Ok(Changes {
             changes: changes.iter().map(|change| Change::new(change, *values)).collect(),

@@ -8,14 +8,14 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, PercentEncode, percent_encode};
 use proto::request::{
-    BatchAnswer, Changes, Cluster, Group, KeyAction, KeyChange, KeyFound, KeyNumbered, KeyPlace, KeyTest,
-    LastChange, LeaseAsk, LeaseView, Node, Operation, Reply, Request, Transacted, Transaction, WatchRequest,
-    Watched,
+    Cluster, EncodedBatchReply, Group, KeyAction, KeyChange, KeyCondition, KeyReadResult, LastChange,
+    LeaseRequest, LeaseView, Node, Operation, QualifiedKey, Reply, Request, SequencedKey, Transaction,
+    TransactionResult, WatchPollResult, WatchRequest, WatchTarget,
 };
 use proto::{
-    Action, Condition, DEFAULT_SPACE, Epoch, Found, LeaseId, Limits, NodeId, Place, RangeCondition, Revision,
-    SequenceClaim, ShardId, Test, TransactionExtension, TransactionReply, TransactionRequest, Version,
-    WriteToken,
+    Condition, ConditionCheck, DEFAULT_SPACE, Epoch, LeaseId, Limits, NodeId, QualifiedKeyRef,
+    RangeCondition, Revision, SequenceClaim, ShardId, TransactionAction, TransactionExtension,
+    TransactionReadValue, TransactionReply, TransactionRequest, Version, WriteToken,
 };
 use serde::Deserialize;
 use serde_json::{from_slice, json};
@@ -62,13 +62,13 @@ pub(crate) fn encode(request: &Request<'_>) -> Encoded {
             let decode = if transaction.reliance.is_some() { decode_extended } else { decode_transacted };
             post(format!("{}/txn", base()), body.into(), decode)
         }
-        Operation::Lease(LeaseAsk::Grant { ttl_ms, near }) => {
+        Operation::Lease(LeaseRequest::Grant { ttl_ms, near }) => {
             let near = near.as_ref().map(|near| format!("&near={}", escaped(near))).unwrap_or_default();
             lease(format!("?ttl={ttl_ms}{near}"))
         }
-        Operation::Lease(LeaseAsk::KeepAlive(id)) => lease(format!("/{id}/keepalive?")),
-        Operation::Lease(LeaseAsk::Revoke(id)) => lease(format!("/{id}/revoke?")),
-        Operation::Lease(LeaseAsk::Look(id)) => {
+        Operation::Lease(LeaseRequest::KeepAlive(id)) => lease(format!("/{id}/keepalive?")),
+        Operation::Lease(LeaseRequest::Revoke(id)) => lease(format!("/{id}/revoke?")),
+        Operation::Lease(LeaseRequest::Look(id)) => {
             get(format!("/v1/leases/{id}?timeout={}", timeout()), decode_lease)
         }
         Operation::PutNext { prefix, value, .. } => {
@@ -81,8 +81,8 @@ pub(crate) fn encode(request: &Request<'_>) -> Encoded {
         }
         Operation::Watch(WatchRequest { watched, values, token, wait }) => {
             let keys = match watched {
-                Watched::Key(key) => format!("key={}", escaped(key)),
-                Watched::Prefix(prefix) => format!("prefix={}", escaped(prefix)),
+                WatchTarget::Key(key) => format!("key={}", escaped(key)),
+                WatchTarget::Prefix(prefix) => format!("prefix={}", escaped(prefix)),
             };
             let (wait, token) =
                 (wait.unwrap_or_default().as_millis(), escaped(token.as_deref().unwrap_or_default()));
@@ -112,15 +112,18 @@ pub(crate) fn token_list(tokens: &[WriteToken]) -> String {
 }
 
 fn encode_transaction<'a>(request: &Request<'a>, transaction: &'a Transaction, deadline_ms: u32) -> Vec<u8> {
-    let place = |of: &'a KeyPlace| Place { space: of.space.as_deref().or(Some(request.space)), key: &of.key };
-    let condition = |(of, test): &'a (KeyPlace, KeyTest)| match test {
-        KeyTest::Is(expect) => Condition { place: place(of), test: Test::Is(*expect) },
-        KeyTest::Holds(value) => Condition { place: place(of), test: Test::Holds(value) },
+    let place = |of: &'a QualifiedKey| QualifiedKeyRef {
+        space: of.space.as_deref().or(Some(request.space)),
+        key: &of.key,
+    };
+    let condition = |(of, test): &'a (QualifiedKey, KeyCondition)| match test {
+        KeyCondition::Is(expect) => Condition { place: place(of), test: ConditionCheck::Is(*expect) },
+        KeyCondition::Holds(value) => Condition { place: place(of), test: ConditionCheck::Holds(value) },
     };
     let action = |action: &'a KeyAction| match action {
-        KeyAction::Get(of) => Action::Get(place(of)),
-        KeyAction::Put(of, value, stay) => Action::Put(place(of), value, *stay),
-        KeyAction::Delete(of) => Action::Delete(place(of)),
+        KeyAction::Get(of) => TransactionAction::Get(place(of)),
+        KeyAction::Put(of, value, stay) => TransactionAction::Put(place(of), value, *stay),
+        KeyAction::Delete(of) => TransactionAction::Delete(place(of)),
     };
     let message = TransactionRequest {
         deadline_ms,
@@ -147,13 +150,21 @@ fn encode_transaction<'a>(request: &Request<'a>, transaction: &'a Transaction, d
 }
 
 fn decode_batch(Response { body, epoch, forwarded, .. }: Response) -> Decoded {
-    Ok(Reply::Batch(BatchAnswer { reply: body, epoch: epoch.map(Epoch), forwarded: forwarded as usize }))
+    Ok(Reply::Batch(EncodedBatchReply {
+        reply: body,
+        epoch: epoch.map(Epoch),
+        forwarded: forwarded as usize,
+    }))
 }
 
 fn decode_transacted(response: Response) -> Decoded {
     let TransactionReply { held, results } = proto::decode(&response.body)?;
-    let found = |Found { value, version, revision }| KeyFound { value: owned(value), version, revision };
-    Ok(Reply::Transaction(Transacted {
+    let found = |TransactionReadValue { value, version, revision }| KeyReadResult {
+        value: owned(value),
+        version,
+        revision,
+    };
+    Ok(Reply::Transaction(TransactionResult {
         held,
         results: results.into_iter().map(|it| it.map(found)).collect(),
     }))
@@ -188,7 +199,7 @@ fn decode_numbered(response: Response) -> Decoded {
         length: u64,
     }
     let NumberedJson { key, b64, number, revision, length } = from_slice(&response.body)?;
-    Ok(Reply::Numbered(KeyNumbered {
+    Ok(Reply::Numbered(SequencedKey {
         key: bytes_of(key, b64)?,
         number,
         revision: Revision(revision),
@@ -235,7 +246,7 @@ fn decode_changes(response: Response) -> Decoded {
     };
     let ChangesJson { changes, compacted, token } = from_slice(&response.body)?;
     let changes = changes.into_iter().map(change).collect::<Result<_, base64::DecodeError>>()?;
-    Ok(Reply::Changes(Changes { changes, compacted, token }))
+    Ok(Reply::Changes(WatchPollResult { changes, compacted, token }))
 }
 
 fn decode_last_change(response: Response) -> Decoded {

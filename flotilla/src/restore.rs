@@ -15,7 +15,7 @@ use crate::admin::AdminArgs;
 use crate::backup::{self, Backup, Entries, Entry, Thing};
 use crate::kv::progress::bar;
 use clap::Args;
-use client::{Client, Expect};
+use client::{Client, WritePrecondition};
 use kvserver::service::SpaceJson;
 use note::{Before, Note, RestoreRun};
 use own::Own;
@@ -191,7 +191,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
     }
     numbers::raise(&chain, &client, &wanted).await?;
     // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
-    let expect = if is_new { Expect::Absent } else { Expect::Any };
+    let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
     let selected_keys = put_keys(&chain, &client, (&wanted, &own), expect, (&mut note, &run)).await?;
     spaces.settle(&wanted).await?;
     let keys = if selection.is_some() { selected_keys } else { manifest.keys };
@@ -253,7 +253,7 @@ async fn put_keys(
     chain: &[Backup],
     client: &Client,
     (wanted, own): (&[&SpaceJson], &Own),
-    expect: Expect,
+    expect: WritePrecondition,
     (note, run): (&mut Note, &RestoreRun),
 ) -> Result<u64, Failure> {
     let manifest = &chain[0].manifest;

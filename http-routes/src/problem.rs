@@ -8,7 +8,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header::{ACCEPT_ENCODING, ALLOW, CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode};
 use axum::response::IntoResponse;
-use proto::{Code, Error, IntoError, Outcome, Version};
+use proto::{Code, Error, FailureOutcome, IntoError, Version};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ pub struct Problem {
     /// Whether the same request may succeed when it is sent again.
     pub retryable: bool,
     /// Whether the request may have taken effect.
-    pub outcome: Outcome,
+    pub outcome: FailureOutcome,
     /// The key's version, if a condition on it failed.
     pub current: Option<Version>,
     /// A header that says what the server would accept. Boxed, because every handler's `Result` has room for a problem.
@@ -156,7 +156,7 @@ impl Problem {
         code: impl Into<Cow<'static, str>>,
         detail: impl Into<String>,
     ) -> Self {
-        let (code, detail, outcome) = (code.into(), detail.into(), Outcome::None);
+        let (code, detail, outcome) = (code.into(), detail.into(), FailureOutcome::None);
         Self { status, code, detail, retryable: false, outcome, current: None, hint: None }
     }
 
@@ -207,7 +207,7 @@ impl Problem {
     }
 
     /// An invariant failed, as when a reply does not fit its request.
-    pub fn internal(detail: &'static str, outcome: Outcome) -> Self {
+    pub fn internal(detail: &'static str, outcome: FailureOutcome) -> Self {
         Self::from(Error { code: Code::Internal, outcome, message: detail.into() })
     }
 

@@ -8,7 +8,7 @@
 use crate::machine::{Author, read_step};
 use crate::request::space_name;
 use access::{Authenticator, Caller};
-use proto::{Item, Operation, SpaceId, Spaces, Step};
+use proto::{Item, Operation, SpaceId, Spaces, TransactionStep};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -87,7 +87,7 @@ pub(crate) fn has_author(operation: &Operation<'_>) -> bool {
     )
 }
 
-fn changed_spaces(step: &Step<'_>) -> impl Iterator<Item = SpaceId> {
+fn changed_spaces(step: &TransactionStep<'_>) -> impl Iterator<Item = SpaceId> {
     let parts = step.parts_elsewhere().iter().map(|(_, part)| part).chain([step.part()]);
     parts.flat_map(|part| &part.effects).map(|effect| effect.space)
 }

@@ -6,7 +6,7 @@
 //! what it only passes on.
 
 use bytes::{Buf, Bytes};
-use proto::{Answer, Error, VERSION};
+use proto::{Error, OperationResult, VERSION};
 use std::time::Duration;
 
 /// What an answer takes in a reply beside its keys, values and messages, in bytes; no answer takes more.
@@ -18,7 +18,7 @@ pub(crate) struct Encoded(Bytes);
 
 impl Encoded {
     /// The encoding of `answer`.
-    pub(crate) fn of(answer: &Answer<'_>) -> Self {
+    pub(crate) fn of(answer: &OperationResult<'_>) -> Self {
         Self::from_message(Bytes::from(proto::encode(answer)))
     }
 
@@ -45,7 +45,7 @@ impl Encoded {
     }
 
     /// Decodes the reply.
-    pub(crate) fn answer(&self) -> Answer<'_> {
+    pub(crate) fn answer(&self) -> OperationResult<'_> {
         match proto::decode_part(&self.0) {
             Ok((answer, used)) if used == self.0.len() => answer,
             // `from_message` and `split` are the only ways in: the first takes what a machine encoded, the second
@@ -82,7 +82,7 @@ pub(crate) fn split(reply: &Bytes, count: usize) -> Option<(Vec<Encoded>, Durati
     rest = &rest[used..];
     let mut encoded = Vec::with_capacity(count);
     for _ in 0..count {
-        let (_, used) = proto::decode_part::<Answer<'_>>(rest).ok()?;
+        let (_, used) = proto::decode_part::<OperationResult<'_>>(rest).ok()?;
         encoded.push(Encoded(reply.slice_ref(&rest[..used])));
         rest = &rest[used..];
     }
@@ -96,7 +96,7 @@ mod tests {
     use proptest::prelude::*;
     use proto::{BatchReply, Code, Record, Reply, Revision, Version};
 
-    fn answers() -> Vec<Answer<'static>> {
+    fn answers() -> Vec<OperationResult<'static>> {
         let record = Record { key: b"k", value: b"vv", version: Version(2), revision: Revision(900) };
         vec![
             Ok(Reply::Value { value: b"value", version: Version(1), revision: Revision(3) }),
@@ -107,7 +107,7 @@ mod tests {
         ]
     }
 
-    fn encoded(answers: &[Answer<'_>]) -> Vec<Encoded> {
+    fn encoded(answers: &[OperationResult<'_>]) -> Vec<Encoded> {
         answers.iter().map(Encoded::of).collect()
     }
 
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn joined_answers_are_a_reply() {
         for count in [0, 1, 5, 250, 251, 70_000] {
-            let answers: Vec<Answer<'static>> = answers().into_iter().cycle().take(count).collect();
+            let answers: Vec<OperationResult<'static>> = answers().into_iter().cycle().take(count).collect();
             for lag_ms in [0, 7, 300, 1 << 40] {
                 let lag = Duration::from_millis(lag_ms);
                 let reply = join(&encoded(&answers), lag);

@@ -77,8 +77,9 @@ use idleness::Idleness;
 use keys::Entry;
 use outcome::Outcome;
 use proto::{
-    Answer, Code, Command, Error, KnownSpaces, LifecycleAnswer, MoveCommand, MoveStep, Operation, Record,
-    Reply, Revision, ShardId, ShardSet, ShardState, SpaceId, Stamp, Standing, Step, TransactionId, Write,
+    Code, Command, Error, KnownSpaces, MoveCommand, MoveStep, Operation, OperationResult, Record, Reply,
+    Revision, SessionStamp, ShardId, ShardLifecycleResult, ShardSet, ShardState, ShardTransactionStatus,
+    SpaceId, TransactionId, TransactionStep, Write,
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{CopyId, CopyStep, LoadError, Machine, Moment};
@@ -102,7 +103,7 @@ pub struct ShardView {
 
 /// The state of one group, in memory.
 ///
-/// Commands are [`Command`]s; replies are [`Answer`]s for writes and [`LifecycleAnswer`]s otherwise. Both use
+/// Commands are [`Command`]s; replies are [`OperationResult`]s for writes and [`ShardLifecycleResult`]s otherwise. Both use
 /// [`proto::encode`]. The node [stops](raftstore::unreadable) at a command that this build cannot decode. A machine starts
 /// with no shards and answers only for those it serves. The caller computes a key's shard, and the machine does not check
 /// it.
@@ -129,8 +130,8 @@ pub struct KvMachine {
 
 /// The result of applying a command.
 enum Applied {
-    Write(Answer<'static>),
-    Lifecycle(LifecycleAnswer),
+    Write(OperationResult<'static>),
+    Lifecycle(ShardLifecycleResult),
 }
 
 impl Default for KvMachine {
@@ -195,7 +196,7 @@ impl KvMachine {
     }
 
     /// Whether the session has a cached reply for `stamp`. A retry of that write gets the same reply and changes nothing.
-    pub fn has_answered(&self, shard: ShardId, stamp: &Stamp) -> bool {
+    pub fn has_answered(&self, shard: ShardId, stamp: &SessionStamp) -> bool {
         let session = self.shards.get(&shard).and_then(|shard| shard.sessions.get(&stamp.client));
         session.is_some_and(|session| session.answer(stamp.sequence).is_some())
     }
@@ -204,7 +205,7 @@ impl KvMachine {
     ///
     /// # Panics
     /// If `shards` is 0.
-    pub fn query(&self, operation: &Operation<'_>, shards: u32) -> Answer<'_> {
+    pub fn query(&self, operation: &Operation<'_>, shards: u32) -> OperationResult<'_> {
         self.query_in(SpaceId::DEFAULT, operation, shards)
     }
 
@@ -214,7 +215,7 @@ impl KvMachine {
     ///
     /// # Panics
     /// If `shards` is 0.
-    pub fn query_in(&self, space: SpaceId, operation: &Operation<'_>, shards: u32) -> Answer<'_> {
+    pub fn query_in(&self, space: SpaceId, operation: &Operation<'_>, shards: u32) -> OperationResult<'_> {
         if space != SpaceId::DEFAULT {
             self.show(space)?;
         }
@@ -305,7 +306,7 @@ impl KvMachine {
     }
 
     /// Executes a write, or returns its cached reply.
-    fn execute(&mut self, space: SpaceId, write: &Write<'_>) -> Answer<'static> {
+    fn execute(&mut self, space: SpaceId, write: &Write<'_>) -> OperationResult<'static> {
         if write.shard.0 >= SHARDS_MAX {
             return Err(Error::new(Code::BadRequest, format!("shard is out of range: {}", write.shard)));
         }
@@ -318,7 +319,7 @@ impl KvMachine {
             self.admit_beside_transactions(space, write, step.as_ref())?;
         }
         let stamp = write.stamp.as_ref().filter(|_| !is_on(Mutation::SkipSessionTable));
-        let mut elsewhere = step.as_ref().map_or(&[][..], Step::parts_elsewhere);
+        let mut elsewhere = step.as_ref().map_or(&[][..], TransactionStep::parts_elsewhere);
         if !elsewhere.is_empty() && stamp.is_some_and(|stamp| self.has_answered(write.shard, stamp)) {
             elsewhere = &[];
         }
@@ -330,17 +331,22 @@ impl KvMachine {
                 None => self.execute_unstamped(write.shard, space, &write.operation),
             },
         };
-        if matches!(answer, Ok(Reply::Transaction { standing: Standing::Committed, .. })) {
+        if matches!(answer, Ok(Reply::Transaction { standing: ShardTransactionStatus::Committed, .. })) {
             self.carry_out_elsewhere(elsewhere);
         }
         answer
     }
 
     /// Like [`execute`](Self::execute), and records `author`, if any, for each changed key.
-    fn execute_by(&mut self, author: Option<Author>, space: SpaceId, write: &Write<'_>) -> Answer<'static> {
+    fn execute_by(
+        &mut self,
+        author: Option<Author>,
+        space: SpaceId,
+        write: &Write<'_>,
+    ) -> OperationResult<'static> {
         let Some(author) = author else { return self.execute(space, write) };
         let step = step_in(&write.operation);
-        let elsewhere = step.iter().flat_map(Step::parts_elsewhere).map(|(id, _)| *id);
+        let elsewhere = step.iter().flat_map(TransactionStep::parts_elsewhere).map(|(id, _)| *id);
         let shards: Vec<ShardId> = elsewhere.chain([write.shard]).collect();
         self.set_author(&shards, Some(&author));
         let answer = self.execute(space, write);
@@ -375,7 +381,7 @@ impl KvMachine {
         id: ShardId,
         space: SpaceId,
         operation: &Operation<'_>,
-    ) -> Answer<'static> {
+    ) -> OperationResult<'static> {
         let now_ms = self.time_ms;
         self.change(id, |shard, copies| carry_out(id, shard, space, operation, (now_ms, copies))).answer()
     }
@@ -440,7 +446,7 @@ fn read(command: &[u8]) -> Result<(Option<Author>, Command<'_>), String> {
 ///
 /// # Errors
 /// The reason why this build cannot decode the step.
-pub(crate) fn read_step<'a>(operation: &Operation<'a>) -> Result<Option<Step<'a>>, String> {
+pub(crate) fn read_step<'a>(operation: &Operation<'a>) -> Result<Option<TransactionStep<'a>>, String> {
     match operation {
         Operation::Transact { step, .. } => proto::decode(step).map(Some).map_err(|error| error.to_string()),
         _ => Ok(None),

@@ -33,11 +33,11 @@ pub(crate) use source::Source;
 use crate::replica::Replica;
 use bytes::Bytes;
 use futures_util::StreamExt;
-use proto::{Command, GroupId, LifecycleAnswer, MoveCommand};
+use proto::{Command, GroupId, MoveCommand, ShardLifecycleResult};
 use raftstore::ProposeError;
 
 /// Proposes a move step in a replica's group.
-async fn take(replica: &Replica, step: MoveCommand<'_>) -> Result<LifecycleAnswer, ProposeError> {
+async fn take(replica: &Replica, step: MoveCommand<'_>) -> Result<ShardLifecycleResult, ProposeError> {
     let answer = replica.group.propose(Bytes::from(proto::encode(&Command::Move(step)))).await?;
     decode_answer(replica.group.id(), &answer)
 }
@@ -46,13 +46,13 @@ async fn take(replica: &Replica, step: MoveCommand<'_>) -> Result<LifecycleAnswe
 async fn take_all(
     replica: &Replica,
     steps: impl Iterator<Item = MoveCommand<'_>>,
-) -> Vec<Result<LifecycleAnswer, ProposeError>> {
+) -> Vec<Result<ShardLifecycleResult, ProposeError>> {
     let commands = steps.map(|step| Bytes::from(proto::encode(&Command::Move(step))));
     let answers = replica.group.propose_all(commands, |_| {});
     answers.map(|(_, answer)| decode_answer(replica.group.id(), &answer?)).collect().await
 }
 
-fn decode_answer(group: GroupId, answer: &[u8]) -> Result<LifecycleAnswer, ProposeError> {
+fn decode_answer(group: GroupId, answer: &[u8]) -> Result<ShardLifecycleResult, ProposeError> {
     // The machine answers every step; a malformed reply would come from another build.
     proto::decode(answer).map_err(|_| ProposeError::Unknown { group, why: "its answer is malformed" })
 }

@@ -1,7 +1,7 @@
 //! Access control for requests. It refuses what a caller's token does not cover before the node sees the request, and records
 //! writes to protected spaces in the audit log.
 //!
-//! It knows no operation: [`Request::for_each_need`] lists what each one needs. A route's own permission is only the minimum, since
+//! It knows no operation: [`Request::for_each_permission`] lists what each one needs. A route's own permission is only the minimum, since
 //! the keys of a request may be in its body.
 
 use crate::service::Service;
@@ -10,9 +10,10 @@ use access::{Authenticator, Caller, Mode, SPACE, What, Witness, is_protected_spa
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::request::{
-    KeyAccess, KeyPlace, LeaseAsk, LeaseClaim, LeaseTerms, Need, Operation, Reply, Request, item,
+    KeyAccess, LeaseAccess, LeaseRequest, Operation, QualifiedKey, Reply, Request, RequiredPermission,
+    WriteLeaseOptions, item,
 };
-use proto::{BatchReply, BatchRequest, Code, Error, Expect, LeaseId, Right, Stay};
+use proto::{BatchReply, BatchRequest, Code, Error, KeyExpiry, LeaseId, Right, WritePrecondition};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -38,7 +39,7 @@ type Lookup = (Instant, u128);
 #[derive(Default)]
 struct DeferredChecks {
     /// The existing leases that the request uses.
-    leases: Vec<(LeaseId, LeaseClaim)>,
+    leases: Vec<(LeaseId, LeaseAccess)>,
     /// Those that it attaches keys of protected spaces to.
     protected_leases: Vec<LeaseId>,
     /// Its first writes to protected spaces, as the audit log names them.
@@ -55,7 +56,7 @@ struct DeferredChecks {
 
 impl DeferredChecks {
     fn add(&mut self, access: &KeyAccess<'_>) {
-        self.leases.extend(access.lease.map(|lease| (lease, LeaseClaim::Use)));
+        self.leases.extend(access.lease.map(|lease| (lease, LeaseAccess::Use)));
         let Some(verb) = access.verb.filter(|_| is_protected_space(access.space)) else { return };
         self.protected_leases.extend(access.lease.filter(|lease| !self.protected_leases.contains(lease)));
         self.changes_tokens |= access.space == SPACE;
@@ -81,10 +82,12 @@ pub(crate) fn check_service(request: &Request<'_>) -> Result<(), Error> {
         _ => Ok(()),
     };
     check_space(request.space)?;
-    request.for_each_need(|need| match need {
-        Need::Keys(access) => check_space(access.space),
-        Need::Batch(_) | Need::NewLease { .. } | Need::Lease(..) => Ok(()),
-        Need::Backup | Need::Internal => Err(only_for_nodes()),
+    request.for_each_permission(|need| match need {
+        RequiredPermission::Keys(access) => check_space(access.space),
+        RequiredPermission::Batch(_)
+        | RequiredPermission::NewLease { .. }
+        | RequiredPermission::Lease(..) => Ok(()),
+        RequiredPermission::Backup | RequiredPermission::Internal => Err(only_for_nodes()),
     })
 }
 
@@ -92,26 +95,39 @@ impl<'a> Permitted<'a> {
     /// Sends `request` to the node. What the token alone forbids is refused at once.
     pub(crate) fn send(self, request: Request<'a>) -> Result<BoxFuture<'a, Result<Reply, Error>>, Error> {
         let mut deferred = DeferredChecks::default();
-        request.for_each_need(|need| self.check(request.space, need, &mut deferred))?;
+        request.for_each_permission(|need| self.check(request.space, need, &mut deferred))?;
         Ok(match deferred.leases.is_empty() && deferred.writes.is_empty() && !deferred.grants_lease {
             true => self.service.send(request),
             false => Box::pin(self.send_after(deferred, request)),
         })
     }
 
-    fn check(&self, space: &str, need: Need<'_>, deferred: &mut DeferredChecks) -> Result<(), Error> {
+    fn check(
+        &self,
+        space: &str,
+        need: RequiredPermission<'_>,
+        deferred: &mut DeferredChecks,
+    ) -> Result<(), Error> {
         match need {
-            Need::Keys(access) => {
+            RequiredPermission::Keys(access) => {
                 let what = if access.is_prefix { What::Keys } else { What::Key };
                 deferred.add(&access);
                 self.caller.may(access.right, what(access.space, access.key))
             }
-            Need::Batch(_) if self.caller.may_write_all_keys() && !is_protected_space(space) => Ok(()),
-            Need::Batch(message) => {
+            RequiredPermission::Batch(_)
+                if self.caller.may_write_all_keys() && !is_protected_space(space) =>
+            {
+                Ok(())
+            }
+            RequiredPermission::Batch(message) => {
                 // The node rejects a malformed batch.
                 if let Ok(batch) = proto::decode::<BatchRequest<'_>>(message) {
                     for item in &batch.items {
-                        self.check(space, Need::of_item(space, &item.operation, Stay::Forever), deferred)?;
+                        self.check(
+                            space,
+                            RequiredPermission::for_operation(space, &item.operation, KeyExpiry::Forever),
+                            deferred,
+                        )?;
                     }
                     let deadline = Instant::now() + Duration::from_millis(batch.deadline_ms.into());
                     deferred.lookup = Some((deadline, batch.request_id));
@@ -119,17 +135,17 @@ impl<'a> Permitted<'a> {
                 // After the keys, whose refusal says more.
                 self.caller.may(Right::Read, What::SomeKeys(space))
             }
-            Need::NewLease { near } => {
+            RequiredPermission::NewLease { near } => {
                 deferred.grants_lease = true;
                 // The lease's number tells how many leases there were in the shard of `near`.
                 self.caller.may(Right::Write, near.map_or(What::Anything, What::KeyAnywhere))
             }
-            Need::Lease(lease, claim) => {
+            RequiredPermission::Lease(lease, claim) => {
                 deferred.leases.push((lease, claim));
                 self.caller.may(right_for(claim), What::Anything)
             }
-            Need::Backup => self.caller.may_back_up(),
-            Need::Internal => Err(only_for_nodes()),
+            RequiredPermission::Backup => self.caller.may_back_up(),
+            RequiredPermission::Internal => Err(only_for_nodes()),
         }
     }
 
@@ -139,7 +155,7 @@ impl<'a> Permitted<'a> {
         let mut entry = deferred.audit_entry().filter(|_| self.is_audited());
         for &(lease, claim) in &deferred.leases {
             self.check_lease(lease, claim, lookup).await?;
-            if claim == LeaseClaim::Revoke && self.is_protected_lease(lease, lookup).await? {
+            if claim == LeaseAccess::Revoke && self.is_protected_lease(lease, lookup).await? {
                 self.caller.may(Right::Admin, What::Anything)?;
                 entry = Some(format!("revoke the lease {lease}, which holds keys of a protected space"));
             }
@@ -186,7 +202,7 @@ impl<'a> Permitted<'a> {
     }
 
     /// A token for some keys may use the leases that it was granted, and those whose keys it may all change.
-    async fn check_lease(&self, lease: LeaseId, claim: LeaseClaim, lookup: Lookup) -> Result<(), Error> {
+    async fn check_lease(&self, lease: LeaseId, claim: LeaseAccess, lookup: Lookup) -> Result<(), Error> {
         let needs = right_for(claim);
         let Caller::Holder(holder) = self.caller else { return Ok(()) };
         if self.caller.may(needs, What::AllKeys).is_ok() {
@@ -198,16 +214,16 @@ impl<'a> Permitted<'a> {
         }
         // One more than the limit, and the owner's note.
         let list = Operation::LeaseKeys { lease, limit: LEASE_KEYS_MAX + 2 };
-        let mut keys: Vec<KeyPlace<String>> = self.service.call(own_request(list, lookup)).await?;
+        let mut keys: Vec<QualifiedKey<String>> = self.service.call(own_request(list, lookup)).await?;
         keys.retain(|place| !Leases::is_note(place));
-        let may = |place: &KeyPlace<String>| self.caller.may(needs, What::Key(&place.space, &place.key));
+        let may = |place: &QualifiedKey<String>| self.caller.may(needs, What::Key(&place.space, &place.key));
         let mays = keys.len() <= LEASE_KEYS_MAX as usize && keys.iter().all(|place| may(place).is_ok());
         if is_open_to_others(claim, owner.is_some(), (!keys.is_empty()).then_some(mays)) {
             return Ok(());
         }
         if keys.is_empty() {
             // A lease that has ended is `not_found`.
-            self.service.send(own_request(Operation::Lease(LeaseAsk::Look(lease)), lookup)).await?;
+            self.service.send(own_request(Operation::Lease(LeaseRequest::Look(lease)), lookup)).await?;
         }
         let why = format!(
             "the token {} was not granted the lease {lease}, and does not cover all keys attached to it",
@@ -228,8 +244,8 @@ impl<'a> Permitted<'a> {
 
     async fn set_owner(&self, lease: LeaseId, token: &str, lookup: Lookup) -> Result<(), Error> {
         let (key, value) = (self.leases.key(lease), Bytes::copy_from_slice(token.as_bytes()));
-        let write = item::Operation::Put { key, value, expect: Expect::Any };
-        let terms = LeaseTerms { demands: None, stay: Stay::WithLease(lease) };
+        let write = item::Operation::Put { key, value, expect: WritePrecondition::Any };
+        let terms = WriteLeaseOptions { demands: None, stay: KeyExpiry::WithLease(lease) };
         self.service.send(own_request(Operation::LeasedWrite { write, terms }, lookup)).await.map(drop)
     }
 }
@@ -238,8 +254,8 @@ fn own_request(operation: Operation, (deadline, request_id): Lookup) -> Request<
     Request::new(SPACE, deadline, request_id, operation)
 }
 
-fn right_for(claim: LeaseClaim) -> Right {
-    if claim == LeaseClaim::Read { Right::Read } else { Right::Write }
+fn right_for(claim: LeaseAccess) -> Right {
+    if claim == LeaseAccess::Read { Right::Read } else { Right::Write }
 }
 
 fn only_for_nodes() -> Error {
@@ -251,11 +267,11 @@ fn only_for_nodes() -> Error {
 ///
 /// A lease without an owner was granted to a token for all keys, or by a node of an earlier build. Its grantee must be able
 /// to attach the first key, and no other token may revoke it meanwhile.
-fn is_open_to_others(claim: LeaseClaim, owned: bool, mays: Option<bool>) -> bool {
+fn is_open_to_others(claim: LeaseAccess, owned: bool, mays: Option<bool>) -> bool {
     match (claim, mays) {
         (_, Some(false)) => false,
-        (LeaseClaim::Revoke, mays) => !owned && mays.is_some(),
-        (LeaseClaim::Read | LeaseClaim::Use, mays) => !owned || mays.is_some(),
+        (LeaseAccess::Revoke, mays) => !owned && mays.is_some(),
+        (LeaseAccess::Read | LeaseAccess::Use, mays) => !owned || mays.is_some(),
     }
 }
 
@@ -281,26 +297,34 @@ mod tests {
     #[test]
     fn leases_are_their_tokens_own() {
         for (claim, owned, mays, expected) in [
-            (LeaseClaim::Use, true, Some(true), true),
-            (LeaseClaim::Use, true, Some(false), false),
-            (LeaseClaim::Use, true, None, false),
-            (LeaseClaim::Use, false, None, true),
-            (LeaseClaim::Use, false, Some(false), false),
-            (LeaseClaim::Read, true, None, false),
-            (LeaseClaim::Read, true, Some(true), true),
-            (LeaseClaim::Revoke, true, Some(true), false),
-            (LeaseClaim::Revoke, false, Some(true), true),
-            (LeaseClaim::Revoke, false, Some(false), false),
-            (LeaseClaim::Revoke, false, None, false),
+            (LeaseAccess::Use, true, Some(true), true),
+            (LeaseAccess::Use, true, Some(false), false),
+            (LeaseAccess::Use, true, None, false),
+            (LeaseAccess::Use, false, None, true),
+            (LeaseAccess::Use, false, Some(false), false),
+            (LeaseAccess::Read, true, None, false),
+            (LeaseAccess::Read, true, Some(true), true),
+            (LeaseAccess::Revoke, true, Some(true), false),
+            (LeaseAccess::Revoke, false, Some(true), true),
+            (LeaseAccess::Revoke, false, Some(false), false),
+            (LeaseAccess::Revoke, false, None, false),
         ] {
             assert_eq!(is_open_to_others(claim, owned, mays), expected, "{claim:?} {owned} {mays:?}");
         }
     }
 
     fn puts(space: &str, count: usize) -> Request<'_> {
-        let put =
-            item::Operation::Put { key: "{tokens}/a\n".into(), value: Bytes::new(), expect: Expect::Any };
-        Request::new(space, Instant::now(), 0, Operation::Items(proto::request::Items::new(vec![put; count])))
+        let put = item::Operation::Put {
+            key: "{tokens}/a\n".into(),
+            value: Bytes::new(),
+            expect: WritePrecondition::Any,
+        };
+        Request::new(
+            space,
+            Instant::now(),
+            0,
+            Operation::Items(proto::request::OperationBatch::new(vec![put; count])),
+        )
     }
 
     /// The audit log names the keys written to a protected space, and no others.
@@ -308,12 +332,14 @@ mod tests {
     fn audit_entries_name_keys() {
         let entry = |space, count| {
             let mut deferred = DeferredChecks::default();
-            let add = |need: Need<'_>| {
-                let Need::Keys(access) = need else { panic!("a put needs its key, not {need:?}") };
+            let add = |need: RequiredPermission<'_>| {
+                let RequiredPermission::Keys(access) = need else {
+                    panic!("a put needs its key, not {need:?}")
+                };
                 deferred.add(&access);
                 Ok(())
             };
-            puts(space, count).for_each_need(add).unwrap();
+            puts(space, count).for_each_permission(add).unwrap();
             deferred.audit_entry()
         };
         assert_eq!(entry("s", 1), None);
@@ -325,7 +351,7 @@ mod tests {
     /// No operation of a service reaches the space of tokens, as the request's space or from within a transaction.
     #[test]
     fn services_do_not_reach_tokens() {
-        use proto::request::{KeyAction, Transaction, TransactionReliance, WatchRequest, Watched};
+        use proto::request::{KeyAction, Transaction, TransactionDependencies, WatchRequest, WatchTarget};
         let code = |space, operation| {
             check_service(&Request::new(space, Instant::now(), 0, operation)).map_err(|error| error.code)
         };
@@ -333,11 +359,15 @@ mod tests {
         for operation in [
             puts("s", 1).operation,
             Operation::Batch { message: Bytes::new(), after: Vec::new() },
-            Operation::PutNext { prefix: key.clone(), value: Bytes::new(), terms: LeaseTerms::default() },
+            Operation::PutNext {
+                prefix: key.clone(),
+                value: Bytes::new(),
+                terms: WriteLeaseOptions::default(),
+            },
             Operation::RaiseSequence { prefix: key.clone(), last: 1 },
             Operation::LastChange { key: key.clone() },
             Operation::Watch(WatchRequest {
-                watched: Watched::Key(key.clone()),
+                watched: WatchTarget::Key(key.clone()),
                 values: true,
                 token: None,
                 wait: None,
@@ -346,9 +376,9 @@ mod tests {
             assert_eq!(code("s", operation.clone()), Ok(()));
             assert_eq!(code(SPACE, operation), Err(Code::Forbidden));
         }
-        let place = KeyPlace { space: Some(SPACE.to_owned()), key };
+        let place = QualifiedKey { space: Some(SPACE.to_owned()), key };
         let reliance =
-            TransactionReliance { sequences: vec![place.clone()], ..TransactionReliance::default() };
+            TransactionDependencies { sequences: vec![place.clone()], ..TransactionDependencies::default() };
         for operation in [
             Operation::Transaction(Transaction {
                 otherwise: vec![KeyAction::Get(place)],

@@ -3,7 +3,7 @@
 //! Must never say "no effect" of a write that may have reached a log.
 
 use crate::machine::bounds::KEY_BYTES_MAX;
-use proto::request::{self, LeaseAsk, SEQUENCE_NUMBER_MAX, WatchRequest, Watched};
+use proto::request::{self, LeaseRequest, SEQUENCE_NUMBER_MAX, WatchRequest, WatchTarget};
 use proto::{Code, Error, GroupId, Item, LEASE_TTL_MS_MAX, Limits, NodeId, Operation};
 use raftstore::{CallError, ProposeError, ReadError, Refusal};
 use std::time::Duration;
@@ -57,20 +57,21 @@ pub(crate) fn check_bounds(operation: &request::Operation) -> Result<(), Error> 
         false => Err(Error::new(Code::BadRequest, format!("{name} must be from 1 to {most}, not {number}"))),
     };
     match operation {
-        request::Operation::Lease(LeaseAsk::Grant { ttl_ms, near }) => {
+        request::Operation::Lease(LeaseRequest::Grant { ttl_ms, near }) => {
             in_range("ttl", *ttl_ms, LEASE_TTL_MS_MAX)?;
             near.iter().try_for_each(|near| check_key_length(near, KEY_BYTES_MAX))
         }
         request::Operation::PutNext { prefix: key, .. }
         | request::Operation::RaiseSequence { prefix: key, .. }
-        | request::Operation::Watch(WatchRequest { watched: Watched::Key(key), .. })
+        | request::Operation::Watch(WatchRequest { watched: WatchTarget::Key(key), .. })
             if key.is_empty() =>
         {
             Err(Error::new(Code::BadRequest, "key is empty"))
         }
         request::Operation::RaiseSequence { last, .. } => in_range("last", *last, SEQUENCE_NUMBER_MAX),
         request::Operation::Watch(WatchRequest {
-            watched: Watched::Key(key) | Watched::Prefix(key), ..
+            watched: WatchTarget::Key(key) | WatchTarget::Prefix(key),
+            ..
         }) => check_key_length(key, KEY_BYTES_MAX),
         _ => Ok(()),
     }
@@ -140,7 +141,7 @@ pub(crate) fn unwritten(error: ProposeError) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{Expect, Outcome};
+    use proto::{FailureOutcome, WritePrecondition};
 
     fn scan(after: Option<&[u8]>, limit: u32) -> Operation<'_> {
         Operation::Scan { prefix: b"", after, start: b"", limit, bytes_max: 1 }
@@ -150,17 +151,17 @@ mod tests {
     #[test]
     fn sizes_are_held_to_the_limits() {
         let limits = Limits { key_bytes_max: 3, value_bytes_max: 2, batch_bytes_max: 9 };
-        let put = |key, value| Operation::Put { key, value, expect: Expect::Any };
+        let put = |key, value| Operation::Put { key, value, expect: WritePrecondition::Any };
         let code = |operation: Operation<'_>| within(&limits, &operation).map_err(|error| error.code);
         assert_eq!(code(put(b"abc", b"vv")), Ok(()));
         assert_eq!(code(put(b"abcd", b"")), Err(Code::KeyTooLarge));
         assert_eq!(code(put(b"abc", b"vvv")), Err(Code::ValueTooLarge));
         assert_eq!(code(put(b"", b"v")), Err(Code::BadRequest));
-        let append = |key| Operation::Append { key, value: b"v", expect: Expect::Any };
+        let append = |key| Operation::Append { key, value: b"v", expect: WritePrecondition::Any };
         assert_eq!(code(append(b"abcd")), Err(Code::KeyTooLarge));
         // What was written under a higher limit.
         let (most, more) = ([b'a'; KEY_BYTES_MAX], [b'a'; KEY_BYTES_MAX + 1]);
-        let delete = |key| Operation::Delete { key, expect: Expect::Any };
+        let delete = |key| Operation::Delete { key, expect: WritePrecondition::Any };
         for (key, expected) in [(&b"abcd"[..], Ok(())), (&most, Ok(())), (&more, Err(Code::KeyTooLarge))] {
             assert_eq!(code(Operation::Get { key }), expected);
             assert_eq!(code(delete(key)), expected);
@@ -174,23 +175,24 @@ mod tests {
     /// Only a write that may have reached a log is of unknown outcome, and every such write is.
     #[test]
     fn outcomes_are_the_truth() {
-        let write = Item { stamp: None, operation: Operation::Delete { key: b"k", expect: Expect::Any } };
+        let write =
+            Item { stamp: None, operation: Operation::Delete { key: b"k", expect: WritePrecondition::Any } };
         let read = Item { stamp: None, operation: Operation::Get { key: b"k" } };
         let maybe = CallError::MaybeDelivered("cut".into());
         let outcome = |item, error: &CallError| unanswered(NodeId(2), item, error).outcome;
-        assert_eq!(outcome(&write, &maybe), Outcome::Unknown);
-        assert_eq!(outcome(&read, &maybe), Outcome::None);
+        assert_eq!(outcome(&write, &maybe), FailureOutcome::Unknown);
+        assert_eq!(outcome(&read, &maybe), FailureOutcome::None);
         for error in [
             CallError::NotDelivered("no connection".into()),
             CallError::Refused(Refusal::Overloaded("full".into())),
             CallError::Refused(Refusal::Unavailable("starting".into())),
         ] {
-            assert_eq!(outcome(&write, &error), Outcome::None, "{error}");
+            assert_eq!(outcome(&write, &error), FailureOutcome::None, "{error}");
         }
         let group = GroupId(1);
         let unknown = ProposeError::Unknown { group, why: "leadership changed" };
-        assert_eq!(unwritten(unknown).outcome, Outcome::Unknown);
-        assert_eq!(unwritten(ProposeError::Overloaded(group)).outcome, Outcome::None);
-        assert_eq!(unwritten(ProposeError::NotLeader { group, leader: None }).outcome, Outcome::None);
+        assert_eq!(unwritten(unknown).outcome, FailureOutcome::Unknown);
+        assert_eq!(unwritten(ProposeError::Overloaded(group)).outcome, FailureOutcome::None);
+        assert_eq!(unwritten(ProposeError::NotLeader { group, leader: None }).outcome, FailureOutcome::None);
     }
 }

@@ -27,8 +27,8 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use gate::Gate;
 use proto::{
-    Answer, Code, Command, Consistency, Epoch, Error, Item, LeaseWord, Operation, Record, Reply, ShardId,
-    ShardSet, ShardState, SpaceId, Step, TransactionId, Write,
+    Code, Command, Consistency, Epoch, Error, Item, LeaseCommand, Operation, OperationResult, Record, Reply,
+    ShardId, ShardSet, ShardState, SpaceId, TransactionId, TransactionStep, Write,
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{Admitted, Group, Machine, ReadError, Role, Took};
@@ -440,10 +440,10 @@ impl Replica {
     fn admit_beside_transactions(
         &self,
         write: &Write<'_>,
-        step: Option<&Step<'_>>,
+        step: Option<&TransactionStep<'_>>,
         terms: RequestOptions<'_>,
     ) -> Result<(), Error> {
-        let releases = matches!(write.operation, Operation::Lease { word: LeaseWord::Release(_), .. });
+        let releases = matches!(write.operation, Operation::Lease { word: LeaseCommand::Release(_), .. });
         let (admitted, locked) = self.group.read_stale(|machine| {
             let admitted = machine.admit_beside_transactions(terms.space, write, step);
             let waits = releases || admitted.as_ref().is_err_and(is_contended);
@@ -455,7 +455,8 @@ impl Replica {
             // Any other error is left to the state machine.
             return if is_contended(&error) { Err(error) } else { Ok(()) };
         }
-        let Some(Step::Prepare { part, .. }) = step.filter(|_| !is_on(Mutation::StarveWriters)) else {
+        let Some(TransactionStep::Prepare { part, .. }) = step.filter(|_| !is_on(Mutation::StarveWriters))
+        else {
             return Ok(());
         };
         let now_ms = self.group.time_ms();
@@ -589,7 +590,7 @@ fn room(bytes: usize, left: usize, most: usize, travels: bool) -> Result<usize, 
 }
 
 /// The most bytes that an answer takes in its encoding.
-fn encoded_bytes_max(answer: &Answer<'_>) -> usize {
+fn encoded_bytes_max(answer: &OperationResult<'_>) -> usize {
     ANSWER_OVERHEAD
         + match answer {
             Ok(Reply::Value { value, .. }) => value.len(),
@@ -628,7 +629,7 @@ mod tests {
             epoch: Epoch(u64::MAX),
         };
         let shards = ShardSet::from_iter((0..300).map(|number| ShardId(number * 3)));
-        let answers: [Answer<'_>; 7] = [
+        let answers: [OperationResult<'_>; 7] = [
             Ok(Reply::Value { value: &value, version, revision }),
             Ok(Reply::Written { version, revision, length: u64::MAX }),
             Ok(Reply::Deleted { revision }),

@@ -21,9 +21,9 @@ pub use leadership::{LeaderJson, TransferError};
 pub use metrics::{MetricKind, MetricsText, MoreMetrics};
 pub use proto::request::item::{Answer, Operation, Record, Reply};
 pub use proto::request::{
-    Answers, BatchAnswer, FreshnessCheck, IdempotencyKey, KeyAction, KeyChange, KeyFound, KeyNumbered,
-    KeyPlace, KeyTest, LeaseAsk, LeaseTerms, LeaseView, SEQUENCE_NUMBER_MAX, Told, Transacted, Watch,
-    Watched,
+    BatchResults, EncodedBatchReply, FreshnessCheck, IdempotencyKey, KeyAction, KeyChange, KeyCondition,
+    KeyReadResult, LeaseRequest, LeaseView, QualifiedKey, SEQUENCE_NUMBER_MAX, SequencedKey,
+    TransactionResult, Watch, WatchNotification, WatchTarget, WriteLeaseOptions,
 };
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 pub use tokens::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
@@ -33,7 +33,7 @@ pub use watch::Wanted;
 pub(crate) use watch::{WATCH_BEGIN_TIME, first_changes};
 
 use futures_util::future::BoxFuture;
-use proto::request::{self, Items, Request};
+use proto::request::{self, OperationBatch, Request};
 use proto::{
     ClusterMap, Code, Consistency, ControllerChange, ControllerReply, Epoch, Error, GroupId, Level, Limits,
     NodeId, ShardMap,
@@ -42,6 +42,15 @@ use shardctrler::{ExecuteError, Plan};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    BatchResults as Answers, EncodedBatchReply as BatchAnswer, KeyCondition as KeyTest,
+    KeyReadResult as KeyFound, LeaseRequest as LeaseAsk, QualifiedKey as KeyPlace,
+    SequencedKey as KeyNumbered, TransactionResult as Transacted, WatchNotification as Told,
+    WatchTarget as Watched, WriteLeaseOptions as LeaseTerms,
+};
 
 /// The node, as its front end sees it.
 ///
@@ -165,8 +174,8 @@ impl dyn Service {
         deadline: Instant,
         request_id: u128,
     ) -> Answer {
-        let items = request::Operation::Items(Items::new(vec![item]));
-        let mut answers: Answers = self.call(Request::new(space, deadline, request_id, items)).await?;
+        let items = request::Operation::Items(OperationBatch::new(vec![item]));
+        let mut answers: BatchResults = self.call(Request::new(space, deadline, request_id, items)).await?;
         answers
             .answers
             .pop()
@@ -174,7 +183,7 @@ impl dyn Service {
     }
 }
 
-/// [`Items`] with their deadline and request id, as the node stamps and retries them.
+/// [`OperationBatch`] with their deadline and request id, as the node stamps and retries them.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// Independent operations, executed in any order, each with its own reply. Never empty; a scan is always alone.

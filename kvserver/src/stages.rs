@@ -168,7 +168,7 @@ pub(crate) fn note_idle(time: Duration) {
 }
 
 /// The context of the current request's span, if it is traced.
-pub(crate) fn trace_context() -> Option<traces::Context> {
+pub(crate) fn trace_context() -> Option<traces::TraceContext> {
     NOTED.try_with(|noted| Some(noted.traced.as_ref()?.span.context())).ok().flatten()
 }
 

@@ -31,7 +31,10 @@ use crate::routing::settlement::settle;
 use crate::routing::stamps::Stamps;
 use crate::service::{Answer, Call, Operation, Reply};
 use bytes::Bytes;
-use proto::{Code, Error, GroupId, Item, Revision, ShardId, SpaceId, Standing, TransactionId, Word};
+use proto::{
+    Code, Error, GroupId, Item, Revision, ShardId, ShardTransactionStatus, SpaceId, TransactionId,
+    TransactionMessage,
+};
 use raftstore::random;
 use rand::Rng;
 use std::sync::{Arc, OnceLock};
@@ -117,9 +120,9 @@ impl Shards {
     async fn say(
         &self,
         transaction: TransactionId,
-        word: Word,
+        word: TransactionMessage,
         shards: &[ShardId],
-    ) -> Vec<Result<Standing, Error>> {
+    ) -> Vec<Result<ShardTransactionStatus, Error>> {
         if shards.is_empty() {
             return Vec::new();
         }
@@ -137,11 +140,12 @@ impl Shards {
         others: &[ShardId],
         decider: Option<ShardId>,
     ) -> Vec<ShardId> {
-        let finished = self.say(transaction, Word::Finish { committed: decider.is_some() }, others).await;
+        let finished =
+            self.say(transaction, TransactionMessage::Finish { committed: decider.is_some() }, others).await;
         let forgotten = match decider {
             Some(decider) if finished.iter().all(Result::is_ok) => {
                 reach(self.router.host.node(), decider, Failpoint::TransactionTold).await;
-                self.say(transaction, Word::Forget, &[decider]).await
+                self.say(transaction, TransactionMessage::Forget, &[decider]).await
             }
             _ => Vec::new(),
         };
@@ -175,7 +179,7 @@ impl Route for AgeLimitedRouter<'_> {
 }
 
 /// The transaction's status in the replying shard, and the shard's revision.
-fn standing(answer: Answer) -> Result<(Standing, Revision), Error> {
+fn standing(answer: Answer) -> Result<(ShardTransactionStatus, Revision), Error> {
     match answer? {
         Reply::Transaction { standing, revision } => Ok((standing, revision)),
         other => unreachable!("a step of a transaction is answered with how it stands, not {other:?}"),

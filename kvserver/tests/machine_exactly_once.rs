@@ -6,7 +6,9 @@ mod machine_rig;
 use kvserver::machine::KvMachine;
 use machine_rig::{owning, write};
 use proptest::prelude::*;
-use proto::{Answer, ClientId, Expect, Operation, Reply, Sequence, ShardId, Stamp};
+use proto::{
+    ClientId, Operation, OperationResult, Reply, Sequence, SessionStamp, ShardId, WritePrecondition,
+};
 use raftstore::{Machine, Moment};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,8 +55,9 @@ impl Client {
         let lowest_open = self.open.first().copied().expect("the sequence is open");
         let value = format!("{client}.{sequence},");
         let (id, sequence_no) = (ClientId(client as u128), Sequence(sequence));
-        let stamp = Stamp { client: id, sequence: sequence_no, lowest_open: Sequence(lowest_open) };
-        let operation = Operation::Append { key: b"all", value: value.as_bytes(), expect: Expect::Any };
+        let stamp = SessionStamp { client: id, sequence: sequence_no, lowest_open: Sequence(lowest_open) };
+        let operation =
+            Operation::Append { key: b"all", value: value.as_bytes(), expect: WritePrecondition::Any };
         Message { client, sequence, bytes: write(ShardId(0), Some(stamp), operation) }
     }
 }
@@ -99,7 +102,7 @@ impl World {
             return;
         }
         // A write that its client still waits for is never refused, and never answered in two ways.
-        let reply = proto::decode::<Answer<'_>>(&answer).expect("an answer is well formed");
+        let reply = proto::decode::<OperationResult<'_>>(&answer).expect("an answer is well formed");
         assert!(matches!(reply, Ok(Reply::Written { .. })), "{reply:?}");
         let first = client.answers.entry(message.sequence).or_insert_with(|| answer.to_vec());
         assert_eq!(*first, answer);

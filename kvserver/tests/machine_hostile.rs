@@ -18,8 +18,8 @@ use later_build::is_of_a_later_build;
 use machine_rig::{owning, write};
 use proptest::prelude::*;
 use proto::{
-    Answer, ClientId, Command, CopyToken, Epoch, Expect, GroupId, LifecycleAnswer, MoveCommand, MoveStep,
-    Operation, PieceEnd, Sequence, ShardId, Stamp,
+    ClientId, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation, OperationResult, PieceContinuation,
+    Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, WritePrecondition,
 };
 use raftstore::{Machine, Moment};
 use space_rig::{with_spaces, write_in};
@@ -28,10 +28,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 fn command(number: u64) -> Vec<u8> {
     let key = [number as u8 % 5];
     let operation = match number % 3 {
-        0 => Operation::Delete { key: &key, expect: Expect::Any },
-        _ => Operation::Append { key: &key, value: b"value", expect: Expect::Any },
+        0 => Operation::Delete { key: &key, expect: WritePrecondition::Any },
+        _ => Operation::Append { key: &key, value: b"value", expect: WritePrecondition::Any },
     };
-    let stamp = Stamp {
+    let stamp = SessionStamp {
         client: ClientId(u128::from(number % 4) << 90),
         sequence: Sequence(1 + number / 4),
         lowest_open: Sequence(1),
@@ -42,10 +42,10 @@ fn command(number: u64) -> Vec<u8> {
 /// The steps that bring shard 7 in with move 5, in two pieces.
 fn incoming() -> Vec<Vec<u8>> {
     let mut source = owning(KvMachine::new(), 8);
-    let (shard, copy) = (ShardId(7), CopyToken(1));
+    let (shard, copy) = (ShardId(7), ShardCopyId(1));
     let operation = |number: u64| match number % 3 {
-        0 => Operation::Delete { key: b"ab", expect: Expect::Any },
-        _ => Operation::Append { key: b"ab", value: b"value", expect: Expect::Any },
+        0 => Operation::Delete { key: b"ab", expect: WritePrecondition::Any },
+        _ => Operation::Append { key: b"ab", value: b"value", expect: WritePrecondition::Any },
     };
     fn of_move(step: MoveStep<'_>) -> Vec<u8> {
         proto::encode(&Command::Move(MoveCommand { shard: ShardId(7), epoch: Epoch(5), step }))
@@ -54,9 +54,10 @@ fn incoming() -> Vec<Vec<u8>> {
     agreements(shard).iter().for_each(|command| drop(source.apply(start, command)));
     source.shard_copy_begin(shard, copy).expect("the shard is here");
     let mut steps = vec![of_move(MoveStep::ImportBegin { from: GroupId(1), copy })];
-    for (number, end) in [(0, PieceEnd::More), (1, PieceEnd::Activate)] {
+    for (number, end) in [(0, PieceContinuation::More), (1, PieceContinuation::Activate)] {
         for sequence in 1 + 10 * number..=10 + 10 * number {
-            let stamp = Stamp { client: ClientId(9), sequence: Sequence(sequence), lowest_open: Sequence(1) };
+            let stamp =
+                SessionStamp { client: ClientId(9), sequence: Sequence(sequence), lowest_open: Sequence(1) };
             let moment = Moment { index: 1, time_ms: 1000 * sequence };
             source.apply(moment, &write(shard, Some(stamp), operation(sequence)));
         }
@@ -104,10 +105,10 @@ fn apply(machine: &mut KvMachine, bytes: &[u8]) {
     let ours = |command: &Command<'_>| !is_of_a_later_build(command);
     match proto::decode::<Command<'_>>(bytes).ok().filter(ours) {
         Some(Command::Write(_) | Command::WriteIn { .. }) => {
-            drop(proto::decode::<Answer<'_>>(&machine.apply(at, bytes)).expect(well_formed))
+            drop(proto::decode::<OperationResult<'_>>(&machine.apply(at, bytes)).expect(well_formed))
         }
         Some(Command::Own { .. } | Command::Move(_) | Command::Spaces(_)) => {
-            drop(proto::decode::<LifecycleAnswer>(&machine.apply(at, bytes)).expect(well_formed));
+            drop(proto::decode::<ShardLifecycleResult>(&machine.apply(at, bytes)).expect(well_formed));
         }
         None => {
             let before = machine.digest();

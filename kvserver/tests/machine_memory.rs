@@ -5,7 +5,7 @@ mod machine_rig;
 
 use kvserver::machine::KvMachine;
 use machine_rig::{owning, write};
-use proto::{Expect, Operation};
+use proto::{Operation, WritePrecondition};
 use raftstore::{Machine, Moment};
 
 const KEYS: u64 = 1_000_000;
@@ -30,7 +30,7 @@ fn memory_per_key() {
         for number in 0..KEYS {
             let key = format!("{:016x}", number.wrapping_mul(factor));
             let (key, value) = (key.as_bytes(), &[7; VALUE_BYTES]);
-            let operation = Operation::Put { key, value, expect: Expect::Any };
+            let operation = Operation::Put { key, value, expect: WritePrecondition::Any };
             let command = write(proto::shard_of(key, 256), None, operation);
             machine.apply(Moment { index: number, time_ms: number }, &command);
         }

@@ -11,8 +11,8 @@ use kvserver::machine::{KvMachine, Usage};
 use machine_rig::owning;
 use proptest::prelude::*;
 use proto::{
-    Answer, ClientId, Code, Command, Epoch, Error, Expect, Operation, Reply, Revision, Sequence, ShardId,
-    SpaceId, Stamp, Version,
+    ClientId, Code, Command, Epoch, Error, Operation, OperationResult, Reply, Revision, Sequence,
+    SessionStamp, ShardId, SpaceId, Version, WritePrecondition,
 };
 use raftstore::{CopyId, Machine, Moment};
 use space_rig::{with_spaces, write_in};
@@ -46,7 +46,7 @@ struct Write {
     kind: u8,
     key: Vec<u8>,
     value: Vec<u8>,
-    expect: Expect,
+    expect: WritePrecondition,
 }
 
 impl Write {
@@ -58,7 +58,7 @@ impl Write {
             2 => Operation::Delete { key, expect },
             _ => Operation::Get { key },
         };
-        let stamp = self.stamp.map(|(client, sequence, lowest_open)| Stamp {
+        let stamp = self.stamp.map(|(client, sequence, lowest_open)| SessionStamp {
             client: ClientId(client),
             sequence: Sequence(sequence),
             lowest_open: Sequence(lowest_open),
@@ -69,12 +69,12 @@ impl Write {
 
 fn write() -> impl Strategy<Value = Write> {
     let expect = prop_oneof![
-        4 => Just(Expect::Any),
-        1 => Just(Expect::Absent),
-        1 => Just(Expect::Present),
-        2 => (0..4_u64).prop_map(|version| Expect::Version(Version(version))),
+        4 => Just(WritePrecondition::Any),
+        1 => Just(WritePrecondition::Absent),
+        1 => Just(WritePrecondition::Present),
+        2 => (0..4_u64).prop_map(|version| WritePrecondition::Version(Version(version))),
         2 => (0..4_u64, 0..12_u64).prop_map(|(version, revision)| {
-            Expect::Exactly { version: Version(version), revision: Revision(revision) }
+            WritePrecondition::Exactly { version: Version(version), revision: Revision(revision) }
         }),
     ];
     // Few sequences, so that retries, late ones and lost sessions are all frequent.
@@ -181,11 +181,13 @@ impl Model {
         let (current, modified) =
             before.as_ref().map_or((0, 0), |(_, version, revision)| (*version, *revision));
         let holds = match write.expect {
-            Expect::Any => true,
-            Expect::Absent => current == 0,
-            Expect::Present => current != 0,
-            Expect::Version(version) => version.0 == current,
-            Expect::Exactly { version, revision } => (version.0, revision.0) == (current, modified),
+            WritePrecondition::Any => true,
+            WritePrecondition::Absent => current == 0,
+            WritePrecondition::Present => current != 0,
+            WritePrecondition::Version(version) => version.0 == current,
+            WritePrecondition::Exactly { version, revision } => {
+                (version.0, revision.0) == (current, modified)
+            }
         };
         if write.kind > 2 {
             return error(Error::new(Code::BadRequest, "a read does not belong in the log"));
@@ -231,7 +233,7 @@ fn error(error: Error) -> Vec<u8> {
     answer(&Err(error))
 }
 
-fn answer(answer: &Answer<'_>) -> Vec<u8> {
+fn answer(answer: &OperationResult<'_>) -> Vec<u8> {
     proto::encode(answer)
 }
 

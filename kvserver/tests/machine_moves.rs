@@ -15,9 +15,9 @@ use machine_rig::owning;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proto::{
-    Answer, ClientId, Code, Command, CopyToken, Epoch, Expect, GroupId, LifecycleAnswer, LifecycleError,
-    MoveCommand, MoveStep, Operation, PieceEnd, Record, Revision, Sequence, ShardId, ShardState, SpaceId,
-    Stamp, Version,
+    ClientId, Code, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation, OperationResult,
+    PieceContinuation, Record, Revision, Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleError,
+    ShardLifecycleResult, ShardState, SpaceId, Version, WritePrecondition,
 };
 use raftstore::{CopyId, Machine, Moment};
 use space_rig::{with_spaces, write_in};
@@ -66,14 +66,14 @@ struct Write {
     kind: u8,
     key: Vec<u8>,
     value: Vec<u8>,
-    expect: Expect,
+    expect: WritePrecondition,
 }
 
 fn event() -> impl Strategy<Value = Event> {
     let expect = prop_oneof![
-        5 => Just(Expect::Any),
-        1 => Just(Expect::Absent),
-        1 => (0..4_u64).prop_map(|version| Expect::Version(Version(version))),
+        5 => Just(WritePrecondition::Any),
+        1 => Just(WritePrecondition::Absent),
+        1 => (0..4_u64).prop_map(|version| WritePrecondition::Version(Version(version))),
     ];
     let key = prop::collection::vec(0..3_u8, 0..3);
     let value = prop::collection::vec(any::<u8>(), 0..20);
@@ -120,11 +120,11 @@ struct Move {
 
 /// What a driver remembers of the copy that it makes.
 struct Copying {
-    token: CopyToken,
+    token: ShardCopyId,
     /// The number of `piece`.
     number: u64,
     piece: Vec<u8>,
-    end: PieceEnd,
+    end: PieceContinuation,
     remaining: u64,
 }
 
@@ -144,7 +144,7 @@ struct World {
     /// Every step that was ever proposed, and the replica that proposed it.
     steps: Vec<(usize, Vec<u8>)>,
     /// The copies that a destination has left for another of the same move.
-    left: BTreeSet<CopyToken>,
+    left: BTreeSet<ShardCopyId>,
     clients: BTreeMap<(u128, ShardId), Client>,
     writes: Vec<Sent>,
     snapshots: [(CopyId, Vec<Vec<u8>>); 2],
@@ -267,7 +267,7 @@ impl World {
             sender.sent += 1;
             sender.open.insert(sender.sent);
             let lowest_open = sender.open.first().copied().expect("one is open");
-            Stamp {
+            SessionStamp {
                 client: ClientId(client),
                 sequence: Sequence(sender.sent),
                 lowest_open: Sequence(lowest_open),
@@ -283,12 +283,12 @@ impl World {
         let before = self.machines[at].usage();
         let answer = self.apply(at, &bytes);
         if !serves {
-            let refused = proto::decode::<Answer<'_>>(&answer)
+            let refused = proto::decode::<OperationResult<'_>>(&answer)
                 .expect("an answer is well formed")
                 .expect_err("it is not served here");
             let Code::WrongGroup { shard: of, epoch, .. } = refused.code else { panic!("{refused:?}") };
             assert!(of == shard && epoch.0 <= self.epoch && refused.retryable());
-            assert_eq!((refused.outcome, self.machines[at].usage()), (proto::Outcome::None, before));
+            assert_eq!((refused.outcome, self.machines[at].usage()), (proto::FailureOutcome::None, before));
             return;
         }
         assert_eq!(answer, self.model.apply(Moment { index: 1, time_ms: 1 }, &bytes));
@@ -344,9 +344,9 @@ impl World {
             return;
         }
         let answer = self.apply(at, &bytes);
-        let answer = proto::decode::<LifecycleAnswer>(&answer).expect("an answer is well formed");
+        let answer = proto::decode::<ShardLifecycleResult>(&answer).expect("an answer is well formed");
         let is_malformed =
-            matches!(answer, Err(LifecycleError::Piece { .. } | LifecycleError::Invalid { .. }));
+            matches!(answer, Err(ShardLifecycleError::Piece { .. } | ShardLifecycleError::Invalid { .. }));
         assert!(!is_malformed, "{answer:?}");
     }
 
@@ -456,11 +456,11 @@ impl World {
 
     /// Goes on with a copy that the destination knows and this driver does not: behind two empty pieces, so
     /// that no piece that was ever handed out for it is taken in any more.
-    fn resume(&mut self, shard: ShardId, copy: CopyToken, next: u64, bytes_max: usize) -> bool {
+    fn resume(&mut self, shard: ShardId, copy: ShardCopyId, next: u64, bytes_max: usize) -> bool {
         let moving = &self.moves[&shard];
         let (epoch, from, to) = (moving.epoch, moving.from, moving.to);
         for number in [next, next + 1] {
-            let step = MoveStep::ImportPiece { copy, number, end: PieceEnd::More, bytes: b"" };
+            let step = MoveStep::ImportPiece { copy, number, end: PieceContinuation::More, bytes: b"" };
             self.propose(to, shard, epoch, step, true);
         }
         let held = self.machines[to].held(shard);
@@ -478,16 +478,16 @@ impl World {
         self.machines[moving.from].shard_copy_end(token);
     }
 
-    fn next_piece(&mut self, shard: ShardId, token: CopyToken, number: u64, bytes_max: usize) {
+    fn next_piece(&mut self, shard: ShardId, token: ShardCopyId, number: u64, bytes_max: usize) {
         let moving = self.moves.get_mut(&shard).expect("it moves");
         let Ok(step) = self.machines[moving.from].shard_copy_next(token, bytes_max) else {
             moving.copy = None;
             return;
         };
         let end = match (step.remaining, step.frozen == Some(moving.epoch)) {
-            (0, true) if bytes_max.is_multiple_of(2) => PieceEnd::Activate,
-            (0, true) => PieceEnd::Last,
-            _ => PieceEnd::More,
+            (0, true) if bytes_max.is_multiple_of(2) => PieceContinuation::Activate,
+            (0, true) => PieceContinuation::Last,
+            _ => PieceContinuation::More,
         };
         moving.copy = Some(Copying { token, number, piece: step.bytes, end, remaining: step.remaining });
     }
@@ -596,7 +596,7 @@ fn moves_arrive() {
         kind: 0,
         key: vec![key],
         value: vec![7; 100],
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     };
     for round in 0..4 {
         world.take(&Event::Write(write(round % 3)));
@@ -620,7 +620,7 @@ fn another_replica_goes_on() {
         kind,
         key: key.to_vec(),
         value: vec![fill; 60],
-        expect: Expect::Any,
+        expect: WritePrecondition::Any,
     };
     let mut world = World::new();
     let put = |world: &mut World, written: Write| {

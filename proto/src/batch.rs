@@ -1,6 +1,6 @@
 //! Many operations in one message: what front ends forward and what the Rust client sends.
 
-use crate::{Answer, Operation, Stamp};
+use crate::{Operation, OperationResult, SessionStamp};
 use bincode::{BorrowDecode, Decode, Encode};
 
 /// How fresh a read must be.
@@ -22,7 +22,7 @@ pub enum Consistency {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Item<'a> {
     /// For writes: the place in the client's session with the key's shard.
-    pub stamp: Option<Stamp>,
+    pub stamp: Option<SessionStamp>,
     /// The operation to carry out.
     pub operation: Operation<'a>,
 }
@@ -44,7 +44,7 @@ pub struct BatchRequest<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct BatchReply<'a> {
     /// One for each item.
-    pub answers: Vec<Answer<'a>>,
+    pub answers: Vec<OperationResult<'a>>,
     /// How far the answering replica was behind the leader, in milliseconds; 0 for linearizable reads.
     pub lag_ms: u64,
 }

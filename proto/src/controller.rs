@@ -1,7 +1,7 @@
 //! The controller's commands and replies, and the shard map that every node follows.
 //!
 //! Operators, nodes and group leaders send [`ControllerCommand`]s, which enter the controller's log; each gets a
-//! [`ControllerAnswer`]. Routers, replicas and operators read a [`ClusterMap`], or the [`ShardMap`] of an epoch. Only append
+//! [`ControllerResult`]. Routers, replicas and operators read a [`ClusterMap`], or the [`ShardMap`] of an epoch. Only append
 //! variants to these enums: their order is stored on disk.
 
 use crate::{Epoch, GroupId, Level, NodeId, ShardId, Space, SpaceChange, SpaceId};
@@ -38,7 +38,7 @@ pub struct NodeSpec {
 
 /// The parameters with which a cluster is bootstrapped.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Birth {
+pub struct BootstrapConfig {
     /// The number of shards, which never changes; at least 1.
     pub shards: u32,
     /// The number of data groups, numbered from 1; at most one per shard.
@@ -51,7 +51,7 @@ pub struct Birth {
 
 /// Which groups to add.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum NewGroups {
+pub enum GroupsToAdd {
     /// This many groups, with the next free ids.
     Count(u32),
     /// These ids. Each must exceed every id ever used, because a node that was down may still hold replicas of an old group.
@@ -90,7 +90,7 @@ pub struct ControllerCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ControllerChange {
     /// Bootstraps the cluster. Repeating it changes nothing; different parameters are rejected.
-    Birth(Birth),
+    Birth(BootstrapConfig),
     /// A node is new, has returned, or has new addresses. A different incarnation means that it lost its disk: its replicas
     /// are void, and it is placed again.
     NodeJoin {
@@ -135,7 +135,7 @@ pub enum ControllerChange {
     /// Adds groups, places their replicas and balances the shards.
     GroupAdd {
         /// The groups.
-        groups: NewGroups,
+        groups: GroupsToAdd,
         /// Their share of shards, relative to the other groups; at least 1.
         weight: u32,
     },
@@ -226,7 +226,7 @@ pub enum ControllerChange {
     /// Bootstraps a cluster whose nodes all support this level.
     BirthAt {
         /// The bootstrap parameters.
-        birth: Birth,
+        birth: BootstrapConfig,
         /// The initial level.
         level: Level,
     },
@@ -434,7 +434,7 @@ pub enum ControllerError {
 pub const UPGRADE_FIRST: &str = "`flotilla upgrade` tells which nodes run an earlier build, and `flotilla upgrade finish` raises the level";
 
 /// The result of one controller command.
-pub type ControllerAnswer = Result<ControllerReply, ControllerError>;
+pub type ControllerResult = Result<ControllerReply, ControllerError>;
 
 /// A node's state in the shard map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -483,7 +483,7 @@ pub struct ClusterSettings {
 
 /// A range of consecutive shards with the same owner and target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ShardRun {
+pub struct ShardRange {
     /// The first of them.
     pub first: ShardId,
     /// The number of shards; at least 1.
@@ -502,12 +502,12 @@ pub struct ShardMap {
     /// How many shards there are.
     pub shards: u32,
     /// All of them, in order and without gaps.
-    pub runs: Vec<ShardRun>,
+    pub runs: Vec<ShardRange>,
 }
 
 impl ShardMap {
     /// The run that holds `shard`; `None` for a shard that is not of this map.
-    pub fn run_of(&self, shard: ShardId) -> Option<&ShardRun> {
+    pub fn run_of(&self, shard: ShardId) -> Option<&ShardRange> {
         let after = self.runs.partition_point(|run| run.first <= shard);
         let run = self.runs.get(after.checked_sub(1)?)?;
         (shard.0 - run.first.0 < run.count).then_some(run)
@@ -570,7 +570,7 @@ pub struct MoveView {
 
 /// A shard that still has to move, although destinations have aborted its moves.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct SetbackView {
+pub struct FailedMoveView {
     /// The shard.
     pub shard: ShardId,
     /// The number of aborted moves.
@@ -593,7 +593,7 @@ pub struct ClusterMap {
     /// The moves that have started, by shard.
     pub moves: Vec<MoveView>,
     /// The shards that failed to move, by shard.
-    pub setbacks: Vec<SetbackView>,
+    pub setbacks: Vec<FailedMoveView>,
     /// The number of data groups at bootstrap, numbered from 1.
     pub groups_at_birth: u32,
 }
@@ -632,7 +632,7 @@ mod tests {
     fn runs_are_found() {
         let run = |first, count, owner| {
             let owner = GroupId(owner);
-            ShardRun { first: ShardId(first), count, owner, target: owner }
+            ShardRange { first: ShardId(first), count, owner, target: owner }
         };
         let map =
             ShardMap { epoch: Epoch(1), shards: 6, runs: vec![run(0, 1, 3), run(1, 3, 1), run(4, 2, 2)] };

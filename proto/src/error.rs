@@ -135,14 +135,14 @@ impl std::error::Error for Code {}
 
 /// Whether a failed request may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Outcome {
+pub enum FailureOutcome {
     /// It had no effect and will have none.
     None,
     /// It may have taken effect, or may still.
     Unknown,
 }
 
-impl Outcome {
+impl FailureOutcome {
     /// The outcome's name in problem documents.
     pub fn name(self) -> &'static str {
         match self {
@@ -159,7 +159,7 @@ pub struct Error {
     /// What went wrong.
     pub code: Code,
     /// Whether it may have taken effect.
-    pub outcome: Outcome,
+    pub outcome: FailureOutcome,
     /// A message for people: lowercase, with values at the end.
     pub message: String,
 }
@@ -167,12 +167,12 @@ pub struct Error {
 impl Error {
     /// An error whose request had no effect.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, outcome: Outcome::None, message: message.into() }
+        Self { code, outcome: FailureOutcome::None, message: message.into() }
     }
 
     /// An error whose request may have taken effect.
     pub fn unknown(code: Code, message: impl Into<String>) -> Self {
-        Self { code, outcome: Outcome::Unknown, message: message.into() }
+        Self { code, outcome: FailureOutcome::Unknown, message: message.into() }
     }
 
     /// Whether the same request, sent again (under the same stamp, if it is a write), may succeed.

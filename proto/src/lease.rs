@@ -24,7 +24,7 @@ impl LeaseId {
 
 /// The action of an [`Operation::Lease`](crate::Operation::Lease).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum LeaseWord {
+pub enum LeaseCommand {
     /// Grants a new lease.
     Grant {
         /// The TTL, in replicated time.
@@ -44,7 +44,7 @@ pub enum LeaseWord {
 
 /// The expiry of a written key, until the next write to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum Stay {
+pub enum KeyExpiry {
     /// The key stays until it is deleted.
     #[default]
     Forever,
@@ -58,7 +58,7 @@ pub enum Stay {
 
 /// A lease that must be alive when a transaction takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct Tie {
+pub struct LeaseDependency {
     /// The lease.
     pub lease: LeaseId,
     /// The shard of a key that is attached to it.

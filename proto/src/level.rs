@@ -55,46 +55,46 @@ bincode::impl_borrow_decode!(Level);
 /// It must be the last part of its message. If it holds only what the first release knows, it encodes to nothing, so the
 /// message is that of the first release. Spaces imply level 2, which covers clusters that had spaces before levels existed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Extension {
+pub struct ControllerStateExtension {
     /// The cluster's level.
     pub level: Level,
     /// All spaces but `default`.
     pub spaces: Spaces,
 }
 
-/// The first byte of an [`Extension`] whose level is higher than its spaces imply. It differs from the first bytes of
+/// The first byte of an [`ControllerStateExtension`] whose level is higher than its spaces imply. It differs from the first bytes of
 /// [`Spaces`].
 const LAYOUT: u8 = 2;
 
-impl Extension {
+impl ControllerStateExtension {
     /// An extension at the level that `spaces` imply.
     pub fn implied(spaces: Spaces) -> Self {
-        Self { level: level_of(&spaces), spaces }
+        Self { level: implied_level(&spaces), spaces }
     }
 }
 
 /// The level that spaces imply.
-fn level_of(spaces: &Spaces) -> Level {
+fn implied_level(spaces: &Spaces) -> Level {
     if *spaces == Spaces::default() { Level::FIRST } else { Level::SPACES }
 }
 
-impl Default for Extension {
+impl Default for ControllerStateExtension {
     fn default() -> Self {
         Self::implied(Spaces::default())
     }
 }
 
-impl Encode for Extension {
+impl Encode for ControllerStateExtension {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         let Self { level, spaces } = self;
-        if *level == level_of(spaces) {
+        if *level == implied_level(spaces) {
             return spaces.encode(encoder);
         }
         (LAYOUT, level, spaces.last, &spaces.live).encode(encoder)
     }
 }
 
-impl<Context> Decode<Context> for Extension {
+impl<Context> Decode<Context> for ControllerStateExtension {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         if decoder.reader().peek_read(1) != Some(&[LAYOUT]) {
             return Spaces::decode(decoder).map(Self::implied);
@@ -106,7 +106,7 @@ impl<Context> Decode<Context> for Extension {
     }
 }
 
-bincode::impl_borrow_decode!(Extension);
+bincode::impl_borrow_decode!(ControllerStateExtension);
 
 #[cfg(test)]
 mod tests {
@@ -118,15 +118,15 @@ mod tests {
     fn golden_extensions() {
         let space = Space { name: "a".into(), access: Access::ReadOnly, ..Space::default() };
         let spaces = Spaces { last: SpaceId(7), live: [(SpaceId(7), space)].into() };
-        let raised = Extension { level: Level::SPACES, spaces: Spaces::default() };
+        let raised = ControllerStateExtension { level: Level::SPACES, spaces: Spaces::default() };
         for (extension, bytes) in [
-            (Extension::default(), vec![]),
-            (Extension::implied(spaces), vec![1, 7, 1, 7, 1, b'a', 0, 0, 0, 1]),
+            (ControllerStateExtension::default(), vec![]),
+            (ControllerStateExtension::implied(spaces), vec![1, 7, 1, 7, 1, b'a', 0, 0, 0, 1]),
             (raised, vec![2, 2, 0, 0]),
         ] {
             let encoded = crate::encode(&extension);
             assert_eq!(encoded[1..], bytes, "{extension:?}");
-            assert_eq!(crate::decode::<Extension>(&encoded), Ok(extension));
+            assert_eq!(crate::decode::<ControllerStateExtension>(&encoded), Ok(extension));
         }
     }
 

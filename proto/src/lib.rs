@@ -1,7 +1,7 @@
 //! The messages, ids and codecs that flotilla's crates share.
 //!
 //! A key belongs to a [`ShardId`] (see [`shard_of`]), a shard to a [`GroupId`], and a group's replicas live on nodes
-//! ([`NodeId`]). A client sends an [`Operation`] and gets an [`Answer`]. Each write carries a [`Stamp`], so that it takes
+//! ([`NodeId`]). A client sends an [`Operation`] and gets an [`OperationResult`]. Each write carries a [`SessionStamp`], so that it takes
 //! effect once however often it is retried.
 //!
 //! ```text
@@ -43,21 +43,25 @@ pub use address::{bare_address, split_address};
 pub use batch::{BatchReply, BatchRequest, Consistency, Item};
 pub use codec::{DecodeError, VERSION, decode, decode_part, encode, encode_into};
 pub use controller::{
-    Birth, ClusterMap, ClusterSettings, ControllerAnswer, ControllerChange, ControllerCommand,
-    ControllerError, ControllerReply, GroupState, GroupView, Incarnation, MembersReport, MoveState, MoveView,
-    NewGroups, NodeSpec, NodeState, NodeView, PlannedMove, SetbackView, ShardMap, ShardRun, UPGRADE_FIRST,
+    BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand, ControllerError,
+    ControllerReply, ControllerResult, FailedMoveView, GroupState, GroupView, GroupsToAdd, Incarnation,
+    MembersReport, MoveState, MoveView, NodeSpec, NodeState, NodeView, PlannedMove, ShardMap, ShardRange,
+    UPGRADE_FIRST,
 };
 pub use empty_body::{EMPTY_BODY_BYTES_MAX, is_empty_body};
-pub use error::{Code, Error, IntoError, Outcome};
+pub use error::{Code, Error, FailureOutcome, IntoError};
 pub use headers::PROGRAM_HEADER;
 pub use ids::{ClientId, Epoch, GroupId, LeaseId, NodeId, Revision, Sequence, ShardId, SpaceId, Version};
-pub use lease::{LEASE_TTL_MS_MAX, LeaseWord, Stay, Tie};
-pub use level::{Extension, Level};
+pub use lease::{KeyExpiry, LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency};
+pub use level::{ControllerStateExtension, Level};
 pub use lifecycle::{
-    CopyToken, LifecycleAnswer, LifecycleError, MoveCommand, MoveStep, PieceEnd, ShardState,
+    MoveCommand, MoveStep, PieceContinuation, ShardCopyId, ShardLifecycleError, ShardLifecycleResult,
+    ShardState,
 };
 pub use limits::Limits;
-pub use operation::{Answer, Command, Expect, Operation, Record, Reply, Stamp, Write};
+pub use operation::{
+    Command, Operation, OperationResult, Record, Reply, SessionStamp, Write, WritePrecondition,
+};
 pub use optimistic::{
     ExtendedReply, RangeCondition, RangeDigest, SCANNED_KEYS_MAX, SequenceClaim, SequencePosition,
     TransactionExtension, numbered_key,
@@ -68,11 +72,27 @@ pub use shard::{
 };
 pub use space::{
     DEFAULT_SPACE, KnownSpaces, SPACE_NAME_BYTES_MAX, SPACES_MAX, Space, SpaceChange, SpaceLimits,
-    SpaceStanding, Spaces, is_space_name,
+    SpaceStatus, Spaces, is_space_name,
 };
-pub use standing::{Standing, Word};
-pub use token::{NoToken, WriteToken};
+pub use standing::{ShardTransactionStatus, TransactionMessage};
+pub use token::{ParseWriteTokenError, WriteToken};
 pub use transaction::{
-    Action, Condition, Effect, Found, Guard, Part, Place, Step, Tally, Test, TransactionId, TransactionReply,
-    TransactionRequest,
+    Condition, ConditionCheck, KeyMutation, KeyPrecondition, QualifiedKeyRef, SequenceAdvance,
+    ShardTransactionPart, TransactionAction, TransactionId, TransactionReadValue, TransactionReply,
+    TransactionRequest, TransactionStep,
+};
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    BootstrapConfig as Birth, ConditionCheck as Test, ControllerResult as ControllerAnswer,
+    ControllerStateExtension as Extension, FailedMoveView as SetbackView, FailureOutcome as Outcome,
+    GroupsToAdd as NewGroups, KeyExpiry as Stay, KeyMutation as Effect, KeyPrecondition as Guard,
+    LeaseCommand as LeaseWord, LeaseDependency as Tie, OperationResult as Answer,
+    ParseWriteTokenError as NoToken, PieceContinuation as PieceEnd, QualifiedKeyRef as Place,
+    SequenceAdvance as Tally, SessionStamp as Stamp, ShardCopyId as CopyToken,
+    ShardLifecycleError as LifecycleError, ShardLifecycleResult as LifecycleAnswer, ShardRange as ShardRun,
+    ShardTransactionPart as Part, ShardTransactionStatus as Standing, SpaceStatus as SpaceStanding,
+    TransactionAction as Action, TransactionMessage as Word, TransactionReadValue as Found,
+    TransactionStep as Step, WritePrecondition as Expect,
 };

@@ -22,9 +22,9 @@ use std::fmt;
 
 /// The id of one attempt to copy a shard to another group. It is never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct CopyToken(pub u64);
+pub struct ShardCopyId(pub u64);
 
-impl fmt::Display for CopyToken {
+impl fmt::Display for ShardCopyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
@@ -43,7 +43,7 @@ pub enum ShardState {
         /// The move.
         epoch: Epoch,
         /// The copy being imported.
-        copy: CopyToken,
+        copy: ShardCopyId,
         /// The number of the piece that comes next.
         next: u64,
         /// Whether the last piece is in.
@@ -144,23 +144,23 @@ pub enum MoveStep<'a> {
         /// The source.
         from: GroupId,
         /// Which copy.
-        copy: CopyToken,
+        copy: ShardCopyId,
     },
     /// Destination: imports a piece of the copy.
     ImportPiece {
         /// Which copy.
-        copy: CopyToken,
+        copy: ShardCopyId,
         /// Which piece of it, from 0 without a gap.
         number: u64,
         /// Whether this is the last piece, produced after the source froze for this move.
-        end: PieceEnd,
+        end: PieceContinuation,
         /// The piece as the source's state machine produced it; empty if nothing was left.
         bytes: &'a [u8],
     },
     /// Destination: serves the shard from now on. Only after the last piece of the copy.
     Activate {
         /// Which copy.
-        copy: CopyToken,
+        copy: ShardCopyId,
     },
     /// Source: stops serving the shard and freezes its contents.
     Freeze {
@@ -181,7 +181,7 @@ pub enum MoveStep<'a> {
 
 /// What follows a piece of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum PieceEnd {
+pub enum PieceContinuation {
     /// Another piece.
     More,
     /// Nothing: this is the last piece. The shard is served after [`MoveStep::Activate`].
@@ -192,7 +192,7 @@ pub enum PieceEnd {
 
 /// Why a move step failed, grouped by what the driver does next. Only [`Piece`](Self::Piece) changes any state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
-pub enum LifecycleError {
+pub enum ShardLifecycleError {
     /// Drop the move: the group knows of its end or of a later move.
     #[error("the move is past, the shard is at {epoch}")]
     Stale {
@@ -212,7 +212,7 @@ pub enum LifecycleError {
     #[error("piece {next} of copy {copy} comes next")]
     Copy {
         /// The copy being imported.
-        copy: CopyToken,
+        copy: ShardCopyId,
         /// The number of the next piece; one past the last if all have arrived.
         next: u64,
     },
@@ -237,4 +237,4 @@ pub enum LifecycleError {
 }
 
 /// The result of every [`Command`](crate::Command) except a write. `Ok` means that the step took effect, now or earlier.
-pub type LifecycleAnswer = Result<(), LifecycleError>;
+pub type ShardLifecycleResult = Result<(), ShardLifecycleError>;

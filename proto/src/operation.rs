@@ -1,14 +1,14 @@
 //! Operations on keys, and their replies.
 
 use crate::{
-    ClientId, Epoch, Error, KnownSpaces, LeaseId, LeaseWord, Level, MoveCommand, Revision, Sequence, ShardId,
-    ShardSet, SpaceId, Standing, Version, Word,
+    ClientId, Epoch, Error, KnownSpaces, LeaseCommand, LeaseId, Level, MoveCommand, Revision, Sequence,
+    ShardId, ShardSet, ShardTransactionStatus, SpaceId, TransactionMessage, Version,
 };
 use bincode::{BorrowDecode, Encode};
 
 /// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, bincode::Decode)]
-pub enum Expect {
+pub enum WritePrecondition {
     /// No condition.
     #[default]
     Any,
@@ -43,7 +43,7 @@ pub enum Operation<'a> {
         /// The new value.
         value: &'a [u8],
         /// The condition.
-        expect: Expect,
+        expect: WritePrecondition,
     },
     /// Adds to the end of a value; an absent key counts as empty.
     Append {
@@ -52,14 +52,14 @@ pub enum Operation<'a> {
         /// The bytes to add.
         value: &'a [u8],
         /// The condition.
-        expect: Expect,
+        expect: WritePrecondition,
     },
     /// Removes a key. An absent key answers [`Code::NotFound`](crate::Code::NotFound).
     Delete {
         /// The key, any bytes.
         key: &'a [u8],
         /// The condition.
-        expect: Expect,
+        expect: WritePrecondition,
     },
     /// Lists keys of one group in byte order.
     Scan {
@@ -80,7 +80,7 @@ pub enum Operation<'a> {
         key: &'a [u8],
         /// Whether it can increase the stored data.
         adds_data: bool,
-        /// An encoded [`Step`](crate::Step).
+        /// An encoded [`TransactionStep`](crate::TransactionStep).
         step: &'a [u8],
     },
     /// Ends a transaction. Only nodes send this.
@@ -90,14 +90,14 @@ pub enum Operation<'a> {
         /// The transaction's id, little-endian.
         transaction: [u8; 16],
         /// The decision or query.
-        word: Word,
+        word: TransactionMessage,
     },
-    /// Runs a lease command. Only nodes send this, except [`LeaseWord::KeepAlive`].
+    /// Runs a lease command. Only nodes send this, except [`LeaseCommand::KeepAlive`].
     Lease {
         /// A key of the shard.
         key: &'a [u8],
         /// The command.
-        word: LeaseWord,
+        word: LeaseCommand,
     },
     /// Expires a shard's due leases and keys. Only nodes send this.
     Expire {
@@ -155,7 +155,7 @@ impl<'a> Operation<'a> {
     pub fn level(&self) -> Level {
         match self {
             Self::Put { expect, .. } | Self::Append { expect, .. } | Self::Delete { expect, .. } => {
-                if matches!(expect, Expect::Exactly { .. }) { Level::SPACES } else { Level::FIRST }
+                if matches!(expect, WritePrecondition::Exactly { .. }) { Level::SPACES } else { Level::FIRST }
             }
             Self::Get { .. } | Self::Scan { .. } => Level::FIRST,
             Self::Transact { .. }
@@ -173,13 +173,13 @@ impl<'a> Operation<'a> {
             Self::Put { .. }
                 | Self::Append { .. }
                 | Self::Transact { adds_data: true, .. }
-                | Self::Lease { word: LeaseWord::Grant { .. }, .. }
+                | Self::Lease { word: LeaseCommand::Grant { .. }, .. }
         )
     }
 
     /// Whether clients may send it, and not only nodes.
     pub fn is_for_callers(&self) -> bool {
-        !self.is_internal() || matches!(self, Self::Lease { word: LeaseWord::KeepAlive(_), .. })
+        !self.is_internal() || matches!(self, Self::Lease { word: LeaseCommand::KeepAlive(_), .. })
     }
 
     /// Whether it acts on a shard's internal records of leases and transactions.
@@ -204,7 +204,7 @@ impl<'a> Operation<'a> {
 /// The session of an [idempotency key](ClientId::is_named) holds just that write. Its sequence is not a counter but a digest
 /// of the request, which detects the same key with a different request, and equals `lowest_open`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, bincode::Decode)]
-pub struct Stamp {
+pub struct SessionStamp {
     /// The session.
     pub client: ClientId,
     /// This write's number.
@@ -216,17 +216,17 @@ pub struct Stamp {
 /// A command in a group's log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Command<'a> {
-    /// A write; answered with an [`Answer`].
+    /// A write; answered with an [`OperationResult`].
     Write(Write<'a>),
     /// Assigns initial shards to this group. It starts to serve those that it never held, and leaves the others unchanged.
-    /// Answered with a [`LifecycleAnswer`](crate::LifecycleAnswer).
+    /// Answered with a [`ShardLifecycleResult`](crate::ShardLifecycleResult).
     Own {
         /// The lease.
         shards: ShardSet,
         /// The epoch of the bootstrap.
         epoch: Epoch,
     },
-    /// A step of a shard's move; answered with a [`LifecycleAnswer`](crate::LifecycleAnswer).
+    /// A step of a shard's move; answered with a [`ShardLifecycleResult`](crate::ShardLifecycleResult).
     Move(MoveCommand<'a>),
     /// A write in a space other than `default`; answered like any write.
     WriteIn {
@@ -235,7 +235,7 @@ pub enum Command<'a> {
         /// The write.
         write: Write<'a>,
     },
-    /// The controller's list of spaces has changed; answered with a [`LifecycleAnswer`](crate::LifecycleAnswer).
+    /// The controller's list of spaces has changed; answered with a [`ShardLifecycleResult`](crate::ShardLifecycleResult).
     /// Each such command, the same again included, also frees a bounded number of keys of dropped spaces.
     Spaces(KnownSpaces),
 }
@@ -246,7 +246,7 @@ pub struct Write<'a> {
     /// The shard of the operation's key.
     pub shard: ShardId,
     /// `None` only if the caller accepts at-least-once semantics.
-    pub stamp: Option<Stamp>,
+    pub stamp: Option<SessionStamp>,
     /// Never a read.
     pub operation: Operation<'a>,
 }
@@ -310,7 +310,7 @@ pub enum Reply<'a> {
     /// `Transact` and `Conclude`: the transaction's status in this shard.
     Transaction {
         /// The status.
-        standing: Standing,
+        standing: ShardTransactionStatus,
         /// The shard's revision by then.
         revision: Revision,
     },
@@ -331,4 +331,4 @@ pub enum Reply<'a> {
 }
 
 /// The result of one operation.
-pub type Answer<'a> = Result<Reply<'a>, Error>;
+pub type OperationResult<'a> = Result<Reply<'a>, Error>;

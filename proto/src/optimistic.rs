@@ -4,7 +4,7 @@
 //! A [`TransactionExtension`] follows a [`TransactionRequest`](crate::TransactionRequest) in the same message, and the answer is an
 //! [`ExtendedReply`]. Both need [`Level::RANGES`](crate::Level::RANGES); an earlier build refuses the message for its stray bytes.
 
-use crate::{Place, Revision, ShardId};
+use crate::{QualifiedKeyRef, Revision, ShardId};
 use bincode::{BorrowDecode, Decode, Encode};
 
 /// The most keys that the scans of one transaction may cover. Every replica walks them when it applies the commit.
@@ -18,14 +18,14 @@ pub struct TransactionExtension<'a> {
     /// Numbers that the transaction takes.
     pub claims: Vec<SequenceClaim<'a>>,
     /// The prefixes of sequences whose positions the reply reports. The node reads them before the transaction.
-    pub sequences: Vec<Place<'a>>,
+    pub sequences: Vec<QualifiedKeyRef<'a>>,
 }
 
 /// The condition that no key of a range was created, changed or deleted since a scan.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct RangeCondition<'a> {
     /// The space, and the prefix of the keys.
-    pub prefix: Place<'a>,
+    pub prefix: QualifiedKeyRef<'a>,
     /// The lower bound, inclusive.
     pub start: &'a [u8],
     /// The upper bound, inclusive; `None` for the end of the prefix.
@@ -61,7 +61,7 @@ impl RangeDigest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct SequenceClaim<'a> {
     /// The space, and the prefix of the sequence.
-    pub prefix: Place<'a>,
+    pub prefix: QualifiedKeyRef<'a>,
     /// [`SequencePosition::last`], as the client read it.
     pub last: u64,
     /// The highest number that the transaction takes; above `last`.
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn golden_extension() {
         assert_eq!(digest(&[("a", 1)]), RangeDigest { keys: 1, sum: 0x5f29_c2aa_dd9b_8527 });
-        let prefix = Place { space: None, key: b"p" };
+        let prefix = QualifiedKeyRef { space: None, key: b"p" };
         let digests = vec![(ShardId(3), RangeDigest { keys: 2, sum: 7 })];
         let extension = TransactionExtension {
             ranges: vec![RangeCondition { prefix, start: b"s", last: Some(b"t"), digests }],

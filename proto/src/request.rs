@@ -5,7 +5,7 @@
 //!   service in a node ── Request ─────────────────────────────────────────────────▶ permissions ──▶ Service::send
 //! ```
 //!
-//! A new operation is a variant of [`Operation`] with its arm in [`Request::for_each_need`]; the compiler then asks for its effect in
+//! A new operation is a variant of [`Operation`] with its arm in [`Request::for_each_permission`]; the compiler then asks for its effect in
 //! the node and its encoding in the client. These values never go on the wire as they are, so they need no cluster level.
 
 mod cluster;
@@ -15,15 +15,17 @@ mod transaction;
 mod watch;
 
 pub use cluster::{Cluster, Group, Node};
-pub use item::{Answers, BatchAnswer, IdempotencyKey, Items, LeaseView};
-pub use need::{KeyAccess, LeaseClaim, Need};
+pub use item::{BatchResults, EncodedBatchReply, IdempotencyKey, LeaseView, OperationBatch};
+pub use need::{KeyAccess, LeaseAccess, RequiredPermission};
 pub use transaction::{
-    KeyAction, KeyFound, KeyPlace, KeyTest, NumberClaim, ScannedRange, Transacted, Transaction,
-    TransactionReliance,
+    KeyAction, KeyCondition, KeyReadResult, NumberClaim, QualifiedKey, ScannedRange, Transaction,
+    TransactionDependencies, TransactionResult,
 };
-pub use watch::{Changes, FreshnessCheck, KeyChange, Told, Watch, WatchRequest, Watched};
+pub use watch::{
+    FreshnessCheck, KeyChange, Watch, WatchNotification, WatchPollResult, WatchRequest, WatchTarget,
+};
 
-use crate::{Code, Error, ExtendedReply, LeaseId, Revision, SpaceId, Stay, Version, WriteToken, trace};
+use crate::{Code, Error, ExtendedReply, KeyExpiry, LeaseId, Revision, SpaceId, Version, WriteToken, trace};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use std::time::Instant;
@@ -41,7 +43,7 @@ pub struct Request<'a> {
     /// The id in the replies, logs and traces of every node that the request touches.
     pub request_id: u128,
     /// The trace that the request is a part of.
-    pub trace: Option<trace::Context>,
+    pub trace: Option<trace::TraceContext>,
     /// The operation.
     pub operation: Operation,
 }
@@ -58,11 +60,11 @@ pub enum Operation {
         after: Vec<WriteToken>,
     },
     /// Executes the items of a caller without sessions: [`Reply::Items`].
-    Items(Items),
-    /// Executes a transaction: [`Reply::Transaction`], or [`Reply::Extended`] if it has a [`TransactionReliance`].
+    Items(OperationBatch),
+    /// Executes a transaction: [`Reply::Transaction`], or [`Reply::Extended`] if it has a [`TransactionDependencies`].
     Transaction(Transaction),
     /// Grants, renews, reads or revokes a lease: [`Reply::Lease`]; `not_found` if the lease has ended.
-    Lease(LeaseAsk),
+    Lease(LeaseRequest),
     /// Lists the keys that are attached to a lease: [`Reply::Keys`].
     LeaseKeys {
         /// The lease.
@@ -75,7 +77,7 @@ pub enum Operation {
         /// A put, an append or a delete.
         write: item::Operation,
         /// The leases that it involves.
-        terms: LeaseTerms,
+        terms: WriteLeaseOptions,
     },
     /// Writes a value under a prefix and the next number of its sequence: [`Reply::Numbered`].
     PutNext {
@@ -84,7 +86,7 @@ pub enum Operation {
         /// The value.
         value: Bytes,
         /// The leases that it involves.
-        terms: LeaseTerms,
+        terms: WriteLeaseOptions,
     },
     /// Forgets the last number of a sequence, which then continues after its highest key: [`Reply::Done`].
     ForgetSequence {
@@ -123,35 +125,50 @@ impl<'a> Request<'a> {
     ///
     /// # Errors
     /// The first error of `check`.
-    pub fn for_each_need(&self, mut check: impl FnMut(Need<'_>) -> Result<(), Error>) -> Result<(), Error> {
+    pub fn for_each_permission(
+        &self,
+        mut check: impl FnMut(RequiredPermission<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let key = |key| KeyAccess::key(self.space, key);
         let prefix = |prefix| KeyAccess::prefix(self.space, prefix);
         match &self.operation {
-            Operation::Batch { message, .. } => check(Need::Batch(message)),
-            Operation::Items(Items { operations, .. }) => operations
-                .iter()
-                .try_for_each(|item| check(Need::of_item(self.space, &item.wire(), Stay::Forever))),
-            Operation::Transaction(transaction) => transaction.needs(self.space).try_for_each(check),
-            Operation::Lease(LeaseAsk::Grant { near, .. }) => check(Need::NewLease { near: near.as_deref() }),
-            Operation::Lease(LeaseAsk::Look(lease)) => check(Need::Lease(*lease, LeaseClaim::Read)),
-            Operation::Lease(LeaseAsk::KeepAlive(lease)) => check(Need::Lease(*lease, LeaseClaim::Use)),
-            Operation::Lease(LeaseAsk::Revoke(lease)) => check(Need::Lease(*lease, LeaseClaim::Revoke)),
+            Operation::Batch { message, .. } => check(RequiredPermission::Batch(message)),
+            Operation::Items(OperationBatch { operations, .. }) => operations.iter().try_for_each(|item| {
+                check(RequiredPermission::for_operation(self.space, &item.to_wire(), KeyExpiry::Forever))
+            }),
+            Operation::Transaction(transaction) => {
+                transaction.required_permissions(self.space).try_for_each(check)
+            }
+            Operation::Lease(LeaseRequest::Grant { near, .. }) => {
+                check(RequiredPermission::NewLease { near: near.as_deref() })
+            }
+            Operation::Lease(LeaseRequest::Look(lease)) => {
+                check(RequiredPermission::Lease(*lease, LeaseAccess::Read))
+            }
+            Operation::Lease(LeaseRequest::KeepAlive(lease)) => {
+                check(RequiredPermission::Lease(*lease, LeaseAccess::Use))
+            }
+            Operation::Lease(LeaseRequest::Revoke(lease)) => {
+                check(RequiredPermission::Lease(*lease, LeaseAccess::Revoke))
+            }
             Operation::LeasedWrite { write, terms } => {
-                check(Need::of_item(self.space, &write.wire(), terms.stay))
+                check(RequiredPermission::for_operation(self.space, &write.to_wire(), terms.stay))
             }
             Operation::PutNext { prefix: of, terms, .. } => check(prefix(of).write("put next", terms.stay)),
             Operation::ForgetSequence { prefix: of } => {
-                check(prefix(of).write("forget the last number of", Stay::Forever))
+                check(prefix(of).write("forget the last number of", KeyExpiry::Forever))
             }
             Operation::RaiseSequence { prefix: of, .. } => {
-                check(prefix(of).write("raise the last number of", Stay::Forever))
+                check(prefix(of).write("raise the last number of", KeyExpiry::Forever))
             }
-            Operation::Watch(WatchRequest { watched: Watched::Prefix(of), .. }) => check(prefix(of).read()),
-            Operation::Watch(WatchRequest { watched: Watched::Key(of), .. })
+            Operation::Watch(WatchRequest { watched: WatchTarget::Prefix(of), .. }) => {
+                check(prefix(of).read())
+            }
+            Operation::Watch(WatchRequest { watched: WatchTarget::Key(of), .. })
             | Operation::LastChange { key: of } => check(key(of).read()),
             Operation::Cluster => Ok(()),
-            Operation::Backup(_) => check(Need::Backup),
-            Operation::LeaseKeys { .. } | Operation::ResolveSpace => check(Need::Internal),
+            Operation::Backup(_) => check(RequiredPermission::Backup),
+            Operation::LeaseKeys { .. } | Operation::ResolveSpace => check(RequiredPermission::Internal),
         }
     }
 }
@@ -180,25 +197,25 @@ macro_rules! replies {
 
 replies! {
     /// The encoded answers to a batch.
-    Batch(BatchAnswer),
+    Batch(EncodedBatchReply),
     /// One answer for each item.
-    Items(Answers),
+    Items(BatchResults),
     /// The result of a single write.
     Item(item::Reply),
     /// The result of a transaction.
-    Transaction(Transacted),
+    Transaction(TransactionResult),
     /// The result of a transaction that relies on scans or sequences.
     Extended(ExtendedReply),
     /// The state of a lease.
     Lease(LeaseView),
     /// Keys, with the names of their spaces.
-    Keys(Vec<KeyPlace<String>>),
+    Keys(Vec<QualifiedKey<String>>),
     /// The key that was created in a sequence.
-    Numbered(KeyNumbered),
+    Numbered(SequencedKey),
     /// A number of a sequence.
     Number(u64),
     /// The result of a long poll.
-    Changes(Changes),
+    Changes(WatchPollResult),
     /// An open watch.
     Watch(Box<dyn Watch>),
     /// The record of a key's last change.
@@ -215,7 +232,7 @@ replies! {
 
 /// An operation on a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LeaseAsk {
+pub enum LeaseRequest {
     /// Grants a new lease.
     Grant {
         /// The TTL.
@@ -233,16 +250,16 @@ pub enum LeaseAsk {
 
 /// The lease options of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeaseTerms {
+pub struct WriteLeaseOptions {
     /// The write takes effect only while this lease is alive.
     pub demands: Option<LeaseId>,
     /// The key's expiry.
-    pub stay: Stay,
+    pub stay: KeyExpiry,
 }
 
 /// The key that was written under the next number of a sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyNumbered {
+pub struct SequencedKey {
     /// The whole key.
     pub key: Bytes,
     /// The number, from 1.

@@ -65,7 +65,7 @@ pub struct ShardSet {
 impl ShardSet {
     /// Adds `shard`; says whether it is new.
     pub fn insert(&mut self, shard: ShardId) -> bool {
-        let (word, bit) = place(shard);
+        let (word, bit) = bit_position(shard);
         if word >= self.words.len() {
             self.words.resize(word + 1, 0);
         }
@@ -76,7 +76,7 @@ impl ShardSet {
 
     /// Whether `shard` is in it.
     pub fn contains(&self, shard: ShardId) -> bool {
-        let (word, bit) = place(shard);
+        let (word, bit) = bit_position(shard);
         self.words.get(word).is_some_and(|word| word & bit != 0)
     }
 
@@ -107,7 +107,7 @@ impl FromIterator<ShardId> for ShardSet {
 }
 
 /// A shard's word in a set, and its bit there.
-fn place(shard: ShardId) -> (usize, u64) {
+fn bit_position(shard: ShardId) -> (usize, u64) {
     ((shard.0 / u64::BITS) as usize, 1 << (shard.0 % u64::BITS))
 }
 

@@ -74,7 +74,7 @@ impl SpaceChange {
 
 /// The status of a space according to a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SpaceStanding {
+pub enum SpaceStatus {
     /// It exists.
     Live,
     /// It was dropped, permanently.
@@ -123,8 +123,8 @@ bincode::impl_borrow_decode!(Spaces);
 
 impl Spaces {
     /// The status of `space` according to this list.
-    pub fn standing(&self, space: SpaceId) -> SpaceStanding {
-        standing(space, self.last, self.live.contains_key(&space))
+    pub fn standing(&self, space: SpaceId) -> SpaceStatus {
+        space_status(space, self.last, self.live.contains_key(&space))
     }
 
     /// The space of that name, unless it is `default` or there is none.
@@ -149,27 +149,27 @@ pub struct KnownSpaces {
 
 impl KnownSpaces {
     /// The status of `space` according to this list.
-    pub fn standing(&self, space: SpaceId) -> SpaceStanding {
-        standing(space, self.last, self.live.contains(&space))
+    pub fn standing(&self, space: SpaceId) -> SpaceStatus {
+        space_status(space, self.last, self.live.contains(&space))
     }
 
     /// Merges another list. Order does not matter: a space that either list knows as dropped stays dropped.
     pub fn merge(&mut self, other: &Self) {
         let is_dropped = |space: &SpaceId| {
-            [&*self, other].iter().any(|known| known.standing(*space) == SpaceStanding::Dropped)
+            [&*self, other].iter().any(|known| known.standing(*space) == SpaceStatus::Dropped)
         };
         let live = self.live.union(&other.live).filter(|space| !is_dropped(space)).copied().collect();
         *self = Self { last: self.last.max(other.last), live };
     }
 }
 
-fn standing(space: SpaceId, last: SpaceId, lives: bool) -> SpaceStanding {
+fn space_status(space: SpaceId, last: SpaceId, lives: bool) -> SpaceStatus {
     if lives || space == SpaceId::DEFAULT {
-        SpaceStanding::Live
+        SpaceStatus::Live
     } else if space <= last {
-        SpaceStanding::Dropped
+        SpaceStatus::Dropped
     } else {
-        SpaceStanding::Unheard
+        SpaceStatus::Unheard
     }
 }
 
@@ -205,7 +205,7 @@ mod tests {
     fn spaces_stand_as_the_list_says() {
         let list = known(3, &[1, 3]);
         let of = |space| list.standing(SpaceId(space));
-        assert_eq!([of(0), of(1), of(3)], [SpaceStanding::Live; 3]);
-        assert_eq!((of(2), of(4)), (SpaceStanding::Dropped, SpaceStanding::Unheard));
+        assert_eq!([of(0), of(1), of(3)], [SpaceStatus::Live; 3]);
+        assert_eq!((of(2), of(4)), (SpaceStatus::Dropped, SpaceStatus::Unheard));
     }
 }

@@ -15,7 +15,7 @@ pub struct WriteToken {
 
 /// The text is not a valid [`WriteToken`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoToken;
+pub struct ParseWriteTokenError;
 
 impl fmt::Display for WriteToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -24,12 +24,12 @@ impl fmt::Display for WriteToken {
 }
 
 impl FromStr for WriteToken {
-    type Err = NoToken;
+    type Err = ParseWriteTokenError;
 
-    fn from_str(text: &str) -> Result<Self, NoToken> {
-        let (shard, revision) = text.split_once('-').ok_or(NoToken)?;
-        let shard = ShardId(shard.parse().map_err(|_| NoToken)?);
-        let revision = Revision(revision.parse().map_err(|_| NoToken)?);
+    fn from_str(text: &str) -> Result<Self, ParseWriteTokenError> {
+        let (shard, revision) = text.split_once('-').ok_or(ParseWriteTokenError)?;
+        let shard = ShardId(shard.parse().map_err(|_| ParseWriteTokenError)?);
+        let revision = Revision(revision.parse().map_err(|_| ParseWriteTokenError)?);
         Ok(Self { shard, revision })
     }
 }
@@ -43,7 +43,7 @@ mod tests {
         let token = WriteToken { shard: ShardId(7), revision: Revision(41) };
         assert_eq!((token.to_string().as_str(), "7-41".parse()), ("7-41", Ok(token)));
         for bad in ["", "7", "7-", "-7", "a-1", "7-1-2", "7:1", " 7-1", "7-18446744073709551616"] {
-            assert_eq!(bad.parse::<WriteToken>(), Err(NoToken), "{bad}");
+            assert_eq!(bad.parse::<WriteToken>(), Err(ParseWriteTokenError), "{bad}");
         }
     }
 }

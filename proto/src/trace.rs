@@ -2,7 +2,7 @@
 
 mod state;
 
-pub use state::State;
+pub use state::TraceState;
 
 use std::fmt;
 use std::num::{NonZeroU64, NonZeroU128};
@@ -38,7 +38,7 @@ pub struct SpanId(pub NonZeroU64);
 /// # Ok::<(), proto::trace::NoContext>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Context {
+pub struct TraceContext {
     /// The trace.
     pub trace: TraceId,
     /// The calling span.
@@ -46,18 +46,18 @@ pub struct Context {
     /// Whether the trace is exported to a collector.
     pub is_sampled: bool,
     /// The `tracestate`, propagated unchanged.
-    pub state: State,
+    pub state: TraceState,
 }
 
 /// The text is not a valid `traceparent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a trace's context looks like 00-<32 digits>-<16 digits>-01, in lowercase hexadecimal")]
-pub struct NoContext;
+pub struct ParseTraceContextError;
 
-impl Context {
+impl TraceContext {
     /// Parses the context from a request's headers; `header` yields all values of one header in order. Returns `None` if
     /// `traceparent` is missing, repeated or invalid, so a new trace starts.
-    pub fn read<'h, V>(header: impl Fn(&'static str) -> V) -> Option<Self>
+    pub fn from_headers<'h, V>(header: impl Fn(&'static str) -> V) -> Option<Self>
     where
         V: Iterator<Item = &'h [u8]>,
     {
@@ -65,26 +65,30 @@ impl Context {
         let (Some(parent), None) = (parents.next(), parents.next()) else { return None };
         let context = parse(parent)?;
         // An unsampled trace has no state worth propagating.
-        let state = if context.is_sampled { State::read(header(TRACESTATE)) } else { State::default() };
+        let state = if context.is_sampled {
+            TraceState::from_headers(header(TRACESTATE))
+        } else {
+            TraceState::default()
+        };
         Some(Self { state, ..context })
     }
 
     /// Sets the state from a `tracestate` header. An invalid header is dropped.
     #[must_use]
     pub fn with_state(self, tracestate: &str) -> Self {
-        Self { state: State::read([tracestate.as_bytes()].into_iter()), ..self }
+        Self { state: TraceState::from_headers([tracestate.as_bytes()].into_iter()), ..self }
     }
 }
 
-impl FromStr for Context {
-    type Err = NoContext;
+impl FromStr for TraceContext {
+    type Err = ParseTraceContextError;
 
-    fn from_str(text: &str) -> Result<Self, NoContext> {
-        parse(text.as_bytes()).ok_or(NoContext)
+    fn from_str(text: &str) -> Result<Self, ParseTraceContextError> {
+        parse(text.as_bytes()).ok_or(ParseTraceContextError)
     }
 }
 
-impl fmt::Display for Context {
+impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "00-{}-{}-{:02x}", self.trace, self.span, u8::from(self.is_sampled))
     }
@@ -103,28 +107,28 @@ impl fmt::Display for SpanId {
 }
 
 /// Later versions start with the same fields and may continue after another dash. Version ff is invalid.
-fn parse(text: &[u8]) -> Option<Context> {
+fn parse(text: &[u8]) -> Option<TraceContext> {
     let (text, more) = text.trim_ascii().split_at_checked(TEXT_BYTES)?;
-    let is_whole = match number(&text[..2])? {
+    let is_whole = match parse_hex(&text[..2])? {
         0 => more.is_empty(),
         0xff => false,
         _ => more.first().is_none_or(|byte| *byte == b'-'),
     };
     let has_dashes = [2, 35, 52].into_iter().all(|at| text[at] == b'-');
-    let trace = NonZeroU128::new(number(&text[3..35])?)?;
-    let span = NonZeroU64::new(u64::try_from(number(&text[36..52])?).ok()?)?;
-    let flags = u8::try_from(number(&text[53..55])?).ok()?;
-    let context = Context {
+    let trace = NonZeroU128::new(parse_hex(&text[3..35])?)?;
+    let span = NonZeroU64::new(u64::try_from(parse_hex(&text[36..52])?).ok()?)?;
+    let flags = u8::try_from(parse_hex(&text[53..55])?).ok()?;
+    let context = TraceContext {
         trace: TraceId(trace),
         span: SpanId(span),
         is_sampled: flags & SAMPLED != 0,
-        state: State::default(),
+        state: TraceState::default(),
     };
     (is_whole && has_dashes).then_some(context)
 }
 
 /// Lowercase hexadecimal digits, 32 at most.
-fn number(digits: &[u8]) -> Option<u128> {
+fn parse_hex(digits: &[u8]) -> Option<u128> {
     let digit = |number: u128, byte: &u8| {
         let digit = match byte {
             b'0'..=b'9' => byte - b'0',
@@ -147,13 +151,13 @@ mod tests {
     #[test]
     fn contexts_go_round() {
         for text in [GOOD, &GOOD.replace("-01", "-00")] {
-            let context: Context = text.parse().unwrap();
+            let context: TraceContext = text.parse().unwrap();
             assert_eq!((context.to_string().as_str(), context.is_sampled), (text, text.ends_with('1')));
         }
-        let known: Context = GOOD.parse().unwrap();
+        let known: TraceContext = GOOD.parse().unwrap();
         for (flags, is_sampled) in [("ff", true), ("03", true), ("02", false), ("fe", false)] {
-            let context: Context = GOOD.replace("-01", &format!("-{flags}")).parse().unwrap();
-            assert_eq!(context, Context { is_sampled, ..known.clone() }, "{flags}");
+            let context: TraceContext = GOOD.replace("-01", &format!("-{flags}")).parse().unwrap();
+            assert_eq!(context, TraceContext { is_sampled, ..known.clone() }, "{flags}");
         }
         assert_eq!(format!(" {GOOD}\t").parse(), Ok(known));
     }
@@ -161,14 +165,14 @@ mod tests {
     /// Later versions are read by their first parts, whatever follows behind a dash.
     #[test]
     fn later_versions_are_read() {
-        let known: Context = GOOD.parse().unwrap();
+        let known: TraceContext = GOOD.parse().unwrap();
         for (version, more) in [("01", ""), ("cc", "-"), ("fe", "-what-the-future-will-be-like")] {
             let text = format!("{version}{}{more}", &GOOD[2..]);
             assert_eq!(text.parse().as_ref(), Ok(&known), "{text}");
         }
         for (version, more) in [("ff", ""), ("01", "."), ("01", "0"), ("00", "-"), ("00", "-00")] {
             let text = format!("{version}{}{more}", &GOOD[2..]);
-            assert_eq!(text.parse::<Context>(), Err(NoContext), "{text}");
+            assert_eq!(text.parse::<TraceContext>(), Err(ParseTraceContextError), "{text}");
         }
     }
 
@@ -191,7 +195,7 @@ mod tests {
             &zeros(3, 35),
             &zeros(36, 52),
         ] {
-            assert_eq!(bad.parse::<Context>(), Err(NoContext), "{bad}");
+            assert_eq!(bad.parse::<TraceContext>(), Err(ParseTraceContextError), "{bad}");
         }
     }
 
@@ -199,12 +203,12 @@ mod tests {
     #[test]
     fn headers_are_read() {
         let read = |parents: &[&'static str], states: &[&'static str]| {
-            Context::read(|name| {
+            TraceContext::from_headers(|name| {
                 let values = if name == TRACEPARENT { parents } else { states };
                 values.iter().map(|value| value.as_bytes())
             })
         };
-        let known: Context = GOOD.parse().unwrap();
+        let known: TraceContext = GOOD.parse().unwrap();
         assert_eq!(read(&[GOOD], &[]), Some(known.clone()));
         assert_eq!(read(&[GOOD], &["a=1", "b=2"]), Some(known.clone().with_state("a=1,b=2")));
         assert_eq!(read(&[GOOD], &["a=1", "B"]), Some(known));

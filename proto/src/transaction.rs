@@ -12,7 +12,7 @@
 //! others have it, and aborts any unknown transaction that it is asked about. Any node can therefore finish a transaction
 //! that its coordinator abandoned.
 
-use crate::{Expect, LeaseId, Revision, ShardId, SpaceId, Stay, Tie, Version};
+use crate::{KeyExpiry, LeaseDependency, LeaseId, Revision, ShardId, SpaceId, Version, WritePrecondition};
 use bincode::{BorrowDecode, Decode, Encode};
 use std::fmt;
 
@@ -38,14 +38,14 @@ pub struct TransactionRequest<'a> {
     /// The preconditions.
     pub conditions: Vec<Condition<'a>>,
     /// The actions to execute if all conditions hold.
-    pub then: Vec<Action<'a>>,
+    pub then: Vec<TransactionAction<'a>>,
     /// The actions to execute if a condition fails.
-    pub otherwise: Vec<Action<'a>>,
+    pub otherwise: Vec<TransactionAction<'a>>,
 }
 
 /// A key with its space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct Place<'a> {
+pub struct QualifiedKeyRef<'a> {
     /// The name of the key's space; none for that of the request.
     pub space: Option<&'a str>,
     /// The key, any bytes.
@@ -56,29 +56,29 @@ pub struct Place<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Condition<'a> {
     /// The key.
-    pub place: Place<'a>,
+    pub place: QualifiedKeyRef<'a>,
     /// The check.
-    pub test: Test<'a>,
+    pub test: ConditionCheck<'a>,
 }
 
 /// See [`Condition`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum Test<'a> {
+pub enum ConditionCheck<'a> {
     /// It exists or not, or is at a version.
-    Is(Expect),
+    Is(WritePrecondition),
     /// It has this value.
     Holds(&'a [u8]),
 }
 
 /// One action of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum Action<'a> {
+pub enum TransactionAction<'a> {
     /// Reads a value, as it was before the transaction.
-    Get(Place<'a>),
+    Get(QualifiedKeyRef<'a>),
     /// Creates or replaces a value and sets the key's expiry.
-    Put(Place<'a>, &'a [u8], Stay),
+    Put(QualifiedKeyRef<'a>, &'a [u8], KeyExpiry),
     /// Removes a key, where it exists.
-    Delete(Place<'a>),
+    Delete(QualifiedKeyRef<'a>),
 }
 
 /// The result of a transaction.
@@ -87,12 +87,12 @@ pub struct TransactionReply<'a> {
     /// Whether all conditions held.
     pub held: bool,
     /// The value that each executed action read, in order.
-    pub results: Vec<Option<Found<'a>>>,
+    pub results: Vec<Option<TransactionReadValue<'a>>>,
 }
 
 /// What a transaction read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct Found<'a> {
+pub struct TransactionReadValue<'a> {
     /// The bytes.
     pub value: &'a [u8],
     /// The key's version.
@@ -103,18 +103,18 @@ pub struct Found<'a> {
 
 /// A precondition on a key that must hold until the transaction takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct Guard<'a> {
+pub struct KeyPrecondition<'a> {
     /// The key's space.
     pub space: SpaceId,
     /// The key.
     pub key: &'a [u8],
     /// The required state.
-    pub expect: Expect,
+    pub expect: WritePrecondition,
 }
 
 /// A transaction's write to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct Effect<'a> {
+pub struct KeyMutation<'a> {
     /// The key's space.
     pub space: SpaceId,
     /// The key.
@@ -122,25 +122,25 @@ pub struct Effect<'a> {
     /// Its value from then on; `None` where it is removed.
     pub value: Option<&'a [u8]>,
     /// The key's expiry.
-    pub stay: Stay,
+    pub stay: KeyExpiry,
 }
 
 /// A transaction's preconditions and writes in one shard. No key is written twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct Part<'a> {
+pub struct ShardTransactionPart<'a> {
     /// The preconditions.
-    pub guards: Vec<Guard<'a>>,
+    pub guards: Vec<KeyPrecondition<'a>>,
     /// The writes.
-    pub effects: Vec<Effect<'a>>,
+    pub effects: Vec<KeyMutation<'a>>,
     /// Leases of this shard.
-    pub ties: Vec<Tie>,
+    pub ties: Vec<LeaseDependency>,
     /// Sequences of this shard.
-    pub tallies: Vec<Tally<'a>>,
+    pub tallies: Vec<SequenceAdvance<'a>>,
 }
 
 /// A number of a sequence that a transaction takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct Tally<'a> {
+pub struct SequenceAdvance<'a> {
     /// The sequence's space.
     pub space: SpaceId,
     /// The prefix of its keys.
@@ -153,13 +153,13 @@ pub struct Tally<'a> {
 
 /// What an [`Operation::Transact`](crate::Operation::Transact) asks of its shard.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum Step<'a> {
+pub enum TransactionStep<'a> {
     /// Applies the part if all guards hold. This is the transaction's commit point.
     Commit {
         /// The transaction's id.
         transaction: TransactionId,
         /// This shard's part.
-        part: Part<'a>,
+        part: ShardTransactionPart<'a>,
         /// The other shards that take part: all of them have prepared.
         others: Vec<ShardId>,
     },
@@ -168,23 +168,23 @@ pub enum Step<'a> {
         /// The transaction's id.
         transaction: TransactionId,
         /// This shard's part.
-        part: Part<'a>,
+        part: ShardTransactionPart<'a>,
         /// The shard that decides.
         decider: ShardId,
     },
     /// Applies the parts of several shards if all their guards hold. If the group does not serve all these shards, nothing
-    /// is done and the transaction is [aborted](crate::Standing::CalledOff).
+    /// is done and the transaction is [aborted](crate::ShardTransactionStatus::CalledOff).
     CommitTogether {
         /// This shard's part.
-        part: Part<'a>,
+        part: ShardTransactionPart<'a>,
         /// Those of the others.
-        others: Vec<(ShardId, Part<'a>)>,
+        others: Vec<(ShardId, ShardTransactionPart<'a>)>,
     },
 }
 
-impl<'a> Step<'a> {
+impl<'a> TransactionStep<'a> {
     /// The shard's part.
-    pub fn part(&self) -> &Part<'a> {
+    pub fn part(&self) -> &ShardTransactionPart<'a> {
         match self {
             Self::Commit { part, .. } | Self::Prepare { part, .. } | Self::CommitTogether { part, .. } => {
                 part
@@ -193,7 +193,7 @@ impl<'a> Step<'a> {
     }
 
     /// The parts of other shards that are applied with it.
-    pub fn parts_elsewhere(&self) -> &[(ShardId, Part<'a>)] {
+    pub fn parts_elsewhere(&self) -> &[(ShardId, ShardTransactionPart<'a>)] {
         match self {
             Self::Commit { .. } | Self::Prepare { .. } => &[],
             Self::CommitTogether { others, .. } => others,

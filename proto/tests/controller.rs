@@ -1,11 +1,11 @@
 //! The bytes of the controller's messages: they are on disks and on the wire.
 
 use proto::{
-    Access, Birth, ClusterMap, ClusterSettings, ControllerAnswer, ControllerChange, ControllerCommand,
-    ControllerError, ControllerReply, Epoch, GroupId, GroupState, GroupView, Incarnation, Level,
-    MembersReport, MoveState, MoveView, NewGroups, NodeId, NodeSpec, NodeState, NodeView, PlannedMove,
-    SetbackView, ShardId, ShardMap, ShardRun, Space, SpaceChange, SpaceId, SpaceLimits, Spaces, decode,
-    encode,
+    Access, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
+    ControllerError, ControllerReply, ControllerResult, Epoch, FailedMoveView, GroupId, GroupState,
+    GroupView, GroupsToAdd, Incarnation, Level, MembersReport, MoveState, MoveView, NodeId, NodeSpec,
+    NodeState, NodeView, PlannedMove, ShardId, ShardMap, ShardRange, Space, SpaceChange, SpaceId,
+    SpaceLimits, Spaces, decode, encode,
 };
 use std::collections::BTreeMap;
 
@@ -53,10 +53,10 @@ fn golden_changes() {
         bytes_max: Some(None),
         value_bytes_max: None,
     };
-    let born = Birth { shards: 4, groups: 3, replicas: 2, nodes: BTreeMap::new() };
+    let born = BootstrapConfig { shards: 4, groups: 3, replicas: 2, nodes: BTreeMap::new() };
     let golden: [(Change, Vec<u8>); 28] = [
         (
-            Change::Birth(Birth { shards: 4, groups: 3, replicas: 2, nodes }),
+            Change::Birth(BootstrapConfig { shards: 4, groups: 3, replicas: 2, nodes }),
             [b"\x00\x04\x03\x02\x01\x07", SPEC].concat(),
         ),
         (Change::NodeJoin { node: NODE, spec: spec() }, [b"\x01\x07", SPEC].concat()),
@@ -65,9 +65,9 @@ fn golden_changes() {
         (Change::NodeRemove { node: NODE }, b"\x04\x07".into()),
         (Change::NodeDead { node: NODE, incarnation, judged }, b"\x05\x07\x03\x05".into()),
         (Change::NodeAlive { node: NODE, incarnation, judged }, b"\x06\x07\x03\x05".into()),
-        (Change::GroupAdd { groups: NewGroups::Count(2), weight: 1 }, b"\x07\x00\x02\x01".into()),
+        (Change::GroupAdd { groups: GroupsToAdd::Count(2), weight: 1 }, b"\x07\x00\x02\x01".into()),
         (
-            Change::GroupAdd { groups: NewGroups::Ids([GROUP].into()), weight: 1 },
+            Change::GroupAdd { groups: GroupsToAdd::Ids([GROUP].into()), weight: 1 },
             b"\x07\x01\x01\x08\x01".into(),
         ),
         (Change::GroupRemove { group: GROUP }, b"\x08\x08".into()),
@@ -109,7 +109,7 @@ fn golden_answers() {
     use ControllerError as Error;
     let why = || "w".to_owned();
     let (level, needed) = (Level::FIRST, Level::SPACES);
-    let golden: [(ControllerAnswer, &[u8]); 27] = [
+    let golden: [(ControllerResult, &[u8]); 27] = [
         (Ok(ControllerReply::Done { epoch: Epoch(3) }), b"\x00\x00\x03"),
         (Ok(ControllerReply::GroupsAdded { epoch: Epoch(3), groups: vec![GROUP] }), b"\x00\x01\x03\x01\x08"),
         (Err(Error::EpochMismatch { current: Epoch(3) }), b"\x01\x00\x03"),
@@ -141,7 +141,7 @@ fn golden_answers() {
     for (answer, bytes) in golden {
         let want = [b"\x01", bytes].concat();
         assert_eq!(encode(&answer), want, "{answer:?}");
-        assert_eq!(decode::<ControllerAnswer>(&want), Ok(answer));
+        assert_eq!(decode::<ControllerResult>(&want), Ok(answer));
     }
 }
 
@@ -161,7 +161,7 @@ fn golden_spaces() {
 /// The map keeps its bytes.
 #[test]
 fn golden_map() {
-    let run = ShardRun { first: ShardId(0), count: 4, owner: GroupId(1), target: GroupId(2) };
+    let run = ShardRange { first: ShardId(0), count: 4, owner: GroupId(1), target: GroupId(2) };
     let settings = ClusterSettings {
         moves_paused: true,
         copy_bytes_per_second: Some(2),
@@ -193,7 +193,7 @@ fn golden_map() {
         nodes: vec![NodeView { node: NODE, spec: spec(), state: NodeState::Dead }],
         groups: vec![group],
         moves: vec![moved],
-        setbacks: vec![SetbackView { shard: SHARD, count: 2, why: "w".into() }],
+        setbacks: vec![FailedMoveView { shard: SHARD, count: 2, why: "w".into() }],
         groups_at_birth: 3,
     };
     let want: &[&[u8]] = &[

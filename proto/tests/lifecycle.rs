@@ -2,20 +2,20 @@
 
 use proptest::prelude::*;
 use proto::{
-    Command, CopyToken, Epoch, GroupId, LifecycleAnswer, LifecycleError, MoveCommand, MoveStep, PieceEnd,
-    ShardId, ShardSet, ShardState, decode, encode,
+    Command, Epoch, GroupId, MoveCommand, MoveStep, PieceContinuation, ShardCopyId, ShardId,
+    ShardLifecycleError, ShardLifecycleResult, ShardSet, ShardState, decode, encode,
 };
 
 /// The steps of a move keep their bytes: kind of command, shard, epoch, kind of step, its own.
 #[test]
 fn golden_steps() {
-    let copy = CopyToken(300);
+    let copy = ShardCopyId(300);
     let piece = |end| MoveStep::ImportPiece { copy, number: 5, end, bytes: b"xy" };
     let golden: [(MoveStep<'_>, &[u8]); 10] = [
         (MoveStep::ImportBegin { from: GroupId(4), copy }, &[0, 4, 251, 44, 1]),
-        (piece(PieceEnd::More), &[1, 251, 44, 1, 5, 0, 2, b'x', b'y']),
-        (piece(PieceEnd::Last), &[1, 251, 44, 1, 5, 1, 2, b'x', b'y']),
-        (piece(PieceEnd::Activate), &[1, 251, 44, 1, 5, 2, 2, b'x', b'y']),
+        (piece(PieceContinuation::More), &[1, 251, 44, 1, 5, 0, 2, b'x', b'y']),
+        (piece(PieceContinuation::Last), &[1, 251, 44, 1, 5, 1, 2, b'x', b'y']),
+        (piece(PieceContinuation::Activate), &[1, 251, 44, 1, 5, 2, 2, b'x', b'y']),
         (MoveStep::Activate { copy }, &[2, 251, 44, 1]),
         (MoveStep::Freeze { to: GroupId(6) }, &[3, 6]),
         (MoveStep::Drop, &[4]),
@@ -43,20 +43,20 @@ fn golden_birth() {
 #[test]
 fn golden_answers() {
     let state = ShardState::Aborted { epoch: Epoch(3) };
-    let golden: [(LifecycleAnswer, &[u8]); 8] = [
+    let golden: [(ShardLifecycleResult, &[u8]); 8] = [
         (Ok(()), &[0]),
-        (Err(LifecycleError::Stale { epoch: Epoch(8) }), &[1, 0, 8]),
-        (Err(LifecycleError::Active), &[1, 1]),
-        (Err(LifecycleError::State { state }), &[1, 2, 5, 3]),
-        (Err(LifecycleError::Copy { copy: CopyToken(2), next: 4 }), &[1, 3, 2, 4]),
-        (Err(LifecycleError::Piece { why: "no".into() }), &[1, 4, 2, b'n', b'o']),
-        (Err(LifecycleError::Invalid { shard: ShardId(6) }), &[1, 5, 6]),
-        (Err(LifecycleError::Spaces { count: 7 }), &[1, 6, 7]),
+        (Err(ShardLifecycleError::Stale { epoch: Epoch(8) }), &[1, 0, 8]),
+        (Err(ShardLifecycleError::Active), &[1, 1]),
+        (Err(ShardLifecycleError::State { state }), &[1, 2, 5, 3]),
+        (Err(ShardLifecycleError::Copy { copy: ShardCopyId(2), next: 4 }), &[1, 3, 2, 4]),
+        (Err(ShardLifecycleError::Piece { why: "no".into() }), &[1, 4, 2, b'n', b'o']),
+        (Err(ShardLifecycleError::Invalid { shard: ShardId(6) }), &[1, 5, 6]),
+        (Err(ShardLifecycleError::Spaces { count: 7 }), &[1, 6, 7]),
     ];
     for (answer, bytes) in golden {
         let want = [&[1], bytes].concat();
         assert_eq!(encode(&answer), want, "{answer:?}");
-        assert_eq!(decode::<LifecycleAnswer>(&want), Ok(answer));
+        assert_eq!(decode::<ShardLifecycleResult>(&want), Ok(answer));
     }
 }
 
@@ -64,7 +64,8 @@ fn golden_answers() {
 #[test]
 fn golden_states() {
     let (to, epoch, since) = (GroupId(4), Epoch(9), Epoch(2));
-    let importing = ShardState::Importing { from: to, epoch, copy: CopyToken(300), next: 5, complete: true };
+    let importing =
+        ShardState::Importing { from: to, epoch, copy: ShardCopyId(300), next: 5, complete: true };
     let golden: [(ShardState, &[u8]); 6] = [
         (ShardState::Absent, &[0]),
         (importing, &[1, 4, 9, 251, 44, 1, 5, 1]),

@@ -2,26 +2,28 @@
 
 use proptest::prelude::*;
 use proto::{
-    Action, Answer, BatchReply, BatchRequest, ClientId, Code, Command, Condition, Consistency, DecodeError,
-    Effect, Epoch, Error, Expect, Found, GroupId, Guard, Item, KnownSpaces, LeaseId, LeaseWord, NodeId,
-    Operation, Part, Place, Record, Reply, Revision, Sequence, ShardId, ShardSet, SpaceId, Stamp, Standing,
-    Stay, Step, Tally, Test, Tie, TransactionId, TransactionReply, TransactionRequest, Version, Word, Write,
-    decode, encode,
+    BatchReply, BatchRequest, ClientId, Code, Command, Condition, ConditionCheck, Consistency, DecodeError,
+    Epoch, Error, GroupId, Item, KeyExpiry, KeyMutation, KeyPrecondition, KnownSpaces, LeaseCommand,
+    LeaseDependency, LeaseId, NodeId, Operation, OperationResult, QualifiedKeyRef, Record, Reply, Revision,
+    Sequence, SequenceAdvance, SessionStamp, ShardId, ShardSet, ShardTransactionPart, ShardTransactionStatus,
+    SpaceId, TransactionAction, TransactionId, TransactionMessage, TransactionReadValue, TransactionReply,
+    TransactionRequest, TransactionStep, Version, Write, WritePrecondition, decode, encode,
 };
 
-fn stamp() -> Stamp {
-    Stamp { client: ClientId(0x0102), sequence: Sequence(7), lowest_open: Sequence(5) }
+fn stamp() -> SessionStamp {
+    SessionStamp { client: ClientId(0x0102), sequence: Sequence(7), lowest_open: Sequence(5) }
 }
 
 /// A command, as it stands in logs, keeps its bytes.
 #[test]
 fn golden_command() {
-    let operation = Operation::Put { key: b"k", value: b"vv", expect: Expect::Version(Version(300)) };
+    let operation =
+        Operation::Put { key: b"k", value: b"vv", expect: WritePrecondition::Version(Version(300)) };
     let command = Command::Write(Write { shard: ShardId(9), stamp: Some(stamp()), operation });
     let want: &[u8] = &[1, 0, 9, 1, 251, 2, 1, 7, 5, 1, 1, b'k', 2, b'v', b'v', 3, 251, 44, 1];
     assert_eq!(encode(&command), want);
     assert_eq!(decode::<Command<'_>>(want), Ok(command));
-    let expect = Expect::Exactly { version: Version(7), revision: Revision(300) };
+    let expect = WritePrecondition::Exactly { version: Version(7), revision: Revision(300) };
     let command = Command::Write(Write {
         shard: ShardId(9),
         stamp: None,
@@ -72,17 +74,20 @@ fn golden_agreements() {
             own(Operation::Conclude {
                 key: b"k",
                 transaction: [8; 16],
-                word: Word::Finish { committed: true },
+                word: TransactionMessage::Finish { committed: true },
             }),
             &[1, 0, 9, 0, 6, 1, b'k', 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 8, 1, 1],
         ),
         (
-            own(Operation::Lease { key: b"k", word: LeaseWord::Grant { ttl_ms: 300 } }),
+            own(Operation::Lease { key: b"k", word: LeaseCommand::Grant { ttl_ms: 300 } }),
             &[1, 0, 9, 0, 7, 1, b'k', 0, 251, 44, 1],
         ),
-        (own(Operation::Lease { key: b"k", word: LeaseWord::End(lease) }), &[1, 0, 9, 0, 7, 1, b'k', 3, 9]),
         (
-            own(Operation::Lease { key: b"k", word: LeaseWord::Forget(lease) }),
+            own(Operation::Lease { key: b"k", word: LeaseCommand::End(lease) }),
+            &[1, 0, 9, 0, 7, 1, b'k', 3, 9],
+        ),
+        (
+            own(Operation::Lease { key: b"k", word: LeaseCommand::Forget(lease) }),
             &[1, 0, 9, 0, 7, 1, b'k', 5, 9],
         ),
     ];
@@ -91,52 +96,64 @@ fn golden_agreements() {
         assert_eq!(decode::<Command<'_>>(bytes), Ok(command));
     }
     let (space, home) = (SpaceId::DEFAULT, Some(ShardId(2)));
-    let part = Part {
-        guards: vec![Guard { space, key: b"g", expect: Expect::Absent }],
-        effects: vec![Effect {
+    let part = ShardTransactionPart {
+        guards: vec![KeyPrecondition { space, key: b"g", expect: WritePrecondition::Absent }],
+        effects: vec![KeyMutation {
             space: SpaceId(5),
             key: b"e",
             value: Some(b"v"),
-            stay: Stay::WithLease(lease),
+            stay: KeyExpiry::WithLease(lease),
         }],
-        ties: vec![Tie { lease, home }],
-        tallies: vec![Tally { space, prefix: b"p", last: 1, next: 2 }],
+        ties: vec![LeaseDependency { lease, home }],
+        tallies: vec![SequenceAdvance { space, prefix: b"p", last: 1, next: 2 }],
     };
     let encoded: &[u8] =
         &[1, 0, 1, b'g', 1, 1, 5, 1, b'e', 1, 1, b'v', 2, 9, 1, 9, 1, 2, 1, 0, 1, b'p', 1, 2];
     let transaction = TransactionId(7);
     let golden = [
         (
-            Step::Commit { transaction, part: part.clone(), others: vec![ShardId(3)] },
+            TransactionStep::Commit { transaction, part: part.clone(), others: vec![ShardId(3)] },
             [&[1, 0, 7], encoded, &[1, 3]],
         ),
-        (Step::Prepare { transaction, part: part.clone(), decider: ShardId(3) }, [&[1, 1, 7], encoded, &[3]]),
         (
-            Step::CommitTogether { part, others: vec![(ShardId(3), Part::default())] },
+            TransactionStep::Prepare { transaction, part: part.clone(), decider: ShardId(3) },
+            [&[1, 1, 7], encoded, &[3]],
+        ),
+        (
+            TransactionStep::CommitTogether {
+                part,
+                others: vec![(ShardId(3), ShardTransactionPart::default())],
+            },
             [&[1, 2], encoded, &[1, 3, 0, 0, 0, 0]],
         ),
     ];
     for (step, bytes) in golden {
         let bytes = bytes.concat();
         assert_eq!(encode(&step), bytes, "{step:?}");
-        assert_eq!(decode::<Step<'_>>(&bytes), Ok(step));
+        assert_eq!(decode::<TransactionStep<'_>>(&bytes), Ok(step));
     }
 }
 
 /// A transaction, as clients send it, and its answer keep their bytes.
 #[test]
 fn golden_transactions() {
-    let place = Place { space: None, key: b"k" };
+    let place = QualifiedKeyRef { space: None, key: b"k" };
     let request = TransactionRequest {
         deadline_ms: 250,
         request_id: 3,
         leases: vec![LeaseId(9)],
         conditions: vec![
-            Condition { place: Place { space: Some("s"), ..place }, test: Test::Is(Expect::Present) },
-            Condition { place, test: Test::Holds(b"v") },
+            Condition {
+                place: QualifiedKeyRef { space: Some("s"), ..place },
+                test: ConditionCheck::Is(WritePrecondition::Present),
+            },
+            Condition { place, test: ConditionCheck::Holds(b"v") },
         ],
-        then: vec![Action::Get(place), Action::Put(place, b"v", Stay::WithLease(LeaseId(9)))],
-        otherwise: vec![Action::Delete(place)],
+        then: vec![
+            TransactionAction::Get(place),
+            TransactionAction::Put(place, b"v", KeyExpiry::WithLease(LeaseId(9))),
+        ],
+        otherwise: vec![TransactionAction::Delete(place)],
     };
     let want: &[&[u8]] = &[
         &[1, 250, 3, 1, 9],                                // version, deadline, id, leases
@@ -149,7 +166,7 @@ fn golden_transactions() {
     assert_eq!(encode(&request), want);
     assert_eq!(decode::<TransactionRequest<'_>>(&want), Ok(request));
 
-    let found = Found { value: b"v", version: Version(1), revision: Revision(2) };
+    let found = TransactionReadValue { value: b"v", version: Version(1), revision: Revision(2) };
     let reply = TransactionReply { held: true, results: vec![Some(found), None] };
     let want: &[u8] = &[1, 1, 2, 1, 1, b'v', 1, 2, 0];
     assert_eq!(encode(&reply), want);
@@ -159,39 +176,42 @@ fn golden_transactions() {
 /// An answer, as it crosses the wire, keeps its bytes.
 #[test]
 fn golden_answers() {
-    let written: Answer<'_> = Ok(Reply::Written { version: Version(1), revision: Revision(2), length: 3 });
+    let written: OperationResult<'_> =
+        Ok(Reply::Written { version: Version(1), revision: Revision(2), length: 3 });
     assert_eq!(encode(&written), [1, 0, 1, 1, 2, 3]);
     let code = Code::NotLeader { group: GroupId(1), leader: Some(NodeId(2)) };
-    let refused: Answer<'_> = Err(Error::unknown(code, "no"));
+    let refused: OperationResult<'_> = Err(Error::unknown(code, "no"));
     assert_eq!(encode(&refused), [1, 1, 8, 1, 1, 2, 1, 2, b'n', b'o']);
-    let reused: Answer<'_> = Err(Error::new(Code::IdempotencyKeyReused, "no"));
+    let reused: OperationResult<'_> = Err(Error::new(Code::IdempotencyKeyReused, "no"));
     assert_eq!(encode(&reused), [1, 1, 15, 0, 2, b'n', b'o']);
     let code = Code::WrongGroup { shard: ShardId(7), to: Some(GroupId(2)), epoch: Epoch(9) };
-    let moved: Answer<'_> = Err(Error::new(code, "no"));
+    let moved: OperationResult<'_> = Err(Error::new(code, "no"));
     assert_eq!(encode(&moved), [1, 1, 16, 7, 1, 2, 9, 0, 2, b'n', b'o']);
-    let full: Answer<'_> = Err(Error::new(Code::InsufficientStorage, "no"));
+    let full: OperationResult<'_> = Err(Error::new(Code::InsufficientStorage, "no"));
     assert_eq!(encode(&full), [1, 1, 17, 0, 2, b'n', b'o']);
-    let unknown: Answer<'_> = Err(Error::new(Code::UnknownSpace, "no"));
+    let unknown: OperationResult<'_> = Err(Error::new(Code::UnknownSpace, "no"));
     assert_eq!(encode(&unknown), [1, 1, 19, 0, 2, b'n', b'o']);
-    let contended: Answer<'_> = Err(Error::new(Code::Contended, "no"));
+    let contended: OperationResult<'_> = Err(Error::new(Code::Contended, "no"));
     assert_eq!(encode(&contended), [1, 1, 20, 0, 2, b'n', b'o']);
-    let ended: Answer<'_> = Err(Error::new(Code::LeaseEnded, "no"));
+    let ended: OperationResult<'_> = Err(Error::new(Code::LeaseEnded, "no"));
     assert_eq!(encode(&ended), [1, 1, 21, 0, 2, b'n', b'o']);
-    let stands: Answer<'_> = Ok(Reply::Transaction { standing: Standing::Committed, revision: Revision(2) });
+    let stands: OperationResult<'_> =
+        Ok(Reply::Transaction { standing: ShardTransactionStatus::Committed, revision: Revision(2) });
     assert_eq!(encode(&stands), [1, 0, 5, 1, 2]);
-    let overtaken = Standing::Overtaken { last: 300 };
-    let overtaken: Answer<'_> = Ok(Reply::Transaction { standing: overtaken, revision: Revision(2) });
+    let overtaken = ShardTransactionStatus::Overtaken { last: 300 };
+    let overtaken: OperationResult<'_> =
+        Ok(Reply::Transaction { standing: overtaken, revision: Revision(2) });
     assert_eq!(encode(&overtaken), [1, 0, 5, 3, 251, 44, 1, 2]);
-    let lease: Answer<'_> = Ok(Reply::Lease { lease: LeaseId(9), ttl_ms: 300, left_ms: 7 });
+    let lease: OperationResult<'_> = Ok(Reply::Lease { lease: LeaseId(9), ttl_ms: 300, left_ms: 7 });
     assert_eq!(encode(&lease), [1, 0, 6, 9, 251, 44, 1, 7]);
-    let released: Answer<'_> = Ok(Reply::Released { more: true });
+    let released: OperationResult<'_> = Ok(Reply::Released { more: true });
     assert_eq!(encode(&released), [1, 0, 7, 1]);
     let record = Record { key: b"k", value: b"v", version: Version(1), revision: Revision(2) };
     let shards = ShardSet::from_iter([ShardId(1)]);
-    let share: Answer<'_> = Ok(Reply::Share { shards, records: vec![record], more: true });
+    let share: OperationResult<'_> = Ok(Reply::Share { shards, records: vec![record], more: true });
     assert_eq!(encode(&share), [1, 0, 4, 1, 2, 1, 1, b'k', 1, b'v', 1, 2, 1]);
     for answer in [written, refused, reused, moved, full, contended, ended, stands, lease, released, share] {
-        assert_eq!(decode::<Answer<'_>>(&encode(&answer)), Ok(answer.clone()));
+        assert_eq!(decode::<OperationResult<'_>>(&encode(&answer)), Ok(answer.clone()));
     }
 }
 
@@ -235,7 +255,7 @@ fn refusals_name_the_reason() {
     assert_eq!(decode::<Command<'_>>(&[9, 0]), Err(DecodeError::Version(9)));
     let mut bytes = encode(&stamp());
     bytes.push(0);
-    assert_eq!(decode::<Stamp>(&bytes), Err(DecodeError::Trailing(1)));
+    assert_eq!(decode::<SessionStamp>(&bytes), Err(DecodeError::Trailing(1)));
 }
 
 proptest! {
@@ -248,13 +268,13 @@ proptest! {
         kind in 0..6,
         cut in any::<prop::sample::Index>(),
     ) {
-        let expect = Expect::Version(Version(version));
+        let expect = WritePrecondition::Version(Version(version));
         let operation = match kind {
             0 => Operation::Get { key: &key },
             1 => Operation::Put { key: &key, value: &value, expect },
-            2 => Operation::Append { key: &key, value: &value, expect: Expect::Absent },
+            2 => Operation::Append { key: &key, value: &value, expect: WritePrecondition::Absent },
             3 => {
-                let expect = Expect::Exactly { version: Version(version), revision: Revision(version / 2) };
+                let expect = WritePrecondition::Exactly { version: Version(version), revision: Revision(version / 2) };
                 Operation::Delete { key: &key, expect }
             }
             4 => Operation::Scan { prefix: &key, after: Some(&value), start: &[], limit: 7, bytes_max: 9 },

@@ -12,8 +12,8 @@
 
 use bincode::{Decode, Encode};
 use proto::{
-    ClusterMap, ControllerAnswer, ControllerCommand, ControllerError, Epoch, Extension, GroupId, Incarnation,
-    Level, NodeId, PlannedMove, ShardMap,
+    ClusterMap, ControllerCommand, ControllerError, ControllerResult, ControllerStateExtension, Epoch,
+    GroupId, Incarnation, Level, NodeId, PlannedMove, ShardMap,
 };
 use std::collections::BTreeSet;
 
@@ -112,7 +112,7 @@ pub(crate) struct Sign {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Word {
     /// The command was executed or rejected.
-    Executed(ControllerAnswer),
+    Executed(ControllerResult),
     /// The command may have been executed.
     Unknown(String),
     /// Ask the leader.
@@ -134,7 +134,7 @@ pub(crate) enum Word {
     /// Milliseconds since the node's last heartbeat; `None` if the leader has received none.
     Silent(Option<u64>),
     /// The map, with state that the first release does not know.
-    ExtendedMap(Box<ClusterMap>, Extension),
+    ExtendedMap(Box<ClusterMap>, ControllerStateExtension),
     /// The node's build.
     Build(Build),
 }
@@ -197,7 +197,7 @@ mod tests {
             (Word::Planned(Ok(plan)), vec![1, 9, 0, 4, 1, 7, 1, 2]),
             (Word::Silent(Some(7)), vec![1, 10, 1, 7]),
             (
-                Word::ExtendedMap(Box::new(map), Extension::implied(spaces)),
+                Word::ExtendedMap(Box::new(map), ControllerStateExtension::implied(spaces)),
                 vec![1, 11, 6, 4, 0, 0, 0, 0, 3, 1, 0, 0, 0, 0, 1, 1, 9, 0],
             ),
             (Word::Build(Build { version: "1".into(), latest: 3, level: 2 }), vec![1, 12, 1, b'1', 3, 2]),

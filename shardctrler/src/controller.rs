@@ -24,8 +24,9 @@ mod view;
 use bincode::{Decode, Encode};
 use history::History;
 use proto::{
-    ControllerAnswer, ControllerChange, ControllerCommand, ControllerError, ControllerReply, Epoch,
-    Extension, GroupId, GroupState, Level, NewGroups, NodeId, NodeSpec, PlannedMove, ShardId,
+    ControllerChange, ControllerCommand, ControllerError, ControllerReply, ControllerResult,
+    ControllerStateExtension, Epoch, GroupId, GroupState, GroupsToAdd, Level, NodeId, NodeSpec, PlannedMove,
+    ShardId,
 };
 use state::{Hint, State};
 use std::collections::BTreeMap;
@@ -38,8 +39,8 @@ pub struct Controller {
     /// epoch.
     hints: BTreeMap<GroupId, Hint>,
     history: History,
-    /// Outside the state, because it must be the last part of a snapshot; see [`Extension`].
-    extension: Extension,
+    /// Outside the state, because it must be the last part of a snapshot; see [`ControllerStateExtension`].
+    extension: ControllerStateExtension,
 }
 
 impl Controller {
@@ -59,7 +60,7 @@ impl Controller {
     }
 
     /// The state added since the first release.
-    pub fn extension(&self) -> &Extension {
+    pub fn extension(&self) -> &ControllerStateExtension {
         &self.extension
     }
 
@@ -67,7 +68,7 @@ impl Controller {
     ///
     /// # Errors
     /// [`ControllerError`]; then nothing has changed.
-    pub fn execute(&mut self, command: &ControllerCommand) -> ControllerAnswer {
+    pub fn execute(&mut self, command: &ControllerCommand) -> ControllerResult {
         let current = self.state.epoch;
         if command.expect.is_some_and(|expect| expect != current) {
             return Err(ControllerError::EpochMismatch { current });
@@ -91,7 +92,7 @@ impl Controller {
     }
 
     /// Replaces the state with `next`, unless state and extension differ only in the epoch.
-    fn adopt(&mut self, mut next: State, extension: Extension) {
+    fn adopt(&mut self, mut next: State, extension: ControllerStateExtension) {
         let epoch = std::mem::replace(&mut next.epoch, self.state.epoch);
         if next != self.state || extension != self.extension {
             next.epoch = epoch;
@@ -117,7 +118,9 @@ impl Controller {
     /// [`ControllerError::Invalid`] with the allowed range.
     pub(crate) fn check_group_ids(&self, change: &ControllerChange) -> Result<(), ControllerError> {
         match change {
-            ControllerChange::GroupAdd { groups: NewGroups::Ids(ids), .. } => self.state.check_group_ids(ids),
+            ControllerChange::GroupAdd { groups: GroupsToAdd::Ids(ids), .. } => {
+                self.state.check_group_ids(ids)
+            }
             _ => Ok(()),
         }
     }
@@ -145,7 +148,7 @@ impl State {
         &mut self,
         change: &ControllerChange,
         hints: &mut BTreeMap<GroupId, Hint>,
-        extension: &mut Extension,
+        extension: &mut ControllerStateExtension,
     ) -> Result<(), ControllerError> {
         use ControllerChange as Change;
         match *change {

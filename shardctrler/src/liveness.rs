@@ -120,7 +120,7 @@ pub(crate) fn is_spent(
 mod tests {
     use super::*;
     use crate::Controller;
-    use proto::{Birth, ControllerCommand, Epoch, Incarnation, NewGroups, NodeSpec};
+    use proto::{BootstrapConfig, ControllerCommand, Epoch, GroupsToAdd, Incarnation, NodeSpec};
     use std::ops::RangeInclusive;
 
     fn tell(controller: &mut Controller, change: ControllerChange) {
@@ -135,7 +135,10 @@ mod tests {
             (NodeId(id), NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation })
         };
         let nodes = (1..=3).map(node).collect();
-        tell(&mut controller, ControllerChange::Birth(Birth { shards: 8, groups: 2, replicas: 3, nodes }));
+        tell(
+            &mut controller,
+            ControllerChange::Birth(BootstrapConfig { shards: 8, groups: 2, replicas: 3, nodes }),
+        );
         tell(&mut controller, ControllerChange::DeadAfter { ms: 10_000 });
         controller
     }
@@ -245,7 +248,7 @@ mod tests {
     #[test]
     fn groups_are_gone_when_nobody_holds_them() {
         let mut controller = controller();
-        tell(&mut controller, ControllerChange::GroupAdd { groups: NewGroups::Count(1), weight: 1 });
+        tell(&mut controller, ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 });
         tell(&mut controller, ControllerChange::GroupRemove { group: GroupId(3) });
         while let Some(moving) = controller.cluster_map().unwrap().moves.first().cloned() {
             let proto::MoveView { shard, from, to, id, .. } = moving;

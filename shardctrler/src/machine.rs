@@ -1,6 +1,6 @@
 //! The controller as a replicated state machine: encoded commands, results and snapshots.
 //!
-//! Commands are [`ControllerCommand`]s and results [`ControllerAnswer`]s, both encoded with [`proto::encode`]. The state is
+//! Commands are [`ControllerCommand`]s and results [`ControllerResult`]s, both encoded with [`proto::encode`]. The state is
 //! small, so a copy is one snapshot, sent in chunks, and restarts if the state changes before the last chunk. raftstore
 //! bounds the restarts: if writers outrun a copy, it finishes the copy under one hold of its lock.
 
@@ -11,7 +11,7 @@ mod tests;
 use crate::controller::Controller;
 use bytes::Bytes;
 use picture::{Album, Pieces};
-use proto::{ControllerAnswer, ControllerCommand};
+use proto::{ControllerCommand, ControllerResult};
 use raftstore::{CopyId, CopyStep, LoadError, Machine, Moment};
 
 /// Group 0.
@@ -33,7 +33,7 @@ impl ControllerMachine {
         &self.controller
     }
 
-    fn execute(&mut self, command: &ControllerCommand) -> ControllerAnswer {
+    fn execute(&mut self, command: &ControllerCommand) -> ControllerResult {
         let answer = self.controller.execute(command);
         if answer.is_ok() {
             self.copies.outdate();

@@ -5,7 +5,7 @@
 
 use crate::api::{CONTROLLER_SERVICE, Question, Word};
 use bytes::Bytes;
-use proto::{ClusterMap, Epoch, Extension, GroupId, Incarnation, NodeId, Spaces};
+use proto::{ClusterMap, ControllerStateExtension, Epoch, GroupId, Incarnation, NodeId, Spaces};
 use raftstore::{CallError, GreetError, Host, Unwelcome};
 use std::time::Duration;
 
@@ -46,11 +46,14 @@ pub async fn map_and_spaces_of(host: &Host, address: &str) -> Result<(ClusterMap
 ///
 /// # Errors
 /// [`SeedError`].
-pub async fn extended_map_of(host: &Host, address: &str) -> Result<(ClusterMap, Extension), SeedError> {
+pub async fn extended_map_of(
+    host: &Host,
+    address: &str,
+) -> Result<(ClusterMap, ControllerStateExtension), SeedError> {
     let seed = host.who_is(address).await.map_err(|error| told(address, error))?;
     host.locate(seed, address);
     match ask(host, seed, address, &Question::Follow { above: Epoch(0), wait_ms: 0 }).await {
-        Ok(Word::Map(map)) => Ok((*map, Extension::default())),
+        Ok(Word::Map(map)) => Ok((*map, ControllerStateExtension::default())),
         Ok(Word::ExtendedMap(map, extension)) => Ok((*map, extension)),
         Ok(_) => Err(SeedError::Unreached(format!("{seed} at {address} does not know the map yet"))),
         Err(error) => Err(SeedError::Unreached(format!("{seed} at {address}: {error}"))),

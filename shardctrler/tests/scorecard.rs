@@ -3,8 +3,8 @@
 
 use proptest::prelude::*;
 use proto::{
-    Birth, ControllerAnswer, ControllerChange, ControllerCommand, ControllerError, ControllerReply, Epoch,
-    GroupId, Incarnation, MoveView, NewGroups, NodeId, NodeSpec, ShardId, ShardMap,
+    BootstrapConfig, ControllerChange, ControllerCommand, ControllerError, ControllerReply, ControllerResult,
+    Epoch, GroupId, GroupsToAdd, Incarnation, MoveView, NodeId, NodeSpec, ShardId, ShardMap,
 };
 use raftstore::{Machine, Moment};
 use shardctrler::ControllerMachine;
@@ -18,7 +18,7 @@ fn born(groups: u32) -> ControllerMachine {
         (NodeId(id), NodeSpec { peer, http, zone, weight: 1, incarnation: Incarnation(u128::from(id)) })
     };
     let mut machine = ControllerMachine::new();
-    let birth = Birth { shards: SHARDS, groups, replicas: 3, nodes: (1..=3).map(node).collect() };
+    let birth = BootstrapConfig { shards: SHARDS, groups, replicas: 3, nodes: (1..=3).map(node).collect() };
     apply(&mut machine, None, ControllerChange::Birth(birth)).expect("a cluster is born");
     machine
 }
@@ -27,14 +27,14 @@ fn apply(
     machine: &mut ControllerMachine,
     expect: Option<Epoch>,
     change: ControllerChange,
-) -> ControllerAnswer {
+) -> ControllerResult {
     let command = proto::encode(&ControllerCommand { expect, change });
     let answer = machine.apply(Moment { index: 0, time_ms: 0 }, &command);
     proto::decode(&answer).expect("an answer is well formed")
 }
 
 fn join(machine: &mut ControllerMachine, count: u32) -> Vec<GroupId> {
-    match apply(machine, None, ControllerChange::GroupAdd { groups: NewGroups::Count(count), weight: 1 }) {
+    match apply(machine, None, ControllerChange::GroupAdd { groups: GroupsToAdd::Count(count), weight: 1 }) {
         Ok(ControllerReply::GroupsAdded { groups, .. }) => groups,
         other => panic!("groups join: {other:?}"),
     }
@@ -250,7 +250,7 @@ proptest! {
             let current = machine.controller().epoch();
             let group = *which.get(&serving.iter().copied().collect::<Vec<_>>());
             let change = match joins {
-                true => ControllerChange::GroupAdd { groups: NewGroups::Count(1), weight: 1 },
+                true => ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 },
                 false => ControllerChange::GroupRemove { group: GroupId(group) },
             };
             match apply(&mut machine, Some(expect), change.clone()) {
@@ -295,7 +295,7 @@ proptest! {
             let change = match (kind, done) {
                 (0, _) => {
                     let weight = 1 + group.0 as u32;
-                    ControllerChange::GroupAdd { groups: NewGroups::Count(1), weight }
+                    ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight }
                 }
                 (1, _) => ControllerChange::GroupRemove { group },
                 (2, _) => ControllerChange::ShardMove { shard, to: group },

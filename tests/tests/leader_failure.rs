@@ -148,7 +148,8 @@ async fn a_returning_node_catches_up() {
     cluster.node(away).kill().await;
     let written: BTreeMap<String, String> =
         (0..2_000).map(|number| (format!("k{number:04}"), format!("v{number}"))).collect();
-    let puts = written.iter().map(|(key, value)| client::Operation::put(key, value, client::Expect::Any));
+    let puts =
+        written.iter().map(|(key, value)| client::Operation::put(key, value, client::WritePrecondition::Any));
     for answer in client.batch(puts).await {
         answer.expect("two of three nodes take writes");
     }

@@ -3,7 +3,7 @@
 use crate::record::Kind;
 use crate::span::Span;
 use crate::tracer::Tracer;
-use proto::trace::Context;
+use proto::trace::TraceContext;
 use std::borrow::Cow;
 use tokio::time::Instant;
 
@@ -33,7 +33,8 @@ impl Tracer {
             return None;
         }
         let known = METHODS.into_iter().find(|known| *known == method);
-        let mut span = self.first(|| Context::read(header), known.unwrap_or("HTTP"), Kind::Server, began)?;
+        let mut span =
+            self.first(|| TraceContext::from_headers(header), known.unwrap_or("HTTP"), Kind::Server, began)?;
         span.set("http.request.method", known.unwrap_or("_OTHER"));
         Some(span)
     }

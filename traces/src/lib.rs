@@ -46,8 +46,14 @@ mod span;
 mod tracer;
 
 pub use current::{current, within};
-pub use proto::trace::{Context, NoContext, SpanId, State, TRACEPARENT, TRACESTATE, TraceId};
+pub use proto::trace::{
+    ParseTraceContextError, SpanId, TRACEPARENT, TRACESTATE, TraceContext, TraceId, TraceState,
+};
 pub use record::{Kind, Parent, Record, Value};
 pub use recorder::{Counts, Ended};
 pub use span::Span;
 pub use tracer::Tracer;
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{ParseTraceContextError as NoContext, TraceContext as Context, TraceState as State};

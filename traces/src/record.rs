@@ -1,6 +1,6 @@
 //! The data of a finished span.
 
-use proto::trace::{SpanId, State, TraceId};
+use proto::trace::{SpanId, TraceId, TraceState};
 use std::borrow::Cow;
 
 /// A span's role in a call.
@@ -62,7 +62,7 @@ pub struct Record {
     /// The trace.
     pub trace: TraceId,
     /// The trace's `tracestate`.
-    pub state: State,
+    pub state: TraceState,
     /// Its own number.
     pub span: SpanId,
     /// `None` for the first of a trace.

@@ -2,7 +2,7 @@
 
 use crate::record::{Kind, Parent, Record, Value};
 use crate::recorder::Recorder;
-use proto::trace::{Context, SpanId, State, TraceId};
+use proto::trace::{SpanId, TraceContext, TraceId, TraceState};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,17 +40,17 @@ impl Span {
     /// The first local span of a trace. It continues the context `came`, or starts a trace.
     pub(crate) fn first(
         recorder: Arc<Recorder>,
-        came: Option<Context>,
+        came: Option<TraceContext>,
         name: Cow<'static, str>,
         kind: Kind,
         began: Instant,
     ) -> Self {
         let anchor = Anchor { moment: Instant::now(), unix_ns: recorder.now_ns() };
         let (trace, state, parent) = match came {
-            Some(Context { trace, span, state, .. }) => {
+            Some(TraceContext { trace, span, state, .. }) => {
                 (trace, state, Some(Parent { span, is_remote: true }))
             }
-            None => (recorder.trace(), State::default(), None),
+            None => (recorder.trace(), TraceState::default(), None),
         };
         Self::new(recorder, anchor, (trace, state, parent), name, kind, began)
     }
@@ -58,7 +58,7 @@ impl Span {
     fn new(
         recorder: Arc<Recorder>,
         anchor: Anchor,
-        (trace, state, parent): (TraceId, State, Option<Parent>),
+        (trace, state, parent): (TraceId, TraceState, Option<Parent>),
         name: Cow<'static, str>,
         kind: Kind,
         began: Instant,
@@ -94,9 +94,9 @@ impl Span {
     }
 
     /// The context to propagate, with this span as the parent.
-    pub fn context(&self) -> Context {
+    pub fn context(&self) -> TraceContext {
         let Record { trace, span, state, .. } = self.record();
-        Context { trace: *trace, span: *span, is_sampled: true, state: state.clone() }
+        TraceContext { trace: *trace, span: *span, is_sampled: true, state: state.clone() }
     }
 
     /// Starts a child span.

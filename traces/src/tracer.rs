@@ -4,7 +4,7 @@
 use crate::record::Kind;
 use crate::recorder::{Counts, Ended, Recorder};
 use crate::span::Span;
-use proto::trace::Context;
+use proto::trace::TraceContext;
 use std::borrow::Cow;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -45,7 +45,12 @@ impl Tracer {
     }
 
     /// Begins a span of a trace that came from elsewhere; `None` where that is not sampled.
-    pub fn go_on(&self, context: Context, name: impl Into<Cow<'static, str>>, kind: Kind) -> Option<Span> {
+    pub fn go_on(
+        &self,
+        context: TraceContext,
+        name: impl Into<Cow<'static, str>>,
+        kind: Kind,
+    ) -> Option<Span> {
         self.0.as_ref().filter(|_| context.is_sampled)?;
         self.first(|| Some(context), name, kind, Instant::now)
     }
@@ -53,7 +58,7 @@ impl Tracer {
     /// Starts a request's span, in the trace that `came` returns, if any. `came` and `began` are called only if needed.
     pub(crate) fn first(
         &self,
-        came: impl FnOnce() -> Option<Context>,
+        came: impl FnOnce() -> Option<TraceContext>,
         name: impl Into<Cow<'static, str>>,
         kind: Kind,
         began: impl FnOnce() -> Instant,
@@ -109,11 +114,11 @@ mod tests {
     /// The caller's sampled flag overrides the share; a disabled tracer records nothing.
     #[tokio::test]
     async fn the_caller_decides() {
-        let sampled: Context = SAMPLED.parse().unwrap();
-        let unsampled = Context { is_sampled: false, ..sampled.clone() };
+        let sampled: TraceContext = SAMPLED.parse().unwrap();
+        let unsampled = TraceContext { is_sampled: false, ..sampled.clone() };
         for share in [0.0, 1.0] {
             let (tracer, _ended) = tracer(share, 10);
-            let goes_on = |context: &Context| {
+            let goes_on = |context: &TraceContext| {
                 let came = || Some(context.clone());
                 let begun = tracer.first(came, "a", Kind::Server, Instant::now).is_some();
                 assert_eq!(begun, tracer.go_on(context.clone(), "a", Kind::Server).is_some());
@@ -133,7 +138,7 @@ mod tests {
         let (tracer, mut ended) = tracer(1.0, 1 << 40);
         let began = Instant::now();
         advance(Duration::from_nanos(300)).await;
-        let came: Context = SAMPLED.parse().unwrap();
+        let came: TraceContext = SAMPLED.parse().unwrap();
         let came = came.with_state("a=1");
         let request = tracer.first(|| Some(came.clone()), "request", Kind::Server, || began).unwrap();
         let hop = request.child("hop", Kind::Client);
@@ -154,7 +159,7 @@ mod tests {
             );
             assert_eq!((child.trace, &child.state), (came.trace, &came.state));
         }
-        assert_eq!(next, Context { span: hop.span, ..came });
+        assert_eq!(next, TraceContext { span: hop.span, ..came });
     }
 
     /// Without a consumer, spans beyond the queue's capacity are counted and dropped without blocking.

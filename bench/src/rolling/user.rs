@@ -4,7 +4,7 @@ use super::known::{Known, value};
 use super::seen::Current;
 use crate::cluster::Cluster;
 use anyhow::Result;
-use client::{Client, Config, Outcome};
+use client::{Client, Config, FailureOutcome};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl User {
         match self.client.put(&*key, value(self.write)).await {
             Ok(_) => *known = Known::acknowledged(self.write),
             Err(error) => {
-                if error.outcome() == Outcome::Unknown {
+                if error.outcome() == FailureOutcome::Unknown {
                     known.add_unsettled(self.write);
                 }
                 return Err(format!("put {key}: {error}"));

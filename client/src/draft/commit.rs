@@ -6,7 +6,9 @@ use crate::sync::lock;
 use crate::transaction::Key;
 use crate::{Client, Error, Value};
 use futures_util::future::try_join_all;
-use proto::request::{KeyAction, KeyTest, NumberClaim, ScannedRange, Transaction, TransactionReliance};
+use proto::request::{
+    KeyAction, KeyCondition, NumberClaim, ScannedRange, Transaction, TransactionDependencies,
+};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -133,7 +135,7 @@ impl Draft {
         Transaction {
             leases: state.leases.iter().copied().collect(),
             conditions: conditions
-                .map(|(key, expect)| (self.client.place(key), KeyTest::Is(expect)))
+                .map(|(key, expect)| (self.client.place(key), KeyCondition::Is(expect)))
                 .collect(),
             then: writes.collect(),
             reliance: self.reliance(state),
@@ -142,7 +144,7 @@ impl Draft {
     }
 
     /// The ranges that the draft scanned and the numbers that it took, if any.
-    fn reliance(&self, state: &DraftState) -> Option<Box<TransactionReliance>> {
+    fn reliance(&self, state: &DraftState) -> Option<Box<TransactionDependencies>> {
         let ranges = state.ranges.iter().cloned().map(|ScannedRange { prefix, start, last, digests }| {
             ScannedRange { prefix: self.client.place(prefix), start, last, digests }
         });
@@ -152,7 +154,7 @@ impl Draft {
             taken: position.next.saturating_sub(1),
         });
         let claims = claims.filter(|claim| claim.taken > claim.last).collect();
-        let reliance = TransactionReliance { ranges: ranges.collect(), claims, sequences: Vec::new() };
+        let reliance = TransactionDependencies { ranges: ranges.collect(), claims, sequences: Vec::new() };
         (!reliance.ranges.is_empty() || !reliance.claims.is_empty()).then(|| reliance.into())
     }
 

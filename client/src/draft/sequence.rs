@@ -9,8 +9,8 @@ use crate::sync::lock;
 use crate::transaction::Key;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::request::{Transaction, TransactionReliance};
-use proto::{ExtendedReply, Stay, numbered_key};
+use proto::request::{Transaction, TransactionDependencies};
+use proto::{ExtendedReply, KeyExpiry, numbered_key};
 
 /// The key that [`Draft::put_next`] writes if the transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Draft {
         }
         let client = &self.client;
         let query =
-            TransactionReliance { sequences: vec![client.place(prefix.clone())], ..Default::default() };
+            TransactionDependencies { sequences: vec![client.place(prefix.clone())], ..Default::default() };
         let query = Transaction { reliance: Some(query.into()), ..Transaction::default() };
         let (_, reply) = client.commit(query, client.options.until()).await?;
         let [position] = ExtendedReply::try_from(reply).map_err(Error::malformed_reply)?.positions[..] else {
@@ -75,7 +75,7 @@ fn take_number(state: &mut DraftState, prefix: &Key, value: &Bytes) -> Result<Nu
         let Some(existing) = state.value(&key) else { return Err(key) };
         state.sequences.entry(prefix.clone()).and_modify(|position| position.next = number.saturating_add(1));
         if existing.is_none() {
-            state.writes.insert(key.clone(), BufferedWrite::Put(value.clone(), Stay::Forever));
+            state.writes.insert(key.clone(), BufferedWrite::Put(value.clone(), KeyExpiry::Forever));
             return Ok(NumberedKey { key: key.key, number });
         }
     }

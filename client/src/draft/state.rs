@@ -7,7 +7,7 @@ use crate::space::Space;
 use crate::transaction::Key;
 use bytes::Bytes;
 use proto::request::ScannedRange;
-use proto::{Expect, LeaseId, SequencePosition, Stay, Version};
+use proto::{KeyExpiry, LeaseId, SequencePosition, Version, WritePrecondition};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(super) struct DraftState {
 
 #[derive(Clone, Debug)]
 pub(super) enum BufferedWrite {
-    Put(Bytes, Stay),
+    Put(Bytes, KeyExpiry),
     /// The suffix of the stored value.
     Append(Bytes),
     Delete,
@@ -35,7 +35,7 @@ pub(super) enum BufferedWrite {
 /// A condition of the caller's. Unlike a conflict, its failure ends the transaction.
 #[derive(Clone, Debug)]
 pub(super) enum Precondition {
-    Key(Key, Expect),
+    Key(Key, WritePrecondition),
     Held(Fence),
 }
 
@@ -55,7 +55,7 @@ impl DraftState {
             None => BufferedWrite::Append(owned(suffix)),
             Some(BufferedWrite::Append(earlier)) => BufferedWrite::Append(concat(earlier, suffix)),
             Some(BufferedWrite::Put(value, stay)) => BufferedWrite::Put(concat(value, suffix), *stay),
-            Some(BufferedWrite::Delete) => BufferedWrite::Put(owned(suffix), Stay::Forever),
+            Some(BufferedWrite::Delete) => BufferedWrite::Put(owned(suffix), KeyExpiry::Forever),
         };
         self.writes.insert(key, write);
     }
@@ -82,17 +82,17 @@ impl BufferedWrite {
         }
     }
 
-    pub(super) fn stay(&self) -> Stay {
+    pub(super) fn stay(&self) -> KeyExpiry {
         match self {
             Self::Put(_, stay) => *stay,
-            Self::Append(_) => Stay::AsBefore,
-            Self::Delete => Stay::Forever,
+            Self::Append(_) => KeyExpiry::AsBefore,
+            Self::Delete => KeyExpiry::Forever,
         }
     }
 }
 
 impl Precondition {
-    pub(super) fn condition(&self) -> (Key, Expect) {
+    pub(super) fn condition(&self) -> (Key, WritePrecondition) {
         match self {
             Self::Key(key, expect) => (key.clone(), *expect),
             Self::Held(fence) => fence.condition(),
@@ -103,11 +103,11 @@ impl Precondition {
     pub(super) fn check(&self, found: Option<&Value>) -> Result<(), Error> {
         let current = found.map_or(Version(0), |found| found.version);
         let holds = match self.condition().1 {
-            Expect::Any => true,
-            Expect::Absent => found.is_none(),
-            Expect::Present => found.is_some(),
-            Expect::Version(version) => version == current,
-            Expect::Exactly { version, revision } => {
+            WritePrecondition::Any => true,
+            WritePrecondition::Absent => found.is_none(),
+            WritePrecondition::Present => found.is_some(),
+            WritePrecondition::Version(version) => version == current,
+            WritePrecondition::Exactly { version, revision } => {
                 (version, revision) == (current, found.map(|found| found.revision).unwrap_or_default())
             }
         };

@@ -11,7 +11,7 @@ use proto::request::{Operation, Reply, Request};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use traces::Context as TraceContext;
+use traces::TraceContext;
 
 /// How long the client waits for one attempt.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use super::held::{AcquireRequest, acquire};
 use super::wakeups::until_some;
 use super::{TTL_DEFAULT, fresh, whoami};
-use crate::{Client, Error, Expect, Range};
+use crate::{Client, Error, Range, WritePrecondition};
 
 /// A single-use barrier for a fixed number of processes. Use a new name for each round.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ impl Barrier {
         if self.client.scan(Range::prefix(waiting)).collect(self.count).await?.len() < self.count {
             return Ok(None);
         }
-        match self.client.put_if(open, "", Expect::Absent).await {
+        match self.client.put_if(open, "", WritePrecondition::Absent).await {
             Ok(_) | Err(Error::VersionMismatch { .. }) => Ok(Some(())),
             Err(error) => Err(error),
         }

@@ -3,7 +3,7 @@
 use super::keeper::{LeaseRenewer, RETRY_PAUSE};
 use super::wait_queue::WaitQueue;
 use super::wakeups::until_some;
-use crate::{Client, Code, Error, Expect, Fence, LeaseId, Record, Revision, Value};
+use crate::{Client, Code, Error, Fence, LeaseId, Record, Revision, Value, WritePrecondition};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -50,7 +50,7 @@ impl Held {
 
     /// A transaction condition that holds only while this claim is held. It is stricter than the lease, because an operator
     /// can revoke the claim by deleting its key.
-    pub fn guard(&self) -> (&str, Expect) {
+    pub fn guard(&self) -> (&str, WritePrecondition) {
         (&self.fence.key, self.fence.condition().1)
     }
 
@@ -96,7 +96,7 @@ impl Holder {
 #[derive(Clone, Debug)]
 pub(super) struct AcquireRequest {
     pub(super) key: String,
-    pub(super) conditions: Vec<(String, Expect)>,
+    pub(super) conditions: Vec<(String, WritePrecondition)>,
     /// The queue that the taker leaves in the same transaction.
     pub(super) queue: Option<WaitQueue>,
 }
@@ -130,7 +130,7 @@ impl AcquireRequest {
         let value = format!("{name} (lease {lease})");
         let is_own = |found: &Value| found.bytes == value.as_bytes();
         let found = loop {
-            let mut free = client.transaction().when(&key, Expect::Absent);
+            let mut free = client.transaction().when(&key, WritePrecondition::Absent);
             for (key, expect) in &conditions {
                 free = free.when(key, *expect);
             }

@@ -3,7 +3,7 @@
 use super::held::{AcquireRequest, try_acquire};
 use super::wakeups::until_some;
 use super::{Held, TTL_DEFAULT, fresh, whoami};
-use crate::{Client, Error, Expect, Range, Record, Scan};
+use crate::{Client, Error, Range, Record, Scan, WritePrecondition};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ struct Free {
     /// The key that a worker creates to claim the item.
     claim: String,
     /// The condition that the item is unchanged.
-    expect: Expect,
+    expect: WritePrecondition,
     item: Vec<u8>,
 }
 
@@ -59,7 +59,7 @@ impl FreeItems<'_> {
                 let key = String::from_utf8_lossy(&key).into_owned();
                 let claim = key.replacen(&self.queue.items(), &self.queue.claims(), 1);
                 if !self.claimed.contains(&claim) {
-                    let expect = Expect::Exactly { version, revision };
+                    let expect = WritePrecondition::Exactly { version, revision };
                     return Ok(Some(Free { key, claim, expect, item: value.to_vec() }));
                 }
             }
@@ -161,7 +161,12 @@ impl Queue {
     pub async fn try_pop(&self) -> Result<Option<Vec<u8>>, Error> {
         let mut free = self.free().await?;
         while let Some(Free { key, claim, expect, item }) = free.next().await? {
-            let out = self.client.transaction().when(&key, expect).when(&claim, Expect::Absent).delete(&key);
+            let out = self
+                .client
+                .transaction()
+                .when(&key, expect)
+                .when(&claim, WritePrecondition::Absent)
+                .delete(&key);
             if out.commit().await?.held {
                 return Ok(Some(item));
             }

@@ -3,7 +3,7 @@
 use super::held::{AcquireRequest, acquire};
 use super::wakeups::until_some;
 use super::{Held, Lock, TTL_DEFAULT, fresh, whoami};
-use crate::{Client, Error, Expect, Range};
+use crate::{Client, Error, Range, WritePrecondition};
 use std::time::Duration;
 
 /// A distributed read-write lock. A waiting writer blocks new readers, so writers do not starve.
@@ -44,7 +44,7 @@ impl RwLock {
         acquire(&self.client, &writer, self.ttl, |lease| {
             let key = format!("{}{lease}", self.readers());
             let aim = AcquireRequest {
-                conditions: vec![(writer.clone(), Expect::Absent)],
+                conditions: vec![(writer.clone(), WritePrecondition::Absent)],
                 ..AcquireRequest::free(key)
             };
             Box::pin(aim.take(self.client.clone(), whoami(), lease))

@@ -1,7 +1,7 @@
 //! Every call ends by its deadline and says truthfully whether it may have happened.
 
 use crate::network::{Faults, Network};
-use flotilla_client::{Client, Config, Error, Outcome};
+use flotilla_client::{Client, Config, Error, FailureOutcome};
 use futures_util::FutureExt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -20,10 +20,10 @@ async fn silence_ends_at_the_deadline() {
     let begun = Instant::now();
     let write = client.put("k", "v").await.unwrap_err();
     assert_eq!(begun.elapsed(), Duration::from_secs(7));
-    assert_eq!(write.outcome(), Outcome::Unknown, "{write}");
+    assert_eq!(write.outcome(), FailureOutcome::Unknown, "{write}");
     let read = client.get("k").await.unwrap_err();
     assert_eq!(begun.elapsed(), Duration::from_secs(14));
-    assert_eq!((read.outcome(), read.retryable()), (Outcome::None, true), "{read}");
+    assert_eq!((read.outcome(), read.retryable()), (FailureOutcome::None, true), "{read}");
 }
 
 /// A change that may be asked for twice may have happened where every reply was lost, and has not where no
@@ -36,12 +36,12 @@ async fn lost_replies_leave_changes_unsettled() {
     network.state().faults.drop_reply = 1.0;
     let raised = client.raise_sequence("jobs/", 7).await.unwrap_err();
     let revoked = lease.revoke().await.unwrap_err();
-    assert_eq!([raised.outcome(), revoked.outcome()], [Outcome::Unknown; 2], "{raised}; {revoked}");
+    assert_eq!([raised.outcome(), revoked.outcome()], [FailureOutcome::Unknown; 2], "{raised}; {revoked}");
     let read = client.transaction().get("k").commit().await.unwrap_err();
-    assert_eq!(read.outcome(), Outcome::None, "{read}");
+    assert_eq!(read.outcome(), FailureOutcome::None, "{read}");
     network.state().down.extend([1, 2, 3]);
     let raised = client.raise_sequence("jobs/", 7).await.unwrap_err();
-    assert_eq!((raised.outcome(), raised.retryable()), (Outcome::None, true), "{raised}");
+    assert_eq!((raised.outcome(), raised.retryable()), (FailureOutcome::None, true), "{raised}");
 }
 
 /// Calls are answered and leases kept alive however short a time one node is given to answer.
@@ -87,7 +87,7 @@ async fn what_was_never_sent_has_no_effect() {
     tokio::time::sleep(Duration::from_millis(100)).await;
     let hasty = client.with_deadline(Duration::from_millis(100)).unwrap();
     let error = hasty.put("b", "v").await.unwrap_err();
-    assert_eq!(error.outcome(), Outcome::None, "{error}");
+    assert_eq!(error.outcome(), FailureOutcome::None, "{error}");
     network.state().hung.clear();
     ahead.await.unwrap().unwrap();
     assert_eq!((network.value("a"), network.value("b")), ("v".into(), String::new()));
@@ -113,7 +113,7 @@ async fn nothing_is_sent_after_its_deadline() {
     ahead.await.unwrap().unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(network.state().batches.len(), 1);
-    assert_eq!(late.await.unwrap_err().outcome(), Outcome::None);
+    assert_eq!(late.await.unwrap_err().outcome(), FailureOutcome::None);
 }
 
 /// Connecting ends at the deadline too, and a deadline beyond the bound is refused.

@@ -3,7 +3,7 @@
 
 use crate::machine::SESSION_TTL;
 use crate::network::{Faults, Network};
-use flotilla_client::{Client, Config, Error, Expect, IDLE_MAX, Outcome, Version};
+use flotilla_client::{Client, Config, Error, FailureOutcome, IDLE_MAX, Version, WritePrecondition};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -47,7 +47,7 @@ async fn append_tokens(
     key: &str,
     writer: usize,
     count: usize,
-) -> Vec<(String, Option<Outcome>)> {
+) -> Vec<(String, Option<FailureOutcome>)> {
     let mut said = Vec::new();
     for number in 0..count {
         let token = format!("<{writer}:{number}>");
@@ -58,13 +58,13 @@ async fn append_tokens(
 }
 
 /// Compares what writers were told with what is there.
-fn check(seed: u64, value: &str, said: &[(String, Option<Outcome>)], tally: &mut Tally) {
+fn check(seed: u64, value: &str, said: &[(String, Option<FailureOutcome>)], tally: &mut Tally) {
     for (token, outcome) in said {
         let times = value.matches(token.as_str()).count();
         let (counter, allowed) = match outcome {
             None => (&mut tally.done, 1..=1),
-            Some(Outcome::None) => (&mut tally.none, 0..=0),
-            Some(Outcome::Unknown) => (&mut tally.unknown, 0..=1),
+            Some(FailureOutcome::None) => (&mut tally.none, 0..=0),
+            Some(FailureOutcome::Unknown) => (&mut tally.unknown, 0..=1),
         };
         *counter += 1;
         assert!(allowed.contains(&times), "seed {seed}: {token} said {outcome:?}, found {times} times");
@@ -217,7 +217,7 @@ fn an_unsettled_write_is_never_restamped() {
         network.state().machine.forget_sessions();
         let error = call.await.unwrap().unwrap_err();
         assert!(matches!(error, Error::Indeterminate { .. }), "{error}");
-        assert_eq!((error.outcome(), error.retryable()), (Outcome::Unknown, false));
+        assert_eq!((error.outcome(), error.retryable()), (FailureOutcome::Unknown, false));
         assert_eq!(network.value("k"), "first<second>");
         client.append("k", "<third>").await.unwrap();
         assert_eq!(network.value("k"), "first<second><third>");
@@ -239,8 +239,10 @@ fn a_later_answer_settles_an_earlier_silence() {
             }
             healed.state().faults.drop_reply = 0.0;
         });
-        let calls =
-            (client.put_if("k", "w", Expect::Version(Version(1))), client.put_if("l", "w", Expect::Present));
+        let calls = (
+            client.put_if("k", "w", WritePrecondition::Version(Version(1))),
+            client.put_if("l", "w", WritePrecondition::Present),
+        );
         let (done, refused) = tokio::join!(calls.0, calls.1);
         assert_eq!(done.unwrap().version, Version(2));
         assert_eq!(refused.unwrap_err(), Error::VersionMismatch { current: Version(0) });

@@ -1,7 +1,9 @@
 //! Calls gather behind those that are on their way, within bounds, and a lone call leaves at once.
 
 use crate::network::{Faults, Network};
-use flotilla_client::{Config, Consistency, Error, Expect, Limits, Operation, Range, Reply, Version};
+use flotilla_client::{
+    Config, Consistency, Error, Limits, Operation, Range, Reply, Version, WritePrecondition,
+};
 use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -46,10 +48,10 @@ async fn a_batch_leaves_as_one() {
     client.put("gone", "1").await.unwrap();
     let operations = [
         Operation::get("old"),
-        Operation::put("new", "2", Expect::Any),
+        Operation::put("new", "2", WritePrecondition::Any),
         Operation::get("absent"),
-        Operation::put("old", "3", Expect::Version(Version(9))),
-        Operation::delete("gone", Expect::Any),
+        Operation::put("old", "3", WritePrecondition::Version(Version(9))),
+        Operation::delete("gone", WritePrecondition::Any),
     ];
     let replies = client.batch(operations).await;
     assert_eq!(network.state().batches.last(), Some(&(1, 5)));
@@ -125,7 +127,8 @@ async fn batches_stay_within_their_bytes() {
     let config = Config { in_flight_bytes_max: 9000, ..Config::default() };
     let client = network.builder(config).connect().await.unwrap();
     let value = vec![0; 900];
-    let operations = (0..50).map(|number| Operation::put(format!("k{number}"), &value, Expect::Any));
+    let operations =
+        (0..50).map(|number| Operation::put(format!("k{number}"), &value, WritePrecondition::Any));
     assert!(client.batch(operations).await.iter().all(Result::is_ok));
     assert!(network.state().batches.iter().all(|(_, items)| *items <= 3));
     let error = client.put("k", vec![0; 1001]).await.unwrap_err();
@@ -142,7 +145,8 @@ async fn raised_limits_are_noticed() {
     network.state().limits.value_bytes_max = 2000;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let views = network.state().views;
-    let values = (0..50).map(|number| Operation::put(format!("k{number}"), [0; 2000], Expect::Any));
+    let values =
+        (0..50).map(|number| Operation::put(format!("k{number}"), [0; 2000], WritePrecondition::Any));
     assert!(client.batch(values).await.iter().all(Result::is_ok));
     assert_eq!(network.state().views, views + 1);
 }
@@ -198,7 +202,7 @@ async fn batches_that_are_too_large_are_divided() {
     let network = Network::calm();
     network.state().items_max = 10;
     let client = network.client().await;
-    let operations = (0..200).map(|number| Operation::put(format!("k{number}"), "v", Expect::Any));
+    let operations = (0..200).map(|number| Operation::put(format!("k{number}"), "v", WritePrecondition::Any));
     assert!(client.batch(operations).await.iter().all(Result::is_ok));
     assert_eq!(network.state().machine.applied.len(), 200);
 }

@@ -2,7 +2,8 @@
 //! that takes effect here takes effect "for ever", so appended tokens can be counted afterwards.
 
 use proto::{
-    Answer, ClientId, Code, Error, Expect, Item, Operation, Record, Reply, Revision, ShardId, Stamp, Version,
+    ClientId, Code, Error, Item, Operation, OperationResult, Record, Reply, Revision, SessionStamp, ShardId,
+    Version, WritePrecondition,
 };
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -26,7 +27,7 @@ enum Stored {
 }
 
 impl Stored {
-    fn answer(&self) -> Answer<'static> {
+    fn answer(&self) -> OperationResult<'static> {
         let revision = REVISION;
         match self {
             Self::Written { version, length } => {
@@ -50,7 +51,7 @@ pub struct Machine {
     pub data: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
     sessions: BTreeMap<(ClientId, ShardId), Session>,
     /// Every stamp that was applied for the first time, in order.
-    pub applied: Vec<Stamp>,
+    pub applied: Vec<SessionStamp>,
 }
 
 impl Machine {
@@ -63,7 +64,7 @@ impl Machine {
         self.sessions.values_mut().for_each(|session| session.lowest = u64::MAX);
     }
 
-    pub fn write(&mut self, shard: ShardId, item: &Item<'_>) -> Answer<'static> {
+    pub fn write(&mut self, shard: ShardId, item: &Item<'_>) -> OperationResult<'static> {
         let stamp = item.stamp.expect("the client stamps every write");
         let (sequence, lowest) = (stamp.sequence.0, stamp.lowest_open.0);
         assert!(1 <= lowest && lowest <= sequence, "stamps are well formed: {stamp:?}");
@@ -105,11 +106,11 @@ impl Machine {
         };
         let current = data.get(key).map_or(0, |(_, version)| *version);
         let holds = match expect {
-            Expect::Any => true,
-            Expect::Absent => current == 0,
-            Expect::Present => current > 0,
-            Expect::Version(version) => current == version.0,
-            Expect::Exactly { version, revision } => (current, REVISION) == (version.0, revision),
+            WritePrecondition::Any => true,
+            WritePrecondition::Absent => current == 0,
+            WritePrecondition::Present => current > 0,
+            WritePrecondition::Version(version) => current == version.0,
+            WritePrecondition::Exactly { version, revision } => (current, REVISION) == (version.0, revision),
         };
         if !holds {
             return Stored::Refused(Error::new(Code::VersionMismatch { current: Version(current) }, ""));
@@ -130,7 +131,7 @@ impl Machine {
         Stored::Written { version: *version, length: value.len() as u64 }
     }
 
-    pub fn read(&self, operation: &Operation<'_>) -> Answer<'_> {
+    pub fn read(&self, operation: &Operation<'_>) -> OperationResult<'_> {
         let revision = REVISION;
         match *operation {
             Operation::Get { key } => match self.data.get(key) {

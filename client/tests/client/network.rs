@@ -6,8 +6,8 @@ use bytes::Bytes;
 use flotilla_client::{Builder, Client, Config, Request, Response, Transport, TransportError};
 use futures_util::future::BoxFuture;
 use proto::{
-    Answer, BatchReply, BatchRequest, Code, Consistency, Epoch, Error, GroupId, Item, Limits, NodeId,
-    shard_of,
+    BatchReply, BatchRequest, Code, Consistency, Epoch, Error, GroupId, Item, Limits, NodeId,
+    OperationResult, shard_of,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -304,7 +304,7 @@ impl State {
     }
 
     /// The answer to a write, or to anything that is refused; `None` where the item is a read to carry out.
-    fn decide(&mut self, node: u64, item: &Item<'_>) -> Option<Answer<'static>> {
+    fn decide(&mut self, node: u64, item: &Item<'_>) -> Option<OperationResult<'static>> {
         let (refused, forgotten) = (self.faults.item_refused, self.faults.item_forgotten);
         if let Some((group, leader)) = self.leader_of(&item.operation).filter(|_| !self.forwarding)
             && node != leader

@@ -1,7 +1,7 @@
 //! Calls find their node: the leader where it is known, another where it fails.
 
 use crate::network::{Faults, Network, SHARDS};
-use flotilla_client::{Client, Cluster, Config, Error, Expect, NodeId, Operation};
+use flotilla_client::{Client, Cluster, Config, Error, NodeId, Operation, WritePrecondition};
 use std::time::Duration;
 
 /// A hint in an answer is followed, and remembered for the calls after it.
@@ -77,7 +77,7 @@ async fn a_batch_that_times_out_is_one_failure() {
     // By then the view may be fetched again, which names the leader anew.
     tokio::time::sleep(Duration::from_secs(1)).await;
     network.state().faults.item_forgotten = 1.0;
-    let puts = (0..20).map(|number| Operation::put(format!("k{number}"), "v", Expect::Any));
+    let puts = (0..20).map(|number| Operation::put(format!("k{number}"), "v", WritePrecondition::Any));
     let puts = tokio::spawn({
         let (client, puts) = (client.clone(), puts.collect::<Vec<_>>());
         async move { client.batch(puts).await }

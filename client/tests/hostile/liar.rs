@@ -8,8 +8,8 @@ use flotilla_client::{
 };
 use futures_util::future::BoxFuture;
 use proto::{
-    Answer, BatchReply, Code, Epoch, GroupId, NodeId, Outcome, Record, Reply, Revision, ShardId, ShardSet,
-    Version,
+    BatchReply, Code, Epoch, FailureOutcome, GroupId, NodeId, OperationResult, Record, Reply, Revision,
+    ShardId, ShardSet, Version,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub const VIEW: &str = r#"{"cluster":"c","epoch":9,"shards":4,"limits":{"value_b
 pub const PROBLEM: &str = r#"{"code":"no_leader","detail":"why","retryable":true,"outcome":"none"}"#;
 
 /// What a node may answer for one operation, of each kind.
-pub fn answers() -> Vec<Answer<'static>> {
+pub fn answers() -> Vec<OperationResult<'static>> {
     let (version, revision) = (Version(u64::MAX), Revision(3));
     let record = |key| Record { key, value: b"value", version, revision };
     let codes = [
@@ -66,10 +66,10 @@ pub fn answers() -> Vec<Answer<'static>> {
         Code::Timeout,
     ];
     let refused = codes.into_iter().flat_map(|code| {
-        [Outcome::None, Outcome::Unknown]
+        [FailureOutcome::None, FailureOutcome::Unknown]
             .map(|outcome| Err(proto::Error { code: code.clone(), outcome, message: "m".into() }))
     });
-    let mut all: Vec<Answer<'static>> = vec![
+    let mut all: Vec<OperationResult<'static>> = vec![
         Ok(Reply::Value { value: b"value", version, revision }),
         Ok(Reply::Written { version, revision, length: u64::MAX }),
         Ok(Reply::Deleted { revision }),

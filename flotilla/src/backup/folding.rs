@@ -8,7 +8,7 @@ use super::merge::{Ahead, Entries, Merge};
 use super::merged;
 use super::parts::{PartReader, PartWriter, Written};
 use super::spool::Run;
-use proto::{KnownSpaces, LeaseId, SpaceId, SpaceStanding};
+use proto::{KnownSpaces, LeaseId, SpaceId, SpaceStatus};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -71,9 +71,9 @@ impl<'a> Folding<'a> {
     /// Whether the space exists. A removed space may still have keys, since groups free them gradually.
     fn lives(&self, space: u32) -> Result<bool, Failure> {
         match self.spaces.standing(SpaceId(space)) {
-            SpaceStanding::Live => Ok(true),
-            SpaceStanding::Dropped => Ok(false),
-            SpaceStanding::Unheard => {
+            SpaceStatus::Live => Ok(true),
+            SpaceStatus::Dropped => Ok(false),
+            SpaceStatus::Unheard => {
                 let why = format!("there are keys in {}, which no group knows", SpaceId(space));
                 Err(Failure::Failed(why))
             }

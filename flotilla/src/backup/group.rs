@@ -8,7 +8,7 @@ use bytes::Bytes;
 use client::Client;
 use kvserver::machine::{BackupRecord, KeyStay, backup_records};
 use kvserver::service::{BackupAsk, BackupQuestion, BackupWord};
-use proto::{CopyToken, GroupId, KnownSpaces, LeaseId, NodeId, ShardId, ShardState};
+use proto::{GroupId, KnownSpaces, LeaseId, NodeId, ShardCopyId, ShardId, ShardState};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -142,7 +142,7 @@ pub(crate) struct GroupCopy {
     pub(crate) group: GroupId,
     /// The node whose replica serves the copy.
     node: NodeId,
-    copy: CopyToken,
+    copy: ShardCopyId,
     /// The piece that comes next.
     number: u64,
     /// About how many bytes are to come.
@@ -182,7 +182,7 @@ impl GroupCopy {
         (node, group): (NodeId, GroupId),
         folder: &Path,
     ) -> Result<Self, Setback> {
-        let copy = CopyToken(random());
+        let copy = ShardCopyId(random());
         match ask(client, (node, group), BackupAsk::Begin(copy)).await? {
             BackupWord::Begun { bytes } => Ok(Self {
                 client: client.clone(),

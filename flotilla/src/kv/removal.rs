@@ -6,7 +6,7 @@
 use super::progress::bar;
 use super::{bytes, key_parser, single};
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use client::{Client, Error, Expect, Operation, Outcome, Page, Range};
+use client::{Client, Error, FailureOutcome, Operation, Page, Range, WritePrecondition};
 use serde_json::json;
 use service_cli::output::{OutputFormat, write_stderr};
 use service_cli::signals::Signals;
@@ -171,8 +171,9 @@ async fn remove(client: &Client, what: &What, mut signals: Signals) -> Result<u6
             }
             Err(error) => break incomplete(&error, removed),
         };
-        let mut batch =
-            pin!(client.batch(page.records.iter().map(|it| Operation::delete(&it.key, Expect::Any))));
+        let mut batch = pin!(
+            client.batch(page.records.iter().map(|it| Operation::delete(&it.key, WritePrecondition::Any)))
+        );
         let (replies, signal) = tokio::select! {
             replies = &mut batch => (replies, None),
             signal = signals.recv() => tokio::select! {
@@ -204,7 +205,7 @@ fn interrupted(signal: Signal, what: &What, removed: u64) -> Failure {
 
 fn incomplete(error: &Error, removed: u64) -> Failure {
     let why = format!("{removed} keys were deleted, then: {error}; the same command goes on");
-    if error.outcome() == Outcome::Unknown { Failure::Unknown(why) } else { Failure::Failed(why) }
+    if error.outcome() == FailureOutcome::Unknown { Failure::Unknown(why) } else { Failure::Failed(why) }
 }
 
 #[cfg(test)]

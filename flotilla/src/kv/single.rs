@@ -2,7 +2,7 @@
 
 use super::format::JsonPair;
 use clap::Args;
-use client::{Client, Deleted, Expect, LeaseId, Range, Record, Transaction, Version, Written};
+use client::{Client, Deleted, LeaseId, Range, Record, Transaction, Version, WritePrecondition, Written};
 use serde_json::{Value as Json, json};
 use service_cli::Failure;
 use service_cli::arguments::parse_time;
@@ -154,7 +154,8 @@ pub(crate) async fn delete(
     key: &[u8],
     version: Option<u64>,
 ) -> Result<(), Failure> {
-    let expect = version.map_or(Expect::Any, |version| Expect::Version(Version(version)));
+    let expect =
+        version.map_or(WritePrecondition::Any, |version| WritePrecondition::Version(Version(version)));
     let client = client.following("")?;
     let Deleted { revision } = client.delete_if(key, expect).await?;
     Ok(output.write("deleted", json!({"revision": revision.0, "token": client.token()}))?)

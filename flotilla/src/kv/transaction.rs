@@ -4,7 +4,7 @@ use super::format::JsonPair;
 use super::single::{ValueArgs, record_json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use client::{Client, Expect, LeaseId, Revision, Transaction, Version};
+use client::{Client, LeaseId, Revision, Transaction, Version, WritePrecondition};
 use serde::Deserialize;
 use serde_json::json;
 use service_cli::Failure;
@@ -81,11 +81,11 @@ impl Condition {
     fn add_to(&self, transaction: Transaction) -> Result<Transaction, Failure> {
         let key = bytes(&self.key, self.b64)?;
         let expect = match (self.exists, &self.value, self.version, self.revision) {
-            (Some(true), None, None, None) => Expect::Present,
-            (Some(false), None, None, None) | (None, None, Some(0), None) => Expect::Absent,
-            (None, None, Some(version), None) => Expect::Version(Version(version)),
+            (Some(true), None, None, None) => WritePrecondition::Present,
+            (Some(false), None, None, None) | (None, None, Some(0), None) => WritePrecondition::Absent,
+            (None, None, Some(version), None) => WritePrecondition::Version(Version(version)),
             (None, None, Some(version), Some(revision)) => {
-                Expect::Exactly { version: Version(version), revision: Revision(revision) }
+                WritePrecondition::Exactly { version: Version(version), revision: Revision(revision) }
             }
             (None, Some(value), None, None) => {
                 return Ok(transaction.when_value(key, bytes(value, self.b64)?));

@@ -4,7 +4,7 @@
 //! therefore come before any other key: by a new cluster's own time those deadlines would pass early.
 
 use crate::backup::{self, Backup, Entries, Entry, Thing};
-use client::{Client, Error, Expect};
+use client::{Client, Error, WritePrecondition};
 use service_cli::Failure;
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
 use tokio::task::coop::consume_budget;
@@ -24,7 +24,7 @@ pub(super) async fn restore(chain: &[Backup], client: &Client, is_new: bool) -> 
             && place.space == space.id
             && place.key == CLOCK_KEY.as_bytes()
         {
-            let expect = if is_new { Expect::Any } else { Expect::Absent };
+            let expect = if is_new { WritePrecondition::Any } else { WritePrecondition::Absent };
             return match client.space(CLOCK_SPACE).put_if(CLOCK_KEY, value, expect).await {
                 Ok(_) | Err(Error::VersionMismatch { .. }) => Ok(()),
                 Err(error) => Err(error.into()),

@@ -7,7 +7,7 @@ pub(super) use crate::backup::RESTORE_SPACE as SPACE;
 use crate::backup::{Place, random};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
-use client::{Client, Code, Error, Expect, Transacted, Transaction};
+use client::{Client, Code, Error, Transacted, Transaction, WritePrecondition};
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
@@ -71,7 +71,7 @@ pub(super) async fn read(
 /// Records the start of a restore of `backup`; returns false if one has begun already.
 pub(super) async fn begin(client: &Client, backup: &str, before: &Before) -> Result<bool, Failure> {
     let note = Note { backup: backup.to_owned(), place: None };
-    let begun = client.space(SPACE).transaction().when(KEY, Expect::Absent);
+    let begun = client.space(SPACE).transaction().when(KEY, WritePrecondition::Absent);
     let begun = begun.put(BEFORE, before.json()).put(KEY, proto::encode(&note)).commit().await?;
     Ok(begun.held)
 }
@@ -82,7 +82,7 @@ impl RestoreRun {
         let change = self.client.transaction();
         match &self.number {
             Some(number) => change.when_value(RUN, number),
-            None => change.when(RUN, Expect::Absent),
+            None => change.when(RUN, WritePrecondition::Absent),
         }
     }
 

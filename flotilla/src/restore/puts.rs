@@ -1,7 +1,7 @@
 //! Writes a backup's keys to a cluster concurrently.
 
 use crate::backup::{Place, Stay};
-use client::{Client, Error, Expect};
+use client::{Client, Error, WritePrecondition};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -45,7 +45,7 @@ impl Puts {
         client: &Client,
         place: Place,
         held: Held,
-        expect: Expect,
+        expect: WritePrecondition,
     ) -> Result<(), Failure> {
         let bytes = place.key.len() + held.0.len();
         while self.on_the_way.len() >= KEYS_MAX || (self.bytes > 0 && self.bytes + bytes > BYTES_MAX) {
@@ -96,13 +96,13 @@ async fn write(
     client: &Client,
     key: &[u8],
     (value, stay): Held,
-    expect: Expect,
+    expect: WritePrecondition,
     taken_ms: u64,
 ) -> Result<(), Error> {
     let for_ms = |ms| client.transaction().put_for(key, &value, Duration::from_millis(ms));
     match stay {
         Stay::Forever => match client.put_if(key, &value, expect).await {
-            // With `Expect::Absent`, an existing key stays.
+            // With `WritePrecondition::Absent`, an existing key stays.
             Ok(_) | Err(Error::VersionMismatch { .. }) => Ok(()),
             Err(error) => Err(error),
         },
@@ -111,6 +111,6 @@ async fn write(
             left_ms => for_ms(left_ms).when(key, expect).commit().await.map(drop),
         },
         // Do not overwrite the key's current holder.
-        Stay::Lease(ttl_ms) => for_ms(ttl_ms).when(key, Expect::Absent).commit().await.map(drop),
+        Stay::Lease(ttl_ms) => for_ms(ttl_ms).when(key, WritePrecondition::Absent).commit().await.map(drop),
     }
 }

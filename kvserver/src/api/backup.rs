@@ -12,7 +12,7 @@ use http_routes::Permission::Anything;
 use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
 use hyper::header::CONTENT_TYPE;
 use proto::request::Operation;
-use proto::{Code, ControllerError, Level, Outcome, Right};
+use proto::{Code, ControllerError, FailureOutcome, Level, Right};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -65,5 +65,5 @@ async fn back_up(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (question, _held) = context.body.read(limits).await?;
     let answer: Bytes =
         context.send(context.request(Instant::now() + TIME, Operation::Backup(question))).await?;
-    context.server.counted_body(content_type, answer, Outcome::None)
+    context.server.counted_body(content_type, answer, FailureOutcome::None)
 }

@@ -15,15 +15,15 @@ use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
 use crate::http::state::{GRACE, ServerState};
 use crate::http::target::Query;
-use crate::service::{Answer, BatchAnswer, Operation, Reply};
+use crate::service::{Answer, EncodedBatchReply, Operation, Reply};
 use crate::whole::whole_or_null;
 use bytes::Bytes;
 use http_routes::Permission::Anything;
 use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use proto::request::{self, Items};
-use proto::{Code, Error, Expect, Outcome, Right, Version};
+use proto::request::{self, OperationBatch};
+use proto::{Code, Error, FailureOutcome, Right, Version, WritePrecondition};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -90,9 +90,10 @@ async fn binary(context: RequestContext<'_>) -> Result<Response, Problem> {
     let batch =
         request::Operation::Batch { message, after: calls::read_after(&context.head.headers, &query)? };
     let deadline = Instant::now() + Duration::from_millis(server.config.timeout_ms_max).saturating_sub(GRACE);
-    let BatchAnswer { reply, epoch, forwarded } = context.send(context.request(deadline, batch)).await?;
+    let EncodedBatchReply { reply, epoch, forwarded } =
+        context.send(context.request(deadline, batch)).await?;
     // The batch is not decoded here: it may have written.
-    let mut response = server.counted_body(BINARY_TYPE, reply, Outcome::Unknown)?;
+    let mut response = server.counted_body(BINARY_TYPE, reply, FailureOutcome::Unknown)?;
     if let Some(epoch) = epoch {
         response.headers_mut().insert(EPOCH, HeaderValue::from(epoch.0));
     }
@@ -163,12 +164,19 @@ async fn from_json(context: RequestContext<'_>) -> Result<Response, Problem> {
     }
     let (deadline, after) = (server.deadline(&query)?, calls::read_after(&context.head.headers, &query)?);
     let answer_bytes_max = server.config.answer_bytes_max;
-    let items =
-        Items { operations: operations.clone(), consistency, after, idempotency_key, answer_bytes_max };
+    let items = OperationBatch {
+        operations: operations.clone(),
+        consistency,
+        after,
+        idempotency_key,
+        answer_bytes_max,
+    };
     let (answers, consistency) = match items.after.is_empty() {
         true => (context.execute(deadline, items).await?, consistency),
         false => {
-            context.execute_after(deadline, Items { consistency: calls::stale(&query)?, ..items }).await?
+            context
+                .execute_after(deadline, OperationBatch { consistency: calls::stale(&query)?, ..items })
+                .await?
         }
     };
     let items = operations.iter().zip(&answers.answers).map(|(operation, answer)| item(operation, answer));
@@ -191,7 +199,7 @@ fn operations(server: &ServerState, batch: &Batch<'_>) -> Result<Vec<Operation>,
             problem.detail = format!("operation {place}: {}", problem.detail);
             problem
         })?;
-        bytes += operation.wire().payload_bytes();
+        bytes += operation.to_wire().payload_bytes();
         operations.push(operation);
     }
     let bytes_max = server.limits.batch_bytes_max;
@@ -215,9 +223,9 @@ fn operation(server: &ServerState, item: &Item<'_>) -> Result<Operation, Problem
         return Err(Error::new(Code::ValueTooLarge, message).into());
     }
     let expect = match item.version {
-        None => Expect::Any,
-        Some(0) => Expect::Absent,
-        Some(version) => Expect::Version(Version(version)),
+        None => WritePrecondition::Any,
+        Some(0) => WritePrecondition::Absent,
+        Some(version) => WritePrecondition::Version(Version(version)),
     };
     match (item.op, value, item.version) {
         (Kind::Get, None, None) => Ok(Operation::Get { key }),
@@ -302,7 +310,7 @@ fn item<'a>(operation: &Operation, answer: &'a Answer) -> AnsweredItem<'a> {
         },
         (_, Err(error)) => failed(error.clone().into()),
         (operation, Ok(_)) => {
-            let outcome = if operation.is_read() { Outcome::None } else { Outcome::Unknown };
+            let outcome = if operation.is_read() { FailureOutcome::None } else { FailureOutcome::Unknown };
             failed(Problem::internal("unexpected reply type for an operation", outcome))
         }
     }

@@ -4,12 +4,12 @@ use crate::http::config::Config;
 use crate::http::json;
 use crate::http::response::Response;
 use crate::http::target::Query;
-use crate::service::{Answers, IdempotencyKey, LeaseTerms};
+use crate::service::{BatchResults, IdempotencyKey, WriteLeaseOptions};
 use bytes::Bytes;
 use http_routes::{Parameter, Problem};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
-use proto::{Consistency, LEASE_TTL_MS_MAX, LeaseId, Revision, ShardId, Stay, WriteToken};
+use proto::{Consistency, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, Revision, ShardId, WriteToken};
 use serde_json::{Value, json};
 
 /// Names a request so that it takes effect once however often it is sent.
@@ -149,14 +149,14 @@ pub(super) fn stale(query: &Query<'_>) -> Result<Consistency, Problem> {
 }
 
 /// Adds the node, consistency and lag headers unless the read was linearizable.
-pub(super) fn tell_lag(response: &mut Response, consistency: Consistency, answers: &Answers) {
+pub(super) fn tell_lag(response: &mut Response, consistency: Consistency, answers: &BatchResults) {
     if consistency != Consistency::Linearizable {
         tell_served(response, consistency, answers);
     }
 }
 
 /// Adds the node, consistency and lag headers.
-pub(super) fn tell_served(response: &mut Response, consistency: Consistency, answers: &Answers) {
+pub(super) fn tell_served(response: &mut Response, consistency: Consistency, answers: &BatchResults) {
     let served = match consistency {
         Consistency::Linearizable => "linearizable",
         Consistency::Follower => "follower",
@@ -188,11 +188,14 @@ pub(super) fn read_after(headers: &HeaderMap, query: &Query<'_>) -> Result<Vec<W
 }
 
 /// Parses a write's lease options; `None` if it has none.
-pub(super) fn lease_terms(headers: &HeaderMap, query: &Query<'_>) -> Result<Option<LeaseTerms>, Problem> {
+pub(super) fn lease_terms(
+    headers: &HeaderMap,
+    query: &Query<'_>,
+) -> Result<Option<WriteLeaseOptions>, Problem> {
     let lease = query.number("lease", 0, LEASE_MAX)?;
     let stay = stay(lease, query.number("ttl", 1, LEASE_TTL_MS_MAX)?)?;
-    let terms = LeaseTerms { demands: demanded_lease(headers)?, stay };
-    Ok(Some(terms).filter(|terms| *terms != LeaseTerms::default()))
+    let terms = WriteLeaseOptions { demands: demanded_lease(headers)?, stay };
+    Ok(Some(terms).filter(|terms| *terms != WriteLeaseOptions::default()))
 }
 
 /// The lease that must be alive for a write to take effect.
@@ -203,11 +206,11 @@ pub(super) fn demanded_lease(headers: &HeaderMap) -> Result<Option<LeaseId>, Pro
 }
 
 /// A key's lifetime, from its lease or TTL.
-pub(super) fn stay(lease: Option<u64>, ttl_ms: Option<u64>) -> Result<Stay, Problem> {
+pub(super) fn stay(lease: Option<u64>, ttl_ms: Option<u64>) -> Result<KeyExpiry, Problem> {
     match (lease, ttl_ms) {
-        (None, None) => Ok(Stay::Forever),
-        (Some(lease), None) => Ok(Stay::WithLease(LeaseId(lease))),
-        (None, Some(ttl_ms @ 1..=LEASE_TTL_MS_MAX)) => Ok(Stay::For(ttl_ms)),
+        (None, None) => Ok(KeyExpiry::Forever),
+        (Some(lease), None) => Ok(KeyExpiry::WithLease(LeaseId(lease))),
+        (None, Some(ttl_ms @ 1..=LEASE_TTL_MS_MAX)) => Ok(KeyExpiry::For(ttl_ms)),
         (None, Some(_)) => Err(Problem::bad_request(format!("ttl must be from 1 to {LEASE_TTL_MS_MAX}"))),
         (Some(_), Some(_)) => Err(Problem::bad_request("a key has a lease or a ttl, not both")),
     }

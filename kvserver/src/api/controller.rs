@@ -18,7 +18,7 @@ use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc, etag};
 use hyper::header::ETAG;
 use proto::request::{Operation, Request};
 use proto::{
-    Code, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, Outcome, SpaceId, Version,
+    Code, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, FailureOutcome, SpaceId, Version,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -87,7 +87,7 @@ impl<'a> Changing<'a> {
     pub(super) async fn carry_out(self, change: ControllerChange) -> Result<Response, Problem> {
         let deadline = self.server.deadline(&self.query)?;
         let asking = self.server.service.change(self.expect, change, deadline);
-        let reply = in_time(deadline, asking, Outcome::Unknown).await?;
+        let reply = in_time(deadline, asking, FailureOutcome::Unknown).await?;
         let epoch = reply.epoch();
         let groups = match reply {
             ControllerReply::GroupsAdded { groups, .. } => {
@@ -102,7 +102,7 @@ impl<'a> Changing<'a> {
     pub(super) async fn plan(self, change: ControllerChange) -> Result<Response, Problem> {
         let deadline = self.server.deadline(&self.query)?;
         let asking = self.server.service.plan(self.expect, change, deadline);
-        let plan = in_time(deadline, asking, Outcome::None).await?;
+        let plan = in_time(deadline, asking, FailureOutcome::None).await?;
         let moves = plan.moves.iter().map(PlannedMoveJson::from).collect();
         Ok(at_epoch(plan.epoch, &PlanJson { epoch: plan.epoch.0, moves }))
     }
@@ -130,7 +130,7 @@ fn number<T: FromStr>(given: &str) -> Result<T, Problem> {
 pub(super) async fn in_time<T>(
     deadline: Instant,
     asking: impl Future<Output = Result<T, ExecuteError>>,
-    unanswered: Outcome,
+    unanswered: FailureOutcome,
 ) -> Result<T, Problem> {
     let timeout = |message| Error { code: Code::Timeout, outcome: unanswered, message }.into();
     match timeout_at(deadline + GRACE, asking).await {

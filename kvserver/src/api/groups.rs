@@ -7,7 +7,7 @@ use crate::http::route::{DELETE, POST, PUT, Route, limited};
 use crate::whole::{Whole, whole, whole_or_null};
 use http_routes::Permission::Cluster;
 use http_routes::{Content, Problem};
-use proto::{ControllerChange, GroupId, NewGroups, Right};
+use proto::{ControllerChange, GroupId, GroupsToAdd, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use shardctrler::bounds::{GROUP_ID_MAX, GROUPS_MAX};
@@ -66,8 +66,8 @@ async fn add(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let Added { count, ids, weight } = controller::body(&mut context).await?;
     let groups = match (count, ids) {
         (Some(_), Some(_)) => return Err(Problem::bad_request("body must hold either count or ids")),
-        (None, Some(ids)) => NewGroups::Ids(ids.into_iter().map(|Whole(id)| GroupId(id)).collect()),
-        (count, None) => NewGroups::Count(count.unwrap_or_else(one)),
+        (None, Some(ids)) => GroupsToAdd::Ids(ids.into_iter().map(|Whole(id)| GroupId(id)).collect()),
+        (count, None) => GroupsToAdd::Count(count.unwrap_or_else(one)),
     };
     changing.carry_out(ControllerChange::GroupAdd { groups, weight }).await
 }

@@ -16,14 +16,16 @@ use crate::http::state::ServerState;
 use crate::http::target::{Plus, decode};
 use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::refusal::check_key_length;
-use crate::service::{Answer, Answers, IdempotencyKey, LeaseTerms, Operation, Reply};
+use crate::service::{Answer, BatchResults, IdempotencyKey, Operation, Reply, WriteLeaseOptions};
 use bytes::Bytes;
 use http_routes::Permission::Keys;
 use http_routes::{Content, Header, Parameter, Problem, ResponseDoc, RouteDoc, VERSION, etag};
 use hyper::header::{ETAG, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
-use proto::request::{self, Items};
-use proto::{Code, Error, Expect, Level, Limits, Outcome, Revision, Right, Version, shard_of};
+use proto::request::{self, OperationBatch};
+use proto::{
+    Code, Error, FailureOutcome, Level, Limits, Revision, Right, Version, WritePrecondition, shard_of,
+};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -114,11 +116,11 @@ async fn read(context: RequestContext<'_>) -> Result<Response, Problem> {
     let consistency = if has_token { calls::stale(&query)? } else { calls::consistency(&query)? };
     let idempotency_key = calls::idempotency_key(&context.head.headers)?;
     // No limit on the answer: the value may be older than today's limit, or have grown by appends.
-    let items = Items {
+    let items = OperationBatch {
         consistency,
         after,
         idempotency_key,
-        ..Items::new(vec![Operation::Get { key: key.clone() }])
+        ..OperationBatch::new(vec![Operation::Get { key: key.clone() }])
     };
     let (mut answers, consistency) = match has_token {
         false => (context.execute(deadline, items).await?, consistency),
@@ -141,7 +143,7 @@ fn value(
     server: &ServerState,
     key: &[u8],
     condition: &Condition<'_>,
-    answers: &mut Answers,
+    answers: &mut BatchResults,
 ) -> Result<Response, Problem> {
     let (value, version, revision) = match answers.answers.swap_remove(0) {
         Ok(Reply::Value { value, version, revision }) => (value, version, revision),
@@ -152,12 +154,12 @@ fn value(
             };
         }
         Err(error) => return Err(error.into()),
-        _ => return Err(Problem::internal("unexpected reply type for a read", Outcome::None)),
+        _ => return Err(Problem::internal("unexpected reply type for a read", FailureOutcome::None)),
     };
     let mut response = match condition.evaluate(State { version, revision }) {
         Evaluation::Failed => return Err(Problem::version_mismatch(version)),
         Evaluation::Matched => response::empty(StatusCode::NOT_MODIFIED),
-        Evaluation::Serve => server.counted_body("application/octet-stream", value, Outcome::None)?,
+        Evaluation::Serve => server.counted_body("application/octet-stream", value, FailureOutcome::None)?,
     };
     identify(server, &mut response, version, revision);
     response.headers_mut().insert(SHARD, HeaderValue::from(shard_of(key, server.shards).0));
@@ -214,7 +216,7 @@ struct KeyWriter<'a> {
     context: &'a RequestContext<'a>,
     deadline: Instant,
     name: Option<IdempotencyKey>,
-    terms: Option<LeaseTerms>,
+    terms: Option<WriteLeaseOptions>,
 }
 
 impl KeyWriter<'_> {
@@ -225,7 +227,7 @@ impl KeyWriter<'_> {
         &self,
         key: &Bytes,
         condition: &Condition<'_>,
-        operation: &(dyn Fn(Expect) -> Operation + Sync),
+        operation: &(dyn Fn(WritePrecondition) -> Operation + Sync),
     ) -> Result<Answer, Problem> {
         loop {
             let state = match self.execute(Operation::Get { key: key.clone() }).await? {
@@ -249,7 +251,8 @@ impl KeyWriter<'_> {
             let write = request::Operation::LeasedWrite { write: operation, terms };
             return Ok(context.send(context.request(deadline, write)).await);
         }
-        let items = Items { idempotency_key: self.name.clone(), ..Items::new(vec![operation]) };
+        let items =
+            OperationBatch { idempotency_key: self.name.clone(), ..OperationBatch::new(vec![operation]) };
         Ok(context.execute(deadline, items).await?.answers.swap_remove(0))
     }
 }
@@ -271,7 +274,7 @@ fn written(server: &ServerState, key: &[u8], is_delete: bool, answer: Answer) ->
             response
         }
         Err(error) => return Err(error.into()),
-        _ => return Err(Problem::internal("unexpected reply type for a write", Outcome::Unknown)),
+        _ => return Err(Problem::internal("unexpected reply type for a write", FailureOutcome::Unknown)),
     };
     response.headers_mut().insert(SHARD, HeaderValue::from(shard.0));
     Ok(response)

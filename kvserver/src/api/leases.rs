@@ -6,7 +6,7 @@ use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, GET, POST, Route, limited};
-use crate::service::{LeaseAsk, LeaseView};
+use crate::service::{LeaseRequest, LeaseView};
 use bytes::Bytes;
 use http_routes::Permission::Anything;
 use http_routes::{Parameter, Problem, RouteDoc};
@@ -82,26 +82,26 @@ async fn grant(context: RequestContext<'_>) -> Result<Response, Problem> {
     let query = context.query()?;
     let ttl_ms = query.number("ttl", 1, LEASE_TTL_MS_MAX)?.unwrap_or(TTL_MS_DEFAULT);
     let near = query.bytes("near").map(Bytes::copy_from_slice);
-    answer(&context, LeaseAsk::Grant { ttl_ms, near }).await
+    answer(&context, LeaseRequest::Grant { ttl_ms, near }).await
 }
 
 async fn look(context: RequestContext<'_>) -> Result<Response, Problem> {
-    answer(&context, LeaseAsk::Look(lease(&context)?)).await
+    answer(&context, LeaseRequest::Look(lease(&context)?)).await
 }
 
 async fn keep_alive(context: RequestContext<'_>) -> Result<Response, Problem> {
-    answer(&context, LeaseAsk::KeepAlive(lease(&context)?)).await
+    answer(&context, LeaseRequest::KeepAlive(lease(&context)?)).await
 }
 
 async fn revoke(context: RequestContext<'_>) -> Result<Response, Problem> {
-    answer(&context, LeaseAsk::Revoke(lease(&context)?)).await
+    answer(&context, LeaseRequest::Revoke(lease(&context)?)).await
 }
 
 fn lease(context: &RequestContext<'_>) -> Result<LeaseId, Problem> {
     lease_in(context.path_parameter("lease")).ok_or_else(|| Problem::bad_request("a lease is a number"))
 }
 
-async fn answer(context: &RequestContext<'_>, ask: LeaseAsk) -> Result<Response, Problem> {
+async fn answer(context: &RequestContext<'_>, ask: LeaseRequest) -> Result<Response, Problem> {
     let request = context.request(context.deadline()?, Operation::Lease(ask));
     let LeaseView { lease, ttl_ms, left_ms } = context.send(request).await?;
     Ok(json::answer(&LeaseJson { lease: lease.0, ttl_ms, left_ms }))

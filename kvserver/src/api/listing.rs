@@ -14,8 +14,8 @@ use bytes::Bytes;
 use http_routes::Permission::Keys;
 use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
-use proto::request::Items;
-use proto::{Outcome, Right};
+use proto::request::OperationBatch;
+use proto::{FailureOutcome, Right};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -118,22 +118,22 @@ async fn list(context: RequestContext<'_>) -> Result<Response, Problem> {
     };
     let (deadline, idempotency_key) =
         (server.deadline(&query)?, calls::idempotency_key(&context.head.headers)?);
-    let items = Items {
+    let items = OperationBatch {
         consistency,
         idempotency_key,
         answer_bytes_max: server.config.answer_bytes_max,
-        ..Items::new(vec![scan])
+        ..OperationBatch::new(vec![scan])
     };
     let mut answers = context.execute(deadline, items).await?;
     let (records, more) = match answers.answers.pop() {
         Some(Ok(Reply::Page { records, more })) => (records, more),
         Some(Err(error)) => return Err(error.into()),
-        _ => return Err(Problem::internal("unexpected reply type for a scan", Outcome::None)),
+        _ => return Err(Problem::internal("unexpected reply type for a scan", FailureOutcome::None)),
     };
     let cursor = records.last().filter(|_| more).map(|last| listing.cursor(&last.key));
     let keys = records.iter().map(|record| Listed::of(record, keys_only)).collect();
     let text = json::write(&Page { keys, cursor });
-    let mut response = server.counted_body(json::TYPE, text, Outcome::None)?;
+    let mut response = server.counted_body(json::TYPE, text, FailureOutcome::None)?;
     calls::tell_lag(&mut response, consistency, &answers);
     Ok(response)
 }

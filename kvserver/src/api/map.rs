@@ -11,7 +11,7 @@ use crate::http::route::{GET_AND_HEAD, Route, limited};
 use crate::service::{MapJson, ShardMapJson};
 use http_routes::Permission::Cluster;
 use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc};
-use proto::{Epoch, Outcome, Right};
+use proto::{Epoch, FailureOutcome, Right};
 
 pub(super) fn routes() -> Vec<Route> {
     let epoch = Parameter::query("epoch", "Only which group served which shard at this epoch.", || {
@@ -38,11 +38,11 @@ async fn map(context: RequestContext<'_>) -> Result<Response, Problem> {
             let map = server.reader.read(|node| node.cluster_map()).await?;
             let epoch = map.shard_map.epoch;
             let text = json::write(&MapJson::from(&map));
-            Ok(tagged(server.counted_body(json::TYPE, text, Outcome::None)?, epoch))
+            Ok(tagged(server.counted_body(json::TYPE, text, FailureOutcome::None)?, epoch))
         }
         Some(epoch) => {
             let asking = server.service.shard_map(Epoch(epoch), deadline);
-            let map = in_time(deadline, asking, Outcome::None).await?;
+            let map = in_time(deadline, asking, FailureOutcome::None).await?;
             Ok(at_epoch(map.epoch, &ShardMapJson::from(&map)))
         }
     }

@@ -9,7 +9,7 @@ use crate::service::PlanJson;
 use crate::whole::whole_or_null;
 use http_routes::Permission::Cluster;
 use http_routes::{Content, Problem, ResponseDoc};
-use proto::{ControllerChange, GroupId, NewGroups, Right};
+use proto::{ControllerChange, GroupId, GroupsToAdd, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use shardctrler::bounds::GROUPS_MAX;
@@ -50,7 +50,7 @@ async fn plan(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = Changing::of(&context)?;
     let Planned { add_groups, remove_group } = controller::body(&mut context).await?;
     let change = match (add_groups, remove_group) {
-        (Some(count), None) => ControllerChange::GroupAdd { groups: NewGroups::Count(count), weight: 1 },
+        (Some(count), None) => ControllerChange::GroupAdd { groups: GroupsToAdd::Count(count), weight: 1 },
         (None, Some(group)) => ControllerChange::GroupRemove { group: GroupId(group) },
         _ => return Err(Problem::bad_request("body must hold either add_groups or remove_group")),
     };

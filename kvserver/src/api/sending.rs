@@ -4,8 +4,8 @@ use crate::http::context::RequestContext;
 use crate::http::state::GRACE;
 use crate::refusal::check_bounds;
 use http_routes::Problem;
-use proto::request::{Answers, Items, Operation, Reply, Request, item};
-use proto::{Code, Consistency, DEFAULT_SPACE, Error, Outcome};
+use proto::request::{BatchResults, Operation, OperationBatch, Reply, Request, item};
+use proto::{Code, Consistency, DEFAULT_SPACE, Error, FailureOutcome};
 use tokio::time::{Instant, timeout_at};
 
 impl<'a> RequestContext<'a> {
@@ -36,9 +36,13 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Executes items, and checks that each has an answer.
-    pub(super) async fn execute(&self, deadline: Instant, items: Items) -> Result<Answers, Problem> {
+    pub(super) async fn execute(
+        &self,
+        deadline: Instant,
+        items: OperationBatch,
+    ) -> Result<BatchResults, Problem> {
         let (count, outcome) = (items.operations.len(), items_outcome(&items.operations));
-        let answers: Answers = self.send(self.request(deadline, Operation::Items(items))).await?;
+        let answers: BatchResults = self.send(self.request(deadline, Operation::Items(items))).await?;
         if answers.answers.len() != count {
             return Err(Problem::internal("answers do not match the operations in number", outcome));
         }
@@ -50,8 +54,8 @@ impl<'a> RequestContext<'a> {
     pub(super) async fn execute_after(
         &self,
         deadline: Instant,
-        items: Items,
-    ) -> Result<(Answers, Consistency), Problem> {
+        items: OperationBatch,
+    ) -> Result<(BatchResults, Consistency), Problem> {
         let mut answers = self.execute(deadline, items.clone()).await?;
         let lags =
             |at: &usize| answers.answers[*at].as_ref().is_err_and(|error| error.code == Code::TooStale);
@@ -60,24 +64,25 @@ impl<'a> RequestContext<'a> {
             return Ok((answers, items.consistency));
         }
         let is_fresh = late.len() == items.operations.iter().filter(|item| item.is_read()).count();
-        let again = Items::new(late.iter().map(|&at| items.operations[at].clone()).collect());
-        let by_leaders =
-            self.execute(deadline, Items { answer_bytes_max: items.answer_bytes_max, ..again }).await?;
+        let again = OperationBatch::new(late.iter().map(|&at| items.operations[at].clone()).collect());
+        let by_leaders = self
+            .execute(deadline, OperationBatch { answer_bytes_max: items.answer_bytes_max, ..again })
+            .await?;
         late.into_iter().zip(by_leaders.answers).for_each(|(at, answer)| answers.answers[at] = answer);
         Ok((answers, if is_fresh { Consistency::Linearizable } else { items.consistency }))
     }
 }
 
 /// The outcome of items whose answer never reaches the caller.
-pub(super) fn items_outcome(items: &[item::Operation]) -> Outcome {
-    if items.iter().all(item::Operation::is_read) { Outcome::None } else { Outcome::Unknown }
+pub(super) fn items_outcome(items: &[item::Operation]) -> FailureOutcome {
+    if items.iter().all(item::Operation::is_read) { FailureOutcome::None } else { FailureOutcome::Unknown }
 }
 
 /// The same for any operation: unknown, unless it certainly changes nothing.
-fn outcome_unanswered(operation: &Operation) -> Outcome {
+fn outcome_unanswered(operation: &Operation) -> FailureOutcome {
     match operation {
         Operation::Items(items) => items_outcome(&items.operations),
-        Operation::Watch(_) | Operation::LastChange { .. } | Operation::Backup(_) => Outcome::None,
-        _ => Outcome::Unknown,
+        Operation::Watch(_) | Operation::LastChange { .. } | Operation::Backup(_) => FailureOutcome::None,
+        _ => FailureOutcome::Unknown,
     }
 }

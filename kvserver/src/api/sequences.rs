@@ -13,7 +13,7 @@ use http_routes::Permission::{Anything, Keys};
 use http_routes::{Content, Parameter, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
-use proto::request::{KeyNumbered, Operation, SEQUENCE_NUMBER_MAX};
+use proto::request::{Operation, SEQUENCE_NUMBER_MAX, SequencedKey};
 use proto::{Code, Limits, Right};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -117,7 +117,7 @@ async fn push(context: RequestContext<'_>) -> Result<Response, Problem> {
     let limits = server.body_limits(server.limits.value_bytes_max, Code::ValueTooLarge);
     let (value, _held) = context.body.read(limits).await?;
     let request = context.request(server.deadline(&query)?, Operation::PutNext { prefix, value, terms });
-    let KeyNumbered { key, number, revision, length } = context.send(request).await?;
+    let SequencedKey { key, number, revision, length } = context.send(request).await?;
     let b64 = json::needs_base64(&[&key]);
     Ok(json::answer(&Numbered { key: json::text(&key, b64), b64, number, revision: revision.0, length }))
 }

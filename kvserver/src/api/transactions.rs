@@ -14,8 +14,12 @@ use crate::whole::{Whole, whole_or_null};
 use http_routes::Permission::Anything;
 use http_routes::{Content, Problem, RouteDoc};
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
-use proto::request::{KeyAction, KeyFound, KeyPlace, KeyTest, Operation, Request, Transacted, Transaction};
-use proto::{Code, Expect, ExtendedReply, LeaseId, Outcome, Revision, Right, Stay, Version};
+use proto::request::{
+    KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Request, Transaction, TransactionResult,
+};
+use proto::{
+    Code, ExtendedReply, FailureOutcome, KeyExpiry, LeaseId, Revision, Right, Version, WritePrecondition,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -137,9 +141,9 @@ async fn binary(context: RequestContext<'_>) -> Result<Response, Problem> {
     let request = Request { request_id, ..context.request(deadline, operation(&context, transaction)?) };
     let reply = match is_extended {
         true => proto::encode(&context.send::<ExtendedReply>(request).await?),
-        false => context.send::<Transacted>(request).await?.message(),
+        false => context.send::<TransactionResult>(request).await?.encode_reply(),
     };
-    server.counted_body(BINARY_TYPE, reply, Outcome::Unknown)
+    server.counted_body(BINARY_TYPE, reply, FailureOutcome::Unknown)
 }
 
 async fn from_json(context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -163,12 +167,12 @@ async fn from_json(context: RequestContext<'_>) -> Result<Response, Problem> {
         ..Transaction::default()
     };
     let request = context.request(server.deadline(&query)?, operation(&context, transaction)?);
-    let Transacted { held, results } = context.send(request).await?;
+    let TransactionResult { held, results } = context.send(request).await?;
     let results = results.iter().map(|found| found.as_ref().map(shown)).collect();
-    server.counted_body(json::TYPE, json::write(&Told { held, results }), Outcome::Unknown)
+    server.counted_body(json::TYPE, json::write(&Told { held, results }), FailureOutcome::Unknown)
 }
 
-fn shown(found: &KeyFound) -> FoundJson<'_> {
+fn shown(found: &KeyReadResult) -> FoundJson<'_> {
     let b64 = json::needs_base64(&[&found.value]);
     let (version, revision) = (found.version.0, found.revision.0);
     FoundJson { value: json::text(&found.value, b64), b64, version, revision }
@@ -186,19 +190,22 @@ fn operation(context: &RequestContext<'_>, mut transaction: Transaction) -> Resu
     Ok(Operation::Transaction(transaction))
 }
 
-fn place(key: &str, space: Option<&str>, b64: bool) -> Result<KeyPlace, Problem> {
-    Ok(KeyPlace { space: space.map(str::to_owned), key: json::key("key", key, b64)? })
+fn place(key: &str, space: Option<&str>, b64: bool) -> Result<QualifiedKey, Problem> {
+    Ok(QualifiedKey { space: space.map(str::to_owned), key: json::key("key", key, b64)? })
 }
 
-fn condition(item: &ConditionJson<'_>) -> Result<(KeyPlace, KeyTest), Problem> {
+fn condition(item: &ConditionJson<'_>) -> Result<(QualifiedKey, KeyCondition), Problem> {
     let test = match (item.exists, &item.value, item.version, item.revision) {
-        (Some(true), None, None, None) => KeyTest::Is(Expect::Present),
-        (Some(false), None, None, None) | (None, None, Some(0), None) => KeyTest::Is(Expect::Absent),
-        (None, Some(value), None, None) => KeyTest::Holds(json::member("value", value, item.b64)?),
-        (None, None, Some(version), None) => KeyTest::Is(Expect::Version(Version(version))),
-        (None, None, Some(version), Some(revision)) => {
-            KeyTest::Is(Expect::Exactly { version: Version(version), revision: Revision(revision) })
+        (Some(true), None, None, None) => KeyCondition::Is(WritePrecondition::Present),
+        (Some(false), None, None, None) | (None, None, Some(0), None) => {
+            KeyCondition::Is(WritePrecondition::Absent)
         }
+        (None, Some(value), None, None) => KeyCondition::Holds(json::member("value", value, item.b64)?),
+        (None, None, Some(version), None) => KeyCondition::Is(WritePrecondition::Version(Version(version))),
+        (None, None, Some(version), Some(revision)) => KeyCondition::Is(WritePrecondition::Exactly {
+            version: Version(version),
+            revision: Revision(revision),
+        }),
         _ => {
             let why =
                 "a condition has one of exists, value and version, and a revision only beside a version";
@@ -211,7 +218,7 @@ fn condition(item: &ConditionJson<'_>) -> Result<(KeyPlace, KeyTest), Problem> {
 fn action(item: &ActionJson<'_>) -> Result<KeyAction, Problem> {
     let place = place(&item.key, item.space.as_deref(), item.b64)?;
     let stay = calls::stay(item.lease, item.ttl)?;
-    if stay != Stay::Forever && !matches!(item.op, Kind::Put) {
+    if stay != KeyExpiry::Forever && !matches!(item.op, Kind::Put) {
         return Err(Problem::bad_request("only put takes a lease or a ttl"));
     }
     match (item.op, &item.value) {

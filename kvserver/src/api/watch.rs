@@ -9,7 +9,9 @@ use crate::http::response::typed;
 use crate::http::response_body::{EVENTS_TYPE, StreamingResponse};
 use crate::http::route::{GET, Route, unlimited};
 use crate::http::target::Query;
-use crate::service::{KeyChange, Told, WATCH_BEGIN_TIME, Wanted, Watch, Watched, first_changes};
+use crate::service::{
+    KeyChange, WATCH_BEGIN_TIME, Wanted, Watch, WatchNotification, WatchTarget, first_changes,
+};
 use crate::stages;
 use axum::body::Body;
 use bytes::Bytes;
@@ -19,7 +21,7 @@ use http_routes::Permission::Keys;
 use http_routes::{Parameter, Problem, RouteDoc};
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
-use proto::{Error, Outcome, Right};
+use proto::{Error, FailureOutcome, Right};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
@@ -142,7 +144,7 @@ async fn watch(context: RequestContext<'_>) -> Result<StreamingResponse, Problem
     let tokens = [last_event(&context.head.headers), query.bytes("from")];
     let token = tokens.into_iter().flatten().find(|token| !token.is_empty());
     let wanted = Wanted { watched: watched(&query)?, values, token };
-    let share = context.stream_permit(Outcome::None)?;
+    let share = context.stream_permit(FailureOutcome::None)?;
     let began = Instant::now();
     let watch: Box<dyn Watch> =
         context.send(context.request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
@@ -153,7 +155,7 @@ async fn watch(context: RequestContext<'_>) -> Result<StreamingResponse, Problem
     let (mut timer, start) = (KeepAliveTimer::new(watch.freshness_check(), began), watch.token());
     let changes = first_changes(watch, began, wait, token.is_some());
     let mut answer = Box::pin(async move {
-        let proto::request::Changes { changes, compacted, token } = changes.await?;
+        let proto::request::WatchPollResult { changes, compacted, token } = changes.await?;
         Ok::<_, Error>(json::write(&Changes { changes: Changed::all(&changes, values), compacted, token }))
     });
     let early = async {
@@ -163,8 +165,8 @@ async fn watch(context: RequestContext<'_>) -> Result<StreamingResponse, Problem
             () = timer.tick() => Ok(None),
         }
     };
-    if let Some(answer) = server.unless_revoked(&context.caller, Outcome::None, early).await? {
-        let response = server.counted_body(json::TYPE, answer, Outcome::None)?;
+    if let Some(answer) = server.unless_revoked(&context.caller, FailureOutcome::None, early).await? {
+        let response = server.counted_body(json::TYPE, answer, FailureOutcome::None)?;
         return Ok(StreamingResponse::Sized(response.map(Body::new), None));
     }
     // The watch records its own idle time only when the body ends.
@@ -187,13 +189,13 @@ fn last_event(headers: &HeaderMap) -> Option<&[u8]> {
     headers.get(LAST_EVENT_ID).map(|token| token.as_bytes())
 }
 
-fn watched(query: &Query<'_>) -> Result<Watched, Problem> {
+fn watched(query: &Query<'_>) -> Result<WatchTarget, Problem> {
     match ["key", "prefix"].map(|name| query.bytes(name).map(Bytes::copy_from_slice)) {
         [Some(_), Some(_)] => {
             Err(Problem::bad_request("query has both key and prefix: one of them is watched"))
         }
-        [Some(key), None] => Ok(Watched::Key(key)),
-        [None, prefix] => Ok(Watched::Prefix(prefix.unwrap_or_default())),
+        [Some(key), None] => Ok(WatchTarget::Key(key)),
+        [None, prefix] => Ok(WatchTarget::Prefix(prefix.unwrap_or_default())),
     }
 }
 
@@ -219,12 +221,12 @@ struct Message<'a> {
     changes: Vec<Changed<'a>>,
 }
 
-fn written(told: &Told, token: &str, values: bool) -> Vec<u8> {
+fn written(told: &WatchNotification, token: &str, values: bool) -> Vec<u8> {
     match told {
-        Told::Progress => event("progress", token, b"{}"),
-        Told::Compacted => event("compacted", token, b"{}"),
+        WatchNotification::Progress => event("progress", token, b"{}"),
+        WatchNotification::Compacted => event("compacted", token, b"{}"),
         // One message for all changes: a disconnected caller has read all or none, and receives none twice.
-        Told::Changes(changes) => {
+        WatchNotification::Changes(changes) => {
             event("message", token, &json::write(&Message { changes: Changed::all(changes, values) }))
         }
     }

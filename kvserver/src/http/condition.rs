@@ -9,7 +9,7 @@ use hyper::HeaderMap;
 use hyper::header::{
     CONTENT_RANGE, HeaderName, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
 };
-use proto::{Epoch, Expect, Level, Revision, Version};
+use proto::{Epoch, Level, Revision, Version, WritePrecondition};
 
 /// Rejects headers that ask for a partial or time-conditional write. Keys support neither, and ignoring the header would
 /// change the write's meaning.
@@ -61,11 +61,11 @@ impl State {
     pub(crate) const ABSENT: Self = Self { version: Version(0), revision: Revision(0) };
 
     /// The expectation that the key is still in this state, as exact as the cluster's level allows.
-    pub(crate) fn expect(self, level: Level) -> Expect {
+    pub(crate) fn expect(self, level: Level) -> WritePrecondition {
         match self {
-            Self::ABSENT => Expect::Absent,
-            Self { version, .. } if level < Level::SPACES => Expect::Version(version),
-            Self { version, revision } => Expect::Exactly { version, revision },
+            Self::ABSENT => WritePrecondition::Absent,
+            Self { version, .. } if level < Level::SPACES => WritePrecondition::Version(version),
+            Self { version, revision } => WritePrecondition::Exactly { version, revision },
         }
     }
 }
@@ -115,16 +115,16 @@ impl<'a> Condition<'a> {
     }
 
     /// The condition as a write command can carry it; `None` if the key must be read first.
-    pub(crate) fn expect(&self) -> Option<Expect> {
+    pub(crate) fn expect(&self) -> Option<WritePrecondition> {
         match (&self.wanted, &self.unwanted) {
-            (None, None) => Some(Expect::Any),
-            (Some(Tags::Any), None) => Some(Expect::Present),
-            (None, Some(Tags::Any)) => Some(Expect::Absent),
+            (None, None) => Some(WritePrecondition::Any),
+            (Some(Tags::Any), None) => Some(WritePrecondition::Present),
+            (None, Some(Tags::Any)) => Some(WritePrecondition::Absent),
             (Some(Tags::Listed(tags)), None) => match tags[..] {
                 [Tag { weak: false, text }] => named(text).map(|named| match named {
-                    (Version(0), None) => Expect::Absent,
-                    (version, None) => Expect::Version(version),
-                    (version, Some(revision)) => Expect::Exactly { version, revision },
+                    (Version(0), None) => WritePrecondition::Absent,
+                    (version, None) => WritePrecondition::Version(version),
+                    (version, Some(revision)) => WritePrecondition::Exactly { version, revision },
                 }),
                 _ => None,
             },
@@ -242,20 +242,20 @@ mod tests {
     #[test]
     fn writes() {
         let of = |wanted, unwanted| Condition::of(&headers(wanted, unwanted)).unwrap().expect();
-        assert_eq!(of(None, None), Some(Expect::Any));
-        assert_eq!(of(Some("*"), None), Some(Expect::Present));
-        assert_eq!(of(Some("\"7\""), None), Some(Expect::Version(Version(7))));
-        let exactly = Expect::Exactly { version: Version(7), revision: Revision(41) };
+        assert_eq!(of(None, None), Some(WritePrecondition::Any));
+        assert_eq!(of(Some("*"), None), Some(WritePrecondition::Present));
+        assert_eq!(of(Some("\"7\""), None), Some(WritePrecondition::Version(Version(7))));
+        let exactly = WritePrecondition::Exactly { version: Version(7), revision: Revision(41) };
         assert_eq!(of(Some("\"7-41\""), None), Some(exactly));
-        assert_eq!(of(Some("\"0\""), None), Some(Expect::Absent));
-        assert_eq!(of(None, Some("*")), Some(Expect::Absent));
+        assert_eq!(of(Some("\"0\""), None), Some(WritePrecondition::Absent));
+        assert_eq!(of(None, Some("*")), Some(WritePrecondition::Absent));
         for wanted in ["W/\"7\"", "\"7\", \"8\"", "\"x\"", "\"\"", "\"-1\"", "\"99999999999999999999\""] {
             assert_eq!(of(Some(wanted), None), None, "{wanted}");
         }
         assert_eq!((of(None, Some("\"7\"")), of(Some("*"), Some("*"))), (None, None));
         let seen = |state: State| [Level::FIRST, Level::LATEST].map(|level| state.expect(level));
-        assert_eq!(seen(state(7, 41)), [Expect::Version(Version(7)), exactly]);
-        assert_eq!(seen(State::ABSENT), [Expect::Absent; 2]);
+        assert_eq!(seen(state(7, 41)), [WritePrecondition::Version(Version(7)), exactly]);
+        assert_eq!(seen(State::ABSENT), [WritePrecondition::Absent; 2]);
     }
 
     /// What is neither `*` nor a list of tags is refused rather than dropped.

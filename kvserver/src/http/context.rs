@@ -12,7 +12,9 @@ use http_routes::{Lookup, PathEntry, Problem, RouteDoc, RouteTable};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
-use proto::{Code, DEFAULT_SPACE, EMPTY_BODY_BYTES_MAX, Error, Outcome, PROGRAM_HEADER, is_empty_body};
+use proto::{
+    Code, DEFAULT_SPACE, EMPTY_BODY_BYTES_MAX, Error, FailureOutcome, PROGRAM_HEADER, is_empty_body,
+};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -97,7 +99,7 @@ impl<'a> RequestContext<'a> {
     ///
     /// # Errors
     /// `overloaded` with `outcome`, if there are too many streams in all or of this caller.
-    pub(crate) fn stream_permit(&self, outcome: Outcome) -> Result<StreamPermit, Problem> {
+    pub(crate) fn stream_permit(&self, outcome: FailureOutcome) -> Result<StreamPermit, Problem> {
         let claims_to_be_node =
             self.head.headers.get(PROGRAM_HEADER).is_some_and(|value| value == NODE_PROGRAM);
         let owner = StreamOwner::new(&self.caller, self.connection.peer, claims_to_be_node);

@@ -18,7 +18,7 @@ use access::{What, Witness, redact_secrets};
 use http_routes::{Permission, Problem, sign_in_redirect};
 use hyper::header::{CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode};
-use proto::{Code, DEFAULT_SPACE, Error, Outcome};
+use proto::{Code, DEFAULT_SPACE, Error, FailureOutcome};
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -152,7 +152,7 @@ where
     match &response {
         Ok(response) => witness.saw(response.status().as_u16()),
         // The node cut the service's handler off, so the entry says that the request was not answered.
-        Err(problem) if is_service && problem.outcome == Outcome::Unknown => {}
+        Err(problem) if is_service && problem.outcome == FailureOutcome::Unknown => {}
         Err(problem) => witness.saw(problem.status.as_u16()),
     }
     response

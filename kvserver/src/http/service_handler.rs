@@ -15,7 +15,7 @@ use futures_util::future::Either;
 use http_routes::Problem;
 use hyper::header::CONTENT_LENGTH;
 use hyper::{Method, StatusCode};
-use proto::{Code, Error, Outcome};
+use proto::{Code, Error, FailureOutcome};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -36,7 +36,7 @@ async fn call(mut context: RequestContext<'_>) -> Result<StreamingResponse, Prob
     // A service may wait as long as it likes, as in a long poll: that is no slow request.
     let _idle = Idle::begin();
     let (server, caller) = (context.server, context.caller.clone());
-    let outcome = if context.head.method.is_safe() { Outcome::None } else { Outcome::Unknown };
+    let outcome = if context.head.method.is_safe() { FailureOutcome::None } else { FailureOutcome::Unknown };
     let mut response = server.unless_revoked(&caller, outcome, call_router(&mut context, outcome)).await?;
     if let Some(problem) = response.extensions_mut().remove::<Problem>()
         && context.head.method != Method::HEAD
@@ -56,7 +56,7 @@ async fn call(mut context: RequestContext<'_>) -> Result<StreamingResponse, Prob
 }
 
 /// `outcome` is that of a request whose response does not begin in time.
-async fn call_router(context: &mut RequestContext<'_>, outcome: Outcome) -> Result<Response, Problem> {
+async fn call_router(context: &mut RequestContext<'_>, outcome: FailureOutcome) -> Result<Response, Problem> {
     let (server, mut head) = (context.server, context.head.clone());
     let mut router: Router = head.extensions.remove().expect("the route's handler added its router");
     let body = context.body.stream(server.config.body_read_timeout());

@@ -20,7 +20,7 @@ use futures_util::StreamExt;
 use http_routes::Problem;
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
-use proto::{Code, Error, Limits, Outcome};
+use proto::{Code, Error, FailureOutcome, Limits};
 use raftstore::Clock;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -134,7 +134,7 @@ impl ServerState {
     pub(crate) async fn unless_revoked<T>(
         &self,
         caller: &Caller,
-        outcome: Outcome,
+        outcome: FailureOutcome,
         answering: impl Future<Output = Result<T, Problem>>,
     ) -> Result<T, Problem> {
         let Caller::Holder(_) = caller else { return answering.await };
@@ -149,7 +149,7 @@ impl ServerState {
     pub(crate) fn check_not_revoked(&self, caller: &Caller) -> Result<(), Problem> {
         match self.authenticator.still_knows(caller) {
             true => Ok(()),
-            false => Err(token_ended(caller, Outcome::None)),
+            false => Err(token_ended(caller, FailureOutcome::None)),
         }
     }
 
@@ -178,7 +178,7 @@ impl ServerState {
         &self,
         content_type: &'static str,
         bytes: impl Into<Bytes>,
-        outcome: Outcome,
+        outcome: FailureOutcome,
     ) -> Result<Response, Problem> {
         let bytes = bytes.into();
         if bytes.len() <= ANSWER_BYTES_UNCOUNTED {
@@ -192,7 +192,11 @@ impl ServerState {
     ///
     /// # Errors
     /// As [`counted_body`](Self::counted_body).
-    pub(crate) fn answer_share(&self, bytes: usize, outcome: Outcome) -> Result<Option<Share>, Problem> {
+    pub(crate) fn answer_share(
+        &self,
+        bytes: usize,
+        outcome: FailureOutcome,
+    ) -> Result<Option<Share>, Problem> {
         if bytes <= ANSWER_BYTES_UNCOUNTED {
             return Ok(None);
         }
@@ -211,12 +215,12 @@ impl ServerState {
     }
 }
 
-fn token_ended(caller: &Caller, outcome: Outcome) -> Problem {
+fn token_ended(caller: &Caller, outcome: FailureOutcome) -> Problem {
     let message = format!("the token {} was revoked or expired before the response was ready", caller.name());
     Error { code: Code::Unauthorized, outcome, message }.into()
 }
 
-fn answers_full(outcome: Outcome) -> Error {
+fn answers_full(outcome: FailureOutcome) -> Error {
     let message = "answers that are not sent yet take up all memory set aside for them";
     Error { code: Code::Overloaded, outcome, message: message.into() }
 }

@@ -4,7 +4,7 @@ use crate::http::request_id::RequestId;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use tokio::time::Instant;
-use traces::{Context, Span, Tracer};
+use traces::{Span, TraceContext, Tracer};
 
 /// Probes poll these paths constantly; their traces would hide all others.
 const PROBED: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
@@ -12,7 +12,7 @@ const PROBED: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// Begins a request's span, in its caller's trace where it has one; `None` where it is not to be traced.
 pub(crate) fn begin(tracer: &Tracer, head: &Parts, id: RequestId, began: Instant) -> Option<Span> {
     let header = |name| head.headers.get_all(name).iter().map(HeaderValue::as_bytes);
-    if tracer.is_on() && PROBED.contains(&head.uri.path()) && Context::read(header).is_none() {
+    if tracer.is_on() && PROBED.contains(&head.uri.path()) && TraceContext::from_headers(header).is_none() {
         return None;
     }
     let mut span = tracer.request(head.method.as_str(), || began, header)?;

@@ -40,13 +40,13 @@ pub(super) fn decode_entry(entry: &[u8]) -> Result<(Option<Author>, Command<'_>)
 mod tests {
     use super::*;
     use proto::request::LastChange;
-    use proto::{Expect, Operation, Revision, ShardId, Version, Write};
+    use proto::{Operation, Revision, ShardId, Version, Write, WritePrecondition};
 
     /// The bytes in logs and snapshots do not drift, and a truncated entry is refused.
     #[test]
     fn golden_formats() {
         let author = Author { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };
-        let operation = Operation::Delete { key: b"k", expect: Expect::Any };
+        let operation = Operation::Delete { key: b"k", expect: WritePrecondition::Any };
         let (command, mut entry) =
             (Command::Write(Write { shard: ShardId(7), stamp: None, operation }), Vec::new());
         encode_authored(&author, &command, &mut entry);

@@ -9,7 +9,7 @@ use super::piece::{self, StateRecord};
 use super::records::{ALIVE, BOND, Bond, SEQUENCE, Term, number_in, place_in};
 use super::shard::Shard;
 use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
-use proto::{CopyToken, Epoch, KnownSpaces, LeaseId, ShardId, ShardState, SpaceId, Version};
+use proto::{Epoch, KnownSpaces, LeaseId, ShardCopyId, ShardId, ShardState, SpaceId, Version};
 use raftstore::CopyStep;
 
 /// When a key expires.
@@ -74,7 +74,7 @@ impl KvMachine {
     ///
     /// # Errors
     /// [`ShardCopyRefused::TooMany`].
-    pub fn backup_begin(&self, copy: CopyToken) -> Result<(), ShardCopyRefused> {
+    pub fn backup_begin(&self, copy: ShardCopyId) -> Result<(), ShardCopyRefused> {
         let mut copies = self.copies.of_shards();
         if copies.contains_key(&copy) {
             return Ok(());
@@ -92,7 +92,7 @@ impl KvMachine {
     ///
     /// # Errors
     /// [`ShardCopyEnded`] if another machine has replaced the one that began the copy.
-    pub fn backup_next(&self, copy: CopyToken, bytes_max: usize) -> Result<CopyStep, ShardCopyEnded> {
+    pub fn backup_next(&self, copy: ShardCopyId, bytes_max: usize) -> Result<CopyStep, ShardCopyEnded> {
         let mut copies = self.copies.of_shards();
         let running = copies.get_mut(&copy).ok_or(ShardCopyEnded(copy))?;
         let now = Now { time_ms: self.time_ms, spaces: &self.spaces };

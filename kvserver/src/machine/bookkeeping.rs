@@ -2,7 +2,7 @@
 
 use super::copy::{Copies, Part};
 use super::shard::Shard;
-use proto::{Expect, Revision, ShardId, SpaceId};
+use proto::{Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 
 /// Stores or deletes a system record. Clients cannot see it, so it produces no event.
@@ -11,7 +11,7 @@ pub(super) fn keep(id: ShardId, shard: &mut Shard, key: &[u8], record: Option<&[
     let existed = shard.own(key).is_some();
     shard
         .change_own(key, |keys| match record {
-            Some(record) => keys.store(key, Expect::Any, revision, |_| record.into()).map(drop),
+            Some(record) => keys.store(key, WritePrecondition::Any, revision, |_| record.into()).map(drop),
             None => {
                 keys.remove(key);
                 Ok(())

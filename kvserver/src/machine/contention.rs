@@ -7,7 +7,9 @@ use super::leases;
 use super::locks::{Hold, held_by};
 use super::ranges::KeyRange;
 use super::records::{ATTACHED, Bond, Due, lease_key, place_in, place_of};
-use proto::{LeaseId, LeaseWord, Operation, Part, ShardId, SpaceId, Step, Write};
+use proto::{
+    LeaseCommand, LeaseId, Operation, ShardId, ShardTransactionPart, SpaceId, TransactionStep, Write,
+};
 
 /// The most keys of a lease that are checked; a lease may have any number.
 const LEASE_KEYS_MAX: usize = 64;
@@ -29,13 +31,20 @@ impl LockKey {
     }
 
     /// The keys that a transaction part locks once prepared, each with whether the lock is exclusive.
-    pub(crate) fn of_part(shard: ShardId, part: &Part<'_>) -> impl Iterator<Item = (Self, bool)> {
+    pub(crate) fn of_part(
+        shard: ShardId,
+        part: &ShardTransactionPart<'_>,
+    ) -> impl Iterator<Item = (Self, bool)> {
         let held = held_by(part).into_iter();
         held.map(move |(space, key, is_exclusive)| (Self { shard, space, key }, is_exclusive))
     }
 
     /// The keys that a write needs exclusively.
-    pub(crate) fn exclusive_of(space: SpaceId, write: &Write<'_>, step: Option<&Step<'_>>) -> Vec<Self> {
+    pub(crate) fn exclusive_of(
+        space: SpaceId,
+        write: &Write<'_>,
+        step: Option<&TransactionStep<'_>>,
+    ) -> Vec<Self> {
         if let Some(step) = step {
             let parts = step.parts_elsewhere().iter().map(|(shard, part)| (*shard, part));
             let locks =
@@ -43,7 +52,7 @@ impl LockKey {
             return locks.filter(|(_, is_exclusive)| *is_exclusive).map(|(key, _)| key).collect();
         }
         match write.operation {
-            Operation::Lease { word: LeaseWord::End(lease), .. } => {
+            Operation::Lease { word: LeaseCommand::End(lease), .. } => {
                 let (space, key) = place_of(lease);
                 vec![Self::new(write.shard, (space, &key))]
             }
@@ -59,9 +68,9 @@ impl KvMachine {
         &self,
         space: SpaceId,
         write: &Write<'_>,
-        step: Option<&Step<'_>>,
+        step: Option<&TransactionStep<'_>>,
     ) -> Vec<LockKey> {
-        if let Operation::Lease { word: LeaseWord::Release(lease), .. } = write.operation {
+        if let Operation::Lease { word: LeaseCommand::Release(lease), .. } = write.operation {
             return self.locked_of_lease(write.shard, lease);
         }
         let mut keys = LockKey::exclusive_of(space, write, step);
@@ -84,7 +93,12 @@ impl KvMachine {
     }
 
     /// Whether a transaction part relies on a lease or key that has expired at `now_ms` but is not yet removed.
-    pub(crate) fn relies_on_expired(&self, shard: ShardId, part: &Part<'_>, now_ms: u64) -> bool {
+    pub(crate) fn relies_on_expired(
+        &self,
+        shard: ShardId,
+        part: &ShardTransactionPart<'_>,
+        now_ms: u64,
+    ) -> bool {
         let Ok(shard) = self.served(shard) else { return false };
         let has_ended = |lease| leases::expires_ms(shard, lease).is_some_and(|at_ms| at_ms <= now_ms);
         let has_gone =

@@ -26,7 +26,7 @@ use super::piece::{OWN_VERSION, Piece, RECORD_OVERHEAD_BYTES, StateRecord};
 use super::session::Session;
 use super::shard::Shard;
 use super::usage::Usage;
-use proto::{ClientId, CopyToken, Epoch, KnownSpaces, Revision, SPACES_MAX, ShardId, SpaceId};
+use proto::{ClientId, Epoch, KnownSpaces, Revision, SPACES_MAX, ShardCopyId, ShardId, SpaceId};
 use raftstore::{CopyId, CopyStep};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,7 +93,7 @@ pub(super) struct Copies {
     begun: u64,
     running: BTreeMap<CopyId, Copy>,
     /// Single-shard copies. Their steps change only the copy, so they work through shared references.
-    of_shards: Mutex<BTreeMap<CopyToken, Copy>>,
+    of_shards: Mutex<BTreeMap<ShardCopyId, Copy>>,
     /// The changes in each shard since it was exported. Not replicated: a replica that was restored from a snapshot since
     /// then has none.
     exports: Mutex<BTreeMap<ShardId, Export>>,
@@ -103,7 +103,7 @@ pub(super) struct Copies {
 #[derive(Debug)]
 struct Export {
     epoch: Epoch,
-    copy: CopyToken,
+    copy: ShardCopyId,
     /// Like the dirty positions of a copy that has emitted everything, without the tail.
     places: Dirty,
     /// Their approximate size in bytes.
@@ -140,7 +140,7 @@ impl Copies {
     }
 
     /// The copies of single shards.
-    pub(super) fn of_shards(&self) -> MutexGuard<'_, BTreeMap<CopyToken, Copy>> {
+    pub(super) fn of_shards(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, Copy>> {
         self.of_shards.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -175,7 +175,7 @@ impl Copies {
     }
 
     /// Starts tracking a shard's changes; returns the previously tracked positions.
-    pub(super) fn export(&mut self, shard: ShardId, epoch: Epoch, copy: CopyToken) -> Option<Dirty> {
+    pub(super) fn export(&mut self, shard: ShardId, epoch: Epoch, copy: ShardCopyId) -> Option<Dirty> {
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
         // Two steps in one log entry: the earlier one has tracked more.
         if exports.get(&shard).is_some_and(|export| export.copy == copy) {
@@ -193,13 +193,13 @@ impl Copies {
     }
 
     /// The exported shards with their move epochs and copy tokens.
-    pub(super) fn exports(&self) -> Vec<(ShardId, Epoch, CopyToken)> {
+    pub(super) fn exports(&self) -> Vec<(ShardId, Epoch, ShardCopyId)> {
         let exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
         exports.iter().map(|(shard, export)| (*shard, export.epoch, export.copy)).collect()
     }
 
     /// Creates a copy that resumes at the loader's position, if all changes since its start were tracked.
-    pub(super) fn resumed(&self, shard: ShardId, copy: CopyToken, held: &Held) -> Option<Copy> {
+    pub(super) fn resumed(&self, shard: ShardId, copy: ShardCopyId, held: &Held) -> Option<Copy> {
         let exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
         let export = exports.get(&shard).filter(|export| export.copy == copy)?;
         let last = match (&held.session, &held.key) {

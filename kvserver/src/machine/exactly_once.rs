@@ -32,7 +32,7 @@ use super::outcome::Outcome;
 use super::session::{Session, is_expired, is_idle};
 use super::shard::Shard;
 use super::{KvMachine, carry_out};
-use proto::{Answer, ClientId, Code, Error, Operation, Sequence, ShardId, SpaceId, Stamp};
+use proto::{ClientId, Code, Error, Operation, OperationResult, Sequence, SessionStamp, ShardId, SpaceId};
 
 /// The limits on a machine's sessions and cached replies; [`FORMAT`](Self::FORMAT) except in tests.
 #[derive(Clone, Copy, Debug)]
@@ -73,11 +73,11 @@ impl KvMachine {
     pub(super) fn execute_once(
         &mut self,
         id: ShardId,
-        stamp: &Stamp,
+        stamp: &SessionStamp,
         space: SpaceId,
         operation: &Operation<'_>,
         refused: Option<Outcome>,
-    ) -> Answer<'static> {
+    ) -> OperationResult<'static> {
         check(stamp)?;
         // At most three iterations: each but the last supplies what was missing, and none undoes a session just opened or
         // capacity just freed.
@@ -94,7 +94,7 @@ impl KvMachine {
     fn attempt(
         &mut self,
         id: ShardId,
-        stamp: &Stamp,
+        stamp: &SessionStamp,
         space: SpaceId,
         operation: &Operation<'_>,
         refused: Option<Outcome>,
@@ -147,7 +147,7 @@ impl KvMachine {
     }
 
     /// Opens a session for a stamp that has none.
-    fn open_session(&mut self, shard: ShardId, stamp: &Stamp) -> Result<(), Error> {
+    fn open_session(&mut self, shard: ShardId, stamp: &SessionStamp) -> Result<(), Error> {
         let client = stamp.client;
         if stamp.lowest_open > Sequence(1) && !client.is_named() {
             let message =
@@ -230,8 +230,8 @@ impl KvMachine {
 }
 
 /// Checks a stamp's own invariants.
-fn check(stamp: &Stamp) -> Result<(), Error> {
-    let Stamp { sequence, lowest_open, .. } = *stamp;
+fn check(stamp: &SessionStamp) -> Result<(), Error> {
+    let SessionStamp { sequence, lowest_open, .. } = *stamp;
     if lowest_open < Sequence(1) || sequence < lowest_open {
         let message = format!("stamp breaks 1 <= lowest_open <= sequence: {lowest_open}, {sequence}");
         return Err(Error::new(Code::BadRequest, message));
@@ -248,7 +248,7 @@ fn check(stamp: &Stamp) -> Result<(), Error> {
 }
 
 /// Checks that a named session's stamp is for the request that opened it.
-fn check_name(stamp: &Stamp, session: &Session) -> Result<(), Error> {
+fn check_name(stamp: &SessionStamp, session: &Session) -> Result<(), Error> {
     if stamp.client.is_named() && stamp.sequence != session.lowest() {
         let message = "idempotency key was given to another request for this key before";
         return Err(Error::new(Code::IdempotencyKeyReused, message));

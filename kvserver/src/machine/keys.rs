@@ -4,7 +4,7 @@
 //! and count changes in all its spaces.
 
 use super::usage::SpaceUsage;
-use proto::{Expect, Record, Revision, Version};
+use proto::{Record, Revision, Version, WritePrecondition};
 use std::collections::BTreeMap;
 
 /// A key's value and counters. Keys and values are exact-size boxes to save memory; in return an append moves the value if
@@ -62,7 +62,7 @@ impl Keys {
     pub(super) fn store(
         &mut self,
         key: &[u8],
-        expect: Expect,
+        expect: WritePrecondition,
         revision: Revision,
         change: impl FnOnce(Box<[u8]>) -> Box<[u8]>,
     ) -> Result<Version, Version> {
@@ -92,9 +92,9 @@ impl Keys {
     ///
     /// # Errors
     /// Why it was not removed.
-    pub(super) fn delete(&mut self, key: &[u8], expect: Expect) -> Result<(), Kept> {
+    pub(super) fn delete(&mut self, key: &[u8], expect: WritePrecondition) -> Result<(), Kept> {
         // The lookup dominates a delete's cost, and an unconditional delete needs only one.
-        if expect != Expect::Any {
+        if expect != WritePrecondition::Any {
             let at = |entry: &Entry| (entry.version, entry.modified);
             let (current, modified) = self.get(key).map_or((Version(0), Revision(0)), at);
             if !holds(expect, current, modified) {
@@ -143,12 +143,12 @@ impl Keys {
 }
 
 /// Whether a key with version `current` (0: absent), last changed at revision `modified`, meets the condition.
-pub(crate) fn holds(expect: Expect, current: Version, modified: Revision) -> bool {
+pub(crate) fn holds(expect: WritePrecondition, current: Version, modified: Revision) -> bool {
     match expect {
-        Expect::Any => true,
-        Expect::Absent => current == Version(0),
-        Expect::Present => current > Version(0),
-        Expect::Version(version) => current == version,
-        Expect::Exactly { version, revision } => (current, modified) == (version, revision),
+        WritePrecondition::Any => true,
+        WritePrecondition::Absent => current == Version(0),
+        WritePrecondition::Present => current > Version(0),
+        WritePrecondition::Version(version) => current == version,
+        WritePrecondition::Exactly { version, revision } => (current, modified) == (version, revision),
     }
 }

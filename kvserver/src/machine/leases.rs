@@ -18,7 +18,9 @@ use super::records::{
 };
 use super::shard::Shard;
 use super::{KvMachine, carry_out};
-use proto::{Expect, LEASE_TTL_MS_MAX, LeaseId, LeaseWord, Operation, ShardId, SpaceId, Tie};
+use proto::{
+    LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency, LeaseId, Operation, ShardId, SpaceId, WritePrecondition,
+};
 
 /// Whether a lease of this shard is alive.
 pub(super) fn is_alive(shard: &Shard, lease: LeaseId) -> bool {
@@ -32,7 +34,7 @@ pub(super) fn is_relied_on(locks: &Locks, lease: LeaseId) -> bool {
 }
 
 /// Records that a shard has keys attached to a lease.
-pub(super) fn tie(id: ShardId, shard: &mut Shard, tie: &Tie, copies: &mut Copies) {
+pub(super) fn tie(id: ShardId, shard: &mut Shard, tie: &LeaseDependency, copies: &mut Copies) {
     if let Some(home) = tie.home {
         let key = [lease_key(HOME, tie.lease), home.0.to_be_bytes().to_vec()].concat();
         if shard.own(&key).is_none() {
@@ -88,7 +90,7 @@ pub(super) fn unbind(id: ShardId, shard: &mut Shard, place: (SpaceId, &[u8]), co
 pub(super) fn answer(
     id: ShardId,
     shard: &mut Shard,
-    word: LeaseWord,
+    word: LeaseCommand,
     (now_ms, copies): (u64, &mut Copies),
 ) -> Outcome {
     let told = |lease, term: Term| Outcome::Lease {
@@ -99,15 +101,15 @@ pub(super) fn answer(
     let renewed = |ttl_ms: u64| Term { ttl_ms, expires_ms: now_ms.saturating_add(ttl_ms) };
     let mut left = FREED_PER_COMMAND_MAX;
     match word {
-        LeaseWord::Grant { ttl_ms } => {
+        LeaseCommand::Grant { ttl_ms } => {
             let number = shard.own(&[COUNTER]).and_then(number_in).unwrap_or(0) + 1;
             let (lease, term) = (LeaseId::new(id, number), renewed(ttl_ms.clamp(1, LEASE_TTL_MS_MAX)));
             keep(id, shard, &[COUNTER], Some(&number.to_be_bytes()), copies);
             keep(id, shard, &lease_key(ALIVE, lease), Some(&proto::encode(&term)), copies);
             told(lease, term)
         }
-        LeaseWord::Look(lease) => term(shard, lease).map_or(Outcome::NotFound, |term| told(lease, term)),
-        LeaseWord::KeepAlive(lease) => match term(shard, lease) {
+        LeaseCommand::Look(lease) => term(shard, lease).map_or(Outcome::NotFound, |term| told(lease, term)),
+        LeaseCommand::KeepAlive(lease) => match term(shard, lease) {
             Some(Term { ttl_ms, .. }) => {
                 let term = renewed(ttl_ms);
                 keep(id, shard, &lease_key(ALIVE, lease), Some(&proto::encode(&term)), copies);
@@ -115,17 +117,17 @@ pub(super) fn answer(
             }
             None => Outcome::NotFound,
         },
-        LeaseWord::End(lease) => match term(shard, lease) {
+        LeaseCommand::End(lease) => match term(shard, lease) {
             Some(term) => {
                 end(id, shard, lease, &mut left, (now_ms, copies));
                 told(lease, Term { expires_ms: 0, ..term })
             }
             None => Outcome::NotFound,
         },
-        LeaseWord::Release(lease) => {
+        LeaseCommand::Release(lease) => {
             Outcome::Released { more: release(id, shard, lease, &mut left, (now_ms, copies)) }
         }
-        LeaseWord::Forget(lease) => {
+        LeaseCommand::Forget(lease) => {
             forget(id, shard, lease, copies);
             Outcome::Released { more: false }
         }
@@ -222,7 +224,7 @@ fn remove(
     if shard.derived.locks.of(space, key) != Hold::default() {
         return false;
     }
-    let operation = Operation::Delete { key, expect: Expect::Any };
+    let operation = Operation::Delete { key, expect: WritePrecondition::Any };
     if carry_out(id, shard, space, &operation, (now_ms, copies)) == Outcome::NotFound {
         // The key was freed with its dropped space.
         unbind(id, shard, (space, key), copies);

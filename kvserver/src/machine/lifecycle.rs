@@ -18,8 +18,8 @@ use super::keys::Entry;
 use super::shard::Shard;
 use super::{KvMachine, ShardView};
 use proto::{
-    Code, CopyToken, Epoch, Error, LifecycleAnswer, LifecycleError, MoveCommand, MoveStep, PieceEnd, ShardId,
-    ShardSet, ShardState,
+    Code, Epoch, Error, MoveCommand, MoveStep, PieceContinuation, ShardCopyId, ShardId, ShardLifecycleError,
+    ShardLifecycleResult, ShardSet, ShardState,
 };
 use raftstore::mutation::{Mutation, is_on};
 use std::sync::PoisonError;
@@ -118,9 +118,9 @@ impl KvMachine {
     }
 
     /// Starts serving those of `shards` that were never here.
-    pub(super) fn own(&mut self, shards: &ShardSet, epoch: Epoch) -> LifecycleAnswer {
+    pub(super) fn own(&mut self, shards: &ShardSet, epoch: Epoch) -> ShardLifecycleResult {
         if let Some(shard) = shards.iter().find(|shard| shard.0 >= SHARDS_MAX) {
-            return Err(LifecycleError::Invalid { shard });
+            return Err(ShardLifecycleError::Invalid { shard });
         }
         for shard in shards.iter() {
             if !self.shards.contains_key(&shard) {
@@ -131,10 +131,10 @@ impl KvMachine {
     }
 
     /// Applies a step of a move.
-    pub(super) fn step(&mut self, index: u64, command: &MoveCommand<'_>) -> LifecycleAnswer {
+    pub(super) fn step(&mut self, index: u64, command: &MoveCommand<'_>) -> ShardLifecycleResult {
         let id = command.shard;
         if id.0 >= SHARDS_MAX {
-            return Err(LifecycleError::Invalid { shard: id });
+            return Err(ShardLifecycleError::Invalid { shard: id });
         }
         match judge(self.lifecycle(id), command)? {
             Effect::Done => {}
@@ -161,7 +161,7 @@ impl KvMachine {
                 let bytes = if lacks { &[] } else { bytes };
                 if let Err(why) = self.import_piece(id, bytes) {
                     self.start_over(id, copy);
-                    return Err(LifecycleError::Piece { why });
+                    return Err(ShardLifecycleError::Piece { why });
                 }
                 self.enter(id, state);
             }
@@ -205,7 +205,7 @@ impl KvMachine {
     }
 
     /// Discards a partial import, which may include part of a corrupt chunk, and waits for the first chunk again.
-    fn start_over(&mut self, id: ShardId, copy: CopyToken) {
+    fn start_over(&mut self, id: ShardId, copy: ShardCopyId) {
         self.empty(id);
         if let ShardState::Importing { from, epoch, .. } = self.lifecycle(id) {
             self.enter(id, ShardState::Importing { from, epoch, copy, next: 0, complete: false });
@@ -215,24 +215,24 @@ impl KvMachine {
 
 /// The token of the copy that a [`MoveStep::Export`] at a log index begins: equal on all replicas, and different for every
 /// other step, even a repeat of the command. Mixed as in splitmix64.
-fn export_token(index: u64, command: &MoveCommand<'_>) -> CopyToken {
+fn export_token(index: u64, command: &MoveCommand<'_>) -> ShardCopyId {
     let mix = |seed: u64, word: u64| {
         let mixed = (seed ^ word).wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
     };
-    CopyToken(mix(mix(mix(0, index), command.epoch.0), u64::from(command.shard.0)))
+    ShardCopyId(mix(mix(mix(0, index), command.epoch.0), u64::from(command.shard.0)))
 }
 
 /// Decides the effect of a step on a shard in `state`.
-fn judge(state: ShardState, command: &MoveCommand<'_>) -> Result<Effect, LifecycleError> {
+fn judge(state: ShardState, command: &MoveCommand<'_>) -> Result<Effect, ShardLifecycleError> {
     use ShardState::{Aborted, Absent, Dropped, Frozen, Importing, Serving};
     let MoveCommand { epoch: e, ref step, .. } = *command;
     // The default for all other cases: the move is either past or has not reached this state yet.
     let refused = || match e <= state.epoch() {
-        true => Err(LifecycleError::Stale { epoch: state.epoch() }),
-        false => Err(LifecycleError::State { state }),
+        true => Err(ShardLifecycleError::Stale { epoch: state.epoch() }),
+        false => Err(ShardLifecycleError::State { state }),
     };
     let served = ShardState::Serving { epoch: e, fence: e };
     match (step, state) {
@@ -255,14 +255,14 @@ fn judge(state: ShardState, command: &MoveCommand<'_>) -> Result<Effect, Lifecyc
         (MoveStep::Activate { copy }, Importing { epoch, copy: same, next, complete, .. }) if epoch == e => {
             match complete && *copy == same {
                 true => Ok(Effect::Enter(served)),
-                false => Err(LifecycleError::Copy { copy: same, next }),
+                false => Err(ShardLifecycleError::Copy { copy: same, next }),
             }
         }
         (MoveStep::ImportPiece { .. } | MoveStep::Activate { .. }, _) if state.arrived_with(e) => {
             Ok(Effect::Done)
         }
         (MoveStep::ImportBegin { .. } | MoveStep::Abort, _) if state.arrived_with(e) => {
-            Err(LifecycleError::Active)
+            Err(ShardLifecycleError::Active)
         }
         (&MoveStep::Freeze { to }, Serving { epoch: since, fence }) if e > fence => {
             Ok(Effect::Enter(Frozen { to, epoch: e, since }))
@@ -295,27 +295,27 @@ fn judge(state: ShardState, command: &MoveCommand<'_>) -> Result<Effect, Lifecyc
 /// Decides the effect of a chunk on a shard that is importing for the same move.
 fn judge_piece(
     state: ShardState,
-    copy: CopyToken,
+    copy: ShardCopyId,
     number: u64,
-    end: PieceEnd,
-) -> Result<Effect, LifecycleError> {
+    end: PieceContinuation,
+) -> Result<Effect, ShardLifecycleError> {
     let ShardState::Importing { from, epoch, copy: same, next, complete } = state else {
         unreachable!("pieces are judged only where a shard comes in: {state}")
     };
     let served = ShardState::Serving { epoch, fence: epoch };
     if copy != same || number > next || (number == next && complete) {
-        return Err(LifecycleError::Copy { copy: same, next });
+        return Err(ShardLifecycleError::Copy { copy: same, next });
     }
     if number < next {
-        let activates = complete && end == PieceEnd::Activate;
+        let activates = complete && end == PieceContinuation::Activate;
         return Ok(if activates { Effect::Enter(served) } else { Effect::Done });
     }
     let next = next + 1;
     Ok(Effect::TakeIn(match end {
-        PieceEnd::More | PieceEnd::Last => {
-            ShardState::Importing { from, epoch, copy, next, complete: end == PieceEnd::Last }
+        PieceContinuation::More | PieceContinuation::Last => {
+            ShardState::Importing { from, epoch, copy, next, complete: end == PieceContinuation::Last }
         }
-        PieceEnd::Activate => served,
+        PieceContinuation::Activate => served,
     }))
 }
 
@@ -323,7 +323,7 @@ fn judge_piece(
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use proto::{Command, Expect, GroupId, Operation, Write};
+    use proto::{Command, GroupId, Operation, Write, WritePrecondition};
     use raftstore::{Machine, Moment};
 
     /// Dropped data is freed in increments of the requested size until none is left.
@@ -338,7 +338,8 @@ mod tests {
         take(&Command::Own { shards: [shard].into_iter().collect(), epoch: Epoch(1) });
         for number in 0..KEYS {
             let key = number.to_string();
-            let operation = Operation::Put { key: key.as_bytes(), value: b"v", expect: Expect::Any };
+            let operation =
+                Operation::Put { key: key.as_bytes(), value: b"v", expect: WritePrecondition::Any };
             take(&Command::Write(Write { shard, stamp: None, operation }));
         }
         for step in [MoveStep::Export, MoveStep::Freeze { to: GroupId(2) }, MoveStep::Drop] {

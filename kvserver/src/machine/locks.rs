@@ -6,7 +6,7 @@
 
 use super::ranges::{KeyRange, RANGE};
 use super::records::{ATTACHED, lease_key, place_of, prepared_part, sequence_key};
-use proto::{Guard, Part, SpaceId, Stay};
+use proto::{KeyExpiry, KeyPrecondition, ShardTransactionPart, SpaceId};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -36,12 +36,12 @@ fn held(key: &[u8], record: &[u8]) -> Vec<Held> {
 }
 
 /// The locks that a transaction takes when it prepares this part.
-pub(super) fn held_by(part: &Part<'_>) -> Vec<Held> {
+pub(super) fn held_by(part: &ShardTransactionPart<'_>) -> Vec<Held> {
     let mut held: Vec<Held> =
         part.guards.iter().map(|guard| (guard.space, guard.key.into(), false)).collect();
     for effect in &part.effects {
         held.push((effect.space, effect.key.into(), true));
-        if let Stay::WithLease(lease) = effect.stay {
+        if let KeyExpiry::WithLease(lease) = effect.stay {
             held.push((SpaceId::SYSTEM, lease_key(ATTACHED, lease).into(), false));
         }
     }
@@ -79,7 +79,7 @@ impl Locks {
     }
 
     /// Whether a key that a guard relies on is locked exclusively.
-    fn changes_guarded(&self, guard: &Guard<'_>) -> bool {
+    fn changes_guarded(&self, guard: &KeyPrecondition<'_>) -> bool {
         let Some(range) = KeyRange::of_guard(guard) else {
             return self.of(guard.space, guard.key).writers > 0;
         };
@@ -94,7 +94,7 @@ impl Locks {
     }
 
     /// Whether a part conflicts with the prepared transactions.
-    pub(super) fn hinder(&self, part: &Part<'_>) -> bool {
+    pub(super) fn hinder(&self, part: &ShardTransactionPart<'_>) -> bool {
         let of_sequence = |tally| self.of(SpaceId::SYSTEM, &sequence_key(tally));
         self.count > 0
             && (part.guards.iter().any(|guard| self.changes_guarded(guard))

@@ -1,11 +1,11 @@
 //! The outcome of a write, in the compact form that a session caches.
 //!
-//! Owns the conversion from [`Outcome`] to [`Answer`]. It is a pure function, so a retry gets the first reply byte for byte.
+//! Owns the conversion from [`Outcome`] to [`OperationResult`]. It is a pure function, so a retry gets the first reply byte for byte.
 //! An outcome never contains keys or values. Its encoding is part of the copy format: variants are only added at the end.
 
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bincode::{Decode, Encode};
-use proto::{Answer, Code, Error, LeaseId, Reply, Revision, Standing, Version};
+use proto::{Code, Error, LeaseId, OperationResult, Reply, Revision, ShardTransactionStatus, Version};
 
 /// The outcome of one write, including rejections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -25,7 +25,7 @@ pub(super) enum Outcome {
     /// The command was a read, which does not belong in a log.
     NotAWrite,
     /// A transaction's status.
-    Transaction { standing: Standing, revision: Revision },
+    Transaction { standing: ShardTransactionStatus, revision: Revision },
     /// A lease's status.
     Lease { lease: LeaseId, ttl_ms: u64, left_ms: u64 },
     /// A lease that a transaction relies on has ended or never existed.
@@ -36,7 +36,7 @@ pub(super) enum Outcome {
 
 impl Outcome {
     /// The client's reply, identical for every retry.
-    pub(super) fn answer(self) -> Answer<'static> {
+    pub(super) fn answer(self) -> OperationResult<'static> {
         match self {
             Self::Written { version, revision, length } => Ok(Reply::Written { version, revision, length }),
             Self::Deleted { revision } => Ok(Reply::Deleted { revision }),

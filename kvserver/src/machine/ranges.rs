@@ -1,12 +1,12 @@
 //! Range guards: a transaction's condition that the keys of a range in one shard are as a scan found them.
 //!
-//! A range guard is a [`Guard`] on a key of [`SpaceId::SYSTEM`] that no shard stores. The key encodes the range; its expected version and
+//! A range guard is a [`KeyPrecondition`] on a key of [`SpaceId::SYSTEM`] that no shard stores. The key encodes the range; its expected version and
 //! revision are the two numbers of a [`RangeDigest`]. A prepared transaction locks that key like any guard's, which
 //! [`locks`](super::locks) treats as a shared lock on the whole range. Only clusters at [`Level::RANGES`](proto::Level::RANGES) log one:
 //! an earlier build would look the key up.
 
 use super::keys::Keys;
-use proto::{Expect, Guard, RangeDigest, Revision, SpaceId, Version};
+use proto::{KeyPrecondition, RangeDigest, Revision, SpaceId, Version, WritePrecondition};
 use std::ops::Bound;
 
 /// The first byte of a range guard's key; no kind of [record](super::records) has it.
@@ -30,8 +30,8 @@ impl<'a> KeyRange<'a> {
     }
 
     /// The guard's condition for a scan that found `digest`.
-    pub(crate) fn expect(digest: RangeDigest) -> Expect {
-        Expect::Exactly { version: Version(digest.keys), revision: Revision(digest.sum) }
+    pub(crate) fn expect(digest: RangeDigest) -> WritePrecondition {
+        WritePrecondition::Exactly { version: Version(digest.keys), revision: Revision(digest.sum) }
     }
 
     /// The range that a guarded or locked key stands for, if any.
@@ -41,7 +41,7 @@ impl<'a> KeyRange<'a> {
         Some(Self { space, prefix, start, last })
     }
 
-    pub(super) fn of_guard(guard: &Guard<'a>) -> Option<Self> {
+    pub(super) fn of_guard(guard: &KeyPrecondition<'a>) -> Option<Self> {
         Self::of(guard.space, guard.key)
     }
 
@@ -58,8 +58,8 @@ impl<'a> KeyRange<'a> {
     }
 
     /// Whether the range is as `expect` says in `keys`, a shard's keys of the range's space. Walks one key more than expected at most.
-    pub(super) fn is_unchanged(&self, keys: Option<&Keys>, expect: Expect) -> bool {
-        let Expect::Exactly { version: Version(count), .. } = expect else { return false };
+    pub(super) fn is_unchanged(&self, keys: Option<&Keys>, expect: WritePrecondition) -> bool {
+        let WritePrecondition::Exactly { version: Version(count), .. } = expect else { return false };
         let from = (Bound::Included(self.lower_bound()), Bound::Unbounded);
         let mut digest = RangeDigest::default();
         for (key, entry) in keys.into_iter().flat_map(|keys| keys.entries().range::<[u8], _>(from)) {

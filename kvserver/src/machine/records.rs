@@ -7,7 +7,10 @@ use super::author::Author;
 use super::bounds::{KEY_BYTES_MAX, SESSION_IDLE_MIN_MS};
 use bincode::{Decode, Encode};
 use proto::request::LastChange;
-use proto::{Effect, LeaseId, Part, ShardId, SpaceId, Step, Tally, TransactionId};
+use proto::{
+    KeyMutation, LeaseId, SequenceAdvance, ShardId, ShardTransactionPart, SpaceId, TransactionId,
+    TransactionStep,
+};
 
 /// Followed by the transaction id. The value is the prepare time and the prepare step.
 pub(super) const PREPARED: u8 = b'p';
@@ -110,16 +113,16 @@ pub(super) fn prepared_record(since_ms: u64, step: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes the step of a prepared transaction's record; `None` for other records.
-pub(super) fn prepared<'a>(key: &[u8], record: &'a [u8]) -> Option<Step<'a>> {
+pub(super) fn prepared<'a>(key: &[u8], record: &'a [u8]) -> Option<TransactionStep<'a>> {
     if key.first() == Some(&PREPARED) { proto::decode(record.get(8..)?).ok() } else { None }
 }
 
 /// Decodes only the part of that step.
-pub(super) fn prepared_part<'a>(key: &[u8], record: &'a [u8]) -> Option<Part<'a>> {
+pub(super) fn prepared_part<'a>(key: &[u8], record: &'a [u8]) -> Option<ShardTransactionPart<'a>> {
     match prepared(key, record)? {
-        Step::Prepare { part, .. } | Step::Commit { part, .. } | Step::CommitTogether { part, .. } => {
-            Some(part)
-        }
+        TransactionStep::Prepare { part, .. }
+        | TransactionStep::Commit { part, .. }
+        | TransactionStep::CommitTogether { part, .. } => Some(part),
     }
 }
 
@@ -142,7 +145,7 @@ pub(crate) fn last_change_key(space: SpaceId, key: &[u8]) -> Vec<u8> {
 }
 
 /// The key of a sequence's last number.
-pub(super) fn sequence_key(tally: &Tally<'_>) -> Vec<u8> {
+pub(super) fn sequence_key(tally: &SequenceAdvance<'_>) -> Vec<u8> {
     [vec![SEQUENCE], place_key((tally.space, tally.prefix))].concat()
 }
 
@@ -234,7 +237,9 @@ fn is_record(key: &[u8], record: &[u8]) -> bool {
     let Some((kind, rest)) = key.split_first() else { return false };
     match *kind {
         PREPARED => match prepared(key, record) {
-            Some(Step::Prepare { part, .. }) => rest.len() == 16 && part.effects.iter().all(can_be_made),
+            Some(TransactionStep::Prepare { part, .. }) => {
+                rest.len() == 16 && part.effects.iter().all(can_be_made)
+            }
             _ => false,
         },
         DECIDED => rest.len() == 16 && proto::decode::<Decision>(record).is_ok(),
@@ -251,7 +256,7 @@ fn is_record(key: &[u8], record: &[u8]) -> bool {
     }
 }
 
-fn can_be_made(effect: &Effect<'_>) -> bool {
+fn can_be_made(effect: &KeyMutation<'_>) -> bool {
     effect.space != SpaceId::SYSTEM && effect.key.len() <= KEY_BYTES_MAX
 }
 

@@ -12,7 +12,7 @@ use super::keys::{Kept, Keys};
 use super::outcome::Outcome;
 use super::session::Session;
 use super::usage::Usage;
-use proto::{ClientId, Expect, Operation, Record, Revision, ShardState, SpaceId};
+use proto::{ClientId, Operation, Record, Revision, ShardState, SpaceId, WritePrecondition};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -193,7 +193,7 @@ impl Shard {
         &mut self,
         space: SpaceId,
         key: &[u8],
-        expect: Expect,
+        expect: WritePrecondition,
         length: usize,
         change: impl FnOnce(Box<[u8]>) -> Box<[u8]>,
     ) -> Outcome {

@@ -9,7 +9,7 @@
 use super::KvMachine;
 use super::copy::{Copy, Now};
 use super::held::Held;
-use proto::{CopyToken, Epoch, ShardId, ShardState, SpaceId};
+use proto::{Epoch, ShardCopyId, ShardId, ShardState, SpaceId};
 use raftstore::CopyStep;
 
 /// The most concurrent single-shard copies; each tracks the writes to its shard.
@@ -39,13 +39,13 @@ pub enum ShardCopyRefused {
     #[error("copy was begun before: {copy}")]
     Running {
         /// The copy.
-        copy: CopyToken,
+        copy: ShardCopyId,
     },
     /// The shard was not exported for this copy, or its changes were not all tracked; begin another copy.
     #[error("copy cannot be gone on with here: {copy}")]
     NotExported {
         /// The copy.
-        copy: CopyToken,
+        copy: ShardCopyId,
     },
     /// Too many copies run.
     #[error("too many copies of shards: {SHARD_COPIES_MAX}")]
@@ -55,14 +55,14 @@ pub enum ShardCopyRefused {
 /// The copy was not begun here, or has ended: begin another.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("copy does not run here: {0}")]
-pub struct ShardCopyEnded(pub CopyToken);
+pub struct ShardCopyEnded(pub ShardCopyId);
 
 impl KvMachine {
     /// Begins a copy of `shard`, which is served or frozen here.
     ///
     /// # Errors
     /// [`ShardCopyRefused`]; nothing was begun.
-    pub fn shard_copy_begin(&self, shard: ShardId, copy: CopyToken) -> Result<(), ShardCopyRefused> {
+    pub fn shard_copy_begin(&self, shard: ShardId, copy: ShardCopyId) -> Result<(), ShardCopyRefused> {
         let state = self.lifecycle(shard);
         if !matches!(state, ShardState::Serving { .. } | ShardState::Frozen { .. }) {
             return Err(ShardCopyRefused::NotHere { state });
@@ -79,7 +79,7 @@ impl KvMachine {
     }
 
     /// The exported shards whose copies can be taken over, with their move epochs.
-    pub fn exports(&self) -> Vec<(ShardId, Epoch, CopyToken)> {
+    pub fn exports(&self) -> Vec<(ShardId, Epoch, ShardCopyId)> {
         self.copies.exports()
     }
 
@@ -112,7 +112,7 @@ impl KvMachine {
     pub fn shard_copy_resume(
         &self,
         shard: ShardId,
-        copy: CopyToken,
+        copy: ShardCopyId,
         held: &Held,
     ) -> Result<(), ShardCopyRefused> {
         let mut copies = self.copies.of_shards();
@@ -132,7 +132,7 @@ impl KvMachine {
     /// [`ShardCopyEnded`] if the shard was dropped or another machine has replaced this one.
     pub fn shard_copy_next(
         &self,
-        copy: CopyToken,
+        copy: ShardCopyId,
         bytes_max: usize,
     ) -> Result<ShardCopyStep, ShardCopyEnded> {
         let mut copies = self.copies.of_shards();
@@ -147,7 +147,7 @@ impl KvMachine {
     }
 
     /// Ends a copy, finished or not, and frees its state. Does nothing if it is not running.
-    pub fn shard_copy_end(&self, copy: CopyToken) {
+    pub fn shard_copy_end(&self, copy: ShardCopyId) {
         let ended = self.copies.of_shards().remove(&copy);
         // Freed outside the lock, which other copies need.
         drop(ended);

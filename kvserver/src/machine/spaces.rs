@@ -14,8 +14,8 @@ use super::records::{BOND, LAST_CHANGE, SEQUENCE, of_space};
 use super::shard::Shard;
 use super::usage::SpaceUsage;
 use proto::{
-    Code, Error, KnownSpaces, LifecycleAnswer, LifecycleError, SPACES_MAX, ShardId, ShardState, SpaceId,
-    SpaceStanding,
+    Code, Error, KnownSpaces, SPACES_MAX, ShardId, ShardLifecycleError, ShardLifecycleResult, ShardState,
+    SpaceId, SpaceStatus,
 };
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +52,7 @@ impl KvMachine {
     /// Rejects a write to a space that is not known to be live, and always to the system space.
     pub(super) fn admit(&self, space: SpaceId) -> Result<(), Error> {
         match self.spaces.standing(space) {
-            SpaceStanding::Live | SpaceStanding::Dropped if space != SpaceId::SYSTEM => self.show(space),
+            SpaceStatus::Live | SpaceStatus::Dropped if space != SpaceId::SYSTEM => self.show(space),
             _ => Err(Error::new(Code::Unavailable, format!("the group has not heard of {space} yet"))),
         }
     }
@@ -60,15 +60,15 @@ impl KvMachine {
     /// Rejects a read in a dropped space. An unknown space is readable: it holds only what moved shards brought with them.
     pub(super) fn show(&self, space: SpaceId) -> Result<(), Error> {
         match self.spaces.standing(space) {
-            SpaceStanding::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
-            SpaceStanding::Live | SpaceStanding::Unheard => Ok(()),
+            SpaceStatus::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
+            SpaceStatus::Live | SpaceStatus::Unheard => Ok(()),
         }
     }
 
     /// Merges a list of spaces, and frees a bounded number of keys of dropped spaces.
-    pub(super) fn learn_spaces(&mut self, known: &KnownSpaces) -> LifecycleAnswer {
+    pub(super) fn learn_spaces(&mut self, known: &KnownSpaces) -> ShardLifecycleResult {
         if known.live.len() > SPACES_MAX {
-            return Err(LifecycleError::Spaces { count: known.live.len() as u64 });
+            return Err(ShardLifecycleError::Spaces { count: known.live.len() as u64 });
         }
         self.spaces.merge(known);
         let mut left = FREED_PER_COMMAND_MAX;
@@ -101,7 +101,7 @@ impl KvMachine {
     /// The dropped spaces that still have keys in served shards.
     fn dropped(&self) -> impl Iterator<Item = (ShardId, SpaceId)> {
         let is_dropped = |space: &SpaceId| {
-            *space != SpaceId::SYSTEM && self.spaces.standing(*space) == SpaceStanding::Dropped
+            *space != SpaceId::SYSTEM && self.spaces.standing(*space) == SpaceStatus::Dropped
         };
         self.serving().flat_map(move |(id, shard)| {
             let spaces: BTreeSet<SpaceId> =

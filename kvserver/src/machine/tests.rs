@@ -15,7 +15,7 @@ mod writes;
 use super::derived::Derived;
 use super::idleness::IdleSessions;
 use super::*;
-use proto::{ClientId, Epoch, Expect, LifecycleAnswer, Sequence, Stamp, Version};
+use proto::{ClientId, Epoch, Sequence, SessionStamp, ShardLifecycleResult, Version, WritePrecondition};
 
 pub(super) const S0: ShardId = ShardId(0);
 
@@ -35,7 +35,12 @@ impl Rig {
         Self { time_ms: machine.time_ms().max(1_000_000), machine, index: 0 }
     }
 
-    pub(super) fn apply(&mut self, shard: ShardId, stamp: Option<Stamp>, operation: Operation<'_>) -> Bytes {
+    pub(super) fn apply(
+        &mut self,
+        shard: ShardId,
+        stamp: Option<SessionStamp>,
+        operation: Operation<'_>,
+    ) -> Bytes {
         self.apply_bytes(&proto::encode(&Command::Write(Write { shard, stamp, operation })))
     }
 
@@ -56,7 +61,7 @@ impl Rig {
         &mut self,
         space: SpaceId,
         shard: ShardId,
-        stamp: Option<Stamp>,
+        stamp: Option<SessionStamp>,
         operation: Operation<'_>,
     ) -> Bytes {
         let write = Write { shard, stamp, operation };
@@ -68,7 +73,7 @@ impl Rig {
         let live = live.iter().copied().map(SpaceId).collect();
         let command = Command::Spaces(KnownSpaces { last: SpaceId(last), live });
         let answer = self.apply_bytes(&proto::encode(&command));
-        assert_eq!(proto::decode::<LifecycleAnswer>(&answer), Ok(Ok(())));
+        assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
     }
 
     /// An unstamped write to shard 0.
@@ -97,29 +102,33 @@ pub(super) fn owning(mut machine: KvMachine, shards: impl IntoIterator<Item = u3
     let shards = shards.into_iter().map(ShardId).collect();
     let command = proto::encode(&Command::Own { shards, epoch: Epoch(1) });
     let answer = machine.apply(Moment { index: 0, time_ms: 0 }, &command);
-    assert_eq!(proto::decode::<LifecycleAnswer>(&answer), Ok(Ok(())));
+    assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
     machine
 }
 
-pub(super) fn stamp(client: u128, sequence: u64, lowest_open: u64) -> Stamp {
-    Stamp { client: ClientId(client), sequence: Sequence(sequence), lowest_open: Sequence(lowest_open) }
+pub(super) fn stamp(client: u128, sequence: u64, lowest_open: u64) -> SessionStamp {
+    SessionStamp {
+        client: ClientId(client),
+        sequence: Sequence(sequence),
+        lowest_open: Sequence(lowest_open),
+    }
 }
 
 pub(super) fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Operation<'a> {
-    Operation::Put { key, value, expect: Expect::Any }
+    Operation::Put { key, value, expect: WritePrecondition::Any }
 }
 
 pub(super) fn append<'a>(key: &'a [u8], value: &'a [u8]) -> Operation<'a> {
-    Operation::Append { key, value, expect: Expect::Any }
+    Operation::Append { key, value, expect: WritePrecondition::Any }
 }
 
 pub(super) fn delete(key: &[u8]) -> Operation<'_> {
-    Operation::Delete { key, expect: Expect::Any }
+    Operation::Delete { key, expect: WritePrecondition::Any }
 }
 
 /// Version, revision and length of a write that took effect.
 pub(super) fn written(answer: &[u8]) -> (u64, u64, u64) {
-    match proto::decode::<Answer<'_>>(answer).unwrap() {
+    match proto::decode::<OperationResult<'_>>(answer).unwrap() {
         Ok(Reply::Written { version, revision, length }) => (version.0, revision.0, length),
         other => panic!("not written: {other:?}"),
     }
@@ -127,7 +136,7 @@ pub(super) fn written(answer: &[u8]) -> (u64, u64, u64) {
 
 /// The error of a rejected write.
 pub(super) fn refused(answer: &[u8]) -> Error {
-    proto::decode::<Answer<'_>>(answer).unwrap().expect_err("the write was carried out")
+    proto::decode::<OperationResult<'_>>(answer).unwrap().expect_err("the write was carried out")
 }
 
 /// All chunks of a whole-machine copy.

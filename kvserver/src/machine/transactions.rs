@@ -20,14 +20,15 @@ use super::records::{
 use super::shard::Shard;
 use super::{KvMachine, carry_out, leases};
 use proto::{
-    Code, Effect, Error, Expect, LeaseId, LeaseWord, Operation, Part, Revision, ShardId, SpaceId, Standing,
-    Stay, Step, Tie, TransactionId, Version, Word, Write,
+    Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Operation, Revision,
+    ShardId, ShardTransactionPart, ShardTransactionStatus, SpaceId, TransactionId, TransactionMessage,
+    TransactionStep, Version, Write, WritePrecondition,
 };
 
 const READ: &str = "a machine stops at a command whose step it cannot read";
 
 /// Decodes an operation's transaction step, if any. The step has already been validated.
-pub(crate) fn step_in<'a>(operation: &Operation<'a>) -> Option<Step<'a>> {
+pub(crate) fn step_in<'a>(operation: &Operation<'a>) -> Option<TransactionStep<'a>> {
     match operation {
         Operation::Transact { step, .. } => Some(proto::decode(step).expect(READ)),
         _ => None,
@@ -67,7 +68,7 @@ impl KvMachine {
         &self,
         space: SpaceId,
         write: &Write<'_>,
-        step: Option<&Step<'_>>,
+        step: Option<&TransactionStep<'_>>,
     ) -> Result<(), Error> {
         let locks = &self.served(write.shard)?.derived.locks;
         let is_held = match (&write.operation, step) {
@@ -81,7 +82,9 @@ impl KvMachine {
                 locks.hinder(step.part())
                     || elsewhere.iter().any(|(id, part)| locks_of(id).is_some_and(|locks| locks.hinder(part)))
             }
-            (Operation::Lease { word: LeaseWord::End(lease), .. }, _) => leases::is_relied_on(locks, *lease),
+            (Operation::Lease { word: LeaseCommand::End(lease), .. }, _) => {
+                leases::is_relied_on(locks, *lease)
+            }
             (Operation::Conclude { .. } | Operation::Lease { .. } | Operation::Expire { .. }, _) => false,
             _ => write.operation.key().is_some_and(|key| locks.of(space, key) != Default::default()),
         };
@@ -124,12 +127,14 @@ impl KvMachine {
             _ => false,
         };
         let concerned = self.serving().filter(|(id, shard)| of.is_none_or(|of| of == *id) && is_held(shard));
-        let changes = &|part: &Part<'_>| {
+        let changes = &|part: &ShardTransactionPart<'_>| {
             part.effects.iter().any(|effect| effect.space == space && is_asked(effect.key))
         };
         let holders = concerned.flat_map(|(id, shard)| {
             shard.own_records_of(&[PREPARED]).filter_map(move |(key, record)| match prepared(key, record)? {
-                Step::Prepare { transaction, part, .. } if changes(&part) => Some((id, transaction)),
+                TransactionStep::Prepare { transaction, part, .. } if changes(&part) => {
+                    Some((id, transaction))
+                }
                 _ => None,
             })
         });
@@ -137,9 +142,9 @@ impl KvMachine {
     }
 
     /// Why a write's parts in other shards cannot be applied in this group now.
-    pub(super) fn refusal_elsewhere(&self, parts: &[(ShardId, Part<'_>)]) -> Option<Outcome> {
-        let (standing, revision) = (Standing::CalledOff, Revision(0));
-        let refusal = |(id, part): &(ShardId, Part<'_>)| match self.served(*id) {
+    pub(super) fn refusal_elsewhere(&self, parts: &[(ShardId, ShardTransactionPart<'_>)]) -> Option<Outcome> {
+        let (standing, revision) = (ShardTransactionStatus::CalledOff, Revision(0));
+        let refusal = |(id, part): &(ShardId, ShardTransactionPart<'_>)| match self.served(*id) {
             Ok(shard) => refusal(shard, part, 0),
             Err(_) => Some(Outcome::Transaction { standing, revision }),
         };
@@ -147,7 +152,7 @@ impl KvMachine {
     }
 
     /// Applies a committed write's parts in other shards.
-    pub(super) fn carry_out_elsewhere(&mut self, parts: &[(ShardId, Part<'_>)]) {
+    pub(super) fn carry_out_elsewhere(&mut self, parts: &[(ShardId, ShardTransactionPart<'_>)]) {
         let now_ms = self.time_ms;
         for (id, part) in parts {
             self.change(*id, |shard, copies| apply(*id, shard, part, (now_ms, copies)));
@@ -180,7 +185,9 @@ fn errand(shard: &Shard, open: Open) -> Option<Errand> {
     Some(match open {
         Open::Prepared(transaction) => {
             let key = record_key(PREPARED, transaction);
-            let Step::Prepare { decider, .. } = prepared(&key, shard.own(&key)?)? else { return None };
+            let TransactionStep::Prepare { decider, .. } = prepared(&key, shard.own(&key)?)? else {
+                return None;
+            };
             Errand::Ask { transaction, decider }
         }
         Open::Committed(transaction) => {
@@ -200,16 +207,16 @@ pub(super) fn transact(
 ) -> Outcome {
     let step = proto::decode(bytes).expect(READ);
     let standing = match step {
-        Step::Prepare { transaction, part, .. } => {
+        TransactionStep::Prepare { transaction, part, .. } => {
             let record = prepared_record(now_ms, bytes);
             if let Some(refused) = refusal(shard, &part, record.len()) {
                 return refused;
             }
             keep(id, shard, &record_key(PREPARED, transaction), Some(&record), copies);
             store_author(id, shard, transaction, copies);
-            Standing::Prepared
+            ShardTransactionStatus::Prepared
         }
-        Step::Commit { transaction, part, others } => {
+        TransactionStep::Commit { transaction, part, others } => {
             let key = record_key(DECIDED, transaction);
             if let Some(standing) = decided(shard, &key) {
                 return Outcome::Transaction { standing, revision: shard.events.revision() };
@@ -222,14 +229,14 @@ pub(super) fn transact(
                 let decision = Decision { since_ms: now_ms, committed: true, others };
                 keep(id, shard, &key, Some(&proto::encode(&decision)), copies);
             }
-            Standing::Committed
+            ShardTransactionStatus::Committed
         }
-        Step::CommitTogether { part, .. } => {
+        TransactionStep::CommitTogether { part, .. } => {
             if let Some(refused) = refusal(shard, &part, 0) {
                 return refused;
             }
             apply(id, shard, &part, (now_ms, copies));
-            Standing::Committed
+            ShardTransactionStatus::Committed
         }
     };
     Outcome::Transaction { standing, revision: shard.events.revision() }
@@ -239,19 +246,19 @@ pub(super) fn transact(
 pub(super) fn conclude(
     id: ShardId,
     shard: &mut Shard,
-    (transaction, word): (TransactionId, Word),
+    (transaction, word): (TransactionId, TransactionMessage),
     (now_ms, copies): (u64, &mut Copies),
 ) -> Outcome {
     let standing = match word {
-        Word::Ask => {
+        TransactionMessage::Ask => {
             let key = record_key(DECIDED, transaction);
             decided(shard, &key).unwrap_or_else(|| {
                 let decision = Decision { since_ms: now_ms, committed: false, others: Vec::new() };
                 keep(id, shard, &key, Some(&proto::encode(&decision)), copies);
-                Standing::CalledOff
+                ShardTransactionStatus::CalledOff
             })
         }
-        Word::Finish { committed } => {
+        TransactionMessage::Finish { committed } => {
             let key = record_key(PREPARED, transaction);
             if let Some(record) = shard.own(&key).map(Box::<[u8]>::from) {
                 keep(id, shard, &key, None, copies);
@@ -261,29 +268,33 @@ pub(super) fn conclude(
                 }
                 shard.author = None;
             }
-            if committed { Standing::Committed } else { Standing::CalledOff }
+            if committed { ShardTransactionStatus::Committed } else { ShardTransactionStatus::CalledOff }
         }
-        Word::Forget => {
+        TransactionMessage::Forget => {
             keep(id, shard, &record_key(DECIDED, transaction), None, copies);
-            Standing::Committed
+            ShardTransactionStatus::Committed
         }
     };
     Outcome::Transaction { standing, revision: shard.events.revision() }
 }
 
 /// The decision that the deciding shard has recorded.
-fn decided(shard: &Shard, key: &[u8]) -> Option<Standing> {
+fn decided(shard: &Shard, key: &[u8]) -> Option<ShardTransactionStatus> {
     let decision: Decision = proto::decode(shard.own(key)?).ok()?;
-    Some(if decision.committed { Standing::Committed } else { Standing::CalledOff })
+    Some(if decision.committed {
+        ShardTransactionStatus::Committed
+    } else {
+        ShardTransactionStatus::CalledOff
+    })
 }
 
 /// Why a part cannot be applied or, with a record of `record_bytes`, prepared.
-fn refusal(shard: &Shard, part: &Part<'_>, record_bytes: usize) -> Option<Outcome> {
+fn refusal(shard: &Shard, part: &ShardTransactionPart<'_>, record_bytes: usize) -> Option<Outcome> {
     // Sequences first: a writer with a stale number learns the current one, whatever else fails.
     for tally in &part.tallies {
         let last = shard.own(&sequence_key(tally)).and_then(number_in).unwrap_or(0);
         if last != tally.last || (tally.next <= last && tally.next != 0) {
-            let standing = Standing::Overtaken { last };
+            let standing = ShardTransactionStatus::Overtaken { last };
             return Some(Outcome::Transaction { standing, revision: shard.events.revision() });
         }
     }
@@ -301,7 +312,9 @@ fn refusal(shard: &Shard, part: &Part<'_>, record_bytes: usize) -> Option<Outcom
             return Some(Outcome::VersionMismatch { current });
         }
     }
-    if let Some(Tie { lease, .. }) = part.ties.iter().find(|tie| !leases::is_alive(shard, tie.lease)) {
+    if let Some(LeaseDependency { lease, .. }) =
+        part.ties.iter().find(|tie| !leases::is_alive(shard, tie.lease))
+    {
         return Some(Outcome::LeaseEnded { lease: *lease });
     }
     let lengths = part.effects.iter().map(|effect| (effect.key.len(), effect.value.map_or(0, <[u8]>::len)));
@@ -317,7 +330,12 @@ fn refusal(shard: &Shard, part: &Part<'_>, record_bytes: usize) -> Option<Outcom
 }
 
 /// Applies a part's changes in order.
-fn apply(id: ShardId, shard: &mut Shard, part: &Part<'_>, (now_ms, copies): (u64, &mut Copies)) {
+fn apply(
+    id: ShardId,
+    shard: &mut Shard,
+    part: &ShardTransactionPart<'_>,
+    (now_ms, copies): (u64, &mut Copies),
+) {
     for effect in &part.effects {
         change(id, shard, effect, (now_ms, copies));
     }
@@ -329,13 +347,13 @@ fn apply(id: ShardId, shard: &mut Shard, part: &Part<'_>, (now_ms, copies): (u64
 }
 
 /// Writes or deletes a key, and sets its expiry.
-fn change(id: ShardId, shard: &mut Shard, effect: &Effect<'_>, (now_ms, copies): (u64, &mut Copies)) {
-    let (key, expect, place) = (effect.key, Expect::Any, (effect.space, effect.key));
+fn change(id: ShardId, shard: &mut Shard, effect: &KeyMutation<'_>, (now_ms, copies): (u64, &mut Copies)) {
+    let (key, expect, place) = (effect.key, WritePrecondition::Any, (effect.space, effect.key));
     let bond = match effect.stay {
-        Stay::Forever => None,
-        Stay::AsBefore => leases::bond(shard, place),
-        Stay::WithLease(lease) => Some(Bond::Lease(lease)),
-        Stay::For(ms) => Some(Bond::Until(now_ms.saturating_add(ms))),
+        KeyExpiry::Forever => None,
+        KeyExpiry::AsBefore => leases::bond(shard, place),
+        KeyExpiry::WithLease(lease) => Some(Bond::Lease(lease)),
+        KeyExpiry::For(ms) => Some(Bond::Until(now_ms.saturating_add(ms))),
     };
     let operation = match effect.value {
         Some(value) => Operation::Put { key, value, expect },

@@ -12,7 +12,7 @@ use super::pipeline::{Arrival, Pipeline, Taken};
 use super::progress::{Freeze, MovePhase};
 use super::source_link::{ASK_TIME, Piece};
 use futures_util::future::FutureExt;
-use proto::{CopyToken, LifecycleError, MoveStep, MoveView, PieceEnd, ShardState};
+use proto::{MoveStep, MoveView, PieceContinuation, ShardCopyId, ShardLifecycleError, ShardState};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -46,7 +46,7 @@ const PIECE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The progress of the copy being imported.
 struct Copying {
-    copy: CopyToken,
+    copy: ShardCopyId,
     /// The number of the next chunk.
     number: u64,
     /// Whether the shard is frozen for this move, as far as is known.
@@ -67,7 +67,7 @@ struct Copying {
 }
 
 impl Copying {
-    fn new(copy: CopyToken, number: u64, frozen: bool, began_with: Option<u64>) -> Self {
+    fn new(copy: ShardCopyId, number: u64, frozen: bool, began_with: Option<u64>) -> Self {
         let now = Instant::now();
         let frozen_at = frozen.then_some(now);
         Self { copy, number, frozen, frozen_at, began_with, handed: 0, last: None, closing: 0, due: now }
@@ -144,7 +144,7 @@ impl Drive {
         let question = Question::Begin { group: from, shard, epoch: id };
         let (began_with, frozen, copy) = match self.link.ask_leader(&question).await.map_err(Try::Again)?.1 {
             Word::Begun { bytes, frozen, copy } => (bytes, frozen == Some(id), copy),
-            Word::Taken(Err(LifecycleError::Stale { .. })) => {
+            Word::Taken(Err(ShardLifecycleError::Stale { .. })) => {
                 return Err(Try::GiveUp("the source has seen a later move".to_owned()));
             }
             other => return Err(Try::Again(other.to_string())),
@@ -171,9 +171,9 @@ impl Drive {
     /// Proposed chunks may still be in flight, and the node may return, at most one window beyond the imported chunks, and
     /// serve one window more. Empty chunks therefore consume every number that either could still use. The resume point is
     /// read after them.
-    async fn resume(&mut self, copy: CopyToken, next: u64) -> Result<Option<Copying>, Try> {
+    async fn resume(&mut self, copy: ShardCopyId, next: u64) -> Result<Option<Copying>, Try> {
         let MoveView { shard, from, id, .. } = self.moving;
-        let end = PieceEnd::More;
+        let end = PieceContinuation::More;
         let void = (next..next + 2 * WINDOW_PIECES).map(|number| MoveStep::ImportPiece {
             copy,
             number,
@@ -313,7 +313,7 @@ impl Drive {
             copying.frozen_at.get_or_insert_with(Instant::now);
         }
         let last = piece.remaining == 0 && is_frozen;
-        let end = if last { PieceEnd::Activate } else { PieceEnd::More };
+        let end = if last { PieceContinuation::Activate } else { PieceContinuation::More };
         if last {
             pipeline.end_asking();
             tracing::info!(step = "activate", %shard, %id, %copy, pieces = number + 1, "shard copy is complete");
@@ -333,7 +333,7 @@ impl Drive {
             moving.remaining_bytes = taken.remaining;
             moving.pieces = taken.number + 1;
         });
-        if taken.end == PieceEnd::Activate {
+        if taken.end == PieceContinuation::Activate {
             self.freeze = self.freezing_since.map(|asked| Freeze { asked, served: Instant::now() });
             return Ok(true);
         }
@@ -367,7 +367,7 @@ impl Drive {
                 copying.frozen_at = Some(Instant::now());
                 Ok(())
             }
-            Word::Taken(Err(LifecycleError::Stale { .. })) => {
+            Word::Taken(Err(ShardLifecycleError::Stale { .. })) => {
                 Err(Try::GiveUp("the source has seen a later move".to_owned()))
             }
             other => Err(Try::Again(other.to_string())),
@@ -449,7 +449,7 @@ mod tests {
     use super::*;
 
     fn after(remaining: u64, frozen: bool) -> Copying {
-        let mut copying = Copying::new(CopyToken(1), 1, false, Some(64 << 20));
+        let mut copying = Copying::new(ShardCopyId(1), 1, false, Some(64 << 20));
         copying.last = Some((remaining, frozen));
         copying
     }
@@ -457,7 +457,7 @@ mod tests {
     /// Chunks are prefetched while much is left, then fetched singly; the freeze comes when almost nothing is left.
     #[tokio::test]
     async fn the_freeze_waits_until_next_to_nothing_is_left() {
-        let begun = Copying::new(CopyToken(1), 0, false, Some(0));
+        let begun = Copying::new(ShardCopyId(1), 0, false, Some(0));
         assert!(!begun.closes() && !begun.should_freeze(), "not before the first piece");
         let decided = |copying: Copying| (copying.closes(), copying.should_freeze());
         assert_eq!(decided(after(CLOSE_BYTES + 1, false)), (false, false));

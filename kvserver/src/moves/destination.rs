@@ -10,8 +10,8 @@ use super::source_link::{ASK_TIME, SourceLink};
 use super::{take, take_all};
 use crate::replica::{LocalReplicas, Replica};
 use proto::{
-    ControllerChange, CopyToken, Epoch, LifecycleAnswer, LifecycleError, MoveCommand, MoveState, MoveStep,
-    MoveView, NodeId, ShardId, ShardState,
+    ControllerChange, Epoch, MoveCommand, MoveState, MoveStep, MoveView, NodeId, ShardCopyId, ShardId,
+    ShardLifecycleError, ShardLifecycleResult, ShardState,
 };
 use raftstore::{Host, ProposeError};
 use shardctrler::{ControllerHandle, ExecuteError};
@@ -156,11 +156,11 @@ pub(super) struct Drive {
     setbacks: u32,
     pub(super) tracked: Tracked,
     /// The copy being imported.
-    pub(super) token: Option<CopyToken>,
+    pub(super) token: Option<ShardCopyId>,
     /// The node that serves the copy.
     pub(super) holder: Option<NodeId>,
     /// A copy that no source node knows any more.
-    pub(super) lost: Option<CopyToken>,
+    pub(super) lost: Option<ShardCopyId>,
     /// When the source was first asked to freeze.
     pub(super) freezing_since: Option<Instant>,
     /// When the shard was unavailable.
@@ -335,11 +335,11 @@ impl Drive {
 }
 
 /// Converts a step's reply to the result of the attempt.
-pub(super) fn judge(answer: Result<LifecycleAnswer, ProposeError>) -> Result<(), Try> {
+pub(super) fn judge(answer: Result<ShardLifecycleResult, ProposeError>) -> Result<(), Try> {
     match answer {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(LifecycleError::Active)) => Err(Try::End(End::Active)),
-        Ok(Err(LifecycleError::Stale { .. })) => Err(Try::End(End::Left)),
+        Ok(Err(ShardLifecycleError::Active)) => Err(Try::End(End::Active)),
+        Ok(Err(ShardLifecycleError::Stale { .. })) => Err(Try::End(End::Left)),
         Ok(Err(refused)) => Err(Try::Again(refused.to_string())),
         Err(error) => Err(Try::Again(error.to_string())),
     }

@@ -2,7 +2,7 @@
 
 use crate::machine::Held;
 use bincode::{Decode, Encode};
-use proto::{CopyToken, Epoch, GroupId, LifecycleAnswer, NodeId, ShardId};
+use proto::{Epoch, GroupId, NodeId, ShardCopyId, ShardId, ShardLifecycleResult};
 use std::fmt;
 
 /// The number of this service on the request lane.
@@ -30,7 +30,7 @@ pub(super) enum Question {
     /// Send a chunk.
     Next {
         /// The copy.
-        copy: CopyToken,
+        copy: ShardCopyId,
         /// The chunk's number: within one window of the first that is not known to be imported.
         number: u64,
         /// About how large, in bytes.
@@ -50,7 +50,7 @@ pub(super) enum Question {
     /// The copy is not needed any more.
     End {
         /// The copy.
-        copy: CopyToken,
+        copy: ShardCopyId,
     },
     /// Resume a copy that another node began and lost.
     Resume {
@@ -59,7 +59,7 @@ pub(super) enum Question {
         /// The shard.
         shard: ShardId,
         /// The copy.
-        copy: CopyToken,
+        copy: ShardCopyId,
         /// The next chunk's number; no other node can send this or a higher one.
         number: u64,
         /// How much of the copy has been imported.
@@ -84,7 +84,7 @@ pub(super) enum Word {
         /// The move for which the shard is frozen already.
         frozen: Option<Epoch>,
         /// The copy.
-        copy: CopyToken,
+        copy: ShardCopyId,
     },
     /// A chunk.
     Piece {
@@ -98,7 +98,7 @@ pub(super) enum Word {
     /// The copy is not here, or not at that chunk: begin another.
     Ended,
     /// The step was applied or rejected.
-    Taken(LifecycleAnswer),
+    Taken(ShardLifecycleResult),
     /// The copy has ended.
     Done,
     /// Ask the leader of the source.
@@ -141,7 +141,7 @@ mod tests {
     /// What goes over the wire does not drift.
     #[test]
     fn golden_messages() {
-        let (group, shard, copy, to, epoch) = (GroupId(1), ShardId(2), CopyToken(3), GroupId(4), Epoch(5));
+        let (group, shard, copy, to, epoch) = (GroupId(1), ShardId(2), ShardCopyId(3), GroupId(4), Epoch(5));
         let (key, session) = (Some(b"ky".to_vec()), Some(ClientId(9)));
         let held = Held { space: SpaceId::DEFAULT, key, session, revision: Revision(7), bytes: 8 };
         let in_space = Held { space: SpaceId(6), ..held.clone() };

@@ -16,7 +16,7 @@ use crate::replica::Replica;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesOrdered, StreamExt};
-use proto::{CopyToken, Epoch, LifecycleAnswer, MoveCommand, MoveStep, PieceEnd, ShardId};
+use proto::{Epoch, MoveCommand, MoveStep, PieceContinuation, ShardCopyId, ShardId, ShardLifecycleResult};
 use raftstore::ProposeError;
 use std::sync::Arc;
 
@@ -34,10 +34,10 @@ type Taking = BoxFuture<'static, Taken>;
 /// The result of proposing a chunk.
 pub(super) struct Taken {
     pub(super) number: u64,
-    pub(super) end: PieceEnd,
+    pub(super) end: PieceContinuation,
     /// How many bytes were left at the source after it.
     pub(super) remaining: u64,
-    pub(super) answer: Result<LifecycleAnswer, ProposeError>,
+    pub(super) answer: Result<ShardLifecycleResult, ProposeError>,
     bytes: u64,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Pipeline {
     replica: Arc<Replica>,
     shard: ShardId,
     epoch: Epoch,
-    copy: CopyToken,
+    copy: ShardCopyId,
     /// The next chunk to fetch.
     next: u64,
     asked: FuturesOrdered<Asking>,
@@ -67,7 +67,7 @@ impl Pipeline {
     pub(super) fn new(
         replica: Arc<Replica>,
         (shard, epoch): (ShardId, Epoch),
-        copy: CopyToken,
+        copy: ShardCopyId,
         next: u64,
     ) -> Self {
         let (asked, proposed) = (FuturesOrdered::new(), FuturesOrdered::new());
@@ -100,7 +100,7 @@ impl Pipeline {
     }
 
     /// Proposes the latest received chunk, `number`, after all earlier ones.
-    pub(super) fn propose(&mut self, number: u64, piece: Piece, end: PieceEnd) {
+    pub(super) fn propose(&mut self, number: u64, piece: Piece, end: PieceContinuation) {
         let (replica, shard, epoch, copy) = (self.replica.clone(), self.shard, self.epoch, self.copy);
         let Piece { bytes, remaining, .. } = piece;
         let length = bytes.len() as u64;

@@ -11,7 +11,7 @@ use crate::machine::{Held, KvMachine, ShardCopyRefused};
 use crate::replica::{LocalReplicas, Replica};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use proto::{ClusterMap, CopyToken, Epoch, GroupId, MoveCommand, MoveStep, MoveView, ShardId, ShardState};
+use proto::{ClusterMap, Epoch, GroupId, MoveCommand, MoveStep, MoveView, ShardCopyId, ShardId, ShardState};
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{ProposeError, Refusal, Role};
 use std::collections::{BTreeMap, VecDeque};
@@ -58,7 +58,7 @@ impl Copy {
 /// See the [module](self).
 pub(crate) struct Source {
     replicas: Arc<LocalReplicas>,
-    copies: Mutex<BTreeMap<CopyToken, Copy>>,
+    copies: Mutex<BTreeMap<ShardCopyId, Copy>>,
 }
 
 impl Source {
@@ -66,7 +66,7 @@ impl Source {
         Self { replicas, copies: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<CopyToken, Copy>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, Copy>> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -140,7 +140,7 @@ impl Source {
         &self,
         group: GroupId,
         shard: ShardId,
-        copy: CopyToken,
+        copy: ShardCopyId,
         number: u64,
         held: &Held,
     ) -> Result<Word, Word> {
@@ -161,7 +161,7 @@ impl Source {
         })
     }
 
-    fn hold(&self, group: GroupId, copy: CopyToken, next: u64) {
+    fn hold(&self, group: GroupId, copy: ShardCopyId, next: u64) {
         let begun = Copy { group, next, handed: VecDeque::new(), asked: Instant::now() };
         self.lock().insert(copy, begun);
     }
@@ -170,7 +170,7 @@ impl Source {
     ///
     /// Requests may be reordered, so all chunks up to `number` are produced and cached, each under its own lock of the
     /// machine.
-    fn next(&self, token: CopyToken, number: u64, bytes_max: usize) -> Option<Bytes> {
+    fn next(&self, token: ShardCopyId, number: u64, bytes_max: usize) -> Option<Bytes> {
         let mut copies = self.lock();
         let copy = copies.get_mut(&token)?;
         copy.asked = Instant::now();
@@ -197,7 +197,7 @@ impl Source {
         Ok(Word::Taken(taken?))
     }
 
-    fn end(&self, token: CopyToken) {
+    fn end(&self, token: ShardCopyId) {
         let ended = self.lock().remove(&token);
         let replica = ended.and_then(|copy| self.replicas.get(copy.group));
         if let Some(replica) = replica {
@@ -207,7 +207,7 @@ impl Source {
 
     /// Ends the copies that no destination fetches any more, because it lost its leader or resumed elsewhere.
     pub(crate) fn end_idle(&self) {
-        let idle: Vec<CopyToken> = {
+        let idle: Vec<ShardCopyId> = {
             let copies = self.lock();
             let idle = copies.iter().filter(|(_, copy)| copy.asked.elapsed() >= IDLE_MAX);
             idle.map(|(token, _)| *token).collect()
@@ -217,7 +217,7 @@ impl Source {
 }
 
 /// The reply to a request that began or resumed a copy.
-fn begun(machine: &KvMachine, shard: ShardId, copy: CopyToken) -> Word {
+fn begun(machine: &KvMachine, shard: ShardId, copy: ShardCopyId) -> Word {
     let view = machine.shards().find(|view| view.shard == shard);
     Word::Begun { bytes: view.map_or(0, |view| view.usage.bytes), frozen: frozen_epoch(machine, shard), copy }
 }
@@ -309,11 +309,11 @@ async fn settle_group(replica: Arc<Replica>, map: &ClusterMap) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{ClusterSettings, MoveState, ShardMap, ShardRun};
+    use proto::{ClusterSettings, MoveState, ShardMap, ShardRange};
 
     fn map(epoch: u64, owner: u64, moving: Option<u64>) -> ClusterMap {
         let (first, owner) = (ShardId(0), GroupId(owner));
-        let runs = vec![ShardRun { first, count: 4, owner, target: GroupId(2) }];
+        let runs = vec![ShardRange { first, count: 4, owner, target: GroupId(2) }];
         let moving = moving.map(|id| MoveView {
             shard: ShardId(3),
             from: GroupId(1),

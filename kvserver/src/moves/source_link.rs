@@ -8,7 +8,7 @@ use crate::machine::check_piece;
 use crate::replica::LocalReplicas;
 use crate::routing::routes::Routes;
 use bytes::Bytes;
-use proto::{ClusterMap, CopyToken, Epoch, GroupId, NodeId};
+use proto::{ClusterMap, Epoch, GroupId, NodeId, ShardCopyId};
 use raftstore::{CallError, Host};
 use shardctrler::ControllerHandle;
 use std::collections::BTreeSet;
@@ -121,7 +121,7 @@ impl SourceLink {
     pub(super) async fn piece(
         self,
         holder: Option<NodeId>,
-        (copy, number, bytes_max): (CopyToken, u64, u32),
+        (copy, number, bytes_max): (ShardCopyId, u64, u32),
         patience: Duration,
     ) -> Option<Piece> {
         let question = Question::Next { copy, number, bytes_max };
@@ -152,7 +152,7 @@ impl SourceLink {
     }
 
     /// Tells the node that serves a copy to end it. If this is lost, the copy times out.
-    pub(super) async fn end_copy(&self, holder: NodeId, copy: CopyToken) {
+    pub(super) async fn end_copy(&self, holder: NodeId, copy: ShardCopyId) {
         let Some(address) = self.address_of(holder) else { return };
         if let Err(error) = self.ask(holder, &address, &Question::End { copy }, ASK_TIME).await {
             tracing::debug!(%copy, %error, "cannot notify the source that a copy has ended");

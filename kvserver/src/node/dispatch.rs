@@ -11,7 +11,8 @@ use crate::watching::watcher::Watcher;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{
-    self, Answers, BatchAnswer, Cluster, Group, Items, Node, Operation, Reply, Request, WatchRequest,
+    self, BatchResults, Cluster, EncodedBatchReply, Group, Node, Operation, OperationBatch, Reply, Request,
+    WatchRequest,
 };
 use proto::{BatchRequest, Code, Error, Level, NodeId, SpaceId, WriteToken};
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,12 +112,12 @@ impl Frontend {
             Box::pin(self.rename((space, name), &mut routed.answers, deadline)).await;
         }
         let reply = encoded::join(&routed.answers, routed.lag);
-        Ok(Reply::Batch(BatchAnswer { reply, epoch: self.router.routes.epoch(), forwarded }))
+        Ok(Reply::Batch(EncodedBatchReply { reply, epoch: self.router.routes.epoch(), forwarded }))
     }
 
-    async fn items(&self, named: RequestScope<&str>, items: Items) -> Result<Reply, Error> {
+    async fn items(&self, named: RequestScope<&str>, items: OperationBatch) -> Result<Reply, Error> {
         let RequestScope { space: name, deadline, request_id } = named;
-        let Items { operations, consistency, after, idempotency_key, answer_bytes_max } = items;
+        let OperationBatch { operations, consistency, after, idempotency_key, answer_bytes_max } = items;
         let call = Call { operations, consistency, deadline, request_id, idempotency_key, answer_bytes_max };
         let (space, after) = (self.space_named(name, deadline).await?, ReadAfterWrite::of(&after));
         let router = &*self.router;
@@ -127,7 +128,7 @@ impl Frontend {
                 *error = Box::pin(self.of_name(name, space, error.clone(), deadline)).await;
             }
         }
-        Ok(Reply::Items(Answers { answers, lag_ms: millis(lag), node: router.host.node() }))
+        Ok(Reply::Items(BatchResults { answers, lag_ms: millis(lag), node: router.host.node() }))
     }
 
     async fn transact(
@@ -140,7 +141,7 @@ impl Frontend {
             self.all_read(Level::SPACES)?;
         }
         let mut ids = BTreeMap::new();
-        for name in request.places().map(|place| &place.space).collect::<BTreeSet<_>>() {
+        for name in request.qualified_keys().map(|place| &place.space).collect::<BTreeSet<_>>() {
             ids.insert(name.clone(), self.space_named(name.as_deref().unwrap_or(space), deadline).await?);
         }
         let id = |name: Option<String>| ids[&name];
@@ -149,10 +150,10 @@ impl Frontend {
             conditions: request
                 .conditions
                 .into_iter()
-                .map(|(place, test)| (place.within(&id), test))
+                .map(|(place, test)| (place.map_space(&id), test))
                 .collect(),
-            then: request.then.into_iter().map(|action| action.within(&id)).collect(),
-            otherwise: request.otherwise.into_iter().map(|action| action.within(&id)).collect(),
+            then: request.then.into_iter().map(|action| action.map_space(&id)).collect(),
+            otherwise: request.otherwise.into_iter().map(|action| action.map_space(&id)).collect(),
             deadline,
             request_id,
         };

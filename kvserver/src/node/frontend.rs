@@ -13,7 +13,7 @@ use crate::routing::stamps::Stamps;
 use crate::service::{
     ClusterGroup, ClusterLimits, ClusterNode, ClusterView, DiskRoomStatus, EndedMoveStatus, FollowerStatus,
     GroupStatus, LeaseStatus, MetricKind, MetricsText, MoreMetrics, MoveStatus, NodeStatus, Role, Service,
-    SnapshotStatus, SpacesJson, TransferError, UpgradeJson, WatchStatus, Watched,
+    SnapshotStatus, SpacesJson, TransferError, UpgradeJson, WatchStatus, WatchTarget,
 };
 use crate::startup::voter_readiness::VoterReadiness;
 use crate::transactions::Shards;
@@ -23,7 +23,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{Reply, Request};
 use proto::{
     ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, GroupId, GroupView, LeaseId,
-    Level, Limits, NodeId, ShardMap, SpaceId, SpaceStanding,
+    Level, Limits, NodeId, ShardMap, SpaceId, SpaceStatus,
 };
 use raftstore::{Address, DiskRoom, Host};
 use shardctrler::{ControllerHandle, ExecuteError, Plan};
@@ -161,7 +161,7 @@ impl Service for Frontend {
         async move {
             let expect = self.admit(expect, &change, deadline).await?;
             let dropped = match change {
-                ControllerChange::SpaceDrop { space } => Some((space, SpaceStanding::Dropped)),
+                ControllerChange::SpaceDrop { space } => Some((space, SpaceStatus::Dropped)),
                 _ => None,
             };
             let reply = self.controller.execute(expect, change, left(deadline)).await?;
@@ -171,7 +171,7 @@ impl Service for Frontend {
                 tracing::warn!(%node, %epoch, "a change was made that this node has not heard of yet");
             }
             let added = match reply {
-                ControllerReply::SpaceAdded { space, .. } => Some((space, SpaceStanding::Live)),
+                ControllerReply::SpaceAdded { space, .. } => Some((space, SpaceStatus::Live)),
                 _ => None,
             };
             if let Some((space, standing)) = added.or(dropped) {
@@ -342,10 +342,10 @@ impl Frontend {
     /// The watches on this node.
     fn watches(&self) -> Vec<WatchStatus> {
         let spaces = self.controller.spaces();
-        let status = |(space, watched, watchers): (SpaceId, Watched, usize)| {
+        let status = |(space, watched, watchers): (SpaceId, WatchTarget, usize)| {
             let (key, is_prefix) = match &watched {
-                Watched::Key(key) => (key, false),
-                Watched::Prefix(prefix) => (prefix, true),
+                WatchTarget::Key(key) => (key, false),
+                WatchTarget::Prefix(prefix) => (prefix, true),
             };
             let name = spaces.borrow().live.get(&space).map(|space| space.name.clone());
             let space = name.unwrap_or_else(|| DEFAULT_SPACE.to_owned());

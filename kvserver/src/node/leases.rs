@@ -4,7 +4,7 @@ use super::frontend::Frontend;
 use crate::machine::{attached_in, attached_to};
 use crate::request::{RequestOptions, Routed, space_name};
 use crate::routing::router::Route;
-use crate::service::KeyPlace;
+use crate::service::QualifiedKey;
 use bytes::Bytes;
 use proto::{Error, Item, LeaseId, Operation, Reply, SpaceId, request};
 use tokio::time::Instant;
@@ -39,7 +39,10 @@ impl Frontend {
         let spaces = self.router.spaces.list();
         let place = |(space, key): (SpaceId, &[u8])| {
             // The keys of a dropped space are gone.
-            Some(KeyPlace { space: space_name(&spaces, space)?.to_owned(), key: Bytes::copy_from_slice(key) })
+            Some(QualifiedKey {
+                space: space_name(&spaces, space)?.to_owned(),
+                key: Bytes::copy_from_slice(key),
+            })
         };
         let attached = records.iter().map_while(|record| attached_in(record.key, lease));
         Ok(request::Reply::Keys(attached.filter_map(place).collect()))

@@ -8,7 +8,7 @@ use super::frontend::Frontend;
 use crate::encoded::Encoded;
 use crate::service::{SpaceJson, SpacesJson};
 use proto::{
-    Access, Code, DEFAULT_SPACE, Error, GroupId, Level, Outcome, SpaceId, SpaceLimits, SpaceStanding,
+    Access, Code, DEFAULT_SPACE, Error, FailureOutcome, GroupId, Level, SpaceId, SpaceLimits, SpaceStatus,
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -66,7 +66,7 @@ impl Frontend {
 
     /// Makes an unknown-space error retryable if a new space has taken the name.
     pub(super) async fn of_name(&self, name: &str, space: SpaceId, error: Error, deadline: Instant) -> Error {
-        let is_gone = error.code == Code::UnknownSpace && error.outcome == Outcome::None;
+        let is_gone = error.code == Code::UnknownSpace && error.outcome == FailureOutcome::None;
         match is_gone && self.renamed(name, space, deadline).await {
             true => Error::new(Code::Unavailable, format!("the space {name} was created anew meanwhile")),
             false => error,
@@ -87,7 +87,7 @@ impl Frontend {
 
     /// Waits, at most until the deadline, for all groups to learn that a space was created or dropped. After that no group
     /// accepts a write to a dropped space, through any node.
-    pub(super) async fn groups_hear_of(&self, space: SpaceId, standing: SpaceStanding, deadline: Instant) {
+    pub(super) async fn groups_hear_of(&self, space: SpaceId, standing: SpaceStatus, deadline: Instant) {
         while let Ok(map) = self.router.routes.map() {
             self.router.refresh_spaces(&map).await;
             let data = map.groups.iter().map(|view| view.group).filter(|group| *group != GroupId::CONTROLLER);
@@ -95,7 +95,7 @@ impl Frontend {
                 return;
             }
             if Instant::now() >= deadline {
-                let change = if standing == SpaceStanding::Dropped { "dropped" } else { "created" };
+                let change = if standing == SpaceStatus::Dropped { "dropped" } else { "created" };
                 tracing::warn!(%space, "some groups have not learned yet that the space was {change}");
                 return;
             }

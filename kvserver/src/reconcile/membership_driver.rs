@@ -422,7 +422,7 @@ async fn carry_out<M: Machine>(controller: &ControllerHandle, group: &Group<M>, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{Birth, ControllerCommand};
+    use proto::{BootstrapConfig, ControllerCommand};
     use shardctrler::Controller;
     use std::future::{pending, ready};
 
@@ -480,7 +480,10 @@ mod tests {
             due(&controller)
         };
         let nodes = NODES.map(|node| (NodeId(node), spec(node))).into();
-        assert_eq!(tell(ControllerChange::Birth(Birth { shards: 8, groups: 1, replicas: 3, nodes })), None);
+        assert_eq!(
+            tell(ControllerChange::Birth(BootstrapConfig { shards: 8, groups: 1, replicas: 3, nodes })),
+            None
+        );
         let mut join = |spec: NodeSpec| tell(ControllerChange::NodeJoin { node: NodeId(3), spec });
         assert_eq!(join(NodeSpec { peer: String::new(), ..spec(3) }), None);
         let there = |peer: &str, http: &str| {

@@ -6,7 +6,7 @@ use super::{BIRTH, LocalReplicas, Replica};
 use crate::machine::KvMachine;
 use crate::service::{BACKUP_PIECE_BYTES_MAX, BackupAsk, BackupQuestion, BackupWord};
 use bytes::Bytes;
-use proto::{Command, CopyToken, ShardSet};
+use proto::{Command, ShardCopyId, ShardSet};
 use raftstore::{Refusal, Role};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -24,7 +24,7 @@ const CONFIRM_TIME: Duration = Duration::from_secs(1);
 
 /// The backup copies that a replica serves.
 #[derive(Default)]
-pub(super) struct Copies(Mutex<BTreeMap<CopyToken, Copy>>);
+pub(super) struct Copies(Mutex<BTreeMap<ShardCopyId, Copy>>);
 
 struct Copy {
     /// The number of the next chunk.
@@ -35,11 +35,11 @@ struct Copy {
 }
 
 impl Copies {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<CopyToken, Copy>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, Copy>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn begin(&self, machine: &KvMachine, copy: CopyToken) -> BackupWord {
+    fn begin(&self, machine: &KvMachine, copy: ShardCopyId) -> BackupWord {
         if let Err(refused) = machine.backup_begin(copy) {
             return BackupWord::Refused(refused.to_string());
         }
@@ -49,7 +49,7 @@ impl Copies {
     }
 
     /// The reply with chunk `number`.
-    fn hand_out(&self, machine: &KvMachine, token: CopyToken, number: u64, bytes_max: u32) -> Bytes {
+    fn hand_out(&self, machine: &KvMachine, token: ShardCopyId, number: u64, bytes_max: u32) -> Bytes {
         let ended = || encoded(&BackupWord::Ended);
         let mut copies = self.lock();
         let Some(copy) = copies.get_mut(&token) else { return ended() };
@@ -63,7 +63,7 @@ impl Copies {
         if number.checked_add(1) == Some(copy.next) { copy.last.clone() } else { ended() }
     }
 
-    fn take_idle(&self) -> Vec<CopyToken> {
+    fn take_idle(&self) -> Vec<ShardCopyId> {
         let mut copies = self.lock();
         copies.extract_if(.., |_, copy| copy.asked.elapsed() >= IDLE_MAX).map(|(token, _)| token).collect()
     }
@@ -149,7 +149,7 @@ impl Replica {
         BackupWord::Released { was_still }
     }
 
-    fn end_backup(&self, copy: CopyToken) {
+    fn end_backup(&self, copy: ShardCopyId) {
         self.copies.lock().remove(&copy);
         self.group.read_stale(|machine| machine.shard_copy_end(copy));
     }

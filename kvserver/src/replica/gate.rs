@@ -9,7 +9,7 @@
 //! which shards were served.
 
 use crate::service::HOLD_MS_MAX;
-use proto::{Code, Epoch, Error, Item, Operation, ShardId, Step};
+use proto::{Code, Epoch, Error, Item, Operation, ShardId, TransactionStep};
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -113,8 +113,8 @@ fn passage(operation: &Operation<'_>) -> Passage {
     match operation {
         Operation::Conclude { .. } => Passage::Always,
         Operation::Transact { step, .. } => match proto::decode(step) {
-            Ok(Step::Commit { others, .. }) if !others.is_empty() => Passage::Always,
-            Ok(Step::Prepare { .. }) => Passage::Never,
+            Ok(TransactionStep::Commit { others, .. }) if !others.is_empty() => Passage::Always,
+            Ok(TransactionStep::Prepare { .. }) => Passage::Never,
             _ => Passage::Waits,
         },
         _ => Passage::Waits,
@@ -223,14 +223,14 @@ fn time(ms: u32) -> Duration {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use proto::{Expect, Part, ShardId, TransactionId, Word};
+    use proto::{ShardId, ShardTransactionPart, TransactionId, TransactionMessage, WritePrecondition};
 
     fn item(operation: Operation<'_>) -> Item<'_> {
         Item { stamp: None, operation }
     }
 
     fn put() -> Item<'static> {
-        item(Operation::Put { key: b"k", value: b"v", expect: Expect::Any })
+        item(Operation::Put { key: b"k", value: b"v", expect: WritePrecondition::Any })
     }
 
     async fn code(gate: &Gate, item: &Item<'_>) -> Result<(), Code> {
@@ -328,12 +328,19 @@ mod tests {
         let gate = Gate::default();
         assert_eq!(gate.hold(7, 1, 500).await, Ok(()));
         let transaction = TransactionId(1);
-        let step = |step: Step<'_>| proto::encode(&step);
-        let commit = |others| step(Step::Commit { transaction, part: Part::default(), others });
-        let prepare = step(Step::Prepare { transaction, part: Part::default(), decider: ShardId(1) });
+        let step = |step: TransactionStep<'_>| proto::encode(&step);
+        let commit = |others| {
+            step(TransactionStep::Commit { transaction, part: ShardTransactionPart::default(), others })
+        };
+        let prepare = step(TransactionStep::Prepare {
+            transaction,
+            part: ShardTransactionPart::default(),
+            decider: ShardId(1),
+        });
         let (of_many, alone) = (commit(vec![ShardId(2)]), commit(vec![]));
         let transact = |step| item(Operation::Transact { key: b"k", adds_data: false, step });
-        let forget = item(Operation::Conclude { key: b"k", transaction: [0; 16], word: Word::Forget });
+        let forget =
+            item(Operation::Conclude { key: b"k", transaction: [0; 16], word: TransactionMessage::Forget });
         for passing in [transact(&of_many), forget] {
             assert_eq!(code(&gate, &passing).now_or_never(), Some(Ok(())));
         }

@@ -11,7 +11,7 @@
 //! - A plain write blocks all later ones, because it holds no locks itself.
 
 use crate::machine::{KeyRange, LockKey};
-use proto::{Operation, Stamp};
+use proto::{Operation, SessionStamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -35,7 +35,7 @@ pub(super) enum WriterId {
 }
 
 impl WriterId {
-    pub(super) fn new(operation: &Operation<'_>, stamp: Option<&Stamp>, request_id: u128) -> Self {
+    pub(super) fn new(operation: &Operation<'_>, stamp: Option<&SessionStamp>, request_id: u128) -> Self {
         match stamp {
             Some(stamp) if !operation.is_internal() => {
                 Self::Plain { client: stamp.client.0, sequence: stamp.sequence.0 }

@@ -198,7 +198,7 @@ fn is_news(map: &ClusterMap, shard: ShardId, epoch: Epoch) -> bool {
 mod tests {
     use super::*;
     use proto::{
-        ClusterSettings, GroupState, GroupView, Incarnation, MoveState, MoveView, ShardMap, ShardRun,
+        ClusterSettings, GroupState, GroupView, Incarnation, MoveState, MoveView, ShardMap, ShardRange,
     };
 
     const SHARD: ShardId = ShardId(1);
@@ -207,7 +207,7 @@ mod tests {
         let owner = GroupId(owner);
         let (from, to, state) = (GroupId(1), GroupId(2), MoveState::Running);
         let moving = moving.map(|id| MoveView { shard: SHARD, from, to, id: Epoch(id), state });
-        let runs = vec![ShardRun { first: ShardId(0), count: 2, owner, target: owner }];
+        let runs = vec![ShardRange { first: ShardId(0), count: 2, owner, target: owner }];
         ClusterMap {
             shard_map: ShardMap { epoch: Epoch(epoch), shards: 2, runs },
             settings: ClusterSettings {

@@ -13,7 +13,7 @@ use crate::service::{Answer, Call, IdempotencyKey, Operation, Reply};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
-use proto::{ClientId, Code, Error, Item, Outcome, Sequence, ShardId, SpaceId, Stamp};
+use proto::{ClientId, Code, Error, FailureOutcome, Item, Sequence, SessionStamp, ShardId, SpaceId};
 use raftstore::random;
 use rand::RngExt;
 use sha2::{Digest, Sha256};
@@ -37,11 +37,11 @@ enum Stamped {
     /// A stamp of the front end's own session; open until dropped.
     Own(ShardId, Ticket),
     /// A stamp of a single-write session derived from the caller's idempotency key.
-    Keyed(Stamp),
+    Keyed(SessionStamp),
 }
 
 impl Stamped {
-    fn stamp(&self) -> Option<Stamp> {
+    fn stamp(&self) -> Option<SessionStamp> {
         match self {
             Self::Not => None,
             Self::Waiting(shard) => unreachable!("a write to {shard} that waits for its stamp is not sent"),
@@ -128,12 +128,14 @@ pub(crate) async fn settle(
 impl<'a> Settlement<'a> {
     /// Starts with no replies; writes under the front end's own sessions await their stamps.
     fn begin(space: SpaceId, stamps: &'a Stamps, shards: u32, call: &'a Call) -> (Self, Vec<Pending>) {
-        let stamped = |at: usize, operation: &Operation| match (operation.wire().key(), &call.idempotency_key)
-        {
-            (Some(_), Some(key)) if !operation.is_read() => Stamped::Keyed(keyed(key, space, at, operation)),
-            (Some(key), None) if !operation.is_read() => Stamped::Waiting(proto::shard_of(key, shards)),
-            _ => Stamped::Not,
-        };
+        let stamped =
+            |at: usize, operation: &Operation| match (operation.to_wire().key(), &call.idempotency_key) {
+                (Some(_), Some(key)) if !operation.is_read() => {
+                    Stamped::Keyed(keyed(key, space, at, operation))
+                }
+                (Some(key), None) if !operation.is_read() => Stamped::Waiting(proto::shard_of(key, shards)),
+                _ => Stamped::Not,
+            };
         let pending = call.operations.iter().enumerate();
         let pending = pending.map(|(at, operation)| Pending {
             at,
@@ -216,7 +218,7 @@ impl<'a> Settlement<'a> {
         let operations = &self.call.operations;
         let items: Vec<Item<'_>> = ready
             .iter()
-            .map(|open| Item { stamp: open.stamped.stamp(), operation: operations[open.at].wire() })
+            .map(|open| Item { stamp: open.stamped.stamp(), operation: operations[open.at].to_wire() })
             .collect();
         let routed = route.route(&items, terms).await;
         assert_eq!(routed.answers.len(), ready.len(), "every item is answered");
@@ -244,7 +246,7 @@ impl<'a> Settlement<'a> {
         let answer = match encoded.answer() {
             Ok(reply) => {
                 open.stamped.confirm();
-                self.bounded(Reply::sharing(encoded.bytes(), &reply))
+                self.bounded(Reply::from_wire(encoded.bytes(), &reply))
             }
             Err(error) => match self.verdict(&mut open, error) {
                 Verdict::Again(_) if !last => return Some(open),
@@ -263,21 +265,21 @@ impl<'a> Settlement<'a> {
             // Only the machine returns these, and it repeats its first reply to a stamp, so this is the outcome regardless
             // of earlier attempts.
             Code::NotFound | Code::VersionMismatch { .. } | Code::LeaseEnded
-                if error.outcome == Outcome::None =>
+                if error.outcome == FailureOutcome::None =>
             {
                 open.stamped.confirm();
                 Verdict::Final(error)
             }
             Code::SessionExpired if !is_read => self.renew(open),
             _ => {
-                open.unknown |= !is_read && error.outcome == Outcome::Unknown;
+                open.unknown |= !is_read && error.outcome == FailureOutcome::Unknown;
                 // That the last attempt had no effect says nothing about earlier ones.
-                let outcome = if open.unknown { Outcome::Unknown } else { Outcome::None };
+                let outcome = if open.unknown { FailureOutcome::Unknown } else { FailureOutcome::None };
                 let again = match error.code {
                     Code::TooStale => false,
                     // Retrying a write would add to the overload, and its caller can wait just as well.
                     Code::Overloaded => is_read,
-                    Code::Contended => !self.call.operations[open.at].wire().is_internal(),
+                    Code::Contended => !self.call.operations[open.at].to_wire().is_internal(),
                     _ => error.retryable(),
                 };
                 let error = Error { outcome, ..error };
@@ -338,8 +340,8 @@ impl<'a> Settlement<'a> {
 /// The stamp for an idempotency key, identical on every node. The session derives from that name, the position in the
 /// request and the written key; the sequence from the whole operation. The written key is included because another key may
 /// live in a group that does not know this one.
-fn keyed(name: &IdempotencyKey, space: SpaceId, at: usize, operation: &Operation) -> Stamp {
-    let operation = operation.wire();
+fn keyed(name: &IdempotencyKey, space: SpaceId, at: usize, operation: &Operation) -> SessionStamp {
+    let operation = operation.to_wire();
     let named = Sha256::new().chain_update(name.as_str());
     // No idempotency key contains a byte 0 or 1.
     let named = match space {
@@ -352,7 +354,7 @@ fn keyed(name: &IdempotencyKey, space: SpaceId, at: usize, operation: &Operation
     let enough = "a sha256 digest has 32 bytes";
     let client = u128::from_le_bytes(*named.first_chunk().expect(enough));
     let sequence = Sequence(u64::from_le_bytes(*asked.first_chunk().expect(enough)).max(1));
-    Stamp { client: ClientId::named(client), sequence, lowest_open: sequence }
+    SessionStamp { client: ClientId::named(client), sequence, lowest_open: sequence }
 }
 
 fn jittered(pause: Duration) -> Duration {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{
     Access, Caller, ClusterMap, Code, Error, GroupId, KnownSpaces, NodeId, NodeState, Operation, Right,
-    SpaceId, SpaceLimits, SpaceStanding, Spaces, permit,
+    SpaceId, SpaceLimits, SpaceStatus, Spaces, permit,
 };
 use raftstore::Host;
 use shardctrler::SPACE_USAGE_SERVICE;
@@ -144,9 +144,9 @@ impl SpaceDirectory {
             return Ok(SpaceRules { limits: known.limits, access: known.access });
         }
         match list.standing(space) {
-            SpaceStanding::Live => Ok(SpaceRules::default()),
-            SpaceStanding::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
-            SpaceStanding::Unheard => {
+            SpaceStatus::Live => Ok(SpaceRules::default()),
+            SpaceStatus::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
+            SpaceStatus::Unheard => {
                 Err(Error::new(Code::Unavailable, format!("this node has not heard of {space} yet")))
             }
         }
@@ -174,7 +174,7 @@ impl SpaceDirectory {
     pub(crate) fn all_know(
         &self,
         space: SpaceId,
-        standing: SpaceStanding,
+        standing: SpaceStatus,
         mut groups: impl Iterator<Item = GroupId>,
     ) -> bool {
         let told = self.lock();
@@ -256,7 +256,7 @@ pub(crate) fn led_here(replicas: &LocalReplicas) -> BTreeMap<GroupId, GroupSpace
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{Expect, Space};
+    use proto::{Space, WritePrecondition};
 
     fn directory(access: Access, limits: SpaceLimits) -> SpaceDirectory {
         let space = Space { name: "s".into(), limits, access };
@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn operations_keep_to_the_rules() {
         let limits = SpaceLimits { value_bytes_max: Some(2), ..SpaceLimits::default() };
-        let put = |value| Operation::Put { key: b"k", value, expect: Expect::Any };
+        let put = |value| Operation::Put { key: b"k", value, expect: WritePrecondition::Any };
         let code = |access, space, operation: Operation<'_>| {
             let rules = directory(access, limits).rules(SpaceId(space)).map_err(|error| error.code)?;
             rules.admit(&operation).map_err(|error| error.code)

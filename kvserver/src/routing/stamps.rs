@@ -15,7 +15,7 @@
 
 use crate::http::TIMEOUT_MAX;
 use crate::machine::bounds::SESSION_IDLE_MIN_MS;
-use proto::{ClientId, Sequence, ShardId, Stamp};
+use proto::{ClientId, Sequence, SessionStamp, ShardId};
 use raftstore::random;
 use rand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,12 +79,12 @@ impl Session {
         }
     }
 
-    fn begin(&mut self, turn: OwnedSemaphorePermit) -> Stamp {
+    fn begin(&mut self, turn: OwnedSemaphorePermit) -> SessionStamp {
         turn.forget();
         let sequence = self.next;
         self.next += 1;
         self.open.insert(sequence);
-        Stamp { client: self.client, sequence: Sequence(sequence), lowest_open: Sequence(self.lowest) }
+        SessionStamp { client: self.client, sequence: Sequence(sequence), lowest_open: Sequence(self.lowest) }
     }
 
     fn confirm(&mut self, opened_at: Instant) {
@@ -132,7 +132,7 @@ pub(crate) struct Turn {
 pub(crate) struct Ticket {
     sessions: Arc<Mutex<BTreeMap<ShardId, Session>>>,
     shard: ShardId,
-    stamp: Stamp,
+    stamp: SessionStamp,
     opened_at: Instant,
 }
 
@@ -172,12 +172,12 @@ impl Stamps {
         Some(self.ticket(shard, stamp))
     }
 
-    fn ticket(&self, shard: ShardId, stamp: Stamp) -> Ticket {
+    fn ticket(&self, shard: ShardId, stamp: SessionStamp) -> Ticket {
         Ticket { sessions: self.sessions.clone(), shard, stamp, opened_at: Instant::now() }
     }
 
     /// Replaces the session of `stamp`, which a machine has expired.
-    pub(crate) fn replace(&self, shard: ShardId, stamp: Stamp) {
+    pub(crate) fn replace(&self, shard: ShardId, stamp: SessionStamp) {
         let mut sessions = lock(&self.sessions);
         if let Some(session) = sessions.get_mut(&shard).filter(|session| session.client == stamp.client) {
             session.replace();
@@ -194,7 +194,7 @@ fn continuing(sessions: &mut BTreeMap<ShardId, Session>, shard: ShardId) -> &mut
 
 impl Ticket {
     /// The stamp to send, the same at every attempt.
-    pub(crate) fn stamp(&self) -> Stamp {
+    pub(crate) fn stamp(&self) -> SessionStamp {
         self.stamp
     }
 

@@ -9,7 +9,7 @@
 //! group; if it disappears, each hold and copy expires.
 
 use bincode::{Decode, Encode};
-use proto::{CopyToken, GroupId, NodeId};
+use proto::{GroupId, NodeId, ShardCopyId};
 
 /// The longest write pause, in milliseconds.
 pub const HOLD_MS_MAX: u32 = 2_000;
@@ -32,11 +32,11 @@ pub struct BackupQuestion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum BackupAsk {
     /// Begins a copy of all keys, under a token that the caller chooses.
-    Begin(CopyToken),
+    Begin(ShardCopyId),
     /// Returns a chunk of a copy.
     Next {
         /// Which copy.
-        copy: CopyToken,
+        copy: ShardCopyId,
         /// The chunk's number, from 0: the last one again, or the next.
         number: u64,
         /// About how large, in bytes.
@@ -45,7 +45,7 @@ pub enum BackupAsk {
         is_exact: bool,
     },
     /// The copy is not needed any more.
-    End(CopyToken),
+    End(ShardCopyId),
     /// Pauses all writes for a bounded time; only the leader can do this.
     Hold {
         /// An id that the caller chooses.
@@ -94,7 +94,7 @@ mod tests {
     /// What goes over the wire does not drift.
     #[test]
     fn golden_messages() {
-        let copy = CopyToken(3);
+        let copy = ShardCopyId(3);
         let question = |ask| BackupQuestion { node: NodeId(1), group: GroupId(2), ask };
         let next = BackupAsk::Next { copy, number: 4, bytes_max: 5, is_exact: true };
         for (ask, bytes) in [

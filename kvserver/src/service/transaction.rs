@@ -1,7 +1,7 @@
 //! A transaction as the coordinator executes it, and its limits.
 
 use proto::LeaseId;
-use proto::request::{KeyAction, KeyPlace, KeyTest};
+use proto::request::{KeyAction, KeyCondition, QualifiedKey};
 use tokio::time::Instant;
 
 /// The most leases, conditions, and actions per branch in one transaction.
@@ -19,7 +19,7 @@ pub struct Transaction<S = Option<String>> {
     /// Leases that must be alive for anything to be done.
     pub leases: Vec<LeaseId>,
     /// The conditions.
-    pub conditions: Vec<(KeyPlace<S>, KeyTest)>,
+    pub conditions: Vec<(QualifiedKey<S>, KeyCondition)>,
     /// The actions if all conditions hold. No key is changed twice.
     pub then: Vec<KeyAction<S>>,
     /// The actions otherwise. No key is changed twice.

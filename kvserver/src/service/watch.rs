@@ -1,7 +1,7 @@
 //! Long polls on an open watch.
 
 use bytes::Bytes;
-use proto::request::{Changes, Operation, Told, Watch, WatchRequest, Watched};
+use proto::request::{Operation, Watch, WatchNotification, WatchPollResult, WatchRequest, WatchTarget};
 use proto::{Code, Error};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -16,7 +16,7 @@ const BEHIND: &str = "no replica has told in time what has changed since the tok
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted<'a> {
     /// The keys.
-    pub watched: Watched,
+    pub watched: WatchTarget,
     /// Whether the caller wants values.
     pub values: bool,
     /// The token of an earlier watch of the same keys; `None` for the changes from now on.
@@ -35,19 +35,19 @@ pub(crate) async fn first_changes(
     began: Instant,
     wait: Duration,
     mut is_behind: bool,
-) -> Result<Changes, Error> {
+) -> Result<WatchPollResult, Error> {
     let (changes, compacted) = loop {
         // However short the wait, the poll returns what has changed since the token.
         let until = began + if is_behind { wait.max(WATCH_BEGIN_TIME) } else { wait };
         match timeout_at(until, watch.next()).await {
             Ok(told) => match told? {
-                Told::Progress => is_behind = false,
-                Told::Changes(changes) => break (changes, false),
-                Told::Compacted => break (Vec::new(), true),
+                WatchNotification::Progress => is_behind = false,
+                WatchNotification::Changes(changes) => break (changes, false),
+                WatchNotification::Compacted => break (Vec::new(), true),
             },
             Err(_) if is_behind => return Err(Error::new(Code::Unavailable, BEHIND)),
             Err(_) => break (Vec::new(), false),
         }
     };
-    Ok(Changes { changes, compacted, token: watch.token() })
+    Ok(WatchPollResult { changes, compacted, token: watch.token() })
 }

@@ -1,7 +1,7 @@
 //! Keeps this node's token cache in sync with the cluster.
 
 use super::store::{Store, TOKENS};
-use crate::service::{Told, Wanted, Watch, Watched};
+use crate::service::{Wanted, Watch, WatchNotification, WatchTarget};
 use access::{Authenticator, Deed, Grant, Mode, Record, Role, SPACE, Token};
 use bytes::Bytes;
 use proto::request::Request;
@@ -108,7 +108,7 @@ impl Follower {
         self.store.found(soon()).await?;
         let mut map = self.controller.map();
         let mut is_written = self.write_own().await?;
-        let watched = Watched::Prefix(Bytes::from_static(TOKENS.as_bytes()));
+        let watched = WatchTarget::Prefix(Bytes::from_static(TOKENS.as_bytes()));
         let wanted = Wanted { watched, values: false, token: None };
         // Begun before the tokens are read: no change falls in between.
         let mut watch: Box<dyn Watch> =
@@ -211,7 +211,7 @@ impl Follower {
 /// Waits for a token change, at most until `until`.
 async fn changed(watch: &mut dyn Watch, until: Instant) -> Result<(), Error> {
     while let Ok(told) = timeout_at(until, watch.next()).await {
-        if !matches!(told?, Told::Progress) {
+        if !matches!(told?, WatchNotification::Progress) {
             break;
         }
     }

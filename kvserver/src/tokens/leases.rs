@@ -6,7 +6,7 @@
 //!
 //! A lease that holds a key of a protected space has the note [`Leases::PROTECTED`] instead: ending it deletes that key.
 
-use crate::service::KeyPlace;
+use crate::service::QualifiedKey;
 use access::SPACE;
 use bytes::Bytes;
 use proto::LeaseId;
@@ -32,7 +32,7 @@ impl Leases {
     }
 
     /// Whether a key is an owner record.
-    pub(crate) fn is_note(place: &KeyPlace<String>) -> bool {
+    pub(crate) fn is_note(place: &QualifiedKey<String>) -> bool {
         place.space == SPACE && place.key.starts_with(LEASES.as_bytes())
     }
 
@@ -59,7 +59,7 @@ mod tests {
             let key = leases.key(lease);
             assert_eq!(proto::shard_of(&key, 16), shard);
             assert!(key.ends_with(format!("/{}", lease.0).as_bytes()), "{key:?}");
-            assert!(Leases::is_note(&KeyPlace { space: SPACE.to_owned(), key }));
+            assert!(Leases::is_note(&QualifiedKey { space: SPACE.to_owned(), key }));
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Stores token records and the audit log in the cluster.
 
-use crate::service::{KeyNumbered, LeaseTerms, Operation, Reply, Service};
+use crate::service::{Operation, Reply, SequencedKey, Service, WriteLeaseOptions};
 use access::{
     Authenticator, Deed, Grant, NODE_PREFIX, Record, Role, SECRET_BYTES, SPACE, Secret, Token, is_last_admin,
 };
 use bytes::Bytes;
 use proto::request::{self, Request};
-use proto::{Code, ControllerChange, Error, Expect, Space, Version};
+use proto::{Code, ControllerChange, Error, Space, Version, WritePrecondition};
 use raftstore::Clock;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
@@ -129,7 +129,7 @@ impl Store {
         let token = fresh_token(name);
         let record = self.fresh_record(&token, grant, lasts);
         self.mark(&token, &record.grant, deadline).await?;
-        self.put(name, &record, Expect::Absent, deadline).await?;
+        self.put(name, &record, WritePrecondition::Absent, deadline).await?;
         Ok(Made { token, record })
     }
 
@@ -157,7 +157,7 @@ impl Store {
             record.secrets.push(secret(&token, now_ms, lasts_ms));
             record.created_ms = now_ms;
             self.mark(&token, &record.grant, deadline).await?;
-            match self.put(name, &record, Expect::Version(version), deadline).await {
+            match self.put(name, &record, WritePrecondition::Version(version), deadline).await {
                 Ok(()) => return Ok(Made { token, record }),
                 // Another admin changed it in between.
                 Err(Error { code: Code::VersionMismatch { .. }, .. }) => {}
@@ -176,14 +176,14 @@ impl Store {
 
     /// Deletes a token.
     pub(crate) async fn revoke(&self, name: &str, deadline: Instant) -> Result<(), Error> {
-        let delete = Operation::Delete { key: key(TOKENS, name), expect: Expect::Any };
+        let delete = Operation::Delete { key: key(TOKENS, name), expect: WritePrecondition::Any };
         self.carry_out(delete, deadline).await.map(drop)
     }
 
     /// Stores this node's token, replacing that of its previous run.
     pub(super) async fn register(&self, token: &Token, grant: Grant, deadline: Instant) -> Result<(), Error> {
         let (name, record) = self.record(token, grant);
-        self.put(&name, &record, Expect::Any, deadline).await
+        self.put(&name, &record, WritePrecondition::Any, deadline).await
     }
 
     /// The record of a token as if the cluster kept it.
@@ -208,7 +208,7 @@ impl Store {
             found => return found.map(|_| false),
         }
         let record = self.fresh_record(token, grant, None);
-        let is_new = match self.put(token.name(), &record, Expect::Absent, deadline).await {
+        let is_new = match self.put(token.name(), &record, WritePrecondition::Absent, deadline).await {
             Ok(()) => {
                 tracing::info!(token = token.name(), "the first token was taken in");
                 true
@@ -223,7 +223,7 @@ impl Store {
             }
             Err(error) => return Err(error),
         };
-        let put = Operation::Put { key: founded(token), value: Bytes::new(), expect: Expect::Any };
+        let put = Operation::Put { key: founded(token), value: Bytes::new(), expect: WritePrecondition::Any };
         self.carry_out(put, deadline).await.map(|_| is_new)
     }
 
@@ -232,7 +232,7 @@ impl Store {
         if grant.role != Role::Admin {
             return Ok(());
         }
-        let put = Operation::Put { key: founded(token), value: Bytes::new(), expect: Expect::Any };
+        let put = Operation::Put { key: founded(token), value: Bytes::new(), expect: WritePrecondition::Any };
         self.carry_out(put, deadline).await.map(drop)
     }
 
@@ -241,12 +241,14 @@ impl Store {
         let Deed { who, what, status } = deed;
         let noted = Noted { at_ms: self.now_ms(), who, what, status };
         let value = serde_json::to_vec(&noted).expect("text and numbers are JSON").into();
-        let put = request::Operation::PutNext { prefix: AUDIT.into(), value, terms: LeaseTerms::default() };
-        let written: KeyNumbered =
+        let put =
+            request::Operation::PutNext { prefix: AUDIT.into(), value, terms: WriteLeaseOptions::default() };
+        let written: SequencedKey =
             self.service.call(Request::new(SPACE, deadline, request_id(), put)).await?;
         let Some(old) = written.number.checked_sub(DEEDS_MAX).filter(|old| *old > 0) else { return Ok(()) };
         let digits = written.key.len() - AUDIT.len();
-        let delete = Operation::Delete { key: key(AUDIT, &format!("{old:0digits$}")), expect: Expect::Any };
+        let delete =
+            Operation::Delete { key: key(AUDIT, &format!("{old:0digits$}")), expect: WritePrecondition::Any };
         match self.carry_out(delete, deadline).await {
             Err(error) if error.code != Code::NotFound => Err(error),
             _ => Ok(()),
@@ -278,7 +280,13 @@ impl Store {
         }
     }
 
-    async fn put(&self, name: &str, record: &Record, expect: Expect, deadline: Instant) -> Result<(), Error> {
+    async fn put(
+        &self,
+        name: &str,
+        record: &Record,
+        expect: WritePrecondition,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let value = serde_json::to_vec(record).expect("a record is JSON").into();
         self.carry_out(Operation::Put { key: key(TOKENS, name), value, expect }, deadline).await.map(drop)
     }

@@ -14,11 +14,14 @@ use crate::moves::failpoint::{Failpoint, reach};
 use crate::refusal::within;
 use crate::routing::spaces::Patience;
 use crate::service::{
-    Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, Call, KeyAction, KeyFound, KeyTest, Operation, Reply,
-    TRANSACTION_ACTIONS_MAX, Transacted, Transaction,
+    Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, Call, KeyAction, KeyCondition, KeyReadResult, Operation, Reply,
+    TRANSACTION_ACTIONS_MAX, Transaction, TransactionResult,
 };
 use futures_util::future::join_all;
-use proto::{Code, Error, Expect, Outcome, Revision, ShardId, SpaceId, SpaceLimits, Standing, TransactionId};
+use proto::{
+    Code, Error, FailureOutcome, Revision, ShardId, ShardTransactionStatus, SpaceId, SpaceLimits,
+    TransactionId, WritePrecondition,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -44,7 +47,7 @@ pub(crate) enum SizeClass {
 }
 
 /// The value read for each key.
-pub(super) type Seen = BTreeMap<Key, Option<KeyFound>>;
+pub(super) type Seen = BTreeMap<Key, Option<KeyReadResult>>;
 
 /// Runs transactions to completion, whether or not their callers wait.
 pub(crate) struct Coordinator {
@@ -94,7 +97,7 @@ impl Coordinator {
         &self,
         transaction: Transaction<SpaceId>,
         class: SizeClass,
-    ) -> Result<Transacted, Error> {
+    ) -> Result<TransactionResult, Error> {
         check(&transaction, class)?;
         let run = Run { shards: self.shards.clone(), transaction, class };
         self.see_through(async move { run.finish().await }).await
@@ -158,7 +161,7 @@ pub(super) fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Res
     }
     for actions in [then, otherwise] {
         let changes = actions.iter().filter(|action| !matches!(action, KeyAction::Get(_)));
-        let mut changed: Vec<&Key> = changes.map(KeyAction::place).collect();
+        let mut changed: Vec<&Key> = changes.map(KeyAction::qualified_key).collect();
         // The stable sort takes linear time for the few sorted runs that large transactions consist of.
         changed.sort();
         if let Some([twice, _]) = changed.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -170,7 +173,7 @@ pub(super) fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Res
 }
 
 impl Run {
-    async fn finish(self) -> Result<(Transacted, Rest), Error> {
+    async fn finish(self) -> Result<(TransactionResult, Rest), Error> {
         self.admit()?;
         self.retry(|attempt| self.attempt(attempt)).await
     }
@@ -193,19 +196,19 @@ impl Run {
     /// Checks key and value sizes and the rules of their spaces.
     pub(super) fn admit(&self) -> Result<(), Error> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
-        let (router, expect) = (&self.shards.router, Expect::Any);
+        let (router, expect) = (&self.shards.router, WritePrecondition::Any);
         for (place, _) in conditions {
             self.admit_operation(place, &proto::Operation::Get { key: &place.key })?;
         }
         let mut total = 0;
         for action in then.iter().chain(otherwise) {
-            let key = &action.place().key;
+            let key = &action.qualified_key().key;
             let operation = match action {
                 KeyAction::Get(_) => proto::Operation::Get { key },
                 KeyAction::Put(_, value, _) => proto::Operation::Put { key, value, expect },
                 KeyAction::Delete(_) => proto::Operation::Delete { key, expect },
             };
-            self.admit_operation(action.place(), &operation)?;
+            self.admit_operation(action.qualified_key(), &operation)?;
             total += operation.payload_bytes();
         }
         let most = match self.class {
@@ -226,13 +229,13 @@ impl Run {
         router.rules(place.space)?.map_or(Ok(()), |rules| rules.admit(operation))
     }
 
-    async fn attempt(&self, attempt: u32) -> Result<(Transacted, Rest), Setback> {
+    async fn attempt(&self, attempt: u32) -> Result<(TransactionResult, Rest), Setback> {
         if let Some(plan) = self.plan_at_once() {
             return Ok(match self.commit(&plan, None).await? {
                 Committed::Yes(_, rest) => {
-                    (Transacted { held: true, results: vec![None; self.transaction.then.len()] }, rest)
+                    (TransactionResult { held: true, results: vec![None; self.transaction.then.len()] }, rest)
                 }
-                Committed::No | Committed::Overtaken(_) => (Transacted::default(), None),
+                Committed::No | Committed::Overtaken(_) => (TransactionResult::default(), None),
             });
         }
         let keys = self.keys_to_read();
@@ -248,7 +251,7 @@ impl Run {
             if plan.guards.len() < 2 || attempt > ATTEMPTS_FREE {
                 return Ok((answer, None));
             }
-            if plan.guards.iter().all(|(_, expect)| *expect != Expect::Absent) {
+            if plan.guards.iter().all(|(_, expect)| *expect != WritePrecondition::Absent) {
                 let is_snapshot = self.read(&keys).await? == seen;
                 return if is_snapshot { Ok((answer, None)) } else { Err(Setback::changed()) };
             }
@@ -264,16 +267,16 @@ impl Run {
     fn plan_at_once(&self) -> Option<Plan> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let guards = conditions.iter().map(|(place, test)| match test {
-            KeyTest::Is(expect) => Some((place.clone(), *expect)),
-            KeyTest::Holds(_) => None,
+            KeyCondition::Is(expect) => Some((place.clone(), *expect)),
+            KeyCondition::Holds(_) => None,
         });
         let reads = then.iter().any(|action| matches!(action, KeyAction::Get(_)));
         if !otherwise.is_empty()
             || then.is_empty()
             || reads
             || then
-                .chunk_by(|one, next| one.place().space == next.place().space)
-                .any(|of_space| self.is_limited(of_space[0].place()))
+                .chunk_by(|one, next| one.qualified_key().space == next.qualified_key().space)
+                .any(|of_space| self.is_limited(of_space[0].qualified_key()))
         {
             return None;
         }
@@ -296,9 +299,9 @@ impl Run {
     fn keys_to_read(&self) -> BTreeSet<Key> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let read = |action: &&KeyAction<SpaceId>| {
-            matches!(action, KeyAction::Get(_)) || self.is_limited(action.place())
+            matches!(action, KeyAction::Get(_)) || self.is_limited(action.qualified_key())
         };
-        let actions = then.iter().chain(otherwise).filter(read).map(KeyAction::place);
+        let actions = then.iter().chain(otherwise).filter(read).map(KeyAction::qualified_key);
         conditions.iter().map(|(place, _)| place).chain(actions).cloned().collect()
     }
 
@@ -325,11 +328,11 @@ impl Run {
     }
 
     /// The transaction's reply and plan for the values in `seen`.
-    fn decide(&self, seen: &Seen) -> (Transacted, Plan) {
+    fn decide(&self, seen: &Seen) -> (TransactionResult, Plan) {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
-        let holds = |(place, test): &(Key, KeyTest)| match test {
-            KeyTest::Holds(value) => seen[place].as_ref().is_some_and(|found| found.value == value),
-            KeyTest::Is(expect) => meets(seen[place].as_ref(), *expect),
+        let holds = |(place, test): &(Key, KeyCondition)| match test {
+            KeyCondition::Holds(value) => seen[place].as_ref().is_some_and(|found| found.value == value),
+            KeyCondition::Is(expect) => meets(seen[place].as_ref(), *expect),
         };
         let held = conditions.iter().all(holds);
         let actions = if held { then } else { otherwise };
@@ -338,12 +341,16 @@ impl Run {
             KeyAction::Put(..) | KeyAction::Delete(_) => None,
         });
         let results = results.collect();
-        let read = actions.iter().filter(|action| matches!(action, KeyAction::Get(_))).map(KeyAction::place);
+        let read =
+            actions.iter().filter(|action| matches!(action, KeyAction::Get(_))).map(KeyAction::qualified_key);
         let rests_on: BTreeSet<&Key> = conditions.iter().map(|(place, _)| place).chain(read).collect();
         let guard = |place: &Key| (place.clone(), as_seen(seen[place].as_ref()));
         let guards = rests_on.into_iter().map(guard).collect();
         let leases = self.transaction.leases.clone();
-        (Transacted { held, results }, Plan { guards, changes: changes(actions), leases, ..Plan::default() })
+        (
+            TransactionResult { held, results },
+            Plan { guards, changes: changes(actions), leases, ..Plan::default() },
+        )
     }
 
     /// Refuses changes that would take a space beyond its limits.
@@ -411,10 +418,10 @@ impl Run {
                 answers.extend(shards.ask(prepares.collect(), until, request_id).await);
             }
             let asked = &others[..answers.len()];
-            let answers: Vec<Result<Standing, Error>> =
+            let answers: Vec<Result<ShardTransactionStatus, Error>> =
                 answers.into_iter().map(|answer| Ok(standing(answer)?.0)).collect();
             let overtaken = answers.iter().find_map(|answer| match answer {
-                Ok(Standing::Overtaken { last }) => Some(*last),
+                Ok(ShardTransactionStatus::Overtaken { last }) => Some(*last),
                 _ => None,
             });
             let refused = answers.into_iter().find_map(Result::err);
@@ -425,7 +432,7 @@ impl Run {
                 return Ok(Committed::Overtaken(last));
             }
             if let Some(refused) = refused {
-                return not_committed(Error { outcome: Outcome::None, ..refused });
+                return not_committed(Error { outcome: FailureOutcome::None, ..refused });
             }
             reach(shards.router.host.node(), decider, Failpoint::TransactionPrepared).await;
         }
@@ -444,7 +451,7 @@ impl Run {
     ) -> Result<Option<Committed>, Setback> {
         let (shards, Transaction { deadline, request_id, .. }) = (&self.shards, &self.transaction);
         let decided = match standing(shards.ask_to_commit(commit, began_ms, *deadline, *request_id).await) {
-            Ok((Standing::Committed, revision)) => {
+            Ok((ShardTransactionStatus::Committed, revision)) => {
                 let rest = (!others.is_empty()).then(|| (transaction, others.to_vec(), decider));
                 if rest.is_some() {
                     reach(shards.router.host.node(), decider, Failpoint::TransactionCommitted).await;
@@ -452,8 +459,8 @@ impl Run {
                 return Ok(Some(Committed::Yes(revision, rest)));
             }
             // It may have committed; the other shards will ask the deciding one.
-            Err(error) if error.outcome == Outcome::Unknown => return Err(Setback::Final(error)),
-            Ok((Standing::Overtaken { last }, _)) => Ok(Some(Committed::Overtaken(last))),
+            Err(error) if error.outcome == FailureOutcome::Unknown => return Err(Setback::Final(error)),
+            Ok((ShardTransactionStatus::Overtaken { last }, _)) => Ok(Some(Committed::Overtaken(last))),
             Ok(_) => Ok(None),
             Err(error) => not_committed(error).map(Some),
         };
@@ -502,9 +509,9 @@ fn not_committed(error: Error) -> Result<Committed, Setback> {
     }
 }
 
-fn found(answer: Answer) -> Result<Option<KeyFound>, Error> {
+fn found(answer: Answer) -> Result<Option<KeyReadResult>, Error> {
     match answer {
-        Ok(Reply::Value { value, version, revision }) => Ok(Some(KeyFound { value, version, revision })),
+        Ok(Reply::Value { value, version, revision }) => Ok(Some(KeyReadResult { value, version, revision })),
         Ok(other) => unreachable!("a read of a key is answered with its value, not {other:?}"),
         Err(error) if error.code == Code::NotFound => Ok(None),
         Err(error) => Err(error),
@@ -512,12 +519,15 @@ fn found(answer: Answer) -> Result<Option<KeyFound>, Error> {
 }
 
 /// The condition that a key is unchanged since it was read.
-pub(super) fn as_seen(found: Option<&KeyFound>) -> Expect {
-    found.map_or(Expect::Absent, |found| Expect::Exactly { version: found.version, revision: found.revision })
+pub(super) fn as_seen(found: Option<&KeyReadResult>) -> WritePrecondition {
+    found.map_or(WritePrecondition::Absent, |found| WritePrecondition::Exactly {
+        version: found.version,
+        revision: found.revision,
+    })
 }
 
 /// Whether a key as read meets a condition.
-pub(super) fn meets(found: Option<&KeyFound>, expect: Expect) -> bool {
+pub(super) fn meets(found: Option<&KeyReadResult>, expect: WritePrecondition) -> bool {
     let (version, revision) = found.map_or_else(Default::default, |found| (found.version, found.revision));
     holds(expect, version, revision)
 }

@@ -8,7 +8,7 @@ use super::Shards;
 use crate::machine::{Errand, KvMachine};
 use crate::replica::Replica;
 use futures_util::{StreamExt, stream};
-use proto::{GroupId, ShardId, Standing, Word};
+use proto::{GroupId, ShardId, ShardTransactionStatus, TransactionMessage};
 use raftstore::random;
 use rand::RngExt;
 use std::collections::BTreeSet;
@@ -100,8 +100,9 @@ impl DriverPass {
         let shards = &self.shards;
         match errand {
             Errand::Ask { transaction, decider } if !self.is_silent(decider) => {
-                let committed = match shards.say(transaction, Word::Ask, &[decider]).await.pop() {
-                    Some(Ok(standing)) => standing == Standing::Committed,
+                let committed = match shards.say(transaction, TransactionMessage::Ask, &[decider]).await.pop()
+                {
+                    Some(Ok(standing)) => standing == ShardTransactionStatus::Committed,
                     Some(Err(error)) => {
                         tracing::debug!(%transaction, %error, "a transaction's decision is not known yet");
                         return self.note_silent(&[decider]);
@@ -109,7 +110,7 @@ impl DriverPass {
                     None => return,
                 };
                 tracing::info!(%transaction, committed, "finishing a transaction that its coordinator has left");
-                shards.say(transaction, Word::Finish { committed }, &[shard]).await;
+                shards.say(transaction, TransactionMessage::Finish { committed }, &[shard]).await;
             }
             // If one of them is unresponsive, the other shards' leaders ask for the decision themselves.
             Errand::Tell { transaction, others } if !others.iter().any(|other| self.is_silent(*other)) => {

@@ -5,9 +5,9 @@ use super::coordinator::{Committed, Coordinator, Rest, Run, Setback, as_seen, me
 use super::plan::{Key, Plan};
 use super::{CONCLUDE_TIME, Shards};
 use crate::request::RequestScope;
-use crate::service::{Answer, KeyFound, LeaseAsk, LeaseTerms, LeaseView, Operation, Reply};
+use crate::service::{Answer, KeyReadResult, LeaseRequest, LeaseView, Operation, Reply, WriteLeaseOptions};
 use bytes::Bytes;
-use proto::{Code, Error, Expect, LeaseId, LeaseWord, ShardId, SpaceId, Stay, Version};
+use proto::{Code, Error, KeyExpiry, LeaseCommand, LeaseId, ShardId, SpaceId, Version, WritePrecondition};
 use raftstore::random;
 use rand::RngExt;
 use std::collections::BTreeSet;
@@ -17,21 +17,21 @@ impl Coordinator {
     /// Grants, renews, reads or revokes a lease.
     pub(crate) async fn lease(
         &self,
-        ask: LeaseAsk,
+        ask: LeaseRequest,
         deadline: Instant,
         request_id: u128,
     ) -> Result<LeaseView, Error> {
         let shards = self.shards();
         let (shard, word) = match ask {
-            LeaseAsk::Grant { ttl_ms, near } => {
+            LeaseRequest::Grant { ttl_ms, near } => {
                 let count = shards.router.shards;
                 let any = || ShardId(random().random_range(0..count));
                 let shard = near.map_or_else(any, |near| proto::shard_of(&near, count));
-                (shard, LeaseWord::Grant { ttl_ms })
+                (shard, LeaseCommand::Grant { ttl_ms })
             }
-            LeaseAsk::KeepAlive(lease) => (lease.shard(), LeaseWord::KeepAlive(lease)),
-            LeaseAsk::Look(lease) => (lease.shard(), LeaseWord::Look(lease)),
-            LeaseAsk::Revoke(lease) => (lease.shard(), LeaseWord::End(lease)),
+            LeaseRequest::KeepAlive(lease) => (lease.shard(), LeaseCommand::KeepAlive(lease)),
+            LeaseRequest::Look(lease) => (lease.shard(), LeaseCommand::Look(lease)),
+            LeaseRequest::Revoke(lease) => (lease.shard(), LeaseCommand::End(lease)),
         };
         shards.lease(shard, word, deadline, request_id).await
     }
@@ -41,7 +41,7 @@ impl Coordinator {
         &self,
         scope: RequestScope,
         operation: Operation,
-        terms: LeaseTerms,
+        terms: WriteLeaseOptions,
     ) -> Answer {
         let run = self.run(scope.deadline, scope.request_id);
         self.see_through(async move { run.retry(|_| run.write_once(scope.space, &operation, terms)).await })
@@ -55,7 +55,7 @@ impl Run {
         &self,
         space: SpaceId,
         operation: &Operation,
-        terms: LeaseTerms,
+        terms: WriteLeaseOptions,
     ) -> Result<(Reply, Rest), Setback> {
         let (key, expect, value) = match operation {
             Operation::Put { key, value, expect } | Operation::Append { key, value, expect } => {
@@ -65,17 +65,17 @@ impl Run {
             _ => return Err(Error::new(Code::BadRequest, "only writes rest on leases").into()),
         };
         let place = Key { space, key: key.clone() };
-        self.admit_operation(&place, &operation.wire())?;
+        self.admit_operation(&place, &operation.to_wire())?;
         let seen = self.read(&BTreeSet::from([place.clone()])).await?;
         let found = seen[&place].as_ref();
         let (value, stay) = match (value, operation) {
             (Some(more), Operation::Append { .. }) => {
                 // An append keeps the key's expiry.
-                let stay = if terms.stay == Stay::Forever { Stay::AsBefore } else { terms.stay };
+                let stay = if terms.stay == KeyExpiry::Forever { KeyExpiry::AsBefore } else { terms.stay };
                 (Some(extended(found, more)), stay)
             }
             (Some(value), _) => (Some(value.clone()), terms.stay),
-            (None, _) => (None, Stay::Forever),
+            (None, _) => (None, KeyExpiry::Forever),
         };
         let current = found.map_or(Version(0), |found| found.version);
         if !meets(found, expect) {
@@ -91,7 +91,7 @@ impl Run {
             return Err(Error::new(Code::ValueTooLarge, why).into());
         }
         let shard = proto::shard_of(&place.key, self.shards.router.shards);
-        let guard: (Key, Expect) = (place.clone(), as_seen(found));
+        let guard: (Key, WritePrecondition) = (place.clone(), as_seen(found));
         let changes = vec![(place, value, stay)];
         self.has_room(&changes, &seen).await?;
         let leases = terms.demands.into_iter().collect();
@@ -119,7 +119,7 @@ struct LeaseReleaseProgress {
     silent: Vec<ShardId>,
 }
 
-fn extended(found: Option<&KeyFound>, more: &Bytes) -> Bytes {
+fn extended(found: Option<&KeyReadResult>, more: &Bytes) -> Bytes {
     match found {
         Some(found) => [&found.value[..], more].concat().into(),
         None => more.clone(),
@@ -131,7 +131,7 @@ impl Shards {
     async fn lease(
         &self,
         shard: ShardId,
-        word: LeaseWord,
+        word: LeaseCommand,
         deadline: Instant,
         request_id: u128,
     ) -> Result<LeaseView, Error> {
@@ -172,7 +172,8 @@ impl Shards {
         let until = Instant::now() + CONCLUDE_TIME;
         let LeaseReleaseProgress { is_done, silent } = self.release(lease, homes, until).await;
         if is_done && are_all {
-            let forget = Operation::Lease { key: self.key_of(lease.shard()), word: LeaseWord::Forget(lease) };
+            let forget =
+                Operation::Lease { key: self.key_of(lease.shard()), word: LeaseCommand::Forget(lease) };
             if let Err(error) = self.ask_one(forget, until, u128::from(lease.0)).await {
                 tracing::debug!(%lease, %error, "a lease has ended but cannot be deleted yet");
             }
@@ -184,7 +185,7 @@ impl Shards {
     async fn release(&self, lease: LeaseId, homes: &[ShardId], until: Instant) -> LeaseReleaseProgress {
         let (mut left, mut backoff) = (homes.to_vec(), Backoff::until(until));
         loop {
-            let word = LeaseWord::Release(lease);
+            let word = LeaseCommand::Release(lease);
             let release = left.iter().map(|home| Operation::Lease { key: self.key_of(*home), word });
             let answers = self.ask(release.collect(), until, u128::from(lease.0)).await;
             let is_done = |answer: &Answer| matches!(answer, Ok(Reply::Released { more: false }));

@@ -4,10 +4,10 @@
 use super::coordinator::{Committed, Coordinator, Rest, Run, Setback, SizeClass, check};
 use super::plan::{Key, Plan, changes};
 use crate::machine::KeyRange;
-use crate::service::{KeyAction, KeyTest, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
+use crate::service::{KeyAction, KeyCondition, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 use bytes::Bytes;
-use proto::request::{NumberClaim, ScannedRange, TransactionReliance};
-use proto::{Code, Error, Expect, ExtendedReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId};
+use proto::request::{NumberClaim, ScannedRange, TransactionDependencies};
+use proto::{Code, Error, ExtendedReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId, WritePrecondition};
 use std::collections::BTreeMap;
 
 /// What a range guard takes in a log entry beside its key, with its shard's part, rounded up.
@@ -18,20 +18,20 @@ impl Coordinator {
     pub(crate) async fn commit_extended(
         &self,
         transaction: Transaction<SpaceId>,
-        reliance: TransactionReliance,
+        reliance: TransactionDependencies,
         id: &(impl Fn(Option<String>) -> SpaceId + Sync),
     ) -> Result<ExtendedReply, Error> {
         check(&transaction, SizeClass::Ordinary)?;
         check_extension(&transaction, &reliance)?;
         let range = |ScannedRange { prefix, start, last, digests }: ScannedRange| ScannedRange {
-            prefix: prefix.within(id),
+            prefix: prefix.map_space(id),
             start,
             last,
             digests,
         };
-        let claim = |claim: NumberClaim| (claim.prefix.within(id), claim.last, claim.taken);
+        let claim = |claim: NumberClaim| (claim.prefix.map_space(id), claim.last, claim.taken);
         let ranges: Vec<_> = reliance.ranges.into_iter().map(range).collect();
-        let sequences: Vec<Key> = reliance.sequences.into_iter().map(|prefix| prefix.within(id)).collect();
+        let sequences: Vec<Key> = reliance.sequences.into_iter().map(|prefix| prefix.map_space(id)).collect();
         let mut run = self.run(transaction.deadline, transaction.request_id);
         run.transaction = transaction;
         run.admit()?;
@@ -48,8 +48,11 @@ impl Coordinator {
     }
 }
 
-fn check_extension(transaction: &Transaction<SpaceId>, reliance: &TransactionReliance) -> Result<(), Error> {
-    let TransactionReliance { ranges, claims, sequences } = reliance;
+fn check_extension(
+    transaction: &Transaction<SpaceId>,
+    reliance: &TransactionDependencies,
+) -> Result<(), Error> {
+    let TransactionDependencies { ranges, claims, sequences } = reliance;
     let Transaction { then, otherwise, .. } = transaction;
     if !otherwise.is_empty() || then.iter().any(|action| matches!(action, KeyAction::Get(_))) {
         return Err(Error::new(
@@ -87,8 +90,8 @@ impl Run {
     ) -> Result<Plan, Error> {
         let Transaction { conditions, then, leases, .. } = &self.transaction;
         let guards = conditions.iter().map(|(place, test)| match test {
-            KeyTest::Is(expect) => Ok((place.clone(), *expect)),
-            KeyTest::Holds(_) => {
+            KeyCondition::Is(expect) => Ok((place.clone(), *expect)),
+            KeyCondition::Holds(_) => {
                 Err(Error::new(Code::BadRequest, "a transaction with scans or sequences compares no values"))
             }
         });
@@ -176,7 +179,7 @@ impl Run {
 }
 
 /// A guard for each shard that may hold a key of the range.
-fn range_guards(range: &ScannedRange<SpaceId>, shards: u32) -> Vec<(ShardId, Key, Expect)> {
+fn range_guards(range: &ScannedRange<SpaceId>, shards: u32) -> Vec<(ShardId, Key, WritePrecondition)> {
     let ScannedRange { prefix, start, last, digests } = range;
     let key = KeyRange { space: prefix.space, prefix: &prefix.key, start, last: last.as_deref() }.guard_key();
     let place = Key { space: SpaceId::SYSTEM, key: Bytes::from(key) };

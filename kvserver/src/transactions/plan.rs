@@ -1,28 +1,31 @@
 //! A transaction's commit plan, and each shard's part of it.
 
 use super::Shards;
-use crate::service::{KeyAction, KeyPlace, Operation};
+use crate::service::{KeyAction, Operation, QualifiedKey};
 use bytes::Bytes;
-use proto::{Effect, Expect, Guard, LeaseId, Part, ShardId, SpaceId, Stay, Step, Tally, Tie, TransactionId};
+use proto::{
+    KeyExpiry, KeyMutation, KeyPrecondition, LeaseDependency, LeaseId, SequenceAdvance, ShardId,
+    ShardTransactionPart, SpaceId, TransactionId, TransactionStep, WritePrecondition,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A key of a known space.
-pub(super) type Key = KeyPlace<SpaceId>;
+pub(super) type Key = QualifiedKey<SpaceId>;
 
 /// A key with its new value, if any, and its expiry.
-pub(super) type Change = (Key, Option<Bytes>, Stay);
+pub(super) type Change = (Key, Option<Bytes>, KeyExpiry);
 
 /// A transaction's changes and the conditions that they rely on.
 #[derive(Default)]
 pub(super) struct Plan {
-    pub(super) guards: Vec<(Key, Expect)>,
+    pub(super) guards: Vec<(Key, WritePrecondition)>,
     pub(super) changes: Vec<Change>,
     /// Leases that must be alive.
     pub(super) leases: Vec<LeaseId>,
     /// The sequence numbers that it takes: the prefix, the previous number and the new one.
     pub(super) numbers: Vec<(Key, u64, u64)>,
     /// Range guards, each with the shard that checks it.
-    pub(super) ranges: Vec<(ShardId, Key, Expect)>,
+    pub(super) ranges: Vec<(ShardId, Key, WritePrecondition)>,
     /// Whether it locks a range in every shard of several groups. Two such plans that prepare at the same time keep aborting each
     /// other, so each first takes an exclusive lock in the lowest shard, the gate.
     pub(super) is_gated: bool,
@@ -31,9 +34,9 @@ pub(super) struct Plan {
 /// A shard's part of a plan.
 #[derive(Default)]
 pub(super) struct ShardPlan {
-    guards: Vec<(Key, Expect)>,
+    guards: Vec<(Key, WritePrecondition)>,
     changes: Vec<Change>,
-    ties: BTreeSet<Tie>,
+    ties: BTreeSet<LeaseDependency>,
     numbers: Vec<(Key, u64, u64)>,
 }
 
@@ -42,7 +45,7 @@ pub(super) fn changes(actions: &[KeyAction<SpaceId>]) -> Vec<Change> {
     let change = |action: &KeyAction<SpaceId>| match action {
         KeyAction::Get(_) => None,
         KeyAction::Put(place, value, stay) => Some((place.clone(), Some(value.clone()), *stay)),
-        KeyAction::Delete(place) => Some((place.clone(), None, Stay::Forever)),
+        KeyAction::Delete(place) => Some((place.clone(), None, KeyExpiry::Forever)),
     };
     actions.iter().filter_map(change).collect()
 }
@@ -79,8 +82,12 @@ impl Plan {
         for change in &self.changes {
             let home = shard(&change.0);
             parts.entry(home).or_default().changes.push(change.clone());
-            if let Stay::WithLease(lease) = change.2 {
-                parts.entry(lease.shard()).or_default().ties.insert(Tie { lease, home: Some(home) });
+            if let KeyExpiry::WithLease(lease) = change.2 {
+                parts
+                    .entry(lease.shard())
+                    .or_default()
+                    .ties
+                    .insert(LeaseDependency { lease, home: Some(home) });
             }
         }
         for number in &self.numbers {
@@ -95,30 +102,33 @@ impl Plan {
             parts.entry(ShardId(0)).or_default().numbers.push((gate, 0, 0));
         }
         for &lease in &self.leases {
-            parts.entry(lease.shard()).or_default().ties.insert(Tie { lease, home: None });
+            parts.entry(lease.shard()).or_default().ties.insert(LeaseDependency { lease, home: None });
         }
         parts
     }
 }
 
 impl ShardPlan {
-    fn part(&self) -> Part<'_> {
+    fn part(&self) -> ShardTransactionPart<'_> {
         let guards = self.guards.iter();
-        let guards =
-            guards.map(|(place, expect)| Guard { space: place.space, key: &place.key, expect: *expect });
-        let effects = self.changes.iter().map(|(place, value, stay)| Effect {
+        let guards = guards.map(|(place, expect)| KeyPrecondition {
+            space: place.space,
+            key: &place.key,
+            expect: *expect,
+        });
+        let effects = self.changes.iter().map(|(place, value, stay)| KeyMutation {
             space: place.space,
             key: &place.key,
             value: value.as_deref(),
             stay: *stay,
         });
-        let tallies = self.numbers.iter().map(|(sequence, last, next)| Tally {
+        let tallies = self.numbers.iter().map(|(sequence, last, next)| SequenceAdvance {
             space: sequence.space,
             prefix: &sequence.key,
             last: *last,
             next: *next,
         });
-        Part {
+        ShardTransactionPart {
             guards: guards.collect(),
             effects: effects.collect(),
             ties: self.ties.iter().copied().collect(),
@@ -133,7 +143,12 @@ impl ShardPlan {
         transaction: TransactionId,
         decider: ShardId,
     ) -> Operation {
-        operation(shards, at, self.adds_data(), &Step::Prepare { transaction, part: self.part(), decider })
+        operation(
+            shards,
+            at,
+            self.adds_data(),
+            &TransactionStep::Prepare { transaction, part: self.part(), decider },
+        )
     }
 
     pub(super) fn commit(
@@ -147,7 +162,7 @@ impl ShardPlan {
             shards,
             at,
             self.adds_data(),
-            &Step::Commit { transaction, part: self.part(), others: others.to_vec() },
+            &TransactionStep::Commit { transaction, part: self.part(), others: others.to_vec() },
         )
     }
 
@@ -160,7 +175,7 @@ impl ShardPlan {
     ) -> Operation {
         let adds_data = others.values().chain([self]).any(Self::adds_data);
         let others = others.iter().map(|(at, plan)| (*at, plan.part())).collect();
-        operation(shards, at, adds_data, &Step::CommitTogether { part: self.part(), others })
+        operation(shards, at, adds_data, &TransactionStep::CommitTogether { part: self.part(), others })
     }
 
     fn adds_data(&self) -> bool {
@@ -168,6 +183,6 @@ impl ShardPlan {
     }
 }
 
-fn operation(shards: &Shards, at: ShardId, adds_data: bool, step: &Step<'_>) -> Operation {
+fn operation(shards: &Shards, at: ShardId, adds_data: bool, step: &TransactionStep<'_>) -> Operation {
     Operation::Transact { key: shards.key_of(at), adds_data, step: proto::encode(step).into() }
 }

@@ -8,9 +8,9 @@ use super::backoff::Backoff;
 use super::coordinator::{Committed, Coordinator, Rest, Run};
 use super::plan::{Key, Plan};
 use crate::request::RequestScope;
-use crate::service::{KeyNumbered, LeaseTerms, Operation, Record, Reply, SEQUENCE_NUMBER_MAX};
+use crate::service::{Operation, Record, Reply, SEQUENCE_NUMBER_MAX, SequencedKey, WriteLeaseOptions};
 use bytes::Bytes;
-use proto::{Code, Error, Expect, SequencePosition};
+use proto::{Code, Error, SequencePosition, WritePrecondition};
 use std::collections::BTreeMap;
 use tokio::time::timeout_at;
 
@@ -42,12 +42,12 @@ impl Coordinator {
         scope: RequestScope,
         prefix: Bytes,
         value: Bytes,
-        terms: LeaseTerms,
-    ) -> Result<KeyNumbered, Error> {
+        terms: WriteLeaseOptions,
+    ) -> Result<SequencedKey, Error> {
         let RequestScope { space, deadline, request_id } = scope;
         let (run, sequence) = (self.run(deadline, request_id), Key { space, key: prefix });
         let longest = Key { space, key: numbered(&sequence.key, 0) };
-        let put = proto::Operation::Put { key: &longest.key, value: &value, expect: Expect::Any };
+        let put = proto::Operation::Put { key: &longest.key, value: &value, expect: WritePrecondition::Any };
         run.admit_operation(&longest, &put)?;
         let last = self.numbers.of(&sequence);
         let work = async move {
@@ -64,7 +64,7 @@ impl Coordinator {
             (self.run(scope.deadline, scope.request_id), Key { space: scope.space, key: prefix });
         run.admit_operation(
             &sequence,
-            &proto::Operation::Delete { key: &sequence.key, expect: Expect::Any },
+            &proto::Operation::Delete { key: &sequence.key, expect: WritePrecondition::Any },
         )?;
         let mut last = run.last_taken(&sequence).await?;
         while last > 0 {
@@ -110,7 +110,10 @@ impl Run {
             return Err(Error::new(Code::BadRequest, "prefix is empty"));
         }
         let key = numbered(&sequence.key, 0);
-        self.admit_operation(sequence, &proto::Operation::Put { key: &key, value: &[], expect: Expect::Any })
+        self.admit_operation(
+            sequence,
+            &proto::Operation::Put { key: &key, value: &[], expect: WritePrecondition::Any },
+        )
     }
 
     /// The last number of a sequence, and the one that a write would take now.
@@ -126,9 +129,9 @@ impl Run {
         &self,
         sequence: &Key,
         value: &Bytes,
-        terms: LeaseTerms,
+        terms: WriteLeaseOptions,
         last: &mut u64,
-    ) -> Result<(KeyNumbered, Rest), Error> {
+    ) -> Result<(SequencedKey, Rest), Error> {
         if *last == 0 {
             *last = self.last_taken(sequence).await?;
         }
@@ -145,7 +148,7 @@ impl Run {
             let changes = vec![(place.clone(), Some(value.clone()), terms.stay)];
             self.has_room(&changes, &BTreeMap::from([(place.clone(), None)])).await?;
             let plan = Plan {
-                guards: vec![(place.clone(), Expect::Absent)],
+                guards: vec![(place.clone(), WritePrecondition::Absent)],
                 changes,
                 leases: terms.demands.into_iter().collect(),
                 numbers: vec![(sequence.clone(), *last, number)],
@@ -154,7 +157,7 @@ impl Run {
             match self.commit(&plan, Some(home)).await {
                 Ok(Committed::Yes(revision, rest)) => {
                     *last = number;
-                    return Ok((KeyNumbered { key: place.key, number, revision, length }, rest));
+                    return Ok((SequencedKey { key: place.key, number, revision, length }, rest));
                 }
                 Ok(Committed::Overtaken(at)) => {
                     *last = at;

@@ -8,7 +8,7 @@ use super::coordinator::{Run, Seen, Setback};
 use super::plan::{Key, Plan, ShardPlan};
 use super::{draw, standing};
 use crate::service::Operation;
-use proto::{Code, Error, Expect, Outcome, Standing};
+use proto::{Code, Error, FailureOutcome, ShardTransactionStatus, WritePrecondition};
 use std::collections::BTreeSet;
 
 impl Run {
@@ -16,7 +16,7 @@ impl Run {
     pub(super) async fn read_held(&self, keys: &BTreeSet<Key>) -> Result<Seen, Setback> {
         let (shards, transaction) = (&self.shards, draw());
         let began_ms = shards.router.host.clock_ms();
-        let guards = keys.iter().map(|key| (key.clone(), Expect::Any)).collect();
+        let guards = keys.iter().map(|key| (key.clone(), WritePrecondition::Any)).collect();
         let parts = Plan { guards, ..Plan::default() }.parts(shards.router.shards);
         let Some(&decider) = parts.keys().next_back() else { return Ok(Seen::new()) };
         let mut held = Vec::new();
@@ -31,7 +31,7 @@ impl Run {
             let (deadline, request_id) = (self.transaction.deadline, self.transaction.request_id);
             let answer = shards.ask_to_commit(commit, began_ms, deadline, request_id).await;
             match standing(answer) {
-                Ok((Standing::Committed, _)) => Ok(seen),
+                Ok((ShardTransactionStatus::Committed, _)) => Ok(seen),
                 _ => Err(Setback::changed()),
             }
         };
@@ -51,7 +51,7 @@ impl Run {
                 Err(error) if error.code == Code::Contended => {
                     backoff.after(error).await?;
                 }
-                Err(error) => return Err(Setback::Final(Error { outcome: Outcome::None, ..error })),
+                Err(error) => return Err(Setback::Final(Error { outcome: FailureOutcome::None, ..error })),
             }
         }
     }

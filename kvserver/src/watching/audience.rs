@@ -8,7 +8,7 @@
 //! delivering a change twice is safe; skipping one is not.
 
 use crate::machine::Change;
-use crate::service::{KeyChange, Watched};
+use crate::service::{KeyChange, WatchTarget};
 use crate::watching::filter::{Filter, Pattern};
 use crate::watching::news::{Cursor, Found, ToldChange};
 use crate::watching::selection::Selection;
@@ -138,8 +138,8 @@ impl Audience {
         let id = WatcherId(self.last);
         let index = self.spaces.entry(selection.space).or_default();
         match &selection.watched {
-            Watched::Key(key) => drop(index.keys.entry(key.clone()).or_default().insert(id)),
-            Watched::Prefix(prefix) => {
+            WatchTarget::Key(key) => drop(index.keys.entry(key.clone()).or_default().insert(id)),
+            WatchTarget::Prefix(prefix) => {
                 let of_prefix = index.prefixes.entry(prefix.clone()).or_insert_with(|| {
                     *index.lengths.entry(prefix.len()).or_default() += 1;
                     BTreeSet::new()
@@ -162,11 +162,12 @@ impl Audience {
     }
 
     /// At most `most` watched keys and prefixes, with their watcher counts.
-    pub(crate) fn selections(&self, most: usize) -> Vec<(SpaceId, Watched, usize)> {
+    pub(crate) fn selections(&self, most: usize) -> Vec<(SpaceId, WatchTarget, usize)> {
         let of_space = |(space, index): (&SpaceId, &Index)| {
             let space = *space;
-            let keys = index.keys.iter().map(|(key, of)| (Watched::Key(key.clone()), of.len()));
-            let prefixes = index.prefixes.iter().map(|(key, of)| (Watched::Prefix(key.clone()), of.len()));
+            let keys = index.keys.iter().map(|(key, of)| (WatchTarget::Key(key.clone()), of.len()));
+            let prefixes =
+                index.prefixes.iter().map(|(key, of)| (WatchTarget::Prefix(key.clone()), of.len()));
             keys.chain(prefixes)
                 .map(move |(watched, count)| (space, watched, count))
                 .take(most)
@@ -191,8 +192,8 @@ impl Audience {
         }
         let Some(index) = self.spaces.get_mut(&selection.space) else { return };
         match &selection.watched {
-            Watched::Key(key) => drop(without(&mut index.keys, key, id)),
-            Watched::Prefix(prefix) => {
+            WatchTarget::Key(key) => drop(without(&mut index.keys, key, id)),
+            WatchTarget::Prefix(prefix) => {
                 if without(&mut index.prefixes, prefix, id)
                     && let Some(count) = index.lengths.get_mut(&prefix.len())
                 {
@@ -459,8 +460,8 @@ impl Audience {
 impl Selection {
     fn wants(&self, change: &ToldChange) -> bool {
         let is_watched = match &self.watched {
-            Watched::Key(key) => change.key == key[..],
-            Watched::Prefix(prefix) => change.key.starts_with(prefix),
+            WatchTarget::Key(key) => change.key == key[..],
+            WatchTarget::Prefix(prefix) => change.key.starts_with(prefix),
         };
         is_watched && change.space == self.space
     }

@@ -3,7 +3,7 @@
 //! It matches everything that any watcher wants, and possibly more: if there are too many patterns, the most similar ones
 //! merge into a shorter prefix, at worst a whole space. The [`audience`](super::audience) filters the results exactly.
 
-use crate::service::Watched;
+use crate::service::WatchTarget;
 use crate::watching::selection::Selection;
 use bincode::{Decode, Encode};
 use proto::SpaceId;
@@ -46,8 +46,8 @@ impl Pattern {
 impl From<&Selection> for Pattern {
     fn from(selection: &Selection) -> Self {
         let (text, is_prefix) = match &selection.watched {
-            Watched::Key(key) => (key, false),
-            Watched::Prefix(prefix) => (prefix, true),
+            WatchTarget::Key(key) => (key, false),
+            WatchTarget::Prefix(prefix) => (prefix, true),
         };
         if text.len() > TEXT_BYTES_MAX {
             return Self::prefix(selection.space, &text[..TEXT_BYTES_MAX]);
@@ -114,16 +114,16 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
 
-    fn pattern(space: u32, watched: Watched) -> Pattern {
+    fn pattern(space: u32, watched: WatchTarget) -> Pattern {
         Pattern::from(&Selection { space: SpaceId(space), watched, values: false })
     }
 
     fn key(space: u32, key: &str) -> Pattern {
-        pattern(space, Watched::Key(Bytes::copy_from_slice(key.as_bytes())))
+        pattern(space, WatchTarget::Key(Bytes::copy_from_slice(key.as_bytes())))
     }
 
     fn prefix(space: u32, prefix: &str) -> Pattern {
-        pattern(space, Watched::Prefix(Bytes::copy_from_slice(prefix.as_bytes())))
+        pattern(space, WatchTarget::Prefix(Bytes::copy_from_slice(prefix.as_bytes())))
     }
 
     /// A few patterns match exactly, and only in their space.

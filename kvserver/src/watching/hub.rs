@@ -9,7 +9,7 @@ use crate::replica::Replica;
 use crate::request::FRAME_ROOM;
 use crate::routing::router::Router;
 use crate::routing::routes::Routes;
-use crate::service::Watched;
+use crate::service::WatchTarget;
 use crate::watching::audience::{Audience, Message, Questions, WatcherId};
 use crate::watching::filter::Filter;
 use crate::watching::news::{Cursor, Found, NarrowQuestion, Question, tell};
@@ -91,7 +91,7 @@ impl Hub {
     }
 
     /// At most `most` watched keys and prefixes, with their watcher counts.
-    pub(crate) fn selections(&self, most: usize) -> Vec<(SpaceId, Watched, usize)> {
+    pub(crate) fn selections(&self, most: usize) -> Vec<(SpaceId, WatchTarget, usize)> {
         self.lock().selections(most)
     }
 

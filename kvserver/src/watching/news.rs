@@ -166,10 +166,10 @@ fn found(
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::service::Watched;
+    use crate::service::WatchTarget;
     use crate::watching::selection::Selection;
     use bytes::Bytes;
-    use proto::{Command, Epoch, Expect, KnownSpaces, Operation, Write};
+    use proto::{Command, Epoch, KnownSpaces, Operation, Write, WritePrecondition};
     use raftstore::{Machine, Moment};
 
     const SHARDS: u32 = 3;
@@ -189,7 +189,7 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn put(machine: &mut KvMachine, shard: u32, space: SpaceId, key: &str, value: &[u8]) {
-        let operation = Operation::Put { key: key.as_bytes(), value, expect: Expect::Any };
+        let operation = Operation::Put { key: key.as_bytes(), value, expect: WritePrecondition::Any };
         let write = Write { shard: ShardId(shard), stamp: None, operation };
         let command = match space {
             SpaceId::DEFAULT => Command::Write(write),
@@ -203,7 +203,7 @@ pub(crate) mod tests {
     }
 
     fn jobs() -> Filter {
-        let watched = Watched::Prefix(Bytes::from_static(b"jobs/"));
+        let watched = WatchTarget::Prefix(Bytes::from_static(b"jobs/"));
         [Pattern::from(&Selection { space: SpaceId::DEFAULT, watched, values: true })].into_iter().collect()
     }
 

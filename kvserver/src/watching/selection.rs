@@ -1,13 +1,13 @@
 //! The keys that a watch covers.
 
-use crate::service::Watched;
+use crate::service::WatchTarget;
 use proto::{ShardId, SpaceId, shard_of, shard_of_prefix};
 
 /// What is watched, and whether with values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selection {
     pub(crate) space: SpaceId,
-    pub(crate) watched: Watched,
+    pub(crate) watched: WatchTarget,
     /// Whether values are included.
     pub(crate) values: bool,
 }
@@ -16,8 +16,8 @@ impl Selection {
     /// The shards that may hold such keys, in order, in a cluster of `shards` shards.
     pub(crate) fn shards(&self, shards: u32) -> Vec<ShardId> {
         let one = match &self.watched {
-            Watched::Key(key) => Some(shard_of(key, shards)),
-            Watched::Prefix(prefix) => shard_of_prefix(prefix, shards),
+            WatchTarget::Key(key) => Some(shard_of(key, shards)),
+            WatchTarget::Prefix(prefix) => shard_of_prefix(prefix, shards),
         };
         one.map_or_else(|| (0..shards).map(ShardId).collect(), |shard| vec![shard])
     }

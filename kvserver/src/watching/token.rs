@@ -10,7 +10,7 @@
 //! all little-endian · the revisions as they stand
 //! ```
 
-use crate::service::Watched;
+use crate::service::WatchTarget;
 use crate::watching::selection::Selection;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -68,8 +68,8 @@ impl Tokens<'_> {
 
     fn checksum(&self, revisions: &[u8]) -> u32 {
         let (kind, text) = match &self.selection.watched {
-            Watched::Key(key) => (0, key),
-            Watched::Prefix(prefix) => (1, prefix),
+            WatchTarget::Key(key) => (0, key),
+            WatchTarget::Prefix(prefix) => (1, prefix),
         };
         let mut hasher = crc32fast::Hasher::new();
         let mut add = |text: &[u8]| {
@@ -117,22 +117,22 @@ mod tests {
     use proptest::prelude::*;
     use proto::SpaceId;
 
-    fn selection(space: u32, watched: Watched) -> Selection {
+    fn selection(space: u32, watched: WatchTarget) -> Selection {
         Selection { space: SpaceId(space), watched, values: false }
     }
 
     /// The layout does not drift, and a token of another watch is refused.
     #[test]
     fn golden_token() {
-        let jobs = selection(0, Watched::Prefix(Bytes::from_static(b"{jobs}/")));
+        let jobs = selection(0, WatchTarget::Prefix(Bytes::from_static(b"{jobs}/")));
         let tokens = Tokens { cluster: "home", selection: &jobs };
         let token = tokens.write(&[(ShardId(7), Revision(300))]);
         assert_eq!(tokens.read(token.as_bytes(), &[ShardId(7)]), Ok(vec![(ShardId(7), Revision(300))]));
         assert_eq!(URL_SAFE_NO_PAD.decode(&token).unwrap()[5..], [0xac, 2]);
         for other in [
             selection(1, jobs.watched.clone()),
-            selection(0, Watched::Key(Bytes::from_static(b"{jobs}/"))),
-            selection(0, Watched::Prefix(Bytes::from_static(b"{jobs}"))),
+            selection(0, WatchTarget::Key(Bytes::from_static(b"{jobs}/"))),
+            selection(0, WatchTarget::Prefix(Bytes::from_static(b"{jobs}"))),
         ] {
             let other = Tokens { cluster: "home", selection: &other };
             assert!(other.read(token.as_bytes(), &[ShardId(7)]).is_err());
@@ -148,7 +148,7 @@ mod tests {
         /// Any positions come back, and any changed character is noticed.
         #[test]
         fn round_trip(revisions in prop::collection::vec(any::<u64>(), 1..40), at in any::<prop::sample::Index>()) {
-            let all = selection(3, Watched::Prefix(Bytes::new()));
+            let all = selection(3, WatchTarget::Prefix(Bytes::new()));
             let tokens = Tokens { cluster: "home", selection: &all };
             let shards: Vec<ShardId> = (0..40).map(ShardId).take(revisions.len()).collect();
             let positions: Positions =
@@ -164,7 +164,7 @@ mod tests {
         /// Hostile text is refused, never a panic.
         #[test]
         fn any_text(text in prop::collection::vec(any::<u8>(), 0..60)) {
-            let all = selection(3, Watched::Prefix(Bytes::new()));
+            let all = selection(3, WatchTarget::Prefix(Bytes::new()));
             let tokens = Tokens { cluster: "home", selection: &all };
             prop_assert!(tokens.read(&text, &[ShardId(0), ShardId(1)]).is_err());
         }

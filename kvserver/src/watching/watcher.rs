@@ -3,7 +3,7 @@
 //! Owns the delivered position in each shard. The hub drops a watcher that reads too slowly, and it resumes here from its
 //! position. The caller notices only if the missing changes have been compacted by then.
 
-use crate::service::{FreshnessCheck, KeyChange, Told, Watch};
+use crate::service::{FreshnessCheck, KeyChange, Watch, WatchNotification};
 use crate::stages::Idle;
 use crate::watching::audience::{Message, News, WatcherId};
 use crate::watching::hub::Hub;
@@ -124,7 +124,7 @@ impl Watcher {
         }
     }
 
-    async fn tell(&mut self) -> Result<Told, Error> {
+    async fn tell(&mut self) -> Result<WatchNotification, Error> {
         loop {
             // A watch that is behind waits for existing changes; any other is idle.
             let idle = self.behind.is_empty().then(Idle::begin);
@@ -141,22 +141,22 @@ impl Watcher {
                         self.take_in(news, &mut told);
                     }
                     if !told.is_empty() {
-                        return Ok(Told::Changes(told));
+                        return Ok(WatchNotification::Changes(told));
                     }
                     if was_behind && self.behind.is_empty() {
-                        return Ok(Told::Progress);
+                        return Ok(WatchNotification::Progress);
                     }
                 }
                 Some(Message::Reached(reached)) => {
                     self.hub.permit(&self.selection)?;
                     reach(&mut self.positions, &reached);
-                    return Ok(Told::Progress);
+                    return Ok(WatchNotification::Progress);
                 }
                 Some(Message::Forgotten) => {
                     let shards: Vec<ShardId> = self.positions.iter().map(|(shard, _)| *shard).collect();
                     (self.positions, self.entry) = from_now(&self.hub, &self.selection, &shards).await?;
                     self.behind.clear();
-                    return Ok(Told::Compacted);
+                    return Ok(WatchNotification::Compacted);
                 }
                 Some(Message::Unanswered(group)) => return Err(unanswered(group)),
                 // It was too slow, and resumes from its position.
@@ -167,7 +167,7 @@ impl Watcher {
 }
 
 impl Watch for Watcher {
-    fn next(&mut self) -> BoxFuture<'_, Result<Told, Error>> {
+    fn next(&mut self) -> BoxFuture<'_, Result<WatchNotification, Error>> {
         Box::pin(self.tell())
     }
 

@@ -3,7 +3,10 @@
 use crate::fleet::{SHARDS, Settings, eventually};
 use bytes::Bytes;
 use kvserver::{Node, Parts, Service, send_from_service};
-use proto::request::{Changes, KeyNumbered, LeaseAsk, LeaseTerms, Operation, Request, WatchRequest, Watched};
+use proto::request::{
+    LeaseRequest, Operation, Request, SequencedKey, WatchPollResult, WatchRequest, WatchTarget,
+    WriteLeaseOptions,
+};
 use proto::{Code, DEFAULT_SPACE, Level};
 use raftstore::{SimulatedDisk, SimulatedNetwork};
 use std::sync::{Arc, mpsc};
@@ -40,19 +43,19 @@ fn request(operation: Operation) -> Request<'static> {
 }
 
 fn poll(token: Option<String>, wait: Duration) -> Request<'static> {
-    let (watched, token) = (Watched::Prefix("jobs/".into()), token.map(Bytes::from));
+    let (watched, token) = (WatchTarget::Prefix("jobs/".into()), token.map(Bytes::from));
     request(Operation::Watch(WatchRequest { watched, values: true, token, wait: Some(wait) }))
 }
 
 fn put_next(prefix: &'static str) -> Operation {
-    Operation::PutNext { prefix: prefix.into(), value: "work".into(), terms: LeaseTerms::default() }
+    Operation::PutNext { prefix: prefix.into(), value: "work".into(), terms: WriteLeaseOptions::default() }
 }
 
 /// A service's long poll gets keep-alives while it waits, and then the change.
 #[tokio::test]
 async fn a_long_poll_gets_keep_alives_and_then_the_change() {
     let (node, service) = start().await;
-    let first: Changes = service.send(poll(None, Duration::ZERO)).await.unwrap().try_into().unwrap();
+    let first: WatchPollResult = service.send(poll(None, Duration::ZERO)).await.unwrap().try_into().unwrap();
     assert!(first.changes.is_empty());
     let kept_alive = Notify::new();
     let on_keep_alive = || kept_alive.notify_one();
@@ -63,8 +66,8 @@ async fn a_long_poll_gets_keep_alives_and_then_the_change() {
         send(request(put_next("jobs/"))).await
     };
     let (polled, written) = tokio::join!(send(poll(Some(first.token), TIME)), write);
-    let written: KeyNumbered = written.unwrap().try_into().unwrap();
-    let Changes { changes, .. } = polled.unwrap().try_into().unwrap();
+    let written: SequencedKey = written.unwrap().try_into().unwrap();
+    let WatchPollResult { changes, .. } = polled.unwrap().try_into().unwrap();
     assert_eq!((&changes[0].key, changes[0].value.as_deref()), (&written.key, Some(&b"work"[..])));
     node.shutdown(Duration::ZERO).await.unwrap();
 }
@@ -74,7 +77,7 @@ async fn a_long_poll_gets_keep_alives_and_then_the_change() {
 async fn arguments_out_of_range_are_refused() {
     let (node, service) = start().await;
     for operation in [
-        Operation::Lease(LeaseAsk::Grant { ttl_ms: 0, near: None }),
+        Operation::Lease(LeaseRequest::Grant { ttl_ms: 0, near: None }),
         Operation::RaiseSequence { prefix: "jobs/".into(), last: u64::MAX },
         Operation::RaiseSequence { prefix: Bytes::new(), last: 1 },
         put_next(""),

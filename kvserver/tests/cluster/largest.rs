@@ -2,7 +2,7 @@
 
 use crate::door::Door;
 use crate::fleet::{Fleet, NODES, Settings, eventually, others};
-use proto::{BatchReply, BatchRequest, Consistency, Expect, Item, Limits, Operation, Reply};
+use proto::{BatchReply, BatchRequest, Consistency, Item, Limits, Operation, Reply, WritePrecondition};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -83,7 +83,7 @@ async fn the_largest_that_may_be_written_may_be_read() {
         assert!(fleet.door(others(&[node])[0]).value(&key).await.unwrap() == values[1]);
         let (key, value) = (key.as_bytes(), values[2].as_bytes());
         let written = |reply: &Reply<'_>| matches!(reply, Reply::Written { .. });
-        message(door, Operation::Put { key, value, expect: Expect::Any }, written).await;
+        message(door, Operation::Put { key, value, expect: WritePrecondition::Any }, written).await;
         let longer = [value, b"x"].concat();
         let path = format!("/v1/kv/{}", std::str::from_utf8(key).unwrap());
         assert_eq!(door.ask(Method::PUT, &path, &[], longer).await.said().1, "value_too_large");

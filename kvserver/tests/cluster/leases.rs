@@ -3,7 +3,8 @@
 use crate::door::Door;
 use crate::fleet::{Fleet, Settings, eventually, keys_of_groups};
 use proto::{
-    Answer, BatchReply, BatchRequest, Code, Consistency, Item, LeaseId, LeaseWord, Operation, Reply,
+    BatchReply, BatchRequest, Code, Consistency, Item, LeaseCommand, LeaseId, Operation, OperationResult,
+    Reply,
 };
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -117,9 +118,11 @@ async fn batches_keep_leases_alive() {
     };
     let (kept, ended) = (grant("k").await, grant("k").await);
     lease(door, Method::POST, &format!("/v1/leases/{ended}/revoke")).await;
-    let say = async |words: &[LeaseWord]| {
-        let item =
-            |word: &LeaseWord| Item { stamp: None, operation: Operation::Lease { key: b"k", word: *word } };
+    let say = async |words: &[LeaseCommand]| {
+        let item = |word: &LeaseCommand| Item {
+            stamp: None,
+            operation: Operation::Lease { key: b"k", word: *word },
+        };
         let batch = BatchRequest {
             deadline_ms: 10_000,
             consistency: Consistency::Linearizable,
@@ -129,16 +132,16 @@ async fn batches_keep_leases_alive() {
         let binary = [("content-type", "application/vnd.flotilla.batch")];
         door.ask(Method::POST, "/v1/batch", &binary, proto::encode(&batch)).await
     };
-    let answered = say(&[LeaseWord::KeepAlive(kept), LeaseWord::KeepAlive(ended)]).await;
+    let answered = say(&[LeaseCommand::KeepAlive(kept), LeaseCommand::KeepAlive(ended)]).await;
     let BatchReply { answers, .. } = proto::decode(&answered.body).unwrap();
-    let [Ok(Reply::Lease { lease, ttl_ms: 60_000, left_ms: 60_000 }), Err(refused)]: &[Answer<'_>] =
-        &answers[..]
-    else {
+    let [Ok(Reply::Lease { lease, ttl_ms: 60_000, left_ms: 60_000 }), Err(refused)]: &[OperationResult<
+        '_,
+    >] = &answers[..] else {
         panic!("{answers:?}");
     };
     assert_eq!((*lease, &refused.code), (kept, &Code::NotFound));
-    for word in [LeaseWord::Grant { ttl_ms: 1 }, LeaseWord::End(kept), LeaseWord::Forget(kept)] {
-        let refused = say(&[LeaseWord::KeepAlive(kept), word]).await;
+    for word in [LeaseCommand::Grant { ttl_ms: 1 }, LeaseCommand::End(kept), LeaseCommand::Forget(kept)] {
+        let refused = say(&[LeaseCommand::KeepAlive(kept), word]).await;
         assert_eq!((refused.status, refused.said().1), (400, "bad_request".into()), "{word:?}");
     }
 }

@@ -3,8 +3,8 @@
 use crate::door::{Answer, Door};
 use crate::fleet::{Fleet, Settings, eventually, keys_of_groups, others};
 use proto::{
-    BatchReply, BatchRequest, ClientId, Code, Consistency, Expect, Item, Operation, Outcome, Reply, Sequence,
-    Stamp,
+    BatchReply, BatchRequest, ClientId, Code, Consistency, FailureOutcome, Item, Operation, Reply, Sequence,
+    SessionStamp, WritePrecondition,
 };
 use reqwest::Method;
 
@@ -29,12 +29,16 @@ async fn a_batch_sent_again_takes_effect_once() {
     let fleet = Fleet::start(Settings::groups(3)).await;
     let keys: Vec<String> = keys_of_groups("k", 3, 2).into_values().flatten().collect();
     let item = |(number, key)| Item {
-        stamp: Some(Stamp {
+        stamp: Some(SessionStamp {
             client: ClientId(number as u128),
             sequence: Sequence(1),
             lowest_open: Sequence(1),
         }),
-        operation: Operation::Append { key: String::as_bytes(key), value: b"once", expect: Expect::Any },
+        operation: Operation::Append {
+            key: String::as_bytes(key),
+            value: b"once",
+            expect: WritePrecondition::Any,
+        },
     };
     let body = request(5_000, keys.iter().enumerate().map(item).collect());
     let mut replies = Vec::new();
@@ -48,7 +52,7 @@ async fn a_batch_sent_again_takes_effect_once() {
         replies.push(eventually("all groups answer", whole).await);
     }
     let reply: BatchReply<'_> = proto::decode(&replies[0]).unwrap();
-    let once = |answer: &proto::Answer<'_>| matches!(answer, Ok(Reply::Written { length: 4, .. }));
+    let once = |answer: &proto::OperationResult<'_>| matches!(answer, Ok(Reply::Written { length: 4, .. }));
     assert!(reply.answers.iter().all(once), "{reply:?}");
     assert!(replies.iter().all(|again| *again == replies[0]), "{replies:?}");
 }
@@ -70,15 +74,18 @@ async fn hostile_batches_are_refused() {
     let items = vec![
         Item { stamp: None, operation: Operation::Get { key: b"" } },
         Item { stamp: None, operation: Operation::Get { key: &long } },
-        Item { stamp: None, operation: Operation::Delete { key: &long, expect: Expect::Any } },
+        Item { stamp: None, operation: Operation::Delete { key: &long, expect: WritePrecondition::Any } },
         scan(0),
-        Item { stamp: None, operation: Operation::Put { key: older, value: b"", expect: Expect::Any } },
+        Item {
+            stamp: None,
+            operation: Operation::Put { key: older, value: b"", expect: WritePrecondition::Any },
+        },
         Item { stamp: None, operation: Operation::Get { key: older } },
-        Item { stamp: None, operation: Operation::Delete { key: older, expect: Expect::Any } },
+        Item { stamp: None, operation: Operation::Delete { key: older, expect: WritePrecondition::Any } },
     ];
     let answer = send(door, request(5_000, items)).await;
     let reply: BatchReply<'_> = proto::decode(&answer.body).unwrap();
-    let codes: Vec<(Code, Outcome)> =
+    let codes: Vec<(Code, FailureOutcome)> =
         reply.answers.into_iter().map(|answer| answer.unwrap_err()).map(|e| (e.code, e.outcome)).collect();
     let expected = [
         Code::BadRequest,
@@ -89,7 +96,7 @@ async fn hostile_batches_are_refused() {
         Code::NotFound,
         Code::NotFound,
     ];
-    assert_eq!(codes, expected.map(|code| (code, Outcome::None)));
+    assert_eq!(codes, expected.map(|code| (code, FailureOutcome::None)));
 }
 
 /// A batch whose time has passed by the time it is proposed has had no effect, and says so.
@@ -97,11 +104,11 @@ async fn hostile_batches_are_refused() {
 async fn a_batch_without_time_has_no_effect() {
     let fleet = Fleet::start(Settings::default()).await;
     let door = fleet.door(fleet.leader(1).await);
-    let put = Operation::Put { key: b"late", value: b"v", expect: Expect::Any };
+    let put = Operation::Put { key: b"late", value: b"v", expect: WritePrecondition::Any };
     let answer = send(door, request(0, vec![Item { stamp: None, operation: put }])).await;
     let reply: BatchReply<'_> = proto::decode(&answer.body).unwrap();
     let error = reply.answers[0].clone().unwrap_err();
-    assert_eq!((error.code, error.outcome), (Code::Timeout, Outcome::None));
+    assert_eq!((error.code, error.outcome), (Code::Timeout, FailureOutcome::None));
     assert_eq!(door.value("late").await, None);
 }
 
@@ -118,7 +125,7 @@ async fn many_scans_share_one_answer() {
         assert!(answer.body.len() < 4 << 20, "{} bytes", answer.body.len());
         let reply: BatchReply<'_> = proto::decode(&answer.body).unwrap();
         let pages = reply.answers.iter().filter(|answer| matches!(answer, Ok(Reply::Page { .. }))).count();
-        let again = |answer: &&proto::Answer<'_>| matches!(answer, Err(error) if error.code == Code::Overloaded && error.retryable());
+        let again = |answer: &&proto::OperationResult<'_>| matches!(answer, Err(error) if error.code == Code::Overloaded && error.retryable());
         assert!(pages >= 1 && pages + reply.answers.iter().filter(again).count() == 200, "{pages} pages");
     }
 }
@@ -138,8 +145,9 @@ async fn stale_scans_keep_to_the_deadline() {
         let answer = send(door, body(deadline_ms)).await;
         let reply: BatchReply<'_> = proto::decode(&answer.body).unwrap();
         let late = reply.answers.iter().filter_map(|answer| answer.as_ref().err());
-        let late: Vec<(Code, Outcome)> = late.map(|error| (error.code.clone(), error.outcome)).collect();
+        let late: Vec<(Code, FailureOutcome)> =
+            late.map(|error| (error.code.clone(), error.outcome)).collect();
         assert!(!late.is_empty(), "16,384 scans in {deadline_ms} ms");
-        assert!(late.iter().all(|late| *late == (Code::Timeout, Outcome::None)), "{late:?}");
+        assert!(late.iter().all(|late| *late == (Code::Timeout, FailureOutcome::None)), "{late:?}");
     }
 }

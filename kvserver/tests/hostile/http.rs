@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use kvserver::HttpConfig;
 use kvserver::http::Server;
 use kvserver::service::{
-    Answer, Answers, BatchAnswer, ClusterView, MetricsText, NodeStatus, Operation, Record, Reply, Service,
-    SpacesJson, TransferError, UpgradeJson,
+    Answer, BatchResults, ClusterView, EncodedBatchReply, MetricsText, NodeStatus, Operation, Record, Reply,
+    Service, SpacesJson, TransferError, UpgradeJson,
 };
 use proto::request::{self, Request};
 use proto::{
@@ -89,11 +89,11 @@ fn reply(request: Request<'_>) -> Result<request::Reply, Error> {
             let answers =
                 batch.items.iter().map(|_| Err(Error::new(Code::NotFound, "nothing here"))).collect();
             let reply = Bytes::from(proto::encode(&proto::BatchReply { answers, lag_ms: 0 }));
-            Ok(request::Reply::Batch(BatchAnswer { reply, epoch: Some(Epoch(1)), forwarded: 0 }))
+            Ok(request::Reply::Batch(EncodedBatchReply { reply, epoch: Some(Epoch(1)), forwarded: 0 }))
         }
         request::Operation::Items(items) => {
             let answers = items.operations.iter().map(answer).collect();
-            Ok(request::Reply::Items(Answers { answers, lag_ms: 1, node: NodeId(1) }))
+            Ok(request::Reply::Items(BatchResults { answers, lag_ms: 1, node: NodeId(1) }))
         }
         _ => Err(Error::new(Code::Unavailable, "this node has only keys")),
     }

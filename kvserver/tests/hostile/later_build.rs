@@ -1,6 +1,6 @@
 //! Commands that this build can read, and not carry out.
 
-use proto::{Command, MoveCommand, MoveStep, Operation, Step};
+use proto::{Command, MoveCommand, MoveStep, Operation, TransactionStep};
 
 /// The formats of pieces of a copy that this build reads: without other spaces than `default`, with them, and with what shards
 /// keep for themselves.
@@ -14,7 +14,7 @@ pub fn is_of_a_later_build(command: &Command<'_>) -> bool {
             bytes.first().is_some_and(|version| !FORMATS.contains(version))
         }
         Command::Write(write) | Command::WriteIn { write, .. } => {
-            matches!(write.operation, Operation::Transact { step, .. } if proto::decode::<Step<'_>>(step).is_err())
+            matches!(write.operation, Operation::Transact { step, .. } if proto::decode::<TransactionStep<'_>>(step).is_err())
         }
         _ => false,
     }

@@ -11,8 +11,8 @@ use agreements::agreements;
 use kvserver::machine::{KvMachine, backup_records};
 use later_build::is_of_a_later_build;
 use proto::{
-    ClientId, Command, CopyToken, Epoch, Expect, GroupId, KnownSpaces, MoveCommand, MoveStep, Operation,
-    PieceEnd, Sequence, ShardId, SpaceId, Stamp, Write,
+    ClientId, Command, Epoch, GroupId, KnownSpaces, MoveCommand, MoveStep, Operation, PieceContinuation,
+    Sequence, SessionStamp, ShardCopyId, ShardId, SpaceId, Write, WritePrecondition,
 };
 use raftstore::{Machine, Moment};
 
@@ -34,14 +34,14 @@ fn machine() -> KvMachine {
 /// Commands as they stand in logs.
 pub fn commands() -> Vec<Vec<u8>> {
     let write = |number: u64, operation| {
-        let stamp = Stamp {
+        let stamp = SessionStamp {
             client: ClientId(u128::from(number % 3) << 90),
             sequence: Sequence(1 + number / 3),
             lowest_open: Sequence(1),
         };
         proto::encode(&Command::Write(Write { shard: ShardId(1), stamp: Some(stamp), operation }))
     };
-    let (expect, value) = (Expect::Any, &b"value"[..]);
+    let (expect, value) = (WritePrecondition::Any, &b"value"[..]);
     let space = SpaceId(2);
     let operation = Operation::Put { key: b"a", value, expect };
     let in_space = Write { shard: ShardId(1), stamp: None, operation };
@@ -50,10 +50,10 @@ pub fn commands() -> Vec<Vec<u8>> {
         proto::encode(&Command::WriteIn { space, write: in_space }),
         write(0, Operation::Put { key: b"a", value, expect }),
         write(1, Operation::Append { key: b"a", value, expect }),
-        write(2, Operation::Put { key: b"b", value, expect: Expect::Absent }),
+        write(2, Operation::Put { key: b"b", value, expect: WritePrecondition::Absent }),
         write(3, Operation::Delete { key: b"a", expect }),
-        write(4, Operation::Append { key: b"c", value, expect: Expect::Present }),
-        step(MoveStep::ImportBegin { from: GroupId(2), copy: CopyToken(1) }),
+        write(4, Operation::Append { key: b"c", value, expect: WritePrecondition::Present }),
+        step(MoveStep::ImportBegin { from: GroupId(2), copy: ShardCopyId(1) }),
         import_piece(b""),
     ];
     commands.extend(agreements(ShardId(2)));
@@ -84,7 +84,7 @@ pub fn load(piece: &[u8]) {
 
 /// A step of a move of a shard that is not here, with a piece of a copy that begins so.
 pub fn import_piece(bytes: &[u8]) -> Vec<u8> {
-    step(MoveStep::ImportPiece { copy: CopyToken(1), number: 0, end: PieceEnd::Activate, bytes })
+    step(MoveStep::ImportPiece { copy: ShardCopyId(1), number: 0, end: PieceContinuation::Activate, bytes })
 }
 
 fn step(step: MoveStep<'_>) -> Vec<u8> {

@@ -6,7 +6,7 @@ use ::access::{Authenticator, Grant, Mode, Record, Role, SECRET_BYTES, Secret, T
 use axum::Router;
 use axum::routing::get;
 use kvserver::http::Beside;
-use proto::{BatchRequest, Consistency, Expect, Item, LeaseId, LeaseWord, Operation};
+use proto::{BatchRequest, Consistency, Item, LeaseCommand, LeaseId, Operation, WritePrecondition};
 use serde_json::Value;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -190,7 +190,7 @@ async fn each_key_is_looked_at() {
 #[tokio::test]
 async fn binary_batches_are_looked_at() {
     let stand = Stand::asking(authenticator()).await;
-    let put = |key| batch(Operation::Put { key, value: b"v", expect: Expect::Any });
+    let put = |key| batch(Operation::Put { key, value: b"v", expect: WritePrecondition::Any });
     let scan = |prefix| batch(Operation::Scan { prefix, after: None, start: b"", limit: 1, bytes_max: 1 });
     for (name, batch, status) in [
         ("app", put(b"app/1"), 200),
@@ -211,7 +211,7 @@ async fn binary_batches_are_looked_at() {
 #[tokio::test]
 async fn leases_are_their_tokens_own() {
     let stand = Stand::asking(authenticator()).await;
-    let keep = batch(Operation::Lease { key: b"k", word: LeaseWord::KeepAlive(LeaseId(7)) });
+    let keep = batch(Operation::Lease { key: b"k", word: LeaseCommand::KeepAlive(LeaseId(7)) });
     let attach = br#"{"then":[{"op":"put","key":"k","value":"v","space":"other","lease":7}]}"#;
     let asked = async |name: &str, line: &str, status: u16| {
         let body: &[u8] = if line.ends_with("/txn") { attach } else { b"" };
@@ -249,7 +249,7 @@ async fn what_decides_rights_is_written_down() {
     let stand = Stand::asking(authenticator).await;
     stand.fake.bear();
     let key = "{tokens}/x";
-    let put = batch(Operation::Put { key: key.as_bytes(), value: b"secret", expect: Expect::Any });
+    let put = batch(Operation::Put { key: key.as_bytes(), value: b"secret", expect: WritePrecondition::Any });
     let inner = r#"{"operations":[{"op":"delete","key":"audit/1"},{"op":"get","key":"k"}]}"#;
     let txn = format!(r#"{{"then":[{{"op":"put","key":"{key}","value":"secret","space":"access"}}]}}"#);
     let raised = r#"{"prefix":"s/","last":7}"#;

@@ -3,7 +3,7 @@
 use crate::Stand;
 use crate::access::{authenticator, batch, in_mode, token};
 use ::access::{Mode, Token};
-use proto::{Expect, Operation};
+use proto::{Operation, WritePrecondition};
 
 /// Every way to write the key `k` of `space`: request line, body and audit entry.
 fn writes(space: &str) -> Vec<(String, String, String)> {
@@ -33,7 +33,7 @@ async fn configuration_spaces_need_an_admin() {
     let authenticator = authenticator();
     let mut entries = authenticator.deeds().unwrap();
     let stand = Stand::asking(authenticator).await;
-    let put = batch(Operation::Put { key: b"k", value: b"v", expect: Expect::Any });
+    let put = batch(Operation::Put { key: b"k", value: b"v", expect: WritePrecondition::Any });
     for space in ["balancer", "flotilla-clock"] {
         for (line, body, entry) in writes(space) {
             let ask = async |name| {

@@ -5,14 +5,14 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use kvserver::service::{
-    Answer, Answers, BatchAnswer, Call, ClusterView, KeyNumbered, KeyPlace, LeaseAsk, LeaseView, MetricKind,
-    MetricsText, NodeStatus, Operation, Record, Reply, Service, SpacesJson, Told, Transacted, TransferError,
-    UpgradeJson, Watch,
+    Answer, BatchResults, Call, ClusterView, EncodedBatchReply, LeaseRequest, LeaseView, MetricKind,
+    MetricsText, NodeStatus, Operation, QualifiedKey, Record, Reply, SequencedKey, Service, SpacesJson,
+    TransactionResult, TransferError, UpgradeJson, Watch, WatchNotification,
 };
-use proto::request::{self, Items, LastChange, Request};
+use proto::request::{self, LastChange, OperationBatch, Request};
 use proto::{
-    ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, Expect, GroupId,
-    LeaseId, Level, Limits, NodeId, Revision, ShardMap, Space, Stay, Version,
+    ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, GroupId, KeyExpiry,
+    LeaseId, Level, Limits, NodeId, Revision, ShardMap, Space, Version, WritePrecondition,
 };
 use shardctrler::{Controller, ExecuteError, Plan};
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ pub(crate) struct Entry {
 pub(crate) struct State {
     pub(crate) keys: BTreeMap<Bytes, Entry>,
     /// What hangs on the one lease that there is.
-    pub(crate) leased: Vec<KeyPlace<String>>,
+    pub(crate) leased: Vec<QualifiedKey<String>>,
     pub(crate) calls: Vec<Call>,
     pub(crate) batches: Vec<Bytes>,
     /// What every call answers instead of being carried out.
@@ -164,15 +164,15 @@ impl Fake {
 type Change<'a> = Option<&'a dyn Fn(&[u8]) -> Bytes>;
 
 impl State {
-    fn write(&mut self, key: &Bytes, expect: Expect, value: Change<'_>) -> Answer {
+    fn write(&mut self, key: &Bytes, expect: WritePrecondition, value: Change<'_>) -> Answer {
         let current = self.keys.get(key).cloned();
         let version = current.as_ref().map_or(0, |entry| entry.version);
         let holds = match expect {
-            Expect::Any => true,
-            Expect::Absent => version == 0,
-            Expect::Present => version != 0,
-            Expect::Version(Version(wanted)) => wanted == version,
-            Expect::Exactly { version: wanted, revision: at } => {
+            WritePrecondition::Any => true,
+            WritePrecondition::Absent => version == 0,
+            WritePrecondition::Present => version != 0,
+            WritePrecondition::Version(Version(wanted)) => wanted == version,
+            WritePrecondition::Exactly { version: wanted, revision: at } => {
                 let modified = current.as_ref().map_or(0, |entry| entry.revision);
                 (wanted.0, at.0) == (version, modified)
             }
@@ -257,7 +257,7 @@ impl Drop for Silence {
 }
 
 impl Watch for Silence {
-    fn next(&mut self) -> BoxFuture<'_, Result<Told, Error>> {
+    fn next(&mut self) -> BoxFuture<'_, Result<WatchNotification, Error>> {
         std::future::pending().boxed()
     }
 
@@ -267,7 +267,7 @@ impl Watch for Silence {
 }
 
 impl Fake {
-    async fn batch(&self, request: Bytes) -> Result<BatchAnswer, Error> {
+    async fn batch(&self, request: Bytes) -> Result<EncodedBatchReply, Error> {
         self.passage().await;
         let mut state = self.state.lock().unwrap();
         if let Some(failure) = &state.failure {
@@ -279,10 +279,10 @@ impl Fake {
         let answers = decoded.items.iter().map(|_| Err(Error::new(Code::NotFound, "nothing here")));
         let reply = proto::BatchReply { answers: answers.collect(), lag_ms: 0 };
         let reply = Bytes::from(proto::encode(&reply));
-        Ok(BatchAnswer { reply, epoch: Some(Epoch(7)), forwarded: decoded.items.len() / 2 })
+        Ok(EncodedBatchReply { reply, epoch: Some(Epoch(7)), forwarded: decoded.items.len() / 2 })
     }
 
-    async fn execute(&self, call: Call) -> Result<Answers, Error> {
+    async fn execute(&self, call: Call) -> Result<BatchResults, Error> {
         self.passage().await;
         assert!(call.operations[0] != Operation::Get { key: Bytes::from_static(b"panic") }, "as asked");
         let mut state = self.state.lock().unwrap();
@@ -299,7 +299,7 @@ impl Fake {
             left.map_or_else(|| Err(Error::new(Code::BatchTooLarge, "too much to answer")), |_| answer)
         };
         let answers = call.operations.iter().map(|operation| bounded(state.carry_out(operation))).collect();
-        Ok(Answers { answers, lag_ms: state.lag_ms, node: NodeId(7) })
+        Ok(BatchResults { answers, lag_ms: state.lag_ms, node: NodeId(7) })
     }
 
     /// Replies to an operation that does not wait. What no test has needed yet is `unavailable`.
@@ -316,7 +316,7 @@ impl Fake {
             _ if let Some(failure) = &state.failure => return Err(failure.clone()),
             Op::Watch(_) => To::Watch(Box::new(Silence::new(&self.waiting))),
             Op::Transaction(transaction) if transaction.reliance.is_none() => {
-                To::Transaction(Transacted { held: true, results: vec![None; transaction.then.len()] })
+                To::Transaction(TransactionResult { held: true, results: vec![None; transaction.then.len()] })
             }
             Op::LastChange { .. } => To::LastChange(LastChange {
                 token: "ci".into(),
@@ -326,20 +326,22 @@ impl Fake {
             }),
             Op::Backup(question) => To::Backup(question),
             Op::LeasedWrite { write, terms } => {
-                if let (Stay::WithLease(_), Operation::Put { key, .. }) = (terms.stay, &write) {
-                    state.leased.push(KeyPlace { space: space.to_owned(), key: key.clone() });
+                if let (KeyExpiry::WithLease(_), Operation::Put { key, .. }) = (terms.stay, &write) {
+                    state.leased.push(QualifiedKey { space: space.to_owned(), key: key.clone() });
                 }
                 To::Item(state.carry_out(&write)?)
             }
             Op::PutNext { prefix: key, value, .. } => {
-                To::Numbered(KeyNumbered { key, number: 1, revision, length: value.len() as u64 })
+                To::Numbered(SequencedKey { key, number: 1, revision, length: value.len() as u64 })
             }
             Op::ForgetSequence { .. } => To::Done(()),
             Op::RaiseSequence { last, .. } => To::Number(last),
             Op::Lease(ask) => {
                 let lease = match ask {
-                    LeaseAsk::Grant { .. } => LeaseId(7),
-                    LeaseAsk::KeepAlive(lease) | LeaseAsk::Look(lease) | LeaseAsk::Revoke(lease) => lease,
+                    LeaseRequest::Grant { .. } => LeaseId(7),
+                    LeaseRequest::KeepAlive(lease)
+                    | LeaseRequest::Look(lease)
+                    | LeaseRequest::Revoke(lease) => lease,
                 };
                 To::Lease(LeaseView { lease, ttl_ms: 10, left_ms: 5 })
             }
@@ -358,7 +360,7 @@ impl Service for Fake {
             request::Operation::Batch { message, .. } => {
                 self.batch(message).map_ok(request::Reply::Batch).boxed()
             }
-            request::Operation::Items(Items {
+            request::Operation::Items(OperationBatch {
                 operations,
                 consistency,
                 idempotency_key,

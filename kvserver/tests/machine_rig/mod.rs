@@ -1,11 +1,11 @@
 //! What the tests of the machine share: machines that serve shards, and commands.
 
 use kvserver::machine::KvMachine;
-use proto::{Command, Epoch, LifecycleAnswer, Operation, ShardId, Stamp, Write};
+use proto::{Command, Epoch, Operation, SessionStamp, ShardId, ShardLifecycleResult, Write};
 use raftstore::{Machine, Moment};
 
 /// The bytes of a write's command.
-pub fn write(shard: ShardId, stamp: Option<Stamp>, operation: Operation<'_>) -> Vec<u8> {
+pub fn write(shard: ShardId, stamp: Option<SessionStamp>, operation: Operation<'_>) -> Vec<u8> {
     proto::encode(&Command::Write(Write { shard, stamp, operation }))
 }
 
@@ -14,6 +14,6 @@ pub fn owning(mut machine: KvMachine, shards: u32) -> KvMachine {
     let shards = (0..shards).map(ShardId).collect();
     let command = proto::encode(&Command::Own { shards, epoch: Epoch(1) });
     let answer = machine.apply(Moment { index: 0, time_ms: 0 }, &command);
-    assert_eq!(proto::decode::<LifecycleAnswer>(&answer), Ok(Ok(())));
+    assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
     machine
 }

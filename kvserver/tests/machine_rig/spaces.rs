@@ -2,11 +2,16 @@
 
 use crate::machine_rig::write;
 use kvserver::machine::KvMachine;
-use proto::{Command, KnownSpaces, LifecycleAnswer, Operation, ShardId, SpaceId, Stamp, Write};
+use proto::{Command, KnownSpaces, Operation, SessionStamp, ShardId, ShardLifecycleResult, SpaceId, Write};
 use raftstore::{Machine, Moment};
 
 /// The bytes of a write's command in a space; that of `default` is a command of its own.
-pub fn write_in(space: u32, shard: ShardId, stamp: Option<Stamp>, operation: Operation<'_>) -> Vec<u8> {
+pub fn write_in(
+    space: u32,
+    shard: ShardId,
+    stamp: Option<SessionStamp>,
+    operation: Operation<'_>,
+) -> Vec<u8> {
     match SpaceId(space) {
         SpaceId::DEFAULT => write(shard, stamp, operation),
         space => proto::encode(&Command::WriteIn { space, write: Write { shard, stamp, operation } }),
@@ -17,6 +22,6 @@ pub fn write_in(space: u32, shard: ShardId, stamp: Option<Stamp>, operation: Ope
 pub fn with_spaces(mut machine: KvMachine, spaces: u32) -> KvMachine {
     let known = KnownSpaces { last: SpaceId(spaces), live: (1..=spaces).map(SpaceId).collect() };
     let answer = machine.apply(Moment { index: 0, time_ms: 0 }, &proto::encode(&Command::Spaces(known)));
-    assert_eq!(proto::decode::<LifecycleAnswer>(&answer), Ok(Ok(())));
+    assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
     machine
 }

@@ -9,7 +9,10 @@ use crate::machine_rig::write;
 use crate::plug::{Plug, Plugged};
 use checker::{Answer, Operation};
 use kvserver::machine::KvMachine;
-use proto::{Command, Epoch, Expect, GroupId, LifecycleAnswer, NodeId, Operation as Asked, Reply, ShardId};
+use proto::{
+    Command, Epoch, GroupId, NodeId, Operation as Asked, Reply, ShardId, ShardLifecycleResult,
+    WritePrecondition,
+};
 use raftstore::{
     Address, Group, GroupStatus, Host, HostConfig, Link, ProposeError, RaftConfig, SimulatedClock,
     SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
@@ -215,7 +218,7 @@ impl Replicas {
         let command = Command::Own { shards: [SHARD].into_iter().collect(), epoch: Epoch(1) };
         let leader = self.leader().await;
         let owned = self.running[&leader].group.propose(proto::encode(&command).into()).await.unwrap();
-        assert_eq!(proto::decode::<LifecycleAnswer>(&owned), Ok(Ok(())));
+        assert_eq!(proto::decode::<ShardLifecycleResult>(&owned), Ok(Ok(())));
     }
 
     // Submissions.
@@ -228,7 +231,8 @@ impl Replicas {
         async move {
             let word = format!("{process},");
             let ticket = history.recorder().invoke(process, Operation::append(KEY, &word));
-            let append = Asked::Append { key: KEY.as_bytes(), value: word.as_bytes(), expect: Expect::Any };
+            let append =
+                Asked::Append { key: KEY.as_bytes(), value: word.as_bytes(), expect: WritePrecondition::Any };
             match group.propose(write(SHARD, None, append).into()).await {
                 Ok(answer) => {
                     let place = place_of(&answer);
@@ -317,7 +321,7 @@ impl Replicas {
 
 /// The key's version, as a submission was answered.
 fn place_of(answer: &[u8]) -> u64 {
-    match proto::decode::<proto::Answer<'_>>(answer) {
+    match proto::decode::<proto::OperationResult<'_>>(answer) {
         Ok(Ok(Reply::Written { version, .. })) => version.0,
         other => panic!("{other:?}"),
     }

@@ -5,7 +5,8 @@ use crate::faults::{Faults, survive};
 use crate::request::{Seen, What};
 use crate::wait::eventually;
 use proto::{
-    BatchReply, BatchRequest, ClientId, Consistency, Expect, Item, Operation, Reply, Sequence, Stamp,
+    BatchReply, BatchRequest, ClientId, Consistency, Item, Operation, Reply, Sequence, SessionStamp,
+    WritePrecondition,
 };
 use reqwest::Method;
 
@@ -26,12 +27,12 @@ const SNAPSHOTS: Faults = Faults { unreliable: false, partitions: false, restart
 
 /// Puts as a client does that keeps a session.
 async fn put_in_session(cluster: &Cluster, sequence: u64, value: &str) -> Option<u64> {
-    let stamp = Stamp {
+    let stamp = SessionStamp {
         client: ClientId(u128::from(SESSION)),
         sequence: Sequence(sequence),
         lowest_open: Sequence(sequence),
     };
-    let operation = Operation::Put { key: b"x", value: value.as_bytes(), expect: Expect::Any };
+    let operation = Operation::Put { key: b"x", value: value.as_bytes(), expect: WritePrecondition::Any };
     let batch = BatchRequest {
         deadline_ms: 2_000,
         consistency: Consistency::Linearizable,

@@ -4,7 +4,7 @@ use crate::clerk::Clerk;
 use crate::cluster::{Cluster, SHARDS, Shape};
 use crate::map::{Map, Operator};
 use crate::wait::eventually;
-use proto::{BatchReply, BatchRequest, Code, Consistency, Expect, Item, Operation};
+use proto::{BatchReply, BatchRequest, Code, Consistency, Item, Operation, WritePrecondition};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +93,7 @@ async fn said_by(cluster: &Cluster, group: u64, operations: &[Operation<'_>]) ->
 /// Whether a group refuses to read and to write a key, for the reason that it is another's.
 async fn refuses(cluster: &Cluster, group: u64, key: &str) -> bool {
     let bytes = key.as_bytes();
-    let put = Operation::Put { key: bytes, value: b"never", expect: Expect::Any };
+    let put = Operation::Put { key: bytes, value: b"never", expect: WritePrecondition::Any };
     let said = said_by(cluster, group, &[Operation::Get { key: bytes }, put]).await;
     let refused = said.iter().all(|code| matches!(code, Some(Code::WrongGroup { .. })));
     if !refused {

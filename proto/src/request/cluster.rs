@@ -66,7 +66,7 @@ impl Cluster {
         }
         self.nodes.sort_by_key(|node| node.id);
         self.groups.sort_by_key(|group| group.id);
-        Ok(Self { shard_groups: spread(self.shards, ranges)?, ..self })
+        Ok(Self { shard_groups: expand_shard_ranges(self.shards, ranges)?, ..self })
     }
 
     /// The shard that `key` belongs to.
@@ -97,7 +97,7 @@ impl Group {
 }
 
 /// One group for each shard, from ranges that must cover every shard once.
-fn spread(shards: u32, ranges: &[(u32, u32, u64)]) -> Result<Vec<GroupId>, String> {
+fn expand_shard_ranges(shards: u32, ranges: &[(u32, u32, u64)]) -> Result<Vec<GroupId>, String> {
     let mut groups = vec![None; shards as usize];
     for &(first, last, group) in ranges {
         if first > last || last >= shards {

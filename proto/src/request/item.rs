@@ -2,8 +2,8 @@
 //! share their bytes.
 
 use crate::{
-    Consistency, Epoch, Error, Expect, LeaseId, LeaseWord, NodeId, Revision, Standing, TransactionId,
-    Version, Word, WriteToken,
+    Consistency, Epoch, Error, LeaseCommand, LeaseId, NodeId, Revision, ShardTransactionStatus,
+    TransactionId, TransactionMessage, Version, WritePrecondition, WriteToken,
 };
 use bytes::Bytes;
 use std::fmt;
@@ -11,7 +11,7 @@ use std::fmt;
 /// The operations of a caller without a session. The node stamps each write with its own session and retries it under that
 /// stamp until the deadline, so it takes effect at most once.
 #[derive(Clone, Debug)]
-pub struct Items {
+pub struct OperationBatch {
     /// Independent operations, executed in any order, each with its own result. Never empty; a scan must be the only one.
     pub operations: Vec<Operation>,
     /// The consistency of the reads.
@@ -24,7 +24,7 @@ pub struct Items {
     pub answer_bytes_max: usize,
 }
 
-impl Items {
+impl OperationBatch {
     /// Linearizable items without an idempotency key or a limit on their answers.
     pub fn new(operations: Vec<Operation>) -> Self {
         let consistency = Consistency::Linearizable;
@@ -53,7 +53,7 @@ pub enum Operation {
         /// The new value.
         value: Bytes,
         /// The condition.
-        expect: Expect,
+        expect: WritePrecondition,
     },
     /// Adds to the end of a value; an absent key counts as empty.
     Append {
@@ -62,14 +62,14 @@ pub enum Operation {
         /// The bytes to add.
         value: Bytes,
         /// The condition.
-        expect: Expect,
+        expect: WritePrecondition,
     },
     /// Removes a key.
     Delete {
         /// The key, any bytes.
         key: Bytes,
         /// The condition.
-        expect: Expect,
+        expect: WritePrecondition,
     },
     /// Lists keys of the whole cluster in byte order.
     Scan {
@@ -90,7 +90,7 @@ pub enum Operation {
         key: Bytes,
         /// Whether it may leave more data than there was.
         adds_data: bool,
-        /// An encoded [`crate::Step`].
+        /// An encoded [`crate::TransactionStep`].
         step: Bytes,
     },
     /// Concludes a transaction. Sent only between nodes.
@@ -100,14 +100,14 @@ pub enum Operation {
         /// Which transaction.
         transaction: TransactionId,
         /// The message about the transaction.
-        word: Word,
+        word: TransactionMessage,
     },
     /// Grants a lease or acts on an existing one. Sent only between nodes.
     Lease {
         /// A key of the shard.
         key: Bytes,
         /// The lease command.
-        word: LeaseWord,
+        word: LeaseCommand,
     },
     /// Processes the expirations that are due in a shard. Sent only between nodes.
     Expire {
@@ -118,7 +118,7 @@ pub enum Operation {
 
 impl Operation {
     /// The same, borrowed: what goes on the wire and into the log.
-    pub fn wire(&self) -> crate::Operation<'_> {
+    pub fn to_wire(&self) -> crate::Operation<'_> {
         match self {
             Self::Get { key } => crate::Operation::Get { key },
             Self::Put { key, value, expect } => crate::Operation::Put { key, value, expect: *expect },
@@ -197,7 +197,7 @@ pub enum Reply {
     /// `Transact` and `Conclude`: the transaction's status in the shard.
     Transaction {
         /// The status.
-        standing: Standing,
+        standing: ShardTransactionStatus,
         /// The shard's revision by then.
         revision: Revision,
     },
@@ -226,7 +226,7 @@ impl Reply {
     ///
     /// # Panics
     /// If `reply` does not borrow from `message`.
-    pub fn sharing(message: &Bytes, reply: &crate::Reply<'_>) -> Self {
+    pub fn from_wire(message: &Bytes, reply: &crate::Reply<'_>) -> Self {
         match reply {
             crate::Reply::Value { value, version, revision } => {
                 Self::Value { value: message.slice_ref(value), version: *version, revision: *revision }
@@ -259,9 +259,9 @@ impl Reply {
 /// The result of one operation.
 pub type Answer = Result<Reply, Error>;
 
-/// The results of an [`Items`].
+/// The results of an [`OperationBatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answers {
+pub struct BatchResults {
     /// One for each operation, in their order.
     pub answers: Vec<Answer>,
     /// How far the answering replica was behind the leader, in milliseconds; 0 for linearizable reads.
@@ -272,7 +272,7 @@ pub struct Answers {
 
 /// The reply to an encoded batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BatchAnswer {
+pub struct EncodedBatchReply {
     /// An encoded [`crate::BatchReply`].
     pub reply: Bytes,
     /// The version of the map that this node knows; none where it knows none yet.
@@ -326,7 +326,7 @@ mod tests {
             crate::Reply::Page { records: vec![record], more: true },
         ]));
         let replies: Vec<crate::Reply<'_>> = crate::decode(&message).unwrap();
-        let owned: Vec<Reply> = replies.iter().map(|reply| Reply::sharing(&message, reply)).collect();
+        let owned: Vec<Reply> = replies.iter().map(|reply| Reply::from_wire(&message, reply)).collect();
         let text = Bytes::from_static;
         let record =
             Record { key: text(b"k"), value: text(b"vv"), version: Version(2), revision: Revision(9) };

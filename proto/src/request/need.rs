@@ -1,11 +1,11 @@
 //! The permissions that a request needs. The node checks them against the caller's token.
 
-use crate::{LeaseId, LeaseWord, Operation, Right, Stay};
+use crate::{KeyExpiry, LeaseCommand, LeaseId, Operation, Right};
 use bytes::Bytes;
 
 /// One permission that a [`Request`](super::Request) needs.
 #[derive(Clone, Copy, Debug)]
-pub enum Need<'a> {
+pub enum RequiredPermission<'a> {
     /// To read or write keys.
     Keys(KeyAccess<'a>),
     /// What the items of this encoded batch need, all in the request's space. Most callers may do anything there, so it is not
@@ -17,7 +17,7 @@ pub enum Need<'a> {
         near: Option<&'a [u8]>,
     },
     /// To do something with an existing lease.
-    Lease(LeaseId, LeaseClaim),
+    Lease(LeaseId, LeaseAccess),
     /// To copy replicas.
     Backup,
     /// No caller has this permission: only the node itself sends the request.
@@ -44,7 +44,7 @@ pub struct KeyAccess<'a> {
 
 /// What a caller does with an existing lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseClaim {
+pub enum LeaseAccess {
     /// Reads its TTL.
     Read,
     /// Renews it, or attaches a key to it.
@@ -53,9 +53,9 @@ pub enum LeaseClaim {
     Revoke,
 }
 
-impl<'a> Need<'a> {
+impl<'a> RequiredPermission<'a> {
     /// The permission that one operation needs in `space`; `stay` is the expiry of a key that it writes.
-    pub fn of_item(space: &'a str, item: &Operation<'a>, stay: Stay) -> Self {
+    pub fn for_operation(space: &'a str, item: &Operation<'a>, stay: KeyExpiry) -> Self {
         let access = |key| KeyAccess::key(space, key);
         match *item {
             Operation::Get { key } => access(key).read(),
@@ -65,7 +65,9 @@ impl<'a> Need<'a> {
             Operation::Put { key, .. } => access(key).write("put", stay),
             Operation::Append { key, .. } => access(key).write("append to", stay),
             Operation::Delete { key, .. } => access(key).write("delete", stay),
-            Operation::Lease { word: LeaseWord::KeepAlive(lease), .. } => Self::Lease(lease, LeaseClaim::Use),
+            Operation::Lease { word: LeaseCommand::KeepAlive(lease), .. } => {
+                Self::Lease(lease, LeaseAccess::Use)
+            }
             // The node refuses the remaining items from any caller, as a bad request.
             Operation::Lease { .. } => Self::NewLease { near: None },
             Operation::Transact { key, .. } | Operation::Conclude { key, .. } | Operation::Expire { key } => {
@@ -84,12 +86,12 @@ impl<'a> KeyAccess<'a> {
         Self { is_prefix: true, ..Self::key(space, prefix) }
     }
 
-    pub(super) fn read(self) -> Need<'a> {
-        Need::Keys(self)
+    pub(super) fn read(self) -> RequiredPermission<'a> {
+        RequiredPermission::Keys(self)
     }
 
-    pub(super) fn write(self, verb: &'static str, stay: Stay) -> Need<'a> {
-        let lease = if let Stay::WithLease(lease) = stay { Some(lease) } else { None };
-        Need::Keys(Self { right: Right::Write, verb: Some(verb), lease, ..self })
+    pub(super) fn write(self, verb: &'static str, stay: KeyExpiry) -> RequiredPermission<'a> {
+        let lease = if let KeyExpiry::WithLease(lease) = stay { Some(lease) } else { None };
+        RequiredPermission::Keys(Self { right: Right::Write, verb: Some(verb), lease, ..self })
     }
 }

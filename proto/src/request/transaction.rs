@@ -1,15 +1,16 @@
 //! Transactions as owned values. Clones share the bytes of keys and values.
 
-use super::{KeyAccess, Need};
+use super::{KeyAccess, RequiredPermission};
 use crate::{
-    Action, Code, Error, Expect, Found, LeaseId, Place, RangeDigest, Revision, Right, ShardId, Stay, Test,
-    TransactionExtension, TransactionReply, TransactionRequest, Version, decode, encode,
+    Code, ConditionCheck, Error, KeyExpiry, LeaseId, QualifiedKeyRef, RangeDigest, Revision, Right, ShardId,
+    TransactionAction, TransactionExtension, TransactionReadValue, TransactionReply, TransactionRequest,
+    Version, WritePrecondition, decode, encode,
 };
 use bytes::Bytes;
 
 /// A key with its space. Callers name the space if it differs from the request's; nodes use its id internally.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyPlace<S = Option<String>> {
+pub struct QualifiedKey<S = Option<String>> {
     /// The space.
     pub space: S,
     /// The key.
@@ -18,9 +19,9 @@ pub struct KeyPlace<S = Option<String>> {
 
 /// A condition on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyTest {
+pub enum KeyCondition {
     /// It exists or not, or is at a version.
-    Is(Expect),
+    Is(WritePrecondition),
     /// It has this value.
     Holds(Bytes),
 }
@@ -29,11 +30,11 @@ pub enum KeyTest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyAction<S = Option<String>> {
     /// Reads a value, as it was before the transaction.
-    Get(KeyPlace<S>),
+    Get(QualifiedKey<S>),
     /// Creates or replaces a value and sets the key's expiry.
-    Put(KeyPlace<S>, Bytes, Stay),
+    Put(QualifiedKey<S>, Bytes, KeyExpiry),
     /// Removes a key, where it exists.
-    Delete(KeyPlace<S>),
+    Delete(QualifiedKey<S>),
 }
 
 /// If all conditions hold, the node atomically executes `then`, else `otherwise`.
@@ -42,33 +43,33 @@ pub struct Transaction {
     /// Leases that must be alive for anything to be done.
     pub leases: Vec<LeaseId>,
     /// The conditions.
-    pub conditions: Vec<(KeyPlace, KeyTest)>,
+    pub conditions: Vec<(QualifiedKey, KeyCondition)>,
     /// The actions to execute if all conditions hold. No key is changed twice.
     pub then: Vec<KeyAction>,
     /// The actions to execute if a condition fails. No key is changed twice.
     pub otherwise: Vec<KeyAction>,
     /// The scans and sequences that it relies on. With these it has no reads and no `otherwise`.
-    pub reliance: Option<Box<TransactionReliance>>,
+    pub reliance: Option<Box<TransactionDependencies>>,
     /// Whether the higher size limits for the services in a node apply. It is never sent.
     pub is_bulk: bool,
 }
 
 /// What a transaction relies on beside single keys. See [`TransactionExtension`].
 #[derive(Clone, Debug, Default)]
-pub struct TransactionReliance {
+pub struct TransactionDependencies {
     /// Ranges that must be as the client scanned them.
     pub ranges: Vec<ScannedRange>,
     /// Numbers that the transaction takes.
     pub claims: Vec<NumberClaim>,
     /// The prefixes of the sequences whose positions the reply reports.
-    pub sequences: Vec<KeyPlace>,
+    pub sequences: Vec<QualifiedKey>,
 }
 
 /// See [`RangeCondition`](crate::RangeCondition).
 #[derive(Clone, Debug)]
 pub struct ScannedRange<S = Option<String>> {
     /// The space, and the prefix of the keys.
-    pub prefix: KeyPlace<S>,
+    pub prefix: QualifiedKey<S>,
     /// The lower bound, inclusive.
     pub start: Bytes,
     /// The upper bound, inclusive; `None` for the end of the prefix.
@@ -81,7 +82,7 @@ pub struct ScannedRange<S = Option<String>> {
 #[derive(Clone, Debug)]
 pub struct NumberClaim<S = Option<String>> {
     /// The space, and the prefix of the sequence.
-    pub prefix: KeyPlace<S>,
+    pub prefix: QualifiedKey<S>,
     /// The last number, as the client read it.
     pub last: u64,
     /// The highest number that the transaction takes; above `last`.
@@ -90,16 +91,16 @@ pub struct NumberClaim<S = Option<String>> {
 
 /// The result of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Transacted {
+pub struct TransactionResult {
     /// Whether all conditions held.
     pub held: bool,
     /// The value that each executed action read, in order.
-    pub results: Vec<Option<KeyFound>>,
+    pub results: Vec<Option<KeyReadResult>>,
 }
 
 /// The value read from a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyFound {
+pub struct KeyReadResult {
     /// The bytes.
     pub value: Bytes,
     /// The key's version.
@@ -108,42 +109,42 @@ pub struct KeyFound {
     pub revision: Revision,
 }
 
-impl Transacted {
+impl TransactionResult {
     /// Encodes the reply to the client.
-    pub fn message(&self) -> Vec<u8> {
-        let results = self.results.iter().map(|read| read.as_ref().map(KeyFound::wire)).collect();
+    pub fn encode_reply(&self) -> Vec<u8> {
+        let results = self.results.iter().map(|read| read.as_ref().map(KeyReadResult::to_wire)).collect();
         encode(&TransactionReply { held: self.held, results })
     }
 }
 
-impl KeyFound {
-    fn wire(&self) -> Found<'_> {
-        Found { value: &self.value, version: self.version, revision: self.revision }
+impl KeyReadResult {
+    fn to_wire(&self) -> TransactionReadValue<'_> {
+        TransactionReadValue { value: &self.value, version: self.version, revision: self.revision }
     }
 }
 
 impl<S> KeyAction<S> {
     /// The key that it concerns.
-    pub fn place(&self) -> &KeyPlace<S> {
+    pub fn qualified_key(&self) -> &QualifiedKey<S> {
         match self {
             Self::Get(place) | Self::Put(place, ..) | Self::Delete(place) => place,
         }
     }
 
     /// The same with its space mapped by `space`.
-    pub fn within<T>(self, space: &impl Fn(S) -> T) -> KeyAction<T> {
+    pub fn map_space<T>(self, space: &impl Fn(S) -> T) -> KeyAction<T> {
         match self {
-            Self::Get(place) => KeyAction::Get(place.within(space)),
-            Self::Put(place, value, stay) => KeyAction::Put(place.within(space), value, stay),
-            Self::Delete(place) => KeyAction::Delete(place.within(space)),
+            Self::Get(place) => KeyAction::Get(place.map_space(space)),
+            Self::Put(place, value, stay) => KeyAction::Put(place.map_space(space), value, stay),
+            Self::Delete(place) => KeyAction::Delete(place.map_space(space)),
         }
     }
 }
 
-impl<S> KeyPlace<S> {
+impl<S> QualifiedKey<S> {
     /// The same with its space mapped by `space`.
-    pub fn within<T>(self, space: &impl Fn(S) -> T) -> KeyPlace<T> {
-        KeyPlace { space: space(self.space), key: self.key }
+    pub fn map_space<T>(self, space: &impl Fn(S) -> T) -> QualifiedKey<T> {
+        QualifiedKey { space: space(self.space), key: self.key }
     }
 }
 
@@ -160,31 +161,34 @@ impl Transaction {
                 Err(_) => return Err(Error::new(Code::BadRequest, format!("transaction is none: {error}"))),
             },
         };
-        let place = |place| KeyPlace::sharing(message, place);
+        let place = |place| QualifiedKey::from_wire(message, place);
         let test = |test| match test {
-            Test::Is(expect) => KeyTest::Is(expect),
-            Test::Holds(value) => KeyTest::Holds(message.slice_ref(value)),
+            ConditionCheck::Is(expect) => KeyCondition::Is(expect),
+            ConditionCheck::Holds(value) => KeyCondition::Holds(message.slice_ref(value)),
         };
         let action = |action| match action {
-            Action::Get(of) => KeyAction::Get(place(of)),
-            Action::Put(of, value, stay) => KeyAction::Put(place(of), message.slice_ref(value), stay),
-            Action::Delete(of) => KeyAction::Delete(place(of)),
+            TransactionAction::Get(of) => KeyAction::Get(place(of)),
+            TransactionAction::Put(of, value, stay) => {
+                KeyAction::Put(place(of), message.slice_ref(value), stay)
+            }
+            TransactionAction::Delete(of) => KeyAction::Delete(place(of)),
         };
         let transaction = Self {
             leases: request.leases,
             conditions: request.conditions.iter().map(|it| (place(it.place), test(it.test))).collect(),
             then: request.then.into_iter().map(action).collect(),
             otherwise: request.otherwise.into_iter().map(action).collect(),
-            reliance: extension.map(|extension| TransactionReliance::sharing(message, extension).into()),
+            reliance: extension
+                .map(|extension| TransactionDependencies::from_wire(message, extension).into()),
             is_bulk: false,
         };
         Ok((transaction, request.deadline_ms, request.request_id))
     }
 
     /// The keys and prefixes that the transaction touches.
-    pub fn places(&self) -> impl Iterator<Item = &KeyPlace> {
+    pub fn qualified_keys(&self) -> impl Iterator<Item = &QualifiedKey> {
         let conditions = self.conditions.iter().map(|(place, _)| place);
-        let actions = self.then.iter().chain(&self.otherwise).map(KeyAction::place);
+        let actions = self.then.iter().chain(&self.otherwise).map(KeyAction::qualified_key);
         let prefixes = self.reliance.iter().flat_map(|reliance| {
             let ranges = reliance.ranges.iter().map(|range| &range.prefix);
             ranges.chain(reliance.claims.iter().map(|claim| &claim.prefix)).chain(&reliance.sequences)
@@ -193,37 +197,44 @@ impl Transaction {
     }
 
     /// The permissions that it needs when it is sent to `space`.
-    pub(super) fn needs<'a>(&'a self, space: &'a str) -> impl Iterator<Item = Need<'a>> {
-        let key =
-            move |place: &'a KeyPlace| KeyAccess::key(place.space.as_deref().unwrap_or(space), &place.key);
+    pub(super) fn required_permissions<'a>(
+        &'a self,
+        space: &'a str,
+    ) -> impl Iterator<Item = RequiredPermission<'a>> {
+        let key = move |place: &'a QualifiedKey| {
+            KeyAccess::key(place.space.as_deref().unwrap_or(space), &place.key)
+        };
         let prefix = move |place| KeyAccess { is_prefix: true, ..key(place) };
         let conditions = self.conditions.iter().map(move |(place, _)| key(place).read());
         let actions = self.then.iter().chain(&self.otherwise).map(move |action| match action {
             KeyAction::Get(place) => key(place).read(),
             KeyAction::Put(place, _, stay) => key(place).write("put", *stay),
-            KeyAction::Delete(place) => key(place).write("delete", Stay::Forever),
+            KeyAction::Delete(place) => key(place).write("delete", KeyExpiry::Forever),
         });
         let prefixes = self.reliance.iter().flat_map(move |reliance| {
             let ranges = reliance.ranges.iter().map(move |range| prefix(&range.prefix).read());
-            let claims =
-                reliance.claims.iter().map(move |it| prefix(&it.prefix).write("put next", Stay::Forever));
+            let claims = reliance
+                .claims
+                .iter()
+                .map(move |it| prefix(&it.prefix).write("put next", KeyExpiry::Forever));
             // Only a writer learns the position of a sequence, though reading it changes nothing.
-            let position = move |place| Need::Keys(KeyAccess { right: Right::Write, ..prefix(place) });
+            let position =
+                move |place| RequiredPermission::Keys(KeyAccess { right: Right::Write, ..prefix(place) });
             ranges.chain(claims).chain(reliance.sequences.iter().map(position))
         });
         conditions.chain(actions).chain(prefixes)
     }
 }
 
-impl KeyPlace {
-    fn sharing(message: &Bytes, place: Place<'_>) -> Self {
+impl QualifiedKey {
+    fn from_wire(message: &Bytes, place: QualifiedKeyRef<'_>) -> Self {
         Self { space: place.space.map(str::to_owned), key: message.slice_ref(place.key) }
     }
 }
 
-impl TransactionReliance {
-    fn sharing(message: &Bytes, extension: TransactionExtension<'_>) -> Self {
-        let place = |place| KeyPlace::sharing(message, place);
+impl TransactionDependencies {
+    fn from_wire(message: &Bytes, extension: TransactionExtension<'_>) -> Self {
+        let place = |place| QualifiedKey::from_wire(message, place);
         let ranges = extension.ranges.into_iter().map(|range| ScannedRange {
             prefix: place(range.prefix),
             start: message.slice_ref(range.start),

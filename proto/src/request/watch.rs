@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// Which keys a watch is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Watched {
+pub enum WatchTarget {
     /// This key.
     Key(Bytes),
     /// All keys with this prefix.
@@ -20,7 +20,7 @@ pub enum Watched {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchRequest {
     /// The keys.
-    pub watched: Watched,
+    pub watched: WatchTarget,
     /// Whether the caller wants values. A change may have one all the same, if another watcher wants it.
     pub values: bool,
     /// The token of an earlier watch of the same keys; `None` for the changes from now on.
@@ -32,10 +32,10 @@ pub struct WatchRequest {
 
 /// The result of a long poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct WatchPollResult {
     /// The changes of each shard in order; none if the wait has ended first.
     pub changes: Vec<Arc<KeyChange>>,
-    /// See [`Told::Compacted`].
+    /// See [`WatchNotification::Compacted`].
     pub compacted: bool,
     /// Where the next poll continues.
     pub token: String,
@@ -60,7 +60,7 @@ pub struct KeyChange {
 
 /// A notification from a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum WatchNotification {
     /// Changes, at least one: those of each shard in order, without a gap.
     Changes(Vec<Arc<KeyChange>>),
     /// Nothing has changed up to the new token.
@@ -78,7 +78,7 @@ pub trait Watch: Send {
     ///
     /// # Errors
     /// The reason why the watch cannot continue.
-    fn next(&mut self) -> Pin<Box<dyn Future<Output = Result<Told, Error>> + Send + '_>>;
+    fn next(&mut self) -> Pin<Box<dyn Future<Output = Result<WatchNotification, Error>> + Send + '_>>;
 
     /// The current position, from which a watch of the same keys can resume on any node.
     fn token(&self) -> String;

@@ -20,11 +20,11 @@ const VALUE_BYTES_MAX: usize = 256;
 
 /// A validated `tracestate` list. Clones share the text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State(Option<Arc<str>>);
+pub struct TraceState(Option<Arc<str>>);
 
-impl State {
+impl TraceState {
     /// Joins the headers in order. The result is empty if any member is invalid.
-    pub fn read<'h>(headers: impl Iterator<Item = &'h [u8]>) -> Self {
+    pub fn from_headers<'h>(headers: impl Iterator<Item = &'h [u8]>) -> Self {
         let mut members: Vec<&[u8]> = Vec::new();
         for member in headers.flat_map(|header| header.split(|byte| *byte == b',')) {
             let member = member.trim_ascii();
@@ -50,7 +50,7 @@ impl State {
     }
 }
 
-impl fmt::Display for State {
+impl fmt::Display for TraceState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     fn read(headers: &[&str]) -> String {
-        State::read(headers.iter().map(|header| header.as_bytes())).to_string()
+        TraceState::from_headers(headers.iter().map(|header| header.as_bytes())).to_string()
     }
 
     /// Lists are propagated unchanged, also across several headers, without empty members.

@@ -10,8 +10,8 @@ use memory::Bound;
 use messages::{read, samples};
 use proptest::prelude::*;
 use proto::{
-    Answer, BatchReply, BatchRequest, ControllerAnswer, ControllerReply, Epoch, GroupId, Item, Operation,
-    Record, Reply, Revision, ShardId, ShardSet, Version, decode, encode,
+    BatchReply, BatchRequest, ControllerReply, ControllerResult, Epoch, GroupId, Item, Operation,
+    OperationResult, Record, Reply, Revision, ShardId, ShardSet, Version, decode, encode,
 };
 
 /// What reading a message as each kind takes. Maps are the dearest: the first pair makes room for eleven.
@@ -47,8 +47,8 @@ fn lengths_without_bytes_cost_nothing() {
         let set = [&[proto::VERSION][..], length].concat();
         let all = [
             LENGTH_BOUND.hold(&batch, || decode::<BatchRequest<'_>>(&batch).is_err()),
-            LENGTH_BOUND.hold(&text, || decode::<Answer<'_>>(&text).is_err()),
-            LENGTH_BOUND.hold(&groups, || decode::<ControllerAnswer>(&groups).is_err()),
+            LENGTH_BOUND.hold(&text, || decode::<OperationResult<'_>>(&text).is_err()),
+            LENGTH_BOUND.hold(&groups, || decode::<ControllerResult>(&groups).is_err()),
             LENGTH_BOUND.hold(&set, || decode::<ShardSet>(&set).is_err()),
         ];
         assert_eq!(all, [true; 4], "of {claimed} items none is there");
@@ -70,7 +70,7 @@ fn the_densest_lists_are_read() {
     assert_eq!(decode(&encode(&reply)), Ok(reply));
     let record = Record { key: b"", value: b"", version: Version(0), revision: Revision(0) };
     let shards: ShardSet = (0..64_000).step_by(64).map(ShardId).collect();
-    let share: Answer<'_> = Ok(Reply::Share { shards, records: vec![record; COUNT], more: false });
+    let share: OperationResult<'_> = Ok(Reply::Share { shards, records: vec![record; COUNT], more: false });
     assert_eq!(decode(&encode(&share)), Ok(share));
     let added = ControllerReply::GroupsAdded { epoch: Epoch(0), groups: vec![GroupId(0); COUNT] };
     assert_eq!(decode(&encode(&added)), Ok(added));

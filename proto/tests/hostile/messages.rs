@@ -2,12 +2,14 @@
 
 use bincode::Encode;
 use proto::{
-    Action, Answer, BatchReply, BatchRequest, Birth, ClientId, ClusterMap, Code, Command, Condition,
-    Consistency, ControllerAnswer, ControllerChange, ControllerCommand, ControllerReply, CopyToken, Effect,
-    Epoch, Error, Expect, Found, GroupId, Guard, Incarnation, Item, KnownSpaces, LeaseId, LifecycleAnswer,
-    MembersReport, MoveCommand, MoveStep, NewGroups, NodeId, NodeSpec, Operation, Part, PieceEnd, Place,
-    Record, Reply, Revision, Sequence, ShardId, Space, SpaceId, Spaces, Stamp, Stay, Step, Tally, Test, Tie,
-    TransactionId, TransactionReply, TransactionRequest, Version, Write, decode, encode,
+    BatchReply, BatchRequest, BootstrapConfig, ClientId, ClusterMap, Code, Command, Condition,
+    ConditionCheck, Consistency, ControllerChange, ControllerCommand, ControllerReply, ControllerResult,
+    Epoch, Error, GroupId, GroupsToAdd, Incarnation, Item, KeyExpiry, KeyMutation, KeyPrecondition,
+    KnownSpaces, LeaseDependency, LeaseId, MembersReport, MoveCommand, MoveStep, NodeId, NodeSpec, Operation,
+    OperationResult, PieceContinuation, QualifiedKeyRef, Record, Reply, Revision, Sequence, SequenceAdvance,
+    SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, ShardTransactionPart, Space, SpaceId, Spaces,
+    TransactionAction, TransactionId, TransactionReadValue, TransactionReply, TransactionRequest,
+    TransactionStep, Version, Write, WritePrecondition, decode, encode,
 };
 use std::collections::BTreeMap;
 
@@ -23,9 +25,9 @@ pub fn read(bytes: &[u8]) {
             }
         )* };
     }
-    as_each!(BatchRequest<'_>, BatchReply<'_>, Command<'_>, Answer<'_>, LifecycleAnswer);
-    as_each!(ControllerCommand, ControllerAnswer, ClusterMap, Spaces);
-    as_each!(TransactionRequest<'_>, TransactionReply<'_>, Step<'_>);
+    as_each!(BatchRequest<'_>, BatchReply<'_>, Command<'_>, OperationResult<'_>, ShardLifecycleResult);
+    as_each!(ControllerCommand, ControllerResult, ClusterMap, Spaces);
+    as_each!(TransactionRequest<'_>, TransactionReply<'_>, TransactionStep<'_>);
     as_each!((TransactionRequest<'_>, proto::TransactionExtension<'_>), proto::ExtendedReply);
 }
 
@@ -34,7 +36,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     fn put(into: &mut Vec<Vec<u8>>, message: &impl Encode) {
         into.push(encode(message));
     }
-    let stamp = Stamp { client: ClientId(7 << 64), sequence: Sequence(300), lowest_open: Sequence(1) };
+    let stamp = SessionStamp { client: ClientId(7 << 64), sequence: Sequence(300), lowest_open: Sequence(1) };
     let spec = || NodeSpec {
         peer: "n1:7201".into(),
         http: "n1:7101".into(),
@@ -45,7 +47,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     let record = Record { key: b"key", value: b"value", version: Version(1), revision: Revision(2) };
     let operations = [
         Operation::Get { key: b"key" },
-        Operation::Put { key: b"key", value: b"value", expect: Expect::Version(Version(3)) },
+        Operation::Put { key: b"key", value: b"value", expect: WritePrecondition::Version(Version(3)) },
         Operation::Scan { prefix: b"k", after: Some(b"ka"), start: b"", limit: 10, bytes_max: 1_000 },
         Operation::Last { prefix: b"{k}", before: Some(b"{k}a"), limit: 10, bytes_max: 1_000 },
     ];
@@ -54,7 +56,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     let consistency = Consistency::Stale { lag_ms_max: Some(9) };
     put(&mut all, &BatchRequest { deadline_ms: 1_000, consistency, request_id: 5, items: items.collect() });
     let shards = || [ShardId(1), ShardId(9)].into_iter().collect();
-    let answers: Vec<Answer<'_>> = vec![
+    let answers: Vec<OperationResult<'_>> = vec![
         Ok(Reply::Page { records: vec![record.clone(), record.clone()], more: true }),
         Ok(Reply::Share { shards: shards(), records: vec![record], more: false }),
         Err(Error::unknown(Code::NotLeader { group: GroupId(1), leader: Some(NodeId(2)) }, "elsewhere")),
@@ -62,8 +64,8 @@ pub fn samples() -> Vec<Vec<u8>> {
     answers.iter().for_each(|answer| put(&mut all, answer));
     put(&mut all, &BatchReply { answers, lag_ms: 4 });
     let write = Write { shard: ShardId(1), stamp: Some(stamp), operation: operations[1].clone() };
-    let copy = CopyToken(1);
-    let piece = MoveStep::ImportPiece { copy, number: 2, end: PieceEnd::More, bytes: b"piece" };
+    let copy = ShardCopyId(1);
+    let piece = MoveStep::ImportPiece { copy, number: 2, end: PieceContinuation::More, bytes: b"piece" };
     let moved = MoveCommand { shard: ShardId(7), epoch: Epoch(5), step: piece };
     let commands = [
         Command::Write(write.clone()),
@@ -85,9 +87,9 @@ pub fn samples() -> Vec<Vec<u8>> {
     };
     let space = Space { name: "billing".into(), ..Space::default() };
     put(&mut all, &Spaces { last: SpaceId(300), live: [(SpaceId(3), space.clone())].into() });
-    let groups = NewGroups::Ids([GroupId(4), GroupId(5)].into());
+    let groups = GroupsToAdd::Ids([GroupId(4), GroupId(5)].into());
     let changes = [
-        ControllerChange::Birth(Birth { shards: 16, groups: 2, replicas: 3, nodes }),
+        ControllerChange::Birth(BootstrapConfig { shards: 16, groups: 2, replicas: 3, nodes }),
         ControllerChange::NodeJoin { node: NodeId(4), spec: spec() },
         ControllerChange::GroupAdd { groups, weight: 1 },
         ControllerChange::MoveAborted { shard: ShardId(1), id: Epoch(2), why: "the source is gone".into() },
@@ -97,29 +99,40 @@ pub fn samples() -> Vec<Vec<u8>> {
     for change in changes {
         put(&mut all, &ControllerCommand { expect: Some(Epoch(1)), change });
     }
-    let place = Place { space: Some("billing"), key: b"key" };
+    let place = QualifiedKeyRef { space: Some("billing"), key: b"key" };
     let request = TransactionRequest {
         deadline_ms: 1_000,
         request_id: 5,
         leases: vec![LeaseId(9)],
-        conditions: vec![Condition { place, test: Test::Holds(b"value") }],
-        then: vec![Action::Put(place, b"value", Stay::For(300)), Action::Get(place)],
-        otherwise: vec![Action::Delete(place)],
+        conditions: vec![Condition { place, test: ConditionCheck::Holds(b"value") }],
+        then: vec![
+            TransactionAction::Put(place, b"value", KeyExpiry::For(300)),
+            TransactionAction::Get(place),
+        ],
+        otherwise: vec![TransactionAction::Delete(place)],
     };
     put(&mut all, &request);
-    let found = Found { value: b"value", version: Version(1), revision: Revision(2) };
+    let found = TransactionReadValue { value: b"value", version: Version(1), revision: Revision(2) };
     put(&mut all, &TransactionReply { held: true, results: vec![None, Some(found)] });
     let (space, lease) = (SpaceId(3), LeaseId(9));
-    let part = Part {
-        guards: vec![Guard { space, key: b"key", expect: Expect::Present }],
-        effects: vec![Effect { space, key: b"key", value: Some(b"value"), stay: Stay::WithLease(lease) }],
-        ties: vec![Tie { lease, home: Some(ShardId(2)) }],
-        tallies: vec![Tally { space, prefix: b"jobs/", last: 1, next: 2 }],
+    let part = ShardTransactionPart {
+        guards: vec![KeyPrecondition { space, key: b"key", expect: WritePrecondition::Present }],
+        effects: vec![KeyMutation {
+            space,
+            key: b"key",
+            value: Some(b"value"),
+            stay: KeyExpiry::WithLease(lease),
+        }],
+        ties: vec![LeaseDependency { lease, home: Some(ShardId(2)) }],
+        tallies: vec![SequenceAdvance { space, prefix: b"jobs/", last: 1, next: 2 }],
     };
     let others = vec![(ShardId(3), part.clone())];
-    put(&mut all, &Step::CommitTogether { part: part.clone(), others });
-    put(&mut all, &Step::Commit { transaction: TransactionId(1 << 100), part, others: vec![ShardId(3)] });
-    let added: ControllerAnswer =
+    put(&mut all, &TransactionStep::CommitTogether { part: part.clone(), others });
+    put(
+        &mut all,
+        &TransactionStep::Commit { transaction: TransactionId(1 << 100), part, others: vec![ShardId(3)] },
+    );
+    let added: ControllerResult =
         Ok(ControllerReply::GroupsAdded { epoch: Epoch(3), groups: vec![GroupId(4), GroupId(5)] });
     put(&mut all, &added);
     all

@@ -2,7 +2,7 @@
 //! them to the cluster and reports back whether the name is held.
 
 use crate::names::Speaker;
-use client::{Error, Expect};
+use client::{Error, WritePrecondition};
 use parking_lot::{Mutex, MutexGuard};
 use service_host::Problem;
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) enum NameStatus {
     Unconfirmed,
     /// The name is the connection's for as long as this condition on the name's key holds.
-    Held(Expect),
+    Held(WritePrecondition),
     /// Another person has the name. This is final.
     Taken,
 }
@@ -68,7 +68,7 @@ impl PresenceState {
     }
 
     /// The condition on the name's key under which this connection may write to a room.
-    pub(crate) async fn fence(&self) -> Result<Expect, Problem> {
+    pub(crate) async fn fence(&self) -> Result<WritePrecondition, Problem> {
         let mut status = self.status.subscribe();
         let confirmed =
             timeout(CONFIRM_TIMEOUT, status.wait_for(|status| *status != NameStatus::Unconfirmed)).await;

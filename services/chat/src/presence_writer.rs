@@ -7,7 +7,7 @@
 use crate::attendance::{NameStatus, PresenceState};
 use crate::names::Speaker;
 use crate::presence::{Presence, named, placed};
-use client::{Client, Code, Error, Expect, Lease, LeaseId, Value};
+use client::{Client, Code, Error, Lease, LeaseId, Value, WritePrecondition};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -32,7 +32,7 @@ struct PersonWriter {
     speaker: Speaker,
     connections: Vec<Arc<PresenceState>>,
     /// The keys written on this lease, each with the condition that it is unchanged.
-    written: BTreeMap<String, Expect>,
+    written: BTreeMap<String, WritePrecondition>,
 }
 
 /// Runs until an error that a new lease cannot cure.

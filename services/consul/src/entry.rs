@@ -4,7 +4,7 @@ use crate::answer::Refusal;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use client::{Client, Error, Expect, Range, Record, Revision, Transacted, Transaction, Version};
+use client::{Client, Error, Range, Record, Revision, Transacted, Transaction, Version, WritePrecondition};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -61,8 +61,8 @@ impl Entry {
     }
 
     /// The condition that the key has not been written since it was read.
-    pub(crate) fn unchanged(found: Option<&Self>) -> Expect {
-        found.map_or(Expect::Absent, |entry| Expect::Exactly {
+    pub(crate) fn unchanged(found: Option<&Self>) -> WritePrecondition {
+        found.map_or(WritePrecondition::Absent, |entry| WritePrecondition::Exactly {
             version: entry.version,
             revision: entry.revision,
         })

@@ -6,7 +6,7 @@ use crate::locks::{delay_key, held_key, is_delay_over};
 use crate::session_record::{ReleasePolicy, find, session_key};
 use axum::http::StatusCode;
 use bytes::Bytes;
-use client::{Client, Expect, Transaction, Value};
+use client::{Client, Transaction, Value, WritePrecondition};
 use std::collections::BTreeMap;
 
 /// Every new key changes this one. The store has no conditions on ranges, so a transaction that lists a tree depends on it instead.
@@ -22,7 +22,7 @@ pub(crate) struct TxnDraft<'a> {
     /// The terms of the live sessions that were read.
     sessions: BTreeMap<String, ReleasePolicy>,
     /// Conditions on what was read beside `slots`, by the store's keys.
-    conditions: BTreeMap<String, Expect>,
+    conditions: BTreeMap<String, WritePrecondition>,
 }
 
 struct DraftEntry {
@@ -90,7 +90,7 @@ impl<'a> TxnDraft<'a> {
         if !self.sessions.contains_key(id) {
             let Some((session, _)) = find(self.keys, id).await? else { return Ok(false) };
             self.sessions.insert(id.to_owned(), session.terms);
-            self.conditions.insert(session_key(id), Expect::Present);
+            self.conditions.insert(session_key(id), WritePrecondition::Present);
         }
         Ok(true)
     }

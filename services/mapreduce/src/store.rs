@@ -11,7 +11,7 @@
 
 use crate::SPACE;
 use crate::record::{Plan, Record, Runs};
-use client::{Client, ClusterTime, Code, Error, Expect, Operation, Range, Value};
+use client::{Client, ClusterTime, Code, Error, Operation, Range, Value, WritePrecondition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, found_space};
@@ -123,7 +123,7 @@ impl Store {
     /// Stores a job, unless its id exists.
     pub(crate) async fn add(&self, id: &str, record: &Record) -> Result<(), Error> {
         loop {
-            match self.space.put_if(job_key(id), to_json(record), Expect::Absent).await {
+            match self.space.put_if(job_key(id), to_json(record), WritePrecondition::Absent).await {
                 Ok(_) | Err(Error::VersionMismatch { .. }) => return Ok(()),
                 Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
                 Err(error) => return Err(error),
@@ -184,7 +184,7 @@ impl Store {
         let mut all: Vec<(String, String)> = tasks.iter().enumerate().map(task).collect();
         all.push((format!("{prefix}borders"), to_json(borders)));
         for some in all.chunks(KEYS_AT_ONCE) {
-            let puts = some.iter().map(|(key, value)| Operation::put(key, value, Expect::Any));
+            let puts = some.iter().map(|(key, value)| Operation::put(key, value, WritePrecondition::Any));
             for written in self.space.batch(puts).await {
                 written?;
             }
@@ -239,7 +239,8 @@ impl Store {
     ) -> Result<Committed<T>, Error> {
         let key = format!("{}{number:05}", kept.prefix(id));
         loop {
-            let transaction = turn().space(SPACE).when(&key, Expect::Absent).put(&key, to_json(made));
+            let transaction =
+                turn().space(SPACE).when(&key, WritePrecondition::Absent).put(&key, to_json(made));
             let found = match transaction.otherwise().get(&key).commit().await {
                 Ok(committed) if committed.held => return Ok(Committed::Own),
                 Ok(found) => found.results.into_iter().next().flatten(),

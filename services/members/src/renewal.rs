@@ -6,7 +6,7 @@
 use crate::backlog::Arrival;
 use crate::beats::Renewal;
 use crate::{Ear, HEARD, Noted};
-use client::{Client, Error, Expect};
+use client::{Client, Error, WritePrecondition};
 use futures_util::{StreamExt, stream};
 use service_host::{Failure, Host};
 use std::time::Duration;
@@ -103,7 +103,8 @@ async fn note_one(ear: &Ear, host: &Host, renewal: &Renewal) -> Result<Option<Ke
 /// False if the key does not exist.
 async fn extend(client: &Client, KeyWrite { id, value, ttl, .. }: &KeyWrite) -> Result<bool, Error> {
     let key = format!("{HEARD}{id}");
-    let extension = client.transaction().when(&key, Expect::Present).put_for(&key, value, *ttl + WRITE_GRACE);
+    let extension =
+        client.transaction().when(&key, WritePrecondition::Present).put_for(&key, value, *ttl + WRITE_GRACE);
     Ok(extension.commit().await?.held)
 }
 
@@ -119,8 +120,11 @@ async fn create(ear: &Ear, host: &Host, write: &KeyWrite) -> Result<(), Error> {
         if time_left().is_none() {
             break;
         }
-        let creation =
-            client.transaction().when(&key, Expect::Absent).put_leased(&key, &write.value, lease.id());
+        let creation = client.transaction().when(&key, WritePrecondition::Absent).put_leased(
+            &key,
+            &write.value,
+            lease.id(),
+        );
         if creation.commit().await?.held || extend(&client, write).await? {
             break;
         }

@@ -9,7 +9,7 @@
 //! [token](OnDuty::token). Deleting the key stops the task at the owner's next renewal.
 
 use crate::fresh;
-use client::{Client, Error, Expect, Revision, Version};
+use client::{Client, Error, Revision, Version, WritePrecondition};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
@@ -92,7 +92,7 @@ impl Duty {
 
     async fn try_to_begin(&self, seen: &mut Option<Seen>) -> Result<Option<OnDuty>, Error> {
         let expect = match self.look().await? {
-            None => Expect::Absent,
+            None => WritePrecondition::Absent,
             // This process's own claim, left by a stop or a lost reply; the task is not running.
             Some((mark, true)) => mark.expected(),
             Some((mark, false)) => match seen {
@@ -178,7 +178,7 @@ impl Duty {
     }
 
     /// Writes this process's name if `expect` holds. Also returns when the write began.
-    async fn change(&self, expect: Expect) -> Result<(Mark, Instant), Error> {
+    async fn change(&self, expect: WritePrecondition) -> Result<(Mark, Instant), Error> {
         let since = Instant::now();
         let written = self.client.put_if(&self.key, &self.worker, expect).await?;
         Ok((Mark { version: written.version, revision: written.revision }, since))
@@ -187,8 +187,8 @@ impl Duty {
 
 impl Mark {
     /// The condition that the key has been neither changed nor recreated.
-    fn expected(self) -> Expect {
-        Expect::Exactly { version: self.version, revision: self.revision }
+    fn expected(self) -> WritePrecondition {
+        WritePrecondition::Exactly { version: self.version, revision: self.revision }
     }
 }
 

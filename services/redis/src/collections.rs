@@ -9,7 +9,7 @@ use crate::table::{find, takes};
 use crate::unit::Asked;
 use crate::waiting::{Key, Waiting};
 use bytes::Bytes;
-use client::Expect;
+use client::WritePrecondition;
 use service_host::{Host, Problem, Task};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -92,7 +92,7 @@ impl Collections {
     /// # Panics
     /// As [`call`](Self::call).
     pub async fn together(&self, commands: Vec<Vec<Bytes>>, unless: Option<&[u8]>) -> Option<Vec<Reply>> {
-        let watched = unless.map(|key| ((0, place(key)), Expect::Absent));
+        let watched = unless.map(|key| ((0, place(key)), WritePrecondition::Absent));
         self.engine
             .write(commands.into_iter().map(Self::asked).collect(), watched.into_iter().collect())
             .await
@@ -107,10 +107,10 @@ impl Collections {
         &self,
         commands: Vec<Vec<Bytes>>,
         unless: Option<&[u8]>,
-        (fence, unchanged): (&[u8], Expect),
+        (fence, unchanged): (&[u8], WritePrecondition),
     ) -> Option<Vec<Reply>> {
         let mut watched = vec![((0, fence.to_vec()), unchanged)];
-        watched.extend(unless.map(|key| ((0, place(key)), Expect::Absent)));
+        watched.extend(unless.map(|key| ((0, place(key)), WritePrecondition::Absent)));
         self.engine.write(commands.into_iter().map(Self::asked).collect(), watched).await
     }
 

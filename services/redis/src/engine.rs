@@ -22,7 +22,7 @@ use crate::store::{Store, failed};
 use crate::unit::{Asked, Commands, Told, Unit, carry_out};
 use crate::view::{View, Viewed};
 use bytes::Bytes;
-use client::{ClusterTime, Error, Expect, Principal, Value};
+use client::{ClusterTime, Error, Principal, Value, WritePrecondition};
 use service_host::{Failure, Host, Task, with_state};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl Engine {
     }
 
     /// Executes commands atomically and returns their replies.
-    pub(crate) async fn write(&self, asked: Vec<Asked>, watched: Vec<(At, Expect)>) -> Told {
+    pub(crate) async fn write(&self, asked: Vec<Asked>, watched: Vec<(At, WritePrecondition)>) -> Told {
         self.write_unless(None, asked, watched).await
     }
 
@@ -104,7 +104,7 @@ impl Engine {
         &self,
         has_departed: Option<Arc<AtomicBool>>,
         asked: Vec<Asked>,
-        watched: Vec<(At, Expect)>,
+        watched: Vec<(At, WritePrecondition)>,
     ) -> Told {
         let count = asked.len();
         let (tell, told) = oneshot::channel();

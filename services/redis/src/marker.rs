@@ -1,13 +1,13 @@
 //! Garbage collection markers: they schedule the removal of a collection's leftover items.
 
 use bytes::Bytes;
-use client::{Expect, Record, Version};
+use client::{Record, Version, WritePrecondition};
 
 /// The prefix of markers' keys; it sorts after all heads.
 pub(crate) const MARKERS: &str = "x";
 
 /// The condition that the sweep has not claimed a marker, which it does by rewriting it.
-pub(crate) const UNCLAIMED: Expect = Expect::Version(Version(1));
+pub(crate) const UNCLAIMED: WritePrecondition = WritePrecondition::Version(Version(1));
 
 /// The key and value of a marker that schedules a collection's removal at `due_ms` of cluster time.
 pub(crate) fn marker(place: &[u8], id: u64, due_ms: u64) -> (Vec<u8>, Bytes) {

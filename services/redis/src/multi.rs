@@ -4,7 +4,7 @@ use crate::known::At;
 use crate::reply::Reply;
 use crate::request::is;
 use bytes::Bytes;
-use client::Expect;
+use client::WritePrecondition;
 use std::collections::{BTreeMap, HashSet};
 
 /// The most commands between `MULTI` and `EXEC`, and their most bytes. Each argument counts [`ARGUMENT_BYTES`] more.
@@ -29,7 +29,7 @@ pub(crate) struct CommandQueue {
 /// The keys since `WATCH`, each as it was when it was first watched.
 #[derive(Debug, Default)]
 pub(crate) struct WatchedKeys {
-    keys: BTreeMap<At, Expect>,
+    keys: BTreeMap<At, WritePrecondition>,
     /// A `WATCH` has failed. A client that pipelines has not seen that, so `EXEC` must not run without the guard.
     is_incomplete: bool,
 }
@@ -83,7 +83,7 @@ impl CommandQueue {
 
 impl WatchedKeys {
     /// Adds a key, or returns the error for a key beyond the limit.
-    pub(crate) fn add(&mut self, at: At, expect: Expect) -> Result<(), Reply> {
+    pub(crate) fn add(&mut self, at: At, expect: WritePrecondition) -> Result<(), Reply> {
         if self.keys.len() >= WATCHED_KEYS_MAX && !self.keys.contains_key(&at) {
             self.fail();
             return Err(Reply::Error(
@@ -100,7 +100,7 @@ impl WatchedKeys {
     }
 
     /// `None` where a `WATCH` has failed.
-    pub(crate) fn into_conditions(self) -> Option<Vec<(At, Expect)>> {
+    pub(crate) fn into_conditions(self) -> Option<Vec<(At, WritePrecondition)>> {
         (!self.is_incomplete).then(|| self.keys.into_iter().collect())
     }
 }
@@ -136,14 +136,14 @@ mod tests {
         let full = || {
             let mut watched = WatchedKeys::default();
             (0..WATCHED_KEYS_MAX)
-                .for_each(|n| watched.add((0, n.to_string().into()), Expect::Absent).unwrap());
+                .for_each(|n| watched.add((0, n.to_string().into()), WritePrecondition::Absent).unwrap());
             watched
         };
         let mut watched = full();
-        watched.add((0, "0".into()), Expect::Version(client::Version(1))).unwrap();
+        watched.add((0, "0".into()), WritePrecondition::Version(client::Version(1))).unwrap();
         assert_eq!(watched.into_conditions(), full().into_conditions());
         let mut watched = full();
-        assert!(watched.add((1, "0".into()), Expect::Absent).is_err());
+        assert!(watched.add((1, "0".into()), WritePrecondition::Absent).is_err());
         assert_eq!(watched.into_conditions(), None);
     }
 }

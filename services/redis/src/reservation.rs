@@ -6,7 +6,7 @@
 
 use crate::known::{At, Need, Reading};
 use crate::store::Store;
-use client::{Error, Expect, Transaction};
+use client::{Error, Transaction, WritePrecondition};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Reservations {
         let new: BTreeSet<At> =
             heads.into_iter().filter(|head| !self.heads.contains(head)).take(room).collect();
         let reserve = |transaction: Transaction, key: &[u8]| {
-            transaction.when(key, Expect::Absent).put_for(key, self.holder, TTL)
+            transaction.when(key, WritePrecondition::Absent).put_for(key, self.holder, TTL)
         };
         if self.commit(&new, reserve).await {
             self.heads.extend(new);

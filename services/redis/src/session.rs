@@ -22,7 +22,7 @@ use crate::table::{Effect, Entry, find, takes};
 use crate::unit::Asked;
 use crate::{channels, dispatch, pipeline, strings, walk};
 use bytes::Bytes;
-use client::{Error, Expect, Principal, Value};
+use client::{Error, Principal, Value, WritePrecondition};
 use futures_util::future::join_all;
 use service_host::Pass;
 use std::collections::VecDeque;
@@ -62,7 +62,7 @@ pub(crate) struct Session {
 /// Commands of a transaction that apply atomically if the watched keys are unchanged, each with its index in the
 /// transaction.
 struct Row {
-    watched: Vec<(At, Expect)>,
+    watched: Vec<(At, WritePrecondition)>,
     asked: Vec<(usize, Asked)>,
     /// `None` if the transaction takes several steps: a disconnect must not leave it partly executed.
     has_departed: Option<Arc<AtomicBool>>,

@@ -18,7 +18,7 @@ use crate::marker::{MARKERS, marked};
 use crate::place::key_at;
 use crate::store::Store;
 use bytes::Bytes;
-use client::{Client, ClusterTime, Code, Error, Expect, PAGE_RECORDS, Range, Record, Value};
+use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Record, Value, WritePrecondition};
 use service_host::{Failure, Host, Task};
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,8 +103,8 @@ async fn follow_markers(keys: &Client) -> Result<bool, Error> {
     Ok(true)
 }
 
-fn unchanged(record: &Record) -> Expect {
-    Expect::Exactly { version: record.version, revision: record.revision }
+fn unchanged(record: &Record) -> WritePrecondition {
+    WritePrecondition::Exactly { version: record.version, revision: record.revision }
 }
 
 /// Removes a collection's items, or only the popped ones if it is still live at its key.

@@ -7,7 +7,7 @@ use crate::stop::Stop;
 use crate::table::{Effect, Entry};
 use crate::view::View;
 use bytes::Bytes;
-use client::{Expect, Principal};
+use client::{Principal, WritePrecondition};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(crate) struct Asked {
 pub(crate) struct Commands {
     pub(crate) asked: Vec<Asked>,
     /// Heads that must be unchanged; otherwise nothing is executed.
-    pub(crate) watched: Vec<(At, Expect)>,
+    pub(crate) watched: Vec<(At, WritePrecondition)>,
     pub(crate) script_time_left: Duration,
 }
 

@@ -17,7 +17,7 @@ use crate::place::place;
 use crate::script_context::ScriptContext;
 use crate::stop::{Done, Stop, WRONG_KIND, refused};
 use bytes::Bytes;
-use client::{ClusterTime, Expect, Value};
+use client::{ClusterTime, Value, WritePrecondition};
 use rows::EmptyRanges;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -255,7 +255,7 @@ impl<'a> View<'a> {
     }
 
     /// Whether a watched head is unchanged. If it has not been read yet, this requests it.
-    pub(crate) fn is_still(&mut self, at: &At, expect: Expect) -> bool {
+    pub(crate) fn is_still(&mut self, at: &At, expect: WritePrecondition) -> bool {
         self.heads.insert(at.clone());
         match self.known.get(at) {
             Some(found) => !self.changes.contains_key(at) && Value::unchanged(found) == expect,

@@ -8,7 +8,7 @@ use crate::check::{Check, CriticalSince, Finding, Status, Stored};
 use crate::check_id::CheckId;
 use crate::instance::Entry;
 use crate::registry::Registry;
-use client::{Code, Error, Expect, LeaseId, Revision, Transaction, Value};
+use client::{Code, Error, LeaseId, Revision, Transaction, Value, WritePrecondition};
 use serde_json::Map;
 
 /// One check with its instance and its last report, from linearizable reads.
@@ -21,7 +21,7 @@ pub struct CheckState {
     /// Whether the last report of a TTL check is valid.
     is_reported: bool,
     /// Conditions that the keys which were read are unchanged.
-    conditions: Vec<(String, Expect)>,
+    conditions: Vec<(String, WritePrecondition)>,
 }
 
 impl CheckState {
@@ -79,7 +79,7 @@ impl Registry {
     async fn read_guarded(
         &self,
         key: String,
-        conditions: &mut Vec<(String, Expect)>,
+        conditions: &mut Vec<(String, WritePrecondition)>,
     ) -> Result<Option<Value>, Error> {
         let found = match self.client.get(&key).await {
             // A transaction cannot name a key of a space that does not exist.

@@ -8,7 +8,7 @@ use crate::instance::Entry;
 use crate::registry::{RETRY_PAUSE, Registry, is_committed};
 #[cfg(doc)]
 use client::Client;
-use client::{Code, Error, Expect, LeaseId, Transaction, Value};
+use client::{Code, Error, LeaseId, Transaction, Value, WritePrecondition};
 use serde::Serialize;
 use serde_json::Map;
 use service_host::found_space;
@@ -239,8 +239,12 @@ impl Registry {
     /// As [`Client::delete`].
     pub async fn remove_check(&self, subject: Subject<'_>, name: &str) -> Result<bool, Error> {
         let (key, report) = subject.keys(name)?;
-        let removal =
-            self.owner_guard(subject).await?.when(&key, Expect::Present).delete(&key).delete(&report);
+        let removal = self
+            .owner_guard(subject)
+            .await?
+            .when(&key, WritePrecondition::Present)
+            .delete(&key)
+            .delete(&report);
         or_empty(removal.commit().await.map(|removed| removed.held))
     }
 
@@ -248,7 +252,7 @@ impl Registry {
     pub(crate) async fn remove_checks(&self, subject: Subject<'_>) -> Result<(), Error> {
         for prefix in subject.check_prefixes() {
             for records in self.records(&prefix).await?.chunks(REMOVAL_KEYS_MAX) {
-                let removal = self.client.transaction().when(subject.key(), Expect::Absent);
+                let removal = self.client.transaction().when(subject.key(), WritePrecondition::Absent);
                 let removal = records.iter().fold(removal, |removal, record| removal.delete(&record.key));
                 while let Err(error) = removal.clone().commit().await {
                     let Error::Indeterminate { .. } = error else { return Err(error) };

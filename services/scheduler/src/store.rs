@@ -16,7 +16,7 @@ use crate::preview::Preview;
 use crate::schedule::{Schedule, check_name};
 use crate::timeline::{Timeline, Timetable};
 use crate::times::{self, Times};
-use client::{Client, Code, Error, Expect, Operation, Reply, Transaction, Value};
+use client::{Client, Code, Error, Operation, Reply, Transaction, Value, WritePrecondition};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -374,7 +374,8 @@ impl Schedules {
             *kept += 1;
             if *kept > keep {
                 jobs.extend(run.filter(Ended::had_turn).map(|run| job(name, &run.id)));
-                let unchanged = Expect::Exactly { version: found.version, revision: found.revision };
+                let unchanged =
+                    WritePrecondition::Exactly { version: found.version, revision: found.revision };
                 runs.push(Operation::delete(&found.key, unchanged));
             }
         }

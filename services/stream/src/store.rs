@@ -8,7 +8,7 @@ use crate::result;
 use crate::run::{Aside, Commit, Head};
 use crate::view;
 use crate::window::Window;
-use client::{Client, Error, Expect, Operation, Range, Reply, Transaction, Value, Version};
+use client::{Client, Error, Operation, Range, Reply, Transaction, Value, Version, WritePrecondition};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Map, Value as Json};
 use service_recipes::to_json;
@@ -40,7 +40,7 @@ pub(crate) struct Store<'t> {
     /// The checkpoint key's version, which every commit increases.
     version: Version,
     /// The layer's base batch, and the condition that its key is unchanged.
-    base: (u64, Expect),
+    base: (u64, WritePrecondition),
 }
 
 /// The error for a commit whose conditions failed.
@@ -93,7 +93,11 @@ impl<'t> Store<'t> {
 
     /// Like `guarded`, and also conditional on the checkpoint's version.
     fn begin(&self) -> Transaction {
-        let mine = if self.version == Version(0) { Expect::Absent } else { Expect::Version(self.version) };
+        let mine = if self.version == Version(0) {
+            WritePrecondition::Absent
+        } else {
+            WritePrecondition::Version(self.version)
+        };
         self.guarded().when(self.place.head(), mine)
     }
 

@@ -7,7 +7,7 @@ use crate::names::{Part, Place};
 use crate::order::{State, WORKER_LOST};
 use crate::queue::Free;
 use crate::record::{Begun, End, Holder, Open, Record};
-use client::{Client, Error, Expect, LeaseId, Operation, Reply, Transaction, Value};
+use client::{Client, Error, LeaseId, Operation, Reply, Transaction, Value, WritePrecondition};
 use serde_json::Value as Json;
 use service_recipes::{from_json, to_json};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) struct Claim {
     pub(crate) left: u32,
     pub(crate) record: Record,
     pub(crate) key: String,
-    pub(crate) expect: Expect,
+    pub(crate) expect: WritePrecondition,
     pub(crate) clock: Arc<WorkerClock>,
     /// The value of the claim's key.
     own: String,
@@ -72,8 +72,9 @@ pub(crate) async fn take(
     // The random value distinguishes this claim from a concurrent one by another worker.
     let own = to_json(&Holder { worker: worker.to_owned(), lease: lease.0, draw: rand::random() });
     settled(|| {
-        let free = client.transaction().when(place.open(), *expect).when(place.taken(), Expect::Absent);
-        free.when(place.part(Part::Record), Expect::Present)
+        let free =
+            client.transaction().when(place.open(), *expect).when(place.taken(), WritePrecondition::Absent);
+        free.when(place.part(Part::Record), WritePrecondition::Present)
             .put(place.open(), to_json(&next))
             .put(place.part(Part::Begun), to_json(&begun))
             .put_leased(place.taken(), "", lease)
@@ -111,7 +112,8 @@ pub(crate) async fn bury(
     let state = State::Failed { why: why.clone() };
     let record = Record { end: Some(End { at_ms, state }), why: Some(why), attempt: open.attempt, ..record };
     let transaction = || {
-        let free = client.transaction().when(place.open(), *expect).when(place.taken(), Expect::Absent);
+        let free =
+            client.transaction().when(place.open(), *expect).when(place.taken(), WritePrecondition::Absent);
         finish(free.when(&key, Value::unchanged(found.as_ref())), place, &record)
     };
     settled(transaction).await.map(drop)
@@ -181,7 +183,7 @@ impl Claim {
         }
         // Writing output twice is harmless: the same chunk goes under the same number.
         if !settled(|| held.clone()).await? && piece.is_some() {
-            let known = client.transaction().when(self.place.part(Part::Record), Expect::Present);
+            let known = client.transaction().when(self.place.part(Part::Record), WritePrecondition::Present);
             settled(|| write(known.clone())).await?;
         }
         Ok(())

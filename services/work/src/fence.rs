@@ -1,14 +1,14 @@
 //! Fences: a condition that every write of an operation carries, so that a process that was paused after a read changes nothing once
 //! the key that it read has changed.
 
-use client::{Client, Error, Expect, Transaction, Value, Version};
+use client::{Client, Error, Transaction, Value, Version, WritePrecondition};
 
 /// A condition that a key is unchanged since it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     space: String,
     key: String,
-    expect: Expect,
+    expect: WritePrecondition,
 }
 
 impl Fence {

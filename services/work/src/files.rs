@@ -12,7 +12,7 @@
 use crate::names;
 use crate::order::{Order, Sent};
 use bytes::Bytes;
-use client::{Client, ClusterTime, Error, Expect, Operation, Range, Reply, Value, Written};
+use client::{Client, ClusterTime, Error, Operation, Range, Reply, Value, WritePrecondition, Written};
 use serde::{Deserialize, Serialize};
 use service_recipes::{bad_request, from_json, to_hex, to_json};
 use sha2::{Digest, Sha256};
@@ -110,7 +110,7 @@ pub(crate) async fn send(
                 match client.put_if(&key, to_json(&begun), Value::unchanged(found.as_ref())).await {
                     Ok(_) if life.is_some() => return Ok(sent),
                     Ok(Written { version, revision, .. }) => {
-                        (begun, Expect::Exactly { version, revision }, revision.0)
+                        (begun, WritePrecondition::Exactly { version, revision }, revision.0)
                     }
                     Err(Error::VersionMismatch { .. } | Error::Indeterminate { .. }) => continue,
                     Err(error) => return Err(error),
@@ -119,8 +119,10 @@ pub(crate) async fn send(
         };
         for (at, some) in pieces.chunks(PIECES_AT_ONCE).enumerate() {
             let key = |place| piece_key(&digest, life, at * PIECES_AT_ONCE + place);
-            let puts =
-                some.iter().enumerate().map(|(place, piece)| Operation::put(key(place), piece, Expect::Any));
+            let puts = some
+                .iter()
+                .enumerate()
+                .map(|(place, piece)| Operation::put(key(place), piece, WritePrecondition::Any));
             for written in client.batch(puts).await {
                 written?;
             }
@@ -202,7 +204,7 @@ pub(crate) async fn sweep(client: &Client) -> Result<(), Error> {
         if !head.is_past_grace_period(time) || is_needed(client, digest).await? {
             continue;
         }
-        let unchanged = Expect::Exactly { version: found.version, revision: found.revision };
+        let unchanged = WritePrecondition::Exactly { version: found.version, revision: found.revision };
         match client.delete_if(&key, unchanged).await {
             Ok(_) => {}
             // A job has referenced it meanwhile.
@@ -230,7 +232,7 @@ async fn is_needed(client: &Client, digest: &str) -> Result<bool, Error> {
             is_needed = true;
             continue;
         }
-        let unchanged = Expect::Exactly { version: used.version, revision: used.revision };
+        let unchanged = WritePrecondition::Exactly { version: used.version, revision: used.revision };
         match client.delete_if(&used.key, unchanged).await {
             Ok(_) | Err(Error::NotFound) => {}
             // The job is being resubmitted concurrently.

@@ -12,7 +12,9 @@ use crate::queue::Free;
 use crate::record::{Begun, End, Open, Record};
 use crate::roster::{Roster, WorkerStatus};
 use bytes::Bytes;
-use client::{Client, Code, Error, Expect, Operation, Range, Reply, Transacted, Transaction, Value};
+use client::{
+    Client, Code, Error, Operation, Range, Reply, Transacted, Transaction, Value, WritePrecondition,
+};
 use futures_util::{TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -130,7 +132,7 @@ impl Orders {
         let time = self.root.time().await?;
         // Create the job's key first, so that its files do not look unreferenced.
         for job in orders.iter().map(|order| &*order.job).collect::<BTreeSet<_>>() {
-            let absent = self.transaction().when(names::job(job), Expect::Absent);
+            let absent = self.transaction().when(names::job(job), WritePrecondition::Absent);
             self.commit_idempotent(absent.put(names::job(job), time.wall_ms().to_string())).await?;
         }
         files::need(&self.space, orders).await?;
@@ -160,7 +162,7 @@ impl Orders {
     pub async fn hand_in_while(
         &self,
         order: &Order,
-        (space, key, expect): (&str, &str, Expect),
+        (space, key, expect): (&str, &str, WritePrecondition),
     ) -> Result<bool, Error> {
         order.check()?;
         if !order.files.is_empty() {
@@ -169,7 +171,11 @@ impl Orders {
         let (place, time) = (Place::new(&order.job, &order.name), self.root.time().await?);
         let (record, key_of_record) = (Record::new(order.clone(), time), place.part(Part::Record));
         loop {
-            let held = self.transaction().when(&key_of_record, Expect::Absent).space(space).when(key, expect);
+            let held = self
+                .transaction()
+                .when(&key_of_record, WritePrecondition::Absent)
+                .space(space)
+                .when(key, expect);
             let held = held
                 .space(SPACE)
                 .put(names::job(&order.job), record.since_ms.to_string())
@@ -195,7 +201,7 @@ impl Orders {
             let mut all = self.transaction();
             for (place, record, open) in &tasks {
                 let key = place.part(Part::Record);
-                all = all.when(&key, Expect::Absent).put(&key, record).put(place.open(), open);
+                all = all.when(&key, WritePrecondition::Absent).put(&key, record).put(place.open(), open);
             }
             all = all.otherwise();
             for (place, ..) in &tasks {

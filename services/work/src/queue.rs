@@ -5,7 +5,7 @@
 
 use crate::names::{Place, QUEUE, queued};
 use crate::record::Open;
-use client::{Client, Error, Expect, Record, Revision, Version};
+use client::{Client, Error, Record, Revision, Version, WritePrecondition};
 use service_recipes::{Mirror, draw, from_json};
 use std::collections::{BTreeSet, VecDeque};
 use tokio::sync::watch;
@@ -29,7 +29,7 @@ pub(crate) struct Free {
     pub(crate) place: Place,
     pub(crate) open: Open,
     /// The condition that its queue key is unchanged.
-    pub(crate) expect: Expect,
+    pub(crate) expect: WritePrecondition,
 }
 
 /// A worker's mirror of the queue.
@@ -97,7 +97,7 @@ fn choose(items: Vec<(Place, Item, Revision)>, worker: &str, kinds: &BTreeSet<&s
         if taken.contains(&place) || !(is_ours || open.left == 0) {
             continue;
         }
-        let free = Free { place, open, expect: Expect::Exactly { version, revision } };
+        let free = Free { place, open, expect: WritePrecondition::Exactly { version, revision } };
         match jobs.last_mut() {
             Some(job) if job[0].place.job == free.place.job => {
                 if job.len() < WINDOW {

@@ -6,7 +6,7 @@ use crate::environment::Environment;
 use crate::journal::{Journal, LogWrite};
 use crate::order::Order;
 use crate::piece::Stream;
-use client::{Client, Expect, Transaction};
+use client::{Client, Transaction, WritePrecondition};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -121,7 +121,7 @@ impl Turn {
 
     /// A condition for transactions that must only commit while this attempt holds the task. The key is in the space
     /// [`SPACE`](crate::SPACE), whatever others a transaction has: see [`transaction`](Self::transaction).
-    pub fn guard(&self) -> (String, Expect) {
+    pub fn guard(&self) -> (String, WritePrecondition) {
         (self.0.claim.key.clone(), self.0.claim.expect)
     }
 

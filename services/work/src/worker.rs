@@ -10,7 +10,7 @@ use crate::names::{Place, WORKERS};
 use crate::queue::{Free, Queue};
 use crate::roster::WorkerRecord;
 use crate::tenure::{LEASE_TIME, Tenures};
-use client::{Client, Code, Error, Expect, Value};
+use client::{Client, Code, Error, Value, WritePrecondition};
 use service_host::Failure;
 use service_recipes::{from_json, to_json};
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -157,7 +157,7 @@ async fn be_known(bench: &Bench, slots: usize) -> Error {
         match say_so(bench, &key, slots).await {
             // No task has ever been submitted.
             Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace | Code::LeaseEnded, .. }) => {}
-            Err(error) if error.retryable() || error.outcome() == client::Outcome::Unknown => {}
+            Err(error) if error.retryable() || error.outcome() == client::FailureOutcome::Unknown => {}
             Err(error) => return error,
         }
         sleep(PAUSE).await;
@@ -200,7 +200,7 @@ struct Attempts {
 
 /// A task that this worker has tried to claim, with its key's version at that time.
 struct Tried {
-    expect: Expect,
+    expect: WritePrecondition,
     /// The task is not tried again before this, unless its key changes; `None` while the attempt is in flight.
     until: Option<Instant>,
 }

@@ -13,8 +13,8 @@ use damage::damaged;
 use memory::Bound;
 use proptest::prelude::*;
 use proto::{
-    Birth, ControllerChange, ControllerCommand, ControllerError, Epoch, Extension, GroupId, Incarnation,
-    NodeId, NodeSpec, PlannedMove, ShardId, Space, SpaceId, Spaces,
+    BootstrapConfig, ControllerChange, ControllerCommand, ControllerError, ControllerStateExtension, Epoch,
+    GroupId, Incarnation, NodeId, NodeSpec, PlannedMove, ShardId, Space, SpaceId, Spaces,
 };
 use read_back::read_back;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ fn samples() -> Vec<Vec<u8>> {
     let nodes: BTreeMap<_, _> = (1..=3).map(spec).collect();
     let birth = ControllerCommand {
         expect: None,
-        change: ControllerChange::Birth(Birth { shards: 16, groups: 2, replicas: 3, nodes }),
+        change: ControllerChange::Birth(BootstrapConfig { shards: 16, groups: 2, replicas: 3, nodes }),
     };
     let mut controller = Controller::new();
     controller.execute(&birth).expect("a cluster is born");
@@ -58,7 +58,7 @@ fn samples() -> Vec<Vec<u8>> {
         Word::Busy("why".into()),
         Word::History(Ok(map.shard_map.clone())),
         Word::Map(Box::new(map.clone())),
-        Word::ExtendedMap(Box::new(map), Extension::implied(spaces)),
+        Word::ExtendedMap(Box::new(map), ControllerStateExtension::implied(spaces)),
         Word::Build(Build::earlier(false)),
         Word::Planned(Ok(Plan { epoch: Epoch(4), moves })),
         Word::Silent(Some(7)),

@@ -5,10 +5,10 @@ use crate::bounds::{
     ADDRESS_BYTES_MAX, DEAD_AFTER_MIN_MS, GROUPS_MAX, MOVES_MAX, NODES_MAX, REPLICAS_MAX, SHARDS_MAX,
     ZONE_BYTES_MAX,
 };
-use proto::{Birth, ControllerError, GroupId, NodeId, NodeSpec};
+use proto::{BootstrapConfig, ControllerError, GroupId, NodeId, NodeSpec};
 
 impl State {
-    pub(super) fn be_born(&mut self, birth: &Birth) -> Result<(), ControllerError> {
+    pub(super) fn be_born(&mut self, birth: &BootstrapConfig) -> Result<(), ControllerError> {
         if let Some(born) = &self.birth {
             return if born == birth { Ok(()) } else { Err(ControllerError::Born) };
         }
@@ -90,7 +90,7 @@ impl State {
 }
 
 /// A shard's group at bootstrap. Ranges are contiguous, to match existing data in clusters that predate the controller.
-fn birth_group(birth: &Birth, shard: u32) -> GroupId {
+fn birth_group(birth: &BootstrapConfig, shard: u32) -> GroupId {
     GroupId(1 + u64::from(shard) * u64::from(birth.groups) / u64::from(birth.shards))
 }
 

@@ -4,7 +4,7 @@ use super::birth::{invalid, within};
 use super::state::{Group, Hint, OWN, Shard, State};
 use crate::bounds::{GROUP_ID_MAX, GROUP_IDS_AHEAD, GROUPS_MAX};
 use crate::placement;
-use proto::{ControllerError, GroupId, GroupState, NewGroups, ShardId};
+use proto::{ControllerError, GroupId, GroupState, GroupsToAdd, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Shard {
@@ -14,17 +14,17 @@ impl Shard {
 }
 
 impl State {
-    pub(super) fn group_add(&mut self, groups: &NewGroups, weight: u32) -> Result<(), ControllerError> {
+    pub(super) fn group_add(&mut self, groups: &GroupsToAdd, weight: u32) -> Result<(), ControllerError> {
         within("weight", u64::from(weight), u64::from(u32::MAX))?;
         let asked = match groups {
-            NewGroups::Count(count) => u64::from(*count),
-            NewGroups::Ids(ids) => ids.len() as u64,
+            GroupsToAdd::Count(count) => u64::from(*count),
+            GroupsToAdd::Ids(ids) => ids.len() as u64,
         };
         within("new groups", asked, GROUPS_MAX as u64)?;
         let last = self.group_last.0;
         let ids = match groups {
-            NewGroups::Count(_) => (last + 1..=last + asked).map(GroupId).collect(),
-            NewGroups::Ids(ids) => ids.clone(),
+            GroupsToAdd::Count(_) => (last + 1..=last + asked).map(GroupId).collect(),
+            GroupsToAdd::Ids(ids) => ids.clone(),
         };
         let (mut new, mut returning) = (BTreeSet::new(), BTreeSet::new());
         for id in ids {

@@ -7,10 +7,10 @@
 use super::state::Shard;
 use crate::bounds::{HISTORY_EPOCHS_MAX, HISTORY_RUN_BYTES_MAX, HISTORY_RUNS_MAX};
 use bincode::{Decode, Encode};
-use proto::{ControllerError, Epoch, GroupId, ShardId, ShardRun};
+use proto::{ControllerError, Epoch, GroupId, ShardId, ShardRange};
 use std::collections::VecDeque;
 
-const _: () = assert!(size_of::<ShardRun>() <= HISTORY_RUN_BYTES_MAX, "the stated bound of bytes holds");
+const _: () = assert!(size_of::<ShardRange>() <= HISTORY_RUN_BYTES_MAX, "the stated bound of bytes holds");
 
 /// The group that serves a shard, and the one that will.
 type Assignment = (GroupId, GroupId);
@@ -21,7 +21,7 @@ pub(super) struct History {
     /// The oldest retained epoch; 0 before bootstrap.
     oldest: Epoch,
     /// For each epoch after the oldest, in order: what was replaced at it.
-    replaced: VecDeque<Vec<ShardRun>>,
+    replaced: VecDeque<Vec<ShardRange>>,
 }
 
 impl History {
@@ -43,7 +43,7 @@ impl History {
     }
 
     /// The map at `epoch`, given what it is now.
-    pub(super) fn at(&self, epoch: Epoch, now: &[Shard]) -> Result<Vec<ShardRun>, ControllerError> {
+    pub(super) fn at(&self, epoch: Epoch, now: &[Shard]) -> Result<Vec<ShardRange>, ControllerError> {
         if epoch > self.latest() {
             return Err(ControllerError::EpochAhead { current: self.latest() });
         }
@@ -71,7 +71,7 @@ impl History {
     /// Whether the history is within its bounds and every range lies below `shards`.
     pub(super) fn is_within(&self, shards: usize) -> bool {
         let fits =
-            |run: &ShardRun| run.first.0.checked_add(run.count).is_some_and(|end| end as usize <= shards);
+            |run: &ShardRange| run.first.0.checked_add(run.count).is_some_and(|end| end as usize <= shards);
         self.replaced.len() <= HISTORY_EPOCHS_MAX
             && self.runs() <= HISTORY_RUNS_MAX
             && self.replaced.iter().flatten().all(fits)
@@ -86,19 +86,19 @@ fn assignment(shard: &Shard) -> Assignment {
     (shard.owner, shard.target)
 }
 
-fn range(run: &ShardRun) -> std::ops::Range<usize> {
+fn range(run: &ShardRange) -> std::ops::Range<usize> {
     run.first.0 as usize..(run.first.0 + run.count) as usize
 }
 
 /// Merges adjacent shards with the same assignment into ranges. The shards must be in order.
-fn join(shards: impl Iterator<Item = (ShardId, Assignment)>) -> Vec<ShardRun> {
-    let mut runs: Vec<ShardRun> = Vec::new();
+fn join(shards: impl Iterator<Item = (ShardId, Assignment)>) -> Vec<ShardRange> {
+    let mut runs: Vec<ShardRange> = Vec::new();
     for (id, (owner, target)) in shards {
         match runs.last_mut() {
             Some(run) if (run.owner, run.target) == (owner, target) && run.first.0 + run.count == id.0 => {
                 run.count += 1;
             }
-            _ => runs.push(ShardRun { first: id, count: 1, owner, target }),
+            _ => runs.push(ShardRange { first: id, count: 1, owner, target }),
         }
     }
     runs

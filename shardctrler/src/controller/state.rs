@@ -6,8 +6,8 @@ use crate::membership::Disk;
 use crate::placement::Held;
 use bincode::{Decode, Encode};
 use proto::{
-    Birth, ClusterSettings, Epoch, GroupId, GroupState, Incarnation, MoveState, NodeId, NodeSpec, NodeState,
-    ShardId,
+    BootstrapConfig, ClusterSettings, Epoch, GroupId, GroupState, Incarnation, MoveState, NodeId, NodeSpec,
+    NodeState, ShardId,
 };
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(super) struct State {
     /// The version of all this.
     pub(super) epoch: Epoch,
     /// `None` until bootstrap; everything else is empty until then.
-    pub(super) birth: Option<Birth>,
+    pub(super) birth: Option<BootstrapConfig>,
     pub(super) settings: ClusterSettings,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) groups: BTreeMap<GroupId, Group>,

@@ -12,7 +12,8 @@ mod spaces;
 use super::*;
 use crate::membership::{Members, MembershipStep, next_step};
 use proto::{
-    Birth, Incarnation, MembersReport, MoveState, MoveView, NewGroups, NodeId, NodeSpec, NodeState, ShardMap,
+    BootstrapConfig, GroupsToAdd, Incarnation, MembersReport, MoveState, MoveView, NodeId, NodeSpec,
+    NodeState, ShardMap,
 };
 use std::collections::BTreeSet;
 
@@ -49,21 +50,21 @@ impl Rig {
     /// A cluster of so many nodes and groups, with three replicas each and 256 shards.
     pub(crate) fn born(nodes: u64, groups: u32) -> Self {
         let nodes = (1..=nodes).map(|node| (NodeId(node), spec(node, "", 1))).collect();
-        Self::of(Birth { shards: 256, groups, replicas: 3, nodes })
+        Self::of(BootstrapConfig { shards: 256, groups, replicas: 3, nodes })
     }
 
-    pub(crate) fn of(birth: Birth) -> Self {
+    pub(crate) fn of(birth: BootstrapConfig) -> Self {
         let mut rig = Self { controller: Controller::new(), recorded: BTreeMap::new() };
         rig.tell(ControllerChange::Birth(birth)).unwrap();
         assert_eq!(rig.controller.epoch(), Epoch(1));
         rig
     }
 
-    pub(crate) fn tell(&mut self, change: ControllerChange) -> ControllerAnswer {
+    pub(crate) fn tell(&mut self, change: ControllerChange) -> ControllerResult {
         self.command(&ControllerCommand { expect: None, change })
     }
 
-    pub(crate) fn command(&mut self, command: &ControllerCommand) -> ControllerAnswer {
+    pub(crate) fn command(&mut self, command: &ControllerCommand) -> ControllerResult {
         let before = self.controller.clone();
         let answer = self.controller.execute(command);
         self.check();
@@ -116,7 +117,7 @@ impl Rig {
         self.controller.state.shards.iter().map(|shard| shard.target).collect()
     }
 
-    pub(crate) fn finish(&mut self, moved: &MoveView) -> ControllerAnswer {
+    pub(crate) fn finish(&mut self, moved: &MoveView) -> ControllerResult {
         let MoveView { shard, from, to, id, .. } = *moved;
         self.tell(ControllerChange::MoveDone { shard, from, to, id })
     }
@@ -129,7 +130,7 @@ impl Rig {
     }
 
     pub(crate) fn add_groups(&mut self, count: u32) -> Vec<GroupId> {
-        let change = ControllerChange::GroupAdd { groups: NewGroups::Count(count), weight: 1 };
+        let change = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(count), weight: 1 };
         match self.tell(change).unwrap() {
             ControllerReply::GroupsAdded { groups, .. } => groups,
             other => panic!("groups are added: {other:?}"),
@@ -148,7 +149,7 @@ impl Rig {
         index: u64,
         voters: &[u64],
         learners: &[u64],
-    ) -> ControllerAnswer {
+    ) -> ControllerResult {
         let mut report = report(group, 1, index, voters, learners);
         for (id, disk) in report.voters.iter_mut().chain(&mut report.learners) {
             *disk = self.controller.state.nodes.get(id).map_or(*disk, |node| node.spec.incarnation);
@@ -176,7 +177,7 @@ impl Rig {
         MembersReport { group: id, term: 1, index, voters, learners, leader }
     }
 
-    pub(crate) fn judge(&mut self, node: u64, dead: bool) -> ControllerAnswer {
+    pub(crate) fn judge(&mut self, node: u64, dead: bool) -> ControllerResult {
         let (node, judged) = (NodeId(node), self.controller.epoch());
         let incarnation = self.controller.state.nodes[&node].spec.incarnation;
         self.tell(match dead {
@@ -225,7 +226,7 @@ pub(crate) fn node(id: u64) -> NodeId {
 #[test]
 fn a_cluster_is_born_once() {
     let nodes: BTreeMap<_, _> = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect();
-    let birth = Birth { shards: 16, groups: 2, replicas: 3, nodes };
+    let birth = BootstrapConfig { shards: 16, groups: 2, replicas: 3, nodes };
     let mut unborn = Controller::new();
     let rebalance = ControllerCommand { expect: None, change: ControllerChange::ShardRebalance };
     assert_eq!(unborn.execute(&rebalance), Err(ControllerError::Unborn));
@@ -236,7 +237,7 @@ fn a_cluster_is_born_once() {
     rig.tell(ControllerChange::ShardRebalance).unwrap();
     rig.tell(ControllerChange::Birth(birth.clone())).unwrap();
     assert_eq!(rig.controller.epoch(), Epoch(1));
-    let other = Birth { shards: 32, ..birth };
+    let other = BootstrapConfig { shards: 32, ..birth };
     assert_eq!(rig.tell(ControllerChange::Birth(other)), Err(ControllerError::Born));
 }
 
@@ -259,20 +260,20 @@ fn shards_are_born_in_ranges() {
 #[test]
 fn impossible_births_are_refused() {
     let nodes: BTreeMap<_, _> = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect();
-    let good = Birth { shards: 16, groups: 2, replicas: 3, nodes: nodes.clone() };
+    let good = BootstrapConfig { shards: 16, groups: 2, replicas: 3, nodes: nodes.clone() };
     let with = |id: u64, changed: NodeSpec| {
         let mut nodes = nodes.clone();
         nodes.insert(node(id), changed);
-        Birth { nodes, ..good.clone() }
+        BootstrapConfig { nodes, ..good.clone() }
     };
     let bad = [
-        Birth { shards: 0, ..good.clone() },
-        Birth { shards: crate::bounds::SHARDS_MAX + 1, ..good.clone() },
-        Birth { groups: 0, ..good.clone() },
-        Birth { groups: 17, ..good.clone() },
-        Birth { replicas: 0, ..good.clone() },
-        Birth { replicas: crate::bounds::REPLICAS_MAX + 1, ..good.clone() },
-        Birth { nodes: BTreeMap::new(), ..good.clone() },
+        BootstrapConfig { shards: 0, ..good.clone() },
+        BootstrapConfig { shards: crate::bounds::SHARDS_MAX + 1, ..good.clone() },
+        BootstrapConfig { groups: 0, ..good.clone() },
+        BootstrapConfig { groups: 17, ..good.clone() },
+        BootstrapConfig { replicas: 0, ..good.clone() },
+        BootstrapConfig { replicas: crate::bounds::REPLICAS_MAX + 1, ..good.clone() },
+        BootstrapConfig { nodes: BTreeMap::new(), ..good.clone() },
         with(0, spec(9, "", 1)),
         with(4, spec(1, "", 1)),
         with(1, spec(1, "", 0)),
@@ -293,7 +294,7 @@ fn impossible_births_are_refused() {
 #[test]
 fn commands_are_fenced_by_epoch() {
     let mut rig = Rig::born(3, 2);
-    let change = ControllerChange::GroupAdd { groups: NewGroups::Count(1), weight: 1 };
+    let change = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 };
     let add = ControllerCommand { expect: Some(Epoch(1)), change };
     assert_eq!(rig.command(&add).map(|reply| reply.epoch()), Ok(Epoch(2)));
     let mismatch = Err(ControllerError::EpochMismatch { current: Epoch(2) });

@@ -1,7 +1,7 @@
 //! Read-only views of the state.
 
 use super::Controller;
-use proto::{ClusterMap, ControllerError, Epoch, GroupView, MoveView, NodeView, SetbackView, ShardMap};
+use proto::{ClusterMap, ControllerError, Epoch, FailedMoveView, GroupView, MoveView, NodeView, ShardMap};
 
 impl Controller {
     /// Which group served, and which would serve, each shard at `epoch`; now, where that is `None`.
@@ -50,7 +50,7 @@ impl Controller {
             id: moved.id,
             state: moved.state,
         });
-        let setbacks = state.setbacks.iter().map(|(&shard, setback)| SetbackView {
+        let setbacks = state.setbacks.iter().map(|(&shard, setback)| FailedMoveView {
             shard,
             count: setback.count,
             why: setback.why.clone(),

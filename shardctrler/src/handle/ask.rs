@@ -10,7 +10,7 @@ use crate::failpoint::{Failpoint, reach};
 use crate::liveness::Liveness;
 use crate::machine::ControllerMachine;
 use bytes::Bytes;
-use proto::{ControllerAnswer, ControllerChange, ControllerCommand, ControllerError, NodeId, NodeState};
+use proto::{ControllerChange, ControllerCommand, ControllerError, ControllerResult, NodeId, NodeState};
 use raftstore::{CallError, Group, ProposeError, ReadError};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
@@ -242,7 +242,7 @@ async fn propose_fenced(
 
 async fn propose(group: &Group<ControllerMachine>, command: &ControllerCommand) -> Word {
     match group.propose(Bytes::from(proto::encode(command))).await {
-        Ok(answer) => match proto::decode::<ControllerAnswer>(&answer) {
+        Ok(answer) => match proto::decode::<ControllerResult>(&answer) {
             Ok(answer) => Word::Executed(answer),
             Err(error) => Word::Unknown(error.to_string()),
         },

@@ -193,7 +193,7 @@ pub fn all_read(builds: &Builds, level: Level) -> Result<(), ControllerError> {
 mod tests {
     use super::*;
     use crate::Controller;
-    use proto::{Birth, ControllerChange, ControllerCommand, Incarnation};
+    use proto::{BootstrapConfig, ControllerChange, ControllerCommand, Incarnation};
 
     /// A level is raised only where each node has said that it reads it; a later build than this one does.
     #[test]
@@ -234,7 +234,7 @@ mod tests {
             let (peer, http, zone) = (format!("h{id}:1"), format!("h{id}:2"), String::new());
             (NodeId(id), NodeSpec { peer, http, zone, weight: 1, incarnation: Incarnation(id.into()) })
         };
-        let birth = Birth { shards: 1, groups: 1, replicas: 3, nodes: (1..=3).map(spec).collect() };
+        let birth = BootstrapConfig { shards: 1, groups: 1, replicas: 3, nodes: (1..=3).map(spec).collect() };
         let mut controller = Controller::new();
         let command = ControllerCommand { expect: None, change: ControllerChange::Birth(birth) };
         controller.execute(&command).unwrap();

@@ -5,7 +5,7 @@
 use super::{ATTEMPT_TIME_MAX, ControllerHandle, LIFE_PACE, is_in_touch};
 use crate::api::{Question, Word};
 use crate::machine::ControllerMachine;
-use proto::{ClusterMap, Epoch, Extension, NodeId, NodeView, Spaces};
+use proto::{ClusterMap, ControllerStateExtension, Epoch, NodeId, NodeView, Spaces};
 use raftstore::{CallError, Group};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -18,16 +18,20 @@ pub(super) const FOLLOW_TIME: Duration = Duration::from_secs(5);
 impl ControllerHandle {
     /// Installs a map without an extension, unless a later one is known.
     pub fn learn(&self, map: ClusterMap) {
-        self.learn_extended(map, Extension::default());
+        self.learn_extended(map, ControllerStateExtension::default());
     }
 
     /// Installs a map and its spaces, unless a later one is known.
     pub fn learn_with_spaces(&self, map: ClusterMap, spaces: Spaces) {
-        self.learn_extended(map, Extension::implied(spaces));
+        self.learn_extended(map, ControllerStateExtension::implied(spaces));
     }
 
     /// Installs a map and its extension, unless a later one is known. A reader that sees the map also sees its spaces.
-    pub fn learn_extended(&self, map: ClusterMap, Extension { level, spaces }: Extension) {
+    pub fn learn_extended(
+        &self,
+        map: ClusterMap,
+        ControllerStateExtension { level, spaces }: ControllerStateExtension,
+    ) {
         let epoch = map.shard_map.epoch;
         if self.view_in(&map).is_some_and(|view| view.spec.incarnation == self.host.incarnation()) {
             let mut standing = self.lock_standing();
@@ -66,8 +70,8 @@ impl ControllerHandle {
         let later = self.map_once(|known| known > above, until).await;
         let Some(map) = later.map(|map| Box::new(ClusterMap::clone(&map))) else { return Word::Nothing };
         let level = *self.agreed.lock().unwrap_or_else(PoisonError::into_inner);
-        let extension = Extension { level, spaces: Spaces::clone(&self.spaces.borrow()) };
-        match extension == Extension::default() {
+        let extension = ControllerStateExtension { level, spaces: Spaces::clone(&self.spaces.borrow()) };
+        match extension == ControllerStateExtension::default() {
             true => Word::Map(map),
             false => Word::ExtendedMap(map, extension),
         }

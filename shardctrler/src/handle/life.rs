@@ -12,7 +12,8 @@ use super::{
 use crate::api::{Question, Sign};
 use crate::liveness::Liveness;
 use proto::{
-    Birth, ClusterMap, ControllerChange, ControllerError, Epoch, GroupId, Level, NodeId, NodeSpec, NodeState,
+    BootstrapConfig, ClusterMap, ControllerChange, ControllerError, Epoch, GroupId, Level, NodeId, NodeSpec,
+    NodeState,
 };
 use raftstore::Address;
 use std::sync::{Arc, PoisonError};
@@ -211,7 +212,8 @@ fn birth(shape: Shape, status: &raftstore::GroupStatus, level: Level) -> Control
         (*node, NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation })
     };
     let nodes = status.members.iter().map(spec).collect();
-    let birth = Birth { shards: shape.shards, groups: shape.groups, replicas: shape.replicas, nodes };
+    let birth =
+        BootstrapConfig { shards: shape.shards, groups: shape.groups, replicas: shape.replicas, nodes };
     match level {
         Level::FIRST => ControllerChange::Birth(birth),
         _ => ControllerChange::BirthAt { birth, level },

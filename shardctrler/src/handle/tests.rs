@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Controller;
-use proto::{Birth, Incarnation, NodeSpec};
+use proto::{BootstrapConfig, Incarnation, NodeSpec};
 use raftstore::{
     HostConfig, RaftConfig, Services, SimulatedClock, SimulatedDisk, SimulatedNetwork, StorageConfig,
     TransportConfig,
@@ -76,7 +76,7 @@ async fn a_node_that_was_replaced_knows() {
     let mut controller = Controller::new();
     let own_spec = NodeSpec { incarnation: own, ..spec(1) };
     let nodes = [(NodeId(1), own_spec), (NodeId(2), spec(2))].into();
-    let birth = Birth { shards: 8, groups: 1, replicas: 2, nodes };
+    let birth = BootstrapConfig { shards: 8, groups: 1, replicas: 2, nodes };
     controller.execute(&ControllerCommand { expect: None, change: ControllerChange::Birth(birth) }).unwrap();
     let mut map = controller.cluster_map().unwrap();
     let of_group =
@@ -111,7 +111,7 @@ async fn who_follows_in_a_circle_leaves_it() {
     sleep(FOLLOW_TIME * 3).await;
     network.heal();
     let mut controller = Controller::new();
-    let born = Birth {
+    let born = BootstrapConfig {
         shards: 8,
         groups: 1,
         replicas: 3,

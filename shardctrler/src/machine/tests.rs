@@ -4,12 +4,12 @@ use super::*;
 use crate::controller::tests::{node, report, spec};
 use proptest::prelude::*;
 use proto::{
-    Birth, ControllerChange, ControllerReply, Epoch, GroupId, Incarnation, MoveView, NewGroups, NodeSpec,
-    ShardId,
+    BootstrapConfig, ControllerChange, ControllerReply, Epoch, GroupId, GroupsToAdd, Incarnation, MoveView,
+    NodeSpec, ShardId,
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-fn apply(machine: &mut ControllerMachine, change: ControllerChange) -> ControllerAnswer {
+fn apply(machine: &mut ControllerMachine, change: ControllerChange) -> ControllerResult {
     let command = proto::encode(&ControllerCommand { expect: None, change });
     let answer = machine.apply(Moment { index: 1, time_ms: 1 }, &command);
     proto::decode(&answer).expect("an answer is always well formed")
@@ -17,7 +17,7 @@ fn apply(machine: &mut ControllerMachine, change: ControllerChange) -> Controlle
 
 fn birth(shards: u32) -> ControllerChange {
     let nodes = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect();
-    ControllerChange::Birth(Birth { shards, groups: 2, replicas: 3, nodes })
+    ControllerChange::Birth(BootstrapConfig { shards, groups: 2, replicas: 3, nodes })
 }
 
 /// A machine whose state has something of everything.
@@ -30,7 +30,7 @@ fn eventful() -> ControllerMachine {
     let changes = [
         birth(8),
         ControllerChange::MembersReport(report(1, 2, 3, &[1, 2, 3], &[])),
-        ControllerChange::GroupAdd { groups: NewGroups::Count(1), weight: 2 },
+        ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 2 },
         dead,
         ControllerChange::NodeJoin { node: node(3), spec: wiped },
         ControllerChange::ShardMove { shard: ShardId(7), to: GroupId(1) },
@@ -79,7 +79,7 @@ fn stops(machine: &mut ControllerMachine, bytes: &[u8]) -> bool {
     let applied = || machine.apply(Moment { index: 2, time_ms: 2 }, bytes);
     let panic = match catch_unwind(AssertUnwindSafe(applied)) {
         Ok(answer) => {
-            drop(proto::decode::<ControllerAnswer>(&answer).expect("an answer is always well formed"));
+            drop(proto::decode::<ControllerResult>(&answer).expect("an answer is always well formed"));
             return false;
         }
         Err(panic) => panic,
@@ -176,9 +176,9 @@ fn impossible_pieces_are_refused() {
 fn a_usual_state_is_small() {
     let nodes = (1..=5).map(|id| (node(id), spec(id, "", 1))).collect();
     let mut machine = ControllerMachine::new();
-    let birth = Birth { shards: 256, groups: 8, replicas: 3, nodes };
+    let birth = BootstrapConfig { shards: 256, groups: 8, replicas: 3, nodes };
     apply(&mut machine, ControllerChange::Birth(birth)).unwrap();
-    apply(&mut machine, ControllerChange::GroupAdd { groups: NewGroups::Count(8), weight: 1 }).unwrap();
+    apply(&mut machine, ControllerChange::GroupAdd { groups: GroupsToAdd::Count(8), weight: 1 }).unwrap();
     while let Some(moved) = machine.controller.cluster_map().unwrap().moves.first() {
         let MoveView { shard, from, to, id, .. } = *moved;
         apply(&mut machine, ControllerChange::MoveDone { shard, from, to, id }).unwrap();
@@ -195,10 +195,10 @@ fn golden_copy() {
         node(1),
         NodeSpec { peer: "p".into(), http: "h".into(), zone: "z".into(), weight: 4, ..spec(5, "", 1) },
     )];
-    let birth = Birth { shards: 2, groups: 1, replicas: 3, nodes: nodes.into() };
+    let birth = BootstrapConfig { shards: 2, groups: 1, replicas: 3, nodes: nodes.into() };
     apply(&mut machine, ControllerChange::Birth(birth)).unwrap();
     apply(&mut machine, ControllerChange::MembersReport(report(1, 6, 7, &[1], &[2]))).unwrap();
-    apply(&mut machine, ControllerChange::GroupAdd { groups: NewGroups::Count(1), weight: 1 }).unwrap();
+    apply(&mut machine, ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 }).unwrap();
     #[rustfmt::skip]
     let golden: &[&[u8]] = &[
         b"\x01\x03", // version, epoch
@@ -242,7 +242,7 @@ proptest! {
         let picture = damaged(proto::encode(&machine.controller), &changes);
         let whole = (picture.len() as u32).to_le_bytes();
         if machine.load(&[&[1, 0, 0, 0, 0][..], &whole, &picture].concat()).is_ok() {
-            let add = ControllerChange::GroupAdd { groups: NewGroups::Count(1), weight: 1 };
+            let add = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 };
             for change in [ControllerChange::ShardRebalance, add] {
                 drop(apply(&mut machine, change));
                 machine.controller.check().unwrap();

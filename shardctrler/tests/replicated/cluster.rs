@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proto::{
-    ClusterMap, ControllerChange, ControllerError, ControllerReply, Epoch, GroupId, MoveView, NewGroups,
+    ClusterMap, ControllerChange, ControllerError, ControllerReply, Epoch, GroupId, GroupsToAdd, MoveView,
     NodeId, NodeSpec, ShardMap,
 };
 use raftstore::{
@@ -346,7 +346,7 @@ impl Cluster {
     }
 
     pub async fn join(&self, node: u64, count: u32) -> Vec<u64> {
-        let change = ControllerChange::GroupAdd { groups: NewGroups::Count(count), weight: 1 };
+        let change = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(count), weight: 1 };
         match self.change(node, change).await {
             Ok(ControllerReply::GroupsAdded { groups, .. }) => groups.iter().map(|group| group.0).collect(),
             other => panic!("groups join: {other:?}"),

@@ -2,7 +2,7 @@
 //! account as it was before an earlier audit.
 
 use crate::ground::{Ground, Promise, hear, number, rest};
-use client::{Client, Draft, Error, Expect, Revision};
+use client::{Client, Draft, Error, Revision, WritePrecondition};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl Bank {
     /// # Errors
     /// Where that was not possible.
     pub async fn open(ground: Arc<dyn Ground>, client: &Client, accounts: usize) -> Result<Self, Error> {
-        let mut opening = client.transaction().when(account(0), Expect::Absent);
+        let mut opening = client.transaction().when(account(0), WritePrecondition::Absent);
         for number in 0..accounts {
             opening = opening.put(account(number), DEPOSIT.to_string());
         }

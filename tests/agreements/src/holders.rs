@@ -2,7 +2,7 @@
 //! than its lease. Now and then one falls asleep in between, often for longer than its lease lasts.
 
 use crate::ground::{Ground, Promise, hear, lock, number, rest};
-use client::{Client, Code, Error, Expect, Lease};
+use client::{Client, Code, Error, Lease, WritePrecondition};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ impl Holders {
 
     async fn take_turn(&self, who: u64, client: &Client, rng: &mut StdRng) -> Result<(), Error> {
         let mut lease = client.lease_near(LOCK, self.ttl).await?;
-        let free = client.transaction().when(LOCK, Expect::Absent);
+        let free = client.transaction().when(LOCK, WritePrecondition::Absent);
         let taken = free.put_leased(LOCK, who.to_string(), lease.id()).commit().await;
         let counted = match taken {
             Ok(taken) if taken.held => self.count(who, client, &mut lease, rng).await,

@@ -2,7 +2,7 @@
 
 use crate::ground::{Ground, Promise, hear, lock, rest};
 use checker::lists::{End, Transaction, check};
-use client::{Client, Draft, Error, Outcome};
+use client::{Client, Draft, Error, FailureOutcome};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
@@ -68,7 +68,7 @@ impl Lists {
                 Ok(seen) => (End::Committed(self.moment()), seen),
                 Err(error) => {
                     hear(&self.ground, format_args!("who adds {value}"), &error);
-                    let is_unknown = error.outcome() == Outcome::Unknown;
+                    let is_unknown = error.outcome() == FailureOutcome::Unknown;
                     (if is_unknown { End::Unknown } else { End::Failed }, BTreeMap::new())
                 }
             };

@@ -1,7 +1,7 @@
 //! Writers of one sequence: numbers come in the order of the writes, and at the end none is missing.
 
 use crate::ground::{Ground, Promise, hear, lock, rest};
-use client::{Client, Outcome, Range};
+use client::{Client, FailureOutcome, Range};
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -41,7 +41,7 @@ impl Numbers {
                 Ok(numbered) => self.hear(last, numbered.number, value),
                 Err(error) => {
                     hear(&self.ground, format_args!("writer {who}"), &error);
-                    lock(&self.written).unknown += u64::from(error.outcome() == Outcome::Unknown);
+                    lock(&self.written).unknown += u64::from(error.outcome() == FailureOutcome::Unknown);
                 }
             }
             rest(&mut rng, pause_max).await;

@@ -2,7 +2,7 @@
 //! so knows what they hold.
 
 use crate::ground::{Ground, Promise, hear, rest};
-use client::{Client, Error, Outcome};
+use client::{Client, Error, FailureOutcome};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::sync::Arc;
@@ -120,8 +120,8 @@ impl WritingClient {
         for &at in places {
             match written.as_ref().map_err(Error::outcome) {
                 Ok(()) => self.keys[at].last = Some(value.clone()),
-                Err(Outcome::Unknown) => self.keys[at].unknown.push(value.clone()),
-                Err(Outcome::None) => {}
+                Err(FailureOutcome::Unknown) => self.keys[at].unknown.push(value.clone()),
+                Err(FailureOutcome::None) => {}
             }
         }
         written

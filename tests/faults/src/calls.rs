@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result, bail};
 use checker::{Answer, Event, Operation};
-use client::{Client, Code, Consistency, Error, Outcome, Version};
+use client::{Client, Code, Consistency, Error, FailureOutcome, Version};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
@@ -92,7 +92,7 @@ async fn by_client(
         Ok(answer) => Event::Ok(answer),
         Err(Error::NotFound) => Event::Ok(Answer::deleted(false)),
         Err(Error::VersionMismatch { current }) => Event::Ok(Answer::mismatch(current.0)),
-        Err(error) if error.outcome() == Outcome::Unknown => Event::Info,
+        Err(error) if error.outcome() == FailureOutcome::Unknown => Event::Info,
         Err(Error::Unavailable { .. }) => Event::Fail,
         // One disk is full while another node is away.
         Err(Error::Rejected { code: Code::InsufficientStorage, .. }) => Event::Fail,

@@ -2,7 +2,7 @@
 
 use crate::fleet::Fleet;
 use anyhow::{Context, Result, ensure};
-use client::{Client, Expect, Operation};
+use client::{Client, Operation, WritePrecondition};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -87,7 +87,7 @@ impl Workload {
         let began = Instant::now();
         let fleet = Fleet::start().await?;
         let client = fleet.connect(seed).await?;
-        let puts = (0..KEYS).map(|number| Operation::put(key(number), VALUE, Expect::Any));
+        let puts = (0..KEYS).map(|number| Operation::put(key(number), VALUE, WritePrecondition::Any));
         for written in client.batch(puts).await {
             written.context("a key cannot be written")?;
         }

@@ -4,7 +4,7 @@
 use crate::fleet::Fleet;
 use crate::plan::SHARDS;
 use crate::report::Check;
-use client::{Client, Expect};
+use client::{Client, WritePrecondition};
 use proto::{ShardId, shard_of};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub async fn write_among_transactions(fleet: &Fleet, client: &Client) {
         let (client, key) = (client.clone(), key.clone());
         working.spawn(async move {
             loop {
-                let transaction = client.transaction().when(&key, Expect::Present);
+                let transaction = client.transaction().when(&key, WritePrecondition::Present);
                 // Refused or not, there is always the next.
                 drop(transaction.put(format!("relying {number}"), "done").commit().await);
             }

@@ -6,7 +6,7 @@ use crate::http::Http;
 use crate::plan::{Stream, seed_of};
 use crate::report::Check;
 use checker::{Answer, Item, Operation, Recorder, Ticket};
-use client::{Client, Config, Error, Expect, Range, Reply, Version};
+use client::{Client, Config, Error, Range, Reply, Version, WritePrecondition};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -397,13 +397,15 @@ pub fn key(place: usize) -> Vec<u8> {
 
 /// An operation as a part of a batch; `None` for a scan.
 fn part(operation: &Operation) -> Option<client::Operation> {
-    let at = |expect: u64| if expect == 0 { Expect::Absent } else { Expect::Version(Version(expect)) };
+    let at = |expect: u64| {
+        if expect == 0 { WritePrecondition::Absent } else { WritePrecondition::Version(Version(expect)) }
+    };
     Some(match operation {
         Operation::Get { key } => client::Operation::get(key),
-        Operation::Put { key, value } => client::Operation::put(key, value, Expect::Any),
-        Operation::Append { key, value } => client::Operation::append(key, value, Expect::Any),
+        Operation::Put { key, value } => client::Operation::put(key, value, WritePrecondition::Any),
+        Operation::Append { key, value } => client::Operation::append(key, value, WritePrecondition::Any),
         Operation::CompareAndSet { key, expect, value } => client::Operation::put(key, value, at(*expect)),
-        Operation::Delete { key } => client::Operation::delete(key, Expect::Any),
+        Operation::Delete { key } => client::Operation::delete(key, WritePrecondition::Any),
         Operation::Scan { .. } => return None,
     })
 }

@@ -1,6 +1,6 @@
 //! Backups of clusters that are written to, restored into clusters of another shape.
 
-use client::{Client, Error, Expect};
+use client::{Client, Error, WritePrecondition};
 use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -99,7 +99,7 @@ async fn move_shards(cluster: &Cluster) {
 async fn no_money_is_lost() {
     let cluster = Cluster::start(Shape { groups: GROUPS, ..Shape::default() }).await;
     let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
-    let opening = client.transaction().when(account(0), Expect::Absent);
+    let opening = client.transaction().when(account(0), WritePrecondition::Absent);
     let opening = (0..ACCOUNTS).fold(opening, |all, number| all.put(account(number), DEPOSIT.to_string()));
     opening.commit().await.expect("the cluster answers");
     let (ends, moved) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -264,7 +264,8 @@ async fn a_restore_goes_on() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
     let value = vec![b'v'; 1_000];
-    let puts = (0..20_000).map(|number| client::Operation::put(number.to_string(), &value, Expect::Any));
+    let puts =
+        (0..20_000).map(|number| client::Operation::put(number.to_string(), &value, WritePrecondition::Any));
     assert!(client.batch(puts).await.iter().all(Result::is_ok));
     let [folder, later] = ["backup", "later"].map(|name| within(&cluster, name));
     ask(&cluster, 0, &["backup", &folder]).await;

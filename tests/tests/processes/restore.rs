@@ -1,7 +1,7 @@
 //! Restores into clusters that have something of their own: tokens, keys, numbers, and rules of spaces.
 
 use crate::backup::{ask, within};
-use client::{Client, Expect, Range};
+use client::{Client, Range, WritePrecondition};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Stdio;
@@ -269,7 +269,8 @@ async fn rules_are_put_back() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
     let value = vec![b'v'; 1_000];
-    let puts = (0..20_000).map(|number| client::Operation::put(number.to_string(), &value, Expect::Any));
+    let puts =
+        (0..20_000).map(|number| client::Operation::put(number.to_string(), &value, WritePrecondition::Any));
     assert!(client.batch(puts).await.iter().all(Result::is_ok));
     ask(&cluster, 0, &["space", "add", "billing", "--keys-max", "1000"]).await;
     let [backup, other] = ["backup", "other"].map(|name| within(&cluster, name));
@@ -386,7 +387,8 @@ async fn a_late_restore_overwrites_nothing() {
     let old = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let client = Client::connect(old.seeds()).await.expect("the cluster answers");
     let puts = |value: Vec<u8>| {
-        (0..20_000).map(move |number| client::Operation::put(number.to_string(), &value, Expect::Any))
+        (0..20_000)
+            .map(move |number| client::Operation::put(number.to_string(), &value, WritePrecondition::Any))
     };
     assert!(client.batch(puts(vec![b'v'; 1_000])).await.iter().all(Result::is_ok));
     let backup = within(&old, "backup");

@@ -1,6 +1,6 @@
 //! `try_transact` on a cluster of two groups: own errors, scans, sequences, appends, leases and fences.
 
-use client::{Client, Code, Draft, Error, Expect, Range, Version};
+use client::{Client, Code, Draft, Error, Range, Version, WritePrecondition};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tests::{Cluster, PATIENCE, Shape, eventually};
@@ -91,7 +91,7 @@ async fn an_error_rests_on_consistent_reads(client: &Client) {
         let in_cart = t.get("cart").await?;
         client
             .transaction()
-            .when("shelf", Expect::Present)
+            .when("shelf", WritePrecondition::Present)
             .delete("shelf")
             .put("cart", "item")
             .commit()
@@ -241,7 +241,7 @@ async fn a_false_condition_ends_the_transaction(client: &Client) {
     );
     assert!(is_lease_ended(&write(former, "late").await));
     let create = client.try_transact(async |t| {
-        t.when("fenced", Expect::Absent);
+        t.when("fenced", WritePrecondition::Absent);
         t.put("fenced", "created");
         Ok(())
     });

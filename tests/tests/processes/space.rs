@@ -1,6 +1,6 @@
 //! What a shard takes of a node that has given it away.
 
-use client::{Client, Expect, Operation};
+use client::{Client, Operation, WritePrecondition};
 use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -36,7 +36,8 @@ type Taken = BTreeMap<u64, (u64, u64)>;
 async fn fill(client: &Client, keys: impl Iterator<Item = String>) {
     let keys: Vec<String> = keys.collect();
     for keys in keys.chunks(BATCH) {
-        let puts = keys.iter().map(|key| Operation::put(key, vec![b'v'; VALUE_BYTES], Expect::Any));
+        let puts =
+            keys.iter().map(|key| Operation::put(key, vec![b'v'; VALUE_BYTES], WritePrecondition::Any));
         for answer in client.batch(puts).await {
             answer.expect("a cluster that is ready takes writes");
         }

@@ -82,7 +82,7 @@ fn pair(name: &str, value: Value) -> KeyValue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Context, Tracer};
+    use crate::{TraceContext, Tracer};
     use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
 
     /// A collector reads the ids, the parent, the times and the words of a span.
@@ -91,7 +91,7 @@ mod tests {
         const NOW_NS: u64 = 1 << 60;
         let (tracer, mut ended) = Tracer::new(0.0, || NOW_NS, || 9);
         let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        let came = header.parse::<Context>().unwrap().with_state("a=1");
+        let came = header.parse::<TraceContext>().unwrap().with_state("a=1");
         let mut span = tracer.go_on(came, "work", Kind::Server).unwrap();
         span.set("count", 3);
         span.fail("no room");

@@ -58,7 +58,7 @@ impl Outcome {
             Err(error) => {
                 self.is_unanswered |=
                     matches!(error, Error::Unavailable { .. } | Error::Indeterminate { .. });
-                self.is_unknown |= error.outcome() == client::Outcome::Unknown;
+                self.is_unknown |= error.outcome() == client::FailureOutcome::Unknown;
                 self.fail(line, error.to_string());
             }
         }

@@ -3,7 +3,7 @@
 use super::super::bounds::DELETIONS_AUDITED_MAX;
 use super::*;
 use proto::request::LastChange;
-use proto::{Effect, Part, Stay, Word};
+use proto::{KeyExpiry, KeyMutation, ShardTransactionPart, TransactionMessage};
 
 const DEFAULT: SpaceId = SpaceId::DEFAULT;
 const OTHER: SpaceId = SpaceId(1);
@@ -12,7 +12,7 @@ const OTHER: SpaceId = SpaceId(1);
 fn entry(
     token: &str,
     (space, audited): (SpaceId, SpaceId),
-    stamp: Option<Stamp>,
+    stamp: Option<SessionStamp>,
     operation: Operation<'_>,
 ) -> Vec<u8> {
     let (author, mut entry) = (Author { token: token.into(), at_ms: 5, spaces: vec![audited] }, Vec::new());
@@ -24,16 +24,16 @@ fn entry(
     entry
 }
 
-fn set(space: SpaceId, key: &[u8]) -> Effect<'_> {
-    Effect { space, key, value: Some(b"v"), stay: Stay::Forever }
+fn set(space: SpaceId, key: &[u8]) -> KeyMutation<'_> {
+    KeyMutation { space, key, value: Some(b"v"), stay: KeyExpiry::Forever }
 }
 
 impl Rig {
-    fn write_by(&mut self, token: &str, stamp: Option<Stamp>, operation: Operation<'_>) {
+    fn write_by(&mut self, token: &str, stamp: Option<SessionStamp>, operation: Operation<'_>) {
         self.apply_bytes(&entry(token, (DEFAULT, DEFAULT), stamp, operation));
     }
 
-    fn step_by(&mut self, token: &str, step: &Step<'_>) {
+    fn step_by(&mut self, token: &str, step: &TransactionStep<'_>) {
         self.write_by(
             token,
             None,
@@ -59,7 +59,7 @@ fn only_a_write_that_takes_effect_is_recorded() {
     let (mut rig, once) = (Rig::new(), Some(stamp(1, 1, 1)));
     rig.write_by("ada", once, put(b"k", b"v"));
     rig.write_by("eve", once, put(b"k", b"v"));
-    rig.write_by("eve", None, Operation::Put { key: b"k", value: b"", expect: Expect::Absent });
+    rig.write_by("eve", None, Operation::Put { key: b"k", value: b"", expect: WritePrecondition::Absent });
     rig.apply(S0, once, put(b"k", b"v"));
     assert_eq!(rig.author(S0, DEFAULT, b"k"), Some(("ada".into(), Some(1))));
     rig.write_by("bob", None, append(b"k", b"!"));
@@ -77,8 +77,8 @@ fn only_a_write_that_takes_effect_is_recorded() {
 fn copies_with_authors_have_a_version_of_their_own() {
     let mut rig = Rig::new();
     rig.write_by("ada", None, put(b"k", b"v"));
-    rig.machine.backup_begin(proto::CopyToken(1)).unwrap();
-    let piece = rig.machine.backup_next(proto::CopyToken(1), 1 << 20).unwrap();
+    rig.machine.backup_begin(proto::ShardCopyId(1)).unwrap();
+    let piece = rig.machine.backup_next(proto::ShardCopyId(1), 1 << 20).unwrap();
     assert_eq!(piece.bytes[0], super::super::piece::AUDIT_VERSION);
 }
 
@@ -87,22 +87,22 @@ fn copies_with_authors_have_a_version_of_their_own() {
 fn transactions_keep_their_author() {
     let mut rig = Rig::new();
     rig.tell(1, &[1]);
-    let part = |effects| Part { effects, ..Part::default() };
+    let part = |effects| ShardTransactionPart { effects, ..ShardTransactionPart::default() };
     let others = vec![(ShardId(1), part(vec![set(DEFAULT, b"b")]))];
     rig.step_by(
         "ada",
-        &Step::CommitTogether { part: part(vec![set(DEFAULT, b"a"), set(OTHER, b"a")]), others },
+        &TransactionStep::CommitTogether { part: part(vec![set(DEFAULT, b"a"), set(OTHER, b"a")]), others },
     );
     assert_eq!(rig.author(ShardId(1), DEFAULT, b"b"), Some(("ada".into(), Some(1))));
     assert_eq!(rig.author(S0, OTHER, b"a"), None);
     for (id, committed, expected) in [(7, false, ("ada".into(), Some(1))), (8, true, ("bob".into(), Some(2)))]
     {
         let (transaction, part) = (TransactionId(id), part(vec![set(DEFAULT, b"a")]));
-        rig.step_by("bob", &Step::Prepare { transaction, part, decider: ShardId(9) });
+        rig.step_by("bob", &TransactionStep::Prepare { transaction, part, decider: ShardId(9) });
         rig.write(Operation::Conclude {
             key: b"own",
             transaction: id.to_le_bytes(),
-            word: Word::Finish { committed },
+            word: TransactionMessage::Finish { committed },
         });
         assert_eq!((rig.author(S0, DEFAULT, b"a"), rig.own_records()), (Some(expected), 1));
     }
@@ -112,9 +112,11 @@ fn transactions_keep_their_author() {
 #[test]
 fn records_end_with_their_keys() {
     let mut rig = Rig::new();
-    let part =
-        Part { effects: vec![Effect { stay: Stay::For(10), ..set(DEFAULT, b"k") }], ..Part::default() };
-    rig.step_by("ada", &Step::CommitTogether { part, others: vec![] });
+    let part = ShardTransactionPart {
+        effects: vec![KeyMutation { stay: KeyExpiry::For(10), ..set(DEFAULT, b"k") }],
+        ..ShardTransactionPart::default()
+    };
+    rig.step_by("ada", &TransactionStep::CommitTogether { part, others: vec![] });
     assert!(rig.author(S0, DEFAULT, b"k").is_some());
     rig.time_ms += 10;
     rig.write(Operation::Expire { key: b"own" });

@@ -3,7 +3,10 @@
 use super::super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, WINDOW};
 use super::super::piece::{StateRecord, VERSION};
 use super::*;
-use proto::{Effect, GroupId, LeaseId, LeaseWord, MoveCommand, MoveStep, Standing, Stay, Step};
+use proto::{
+    GroupId, KeyExpiry, KeyMutation, LeaseCommand, LeaseId, MoveCommand, MoveStep, ShardTransactionStatus,
+    TransactionStep,
+};
 
 /// The exact layout of a chunk, which is stored on disk.
 #[test]
@@ -143,11 +146,13 @@ fn golden_own_records() {
     let shard = ShardId(2);
     let mut rig = Rig::over(owning(KvMachine::new(), [2]));
     rig.time_ms = 300_000;
-    let word = LeaseWord::Grant { ttl_ms: 10_000 };
+    let word = LeaseCommand::Grant { ttl_ms: 10_000 };
     rig.apply(shard, None, Operation::Lease { key: b"own", word });
-    let effect = Effect { space: SpaceId::DEFAULT, key: b"k", value: Some(b"v"), stay: Stay::Forever };
-    let part = proto::Part { effects: vec![effect], ..proto::Part::default() };
-    let step = Step::Prepare { transaction: TransactionId(7), part, decider: ShardId(3) };
+    let effect =
+        KeyMutation { space: SpaceId::DEFAULT, key: b"k", value: Some(b"v"), stay: KeyExpiry::Forever };
+    let part =
+        proto::ShardTransactionPart { effects: vec![effect], ..proto::ShardTransactionPart::default() };
+    let step = TransactionStep::Prepare { transaction: TransactionId(7), part, decider: ShardId(3) };
     let step = proto::encode(&step);
     rig.apply(shard, None, Operation::Transact { key: b"own", adds_data: true, step: &step });
     let golden: &[&[u8]] = &[
@@ -176,7 +181,7 @@ fn golden_own_records() {
 #[test]
 fn golden_outcomes() {
     let (version, revision) = (Version(1), Revision(2));
-    let (lease, standing) = (LeaseId(9), Standing::CalledOff);
+    let (lease, standing) = (LeaseId(9), ShardTransactionStatus::CalledOff);
     let golden: [(Outcome, &[u8]); 11] = [
         (Outcome::Written { version, revision, length: 3 }, b"\x00\x01\x02\x03"),
         (Outcome::Deleted { revision }, b"\x01\x02"),

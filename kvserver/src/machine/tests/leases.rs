@@ -3,14 +3,19 @@
 use super::super::Errand;
 use super::super::records::rebased;
 use super::*;
-use proto::{Effect, LeaseId, LeaseWord, Part, Standing, Stay, Step, Tie, Word};
+use proto::{
+    KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, ShardTransactionPart,
+    ShardTransactionStatus, TransactionMessage, TransactionStep,
+};
 
 const TTL_MS: u64 = 10_000;
 
 impl Rig {
     /// The lease, and how much time it has left.
-    fn of_lease(&mut self, word: LeaseWord) -> Result<(LeaseId, u64), Code> {
-        match proto::decode::<Answer<'_>>(&self.write(Operation::Lease { key: b"own", word })).unwrap() {
+    fn of_lease(&mut self, word: LeaseCommand) -> Result<(LeaseId, u64), Code> {
+        match proto::decode::<OperationResult<'_>>(&self.write(Operation::Lease { key: b"own", word }))
+            .unwrap()
+        {
             Ok(Reply::Lease { lease, left_ms, .. }) => Ok((lease, left_ms)),
             Ok(other) => panic!("no lease: {other:?}"),
             Err(error) => Err(error.code),
@@ -18,12 +23,12 @@ impl Rig {
     }
 
     fn grant(&mut self) -> LeaseId {
-        self.of_lease(LeaseWord::Grant { ttl_ms: TTL_MS }).unwrap().0
+        self.of_lease(LeaseCommand::Grant { ttl_ms: TTL_MS }).unwrap().0
     }
 
     /// Whether more is left to do.
     fn released(&mut self, operation: Operation<'_>) -> bool {
-        match proto::decode::<Answer<'_>>(&self.write(operation)).unwrap() {
+        match proto::decode::<OperationResult<'_>>(&self.write(operation)).unwrap() {
             Ok(Reply::Released { more }) => more,
             other => panic!("nothing was released: {other:?}"),
         }
@@ -34,38 +39,52 @@ impl Rig {
     }
 
     fn release(&mut self, lease: LeaseId) -> bool {
-        self.released(Operation::Lease { key: b"own", word: LeaseWord::Release(lease) })
+        self.released(Operation::Lease { key: b"own", word: LeaseCommand::Release(lease) })
     }
 
     /// Puts a key with the given expiry.
-    fn put_until(&mut self, key: &[u8], stay: Stay) -> Result<(), Code> {
-        let step = Step::Commit { transaction: TransactionId(1), part: staying(key, stay), others: vec![] };
+    fn put_until(&mut self, key: &[u8], stay: KeyExpiry) -> Result<(), Code> {
+        let step = TransactionStep::Commit {
+            transaction: TransactionId(1),
+            part: staying(key, stay),
+            others: vec![],
+        };
         let step = proto::encode(&step);
         let answer = self.write(Operation::Transact { key, adds_data: true, step: &step });
-        proto::decode::<Answer<'_>>(&answer).unwrap().map(drop).map_err(|error| error.code)
+        proto::decode::<OperationResult<'_>>(&answer).unwrap().map(drop).map_err(|error| error.code)
     }
 
-    fn prepare_until(&mut self, transaction: TransactionId, key: &[u8], stay: Stay, ties: Vec<Tie>) {
-        let part = Part { ties, ..staying(key, stay) };
-        let step = proto::encode(&Step::Prepare { transaction, part, decider: ShardId(9) });
+    fn prepare_until(
+        &mut self,
+        transaction: TransactionId,
+        key: &[u8],
+        stay: KeyExpiry,
+        ties: Vec<LeaseDependency>,
+    ) {
+        let part = ShardTransactionPart { ties, ..staying(key, stay) };
+        let step = proto::encode(&TransactionStep::Prepare { transaction, part, decider: ShardId(9) });
         let answer = self.write(Operation::Transact { key, adds_data: true, step: &step });
-        let prepared = proto::decode::<Answer<'_>>(&answer).unwrap();
-        assert!(matches!(prepared, Ok(Reply::Transaction { standing: Standing::Prepared, .. })));
+        let prepared = proto::decode::<OperationResult<'_>>(&answer).unwrap();
+        assert!(matches!(
+            prepared,
+            Ok(Reply::Transaction { standing: ShardTransactionStatus::Prepared, .. })
+        ));
     }
 
     fn finish(&mut self, transaction: TransactionId) {
-        let (transaction, word) = (transaction.0.to_le_bytes(), Word::Finish { committed: true });
+        let (transaction, word) =
+            (transaction.0.to_le_bytes(), TransactionMessage::Finish { committed: true });
         self.write(Operation::Conclude { key: b"own", transaction, word });
     }
 }
 
-fn staying(key: &[u8], stay: Stay) -> Part<'_> {
-    let effect = Effect { space: SpaceId::DEFAULT, key, value: Some(b"v"), stay };
+fn staying(key: &[u8], stay: KeyExpiry) -> ShardTransactionPart<'_> {
+    let effect = KeyMutation { space: SpaceId::DEFAULT, key, value: Some(b"v"), stay };
     let ties = match stay {
-        Stay::WithLease(lease) => vec![Tie { lease, home: Some(S0) }],
+        KeyExpiry::WithLease(lease) => vec![LeaseDependency { lease, home: Some(S0) }],
         _ => vec![],
     };
-    Part { effects: vec![effect], ties, ..Part::default() }
+    ShardTransactionPart { effects: vec![effect], ties, ..ShardTransactionPart::default() }
 }
 
 /// A lease lasts its TTL from the last renewal, and its id is never reused.
@@ -75,16 +94,16 @@ fn leases_last_their_time() {
     let (first, second) = (rig.grant(), rig.grant());
     assert!(second > first && first.shard() == S0);
     rig.time_ms += TTL_MS - 1;
-    assert_eq!(rig.of_lease(LeaseWord::KeepAlive(first)), Ok((first, TTL_MS)));
-    assert_eq!(rig.of_lease(LeaseWord::Look(second)), Ok((second, 1)));
+    assert_eq!(rig.of_lease(LeaseCommand::KeepAlive(first)), Ok((first, TTL_MS)));
+    assert_eq!(rig.of_lease(LeaseCommand::Look(second)), Ok((second, 1)));
     assert!(rig.machine.due_shards(rig.time_ms).is_empty() && !rig.expire());
-    assert_eq!(rig.of_lease(LeaseWord::Look(second)), Ok((second, 1)));
+    assert_eq!(rig.of_lease(LeaseCommand::Look(second)), Ok((second, 1)));
     rig.time_ms += 1;
     assert_eq!(rig.machine.due_shards(rig.time_ms), [S0]);
     assert!(!rig.expire());
-    assert_eq!(rig.of_lease(LeaseWord::Look(first)), Ok((first, TTL_MS - 1)), "it has time left");
-    assert_eq!(rig.of_lease(LeaseWord::KeepAlive(second)), Err(Code::NotFound));
-    assert_eq!(rig.of_lease(LeaseWord::Look(LeaseId(99 << 16))), Err(Code::NotFound));
+    assert_eq!(rig.of_lease(LeaseCommand::Look(first)), Ok((first, TTL_MS - 1)), "it has time left");
+    assert_eq!(rig.of_lease(LeaseCommand::KeepAlive(second)), Err(Code::NotFound));
+    assert_eq!(rig.of_lease(LeaseCommand::Look(LeaseId(99 << 16))), Err(Code::NotFound));
     assert!(rig.grant() > second);
 }
 
@@ -94,14 +113,14 @@ fn attached_keys_go_with_their_lease() {
     let mut rig = Rig::new();
     let lease = rig.grant();
     for key in [&b"a"[..], b"b", b"c", b"d"] {
-        rig.put_until(key, Stay::WithLease(lease)).unwrap();
+        rig.put_until(key, KeyExpiry::WithLease(lease)).unwrap();
     }
     rig.write(put(b"b", b"mine"));
     rig.write(append(b"c", b"more"));
-    rig.put_until(b"d", Stay::AsBefore).unwrap();
+    rig.put_until(b"d", KeyExpiry::AsBefore).unwrap();
     let before = rig.machine.shards().next().unwrap().revision;
-    assert_eq!(rig.of_lease(LeaseWord::End(lease)), Ok((lease, 0)));
-    assert_eq!(rig.put_until(b"e", Stay::WithLease(lease)), Err(Code::LeaseEnded));
+    assert_eq!(rig.of_lease(LeaseCommand::End(lease)), Ok((lease, 0)));
+    assert_eq!(rig.put_until(b"e", KeyExpiry::WithLease(lease)), Err(Code::LeaseEnded));
     assert_eq!([b"a", b"b", b"c", b"d"].map(|key| rig.value(key).is_some()), [false, true, false, false]);
     assert_eq!(rig.machine.events_after(S0, before).unwrap().count(), 3);
     assert!(rig.machine.errands(u64::MAX, 9, 0.0).is_empty(), "no other shard has keys of it");
@@ -112,12 +131,12 @@ fn attached_keys_go_with_their_lease() {
 fn keys_go_by_themselves() {
     let mut rig = Rig::new();
     for key in [&b"a"[..], b"b", b"c", b"d"] {
-        rig.put_until(key, Stay::For(TTL_MS)).unwrap();
+        rig.put_until(key, KeyExpiry::For(TTL_MS)).unwrap();
     }
     rig.time_ms += TTL_MS / 2;
     rig.write(put(b"b", b"mine"));
-    rig.put_until(b"c", Stay::AsBefore).unwrap();
-    rig.put_until(b"d", Stay::For(TTL_MS)).unwrap();
+    rig.put_until(b"c", KeyExpiry::AsBefore).unwrap();
+    rig.put_until(b"d", KeyExpiry::For(TTL_MS)).unwrap();
     rig.time_ms += TTL_MS / 2;
     assert_eq!(rig.machine.due_shards(rig.time_ms), [S0]);
     assert!(!rig.expire());
@@ -134,9 +153,13 @@ fn many_keys_go_bit_by_bit() {
     let lease = rig.grant();
     let count = 2 * bounds::FREED_PER_COMMAND_MAX;
     for number in 0..count {
-        let stay = if number % 2 == 0 { Stay::For(1) } else { Stay::WithLease(lease) };
+        let stay = if number % 2 == 0 { KeyExpiry::For(1) } else { KeyExpiry::WithLease(lease) };
         let key = number.to_be_bytes();
-        let step = Step::Commit { transaction: TransactionId(1), part: staying(&key, stay), others: vec![] };
+        let step = TransactionStep::Commit {
+            transaction: TransactionId(1),
+            part: staying(&key, stay),
+            others: vec![],
+        };
         let step = proto::encode(&step);
         // Without the rig, which looks at everything each time.
         let operation = Operation::Transact { key: b"own", adds_data: true, step: &step };
@@ -151,7 +174,7 @@ fn many_keys_go_bit_by_bit() {
     let left = rig.machine.errands(u64::MAX, 9, 0.0);
     assert_eq!(left, [(S0, Errand::Release { lease, homes: vec![S0] })], "it had too many for one command");
     while rig.release(lease) {}
-    rig.write(Operation::Lease { key: b"own", word: LeaseWord::Forget(lease) });
+    rig.write(Operation::Lease { key: b"own", word: LeaseCommand::Forget(lease) });
     assert_eq!(rig.machine.usage().keys, 1, "how many leases there were");
 }
 
@@ -160,12 +183,17 @@ fn many_keys_go_bit_by_bit() {
 fn transactions_rest_on_leases() {
     let mut rig = Rig::new();
     let (lease, transaction) = (rig.grant(), TransactionId(5));
-    rig.prepare_until(transaction, b"k", Stay::WithLease(lease), vec![Tie { lease, home: Some(S0) }]);
-    let end = LeaseWord::End(lease);
+    rig.prepare_until(
+        transaction,
+        b"k",
+        KeyExpiry::WithLease(lease),
+        vec![LeaseDependency { lease, home: Some(S0) }],
+    );
+    let end = LeaseCommand::End(lease);
     assert_eq!(rig.of_lease(end), Err(Code::Contended));
     rig.time_ms += TTL_MS;
     assert!(rig.expire(), "it waits");
-    assert_eq!(rig.of_lease(LeaseWord::KeepAlive(lease)), Ok((lease, TTL_MS)));
+    assert_eq!(rig.of_lease(LeaseCommand::KeepAlive(lease)), Ok((lease, TTL_MS)));
     rig.finish(transaction);
     assert_eq!(rig.value(b"k"), Some(&b"v"[..]));
     assert_eq!(rig.of_lease(end), Ok((lease, 0)));
@@ -178,7 +206,7 @@ fn transactions_rest_on_leases() {
 fn late_keys_go_with_their_lease() {
     let mut rig = Rig::new();
     let (lease, transaction) = (LeaseId::new(ShardId(9), 1), TransactionId(5));
-    rig.prepare_until(transaction, b"k", Stay::WithLease(lease), vec![]);
+    rig.prepare_until(transaction, b"k", KeyExpiry::WithLease(lease), vec![]);
     assert!(rig.release(lease), "one is still to come");
     rig.finish(transaction);
     assert_eq!(rig.value(b"k"), Some(&b"v"[..]));
@@ -198,10 +226,11 @@ fn dropped_spaces_leave_no_records() {
 
 /// Writes a key in a space, deletes it if other spaces remain, and drops the space.
 fn drop_with_records(rig: &mut Rig, space: SpaceId, left: &[u32]) {
-    let effect = Effect { space, key: b"k", value: Some(b"v"), stay: Stay::For(TTL_MS) };
-    let tallies = vec![proto::Tally { space, prefix: b"jobs/", last: 0, next: 7 }];
-    let part = Part { effects: vec![effect], tallies, ..Part::default() };
-    let step = proto::encode(&Step::Commit { transaction: TransactionId(1), part, others: vec![] });
+    let effect = KeyMutation { space, key: b"k", value: Some(b"v"), stay: KeyExpiry::For(TTL_MS) };
+    let tallies = vec![proto::SequenceAdvance { space, prefix: b"jobs/", last: 0, next: 7 }];
+    let part = ShardTransactionPart { effects: vec![effect], tallies, ..ShardTransactionPart::default() };
+    let step =
+        proto::encode(&TransactionStep::Commit { transaction: TransactionId(1), part, others: vec![] });
     rig.write(Operation::Transact { key: b"own", adds_data: true, step: &step });
     if !left.is_empty() {
         rig.apply_in(space, S0, None, delete(b"k"));
@@ -216,14 +245,14 @@ fn drop_with_records(rig: &mut Rig, space: SpaceId, left: &[u32]) {
 fn records_move_with_their_time() {
     let mut rig = Rig::new();
     let lease = rig.grant();
-    rig.put_until(b"k", Stay::WithLease(lease)).unwrap();
-    rig.put_until(b"ttl", Stay::For(TTL_MS)).unwrap();
-    rig.prepare_until(TransactionId(3), b"held", Stay::Forever, vec![]);
+    rig.put_until(b"k", KeyExpiry::WithLease(lease)).unwrap();
+    rig.put_until(b"ttl", KeyExpiry::For(TTL_MS)).unwrap();
+    rig.prepare_until(TransactionId(3), b"held", KeyExpiry::Forever, vec![]);
     rig.time_ms += 4_000;
     rig.pass_time();
     let mut copy = Rig::over(loaded(&pieces(&mut rig.machine, 0)));
     copy.time_ms = rig.time_ms;
-    assert_eq!(copy.of_lease(LeaseWord::Look(lease)), Ok((lease, TTL_MS - 4_000)));
+    assert_eq!(copy.of_lease(LeaseCommand::Look(lease)), Ok((lease, TTL_MS - 4_000)));
     let (there_ms, here_ms) = (rig.time_ms, 50_000);
     let own = rig.machine.shards[&S0].keys(SpaceId::SYSTEM).unwrap().entries();
     let times = own.iter().filter_map(|(key, entry)| {

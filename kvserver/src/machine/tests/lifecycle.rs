@@ -5,12 +5,15 @@ use super::super::copy::EXPORT_BYTES_MAX;
 use super::super::piece::{StateRecord, VERSION};
 use super::copies::records_of;
 use super::*;
-use proto::{CopyToken, GroupId, LifecycleError, MoveCommand, MoveStep, Outcome as Effect, PieceEnd};
+use proto::{
+    FailureOutcome as Effect, GroupId, MoveCommand, MoveStep, PieceContinuation, ShardCopyId,
+    ShardLifecycleError,
+};
 
 const HERE: GroupId = GroupId(1);
 const THERE: GroupId = GroupId(2);
-const ONE: CopyToken = CopyToken(1);
-const TWO: CopyToken = CopyToken(2);
+const ONE: ShardCopyId = ShardCopyId(1);
+const TWO: ShardCopyId = ShardCopyId(2);
 
 impl Rig {
     /// A machine that knows of no shard.
@@ -19,7 +22,7 @@ impl Rig {
     }
 
     /// Takes a step of shard 0's move `epoch`.
-    pub(super) fn step(&mut self, epoch: u64, step: MoveStep<'_>) -> LifecycleAnswer {
+    pub(super) fn step(&mut self, epoch: u64, step: MoveStep<'_>) -> ShardLifecycleResult {
         let command = Command::Move(MoveCommand { shard: S0, epoch: Epoch(epoch), step });
         proto::decode(&self.apply_bytes(&proto::encode(&command))).unwrap()
     }
@@ -29,7 +32,7 @@ impl Rig {
     }
 
     /// The remaining chunks of a copy of shard 0.
-    fn rest_of_shard(&self, copy: CopyToken, bytes_max: usize) -> Vec<Vec<u8>> {
+    fn rest_of_shard(&self, copy: ShardCopyId, bytes_max: usize) -> Vec<Vec<u8>> {
         let mut pieces = Vec::new();
         loop {
             let step = self.machine.shard_copy_next(copy, bytes_max).unwrap();
@@ -42,13 +45,17 @@ impl Rig {
 
     /// Moves shard 0 to another machine, from freezing it to serving it there.
     fn hand_over(&mut self, to: &mut Rig, epoch: u64) {
-        let copy = CopyToken(epoch);
+        let copy = ShardCopyId(epoch);
         self.step(epoch, MoveStep::Freeze { to: THERE }).unwrap();
         self.machine.shard_copy_begin(S0, copy).unwrap();
         to.step(epoch, MoveStep::ImportBegin { from: HERE, copy }).unwrap();
         let pieces = self.rest_of_shard(copy, 300);
         for (number, bytes) in (0..).zip(&pieces) {
-            let end = if number + 1 == pieces.len() as u64 { PieceEnd::Activate } else { PieceEnd::More };
+            let end = if number + 1 == pieces.len() as u64 {
+                PieceContinuation::Activate
+            } else {
+                PieceContinuation::More
+            };
             to.step(epoch, MoveStep::ImportPiece { copy, number, end, bytes }).unwrap();
         }
         self.machine.shard_copy_end(copy);
@@ -56,7 +63,7 @@ impl Rig {
     }
 }
 
-fn piece(copy: CopyToken, number: u64, end: PieceEnd, bytes: &[u8]) -> MoveStep<'_> {
+fn piece(copy: ShardCopyId, number: u64, end: PieceContinuation, bytes: &[u8]) -> MoveStep<'_> {
     MoveStep::ImportPiece { copy, number, end, bytes }
 }
 
@@ -71,8 +78,8 @@ fn in_state(name: &str) -> Rig {
     let steps = match name {
         "absent" => vec![],
         "importing" => vec![begin],
-        "complete" => vec![begin, piece(ONE, 0, PieceEnd::Last, b"")],
-        "arrived" => vec![begin, piece(ONE, 0, PieceEnd::Activate, b"")],
+        "complete" => vec![begin, piece(ONE, 0, PieceContinuation::Last, b"")],
+        "arrived" => vec![begin, piece(ONE, 0, PieceContinuation::Activate, b"")],
         "frozen" => vec![freeze],
         "dropped" => vec![freeze, MoveStep::Drop],
         "aborted" => vec![MoveStep::Abort],
@@ -119,7 +126,7 @@ fn every_step_in_every_state() {
     let steps = [
         MoveStep::ImportBegin { from: THERE, copy: ONE },
         MoveStep::ImportBegin { from: THERE, copy: TWO },
-        piece(ONE, 0, PieceEnd::More, b""),
+        piece(ONE, 0, PieceContinuation::More, b""),
         MoveStep::Activate { copy: ONE },
         MoveStep::Freeze { to: THERE },
         MoveStep::Drop,
@@ -148,10 +155,10 @@ fn every_step_in_every_state() {
                 let got = match &answer {
                     Ok(()) if changed => '!',
                     Ok(()) => '.',
-                    Err(LifecycleError::Stale { epoch }) if *epoch == before.epoch() => 'S',
-                    Err(LifecycleError::Active) => 'A',
-                    Err(LifecycleError::State { state }) if *state == before => 'W',
-                    Err(LifecycleError::Copy { copy: ONE, next: 0 }) => 'C',
+                    Err(ShardLifecycleError::Stale { epoch }) if *epoch == before.epoch() => 'S',
+                    Err(ShardLifecycleError::Active) => 'A',
+                    Err(ShardLifecycleError::State { state }) if *state == before => 'W',
+                    Err(ShardLifecycleError::Copy { copy: ONE, next: 0 }) => 'C',
                     other => panic!("{name}, e{epoch}, {step:?}: {other:?}"),
                 };
                 assert_eq!(got, wanted, "{name}, e{epoch}, {step:?}");
@@ -238,11 +245,14 @@ fn births_never_resurrect() {
     let command = Command::Own { shards: far.into_iter().collect(), epoch: Epoch(1) };
     let mut rig = Rig::empty();
     let answer = rig.apply_bytes(&proto::encode(&command));
-    let invalid = Err(LifecycleError::Invalid { shard: far[1] });
-    assert_eq!(proto::decode::<LifecycleAnswer>(&answer), Ok(invalid.clone()));
+    let invalid = Err(ShardLifecycleError::Invalid { shard: far[1] });
+    assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(invalid.clone()));
     assert_eq!(rig.machine.lifecycle(far[0]), ShardState::Absent);
     let command = Command::Move(MoveCommand { shard: far[1], epoch: Epoch(5), step: MoveStep::Abort });
-    assert_eq!(proto::decode::<LifecycleAnswer>(&rig.apply_bytes(&proto::encode(&command))), Ok(invalid));
+    assert_eq!(
+        proto::decode::<ShardLifecycleResult>(&rig.apply_bytes(&proto::encode(&command))),
+        Ok(invalid)
+    );
 }
 
 /// Chunks must be consecutive and of one copy; a new copy starts empty.
@@ -260,28 +270,29 @@ fn pieces_come_in_order() {
         ShardState::Importing { next, complete, .. } => (next, complete),
         other => panic!("{other:?}"),
     };
-    let out_of_order = |next| Err(LifecycleError::Copy { copy: ONE, next });
+    let out_of_order = |next| Err(ShardLifecycleError::Copy { copy: ONE, next });
     for number in 0..=last {
         let bytes = &pieces[number as usize];
-        assert_eq!(rig.step(5, piece(ONE, number + 1, PieceEnd::More, b"")), out_of_order(number));
-        assert_eq!(rig.step(5, piece(TWO, number, PieceEnd::More, bytes)), out_of_order(number));
+        assert_eq!(rig.step(5, piece(ONE, number + 1, PieceContinuation::More, b"")), out_of_order(number));
+        assert_eq!(rig.step(5, piece(TWO, number, PieceContinuation::More, bytes)), out_of_order(number));
         assert_eq!(rig.step(5, MoveStep::Activate { copy: ONE }), out_of_order(number));
-        let end = if number == last { PieceEnd::Last } else { PieceEnd::More };
+        let end = if number == last { PieceContinuation::Last } else { PieceContinuation::More };
         rig.step(5, piece(ONE, number, end, bytes)).unwrap();
         let digest = rig.machine.digest();
-        (0..=number)
-            .for_each(|again| rig.step(5, piece(ONE, again, PieceEnd::More, b"\x02nonsense")).unwrap());
+        (0..=number).for_each(|again| {
+            rig.step(5, piece(ONE, again, PieceContinuation::More, b"\x02nonsense")).unwrap()
+        });
         assert_eq!((next(&rig), rig.machine.digest()), ((number + 1, number == last), digest));
     }
-    assert_eq!(rig.step(5, piece(ONE, last + 1, PieceEnd::More, b"")), out_of_order(last + 1));
+    assert_eq!(rig.step(5, piece(ONE, last + 1, PieceContinuation::More, b"")), out_of_order(last + 1));
     assert_eq!(rig.machine.usage().keys, 20);
     // The last piece again, now to be served with it.
     let mut served = Rig::over(loaded(&super::pieces(&mut rig.machine, 500)));
-    served.step(5, piece(ONE, last, PieceEnd::Activate, b"")).unwrap();
+    served.step(5, piece(ONE, last, PieceContinuation::Activate, b"")).unwrap();
     rig.step(5, MoveStep::Activate { copy: ONE }).unwrap();
     assert_eq!(served.machine.digest(), rig.machine.digest());
     let mut rig = in_state("importing");
-    rig.step(5, piece(ONE, 0, PieceEnd::More, &pieces[0])).unwrap();
+    rig.step(5, piece(ONE, 0, PieceContinuation::More, &pieces[0])).unwrap();
     assert!(rig.machine.usage().keys > 0);
     rig.step(5, MoveStep::ImportBegin { from: THERE, copy: TWO }).unwrap();
     assert_eq!((rig.machine.usage(), next(&rig)), (Usage::default(), (0, false)));
@@ -316,17 +327,17 @@ fn a_malformed_piece_voids_the_copy() {
     let bad = [cut, &of_another, &whole, &with(&[session]), &with(&[gone]), &cleared];
     for bad in bad {
         let mut rig = in_state("importing");
-        rig.step(5, piece(ONE, 0, PieceEnd::More, &good)).unwrap();
+        rig.step(5, piece(ONE, 0, PieceContinuation::More, &good)).unwrap();
         assert_eq!(rig.machine.usage().sessions, 1);
-        for end in [PieceEnd::Activate, PieceEnd::More] {
+        for end in [PieceContinuation::Activate, PieceContinuation::More] {
             let refused = rig.step(5, piece(ONE, 1, end, bad));
             assert!(matches!(
                 refused,
-                Err(LifecycleError::Piece { .. } | LifecycleError::Copy { copy: ONE, next: 0 })
+                Err(ShardLifecycleError::Piece { .. } | ShardLifecycleError::Copy { copy: ONE, next: 0 })
             ));
             assert_eq!(rig.machine.usage(), Usage::default());
         }
-        rig.step(5, piece(ONE, 0, PieceEnd::Activate, &good)).unwrap();
+        rig.step(5, piece(ONE, 0, PieceContinuation::Activate, &good)).unwrap();
         assert_eq!(rig.machine.usage().sessions, 1);
     }
 }
@@ -411,7 +422,7 @@ fn sessions_may_expire_on_their_way() {
     source.machine.shard_copy_begin(S0, ONE).unwrap();
     there.step(5, MoveStep::ImportBegin { from: HERE, copy: ONE }).unwrap();
     let first = source.machine.shard_copy_next(ONE, 10_000).unwrap().bytes;
-    there.step(5, piece(ONE, 0, PieceEnd::More, &first)).unwrap();
+    there.step(5, piece(ONE, 0, PieceContinuation::More, &first)).unwrap();
     there.time_ms += SESSION_TTL_MS + 2000;
     there.pass_time();
     assert_eq!(there.machine.usage().sessions, 0);
@@ -420,7 +431,7 @@ fn sessions_may_expire_on_their_way() {
     source.step(5, MoveStep::Freeze { to: THERE }).unwrap();
     let last = source.machine.shard_copy_next(ONE, 10_000).unwrap();
     assert_eq!((last.remaining, last.frozen), (0, Some(Epoch(5))));
-    there.step(5, piece(ONE, 1, PieceEnd::Activate, &last.bytes)).unwrap();
+    there.step(5, piece(ONE, 1, PieceContinuation::Activate, &last.bytes)).unwrap();
     assert_eq!(refused(&there.stamped(1, 2, 2)).code, Code::SessionExpired);
 }
 
@@ -461,15 +472,15 @@ fn copies_of_one_shard() {
     assert_eq!(machine.shard_copy_begin(ShardId(9), ONE), Err(ShardCopyRefused::NotHere { state }));
     machine.shard_copy_begin(ShardId(1), ONE).unwrap();
     assert_eq!(machine.shard_copy_begin(S0, ONE), Err(ShardCopyRefused::Running { copy: ONE }));
-    let backups = (100..200).map(CopyToken).filter(|copy| machine.backup_begin(*copy).is_ok());
+    let backups = (100..200).map(ShardCopyId).filter(|copy| machine.backup_begin(*copy).is_ok());
     let backups: Vec<_> = backups.collect();
     assert_eq!(backups.len(), SHARD_COPIES_MAX / 2 - 1, "backups leave slots to moves");
     backups.into_iter().for_each(|copy| machine.shard_copy_end(copy));
-    (2..=SHARD_COPIES_MAX as u64).for_each(|token| machine.shard_copy_begin(S0, CopyToken(token)).unwrap());
-    assert_eq!(machine.shard_copy_begin(S0, CopyToken(99)), Err(ShardCopyRefused::TooMany));
-    machine.shard_copy_end(CopyToken(3));
-    machine.shard_copy_end(CopyToken(3));
-    machine.shard_copy_begin(S0, CopyToken(99)).unwrap();
+    (2..=SHARD_COPIES_MAX as u64).for_each(|token| machine.shard_copy_begin(S0, ShardCopyId(token)).unwrap());
+    assert_eq!(machine.shard_copy_begin(S0, ShardCopyId(99)), Err(ShardCopyRefused::TooMany));
+    machine.shard_copy_end(ShardCopyId(3));
+    machine.shard_copy_end(ShardCopyId(3));
+    machine.shard_copy_begin(S0, ShardCopyId(99)).unwrap();
 
     let mut pieces = vec![machine.shard_copy_next(ONE, 300).unwrap()];
     assert_eq!((pieces[0].frozen, pieces[0].remaining > 0), (None, true));
@@ -488,9 +499,9 @@ fn copies_of_one_shard() {
     assert_eq!((ended.bytes.len(), ended.remaining), (0, 0));
 
     rig.step(5, MoveStep::Freeze { to: THERE }).unwrap();
-    assert_eq!(rig.machine.shard_copy_next(CopyToken(2), 300).unwrap().frozen, Some(Epoch(5)));
+    assert_eq!(rig.machine.shard_copy_next(ShardCopyId(2), 300).unwrap().frozen, Some(Epoch(5)));
     rig.step(5, MoveStep::Drop).unwrap();
-    assert_eq!(rig.machine.shard_copy_next(CopyToken(2), 300), Err(ShardCopyEnded(CopyToken(2))));
+    assert_eq!(rig.machine.shard_copy_next(ShardCopyId(2), 300), Err(ShardCopyEnded(ShardCopyId(2))));
     assert!(rig.machine.shard_copy_next(ONE, 300).is_ok());
 }
 
@@ -516,11 +527,11 @@ fn copies_follow_shards() {
         rig.step(5, MoveStep::Drop).unwrap();
         next(&mut rig, &mut pieces);
         rig.step(6, MoveStep::ImportBegin { from: THERE, copy: ONE }).unwrap();
-        rig.step(6, piece(ONE, 0, PieceEnd::More, &incoming[0])).unwrap();
+        rig.step(6, piece(ONE, 0, PieceContinuation::More, &incoming[0])).unwrap();
         next(&mut rig, &mut pieces);
         rig.step(6, MoveStep::ImportBegin { from: THERE, copy: TWO }).unwrap();
         for (number, bytes) in (0..).zip(&incoming) {
-            rig.step(6, piece(TWO, number, PieceEnd::More, bytes)).unwrap();
+            rig.step(6, piece(TWO, number, PieceContinuation::More, bytes)).unwrap();
             next(&mut rig, &mut pieces);
         }
         rig.machine = owning(rig.machine, [2]);
@@ -546,7 +557,7 @@ fn the_largest_record_travels() {
     let mut bytes = vec![VERSION];
     StateRecord::Time { time_ms: u64::MAX }.encode(&mut bytes);
     key_record.encode(&mut bytes);
-    let step = piece(CopyToken(u64::MAX), u64::MAX, PieceEnd::Activate, &bytes);
+    let step = piece(ShardCopyId(u64::MAX), u64::MAX, PieceContinuation::Activate, &bytes);
     let shard = ShardId(SHARDS_MAX - 1);
     let command = proto::encode(&Command::Move(MoveCommand { shard, epoch: Epoch(u64::MAX), step }));
     assert!(command.len() <= key.len() + value.len() + crate::config::COMMAND_OVERHEAD, "{}", command.len());

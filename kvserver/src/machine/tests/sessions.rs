@@ -4,7 +4,7 @@ use super::super::bounds::{
     EVICTED_PER_COMMAND_MAX, EXPIRED_PER_COMMAND_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS, WINDOW,
 };
 use super::*;
-use proto::Outcome as Effect;
+use proto::FailureOutcome as Effect;
 
 /// A retry gets the first reply byte for byte, including rejections, and takes effect once.
 #[test]
@@ -12,7 +12,7 @@ fn retries_get_the_first_answer() {
     let mut rig = Rig::new();
     let operations = [
         append(b"k", b"x"),
-        Operation::Put { key: b"k", value: b"y", expect: Expect::Absent },
+        Operation::Put { key: b"k", value: b"y", expect: WritePrecondition::Absent },
         delete(b"absent"),
         delete(b"k"),
         put(&[0; bounds::KEY_BYTES_MAX + 1], b""),

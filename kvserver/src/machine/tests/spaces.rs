@@ -25,7 +25,7 @@ fn get(rig: &Rig, space: SpaceId, key: &[u8]) -> Result<Vec<u8>, Code> {
 fn step(rig: &mut Rig, epoch: u64, step: MoveStep<'_>) {
     let command = Command::Move(MoveCommand { shard: S0, epoch: Epoch(epoch), step });
     let answer = rig.apply_bytes(&proto::encode(&command));
-    assert_eq!(proto::decode::<LifecycleAnswer>(&answer), Ok(Ok(())));
+    assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
 }
 
 /// The same key in three spaces has independent values, versions, conditions and scans. The shard's revision counts all
@@ -146,7 +146,7 @@ fn too_many_spaces_are_refused() {
     let count = proto::SPACES_MAX as u32 + 1;
     let known = KnownSpaces { last: SpaceId(count), live: (1..=count).map(SpaceId).collect() };
     let answer = rig.apply_bytes(&proto::encode(&Command::Spaces(known)));
-    let refused = Err(proto::LifecycleError::Spaces { count: count.into() });
-    assert_eq!(proto::decode::<LifecycleAnswer>(&answer), Ok(refused));
+    let refused = Err(proto::ShardLifecycleError::Spaces { count: count.into() });
+    assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(refused));
     assert_eq!(rig.machine.spaces().last, TWO);
 }

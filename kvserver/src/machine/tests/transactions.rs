@@ -3,30 +3,33 @@
 
 use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, Errand, KeyRange};
 use super::*;
-use proto::{Effect, Guard, Part, RangeDigest, Standing, Stay, Step, Tally, Word};
+use proto::{
+    KeyExpiry, KeyMutation, KeyPrecondition, RangeDigest, SequenceAdvance, ShardTransactionPart,
+    ShardTransactionStatus, TransactionMessage, TransactionStep,
+};
 use std::collections::BTreeSet;
 
 const ID: TransactionId = TransactionId(7);
 const DEFAULT: SpaceId = SpaceId::DEFAULT;
 
-fn guard(key: &[u8], expect: Expect) -> Guard<'_> {
-    Guard { space: DEFAULT, key, expect }
+fn guard(key: &[u8], expect: WritePrecondition) -> KeyPrecondition<'_> {
+    KeyPrecondition { space: DEFAULT, key, expect }
 }
 
-fn set<'a>(key: &'a [u8], value: &'a [u8]) -> Effect<'a> {
-    Effect { space: DEFAULT, key, value: Some(value), stay: Stay::Forever }
+fn set<'a>(key: &'a [u8], value: &'a [u8]) -> KeyMutation<'a> {
+    KeyMutation { space: DEFAULT, key, value: Some(value), stay: KeyExpiry::Forever }
 }
 
-fn unset(key: &[u8]) -> Effect<'_> {
-    Effect { space: DEFAULT, key, value: None, stay: Stay::Forever }
+fn unset(key: &[u8]) -> KeyMutation<'_> {
+    KeyMutation { space: DEFAULT, key, value: None, stay: KeyExpiry::Forever }
 }
 
-fn part<'a>(guards: &[Guard<'a>], effects: &[Effect<'a>]) -> Part<'a> {
-    Part { guards: guards.to_vec(), effects: effects.to_vec(), ties: vec![], tallies: vec![] }
+fn part<'a>(guards: &[KeyPrecondition<'a>], effects: &[KeyMutation<'a>]) -> ShardTransactionPart<'a> {
+    ShardTransactionPart { guards: guards.to_vec(), effects: effects.to_vec(), ties: vec![], tallies: vec![] }
 }
 
 impl Rig {
-    fn take(&mut self, step: &Step<'_>) -> Result<Standing, Code> {
+    fn take(&mut self, step: &TransactionStep<'_>) -> Result<ShardTransactionStatus, Code> {
         let step = proto::encode(step);
         self.stands(Operation::Transact { key: b"own", adds_data: true, step: &step })
     }
@@ -34,22 +37,26 @@ impl Rig {
     fn commit(
         &mut self,
         transaction: TransactionId,
-        part: Part<'_>,
+        part: ShardTransactionPart<'_>,
         others: &[ShardId],
-    ) -> Result<Standing, Code> {
-        self.take(&Step::Commit { transaction, part, others: others.to_vec() })
+    ) -> Result<ShardTransactionStatus, Code> {
+        self.take(&TransactionStep::Commit { transaction, part, others: others.to_vec() })
     }
 
-    fn prepare(&mut self, transaction: TransactionId, part: Part<'_>) -> Result<Standing, Code> {
-        self.take(&Step::Prepare { transaction, part, decider: ShardId(9) })
+    fn prepare(
+        &mut self,
+        transaction: TransactionId,
+        part: ShardTransactionPart<'_>,
+    ) -> Result<ShardTransactionStatus, Code> {
+        self.take(&TransactionStep::Prepare { transaction, part, decider: ShardId(9) })
     }
 
-    fn say(&mut self, word: Word) -> Result<Standing, Code> {
+    fn say(&mut self, word: TransactionMessage) -> Result<ShardTransactionStatus, Code> {
         self.stands(Operation::Conclude { key: b"own", transaction: ID.0.to_le_bytes(), word })
     }
 
-    fn stands(&mut self, operation: Operation<'_>) -> Result<Standing, Code> {
-        match proto::decode::<Answer<'_>>(&self.write(operation)).unwrap() {
+    fn stands(&mut self, operation: Operation<'_>) -> Result<ShardTransactionStatus, Code> {
+        match proto::decode::<OperationResult<'_>>(&self.write(operation)).unwrap() {
             Ok(Reply::Transaction { standing, .. }) => Ok(standing),
             Ok(other) => panic!("no transaction: {other:?}"),
             Err(error) => Err(error.code),
@@ -79,12 +86,13 @@ fn a_part_is_carried_out_whole() {
     let mut rig = Rig::new();
     rig.write(put(b"a", b"1"));
     let changes = [set(b"b", b"2"), unset(b"a"), unset(b"none")];
-    let stale = [guard(b"a", Expect::Present), guard(b"b", Expect::Version(Version(3)))];
+    let stale =
+        [guard(b"a", WritePrecondition::Present), guard(b"b", WritePrecondition::Version(Version(3)))];
     let refused = Err(Code::VersionMismatch { current: Version(0) });
     assert_eq!(rig.commit(ID, part(&stale, &changes), &[]), refused);
     assert_eq!((rig.value(b"a"), rig.value(b"b")), (Some(&b"1"[..]), None));
-    let now = [guard(b"a", Expect::Exactly { version: Version(1), revision: Revision(1) })];
-    assert_eq!(rig.commit(ID, part(&now, &changes), &[]), Ok(Standing::Committed));
+    let now = [guard(b"a", WritePrecondition::Exactly { version: Version(1), revision: Revision(1) })];
+    assert_eq!(rig.commit(ID, part(&now, &changes), &[]), Ok(ShardTransactionStatus::Committed));
     assert_eq!((rig.value(b"a"), rig.value(b"b")), (None, Some(&b"2"[..])));
     let events: Vec<_> =
         rig.machine.events_after(S0, Revision(1)).unwrap().map(|event| event.key.to_vec()).collect();
@@ -97,16 +105,16 @@ fn a_part_is_carried_out_whole() {
 fn prepared_keys_are_held() {
     let mut rig = Rig::new();
     rig.write(put(b"read", b"1"));
-    let held = part(&[guard(b"read", Expect::Present)], &[set(b"written", b"2")]);
-    assert_eq!(rig.prepare(ID, held), Ok(Standing::Prepared));
+    let held = part(&[guard(b"read", WritePrecondition::Present)], &[set(b"written", b"2")]);
+    assert_eq!(rig.prepare(ID, held), Ok(ShardTransactionStatus::Prepared));
     assert_eq!(rig.value(b"written"), None);
     for key in [&b"read"[..], b"written"] {
         assert_eq!(refused(&rig.write(put(key, b"x"))).code, Code::Contended);
         assert_eq!(refused(&rig.write(delete(key))).code, Code::Contended);
         assert_eq!(rig.commit(TransactionId(8), part(&[], &[unset(key)]), &[]), Err(Code::Contended));
     }
-    let relies = |key| part(&[guard(key, Expect::Any)], &[]);
-    assert_eq!(rig.prepare(TransactionId(8), relies(b"read")), Ok(Standing::Prepared));
+    let relies = |key| part(&[guard(key, WritePrecondition::Any)], &[]);
+    assert_eq!(rig.prepare(TransactionId(8), relies(b"read")), Ok(ShardTransactionStatus::Prepared));
     assert_eq!(rig.prepare(TransactionId(9), relies(b"written")), Err(Code::Contended));
     written(&rig.write(put(b"other", b"x")));
     let waits = |key: &[u8]| {
@@ -114,11 +122,18 @@ fn prepared_keys_are_held() {
         holders.into_iter().map(|(_, id)| id).collect::<Vec<_>>()
     };
     assert_eq!((waits(b"read"), waits(b"written"), waits(b"other")), (vec![], vec![ID], vec![]));
-    assert_eq!(rig.say(Word::Finish { committed: true }), Ok(Standing::Committed));
+    assert_eq!(
+        rig.say(TransactionMessage::Finish { committed: true }),
+        Ok(ShardTransactionStatus::Committed)
+    );
     assert_eq!(rig.value(b"written"), Some(&b"2"[..]));
     written(&rig.write(put(b"written", b"3")));
     assert_eq!(refused(&rig.write(put(b"read", b"x"))).code, Code::Contended, "another relies on it");
-    assert_eq!(rig.say(Word::Finish { committed: true }), Ok(Standing::Committed), "said again");
+    assert_eq!(
+        rig.say(TransactionMessage::Finish { committed: true }),
+        Ok(ShardTransactionStatus::Committed),
+        "said again"
+    );
     assert_eq!(rig.value(b"written"), Some(&b"3"[..]));
 }
 
@@ -127,7 +142,7 @@ const RANGE: KeyRange<'static> =
     KeyRange { space: DEFAULT, prefix: b"r/", start: b"r/b", last: Some(b"r/m") };
 
 /// A shard with `r/c` in [`RANGE`], and the guard's key and expectation after a scan of it.
-fn scanned() -> (Rig, Vec<u8>, Expect) {
+fn scanned() -> (Rig, Vec<u8>, WritePrecondition) {
     let (mut rig, mut digest) = (Rig::new(), RangeDigest::default());
     rig.write(put(b"r/c", b"1"));
     digest.add(b"r/c", Revision(1));
@@ -143,7 +158,8 @@ fn a_range_guard_notices_every_change_in_its_range() {
     for (write, holds) in writes {
         let (mut rig, key, expect) = scanned();
         rig.write(write.clone());
-        let guarded = part(&[Guard { space: SpaceId::SYSTEM, key: &key, expect }], &[set(b"x", b"1")]);
+        let guarded =
+            part(&[KeyPrecondition { space: SpaceId::SYSTEM, key: &key, expect }], &[set(b"x", b"1")]);
         assert_eq!(rig.commit(ID, guarded, &[]).is_ok(), holds, "{write:?}");
         assert_eq!(rig.value(b"x").is_some(), holds, "{write:?}");
     }
@@ -153,15 +169,22 @@ fn a_range_guard_notices_every_change_in_its_range() {
 #[test]
 fn a_prepared_range_is_locked() {
     let (mut rig, key, expect) = scanned();
-    let guarded = || part(&[Guard { space: SpaceId::SYSTEM, key: &key, expect }], &[]);
-    assert_eq!(rig.prepare(ID, guarded()), Ok(Standing::Prepared));
+    let guarded = || part(&[KeyPrecondition { space: SpaceId::SYSTEM, key: &key, expect }], &[]);
+    assert_eq!(rig.prepare(ID, guarded()), Ok(ShardTransactionStatus::Prepared));
     let mut rig = Rig::over(loaded(&pieces(&mut rig.machine, 1 << 20)));
     assert_eq!(refused(&rig.write(put(b"r/d", b""))).code, Code::Contended);
     assert_eq!(rig.commit(TransactionId(8), part(&[], &[set(b"r/d", b"")]), &[]), Err(Code::Contended));
-    assert_eq!(rig.commit(TransactionId(8), guarded(), &[]), Ok(Standing::Committed), "the lock is shared");
+    assert_eq!(
+        rig.commit(TransactionId(8), guarded(), &[]),
+        Ok(ShardTransactionStatus::Committed),
+        "the lock is shared"
+    );
     written(&rig.write(put(b"r/n", b"")));
-    rig.say(Word::Finish { committed: true }).unwrap();
-    assert_eq!(rig.prepare(TransactionId(9), part(&[], &[set(b"r/d", b"")])), Ok(Standing::Prepared));
+    rig.say(TransactionMessage::Finish { committed: true }).unwrap();
+    assert_eq!(
+        rig.prepare(TransactionId(9), part(&[], &[set(b"r/d", b"")])),
+        Ok(ShardTransactionStatus::Prepared)
+    );
     assert_eq!(rig.commit(TransactionId(10), guarded(), &[]), Err(Code::Contended));
 }
 
@@ -170,7 +193,10 @@ fn a_prepared_range_is_locked() {
 fn what_is_called_off_leaves_nothing() {
     let mut rig = Rig::new();
     rig.prepare(ID, part(&[], &[set(b"k", b"v")])).unwrap();
-    assert_eq!(rig.say(Word::Finish { committed: false }), Ok(Standing::CalledOff));
+    assert_eq!(
+        rig.say(TransactionMessage::Finish { committed: false }),
+        Ok(ShardTransactionStatus::CalledOff)
+    );
     assert_eq!((rig.value(b"k"), rig.machine.usage()), (None, Usage::default()));
     written(&rig.write(put(b"k", b"v")));
 }
@@ -179,12 +205,16 @@ fn what_is_called_off_leaves_nothing() {
 #[test]
 fn steps_take_effect_once() {
     let mut rig = Rig::new();
-    let prepare = Step::Prepare { transaction: ID, part: part(&[], &[set(b"k", b"v")]), decider: ShardId(9) };
+    let prepare = TransactionStep::Prepare {
+        transaction: ID,
+        part: part(&[], &[set(b"k", b"v")]),
+        decider: ShardId(9),
+    };
     let step = proto::encode(&prepare);
     let operation = || Operation::Transact { key: b"k", adds_data: true, step: &step };
     let first = rig.apply(S0, Some(stamp(1, 1, 1)), operation());
     assert_eq!(rig.apply(S0, Some(stamp(1, 1, 1)), operation()), first);
-    rig.say(Word::Finish { committed: true }).unwrap();
+    rig.say(TransactionMessage::Finish { committed: true }).unwrap();
     assert_eq!(rig.apply(S0, Some(stamp(1, 1, 1)), operation()), first);
     assert!(rig.errands().is_empty(), "it is not prepared again");
 }
@@ -194,15 +224,15 @@ fn steps_take_effect_once() {
 fn shards_commit_together() {
     const OTHER: ShardId = ShardId(5);
     let mut rig = Rig::new();
-    let step = |shard, guards: &[Guard<'static>]| {
+    let step = |shard, guards: &[KeyPrecondition<'static>]| {
         let others = vec![(shard, part(guards, &[set(b"there", b"1")]))];
-        proto::encode(&Step::CommitTogether { part: part(&[], &[set(b"here", b"1")]), others })
+        proto::encode(&TransactionStep::CommitTogether { part: part(&[], &[set(b"here", b"1")]), others })
     };
     let take = |rig: &mut Rig, sequence, step: &[u8]| {
         let operation = Operation::Transact { key: b"own", adds_data: true, step };
         rig.apply(S0, Some(stamp(1, sequence, 1)), operation)
     };
-    let standing = |answer: &[u8]| match proto::decode::<Answer<'_>>(answer).unwrap() {
+    let standing = |answer: &[u8]| match proto::decode::<OperationResult<'_>>(answer).unwrap() {
         Ok(Reply::Transaction { standing, .. }) => standing,
         other => panic!("no transaction: {other:?}"),
     };
@@ -210,19 +240,20 @@ fn shards_commit_together() {
         let there = rig.machine.get(OTHER, b"there").map(|record| record.value.to_vec());
         (rig.value(b"here").map(<[u8]>::to_vec), there)
     };
-    let hindered = take(&mut rig, 1, &step(OTHER, &[guard(b"there", Expect::Present)]));
+    let hindered = take(&mut rig, 1, &step(OTHER, &[guard(b"there", WritePrecondition::Present)]));
     assert_eq!(refused(&hindered).code, Code::VersionMismatch { current: Version(0) });
-    assert_eq!(standing(&take(&mut rig, 2, &step(ShardId(300), &[]))), Standing::CalledOff);
-    let prepare = Step::Prepare { transaction: ID, part: part(&[], &[set(b"there", b"0")]), decider: S0 };
+    assert_eq!(standing(&take(&mut rig, 2, &step(ShardId(300), &[]))), ShardTransactionStatus::CalledOff);
+    let prepare =
+        TransactionStep::Prepare { transaction: ID, part: part(&[], &[set(b"there", b"0")]), decider: S0 };
     let prepare = proto::encode(&prepare);
     rig.apply(OTHER, None, Operation::Transact { key: b"own", adds_data: true, step: &prepare });
     let both = step(OTHER, &[]);
     assert_eq!(refused(&take(&mut rig, 3, &both)).code, Code::Contended, "another holds the key there");
     assert_eq!(values(&rig), (None, None));
-    let (transaction, word) = (ID.0.to_le_bytes(), Word::Finish { committed: false });
+    let (transaction, word) = (ID.0.to_le_bytes(), TransactionMessage::Finish { committed: false });
     rig.apply(OTHER, None, Operation::Conclude { key: b"own", transaction, word });
     let first = take(&mut rig, 3, &both);
-    assert_eq!(standing(&first), Standing::Committed);
+    assert_eq!(standing(&first), ShardTransactionStatus::Committed);
     assert_eq!(values(&rig), (Some(b"1".to_vec()), Some(b"1".to_vec())));
     written(&rig.apply(OTHER, None, put(b"there", b"2")));
     assert_eq!(take(&mut rig, 3, &both), first, "it arrives again");
@@ -236,14 +267,21 @@ fn shards_commit_together() {
 fn the_decision_is_remembered() {
     let mut rig = Rig::new();
     let others = [ShardId(3)];
-    assert_eq!(rig.commit(ID, part(&[], &[set(b"k", b"v")]), &others), Ok(Standing::Committed));
+    assert_eq!(rig.commit(ID, part(&[], &[set(b"k", b"v")]), &others), Ok(ShardTransactionStatus::Committed));
     assert_eq!(rig.errands(), [Errand::Tell { transaction: ID, others: others.to_vec() }]);
-    assert_eq!(rig.say(Word::Ask), Ok(Standing::Committed));
-    rig.say(Word::Forget).unwrap();
+    assert_eq!(rig.say(TransactionMessage::Ask), Ok(ShardTransactionStatus::Committed));
+    rig.say(TransactionMessage::Forget).unwrap();
     assert!(rig.errands().is_empty());
-    assert_eq!(rig.say(Word::Ask), Ok(Standing::CalledOff), "it is as if it had never been");
+    assert_eq!(
+        rig.say(TransactionMessage::Ask),
+        Ok(ShardTransactionStatus::CalledOff),
+        "it is as if it had never been"
+    );
     assert!(rig.errands().is_empty());
-    assert_eq!(rig.commit(ID, part(&[], &[set(b"late", b"v")]), &others), Ok(Standing::CalledOff));
+    assert_eq!(
+        rig.commit(ID, part(&[], &[set(b"late", b"v")]), &others),
+        Ok(ShardTransactionStatus::CalledOff)
+    );
     assert_eq!(rig.value(b"late"), None);
     rig.time_ms += bounds::SESSION_IDLE_MIN_MS - 1;
     assert!(rig.machine.due_shards(rig.time_ms).is_empty());
@@ -257,14 +295,14 @@ fn the_decision_is_remembered() {
 #[test]
 fn copies_hold_transactions() {
     let mut rig = Rig::new();
-    rig.prepare(ID, part(&[guard(b"read", Expect::Absent)], &[set(b"k", b"v")])).unwrap();
+    rig.prepare(ID, part(&[guard(b"read", WritePrecondition::Absent)], &[set(b"k", b"v")])).unwrap();
     rig.commit(TransactionId(8), part(&[], &[set(b"other", b"v")]), &[ShardId(3)]).unwrap();
     for bytes_max in [0, 1 << 20] {
         let mut copy = Rig::over(loaded(&pieces(&mut rig.machine, bytes_max)));
         assert_eq!(copy.machine.digest(), rig.machine.digest());
         assert_eq!(copy.errands(), rig.errands());
         assert_eq!(refused(&copy.write(put(b"read", b"x"))).code, Code::Contended);
-        copy.say(Word::Finish { committed: true }).unwrap();
+        copy.say(TransactionMessage::Finish { committed: true }).unwrap();
         assert_eq!(copy.value(b"k"), Some(&b"v"[..]));
     }
 }
@@ -274,20 +312,29 @@ fn copies_hold_transactions() {
 fn numbers_are_taken_once() {
     let mut rig = Rig::new();
     let take = |last, next| {
-        let tallies = vec![Tally { space: DEFAULT, prefix: b"jobs/", last, next }];
-        Part { tallies, ..part(&[], &[set(b"k", b"v")]) }
+        let tallies = vec![SequenceAdvance { space: DEFAULT, prefix: b"jobs/", last, next }];
+        ShardTransactionPart { tallies, ..part(&[], &[set(b"k", b"v")]) }
     };
-    assert_eq!(rig.commit(ID, take(0, 1), &[]), Ok(Standing::Committed));
-    assert_eq!(rig.commit(TransactionId(8), take(0, 1), &[]), Ok(Standing::Overtaken { last: 1 }));
-    assert_eq!(rig.commit(TransactionId(8), take(1, 1), &[]), Ok(Standing::Overtaken { last: 1 }));
-    assert_eq!(rig.prepare(TransactionId(8), take(1, 5)), Ok(Standing::Prepared));
+    assert_eq!(rig.commit(ID, take(0, 1), &[]), Ok(ShardTransactionStatus::Committed));
+    assert_eq!(
+        rig.commit(TransactionId(8), take(0, 1), &[]),
+        Ok(ShardTransactionStatus::Overtaken { last: 1 })
+    );
+    assert_eq!(
+        rig.commit(TransactionId(8), take(1, 1), &[]),
+        Ok(ShardTransactionStatus::Overtaken { last: 1 })
+    );
+    assert_eq!(rig.prepare(TransactionId(8), take(1, 5)), Ok(ShardTransactionStatus::Prepared));
     assert_eq!(rig.commit(TransactionId(9), take(1, 5), &[]), Err(Code::Contended));
     assert_eq!(rig.commit(TransactionId(9), take(u64::MAX, 0), &[]), Err(Code::Contended));
     let of = TransactionId(8).0.to_le_bytes();
-    let word = Word::Finish { committed: true };
+    let word = TransactionMessage::Finish { committed: true };
     rig.stands(Operation::Conclude { key: b"own", transaction: of, word }).unwrap();
-    assert_eq!(rig.commit(TransactionId(9), take(5, 0), &[]), Ok(Standing::Committed));
-    assert_eq!(rig.commit(TransactionId(9), take(u64::MAX, 0), &[]), Ok(Standing::Overtaken { last: 0 }));
+    assert_eq!(rig.commit(TransactionId(9), take(5, 0), &[]), Ok(ShardTransactionStatus::Committed));
+    assert_eq!(
+        rig.commit(TransactionId(9), take(u64::MAX, 0), &[]),
+        Ok(ShardTransactionStatus::Overtaken { last: 0 })
+    );
 }
 
 /// Blocked work starves no other work: the leader may start anywhere, even among transactions prepared at the same time.
@@ -319,12 +366,15 @@ fn errands_take_turns() {
 #[test]
 fn senseless_steps_are_refused() {
     let mut rig = Rig::new();
-    let elsewhere = |space| Part { effects: vec![Effect { space, ..set(b"k", b"v") }], ..Part::default() };
+    let elsewhere = |space| ShardTransactionPart {
+        effects: vec![KeyMutation { space, ..set(b"k", b"v") }],
+        ..ShardTransactionPart::default()
+    };
     for space in [SpaceId(5), SpaceId::SYSTEM] {
         assert_eq!(rig.commit(ID, elsewhere(space), &[]), Err(Code::Unavailable));
     }
     rig.tell(5, &[5]);
-    assert_eq!(rig.commit(ID, elsewhere(SpaceId(5)), &[]), Ok(Standing::Committed));
+    assert_eq!(rig.commit(ID, elsewhere(SpaceId(5)), &[]), Ok(ShardTransactionStatus::Committed));
     let long = vec![0; bounds::KEY_BYTES_MAX + 1];
     assert_eq!(rig.commit(ID, part(&[], &[set(&long, b"v")]), &[]), Err(Code::KeyTooLarge));
 }

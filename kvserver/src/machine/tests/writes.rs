@@ -2,7 +2,7 @@
 
 use super::super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::*;
-use proto::{CopyToken, PieceEnd};
+use proto::{PieceContinuation, ShardCopyId};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A key's version counts its changes from its creation, a shard's revision all of the shard's.
@@ -24,7 +24,10 @@ fn deletes() {
     rig.write(put(b"a", b"one"));
     rig.write(put(b"a", b"two"));
     let answer = rig.write(delete(b"a"));
-    assert_eq!(proto::decode::<Answer<'_>>(&answer).unwrap(), Ok(Reply::Deleted { revision: Revision(3) }));
+    assert_eq!(
+        proto::decode::<OperationResult<'_>>(&answer).unwrap(),
+        Ok(Reply::Deleted { revision: Revision(3) })
+    );
     assert_eq!(rig.value(b"a"), None);
     assert_eq!(refused(&rig.write(delete(b"a"))).code, Code::NotFound);
     assert_eq!(written(&rig.write(append(b"a", b"3"))), (1, 4, 1));
@@ -36,16 +39,16 @@ fn deletes() {
 #[test]
 fn conditions() {
     let cases = [
-        (Expect::Any, true, true),
-        (Expect::Absent, true, false),
-        (Expect::Present, false, true),
-        (Expect::Version(Version(0)), true, false),
-        (Expect::Version(Version(2)), false, true),
-        (Expect::Version(Version(3)), false, false),
-        (Expect::Exactly { version: Version(0), revision: Revision(0) }, true, false),
-        (Expect::Exactly { version: Version(2), revision: Revision(3) }, false, true),
-        (Expect::Exactly { version: Version(2), revision: Revision(2) }, false, false),
-        (Expect::Exactly { version: Version(1), revision: Revision(3) }, false, false),
+        (WritePrecondition::Any, true, true),
+        (WritePrecondition::Absent, true, false),
+        (WritePrecondition::Present, false, true),
+        (WritePrecondition::Version(Version(0)), true, false),
+        (WritePrecondition::Version(Version(2)), false, true),
+        (WritePrecondition::Version(Version(3)), false, false),
+        (WritePrecondition::Exactly { version: Version(0), revision: Revision(0) }, true, false),
+        (WritePrecondition::Exactly { version: Version(2), revision: Revision(3) }, false, true),
+        (WritePrecondition::Exactly { version: Version(2), revision: Revision(2) }, false, false),
+        (WritePrecondition::Exactly { version: Version(1), revision: Revision(3) }, false, false),
     ];
     for (expect, on_absent, on_present) in cases {
         for (present, holds) in [(false, on_absent), (true, on_present)] {
@@ -62,7 +65,8 @@ fn conditions() {
                 }
                 let before = rig.machine.digest();
                 let answer = rig.write(operation.clone());
-                let answer = proto::decode::<Answer<'_>>(&answer).unwrap().map_err(|error| error.code);
+                let answer =
+                    proto::decode::<OperationResult<'_>>(&answer).unwrap().map_err(|error| error.code);
                 let current = Version(if present { 2 } else { 0 });
                 let is_delete = matches!(operation, Operation::Delete { .. });
                 match &answer {
@@ -100,7 +104,12 @@ fn what_cannot_be_read_stops_the_machine() {
     rig.write(put(b"k", b"v"));
     let before = (rig.machine.digest(), rig.machine.time_ms());
     rig.time_ms += 3_600_000;
-    let step = MoveStep::ImportPiece { copy: CopyToken(1), number: 0, end: PieceEnd::More, bytes: b"\x06" };
+    let step = MoveStep::ImportPiece {
+        copy: ShardCopyId(1),
+        number: 0,
+        end: PieceContinuation::More,
+        bytes: b"\x06",
+    };
     let later_piece = proto::encode(&Command::Move(MoveCommand { shard: ShardId(0), epoch: Epoch(5), step }));
     let later_step = Operation::Transact { key: b"k", adds_data: false, step: b"\x01\x09" };
     let later_step = Command::Write(Write { shard: ShardId(0), stamp: None, operation: later_step });

@@ -12,14 +12,14 @@ use crate::machine::Held;
 use damage::damaged;
 use memory::Bound;
 use proptest::prelude::*;
-use proto::{ClientId, CopyToken, Epoch, GroupId, LifecycleError, NodeId, Revision, ShardId, SpaceId};
+use proto::{ClientId, Epoch, GroupId, NodeId, Revision, ShardCopyId, ShardId, ShardLifecycleError, SpaceId};
 use read_back::read_back;
 
 /// The memory that decoding may use: what a message's lengths may reserve, or an error's text.
 const BOUND: Bound = Bound { own: 1 << 10, each: 64 };
 
 fn samples() -> Vec<Vec<u8>> {
-    let (group, shard, copy, epoch) = (GroupId(1), ShardId(2), CopyToken(300), Epoch(5));
+    let (group, shard, copy, epoch) = (GroupId(1), ShardId(2), ShardCopyId(300), Epoch(5));
     let (key, session) = (Some(b"key".to_vec()), Some(ClientId(9 << 64)));
     let held = Held { space: SpaceId(3), key, session, revision: Revision(7), bytes: 8 };
     let questions = [
@@ -33,7 +33,7 @@ fn samples() -> Vec<Vec<u8>> {
     let words = [
         Word::Begun { bytes: 9, frozen: Some(epoch), copy },
         Word::Piece { bytes: b"piece".to_vec(), remaining: 1, frozen: None },
-        Word::Taken(Err(LifecycleError::Piece { why: "why".into() })),
+        Word::Taken(Err(ShardLifecycleError::Piece { why: "why".into() })),
         Word::NotLeader(Some(NodeId(2))),
         Word::Busy("why".into()),
         Word::State { frozen: Some(epoch) },

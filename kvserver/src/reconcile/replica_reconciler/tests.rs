@@ -1,7 +1,7 @@
 //! Opens and drops replicas by handmade maps, on one node with its own controller.
 
 use super::*;
-use proto::{Epoch, GroupState, NodeSpec, NodeState, NodeView, ShardMap, ShardRun};
+use proto::{Epoch, GroupState, NodeSpec, NodeState, NodeView, ShardMap, ShardRange};
 use raftstore::{
     Effect, HostConfig, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig, SystemClock,
     TransportConfig,
@@ -195,7 +195,7 @@ async fn shards_are_born_where_the_map_has_them() {
     let mut map = ClusterMap::clone(&Bench::start().await.map);
     let run = |first: u32, count, owner| {
         let owner = GroupId(owner);
-        ShardRun { first: ShardId(first), count, owner, target: owner }
+        ShardRange { first: ShardId(first), count, owner, target: owner }
     };
     let runs = vec![run(0, 1, 1), run(1, 1, 2), run(2, 1, 3), run(3, 1, 1)];
     map.shard_map = ShardMap { runs, ..map.shard_map };

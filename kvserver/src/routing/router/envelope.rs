@@ -11,7 +11,7 @@
 use crate::machine::Author;
 use bytes::Bytes;
 use proto::{GroupId, SpaceId, VERSION};
-use traces::Context;
+use traces::TraceContext;
 
 /// For batches in the space `default`.
 pub(crate) const BATCH_SERVICE: u8 = 16;
@@ -34,7 +34,7 @@ const TRACEPARENT_BYTES: usize = 55;
 /// A batch that another node has forwarded.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Envelope<'a> {
-    pub(super) trace: Option<Context>,
+    pub(super) trace: Option<TraceContext>,
     pub(super) author: Option<Author>,
     pub(super) space: SpaceId,
     pub(super) group: GroupId,
@@ -47,7 +47,8 @@ impl<'a> Envelope<'a> {
         let (mut trace, mut author, mut space) = (None, None, SpaceId::DEFAULT);
         if service == TRACED_SERVICE {
             let [TRACE_FORMAT, inner] = take(&mut body)? else { return None };
-            let parent: Context = str::from_utf8(body.split_off(..TRACEPARENT_BYTES)?).ok()?.parse().ok()?;
+            let parent: TraceContext =
+                str::from_utf8(body.split_off(..TRACEPARENT_BYTES)?).ok()?.parse().ok()?;
             let state_bytes = usize::from(u16::from_le_bytes(take(&mut body)?));
             let state = str::from_utf8(body.split_off(..state_bytes)?).ok()?;
             (trace, service) = (Some(parent.with_state(state)), inner);
@@ -83,7 +84,7 @@ pub(super) fn encode(author: Option<&Author>, space: SpaceId, group: GroupId, ba
 }
 
 /// A message of `service` as one of [`TRACED_SERVICE`].
-pub(super) fn with_trace(context: &Context, service: u8, message: &[u8]) -> Bytes {
+pub(super) fn with_trace(context: &TraceContext, service: u8, message: &[u8]) -> Bytes {
     let (parent, state) = (context.to_string(), context.state.as_str());
     assert_eq!(parent.len(), TRACEPARENT_BYTES, "a context has one length");
     let state_bytes = u16::try_from(state.len()).expect("a trace's state is bounded").to_le_bytes();
@@ -106,7 +107,7 @@ mod tests {
     fn golden_envelopes() {
         let author = Author { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };
         let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        let context = parent.parse::<Context>().unwrap().with_state("a=1");
+        let context = parent.parse::<TraceContext>().unwrap().with_state("a=1");
         for (author, space, service, head) in [
             (None, SpaceId::DEFAULT, 16, &[][..]),
             (None, SpaceId(258), 19, &[2, 1, 0, 0]),

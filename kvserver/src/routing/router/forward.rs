@@ -8,7 +8,7 @@ use crate::request::{ITEMS_MAX, RequestOptions, Routed};
 use crate::routing::routes::Routes;
 use crate::stages::{self, Stage};
 use futures_util::future::join_all;
-use proto::{BatchRequest, ClusterMap, Code, Consistency, GroupId, Item, NodeId, Outcome};
+use proto::{BatchRequest, ClusterMap, Code, Consistency, FailureOutcome, GroupId, Item, NodeId};
 use raftstore::{CallError, Refusal};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -196,7 +196,7 @@ fn word(item: &Item<'_>, answer: &Encoded, consistency: Consistency) -> Word {
         return if is_confirmed { Word::Leads } else { Word::Nothing };
     };
     match refusal.code {
-        _ if refusal.outcome == Outcome::Unknown => Word::Silence,
+        _ if refusal.outcome == FailureOutcome::Unknown => Word::Silence,
         Code::Timeout => Word::Silence,
         // Only the machine returns these.
         Code::NotFound
@@ -214,7 +214,7 @@ fn word(item: &Item<'_>, answer: &Encoded, consistency: Consistency) -> Word {
 
 /// The error code, if the node does not lead the group or was not reached, so that another may answer.
 fn led_elsewhere(answer: &Encoded) -> Option<Code> {
-    let refusal = answer.refusal().filter(|error| error.outcome == Outcome::None)?;
+    let refusal = answer.refusal().filter(|error| error.outcome == FailureOutcome::None)?;
     let declines = matches!(refusal.code, Code::NotLeader { .. } | Code::NoLeader | Code::Unavailable);
     declines.then_some(refusal.code)
 }
@@ -239,13 +239,21 @@ fn messages<'i, 'a>(items: &'i [&'a Item<'a>], bytes_max: usize) -> Vec<&'i [&'a
 mod tests {
     use super::*;
     use crate::request::FRAME_ROOM;
-    use proto::{ClientId, Error, Expect, Operation, Reply, Sequence, SpaceId, Stamp, Version};
+    use proto::{
+        ClientId, Error, Operation, Reply, Sequence, SessionStamp, SpaceId, Version, WritePrecondition,
+    };
 
     fn put(value: &[u8]) -> Item<'_> {
         let most = u64::MAX;
-        let stamp =
-            Stamp { client: ClientId(u128::MAX), sequence: Sequence(most), lowest_open: Sequence(most) };
-        Item { stamp: Some(stamp), operation: Operation::Put { key: b"key", value, expect: Expect::Any } }
+        let stamp = SessionStamp {
+            client: ClientId(u128::MAX),
+            sequence: Sequence(most),
+            lowest_open: Sequence(most),
+        };
+        Item {
+            stamp: Some(stamp),
+            operation: Operation::Put { key: b"key", value, expect: WritePrecondition::Any },
+        }
     }
 
     /// Items keep their order across messages, none of which is empty or over its byte or item limit.

@@ -8,7 +8,7 @@ use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::Replica;
 use crate::request::{RequestOptions, Routed};
 use crate::routing::spaces::{Patience, SpaceRules};
-use proto::{ClusterMap, Code, Error, Item, Operation, ShardState, SpaceId, SpaceLimits, SpaceStanding};
+use proto::{ClusterMap, Code, Error, Item, Operation, ShardState, SpaceId, SpaceLimits, SpaceStatus};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -135,7 +135,5 @@ fn refusals(
 /// rejects it.
 async fn heard_of(replica: &Replica, terms: RequestOptions<'_>) -> bool {
     let until = terms.deadline.min(Instant::now() + ARRIVAL_WAIT);
-    replica
-        .wait_until(until, |machine| machine.spaces().standing(terms.space) != SpaceStanding::Unheard)
-        .await
+    replica.wait_until(until, |machine| machine.spaces().standing(terms.space) != SpaceStatus::Unheard).await
 }

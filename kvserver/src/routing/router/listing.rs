@@ -98,7 +98,7 @@ async fn turn(bytes_left: usize, terms: RequestOptions<'_>) -> Result<(), Encode
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use proto::{Outcome, SpaceId};
+    use proto::{FailureOutcome, SpaceId};
     use tokio::time::Instant;
 
     /// Scans yield between each other; one that is past the deadline or the reply limit is rejected at once with the reason.
@@ -114,8 +114,8 @@ mod tests {
             let error = refused.answer().unwrap_err();
             (error.code, error.outcome)
         };
-        assert_eq!(turn(0, terms).now_or_never().map(told), Some((Code::Overloaded, Outcome::None)));
+        assert_eq!(turn(0, terms).now_or_never().map(told), Some((Code::Overloaded, FailureOutcome::None)));
         tokio::time::advance(Duration::from_millis(10)).await;
-        assert_eq!(turn(1, terms).now_or_never().map(told), Some((Code::Timeout, Outcome::None)));
+        assert_eq!(turn(1, terms).now_or_never().map(told), Some((Code::Timeout, FailureOutcome::None)));
     }
 }

@@ -11,9 +11,10 @@ use crate::watching::hub::{NARROW_WATCH_SERVICE, serve_narrow};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use proto::{
-    Answer, ClientId, ClusterSettings, Command, CopyToken, Epoch, Expect, GroupState, GroupView,
-    LifecycleAnswer, MoveCommand, MoveState, MoveStep, MoveView, NodeId, NodeSpec, NodeState, NodeView,
-    Outcome, PieceEnd, Reply, Sequence, ShardMap, ShardRun, ShardSet, Spaces, Stamp, Version,
+    ClientId, ClusterSettings, Command, Epoch, FailureOutcome, GroupState, GroupView, MoveCommand, MoveState,
+    MoveStep, MoveView, NodeId, NodeSpec, NodeState, NodeView, OperationResult, PieceContinuation, Reply,
+    Sequence, SessionStamp, ShardCopyId, ShardLifecycleResult, ShardMap, ShardRange, ShardSet, Spaces,
+    Version, WritePrecondition,
 };
 use raftstore::{
     Address, HostConfig, RaftConfig, Services, SimulatedDisk, SimulatedNetwork, StorageConfig, SystemClock,
@@ -28,7 +29,7 @@ use tracing_subscriber::fmt::format::FmtSpan;
 const SHARDS: u32 = 4;
 pub(crate) const SOURCE: GroupId = GroupId(1);
 const DESTINATION: GroupId = GroupId(2);
-const COPY: CopyToken = CopyToken(7);
+const COPY: ShardCopyId = ShardCopyId(7);
 const MOVE: Epoch = Epoch(5);
 
 /// The shard that moves; the first group initially has all shards.
@@ -117,7 +118,7 @@ const BOUNDS: Bounds =
 
 /// The map at `epoch`, with the shard at `owner` and moving or not.
 fn map(epoch: Epoch, under_way: bool, owner: GroupId) -> Arc<ClusterMap> {
-    let run = |first: u32, count, owner| ShardRun { first: ShardId(first), count, owner, target: owner };
+    let run = |first: u32, count, owner| ShardRange { first: ShardId(first), count, owner, target: owner };
     let (from, to, state) = (SOURCE, DESTINATION, MoveState::Running);
     let moving = MoveView { shard: SHARD, from, to, id: MOVE, state };
     Arc::new(ClusterMap {
@@ -214,7 +215,7 @@ impl Bench {
     async fn step(&self, group: GroupId, step: MoveStep<'_>) {
         let command = Command::Move(MoveCommand { shard: SHARD, epoch: MOVE, step });
         let answer = self.replica(group).group.propose(Bytes::from(proto::encode(&command))).await.unwrap();
-        let answer: LifecycleAnswer = proto::decode(&answer).unwrap();
+        let answer: ShardLifecycleResult = proto::decode(&answer).unwrap();
         answer.unwrap();
     }
 
@@ -232,10 +233,10 @@ impl Bench {
         let source = self.replica(SOURCE);
         for number in 0.. {
             let next = source.group.read_stale(|machine| machine.shard_copy_next(COPY, 1 << 20)).unwrap();
-            let end = if next.remaining == 0 { PieceEnd::Activate } else { PieceEnd::More };
+            let end = if next.remaining == 0 { PieceContinuation::Activate } else { PieceContinuation::More };
             let piece = MoveStep::ImportPiece { copy: COPY, number, end, bytes: &next.bytes };
             self.step(DESTINATION, piece).await;
-            if end == PieceEnd::Activate {
+            if end == PieceContinuation::Activate {
                 return;
             }
         }
@@ -267,8 +268,8 @@ fn key_of(shard: ShardId) -> &'static [u8] {
 }
 
 fn append(shard: ShardId, sequence: u64) -> Item<'static> {
-    let stamp = Stamp { client: ClientId(1), sequence: Sequence(sequence), lowest_open: Sequence(1) };
-    let operation = Operation::Append { key: key_of(shard), value: b"x", expect: Expect::Any };
+    let stamp = SessionStamp { client: ClientId(1), sequence: Sequence(sequence), lowest_open: Sequence(1) };
+    let operation = Operation::Append { key: key_of(shard), value: b"x", expect: WritePrecondition::Any };
     Item { stamp: Some(stamp), operation }
 }
 
@@ -282,7 +283,7 @@ fn scan() -> Item<'static> {
 }
 
 /// The version after a write, or of what was read; or a refusal's code and outcome.
-fn told(answer: &Encoded) -> Result<u64, (Code, Outcome)> {
+fn told(answer: &Encoded) -> Result<u64, (Code, FailureOutcome)> {
     match answer.answer() {
         Ok(
             Reply::Written { version: Version(version), .. } | Reply::Value { version: Version(version), .. },
@@ -320,7 +321,10 @@ async fn what_is_not_served_is_refused_at_once() {
     let routed = served(&replica, &items, SHARDS, terms(PATIENCE, Consistency::Linearizable)).now_or_never();
     for answer in &routed.expect("nothing is waited for").answers {
         let told = told(answer);
-        assert!(matches!(told, Err((Code::WrongGroup { shard: SHARD, .. }, Outcome::None))), "{told:?}");
+        assert!(
+            matches!(told, Err((Code::WrongGroup { shard: SHARD, .. }, FailureOutcome::None))),
+            "{told:?}"
+        );
     }
 }
 
@@ -369,11 +373,14 @@ async fn other_items_do_not_wait_for_a_shard_that_hangs() {
     assert_eq!((told(&answers[0]), told(&answers[2])), (Ok(1), Ok(1)));
     for at in [1, 3] {
         let told = told(&answers[at]);
-        assert!(matches!(told, Err((Code::WrongGroup { shard: SHARD, .. }, Outcome::None))), "{told:?}");
+        assert!(
+            matches!(told, Err((Code::WrongGroup { shard: SHARD, .. }, FailureOutcome::None))),
+            "{told:?}"
+        );
     }
     // Alone it waits longer, but not beyond its deadline.
     let alone = bench.ask_within(&[append(SHARD, 1)], A_WHILE).await;
-    assert!(matches!(told(&alone[0]), Err((Code::WrongGroup { .. }, Outcome::None))), "{alone:?}");
+    assert!(matches!(told(&alone[0]), Err((Code::WrongGroup { .. }, FailureOutcome::None))), "{alone:?}");
     bench.arrive().await;
     let told_of = |answer: Vec<Encoded>| told(&answer[0]);
     assert_eq!(told_of(bench.ask(&[append(SHARD, 1)]).await), Ok(1), "nothing of it was carried out before");
@@ -387,7 +394,7 @@ async fn pages_wait_for_a_shard_on_its_way() {
         bench.ask(&[append(shard, 1)]).await;
     }
     let keys = |answers: &[Encoded]| -> Vec<Vec<u8>> {
-        let answer: Answer<'_> = answers[0].answer();
+        let answer: OperationResult<'_> = answers[0].answer();
         let Ok(Reply::Page { records, more: false }) = answer else { panic!("{answer:?}") };
         records.iter().map(|record| record.key.to_vec()).collect()
     };
@@ -415,7 +422,7 @@ async fn groups_that_serve_nothing_yet_do_not_hold_pages_up() {
     assert!(matches!(page[0].answer(), Ok(Reply::Page { .. })), "{page:?}");
     bench.map.send_replace(Some(map(Epoch(6), false, GroupId(9))));
     let page = bench.ask_within(&[scan()], A_WHILE).await;
-    assert_eq!(told(&page[0]), Err((Code::NoLeader, Outcome::None)));
+    assert_eq!(told(&page[0]), Err((Code::NoLeader, FailureOutcome::None)));
 }
 
 /// A node whose replica waits to be added forwards to the leader, even for reads that any replica may answer.
@@ -438,7 +445,7 @@ async fn a_replica_that_waits_is_passed_over() {
     // What was sent to it as the leader's node is not sent on.
     let sent = RequestOptions { forward: false, ..terms(PATIENCE, Consistency::Linearizable) };
     let answers = neighbour.route(&[get(SHARD)], sent).await.answers;
-    assert_eq!(told(&answers[0]), Err((Code::NoLeader, Outcome::None)));
+    assert_eq!(told(&answers[0]), Err((Code::NoLeader, FailureOutcome::None)));
 }
 
 /// A stub leader that fails single-item batches, and answers larger ones only if `answers_more` is set.
@@ -522,7 +529,7 @@ async fn a_leader_that_answers_a_part_is_not_doubted_in_the_end() {
     let answers = neighbour.route(&two_parts(), terms(PATIENCE, Consistency::Linearizable)).await.answers;
     // The part that it did not answer went to another node next, which answered it.
     for answer in [answers.first(), answers.last()] {
-        assert_eq!(told(answer.unwrap()), Err((Code::NotFound, Outcome::None)));
+        assert_eq!(told(answer.unwrap()), Err((Code::NotFound, FailureOutcome::None)));
     }
     assert!(!neighbour.routes.is_doubted(SOURCE, UNEVEN));
 }

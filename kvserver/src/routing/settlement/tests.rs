@@ -3,7 +3,7 @@
 use super::*;
 use crate::request::Routed;
 use bytes::Bytes;
-use proto::{Answer as Wire, Epoch, Expect, GroupId, Revision, Version};
+use proto::{Epoch, GroupId, OperationResult as Wire, Revision, Version, WritePrecondition};
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::task::Poll;
@@ -13,7 +13,7 @@ type Attempt = Vec<Wire<'static>>;
 /// A stub router that replays scripted replies, repeating the last, and records its requests.
 struct Script {
     answers: Mutex<VecDeque<Attempt>>,
-    sent: Mutex<Vec<Vec<Option<Stamp>>>>,
+    sent: Mutex<Vec<Vec<Option<SessionStamp>>>>,
 }
 
 impl Script {
@@ -21,7 +21,7 @@ impl Script {
         Self { answers: Mutex::new(answers.into_iter().collect()), sent: Mutex::default() }
     }
 
-    fn sent(&self) -> Vec<Vec<Option<Stamp>>> {
+    fn sent(&self) -> Vec<Vec<Option<SessionStamp>>> {
         self.sent.lock().unwrap().clone()
     }
 }
@@ -37,7 +37,7 @@ impl Route for Script {
 }
 
 fn put(key: &'static str) -> Operation {
-    Operation::Put { key: Bytes::from(key), value: Bytes::from("v"), expect: Expect::Any }
+    Operation::Put { key: Bytes::from(key), value: Bytes::from("v"), expect: WritePrecondition::Any }
 }
 
 fn get(key: &'static str) -> Operation {
@@ -81,7 +81,7 @@ async fn settled(script: &Script, call: &Call) -> Vec<Answer> {
 }
 
 /// The only answer's code and outcome.
-async fn told(script: &Script, operation: Operation) -> Result<Reply, (Code, Outcome)> {
+async fn told(script: &Script, operation: Operation) -> Result<Reply, (Code, FailureOutcome)> {
     let mut answers = settled(script, &call(vec![operation])).await;
     assert_eq!(answers.len(), 1);
     answers.remove(0).map_err(|error| (error.code, error.outcome))
@@ -108,11 +108,11 @@ async fn a_write_keeps_its_stamp() {
 async fn unknown_stays_unknown() {
     for code in [Code::ValueTooLarge, Code::BatchTooLarge, Code::BadRequest, Code::SequenceOutOfWindow] {
         let script = Script::new([vec![unknown(Code::Unavailable)], vec![none(code.clone())]]);
-        assert_eq!(told(&script, put("k")).await, Err((code, Outcome::Unknown)));
+        assert_eq!(told(&script, put("k")).await, Err((code, FailureOutcome::Unknown)));
         assert_eq!(script.sent().len(), 2);
     }
     let script = Script::new([vec![unknown(Code::Unavailable)], vec![none(Code::NoLeader)]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::NoLeader, Outcome::Unknown)));
+    assert_eq!(told(&script, put("k")).await, Err((Code::NoLeader, FailureOutcome::Unknown)));
 }
 
 /// The machine's reply is final, whatever happened to earlier attempts.
@@ -120,7 +120,7 @@ async fn unknown_stays_unknown() {
 async fn the_machines_word_is_final() {
     for code in [Code::NotFound, Code::VersionMismatch { current: Version(3) }] {
         let script = Script::new([vec![unknown(Code::Unavailable)], vec![none(code.clone())]]);
-        assert_eq!(told(&script, put("k")).await, Err((code, Outcome::None)));
+        assert_eq!(told(&script, put("k")).await, Err((code, FailureOutcome::None)));
     }
 }
 
@@ -128,9 +128,9 @@ async fn the_machines_word_is_final() {
 #[tokio::test(start_paused = true)]
 async fn none_is_told_where_it_is_true() {
     let script = Script::new([vec![none(Code::NoLeader)], vec![none(Code::Overloaded)]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::Overloaded, Outcome::None)));
+    assert_eq!(told(&script, put("k")).await, Err((Code::Overloaded, FailureOutcome::None)));
     let script = Script::new([vec![unknown(Code::Unavailable)], vec![unknown(Code::Timeout)]]);
-    assert_eq!(told(&script, get("k")).await, Err((Code::Timeout, Outcome::None)));
+    assert_eq!(told(&script, get("k")).await, Err((Code::Timeout, FailureOutcome::None)));
 }
 
 /// A write that meets a full queue fails at once; a read is retried.
@@ -138,10 +138,10 @@ async fn none_is_told_where_it_is_true() {
 async fn overloaded_is_final_for_writes() {
     let started = Instant::now();
     let script = Script::new([vec![none(Code::Overloaded)]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::Overloaded, Outcome::None)));
+    assert_eq!(told(&script, put("k")).await, Err((Code::Overloaded, FailureOutcome::None)));
     assert_eq!((script.sent().len(), started.elapsed()), (1, Duration::ZERO));
     let script = Script::new([vec![unknown(Code::Timeout)], vec![none(Code::Overloaded)]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::Overloaded, Outcome::Unknown)));
+    assert_eq!(told(&script, put("k")).await, Err((Code::Overloaded, FailureOutcome::Unknown)));
     assert_eq!(script.sent().len(), 2);
     let script = Script::new([vec![none(Code::Overloaded)], vec![value(b"v")]]);
     assert!(told(&script, get("k")).await.is_ok());
@@ -172,7 +172,7 @@ async fn waiting_for_a_stamp_ends() {
     let script = Script::new([vec![written()]]);
     let mut answers = settle(&script, &stamps, 256, &call(vec![put("k")])).await.0;
     let refused = answers.remove(0).unwrap_err();
-    assert_eq!((refused.code, refused.outcome), (Code::Overloaded, Outcome::None));
+    assert_eq!((refused.code, refused.outcome), (Code::Overloaded, FailureOutcome::None));
     assert_eq!(script.sent().len(), 0);
     let leaving = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -278,7 +278,7 @@ async fn what_was_not_answered_makes_no_session() {
 async fn an_unknown_write_is_never_stamped_anew() {
     let script =
         Script::new([vec![unknown(Code::Timeout)], vec![unknown(Code::SessionExpired)], vec![written()]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::Unavailable, Outcome::Unknown)));
+    assert_eq!(told(&script, put("k")).await, Err((Code::Unavailable, FailureOutcome::Unknown)));
     assert_eq!(script.sent().len(), 2);
 }
 
@@ -286,7 +286,7 @@ async fn an_unknown_write_is_never_stamped_anew() {
 #[tokio::test(start_paused = true)]
 async fn renewing_ends_with_the_deadline() {
     let script = Script::new([vec![unknown(Code::SessionExpired)]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::Unavailable, Outcome::None)));
+    assert_eq!(told(&script, put("k")).await, Err((Code::Unavailable, FailureOutcome::None)));
 }
 
 /// Only what is not answered is sent again, and answers stand in the order of the operations.
@@ -324,7 +324,7 @@ async fn answers_are_bounded() {
 #[tokio::test(start_paused = true)]
 async fn too_stale_is_told_at_once() {
     let script = Script::new([vec![none(Code::TooStale)]]);
-    assert_eq!(told(&script, get("k")).await, Err((Code::TooStale, Outcome::None)));
+    assert_eq!(told(&script, get("k")).await, Err((Code::TooStale, FailureOutcome::None)));
     assert_eq!(script.sent().len(), 1);
 }
 
@@ -347,7 +347,7 @@ async fn a_shard_that_moves_is_asked_for_again() {
 async fn shards_on_their_way_are_asked_for_without_long_pauses() {
     let attempts = async |code: Code| {
         let script = Script::new([vec![none(code.clone())]]);
-        assert_eq!(told(&script, get("k")).await, Err((code, Outcome::None)));
+        assert_eq!(told(&script, get("k")).await, Err((code, FailureOutcome::None)));
         script.sent().len()
     };
     let moving = attempts(Code::WrongGroup { shard: ShardId(3), to: None, epoch: Epoch(9) }).await;
@@ -365,7 +365,7 @@ async fn keyed_stamps_name_the_request() {
         async move {
             let script = Script::new([vec![written(); operations.len()]]);
             settled(&script, &Call { idempotency_key: Some(key), ..call(operations) }).await;
-            script.sent().remove(0).into_iter().map(Option::unwrap).collect::<Vec<Stamp>>()
+            script.sent().remove(0).into_iter().map(Option::unwrap).collect::<Vec<SessionStamp>>()
         }
     };
     let once = stamps(vec![put("a"), put("a")]).await;
@@ -374,10 +374,10 @@ async fn keyed_stamps_name_the_request() {
     assert_ne!(once[0].client, stamps(vec![put("b")]).await[0].client);
     let (key, value) = (Bytes::from("a"), Bytes::from("v"));
     for other in [
-        Operation::Append { key: key.clone(), value: value.clone(), expect: Expect::Any },
-        Operation::Put { key: key.clone(), value: value.clone(), expect: Expect::Absent },
-        Operation::Put { key: key.clone(), value: Bytes::from("w"), expect: Expect::Any },
-        Operation::Delete { key, expect: Expect::Any },
+        Operation::Append { key: key.clone(), value: value.clone(), expect: WritePrecondition::Any },
+        Operation::Put { key: key.clone(), value: value.clone(), expect: WritePrecondition::Absent },
+        Operation::Put { key: key.clone(), value: Bytes::from("w"), expect: WritePrecondition::Any },
+        Operation::Delete { key, expect: WritePrecondition::Any },
     ] {
         let stamp = stamps(vec![other]).await[0];
         assert_eq!(stamp.client, once[0].client);

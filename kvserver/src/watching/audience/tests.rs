@@ -6,12 +6,12 @@ use proto::{Version, shard_of};
 
 const GROUP: GroupId = GroupId(1);
 
-fn selection(watched: Watched) -> Selection {
+fn selection(watched: WatchTarget) -> Selection {
     Selection { space: SpaceId::DEFAULT, watched, values: true }
 }
 
 fn prefix(text: &'static str) -> Selection {
-    selection(Watched::Prefix(Bytes::from_static(text.as_bytes())))
+    selection(WatchTarget::Prefix(Bytes::from_static(text.as_bytes())))
 }
 
 fn change(revision: u64, key: &str) -> ToldChange {
@@ -69,7 +69,7 @@ fn those_who_join_catch_up() {
     answer(&mut audience, &["a", "b", "a/1"], 0);
     assert_eq!(told(&mut of_all), (vec![3], Some(3)));
     let (_, mut of_a) = audience.enter(prefix("a"), vec![(shard, Some(Revision(0)))], |_| GROUP);
-    let key = selection(Watched::Key(Bytes::from_static(b"b")));
+    let key = selection(WatchTarget::Key(Bytes::from_static(b"b")));
     let (_, mut of_b) = audience.enter(key, vec![(shard, Some(Revision(1)))], |_| GROUP);
     answer(&mut audience, &["a", "b", "a/1", "a/2"], 0);
     assert_eq!(told(&mut of_all), (vec![4], Some(4)));
@@ -157,7 +157,7 @@ fn shards_are_followed() {
 fn what_is_watched_is_asked_for() {
     let mut audience = Audience::default();
     let (jobs, _of_jobs) = audience.enter(prefix("jobs/"), vec![(ShardId(0), None)], |_| GROUP);
-    let key = selection(Watched::Key(Bytes::from_static(b"b")));
+    let key = selection(WatchTarget::Key(Bytes::from_static(b"b")));
     let (_, _of_key) = audience.enter(key, vec![(ShardId(1), None)], |_| GROUP);
     let wanted = |audience: &mut Audience| {
         let wanted = audience.wanted();

@@ -32,7 +32,7 @@ async fn the_silent_are_asked_once() {
     let hub = Arc::new(Hub::new(neighbour));
     let running = tokio::spawn(hub.clone().run());
     let enter = || {
-        let watched = Watched::Prefix(Bytes::new());
+        let watched = WatchTarget::Prefix(Bytes::new());
         let selection = Selection { space: SpaceId::DEFAULT, watched, values: false };
         hub.enter(selection, vec![(ShardId(0), None)]).unwrap().1
     };

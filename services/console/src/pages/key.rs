@@ -7,7 +7,7 @@ use crate::fleet::Fleet;
 use crate::notation::{self, Notation};
 use crate::pages::keys::NOTATIONS;
 use axum::http::StatusCode;
-use client::{Client, Error, Expect, Outcome, Revision, Value, Version};
+use client::{Client, Error, FailureOutcome, Revision, Value, Version, WritePrecondition};
 use maud::{Markup, html};
 use proto::{GroupId, shard_of};
 
@@ -115,7 +115,10 @@ pub(crate) async fn change(client: &Client, fleet: &Fleet, asked: &Fields, sent:
     };
     let space = asked.text("space");
     let base = sent.number("version").map(Version).zip(sent.number("revision").map(Revision));
-    let expect = base.map_or(Expect::Absent, |(version, revision)| Expect::Exactly { version, revision });
+    let expect = base.map_or(WritePrecondition::Absent, |(version, revision)| WritePrecondition::Exactly {
+        version,
+        revision,
+    });
     if sent.text("do") == "delete" {
         return match client.delete_if(key, expect).await {
             Ok(_) | Err(Error::NotFound) => Answer::Elsewhere(link_in(space, "/keys", &[("deleted", key)])),
@@ -164,7 +167,7 @@ fn editable(content: &[u8], wished: Option<Notation>) -> (Notation, String) {
 
 /// Returns `not_done`, unless the outcome is unknown.
 fn outcome(not_done: &'static str, error: &Error) -> &'static str {
-    if error.outcome() == Outcome::Unknown { "Perhaps done" } else { not_done }
+    if error.outcome() == FailureOutcome::Unknown { "Perhaps done" } else { not_done }
 }
 
 /// The page for a version conflict: the current value beside the user's input.

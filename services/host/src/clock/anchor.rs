@@ -4,7 +4,7 @@
 //! what remains. The key also holds the offset to the time of day. Every write of the key is conditional.
 
 use super::estimate::Reading;
-use client::{Client, Consistency, Error, Expect, LeaseId, LeaseTtl, Value};
+use client::{Client, Consistency, Error, LeaseId, LeaseTtl, Value, WritePrecondition};
 use proto::LEASE_TTL_MS_MAX;
 use serde::{Deserialize, Serialize};
 use service_recipes::or_empty;
@@ -42,7 +42,7 @@ pub(super) struct Anchor {
 pub(super) struct StoredAnchor {
     /// `None` if the key is absent or damaged.
     pub(super) anchor: Option<Anchor>,
-    unchanged: Expect,
+    unchanged: WritePrecondition,
 }
 
 /// Reads and writes the key, and looks up its lease.

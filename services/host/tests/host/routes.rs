@@ -172,16 +172,16 @@ async fn protocols_are_switched() {
 /// A problem never makes a write's outcome sound better, and is retryable only if the request had no effect.
 #[test]
 fn outcomes_are_kept() {
-    use proto::{Outcome, Version};
+    use proto::{FailureOutcome, Version};
     let answered = |error: client::Error| {
         let problem = Problem::from(error);
         (problem.status.as_u16(), problem.retryable, problem.outcome)
     };
     let unavailable = client::Error::Unavailable { attempts: 1, last: String::new() };
-    assert_eq!(answered(unavailable), (503, true, Outcome::None));
+    assert_eq!(answered(unavailable), (503, true, FailureOutcome::None));
     let indeterminate = client::Error::Indeterminate { attempts: 1, last: String::new() };
-    assert_eq!(answered(indeterminate), (504, false, Outcome::Unknown));
-    assert_eq!(answered(client::Error::NotFound), (404, false, Outcome::None));
+    assert_eq!(answered(indeterminate), (504, false, FailureOutcome::Unknown));
+    assert_eq!(answered(client::Error::NotFound), (404, false, FailureOutcome::None));
     let mismatch = client::Error::VersionMismatch { current: Version(7) };
     assert_eq!(Problem::from(mismatch).current, Some(Version(7)));
 }

@@ -16,7 +16,7 @@ use crate::size::{PIECE_CHANGES_MAX, TAG_BYTES_MAX, bytes_of, is_within};
 use crate::store::Store;
 use crate::unit::Unit;
 use crate::view::{Change, Viewed};
-use client::{ClusterTime, Error, Expect, Value, Version};
+use client::{ClusterTime, Error, Value, Version, WritePrecondition};
 use service_host::Host;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -115,8 +115,11 @@ impl Committer {
         }
         let mut db = 0;
         let mut transaction = self.store.database(0).transaction();
-        let expected =
-            if self.version == 0 { Expect::Absent } else { Expect::Version(Version(self.version)) };
+        let expected = if self.version == 0 {
+            WritePrecondition::Absent
+        } else {
+            WritePrecondition::Version(Version(self.version))
+        };
         transaction = transaction.when(&self.stamp, expected).put_for(&self.stamp, DONE, STAMP_TIME);
         for (of, marker) in &markers {
             transaction = self.store.turn(transaction, &mut db, *of).when(marker, UNCLAIMED);
@@ -126,8 +129,10 @@ impl Committer {
             transaction = transaction.when(&at.1, Value::unchanged(known.get(at).flatten()));
         }
         for at in if yields { tried.guarded_heads() } else { Vec::new() } {
-            transaction =
-                self.store.turn(transaction, &mut db, at.0).when(reservation::key(&at), Expect::Absent);
+            transaction = self
+                .store
+                .turn(transaction, &mut db, at.0)
+                .when(reservation::key(&at), WritePrecondition::Absent);
         }
         for (at, change) in changes.iter().filter(|(at, _)| !is_within(ahead, at)) {
             transaction = self.store.put(transaction, &mut db, (at, change), now);

@@ -6,7 +6,7 @@ use crate::order::{Known, Order, State};
 use crate::orders::Orders;
 use crate::output::OutputPosition;
 use crate::roster::WaitReason;
-use client::{Error, Outcome};
+use client::{Error, FailureOutcome};
 use service_cli::{Failure, escape};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -92,7 +92,7 @@ impl<'a> OutputFollower<'a> {
                 }
                 Ok(None) => is_connected = true,
                 Err(PollError::Cluster(error))
-                    if error.retryable() || error.outcome() == Outcome::Unknown =>
+                    if error.retryable() || error.outcome() == FailureOutcome::Unknown =>
                 {
                     if std::mem::take(&mut is_connected) {
                         self.printer.notify(&format!("waiting for the cluster: {error}"));

@@ -4,7 +4,7 @@ use super::*;
 use proto::GroupState;
 
 fn add_ids(ids: &[u64], weight: u32) -> ControllerChange {
-    let groups = NewGroups::Ids(ids.iter().map(|&id| GroupId(id)).collect());
+    let groups = GroupsToAdd::Ids(ids.iter().map(|&id| GroupId(id)).collect());
     ControllerChange::GroupAdd { groups, weight }
 }
 
@@ -93,7 +93,7 @@ fn refused_groups() {
     rig.tell(remove(1)).unwrap();
     assert_eq!(rig.tell(remove(2)), Err(ControllerError::LastGroup { group: GroupId(2) }));
     assert_eq!(rig.tell(add_ids(&[0], 1)), Err(ControllerError::GroupIdUsed { group: GroupId(0) }));
-    let many = ControllerChange::GroupAdd { groups: NewGroups::Count(u32::MAX), weight: 1 };
+    let many = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(u32::MAX), weight: 1 };
     let bad = [add_ids(&[], 1), add_ids(&[7], 0), add_ids(&[u64::MAX], 1), many];
     for change in bad {
         assert!(matches!(rig.tell(change), Err(ControllerError::Invalid { .. })));
@@ -128,7 +128,7 @@ fn new_groups_have_places() {
     for node in [1, 3, 4] {
         rig.judge(node, true).unwrap();
     }
-    let add = ControllerChange::GroupAdd { groups: NewGroups::Count(1), weight: 1 };
+    let add = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 };
     assert_eq!(rig.tell(add), Err(ControllerError::NoPlace { needed: 1, live: 0 }));
 }
 
@@ -136,7 +136,7 @@ fn new_groups_have_places() {
 #[test]
 fn a_plan_is_what_happens() {
     let mut rig = Rig::born(3, 3);
-    let change = ControllerChange::GroupAdd { groups: NewGroups::Count(1), weight: 1 };
+    let change = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 };
     let before = rig.controller.clone();
     let plan = rig.controller.plan(&ControllerCommand { expect: None, change: change.clone() }).unwrap();
     assert_eq!(rig.controller, before);

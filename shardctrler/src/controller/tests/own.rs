@@ -83,7 +83,7 @@ fn it_serves_no_shards() {
     }
     let gone = ControllerChange::GroupGone { group: own };
     assert_eq!(rig.tell(gone), Err(ControllerError::GroupInUse { group: own }));
-    let again = ControllerChange::GroupAdd { groups: NewGroups::Ids([own].into()), weight: 1 };
+    let again = ControllerChange::GroupAdd { groups: GroupsToAdd::Ids([own].into()), weight: 1 };
     assert_eq!(rig.tell(again), Err(ControllerError::GroupIdUsed { group: own }));
     rig.tell(ControllerChange::GroupRemove { group: GroupId(1) }).unwrap();
     rig.finish_all();

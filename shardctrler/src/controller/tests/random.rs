@@ -59,7 +59,7 @@ struct World {
 impl World {
     fn new(nodes: u64, groups: u32) -> Self {
         let nodes = (1..=nodes).map(|node| (NodeId(node), spec(node, "", 1))).collect();
-        let rig = Rig::of(Birth { shards: 32, groups, replicas: 3, nodes });
+        let rig = Rig::of(BootstrapConfig { shards: 32, groups, replicas: 3, nodes });
         let owners = rig.controller.state.shards.iter().map(|shard| shard.owner).collect();
         Self { rig, seen: Vec::new(), owners }
     }
@@ -93,10 +93,10 @@ impl World {
                 }
             }
             Event::Add { count, weight } => {
-                ControllerChange::GroupAdd { groups: NewGroups::Count(*count), weight: *weight }
+                ControllerChange::GroupAdd { groups: GroupsToAdd::Count(*count), weight: *weight }
             }
             Event::AddBack { group } => {
-                let groups = NewGroups::Ids([GroupId(*group)].into());
+                let groups = GroupsToAdd::Ids([GroupId(*group)].into());
                 ControllerChange::GroupAdd { groups, weight: 1 }
             }
             Event::Group { group, what: 0 } => ControllerChange::GroupRemove { group: GroupId(*group) },

@@ -1,14 +1,14 @@
 //! Spaces come and go.
 
 use super::*;
-use proto::{Access, Space, SpaceChange, SpaceId, SpaceLimits, SpaceStanding};
+use proto::{Access, Space, SpaceChange, SpaceId, SpaceLimits, SpaceStatus};
 
 fn add(name: &str) -> ControllerChange {
     ControllerChange::SpaceAdd(Space { name: name.into(), ..Space::default() })
 }
 
 /// The id of a space that was added.
-fn added(answer: ControllerAnswer) -> u32 {
+fn added(answer: ControllerResult) -> u32 {
     match answer {
         Ok(ControllerReply::SpaceAdded { space, .. }) => space.0,
         other => panic!("no space was added: {other:?}"),
@@ -26,7 +26,7 @@ fn a_space_comes_and_goes() {
     let drop = ControllerChange::SpaceDrop { space: SpaceId(1) };
     rig.tell(drop.clone()).unwrap();
     assert_eq!(rig.tell(drop), Err(ControllerError::UnknownSpace { space: SpaceId(1) }));
-    assert_eq!(rig.controller.spaces().standing(SpaceId(1)), SpaceStanding::Dropped);
+    assert_eq!(rig.controller.spaces().standing(SpaceId(1)), SpaceStatus::Dropped);
     assert_eq!(added(rig.tell(add("billing"))), 3);
     let names: Vec<_> = rig.controller.spaces().live.iter().map(|(id, space)| (id.0, &*space.name)).collect();
     assert_eq!(names, [(2, "chat"), (3, "billing")]);
@@ -79,7 +79,7 @@ fn pictures_hold_the_spaces() {
     let after = proto::encode(&rig.controller);
     assert_eq!(
         proto::decode::<Controller>(&before).map(|controller| controller.extension),
-        Ok(Extension::default())
+        Ok(ControllerStateExtension::default())
     );
     assert_eq!(proto::decode::<Controller>(&after).as_ref(), Ok(&rig.controller));
 }
@@ -102,7 +102,7 @@ fn levels_rise() {
         assert_eq!(copy.level(), Level::SPACES);
     }
     let nodes = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect();
-    let birth = Birth { shards: 8, groups: 1, replicas: 3, nodes };
+    let birth = BootstrapConfig { shards: 8, groups: 1, replicas: 3, nodes };
     let mut born = Controller::new();
     let change = ControllerChange::BirthAt { birth, level: Level::SPACES };
     let command = ControllerCommand { expect: None, change };

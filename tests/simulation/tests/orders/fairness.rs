@@ -1,7 +1,7 @@
 //! What transactions rely on all the time can still be written, and still ends.
 
 use crate::cluster::{Cluster, ClusterShape};
-use client::{Code, Error, Expect, Transaction};
+use client::{Code, Error, Transaction, WritePrecondition};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -55,7 +55,7 @@ async fn writers_get_their_turn() {
         operator.put(&key, "yes").await.unwrap();
         let locked = key.clone();
         let working = depend(&cluster, clients, move |transaction| match changes {
-            false => transaction.when(&locked, Expect::Present),
+            false => transaction.when(&locked, WritePrecondition::Present),
             true => transaction.put(&locked, "changed"),
         });
         let mut working = working.await;
@@ -82,7 +82,8 @@ async fn transactions_that_change_a_key_get_their_turn() {
     let operator = cluster.connect(100).await;
     operator.put(&key, "yes").await.unwrap();
     let relied = key.clone();
-    let _working = depend(&cluster, 8, move |transaction| transaction.when(&relied, Expect::Present)).await;
+    let _working =
+        depend(&cluster, 8, move |transaction| transaction.when(&relied, WritePrecondition::Present)).await;
     sleep(Duration::from_millis(200)).await;
     let began = Instant::now();
     operator.transaction().put(&key, "no").put(&other, "no").commit().await.unwrap();
@@ -111,7 +112,8 @@ async fn a_key_that_is_relied_on_expires() {
     let (key, operator) = (format!("{}hint", cluster.name_in(false)), cluster.connect(100).await);
     operator.transaction().put_for(&key, "for a while", TTL).commit().await.unwrap();
     let (written, relied) = (Instant::now(), key.clone());
-    let _working = depend(&cluster, 4, move |transaction| transaction.when(&relied, Expect::Present)).await;
+    let _working =
+        depend(&cluster, 4, move |transaction| transaction.when(&relied, WritePrecondition::Present)).await;
     while operator.get(&key).await.unwrap().is_some() {
         assert!(written.elapsed() < 2 * TTL, "the key is there after twice its time");
         sleep(Duration::from_millis(50)).await;

@@ -11,7 +11,7 @@ fn tracer(first: u64) -> (Tracer, Ended) {
 }
 
 /// Sends a traced append through `router`; returns the new version.
-async fn appended(router: &Router) -> Result<u64, (Code, Outcome)> {
+async fn appended(router: &Router) -> Result<u64, (Code, FailureOutcome)> {
     let span = router.tracer.begin("request", Kind::Server);
     let items = [Item { stamp: None, ..append(SHARD, 1) }];
     let asked = router.route(&items, terms(PATIENCE, Consistency::Linearizable));

@@ -6,7 +6,7 @@ use std::pin::pin;
 use tokio::time::timeout;
 
 fn put(shard: ShardId) -> Operation<'static> {
-    Operation::Put { key: key_of(shard), value: b"x", expect: Expect::Any }
+    Operation::Put { key: key_of(shard), value: b"x", expect: WritePrecondition::Any }
 }
 
 /// A cluster with one live space.
@@ -18,7 +18,7 @@ fn one_space() -> Spaces {
 async fn tell(replica: &Replica, known: KnownSpaces) {
     let command = Bytes::from(proto::encode(&Command::Spaces(known)));
     let answer = replica.group.propose(command).await.unwrap();
-    assert_eq!(proto::decode::<LifecycleAnswer>(&answer), Ok(Ok(())));
+    assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
 }
 
 /// A write to a space that its group does not know yet waits, through any node, and reads find nothing meanwhile. The same
@@ -32,16 +32,16 @@ async fn a_new_space_is_waited_for() {
     let told_by = async |router: &Router, item: Item<'_>| {
         told(&router.route(std::slice::from_ref(&item), in_space()).await.answers[0])
     };
-    assert_eq!(told_by(&bench.router, get(shard)).await, Err((Code::Unavailable, Outcome::None)));
+    assert_eq!(told_by(&bench.router, get(shard)).await, Err((Code::Unavailable, FailureOutcome::None)));
     bench.spaces.send_replace(Arc::new(one_space()));
-    assert_eq!(told_by(&neighbour, get(shard)).await, Err((Code::NotFound, Outcome::None)));
+    assert_eq!(told_by(&neighbour, get(shard)).await, Err((Code::NotFound, FailureOutcome::None)));
     let item = || Item { stamp: None, operation: put(shard) };
     let mut write = pin!(told_by(&neighbour, item()));
     assert!(timeout(A_WHILE, write.as_mut()).await.is_err(), "the group has not heard of it");
     tell(&bench.replica(SOURCE), one_space().known()).await;
     assert_eq!(write.await, Ok(1));
     assert_eq!(told_by(&bench.router, get(shard)).await, Ok(1));
-    assert_eq!(told(&bench.ask(&[get(shard)]).await[0]), Err((Code::NotFound, Outcome::None)));
+    assert_eq!(told(&bench.ask(&[get(shard)]).await[0]), Err((Code::NotFound, FailureOutcome::None)));
     assert_eq!(told(&bench.ask(&[item()]).await[0]), Ok(1));
     assert_eq!(told_by(&neighbour, item()).await, Ok(2));
 }
@@ -60,10 +60,10 @@ async fn a_dropped_space_is_refused() {
     assert_eq!(write().await, Ok(1));
     let dropped = Spaces { live: BTreeMap::new(), ..one_space() };
     tell(&source, dropped.known()).await;
-    assert_eq!(write().await, Err((Code::UnknownSpace, Outcome::None)));
+    assert_eq!(write().await, Err((Code::UnknownSpace, FailureOutcome::None)));
     let before = bench.log_of(SOURCE);
     bench.spaces.send_replace(Arc::new(dropped));
-    assert_eq!(write().await, Err((Code::UnknownSpace, Outcome::None)));
+    assert_eq!(write().await, Err((Code::UnknownSpace, FailureOutcome::None)));
     assert_eq!(bench.log_of(SOURCE), before, "the log learns nothing of it");
 }
 
@@ -79,22 +79,22 @@ async fn a_full_space_takes_no_more() {
     let mut spaces = one_space();
     spaces.live.get_mut(&SpaceId(1)).unwrap().limits = limits;
     bench.spaces.send_replace(Arc::new(spaces));
-    let ask = async |operations: &[Operation<'_>]| -> Vec<Result<u64, (Code, Outcome)>> {
+    let ask = async |operations: &[Operation<'_>]| -> Vec<Result<u64, (Code, FailureOutcome)>> {
         let items = operations.iter().map(|operation| Item { stamp: None, operation: operation.clone() });
         let items: Vec<Item<'_>> = items.collect();
         let terms = RequestOptions { space: SpaceId(1), ..terms(PATIENCE, Consistency::Linearizable) };
         bench.router.route(&items, terms).await.answers.iter().map(told).collect()
     };
     let [first, second, third] = [0, 2, 3].map(|shard| key_of(ShardId(shard)));
-    let expect = Expect::Any;
-    let too_long = Err((Code::ValueTooLarge, Outcome::None));
+    let expect = WritePrecondition::Any;
+    let too_long = Err((Code::ValueTooLarge, FailureOutcome::None));
     assert_eq!(
         ask(&[Operation::Put { key: first, value: b"123456", expect }]).await,
         std::slice::from_ref(&too_long)
     );
     assert_eq!(ask(&[Operation::Append { key: first, value: b"123", expect }]).await, [Ok(1)]);
     assert_eq!(ask(&[Operation::Append { key: first, value: b"456", expect }]).await, [too_long]);
-    let full = Err((Code::InsufficientStorage, Outcome::None));
+    let full = Err((Code::InsufficientStorage, FailureOutcome::None));
     let put = |key| Operation::Put { key, value: b"v", expect };
     assert_eq!(ask(&[put(second), put(third), put(first)]).await, [Ok(1), full.clone(), Ok(2)]);
     assert_eq!(ask(&[put(third)]).await, [full]);
