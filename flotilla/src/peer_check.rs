@@ -5,7 +5,7 @@ use crate::ownership::NEW_ID_ADVICE;
 use futures_util::future::join_all;
 use kvserver::{NodeConfig, configured_members};
 use proto::NodeId;
-use raftstore::{GreetError, Network, Probe};
+use raftstore::{HandshakeError, Network, Probe};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ pub(crate) struct PeerProbe {
     /// The node that should be there; `None` for a seed of `join`.
     pub(crate) expected: Option<NodeId>,
     pub(crate) address: String,
-    pub(crate) answer: Result<NodeId, GreetError>,
+    pub(crate) answer: Result<NodeId, HandshakeError>,
     /// The ids in its `members`, as long as it has not formed a cluster.
     pub(crate) members: Option<Vec<NodeId>>,
 }
@@ -110,7 +110,7 @@ impl PeerCheck {
                 "the same node id twice: another {node} already runs at {address}; give each node its own id in node \
                  ({NEW_ID_ADVICE})"
             )),
-            Err(GreetError::ForClients) => Some(http_port(address)),
+            Err(HandshakeError::ForClients) => Some(http_port(address)),
             Err(error) if situation.is_running => {
                 Some(tls_mistake(address, error, situation).unwrap_or_else(|| {
                     format!(
@@ -150,8 +150,8 @@ impl PeerCheck {
                  node = {} ({NEW_ID_ADVICE})",
                 expected.0
             )),
-            (Err(GreetError::ForClients), _) => Some(http_port(address)),
-            (Err(GreetError::Refused(why)), _) => {
+            (Err(HandshakeError::ForClients), _) => Some(http_port(address)),
+            (Err(HandshakeError::Refused(why)), _) => {
                 Some(format!("the node at {address} refuses this one: {why}"))
             }
             (Err(error), _) => tls_mistake(address, error, situation),
@@ -171,7 +171,7 @@ impl PeerDiagnosis {
 }
 
 async fn observe(probe: &Probe, expected: Option<NodeId>, address: String) -> PeerProbe {
-    let answer = probe.who_is(&address).await;
+    let answer = probe.identify_peer(&address).await;
     let members = match answer {
         // A probe has one connection for each id, which must lead to this address.
         Ok(found) if Some(found) == expected => configured_members(probe, found, &address).await,
@@ -196,7 +196,7 @@ fn http_port(address: &str) -> String {
 }
 
 /// What a failed greeting says about TLS. The transport keeps only the text of such errors.
-fn tls_mistake(address: &str, error: &GreetError, situation: PeerCheckContext) -> Option<String> {
+fn tls_mistake(address: &str, error: &HandshakeError, situation: PeerCheckContext) -> Option<String> {
     let why = error.to_string();
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| why.contains(phrase));
     if !situation.uses_tls {
@@ -227,7 +227,12 @@ mod tests {
     use raftstore::{Address, SimulatedNetwork};
 
     /// What n1 of three nodes makes of `answer` at the address of `expected`.
-    fn describe(expected: u64, answer: Result<u64, GreetError>, members: &[u64], is_running: bool) -> String {
+    fn describe(
+        expected: u64,
+        answer: Result<u64, HandshakeError>,
+        members: &[u64],
+        is_running: bool,
+    ) -> String {
         let address = |id| Address { peer: format!("h{id}:1"), http: format!("h{id}:2") };
         let config =
             NodeConfig::founder("c", NodeId(1), (1..=3).map(|id| (NodeId(id), address(id))).collect());
@@ -244,7 +249,7 @@ mod tests {
     /// A node that is merely down is waited for and is no mistake; each mistake is named with its address.
     #[test]
     fn mistakes_are_told_from_absence() {
-        let down = || Err(GreetError::Unreached("refused".into()));
+        let down = || Err(HandshakeError::Unreached("refused".into()));
         assert_eq!(describe(2, down(), &[], true), "; waiting for n2 at h2:1 (refused)");
         for well in [
             describe(2, Ok(2), &[1, 2, 3], true),
@@ -259,7 +264,7 @@ mod tests {
             (describe(1, down(), &[], true), "members does not have this node's address: it has n1 at h1:1"),
             (describe(1, Ok(2), &[], false), "members does not have this node's address"),
             (describe(2, Ok(2), &[1, 2], true), "members differ: n2 has n1, n2, and n1 has n1, n2, n3"),
-            (describe(2, Err(GreetError::ForClients), &[], true), "h2:1 is an HTTP port"),
+            (describe(2, Err(HandshakeError::ForClients), &[], true), "h2:1 is an HTTP port"),
         ] {
             assert!(text.contains(&format!("{LIKELY_MISTAKE}: {mistake}")), "{text}");
             assert_eq!(text.contains(NEW_ID_ADVICE), mistake.contains("id twice"), "{text}");

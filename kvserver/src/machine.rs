@@ -82,7 +82,7 @@ use proto::{
     SpaceId, TransactionId, TransactionStep, Write,
 };
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{CopyId, CopyStep, LoadError, Machine, Moment};
+use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
 use shard::Shard;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -104,7 +104,7 @@ pub struct ShardView {
 /// The state of one group, in memory.
 ///
 /// Commands are [`Command`]s; replies are [`OperationResult`]s for writes and [`ShardLifecycleResult`]s otherwise. Both use
-/// [`proto::encode`]. The node [stops](raftstore::unreadable) at a command that this build cannot decode. A machine starts
+/// [`proto::encode`]. The node [stops](raftstore::panic_unreadable_command) at a command that this build cannot decode. A machine starts
 /// with no shards and answers only for those it serves. The caller computes a key's shard, and the machine does not check
 /// it.
 #[derive(Debug)]
@@ -362,8 +362,9 @@ impl KvMachine {
         }
     }
 
-    fn carry_out_command(&mut self, at: Moment, command: &[u8]) -> Applied {
-        let (author, command) = read(command).unwrap_or_else(|why| raftstore::unreadable(at, &why));
+    fn carry_out_command(&mut self, at: ApplyContext, command: &[u8]) -> Applied {
+        let (author, command) =
+            read(command).unwrap_or_else(|why| raftstore::panic_unreadable_command(at, &why));
         self.time_ms = self.time_ms.max(at.time_ms);
         self.expire_sessions();
         match command {
@@ -454,7 +455,7 @@ pub(crate) fn read_step<'a>(operation: &Operation<'a>) -> Result<Option<Transact
 }
 
 impl Machine for KvMachine {
-    fn apply(&mut self, at: Moment, command: &[u8]) -> Bytes {
+    fn apply(&mut self, at: ApplyContext, command: &[u8]) -> Bytes {
         let result = self.carry_out_command(at, command);
         self.answer.clear();
         match result {
@@ -464,7 +465,7 @@ impl Machine for KvMachine {
         Bytes::copy_from_slice(&self.answer)
     }
 
-    fn apply_unanswered(&mut self, at: Moment, command: &[u8]) {
+    fn apply_unanswered(&mut self, at: ApplyContext, command: &[u8]) {
         self.carry_out_command(at, command);
     }
 
@@ -484,16 +485,16 @@ impl Machine for KvMachine {
         self.total.copy_bytes()
     }
 
-    fn copy_begin(&mut self) -> CopyId {
+    fn copy_begin(&mut self) -> SnapshotCopyId {
         self.copies.begin()
     }
 
-    fn copy_next(&mut self, copy: CopyId, bytes_max: usize) -> CopyStep {
+    fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk {
         let now = Now { time_ms: self.time_ms, spaces: &self.spaces };
         self.copies.step(copy, now, &self.shards, bytes_max)
     }
 
-    fn copy_end(&mut self, copy: CopyId) {
+    fn copy_end(&mut self, copy: SnapshotCopyId) {
         self.copies.end(copy);
     }
 

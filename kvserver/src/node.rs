@@ -50,8 +50,8 @@ use memory::Memory;
 pub use memory::memory_bound;
 use proto::{Epoch, GroupId, Level, NodeId, NodeSpec};
 use raftstore::{
-    Address, Clock, Disk, Fatal, Host, HostConfig, Network, Refusal, Services, SledDisk, SystemClock,
-    TcpNetwork, has_formed,
+    Address, CallRejection, Clock, Disk, Fatal, Host, HostConfig, Network, PeerServices, SledDisk,
+    SystemClock, TcpNetwork, has_formed,
 };
 use shardctrler::{
     CONTROLLER_SERVICE, ControllerHandle, ControllerMachine, SPACE_USAGE_SERVICE, Settings, Shape,
@@ -676,17 +676,18 @@ async fn members_of(
     }
 }
 
-impl Services for Peers {
+impl PeerServices for Peers {
     fn call(
         &self,
         from: NodeId,
         service: u8,
         body: Bytes,
         deadline: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         let parts = (self.router.upgrade(), self.controller.upgrade(), self.leadership.upgrade());
         let (Some(router), Some(controller), Some(leadership)) = parts else {
-            return std::future::ready(Err(Refusal::Unavailable("the node has stopped".into()))).boxed();
+            return std::future::ready(Err(CallRejection::Unavailable("the node has stopped".into())))
+                .boxed();
         };
         if service == MEMBER_LIST_SERVICE {
             let members = if router.routes.map().is_ok() { Vec::new() } else { self.first_members.clone() };
@@ -708,7 +709,7 @@ impl Services for Peers {
                 WATCH_SERVICE => watching::hub::serve(&router, &body, deadline).await,
                 NARROW_WATCH_SERVICE => watching::hub::serve_narrow(&router, &body, deadline).await,
                 BACKUP_SERVICE => router.replicas.answer_backup(&body).await,
-                _ => Err(Refusal::Unsupported(format!("service {service} is unknown"))),
+                _ => Err(CallRejection::Unsupported(format!("service {service} is unknown"))),
             }
         }
         .boxed()

@@ -5,7 +5,7 @@
 use crate::machine::bounds::KEY_BYTES_MAX;
 use proto::request::{self, LeaseRequest, SEQUENCE_NUMBER_MAX, WatchRequest, WatchTarget};
 use proto::{Code, Error, GroupId, Item, LEASE_TTL_MS_MAX, Limits, NodeId, Operation};
-use raftstore::{CallError, ProposeError, ReadError, Refusal};
+use raftstore::{CallError, CallRejection, ProposeError, ReadError};
 use std::time::Duration;
 
 /// Rejects an operation that exceeds a size limit. Configured limits apply only to writes that add data, because keys
@@ -101,7 +101,7 @@ pub(crate) fn too_stale(group: GroupId, lag: Duration) -> Error {
 /// The group's leader did not answer an item that was sent to it.
 pub(crate) fn unanswered(leader: NodeId, item: &Item<'_>, error: &CallError) -> Error {
     match error {
-        CallError::Refused(Refusal::Overloaded(why)) => Error::new(Code::Overloaded, why.clone()),
+        CallError::Refused(CallRejection::Overloaded(why)) => Error::new(Code::Overloaded, why.clone()),
         CallError::MaybeDelivered(_) => lost(item, format!("leader {leader}: {error}")),
         CallError::Refused(_) | CallError::NotDelivered(_) => {
             Error::new(Code::Unavailable, format!("leader {leader}: {error}"))
@@ -184,8 +184,8 @@ mod tests {
         assert_eq!(outcome(&read, &maybe), FailureOutcome::None);
         for error in [
             CallError::NotDelivered("no connection".into()),
-            CallError::Refused(Refusal::Overloaded("full".into())),
-            CallError::Refused(Refusal::Unavailable("starting".into())),
+            CallError::Refused(CallRejection::Overloaded("full".into())),
+            CallError::Refused(CallRejection::Unavailable("starting".into())),
         ] {
             assert_eq!(outcome(&write, &error), FailureOutcome::None, "{error}");
         }

@@ -31,7 +31,7 @@ use proto::{
     ShardId, ShardSet, ShardState, SpaceId, TransactionId, TransactionStep, Write,
 };
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{Admitted, Group, Machine, ReadError, Role, Took};
+use raftstore::{AdmissionPermit, Group, Machine, ProposalTimings, RaftRole, ReadError};
 use stall::StallDetector;
 use std::collections::BTreeSet;
 use std::mem;
@@ -93,7 +93,7 @@ impl Replica {
     pub(crate) async fn give_birth(&self) {
         let command = Command::Own { shards: self.born.clone(), epoch: BIRTH };
         let command = Bytes::from(proto::encode(&command));
-        while !self.is_born() && self.group.status().role != Role::Stopped {
+        while !self.is_born() && self.group.status().role != RaftRole::Stopped {
             // Before recovery, this replica may just not know that they were bootstrapped long ago.
             if self.group.has_recovered() {
                 match self.group.propose(command.clone()).await {
@@ -426,7 +426,7 @@ impl Replica {
         &self,
         items: impl Iterator<Item = &'a Item<'a>>,
         terms: RequestOptions<'_>,
-    ) -> Result<Option<Admitted<'_>>, Error> {
+    ) -> Result<Option<AdmissionPermit<'_>>, Error> {
         let adding = items.filter(|item| item.operation.adds_data());
         let bytes: usize = adding.map(|item| item.operation.payload_bytes() + ANSWER_OVERHEAD).sum();
         if bytes == 0 {
@@ -496,7 +496,7 @@ fn is_contended(error: &Error) -> bool {
 }
 
 /// Records a write's queue, commit and apply times.
-fn note_write(took: Took) {
+fn note_write(took: ProposalTimings) {
     stages::note_in_turn([
         (Stage::Queue, took.waiting),
         (Stage::Commit, took.committing),

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proto::{
     ClientId, Operation, OperationResult, Reply, Sequence, SessionStamp, ShardId, WritePrecondition,
 };
-use raftstore::{Machine, Moment};
+use raftstore::{ApplyContext, Machine};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What happens next.
@@ -96,7 +96,7 @@ impl World {
     }
 
     fn deliver(&mut self, message: &Message, back: bool) {
-        let answer = self.machine.apply(Moment { index: 1, time_ms: 1 }, &message.bytes);
+        let answer = self.machine.apply(ApplyContext { index: 1, time_ms: 1 }, &message.bytes);
         let client = &mut self.clients[message.client];
         if !client.open.contains(&message.sequence) {
             return;

@@ -21,7 +21,7 @@ use proto::{
     ClientId, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation, OperationResult, PieceContinuation,
     Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, WritePrecondition,
 };
-use raftstore::{Machine, Moment};
+use raftstore::{ApplyContext, Machine};
 use space_rig::{with_spaces, write_in};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -50,7 +50,7 @@ fn incoming() -> Vec<Vec<u8>> {
     fn of_move(step: MoveStep<'_>) -> Vec<u8> {
         proto::encode(&Command::Move(MoveCommand { shard: ShardId(7), epoch: Epoch(5), step }))
     }
-    let start = Moment { index: 1, time_ms: 0 };
+    let start = ApplyContext { index: 1, time_ms: 0 };
     agreements(shard).iter().for_each(|command| drop(source.apply(start, command)));
     source.shard_copy_begin(shard, copy).expect("the shard is here");
     let mut steps = vec![of_move(MoveStep::ImportBegin { from: GroupId(1), copy })];
@@ -58,7 +58,7 @@ fn incoming() -> Vec<Vec<u8>> {
         for sequence in 1 + 10 * number..=10 + 10 * number {
             let stamp =
                 SessionStamp { client: ClientId(9), sequence: Sequence(sequence), lowest_open: Sequence(1) };
-            let moment = Moment { index: 1, time_ms: 1000 * sequence };
+            let moment = ApplyContext { index: 1, time_ms: 1000 * sequence };
             source.apply(moment, &write(shard, Some(stamp), operation(sequence)));
         }
         let bytes = source.shard_copy_next(copy, usize::MAX).expect("the copy runs").bytes;
@@ -81,18 +81,18 @@ fn incoming_damaged() -> impl Strategy<Value = Vec<Vec<u8>>> {
 /// A piece with records of every kind but one.
 fn piece() -> Vec<u8> {
     let mut machine = with_spaces(owning(KvMachine::new(), 8), 1);
-    let start = Moment { index: 0, time_ms: 0 };
+    let start = ApplyContext { index: 0, time_ms: 0 };
     agreements(ShardId(1)).iter().for_each(|command| drop(machine.apply(start, command)));
     let copy = machine.copy_begin();
     let mut bytes = vec![];
     for number in 0..40 {
-        machine.apply(Moment { index: number, time_ms: 1000 * number }, &command(number));
+        machine.apply(ApplyContext { index: number, time_ms: 1000 * number }, &command(number));
         if number == 20 {
             bytes = machine.copy_next(copy, usize::MAX).bytes;
         }
     }
     let nothing = proto::encode(&Command::Own { shards: [].into_iter().collect(), epoch: Epoch(1) });
-    machine.apply(Moment { index: 41, time_ms: 10_000_000 }, &nothing);
+    machine.apply(ApplyContext { index: 41, time_ms: 10_000_000 }, &nothing);
     // What follows was a piece of its own, and a piece begins in `default`.
     bytes.extend_from_slice(b"\x0a\x00");
     bytes.extend_from_slice(&machine.copy_next(copy, usize::MAX).bytes[1..]);
@@ -100,7 +100,7 @@ fn piece() -> Vec<u8> {
 }
 
 fn apply(machine: &mut KvMachine, bytes: &[u8]) {
-    let at = Moment { index: 1, time_ms: 20_000_000 };
+    let at = ApplyContext { index: 1, time_ms: 20_000_000 };
     let well_formed = "an answer is always well formed";
     let ours = |command: &Command<'_>| !is_of_a_later_build(command);
     match proto::decode::<Command<'_>>(bytes).ok().filter(ours) {

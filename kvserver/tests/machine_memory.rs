@@ -6,7 +6,7 @@ mod machine_rig;
 use kvserver::machine::KvMachine;
 use machine_rig::{owning, write};
 use proto::{Operation, WritePrecondition};
-use raftstore::{Machine, Moment};
+use raftstore::{ApplyContext, Machine};
 
 const KEYS: u64 = 1_000_000;
 const VALUE_BYTES: usize = 256;
@@ -32,7 +32,7 @@ fn memory_per_key() {
             let (key, value) = (key.as_bytes(), &[7; VALUE_BYTES]);
             let operation = Operation::Put { key, value, expect: WritePrecondition::Any };
             let command = write(proto::shard_of(key, 256), None, operation);
-            machine.apply(Moment { index: number, time_ms: number }, &command);
+            machine.apply(ApplyContext { index: number, time_ms: number }, &command);
         }
         let each = (resident_bytes() - before) / KEYS;
         let own = machine.usage().bytes / KEYS;

@@ -14,7 +14,7 @@ use proto::{
     ClientId, Code, Command, Epoch, Error, Operation, OperationResult, Reply, Revision, Sequence,
     SessionStamp, ShardId, SpaceId, Version, WritePrecondition,
 };
-use raftstore::{CopyId, Machine, Moment};
+use raftstore::{ApplyContext, Machine, SnapshotCopyId};
 use space_rig::{with_spaces, write_in};
 use std::collections::BTreeMap;
 
@@ -243,7 +243,7 @@ struct Run {
     model: Model,
     clock_ms: u64,
     index: u64,
-    copies: Vec<(CopyId, Vec<Vec<u8>>)>,
+    copies: Vec<(SnapshotCopyId, Vec<Vec<u8>>)>,
 }
 
 impl Run {
@@ -292,7 +292,7 @@ impl Run {
 
     fn apply(&mut self, command: &[u8]) -> Vec<u8> {
         self.index += 1;
-        self.machine.apply(Moment { index: self.index, time_ms: self.clock_ms }, command).to_vec()
+        self.machine.apply(ApplyContext { index: self.index, time_ms: self.clock_ms }, command).to_vec()
     }
 
     /// Takes a step of a copy; where nothing remains, what was handed out must be the state as it is now.
@@ -399,7 +399,7 @@ proptest! {
         for step in &after {
             if let Step::Write(write) = step {
                 let command = write.command();
-                let at = Moment { index: 1, time_ms: run.clock_ms };
+                let at = ApplyContext { index: 1, time_ms: run.clock_ms };
                 prop_assert_eq!(twin.apply(at, &command), run.machine.apply(at, &command));
             } else if let Step::Clock(_) = step {
                 run.take(step);

@@ -19,7 +19,7 @@ use proto::{
     PieceContinuation, Record, Revision, Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleError,
     ShardLifecycleResult, ShardState, SpaceId, Version, WritePrecondition,
 };
-use raftstore::{CopyId, Machine, Moment};
+use raftstore::{ApplyContext, Machine, SnapshotCopyId};
 use space_rig::{with_spaces, write_in};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -147,7 +147,7 @@ struct World {
     left: BTreeSet<ShardCopyId>,
     clients: BTreeMap<(u128, ShardId), Client>,
     writes: Vec<Sent>,
-    snapshots: [(CopyId, Vec<Vec<u8>>); 2],
+    snapshots: [(SnapshotCopyId, Vec<Vec<u8>>); 2],
 }
 
 /// What is loaded from a copy of a machine.
@@ -185,8 +185,8 @@ impl World {
         for at in 0..2 {
             let shards = owners.iter().filter(|(_, owner)| **owner == at).map(|(shard, _)| *shard).collect();
             let command = proto::encode(&Command::Own { shards, epoch: Epoch(1) });
-            machines[at].apply(Moment { index: 0, time_ms: 0 }, &command);
-            followers[at].apply(Moment { index: 0, time_ms: 0 }, &command);
+            machines[at].apply(ApplyContext { index: 0, time_ms: 0 }, &command);
+            followers[at].apply(ApplyContext { index: 0, time_ms: 0 }, &command);
         }
         let snapshots = [0, 1].map(|at: usize| (machines[at].copy_begin(), vec![]));
         Self {
@@ -291,7 +291,7 @@ impl World {
             assert_eq!((refused.outcome, self.machines[at].usage()), (proto::FailureOutcome::None, before));
             return;
         }
-        assert_eq!(answer, self.model.apply(Moment { index: 1, time_ms: 1 }, &bytes));
+        assert_eq!(answer, self.model.apply(ApplyContext { index: 1, time_ms: 1 }, &bytes));
         let stamp = match proto::decode(&bytes) {
             Ok(Command::Write(write) | Command::WriteIn { write, .. }) => write.stamp,
             other => panic!("not a write: {other:?}"),
@@ -304,7 +304,7 @@ impl World {
     /// Both replicas of a group apply the next entry of its log.
     fn apply(&mut self, at: usize, bytes: &[u8]) -> bytes::Bytes {
         self.indexes[at] += 1;
-        let moment = Moment { index: self.indexes[at], time_ms: self.clocks[at] };
+        let moment = ApplyContext { index: self.indexes[at], time_ms: self.clocks[at] };
         let answer = self.machines[at].apply(moment, bytes);
         assert_eq!(answer, self.followers[at].apply(moment, bytes));
         answer

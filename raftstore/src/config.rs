@@ -84,7 +84,7 @@ impl RaftConfig {
     /// Converts to openraft's configuration. Fixed for all groups: snapshots and purges are driven by bytes (see
     /// [`crate::consensus::compaction`]), a restarted leader never resumes leadership without an election, and candidates
     /// use pre-vote.
-    pub(crate) fn openraft(&self) -> Result<Arc<openraft::Config>, Fatal> {
+    pub(crate) fn to_openraft(&self) -> Result<Arc<openraft::Config>, Fatal> {
         let config = openraft::Config {
             cluster_name: "flotilla".into(),
             heartbeat_interval: self.heartbeat_interval_ms,
@@ -155,7 +155,7 @@ mod tests {
     fn validation_names_the_field() {
         let good = RaftConfig::default();
         assert!(good.validate().is_ok());
-        assert!(good.openraft().is_ok());
+        assert!(good.to_openraft().is_ok());
         let bad = [
             (RaftConfig { heartbeat_interval_ms: 0, ..good.clone() }, "heartbeat_interval_ms"),
             (RaftConfig { election_timeout_ms_min: 200, ..good.clone() }, "election_timeout_ms_min"),

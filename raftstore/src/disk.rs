@@ -14,7 +14,7 @@ mod mark;
 mod simulated;
 mod sled;
 
-pub use self::simulated::{DiskCounters, Effect, Fault, SimulatedDisk};
+pub use self::simulated::{DiskCounters, DiskFault, PowerLossEffect, SimulatedDisk};
 pub use self::sled::SledDisk;
 
 use bytes::Bytes;
@@ -84,7 +84,7 @@ impl DiskError {
 
 /// The space on a disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskSpace {
     /// Bytes that could be written now.
     pub free: u64,
     /// The device's total capacity.
@@ -93,7 +93,7 @@ pub struct Space {
     pub ballast: u64,
 }
 
-impl Space {
+impl DiskSpace {
     /// Bytes that could be written if the ballast were released.
     pub fn room(&self) -> u64 {
         self.free.saturating_add(self.ballast)
@@ -102,7 +102,7 @@ impl Space {
 
 /// How often a table is expected to be synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Syncs {
+pub enum SyncFrequency {
     /// To be synced after every few values, as a log is. No number is put twice.
     Often,
     /// To be synced after many, as a snapshot is.
@@ -142,7 +142,7 @@ pub trait Table: fmt::Debug + Send + Sync + 'static {
 }
 
 /// The first values, as many as [`Table::scan`] returns for `bytes_max`.
-fn up_to<V: AsRef<[u8]>>(
+fn take_up_to_bytes<V: AsRef<[u8]>>(
     bytes_max: usize,
     values: impl Iterator<Item = (u64, V)>,
 ) -> impl Iterator<Item = (u64, V)> {
@@ -160,7 +160,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// [`DiskError::Exists`], or if the disk fails.
-    fn create(&self, table: &str, syncs: Syncs) -> Result<Arc<dyn Table>, DiskError>;
+    fn create(&self, table: &str, syncs: SyncFrequency) -> Result<Arc<dyn Table>, DiskError>;
 
     /// A table that exists. Handles that are open at the same time share it; it closes with the last of them.
     ///
@@ -230,7 +230,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// If the space cannot be measured.
-    fn space(&self) -> Result<Option<Space>, DiskError> {
+    fn space(&self) -> Result<Option<DiskSpace>, DiskError> {
         Ok(None)
     }
 
@@ -261,7 +261,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
 }
 
 /// [`Disk::offload`] for work that returns something.
-pub(crate) async fn offload<T: Send + 'static>(
+pub(crate) async fn run_blocking_io<T: Send + 'static>(
     disk: &Arc<dyn Disk>,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, DiskError> {

@@ -5,16 +5,16 @@ use tokio::sync::watch;
 
 /// See the [module](self). Clones share their state.
 #[derive(Clone, Debug)]
-pub(crate) struct Failure(watch::Sender<Option<Fatal>>);
+pub(crate) struct FatalErrorSignal(watch::Sender<Option<Fatal>>);
 
-impl Failure {
+impl FatalErrorSignal {
     /// Creates a signal with no failure.
-    pub(crate) fn none() -> Self {
+    pub(crate) fn new() -> Self {
         Self(watch::Sender::new(None))
     }
 
     /// Reports that the node must stop; the first reason is kept.
-    pub(crate) fn note(&self, fatal: Fatal) {
+    pub(crate) fn report(&self, fatal: Fatal) {
         let is_first = self.0.send_if_modified(|reason| {
             let is_first = reason.is_none();
             if is_first {
@@ -28,7 +28,7 @@ impl Failure {
     }
 
     /// Resolves with the reason once the node must stop.
-    pub(crate) async fn noted(&self) -> Fatal {
+    pub(crate) async fn wait(&self) -> Fatal {
         let mut failure = self.0.subscribe();
         let reason = failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         reason.expect("the sender lives in `self`")

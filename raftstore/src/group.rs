@@ -12,16 +12,16 @@ mod peer;
 mod reads;
 mod status;
 
-pub(crate) use admission::Admission;
-pub use status::{GroupStatus, Role};
+pub(crate) use admission::GroupAdmission;
+pub use status::{GroupStatus, RaftRole};
 
-use crate::amnesia::continuity::Continuity;
-use crate::amnesia::formation::Formation;
+use crate::amnesia::continuity::RollbackChecker;
+use crate::amnesia::formation::BootstrapRecord;
 use crate::capacity::flow_control::FlowControl;
-use crate::consensus::proposer::{Proposer, Took};
+use crate::consensus::proposer::{ProposalTimings, Proposer};
 use crate::consensus::read_index::ReadIndexer;
-use crate::consensus::staleness::Staleness;
-use crate::consensus::state_machine::{Raft, SharedMachine};
+use crate::consensus::staleness::StalenessTracker;
+use crate::consensus::state_machine::{Raft, SharedStateMachine};
 use crate::consensus::stop_reason;
 use crate::error::{ProposeError, ReadError};
 use crate::machine::Machine;
@@ -40,7 +40,7 @@ use std::time::Duration;
 
 /// How a replica joins its group if the disk holds nothing of it yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum JoinMode {
     /// As one of the group's initial members.
     FirstMember,
     /// By being added to an existing group.
@@ -48,35 +48,35 @@ pub(crate) enum Standing {
 }
 
 /// The state of a group's replica on this node, shared by its handles.
-pub(crate) struct Inner {
+pub(crate) struct GroupReplica {
     pub(crate) id: GroupId,
     pub(crate) node: NodeId,
     pub(crate) raft: Raft,
-    pub(crate) shared: Arc<SharedMachine>,
+    pub(crate) shared: Arc<SharedStateMachine>,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) flow: Arc<FlowControl>,
-    pub(crate) admission: Arc<Admission>,
-    pub(crate) staleness: Arc<Staleness>,
+    pub(crate) admission: Arc<GroupAdmission>,
+    pub(crate) staleness: Arc<StalenessTracker>,
     pub(crate) proposer: Proposer,
     pub(crate) reads: ReadIndexer,
     pub(crate) transport: Arc<Transport>,
     /// Whether the machine holds everything it may have served before this start; once true, it stays true.
     pub(crate) recovered: AtomicBool,
     pub(crate) replica: ReplicaId,
-    pub(crate) standing: Standing,
+    pub(crate) join_mode: JoinMode,
     /// Whether peers can reach this replica. It is silent until other nodes have confirmed the disk (see
     /// [`crate::amnesia::continuity`]); an initial member also until it has persisted the initial membership, because after
     /// a crash it would not remember its earlier replies.
     pub(crate) established: AtomicBool,
-    pub(crate) continuity: Arc<Continuity>,
-    pub(crate) formation: Arc<RwLock<Formation>>,
+    pub(crate) continuity: Arc<RollbackChecker>,
+    pub(crate) formation: Arc<RwLock<BootstrapRecord>>,
     /// Held while a membership change runs from this replica.
     pub(crate) changes: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// A handle to a group's replica on this node; cheap to clone.
 pub struct Group<M: Machine + ?Sized> {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Arc<GroupReplica>,
     machine: PhantomData<fn(&M)>,
 }
 
@@ -85,13 +85,13 @@ pub(crate) type AnyGroup = Group<dyn Machine>;
 
 impl<M: Machine + ?Sized> Clone for Group<M> {
     fn clone(&self) -> Self {
-        Self::of(self.inner.clone())
+        Self::from_replica(self.inner.clone())
     }
 }
 
 impl<M: Machine + ?Sized> Group<M> {
     /// The replica's machine must be an `M`.
-    pub(crate) fn of(inner: Arc<Inner>) -> Self {
+    pub(crate) fn from_replica(inner: Arc<GroupReplica>) -> Self {
         Self { inner, machine: PhantomData }
     }
 
@@ -115,7 +115,7 @@ impl<M: Machine + ?Sized> Group<M> {
     ///
     /// # Errors
     /// As [`propose`](Self::propose).
-    pub async fn log_time(&self, lag_max: Duration) -> Result<(), ProposeError> {
+    pub async fn propose_time(&self, lag_max: Duration) -> Result<(), ProposeError> {
         match self.inner.shared.time_command(lag_max).filter(|_| !is_on(Mutation::LoseTimeInRestarts)) {
             Some(command) => self.inner.proposer.propose(command).await.map(drop),
             None => Ok(()),
@@ -168,14 +168,14 @@ impl<M: Machine + ?Sized> Group<M> {
     pub fn propose_all<'a>(
         &'a self,
         commands: impl IntoIterator<Item = Bytes>,
-        noted: impl Fn(Took) + Copy + 'a,
+        noted: impl Fn(ProposalTimings) + Copy + 'a,
     ) -> impl Stream<Item = (usize, Result<Bytes, ProposeError>)> {
         self.inner.proposer.propose_all(commands, noted)
     }
 
     /// Watches the index of the last applied entry.
     pub fn applied(&self) -> tokio::sync::watch::Receiver<u64> {
-        self.inner.shared.applied()
+        self.inner.shared.watch_applied_index()
     }
 
     /// Waits until a leader is known and returns it.
@@ -209,7 +209,7 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     /// Resolves once the replica has stopped, with the reason if it stopped by itself.
-    pub(crate) async fn failed(&self) -> Option<String> {
+    pub(crate) async fn wait_until_stopped(&self) -> Option<String> {
         stop_reason(&self.inner.raft).await
     }
 }

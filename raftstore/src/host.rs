@@ -7,25 +7,27 @@ mod dispatcher;
 mod formation;
 mod opening;
 
-use crate::amnesia::continuity::Continuity;
-use crate::amnesia::formation::Formation;
+use crate::amnesia::continuity::RollbackChecker;
+use crate::amnesia::formation::BootstrapRecord;
 use crate::amnesia::replica_generation::ReplicaGenerations;
-use crate::amnesia::witness::Witness;
-use crate::capacity::intake::Intake;
+use crate::amnesia::witness::PeerDiskWitness;
+use crate::capacity::intake::WriteAdmission;
 use crate::capacity::refusing_nodes;
-use crate::capacity::reserve::DiskRoom;
+use crate::capacity::reserve::DiskHeadroom;
 use crate::config::{RaftConfig, StorageConfig};
 use crate::disk::Disk;
 use crate::error::{Fatal, StorageError};
-use crate::failure::Failure;
+use crate::failure::FatalErrorSignal;
 use crate::network::Network;
-use crate::replicas::Replicas;
+use crate::replicas::ReplicaRegistry;
 use crate::runtime::Clock;
-use crate::services::Services;
-use crate::storage::{Identity, Storage, StorageStats};
-use crate::transport::{CallError, GreetError, Server, Transport, TransportConfig, TransportStats};
+use crate::services::PeerServices;
+use crate::storage::{NodeIdentity, NodeStorage, StorageStats};
+use crate::transport::{
+    CallError, HandshakeError, Transport, TransportConfig, TransportServer, TransportStats,
+};
 use bytes::Bytes;
-use dispatcher::Dispatcher;
+use dispatcher::InboundDispatcher;
 use futures_util::future::{BoxFuture, join_all};
 use proto::{GroupId, Incarnation, NodeId};
 use std::sync::Arc;
@@ -54,16 +56,16 @@ pub struct Host {
     config: HostConfig,
     clock: Arc<dyn Clock>,
     disk: Arc<dyn Disk>,
-    storage: Storage,
+    storage: NodeStorage,
     transport: Arc<Transport>,
-    server: Server,
-    replicas: Arc<Replicas>,
-    dispatcher: Arc<Dispatcher>,
+    server: TransportServer,
+    replicas: Arc<ReplicaRegistry>,
+    dispatcher: Arc<InboundDispatcher>,
     generations: tokio::sync::Mutex<ReplicaGenerations>,
-    continuity: Arc<Continuity>,
+    continuity: Arc<RollbackChecker>,
     /// Background tasks that run until the host stops.
     tasks: [AbortHandle; 3],
-    failure: Failure,
+    failure: FatalErrorSignal,
 }
 
 impl Host {
@@ -78,10 +80,10 @@ impl Host {
         clock: Arc<dyn Clock>,
     ) -> BoxFuture<'static, Result<Arc<Self>, Fatal>> {
         // Boxed, so that storage and transport are compiled here and not again in every crate that starts a host.
-        Box::pin(Self::begin(config, disk, network, clock))
+        Box::pin(Self::start_unboxed(config, disk, network, clock))
     }
 
-    async fn begin(
+    async fn start_unboxed(
         config: HostConfig,
         disk: Arc<dyn Disk>,
         network: Arc<dyn Network>,
@@ -89,16 +91,16 @@ impl Host {
     ) -> Result<Arc<Self>, Fatal> {
         config.raft.validate()?;
         config.transport.validate().map_err(Fatal::Config)?;
-        let identity = Identity { cluster: config.cluster.clone(), node: config.node };
-        let storage = Storage::open(disk.clone(), identity, config.storage.clone()).await;
+        let identity = NodeIdentity { cluster: config.cluster.clone(), node: config.node };
+        let storage = NodeStorage::open(disk.clone(), identity, config.storage.clone()).await;
         let storage = storage.map_err(Fatal::from)?;
         let transport =
             Transport::new(config.node, config.cluster.clone(), network, config.transport.clone());
-        let (formation, failure) = (Formation::load(&disk).await?, Failure::none());
+        let (formation, failure) = (BootstrapRecord::load(&disk).await?, FatalErrorSignal::new());
         let continuity =
-            Continuity::load(config.node, formation.incarnation, &disk, &storage, &transport, &failure)
+            RollbackChecker::load(config.node, formation.incarnation, &disk, &storage, &transport, &failure)
                 .await?;
-        let dispatcher = Dispatcher::new(formation, Witness::load(&disk).await?);
+        let dispatcher = InboundDispatcher::new(formation, PeerDiskWitness::load(&disk).await?);
         let replicas = dispatcher.replicas.clone();
         let generations = tokio::sync::Mutex::new(ReplicaGenerations::load(&disk).await?);
         let server = transport
@@ -106,8 +108,8 @@ impl Host {
             .await
             .map_err(|error| Fatal::Listen { address: config.listen.clone(), why: error.to_string() })?;
         let telling = tokio::spawn(continuity.clone().run(replicas.clone()));
-        let remembering = tokio::spawn(dispatcher.witness.clone().keep_saved());
-        let retrying = tokio::spawn(replicas.clone().retry(transport.heard()));
+        let remembering = tokio::spawn(dispatcher.witness.clone().save_periodically());
+        let retrying = tokio::spawn(replicas.clone().retry_on_reconnect(transport.subscribe_connections()));
         let tasks = [telling, remembering, retrying].map(|task| task.abort_handle());
         let host = Self {
             config,
@@ -124,27 +126,33 @@ impl Host {
             failure,
         };
         let host = Arc::new(host);
-        host.watch_storage();
-        host.watch_room();
+        host.watch_storage_failure();
+        host.start_capacity_reporting();
         Ok(host)
     }
 
     /// Feeds the groups' data sizes to the reserve, and reports this node's shortages to peers.
-    fn watch_room(&self) {
+    fn start_capacity_reporting(&self) {
         let replicas = Arc::downgrade(&self.replicas);
         let listed = replicas.clone();
-        self.storage.ask_machines(move |group| listed.upgrade()?.of(group)?.data_bytes());
+        self.storage.set_data_size_source(move |group| listed.upgrade()?.by_group(group)?.data_bytes());
         let intake = self.intake().clone();
         let (node, transport) = (self.config.node, self.transport.clone());
-        tokio::spawn(refusing_nodes::tell(node, replicas, transport, intake, self.storage.ended()));
+        tokio::spawn(refusing_nodes::report_shortages(
+            node,
+            replicas,
+            transport,
+            intake,
+            self.storage.watch_writer_exit(),
+        ));
     }
 
-    fn watch_storage(&self) {
-        let (mut storage, failure) = (self.storage.failure(), self.failure.clone());
+    fn watch_storage_failure(&self) {
+        let (mut storage, failure) = (self.storage.watch_failure(), self.failure.clone());
         tokio::spawn(async move {
             // An error means that the storage was closed: nothing failed.
             if let Ok(Some(reason)) = storage.wait_for(Option::is_some).await.as_deref().cloned() {
-                failure.note(reason.into());
+                failure.report(reason.into());
             }
         });
     }
@@ -174,7 +182,7 @@ impl Host {
     ///
     /// # Panics
     /// When called again.
-    pub fn set_services(&self, services: Arc<dyn Services>) {
+    pub fn set_services(&self, services: Arc<dyn PeerServices>) {
         assert!(self.dispatcher.set_services(services), "a host's services are set once");
     }
 
@@ -195,15 +203,15 @@ impl Host {
     /// Records that a node is at `address` now. That address is tried first, then its earlier ones; a different node that
     /// answers there is not mistaken for it.
     pub fn locate(&self, node: NodeId, address: &str) {
-        self.transport.locate(node, address);
+        self.transport.set_peer_address(node, address);
     }
 
     /// Asks which node of this cluster is at `address`.
     ///
     /// # Errors
-    /// [`GreetError`]; [`crate::Unwelcome::NumberInUse`] if that node has this node's own id.
-    pub async fn who_is(&self, address: &str) -> Result<NodeId, GreetError> {
-        self.transport.who_is(address).await
+    /// [`HandshakeError`]; [`crate::HandshakeRejection::NumberInUse`] if that node has this node's own id.
+    pub async fn who_is(&self, address: &str) -> Result<NodeId, HandshakeError> {
+        self.transport.identify_peer(address).await
     }
 
     /// Sends a request to a service of another node, at `address` or at any other address known for it.
@@ -224,39 +232,39 @@ impl Host {
     /// Waits until other nodes have confirmed that this node's disk is up to date. Before that, a group with no state on the
     /// disk may have had a replica here that was lost.
     pub async fn vouched(&self) {
-        self.continuity.vouched().await;
+        self.continuity.wait_confirmed().await;
     }
 
-    /// Whether [`vouched`](Self::vouched) would return at once.
+    /// Whether [`wait_confirmed`](Self::vouched) would return at once.
     pub fn is_vouched(&self) -> bool {
-        self.continuity.is_vouched()
+        self.continuity.is_confirmed()
     }
 
     /// Resolves once another node reports a later position of this node's disk: the data directory was restored from an
-    /// older copy. Its replicas stay silent for good; see [`begin_anew`](crate::begin_anew).
+    /// older copy. Its replicas stay silent for good; see [`reset_disk`](crate::reset_disk).
     pub async fn disproved(&self) {
-        self.continuity.disproved().await;
+        self.continuity.wait_for_rollback().await;
     }
 
     /// The node that reported a later position of this node's disk, and its address: it knows a cluster that the disk may
     /// have lost track of.
-    pub fn disproved_by(&self) -> Option<(NodeId, String)> {
-        self.continuity.disproved_by()
+    pub fn rollback_witness(&self) -> Option<(NodeId, String)> {
+        self.continuity.rollback_witness()
     }
 
     /// A readable reason why this node's replicas are silent; `None` if they are not, or wait only for their own groups.
     pub fn doubt(&self) -> Option<String> {
-        self.continuity.doubt()
+        self.continuity.blocked_reason()
     }
 
     /// Reports that the node must stop, and why; the first reason is kept.
     pub fn fail(&self, fatal: Fatal) {
-        self.failure.note(fatal);
+        self.failure.report(fatal);
     }
 
     /// Resolves with the reason once the node must stop.
     pub async fn failed(&self) -> Fatal {
-        self.failure.noted().await
+        self.failure.wait().await
     }
 
     /// Statistics of the log and the snapshots.
@@ -279,18 +287,18 @@ impl Host {
     }
 
     /// The admission state that decides whether this node accepts new data; other components can report shortages to it.
-    pub fn intake(&self) -> &Arc<Intake> {
+    pub fn intake(&self) -> &Arc<WriteAdmission> {
         self.storage.reserve().intake()
     }
 
     /// The last measurement of this node's disk space; `None` if the disk is unbounded or has no reserve.
-    pub fn disk_room(&self) -> Option<DiskRoom> {
-        *self.storage.reserve().room().borrow()
+    pub fn disk_room(&self) -> Option<DiskHeadroom> {
+        *self.storage.reserve().watch_headroom().borrow()
     }
 
     /// Whether the node must stop because its disk was full. It can be restarted at once, using its released reserve.
     pub fn has_run_full(&self) -> bool {
-        self.storage.failure().borrow().as_ref().is_some_and(StorageError::is_full)
+        self.storage.watch_failure().borrow().as_ref().is_some_and(StorageError::is_full)
     }
 
     /// Network traffic statistics.
@@ -301,7 +309,7 @@ impl Host {
     /// Transfers this node's leaderships to other nodes so that writes continue at once; best effort within `deadline`.
     pub async fn hand_over(&self, deadline: Duration) {
         let groups = self.replicas.all();
-        join_all(groups.iter().map(|group| group.hand_over(deadline))).await;
+        join_all(groups.iter().map(|group| group.transfer_leadership(deadline))).await;
     }
 
     /// Stops groups, transport and disk, in that order. What was acknowledged stays; what was not ends with an

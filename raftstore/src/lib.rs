@@ -3,8 +3,8 @@
 //!
 //! # Terms
 //!
-//! A [`Machine`] executes commands and returns replies. A [`Group`] is one machine replicated by Raft; each of its members
-//! is a *replica* on a *node*. A [`Host`] holds what one node's replicas share: one log writer and its [`Disk`], one
+//! A [`Machine`] executes commands and returns replies. A [`GroupStorage`] is one machine replicated by Raft; each of its members
+//! is a *replica* on a *node*. A [`SimulatedHost`] holds what one node's replicas share: one log writer and its [`Disk`], one
 //! transport over a [`Network`], one [`Clock`]. Neither openraft nor sled is visible outside.
 //!
 //! # How a command travels
@@ -21,18 +21,18 @@
 //!
 //! # Guarantees
 //!
-//! - [`Group::propose`] returns a reply only once a quorum of disks holds the command. An error says whether the command may
+//! - [`GroupStorage::propose`] returns a reply only once a quorum of disks holds the command. An error says whether the command may
 //!   have taken effect: "unknown" means that it may, everything else that it did not and will not.
-//! - [`Group::read`] sees every command acknowledged before it was called, on the leader or, through
-//!   [`Group::read_following`], on any replica; neither trusts a clock.
-//! - A node whose disk fails or is corrupt stops and reports why ([`Host::failed`]).
-//! - A node whose disk fills up keeps serving reads, deletes and consensus, and rejects new data ([`Group::admit`]) until
+//! - [`GroupStorage::read`] sees every command acknowledged before it was called, on the leader or, through
+//!   [`GroupStorage::read_following`], on any replica; neither trusts a clock.
+//! - A node whose disk fails or is corrupt stops and reports why ([`SimulatedHost::failed`]).
+//! - A node whose disk fills up keeps serving reads, deletes and consensus, and rejects new data ([`GroupStorage::admit`]) until
 //!   there is space again.
-//! - Membership changes run while the group serves requests ([`Group::add_learner`], [`Group::promote`], [`Group::remove`]),
+//! - Membership changes run while the group serves requests ([`GroupStorage::add_learner`], [`GroupStorage::promote`], [`GroupStorage::remove`]),
 //!   one at a time, and are never left half done.
 //! - A replica that was lost, with its node's disk or by being dropped, never participates again, nor does another in its
-//!   name: its node votes and acknowledges only with a new replica, once that was added ([`Host::form`],
-//!   [`Host::open_learner`]).
+//!   name: its node votes and acknowledges only with a new replica, once that was added ([`SimulatedHost::form`],
+//!   [`SimulatedHost::open_learner`]).
 //!
 //! # An example
 //!
@@ -130,29 +130,46 @@ mod transport;
 mod types;
 
 pub use amnesia::formation::has_formed;
-pub use amnesia::renewal::begin_anew;
-pub use capacity::intake::{Intake, Shortage};
-pub use capacity::reserve::{Admitted, DiskRoom};
+pub use amnesia::renewal::reset_disk;
+pub use capacity::intake::{ResourceShortage, WriteAdmission};
+pub use capacity::reserve::{AdmissionPermit, DiskHeadroom};
 pub use config::{RaftConfig, StorageConfig};
-pub use consensus::proposer::Took;
+pub use consensus::proposer::ProposalTimings;
 pub use consensus::state_machine::COPY_LAST_BYTES;
 pub use disk::{
-    Disk, DiskCounters, DiskError, Effect, Fault, SimulatedDisk, SledDisk, Space, Syncs, Table,
-    VALUE_BYTES_MAX,
+    Disk, DiskCounters, DiskError, DiskFault, DiskSpace, PowerLossEffect, SimulatedDisk, SledDisk,
+    SyncFrequency, Table, VALUE_BYTES_MAX,
 };
 pub use error::{Fatal, MemberError, ProposeError, ReadError, StorageError};
-pub use group::{Group, GroupStatus, Role};
+pub use group::{Group, GroupStatus, RaftRole};
 pub use host::{Host, HostConfig};
-pub use machine::{CopyId, CopyStep, LoadError, Machine, Moment, unreadable};
-pub use network::{Link, LinkCounters, Listener, Network, Observer, SimulatedNetwork, Stream, TcpNetwork};
-pub use pause::{PauseWatch, detect_pauses};
+pub use machine::{
+    ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId, panic_unreadable_command,
+};
+pub use network::{
+    LinkConfig, LinkCounters, Listener, Network, SimulatedNetwork, Stream, TcpNetwork, WriteObserver,
+};
+pub use pause::{PauseStopwatch, detect_pauses};
 pub use probe::Probe;
 pub use replicas::ReplicaClaim;
-pub use runtime::{Clock, Random, SimulatedClock, SystemClock, random, seed};
-pub use services::Services;
+pub use runtime::{Clock, SeedableRandom, SimulatedClock, SystemClock, random, seed};
+pub use services::PeerServices;
 pub use storage::snapshot::PIECE_BYTES_MAX;
-pub use storage::{Identity, LATENCY_BUCKETS, StorageStats};
+pub use storage::{LATENCY_BUCKETS, NodeIdentity, StorageStats};
 pub use transport::{
-    CallError, GreetError, LaneStats, RaftCalls, Refusal, TransportConfig, TransportStats, Unwelcome,
+    CallError, CallRejection, HandshakeError, HandshakeRejection, LaneStats, RaftRpcCounts, TransportConfig,
+    TransportStats,
 };
 pub use types::{Address, Member};
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    AdmissionPermit as Admitted, ApplyContext as Moment, CallRejection as Refusal, DiskFault as Fault,
+    DiskHeadroom as DiskRoom, DiskSpace as Space, HandshakeError as GreetError,
+    HandshakeRejection as Unwelcome, LinkConfig as Link, NodeIdentity as Identity, PeerServices as Services,
+    PowerLossEffect as Effect, ProposalTimings as Took, RaftRole as Role, RaftRpcCounts as RaftCalls,
+    ResourceShortage as Shortage, SeedableRandom as Random, SnapshotChunk as CopyStep,
+    SnapshotCopyId as CopyId, SyncFrequency as Syncs, WriteAdmission as Intake, WriteObserver as Observer,
+    panic_unreadable_command as unreadable, reset_disk as begin_anew,
+};

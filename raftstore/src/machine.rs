@@ -9,7 +9,7 @@ use std::fmt;
 
 /// The log index and time at which a command is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment {
+pub struct ApplyContext {
     /// The log index of the entry that carries the command; several commands may share one.
     pub index: u64,
     /// Replicated time in milliseconds since the Unix epoch: by the wall clock when the group was created, and by its
@@ -19,7 +19,7 @@ pub struct Moment {
 
 /// One chunk of a copy; see [`Machine::copy_next`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct CopyStep {
+pub struct SnapshotChunk {
     /// Bytes for [`Machine::load`], empty where there was nothing left to copy.
     pub bytes: Vec<u8>,
     /// About how many bytes remain to be copied; 0 means that all chunks so far, loaded in order, are exactly the machine's
@@ -29,7 +29,7 @@ pub struct CopyStep {
 
 /// Identifies a copy in progress; a machine may have several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct CopyId(pub u64);
+pub struct SnapshotCopyId(pub u64);
 
 /// Stops a machine, and with it the node, at a command that this build cannot decode. A build that can decode it proposed
 /// it, and its replicas execute it; a replica that skipped it would silently diverge from them. Input from clients or other
@@ -37,7 +37,7 @@ pub struct CopyId(pub u64);
 ///
 /// # Panics
 /// Always.
-pub fn unreadable(at: Moment, why: &dyn fmt::Display) -> ! {
+pub fn panic_unreadable_command(at: ApplyContext, why: &dyn fmt::Display) -> ! {
     panic!(
         "a command in entry {} cannot be read by this build: {why}; start the node with the build that wrote it, or a \
          later one",
@@ -60,12 +60,12 @@ pub trait Machine: Any + Send + Sync {
     /// Applies one command and returns its reply, in the machine's own encoding.
     ///
     /// An invalid command gets an error reply, never a panic: it is already in the log, and every replica would hit it again
-    /// at every restart. Only a command that this build cannot decode at all ends in [`unreadable`].
-    fn apply(&mut self, at: Moment, command: &[u8]) -> Bytes;
+    /// at every restart. Only a command that this build cannot decode at all ends in [`panic_unreadable_command`].
+    fn apply(&mut self, at: ApplyContext, command: &[u8]) -> Bytes;
 
     /// Applies one command whose reply no proposer awaits, as on every replica but the proposing one. Changes the machine
     /// exactly as [`apply`](Self::apply) does.
-    fn apply_unanswered(&mut self, at: Moment, command: &[u8]) {
+    fn apply_unanswered(&mut self, at: ApplyContext, command: &[u8]) {
         drop(self.apply(at, command));
     }
 
@@ -83,16 +83,16 @@ pub trait Machine: Any + Send + Sync {
     fn copy_bytes(&self) -> u64;
 
     /// Starts a copy.
-    fn copy_begin(&mut self) -> CopyId;
+    fn copy_begin(&mut self) -> SnapshotCopyId;
 
     /// The next chunk of a copy: about `bytes_max` bytes (more only for a single larger record).
     ///
     /// # Panics
     /// If `copy` was not begun or has ended.
-    fn copy_next(&mut self, copy: CopyId, bytes_max: usize) -> CopyStep;
+    fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk;
 
     /// Ends a copy, finished or not, and frees what was kept for it.
-    fn copy_end(&mut self, copy: CopyId);
+    fn copy_end(&mut self, copy: SnapshotCopyId);
 
     /// Loads one chunk of a copy. Chunks arrive in the order in which they were produced, starting with an empty machine.
     ///

@@ -99,7 +99,7 @@ impl fmt::Display for Mutation {
 pub use enabled::{is_on, turn_on};
 
 #[cfg(feature = "mutations")]
-pub(crate) use enabled::grants;
+pub(crate) use enabled::assumes_ack_from;
 
 /// Whether the product lacks this guarantee: never.
 #[cfg(not(feature = "mutations"))]
@@ -109,7 +109,7 @@ pub const fn is_on(_: Mutation) -> bool {
 }
 
 /// Syncs a table of the log for the log writer, unless a mutation skips or defers the sync.
-pub(crate) async fn sync(table: &Arc<dyn Table>) -> Result<(), DiskError> {
+pub(crate) async fn sync_log_table(table: &Arc<dyn Table>) -> Result<(), DiskError> {
     if is_on(Mutation::SkipSync) {
         return Ok(());
     }
@@ -142,7 +142,7 @@ mod enabled {
 
     /// Whether `node`, as leader, assumes that `peer` has acknowledged an entry. True for one peer only, so that a quorum
     /// lacks exactly one vote.
-    pub(crate) fn grants(node: NodeId, peer: NodeId) -> bool {
+    pub(crate) fn assumes_ack_from(node: NodeId, peer: NodeId) -> bool {
         is_on(Mutation::CommitOneVoteTooFew) && peer.0 == if node.0 == 1 { 2 } else { 1 }
     }
 }

@@ -8,7 +8,7 @@ mod pipe;
 mod simulated;
 mod tcp;
 
-pub use simulated::{Link, LinkCounters, Observer, SimulatedNetwork};
+pub use simulated::{LinkConfig, LinkCounters, SimulatedNetwork, WriteObserver};
 pub use tcp::TcpNetwork;
 
 use futures_util::future::BoxFuture;

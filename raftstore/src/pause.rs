@@ -16,7 +16,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const GAP_MAX: Duration = Duration::from_millis(250);
 
 /// `None` until the thread is started.
-static TICKS: Mutex<Option<Ticks>> = Mutex::new(None);
+static TICKS: Mutex<Option<PauseDetectorState>> = Mutex::new(None);
 
 /// Starts the thread that detects pauses, once for the process.
 ///
@@ -33,16 +33,16 @@ pub fn detect_pauses() -> io::Result<()> {
                 }
             }
         })?;
-        *ticks = Some(Ticks { last: now(), paused: Duration::ZERO });
+        *ticks = Some(PauseDetectorState { last: now(), paused: Duration::ZERO });
     }
     Ok(())
 }
 
 /// A stopwatch that runs only while the process does not.
 #[derive(Clone, Copy, Debug)]
-pub struct PauseWatch(Duration);
+pub struct PauseStopwatch(Duration);
 
-impl PauseWatch {
+impl PauseStopwatch {
     /// Starts at zero.
     pub fn start() -> Self {
         Self(total_paused())
@@ -54,13 +54,13 @@ impl PauseWatch {
     }
 }
 
-struct Ticks {
+struct PauseDetectorState {
     last: Instant,
     /// The sum of all pauses before `last`.
     paused: Duration,
 }
 
-impl Ticks {
+impl PauseDetectorState {
     fn tick(&mut self, now: Instant) {
         *self = Self { last: now, paused: self.paused_until(now) };
     }
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn only_gaps_count() {
         let (start, pause) = (now(), Duration::from_secs(20));
-        let mut ticks = Ticks { last: start, paused: Duration::ZERO };
+        let mut ticks = PauseDetectorState { last: start, paused: Duration::ZERO };
         (1..=100).for_each(|tick| ticks.tick(start + TICK_INTERVAL * tick));
         assert_eq!(ticks.paused_until(ticks.last + GAP_MAX), Duration::ZERO);
         let resumed = ticks.last + pause;

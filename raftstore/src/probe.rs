@@ -4,7 +4,7 @@
 
 use crate::network::Network;
 use crate::runtime::random;
-use crate::transport::{CallError, GreetError, Transport, TransportConfig};
+use crate::transport::{CallError, HandshakeError, Transport, TransportConfig};
 use bytes::Bytes;
 use proto::NodeId;
 use rand::Rng;
@@ -28,9 +28,9 @@ impl Probe {
     /// The id of the node at `address`.
     ///
     /// # Errors
-    /// [`GreetError`].
-    pub async fn who_is(&self, address: &str) -> Result<NodeId, GreetError> {
-        self.0.who_is(address).await
+    /// [`HandshakeError`].
+    pub async fn identify_peer(&self, address: &str) -> Result<NodeId, HandshakeError> {
+        self.0.identify_peer(address).await
     }
 
     /// Sends a request without a body to a service of `node` at `address`.

@@ -4,7 +4,7 @@
 
 use crate::error::Fatal;
 use crate::locks::{lock, read, write};
-use crate::transport::Replica;
+use crate::transport::RaftMessageHandler;
 use crate::types::{Address, ReplicaId};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -15,45 +15,45 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 
 /// A group's replica as the host drives it, independent of its machine type.
-pub(crate) trait Hosted: Send + Sync {
+pub(crate) trait HostedReplica: Send + Sync {
     fn group(&self) -> GroupId;
-    fn replica(&self) -> Arc<dyn Replica>;
+    fn peer_replica(&self) -> Arc<dyn RaftMessageHandler>;
     /// This replica's id, once it participates in its group.
     fn replica_id(&self) -> Option<ReplicaId>;
     /// The voters known to this replica, and their peer addresses.
     fn voters(&self) -> Vec<(NodeId, String)>;
     /// Encodes the committed membership known to this replica.
-    fn tell_members(&self) -> Bytes;
+    fn encode_committed_membership(&self) -> Bytes;
     fn read_index(&self) -> BoxFuture<'static, Bytes>;
     /// About how many bytes a copy of the machine would take, once it has recovered.
     fn data_bytes(&self) -> Option<u64>;
     fn members(&self) -> BTreeMap<NodeId, Address>;
     /// Transfers leadership if this node leads and rejects new data.
     fn yield_leadership(&self) -> BoxFuture<'_, ()>;
-    fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()>;
+    fn transfer_leadership(&self, deadline: Duration) -> BoxFuture<'_, ()>;
     /// Resumes replication to a node at once, if this replica leads and is backing off from it.
-    fn retry(&self, node: NodeId) -> BoxFuture<'_, ()>;
+    fn retry_replication(&self, node: NodeId) -> BoxFuture<'_, ()>;
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
 
 #[derive(Default)]
-struct Running {
-    by_group: BTreeMap<GroupId, Arc<dyn Hosted>>,
+struct RunningReplicas {
+    by_group: BTreeMap<GroupId, Arc<dyn HostedReplica>>,
     /// The same replicas, by the mailbox id that their frames are addressed to.
-    by_mailbox: BTreeMap<GroupId, Arc<dyn Hosted>>,
+    by_mailbox: BTreeMap<GroupId, Arc<dyn HostedReplica>>,
 }
 
 /// See the [module](self).
 #[derive(Default)]
-pub(crate) struct Replicas {
-    running: RwLock<Running>,
+pub(crate) struct ReplicaRegistry {
+    running: RwLock<RunningReplicas>,
     /// Groups that are being opened or dropped; those that run are not here.
     claimed: Mutex<BTreeSet<GroupId>>,
 }
 
 /// The exclusive right to open or drop a group's replica on this node; released on drop.
 pub struct ReplicaClaim {
-    replicas: Arc<Replicas>,
+    replicas: Arc<ReplicaRegistry>,
     group: GroupId,
 }
 
@@ -70,7 +70,7 @@ impl Drop for ReplicaClaim {
     }
 }
 
-impl Replicas {
+impl ReplicaRegistry {
     /// Claims a group until the claim is dropped.
     pub(crate) fn claim(self: &Arc<Self>, group: GroupId) -> Result<ReplicaClaim, Fatal> {
         if lock(&self.claimed).insert(group) {
@@ -85,29 +85,29 @@ impl Replicas {
     }
 
     /// The replica of a group, where one runs.
-    pub(crate) fn of(&self, group: GroupId) -> Option<Arc<dyn Hosted>> {
+    pub(crate) fn by_group(&self, group: GroupId) -> Option<Arc<dyn HostedReplica>> {
         self.read().by_group.get(&group).cloned()
     }
 
     /// The replica that frames for `mailbox` are for, where it runs.
-    pub(crate) fn at(&self, mailbox: GroupId) -> Option<Arc<dyn Hosted>> {
+    pub(crate) fn by_mailbox(&self, mailbox: GroupId) -> Option<Arc<dyn HostedReplica>> {
         self.read().by_mailbox.get(&mailbox).cloned()
     }
 
     /// All replicas that run.
-    pub(crate) fn all(&self) -> Vec<Arc<dyn Hosted>> {
+    pub(crate) fn all(&self) -> Vec<Arc<dyn HostedReplica>> {
         self.read().by_group.values().cloned().collect()
     }
 
     /// Registers a running replica, so that its peers find it at `mailbox`.
-    pub(crate) fn list(&self, replica: Arc<dyn Hosted>, mailbox: GroupId) {
+    pub(crate) fn register(&self, replica: Arc<dyn HostedReplica>, mailbox: GroupId) {
         let mut running = self.write();
         running.by_mailbox.insert(mailbox, replica.clone());
         running.by_group.insert(replica.group(), replica);
     }
 
     /// Unregisters a replica.
-    pub(crate) fn strike(&self, group: GroupId) {
+    pub(crate) fn unregister(&self, group: GroupId) {
         let mut running = self.write();
         running.by_group.remove(&group);
         running.by_mailbox.retain(|_, replica| replica.group() != group);
@@ -115,16 +115,16 @@ impl Replicas {
 
     /// Unregisters all replicas.
     pub(crate) fn clear(&self) {
-        *self.write() = Running::default();
+        *self.write() = RunningReplicas::default();
     }
 
     /// Makes local leaders resume replication at once to nodes that are `heard` from. Ends with the transport.
-    pub(crate) async fn retry(self: Arc<Self>, mut heard: broadcast::Receiver<NodeId>) {
+    pub(crate) async fn retry_on_reconnect(self: Arc<Self>, mut heard: broadcast::Receiver<NodeId>) {
         loop {
             match heard.recv().await {
                 Ok(node) => {
                     for replica in self.all() {
-                        replica.retry(node).await;
+                        replica.retry_replication(node).await;
                     }
                 }
                 // Leaders retry the nodes missed here when their own backoff ends.
@@ -134,11 +134,11 @@ impl Replicas {
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Running> {
+    fn read(&self) -> RwLockReadGuard<'_, RunningReplicas> {
         read(&self.running)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Running> {
+    fn write(&self) -> RwLockWriteGuard<'_, RunningReplicas> {
         write(&self.running)
     }
 }

@@ -10,8 +10,8 @@ mod moment;
 mod supervisor;
 mod watch;
 
-pub(crate) use self::moment::{Moment, as_of};
-pub(crate) use self::supervisor::Supervisor;
+pub(crate) use self::moment::{RaftInstant, with_frozen_clock};
+pub(crate) use self::supervisor::PanicSupervisor;
 
 use self::watch::OrderedWatch;
 use openraft::OptionalSend;
@@ -32,19 +32,19 @@ thread_local! {
 /// Makes [`random`] repeatable on this thread from now on. A simulation runs on one thread.
 pub fn seed(seed: u64) {
     SEEDED.with_borrow_mut(|rng| *rng = Some(StdRng::seed_from_u64(seed)));
-    grid::restart();
+    grid::reset_origin();
 }
 
 /// The crate's only source of randomness: the operating system's, unless this thread was [`seed`]ed.
-pub fn random() -> Random {
-    Random
+pub fn random() -> SeedableRandom {
+    SeedableRandom
 }
 
 /// See [`random`].
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Random;
+pub struct SeedableRandom;
 
-impl TryRng for Random {
+impl TryRng for SeedableRandom {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
@@ -125,18 +125,18 @@ impl Clock for SimulatedClock {
     }
 }
 
-/// tokio with [`Random`]: what openraft runs on.
+/// tokio with [`SeedableRandom`]: what openraft runs on.
 #[derive(Debug)]
-pub struct Runtime(TokioRuntime);
+pub struct RaftRuntime(TokioRuntime);
 
-impl AsyncRuntime for Runtime {
+impl AsyncRuntime for RaftRuntime {
     type JoinError = tokio::task::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
     type Sleep = tokio::time::Sleep;
-    type Instant = Moment;
+    type Instant = RaftInstant;
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
-    type ThreadLocalRng = Random;
+    type ThreadLocalRng = SeedableRandom;
     type Mpsc = TokioMpsc;
     type Watch = OrderedWatch;
     type Oneshot = TokioOneshot;
@@ -147,7 +147,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(Supervisor::supervised(future))
+        TokioRuntime::spawn(PanicSupervisor::inherit_supervisor(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -155,7 +155,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        tokio::time::sleep_until(deadline.0 + grid::delay(deadline - Self::Instant::now()))
+        tokio::time::sleep_until(deadline.0 + grid::alignment_delay(deadline - Self::Instant::now()))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
@@ -210,6 +210,6 @@ mod tests {
     /// openraft's own conformance suite holds for the wrapped runtime.
     #[test]
     fn openraft_runtime_suite() {
-        openraft_rt::testing::Suite::<Runtime>::test_all();
+        openraft_rt::testing::Suite::<RaftRuntime>::test_all();
     }
 }

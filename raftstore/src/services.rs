@@ -1,7 +1,7 @@
 //! Requests between nodes on the transport's request lane, apart from Raft's messages: this crate's service numbers, and the
 //! trait through which the host's user adds more.
 
-use crate::transport::Refusal;
+use crate::transport::CallRejection;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::NodeId;
@@ -26,16 +26,16 @@ pub(crate) const POSITION: u8 = 4;
 pub(crate) const MEMBERS: u8 = 5;
 
 /// Handles other nodes' requests on the request lane, apart from Raft's messages.
-pub trait Services: Send + Sync + 'static {
+pub trait PeerServices: Send + Sync + 'static {
     /// Executes a request; `service` numbers from 16 are free. The future is dropped once `deadline` has passed.
     ///
     /// # Errors
-    /// [`Refusal`] if the request had no effect and will have none.
+    /// [`CallRejection`] if the request had no effect and will have none.
     fn call(
         &self,
         from: NodeId,
         service: u8,
         body: Bytes,
         deadline: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>>;
+    ) -> BoxFuture<'static, Result<Bytes, CallRejection>>;
 }

@@ -9,7 +9,7 @@
 //!
 //! This relies on [`Disk`] for durability and nothing else, and on openraft for calling each group's log in
 //! turn. It must never acknowledge what was not synced, never retry on a file after an error (the storage stops
-//! with the first, see [`Storage::failure`]), and never start on a log that lost something it acknowledged.
+//! with the first, see [`NodeStorage::watch_failure`]), and never start on a log that lost something it acknowledged.
 
 mod identity;
 pub(crate) mod log;
@@ -22,22 +22,22 @@ mod stats;
 #[cfg(test)]
 mod tests;
 
-pub use identity::Identity;
-pub(crate) use stats::count;
+pub use identity::NodeIdentity;
+pub(crate) use stats::increment;
 pub use stats::{LATENCY_BUCKETS, StorageStats};
 
-use crate::capacity::reserve::Reserve;
+use crate::capacity::reserve::DiskReserve;
 use crate::config::StorageConfig;
-use crate::disk::{Disk, offload};
+use crate::disk::{Disk, run_blocking_io};
 use crate::error::StorageError;
 use log::GroupLog;
-use log::queue::Queue;
-use log::recovery::{Recovered, recover};
-use log::writer::Writer;
+use log::queue::LogWriteQueue;
+use log::recovery::{RecoveredStorage, recover};
+use log::writer::LogWriter;
 use proto::GroupId;
-use shared::{Handle, Shared};
+use shared::{SharedStorage, StorageHandle};
 use snapshot::SnapshotStore;
-use snapshot_tables::Bin;
+use snapshot_tables::TableRemovalQueue;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::watch;
@@ -45,11 +45,11 @@ use tokio::sync::watch;
 /// A node's durable state. Handles share it; it closes with the last of them, and of the logs and snapshot
 /// stores made from it.
 #[derive(Clone, Debug)]
-pub(crate) struct Storage {
-    handle: Arc<Handle>,
+pub(crate) struct NodeStorage {
+    handle: Arc<StorageHandle>,
 }
 
-impl Storage {
+impl NodeStorage {
     /// Recovers the state on `disk`, or initializes an empty disk, and starts the log writer. Called within a runtime.
     ///
     /// # Errors
@@ -57,27 +57,27 @@ impl Storage {
     /// something that was acknowledged. Nothing was written or removed then.
     pub(crate) async fn open(
         disk: Arc<dyn Disk>,
-        identity: Identity,
+        identity: NodeIdentity,
         config: StorageConfig,
     ) -> Result<Self, StorageError> {
         config.validate().map_err(StorageError::Refused)?;
-        let queue = Arc::new(Queue::new(config.queue_bytes_max));
+        let queue = Arc::new(LogWriteQueue::new(config.queue_bytes_max));
         let woken = Arc::clone(&queue);
-        let bin = Arc::new(Bin::new(move || woken.nudge()));
+        let bin = Arc::new(TableRemovalQueue::new(move || woken.wake_writer()));
         let work = {
             let (disk, bin, config) = (Arc::clone(&disk), Arc::clone(&bin), config.clone());
             async move {
-                identity.establish(&*disk)?;
+                identity.verify_or_write(&*disk)?;
                 recover(&disk, &bin, &config)
             }
         };
-        let Recovered { groups, next_snapshot, log } = offload(&disk, work).await??;
-        let shared = Shared::new(disk, config, queue, bin, groups, next_snapshot);
-        let writer = Writer::new(Arc::clone(&shared), log);
+        let RecoveredStorage { groups, next_snapshot, log } = run_blocking_io(&disk, work).await??;
+        let shared = SharedStorage::new(disk, config, queue, bin, groups, next_snapshot);
+        let writer = LogWriter::new(Arc::clone(&shared), log);
         shared.disk.drive("log-writer", Box::pin(writer.run()))?;
         let (ended, queue) = (shared.ended.subscribe(), Arc::clone(&shared.queue));
-        tokio::spawn(Arc::clone(&shared.reserve).keep(ended, move || queue.nudge()));
-        let storage = Self { handle: Arc::new(Handle { shared }) };
+        tokio::spawn(Arc::clone(&shared.reserve).maintain(ended, move || queue.wake_writer()));
+        let storage = Self { handle: Arc::new(StorageHandle { shared }) };
         let stats = storage.stats();
         tracing::info!(
             groups = storage.groups().len(),
@@ -101,7 +101,7 @@ impl Storage {
     /// The groups that have state here.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         let groups = self.handle.shared.all_groups();
-        groups.iter().filter(|group| !group.state().is_empty()).map(|group| group.id).collect()
+        groups.iter().filter(|group| !group.lock_state().is_empty()).map(|group| group.id).collect()
     }
 
     /// Durably erases a group's log, vote and snapshot: its replica has left this node for good, and the group's handles are
@@ -109,38 +109,41 @@ impl Storage {
     ///
     /// # Errors
     /// If the storage has stopped.
-    pub(crate) async fn forget(&self, group: GroupId) -> Result<(), StorageError> {
-        self.log(group).forget().await
+    pub(crate) async fn erase_group(&self, group: GroupId) -> Result<(), StorageError> {
+        self.log(group).erase().await
     }
 
     /// The first error, as soon as there is one: the node must stop.
-    pub(crate) fn failure(&self) -> watch::Receiver<Option<StorageError>> {
+    pub(crate) fn watch_failure(&self) -> watch::Receiver<Option<StorageError>> {
         self.handle.shared.failure.subscribe()
     }
 
     /// Sets the callback that returns each group's data size; call it once.
-    pub(crate) fn ask_machines(&self, data_bytes: impl Fn(GroupId) -> Option<u64> + Send + Sync + 'static) {
-        let is_first = self.handle.shared.ask_machines(data_bytes);
+    pub(crate) fn set_data_size_source(
+        &self,
+        data_bytes: impl Fn(GroupId) -> Option<u64> + Send + Sync + 'static,
+    ) {
+        let is_first = self.handle.shared.set_data_size_source(data_bytes);
         assert!(is_first, "the host sets once where the storage asks for the machines' data");
     }
 
     /// The disk space reserve.
-    pub(crate) fn reserve(&self) -> &Arc<Reserve> {
+    pub(crate) fn reserve(&self) -> &Arc<DiskReserve> {
         &self.handle.shared.reserve
     }
 
     /// Whether the log writer has ended and released the disk.
-    pub(crate) fn ended(&self) -> watch::Receiver<bool> {
+    pub(crate) fn watch_writer_exit(&self) -> watch::Receiver<bool> {
         self.handle.shared.ended.subscribe()
     }
 
     /// The storage's counters so far.
     pub(crate) fn stats(&self) -> StorageStats {
-        self.handle.shared.counters.read()
+        self.handle.shared.counters.to_stats()
     }
 
     /// The number of the last record that is known to be durable; it rises for as long as the disk lives.
-    pub(crate) fn sequence(&self) -> u64 {
+    pub(crate) fn durable_sequence(&self) -> u64 {
         self.handle.shared.counters.sequence.load(Ordering::Relaxed)
     }
 

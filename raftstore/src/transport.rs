@@ -53,25 +53,25 @@ mod window;
 pub(crate) use append::LogFloor;
 pub use call::CallError;
 pub use config::TransportConfig;
-pub use inbound::Refusal;
-pub(crate) use inbound::{Inbound, Replica, SnapshotSink, Stopped};
-pub(crate) use server::Server;
-pub(crate) use snapshot::{PieceReader, Pieces};
-pub use stats::{LaneStats, RaftCalls, TransportStats};
-pub use unwelcome::{GreetError, Unwelcome};
+pub use inbound::CallRejection;
+pub(crate) use inbound::{InboundHandler, RaftMessageHandler, ReplicaStopped, SnapshotSink};
+pub(crate) use server::TransportServer;
+pub(crate) use snapshot::{SnapshotChunkReader, SnapshotChunkSource};
+pub use stats::{LaneStats, RaftRpcCounts, TransportStats};
+pub use unwelcome::{HandshakeError, HandshakeRejection};
 
 use crate::locks::lock;
 use crate::network::Network;
 use crate::types::Address;
 use bytes::Bytes;
-use handshake::{ADDRESS_BYTES_MAX, ANYBODY, CLUSTER_BYTES_MAX, Hello};
+use handshake::{ADDRESS_BYTES_MAX, ANY_NODE, CLUSTER_BYTES_MAX, HelloMessage};
 use lane_kind::LaneKind;
-use local::Local;
+use local::LocalNodeContext;
 use peer::Peer;
 use proto::{GroupId, NodeId};
 pub(crate) use raft_client::LeaderLease;
-use raft_client::{Client, Factory};
-use reach::Reach;
+use raft_client::{RaftClientFactory, RaftPeerClient};
+use reach::ReachabilityTracker;
 use std::collections::BTreeMap;
 use std::io;
 use std::marker::PhantomData;
@@ -82,12 +82,12 @@ use tokio::sync::broadcast;
 
 /// A node's side of all its connections.
 pub(crate) struct Transport {
-    local: Arc<Local>,
-    peers: Mutex<Peers>,
+    local: Arc<LocalNodeContext>,
+    peers: Mutex<PeerTable>,
 }
 
 #[derive(Default)]
-struct Peers {
+struct PeerTable {
     /// Keyed by id alone: while a node moves, groups may know it at different addresses and still share its lanes.
     known: BTreeMap<NodeId, Arc<Peer>>,
     closed: bool,
@@ -107,13 +107,13 @@ impl Transport {
     ) -> Arc<Self> {
         assert_eq!(config.validate(), Ok(()), "the transport is given a configuration that was validated");
         assert!(cluster.len() <= CLUSTER_BYTES_MAX, "a cluster's name has at most {CLUSTER_BYTES_MAX} bytes");
-        let local = Local {
+        let local = LocalNodeContext {
             node,
             cluster,
             network,
             config: Arc::new(config),
             addresses: Arc::default(),
-            reach: Arc::new(Reach::new(node)),
+            reachability: Arc::new(ReachabilityTracker::new(node)),
             counters: Arc::default(),
             ids: Arc::new(AtomicU64::new(1)),
         };
@@ -124,27 +124,36 @@ impl Transport {
     ///
     /// # Errors
     /// If the address cannot be listened on.
-    pub(crate) async fn serve(&self, listen: &str, inbound: Arc<dyn Inbound>) -> io::Result<Server> {
+    pub(crate) async fn serve(
+        &self,
+        listen: &str,
+        inbound: Arc<dyn InboundHandler>,
+    ) -> io::Result<TransportServer> {
         let listener = self.local.network.listen(listen).await?;
-        Ok(Server::start(self.local.clone(), listener, inbound))
+        Ok(TransportServer::start(self.local.clone(), listener, inbound))
     }
 
     /// The factory for openraft's clients of `group`. `floor` closes the streams of followers that its log has left behind,
     /// `lease` decides whether they are sent the commit index, and `D` is its snapshot data.
-    pub(crate) fn factory<D: Pieces>(
+    pub(crate) fn raft_client_factory<D: SnapshotChunkSource>(
         self: &Arc<Self>,
         group: GroupId,
         floor: LogFloor,
         lease: LeaderLease,
-    ) -> Factory<D> {
-        Factory { transport: self.clone(), group, floor, lease, snapshots: PhantomData }
+    ) -> RaftClientFactory<D> {
+        RaftClientFactory { transport: self.clone(), group, floor, lease, snapshots: PhantomData }
     }
 
     /// One group's client for one peer. Connects only when used.
-    pub(crate) fn client<D: Pieces>(&self, group: GroupId, target: NodeId, address: &Address) -> Client<D> {
+    pub(crate) fn raft_client<D: SnapshotChunkSource>(
+        &self,
+        group: GroupId,
+        target: NodeId,
+        address: &Address,
+    ) -> RaftPeerClient<D> {
         let peer = self.peer(target, &address.peer);
         let (local, floor, lease) = (self.local.clone(), LogFloor::default(), LeaderLease::default());
-        Client { local, peer, group, heartbeats: false, floor, lease, snapshots: PhantomData }
+        RaftPeerClient { local, peer, group, heartbeats: false, floor, lease, snapshots: PhantomData }
     }
 
     /// Calls a service of `target` at `address`, waiting at most `deadline`.
@@ -160,7 +169,7 @@ impl Transport {
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
         let queue = self.peer(target, address).queue(&self.local, LaneKind::Request);
-        call::call(&queue, &self.local.config, service, &body, deadline).await
+        call::send_request(&queue, &self.local.config, service, &body, deadline).await
     }
 
     /// Sets this node's own address, which it sends on every connection that it makes from now on.
@@ -173,17 +182,17 @@ impl Transport {
     }
 
     /// Records that `node` is at `address` now; the next connection to it tries that first.
-    pub(crate) fn locate(&self, node: NodeId, address: &str) {
-        self.local.addresses.locate(node, address);
+    pub(crate) fn set_peer_address(&self, node: NodeId, address: &str) {
+        self.local.addresses.set_current(node, address);
     }
 
     /// The address of `node` to try next; empty if none is known.
-    pub(crate) fn address(&self, node: NodeId) -> String {
-        self.local.addresses.likeliest(node)
+    pub(crate) fn peer_address(&self, node: NodeId) -> String {
+        self.local.addresses.next_address(node)
     }
 
     /// Every other node known to this one, in order.
-    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn known_nodes(&self) -> Vec<NodeId> {
         // A group may have recorded this node's own address.
         self.local.addresses.nodes().into_iter().filter(|node| *node != self.local.node).collect()
     }
@@ -191,20 +200,20 @@ impl Transport {
     /// Asks which node is at `address`.
     ///
     /// # Errors
-    /// [`GreetError`].
-    pub(crate) async fn who_is(&self, address: &str) -> Result<NodeId, GreetError> {
-        let hello = Hello::of(&self.local, LaneKind::Request, ANYBODY);
+    /// [`HandshakeError`].
+    pub(crate) async fn identify_peer(&self, address: &str) -> Result<NodeId, HandshakeError> {
+        let hello = HelloMessage::new(&self.local, LaneKind::Request, ANY_NODE);
         Ok(dial::dial(&self.local, address, &hello).await?.peer)
     }
 
     /// Subscribes to the nodes with which a connection is made from now on, in either direction.
-    pub(crate) fn heard(&self) -> broadcast::Receiver<NodeId> {
-        self.local.reach.heard()
+    pub(crate) fn subscribe_connections(&self) -> broadcast::Receiver<NodeId> {
+        self.local.reachability.subscribe()
     }
 
     /// What was sent and received since the start.
     pub(crate) fn stats(&self) -> TransportStats {
-        self.local.counters.read()
+        self.local.counters.to_stats()
     }
 
     /// Closes all lanes; queued and later requests fail. The server is stopped separately.
@@ -220,7 +229,7 @@ impl Transport {
     }
 
     fn peer(&self, id: NodeId, address: &str) -> Arc<Peer> {
-        self.local.addresses.told(id, address);
+        self.local.addresses.add_if_new(id, address);
         let mut peers = lock(&self.peers);
         if let Some(peer) = peers.known.get(&id) {
             return peer.clone();

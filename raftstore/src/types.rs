@@ -1,6 +1,6 @@
 //! The types that openraft is instantiated with, and the only names of it that the rest of the crate uses.
 
-use crate::runtime::Runtime;
+use crate::runtime::RaftRuntime;
 use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
@@ -30,7 +30,7 @@ impl fmt::Display for Address {
 pub struct Member {
     /// Its addresses.
     pub address: Address,
-    /// Its disk's incarnation; see [`crate::Host::incarnation`].
+    /// Its disk's incarnation; see [`crate::SimulatedHost::incarnation`].
     pub incarnation: Incarnation,
 }
 
@@ -49,7 +49,7 @@ impl ReplicaId {
     pub(crate) fn mailbox(self, group: GroupId) -> GroupId {
         let Incarnation(disk) = self.incarnation;
         let words = [(disk >> 64) as u64, disk as u64, group.0, self.generation];
-        GroupId(words.into_iter().fold(0, |hash, word| scramble(hash ^ word)))
+        GroupId(words.into_iter().fold(0, |hash, word| splitmix64(hash ^ word)))
     }
 }
 
@@ -60,7 +60,7 @@ impl fmt::Display for ReplicaId {
 }
 
 /// SplitMix64's finalizer: different words stay different.
-fn scramble(word: u64) -> u64 {
+fn splitmix64(word: u64) -> u64 {
     let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -86,9 +86,9 @@ pub(crate) type Node = Arc<ReplicaDescriptor>;
 /// An entry's data: replicated time and the commands that were gathered into it, encoded once by the proposer
 /// (see [`crate::consensus::commands`]) and never again on the way to disk, wire and machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Data(pub(crate) Bytes);
+pub(crate) struct EntryData(pub(crate) Bytes);
 
-impl fmt::Display for Data {
+impl fmt::Display for EntryData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}B", self.0.len())
     }
@@ -96,7 +96,7 @@ impl fmt::Display for Data {
 
 /// The replies to one entry's commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Answers {
+pub(crate) struct EntryReplies {
     /// In the commands' order.
     pub(crate) answers: Vec<Bytes>,
     /// When the entry was committed and the machine began applying it; `None` if no proposer waits for the replies.
@@ -108,8 +108,8 @@ pub(crate) struct Answers {
 pub(crate) struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
-    type D = Data;
-    type R = Answers;
+    type D = EntryData;
+    type R = EntryReplies;
     type NodeId = u64;
     type Node = Node;
     type Term = u64;
@@ -118,9 +118,9 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Payload = Payload;
     type Entry = openraft::impls::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = Runtime;
+    type AsyncRuntime = RaftRuntime;
     type Responder<T>
-        = Callback<T>
+        = ProposalCallback<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>
@@ -132,15 +132,15 @@ impl RaftTypeConfig for TypeConfig {
 
 /// openraft calls this with a proposal's outcome, on the task that applied it, so no channel or task stands between a
 /// machine's replies and their waiters. Dropped uncalled when the group stops.
-pub(crate) struct Callback<T>(Box<dyn FnOnce(T) + Send>);
+pub(crate) struct ProposalCallback<T>(Box<dyn FnOnce(T) + Send>);
 
-impl<T> Callback<T> {
+impl<T> ProposalCallback<T> {
     pub(crate) fn new(call: impl FnOnce(T) + Send + 'static) -> Self {
         Self(Box::new(call))
     }
 }
 
-impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for Callback<T> {
+impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalCallback<T> {
     fn on_complete(self, result: T) {
         (self.0)(result);
     }
@@ -150,7 +150,7 @@ pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(crate) type CommittedLeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
-pub(crate) type Payload = openraft::EntryPayload<Data, u64, Node>;
+pub(crate) type Payload = openraft::EntryPayload<EntryData, u64, Node>;
 pub(crate) type Membership = openraft::Membership<u64, Node>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;

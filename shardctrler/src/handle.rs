@@ -22,7 +22,7 @@ use proto::{
     ClusterMap, ControllerChange, ControllerCommand, ControllerError, ControllerReply, Epoch, GroupId,
     Incarnation, Level, NodeId, NodeSpec, NodeView, ShardMap, Spaces,
 };
-use raftstore::{Address, Group, Host, Refusal};
+use raftstore::{Address, CallRejection, Group, Host};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -303,17 +303,17 @@ impl ControllerHandle {
     /// confirmed the leadership.
     ///
     /// # Errors
-    /// [`Refusal::Unsupported`] where it is not understood.
+    /// [`CallRejection::Unsupported`] where it is not understood.
     pub async fn serve<F>(
         &self,
         body: &[u8],
         deadline: Duration,
         members: impl FnOnce(GroupId) -> F,
-    ) -> Result<Bytes, Refusal>
+    ) -> Result<Bytes, CallRejection>
     where
         F: Future<Output = Option<BTreeSet<NodeId>>>,
     {
-        let question = proto::decode(body).map_err(|error| Refusal::Unsupported(error.to_string()))?;
+        let question = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         let word = match question {
             Question::Follow { above, wait_ms } => {
                 let wait = deadline.min(Duration::from_millis(u64::from(wait_ms))).min(FOLLOW_TIME);

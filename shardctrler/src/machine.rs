@@ -12,7 +12,7 @@ use crate::controller::Controller;
 use bytes::Bytes;
 use picture::{Album, Pieces};
 use proto::{ControllerCommand, ControllerResult};
-use raftstore::{CopyId, CopyStep, LoadError, Machine, Moment};
+use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
 
 /// Group 0.
 #[derive(Debug, Default)]
@@ -43,8 +43,9 @@ impl ControllerMachine {
 }
 
 impl Machine for ControllerMachine {
-    fn apply(&mut self, at: Moment, command: &[u8]) -> Bytes {
-        let command = proto::decode(command).unwrap_or_else(|error| raftstore::unreadable(at, &error));
+    fn apply(&mut self, at: ApplyContext, command: &[u8]) -> Bytes {
+        let command =
+            proto::decode(command).unwrap_or_else(|error| raftstore::panic_unreadable_command(at, &error));
         Bytes::from(proto::encode(&self.execute(&command)))
     }
 
@@ -57,15 +58,15 @@ impl Machine for ControllerMachine {
         proto::encode(&self.controller).len() as u64
     }
 
-    fn copy_begin(&mut self) -> CopyId {
+    fn copy_begin(&mut self) -> SnapshotCopyId {
         self.copies.begin()
     }
 
-    fn copy_next(&mut self, copy: CopyId, bytes_max: usize) -> CopyStep {
+    fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk {
         self.copies.step(copy, &self.controller, bytes_max)
     }
 
-    fn copy_end(&mut self, copy: CopyId) {
+    fn copy_end(&mut self, copy: SnapshotCopyId) {
         self.copies.end(copy);
     }
 

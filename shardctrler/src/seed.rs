@@ -6,7 +6,7 @@
 use crate::api::{CONTROLLER_SERVICE, Question, Word};
 use bytes::Bytes;
 use proto::{ClusterMap, ControllerStateExtension, Epoch, GroupId, Incarnation, NodeId, Spaces};
-use raftstore::{CallError, GreetError, Host, Unwelcome};
+use raftstore::{CallError, HandshakeError, HandshakeRejection, Host};
 use std::time::Duration;
 
 /// How long one answer may take.
@@ -94,15 +94,16 @@ async fn ask(host: &Host, node: NodeId, address: &str, question: &Question) -> R
 }
 
 /// Classifies a failed handshake with the node at `address`.
-fn told(address: &str, error: GreetError) -> SeedError {
+fn told(address: &str, error: HandshakeError) -> SeedError {
     let why = format!("{address}: {error}");
     match error {
-        GreetError::Refused(Unwelcome::Protocol(_) | Unwelcome::Cluster(_)) | GreetError::ForClients => {
-            SeedError::Refused(why)
-        }
-        GreetError::Refused(Unwelcome::NumberInUse(_)) => SeedError::NumberInUse(why),
-        GreetError::Refused(Unwelcome::Node(_) | Unwelcome::Busy(_) | Unwelcome::Malformed(_))
-        | GreetError::Unreached(_) => SeedError::Unreached(why),
+        HandshakeError::Refused(HandshakeRejection::Protocol(_) | HandshakeRejection::Cluster(_))
+        | HandshakeError::ForClients => SeedError::Refused(why),
+        HandshakeError::Refused(HandshakeRejection::NumberInUse(_)) => SeedError::NumberInUse(why),
+        HandshakeError::Refused(
+            HandshakeRejection::Node(_) | HandshakeRejection::Busy(_) | HandshakeRejection::Malformed(_),
+        )
+        | HandshakeError::Unreached(_) => SeedError::Unreached(why),
     }
 }
 
@@ -113,14 +114,19 @@ mod tests {
     /// Only what asking again cannot change counts as a refusal.
     #[test]
     fn refusals_that_stay() {
-        let of = |error: GreetError| matches!(told("a:1", error), SeedError::Refused(why) if why.starts_with("a:1: "));
-        let refused = |unwelcome: fn(String) -> Unwelcome| of(GreetError::Refused(unwelcome("no".into())));
-        assert!(refused(Unwelcome::Protocol) && refused(Unwelcome::Cluster) && of(GreetError::ForClients));
-        let in_use = told("a:1", GreetError::Refused(Unwelcome::NumberInUse("no".into())));
+        let of = |error: HandshakeError| matches!(told("a:1", error), SeedError::Refused(why) if why.starts_with("a:1: "));
+        let refused =
+            |unwelcome: fn(String) -> HandshakeRejection| of(HandshakeError::Refused(unwelcome("no".into())));
+        assert!(
+            refused(HandshakeRejection::Protocol)
+                && refused(HandshakeRejection::Cluster)
+                && of(HandshakeError::ForClients)
+        );
+        let in_use = told("a:1", HandshakeError::Refused(HandshakeRejection::NumberInUse("no".into())));
         assert!(matches!(in_use, SeedError::NumberInUse(_)));
-        for passes in [Unwelcome::Node, Unwelcome::Busy, Unwelcome::Malformed] {
+        for passes in [HandshakeRejection::Node, HandshakeRejection::Busy, HandshakeRejection::Malformed] {
             assert!(!refused(passes));
         }
-        assert!(!of(GreetError::Unreached("no".into())));
+        assert!(!of(HandshakeError::Unreached("no".into())));
     }
 }

@@ -6,7 +6,7 @@ use proto::{
     BootstrapConfig, ControllerChange, ControllerCommand, ControllerError, ControllerReply, ControllerResult,
     Epoch, GroupId, GroupsToAdd, Incarnation, MoveView, NodeId, NodeSpec, ShardId, ShardMap,
 };
-use raftstore::{Machine, Moment};
+use raftstore::{ApplyContext, Machine};
 use shardctrler::ControllerMachine;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ fn apply(
     change: ControllerChange,
 ) -> ControllerResult {
     let command = proto::encode(&ControllerCommand { expect, change });
-    let answer = machine.apply(Moment { index: 0, time_ms: 0 }, &command);
+    let answer = machine.apply(ApplyContext { index: 0, time_ms: 0 }, &command);
     proto::decode(&answer).expect("an answer is well formed")
 }
 

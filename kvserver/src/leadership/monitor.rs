@@ -7,7 +7,7 @@ use super::transfer::{Leadership, PROBE_TIMEOUT};
 use crate::service::{MetricKind, MetricsText};
 use futures_util::future::{join, join_all};
 use proto::{ClusterMap, GroupView, NodeId, NodeState, NodeView};
-use raftstore::{CallError, Refusal, Role, StorageStats};
+use raftstore::{CallError, CallRejection, RaftRole, StorageStats};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +72,7 @@ async fn probe(leadership: &Leadership, peer: &NodeView) -> (ProbeResult, Durati
     let sent = Instant::now();
     let result = match leadership.call(peer.node, &peer.spec.peer, Request::Probe, PROBE_TIMEOUT).await {
         Ok(report) => ProbeResult::Report(report),
-        Err(CallError::Refused(Refusal::Unsupported(_))) => ProbeResult::Unsupported,
+        Err(CallError::Refused(CallRejection::Unsupported(_))) => ProbeResult::Unsupported,
         Err(error) => {
             tracing::trace!(node = %peer.node, %error, "a latency probe failed");
             ProbeResult::Failed
@@ -100,7 +100,9 @@ async fn step_down_if_slow(leadership: &Leadership, map: &ClusterMap, view: &Gro
     if !leadership.policy().has_faster_peer() {
         return;
     }
-    let Some(status) = leadership.status(group).filter(|status| status.role == Role::Leader) else { return };
+    let Some(status) = leadership.status(group).filter(|status| status.role == RaftRole::Leader) else {
+        return;
+    };
     let mut successors = leadership.policy().successors(Instant::now(), group, status.term);
     let is_up = |node| map.nodes.iter().any(|view| view.node == node && view.state == NodeState::Up);
     successors.retain(|successor| status.voters.contains(&successor.node) && is_up(successor.node));

@@ -11,7 +11,7 @@ use crate::service::TransferError;
 use bincode::BorrowDecode;
 use bytes::Bytes;
 use proto::{ClusterMap, ControllerError, Epoch, GroupId, NodeId, NodeState, NodeView};
-use raftstore::{CallError, Group, GroupStatus, Host, Machine, Refusal, Role};
+use raftstore::{CallError, CallRejection, Group, GroupStatus, Host, Machine, RaftRole};
 use shardctrler::ControllerHandle;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -74,7 +74,7 @@ impl Leadership {
         // A frozen node would leave the outcome of the request itself unknown.
         self.call::<HealthReport>(node, address, Request::Probe, PROBE_TIMEOUT).await.map_err(|error| {
             TransferError::Refused(match error {
-                CallError::Refused(Refusal::Unsupported(_)) => earlier_build(node),
+                CallError::Refused(CallRejection::Unsupported(_)) => earlier_build(node),
                 CallError::MaybeDelivered(why) | CallError::NotDelivered(why) => {
                     format!("{node} does not answer {}: {why}", self.host.node())
                 }
@@ -86,8 +86,13 @@ impl Leadership {
     }
 
     /// Answers a request of the node `from`.
-    pub(crate) async fn serve(&self, from: NodeId, body: &[u8], time: Duration) -> Result<Bytes, Refusal> {
-        let request = proto::decode(body).map_err(|error| Refusal::Unsupported(error.to_string()))?;
+    pub(crate) async fn serve(
+        &self,
+        from: NodeId,
+        body: &[u8],
+        time: Duration,
+    ) -> Result<Bytes, CallRejection> {
+        let request = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         Ok(Bytes::from(match request {
             Request::Probe => proto::encode(&self.report()),
             // The reply must leave before the caller gives up.
@@ -129,7 +134,7 @@ impl Leadership {
     /// One attempt to succeed the leader that `status` names.
     async fn request_release(&self, status: &GroupStatus, deadline: Instant) -> Result<u64, TransferError> {
         let GroupStatus { group, node, term, .. } = *status;
-        if status.role == Role::Leader {
+        if status.role == RaftRole::Leader {
             self.pin(group, term);
             return Ok(term);
         }
@@ -142,7 +147,7 @@ impl Leadership {
             reply.await.map_err(|error| call_failure(leader, &error))?;
         released?;
         loop {
-            if let Some(elected) = self.status(group).filter(|status| status.role == Role::Leader) {
+            if let Some(elected) = self.status(group).filter(|status| status.role == RaftRole::Leader) {
                 self.pin(group, elected.term);
                 return Ok(elected.term);
             }
@@ -180,7 +185,7 @@ impl Leadership {
         let (deadline, mut required_index) = (Instant::now() + CATCH_UP_TIMEOUT, None);
         loop {
             let status =
-                self.status(group).filter(|status| status.role == Role::Leader && status.term == term);
+                self.status(group).filter(|status| status.role == RaftRole::Leader && status.term == term);
             let status = status
                 .ok_or_else(|| TransferError::Unavailable(format!("the leader of {group} has changed")))?;
             let required_index = *required_index.get_or_insert(status.last_index);
@@ -283,7 +288,7 @@ fn obstacle(status: &GroupStatus, node: NodeId, required_index: Option<u64>) -> 
 
 fn call_failure(node: NodeId, error: &CallError) -> TransferError {
     match error {
-        CallError::Refused(Refusal::Unsupported(_)) => TransferError::Refused(earlier_build(node)),
+        CallError::Refused(CallRejection::Unsupported(_)) => TransferError::Refused(earlier_build(node)),
         CallError::MaybeDelivered(_) => TransferError::Unknown(format!("{node} did not answer: {error}")),
         _ => TransferError::Unavailable(format!("{node} is not reachable: {error}")),
     }

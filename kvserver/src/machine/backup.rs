@@ -10,7 +10,7 @@ use super::records::{ALIVE, BOND, Bond, SEQUENCE, Term, number_in, place_in};
 use super::shard::Shard;
 use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
 use proto::{Epoch, KnownSpaces, LeaseId, ShardCopyId, ShardId, ShardState, SpaceId, Version};
-use raftstore::CopyStep;
+use raftstore::SnapshotChunk;
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl KvMachine {
     ///
     /// # Errors
     /// [`ShardCopyEnded`] if another machine has replaced the one that began the copy.
-    pub fn backup_next(&self, copy: ShardCopyId, bytes_max: usize) -> Result<CopyStep, ShardCopyEnded> {
+    pub fn backup_next(&self, copy: ShardCopyId, bytes_max: usize) -> Result<SnapshotChunk, ShardCopyEnded> {
         let mut copies = self.copies.of_shards();
         let running = copies.get_mut(&copy).ok_or(ShardCopyEnded(copy))?;
         let now = Now { time_ms: self.time_ms, spaces: &self.spaces };

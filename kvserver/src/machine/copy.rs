@@ -27,7 +27,7 @@ use super::session::Session;
 use super::shard::Shard;
 use super::usage::Usage;
 use proto::{ClientId, Epoch, KnownSpaces, Revision, SPACES_MAX, ShardCopyId, ShardId, SpaceId};
-use raftstore::{CopyId, CopyStep};
+use raftstore::{SnapshotChunk, SnapshotCopyId};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -91,7 +91,7 @@ pub(super) type Dirty = BTreeMap<Part<'static>, bool>;
 pub(super) struct Copies {
     /// The number of whole-machine copies ever begun; ids are never reused.
     begun: u64,
-    running: BTreeMap<CopyId, Copy>,
+    running: BTreeMap<SnapshotCopyId, Copy>,
     /// Single-shard copies. Their steps change only the copy, so they work through shared references.
     of_shards: Mutex<BTreeMap<ShardCopyId, Copy>>,
     /// The changes in each shard since it was exported. Not replicated: a replica that was restored from a snapshot since
@@ -118,14 +118,14 @@ impl Export {
 }
 
 impl Copies {
-    pub(super) fn begin(&mut self) -> CopyId {
+    pub(super) fn begin(&mut self) -> SnapshotCopyId {
         self.begun += 1;
-        let id = CopyId(self.begun);
+        let id = SnapshotCopyId(self.begun);
         self.running.insert(id, Copy::default());
         id
     }
 
-    pub(super) fn end(&mut self, id: CopyId) {
+    pub(super) fn end(&mut self, id: SnapshotCopyId) {
         self.running.remove(&id);
     }
 
@@ -134,7 +134,13 @@ impl Copies {
     }
 
     /// Returns the next chunk of copy `id` from the current state.
-    pub(super) fn step(&mut self, id: CopyId, now: Now<'_>, shards: &Shards, bytes_max: usize) -> CopyStep {
+    pub(super) fn step(
+        &mut self,
+        id: SnapshotCopyId,
+        now: Now<'_>,
+        shards: &Shards,
+        bytes_max: usize,
+    ) -> SnapshotChunk {
         let copy = self.running.get_mut(&id).expect("only a running copy takes a step");
         copy.step(now, shards, bytes_max)
     }
@@ -355,7 +361,7 @@ impl Copy {
         places
     }
 
-    pub(super) fn step(&mut self, now: Now<'_>, shards: &Shards, bytes_max: usize) -> CopyStep {
+    pub(super) fn step(&mut self, now: Now<'_>, shards: &Shards, bytes_max: usize) -> SnapshotChunk {
         let Now { time_ms, spaces } = now;
         let mut piece = Piece::new(bytes_max);
         if self.time_ms != Some(time_ms) || self.only.is_some() {
@@ -372,7 +378,7 @@ impl Copy {
         }
         // Time is no part of a shard.
         let bytes = if self.only.is_some() && !piece.has_begun() { Vec::new() } else { piece.into_bytes() };
-        CopyStep { bytes, remaining: self.remaining(shards) }
+        SnapshotChunk { bytes, remaining: self.remaining(shards) }
     }
 
     /// Emits the pending `Cleared` records; returns whether all fit.

@@ -324,7 +324,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use proto::{Command, GroupId, Operation, Write, WritePrecondition};
-    use raftstore::{Machine, Moment};
+    use raftstore::{ApplyContext, Machine};
 
     /// Dropped data is freed in increments of the requested size until none is left.
     #[test]
@@ -333,7 +333,7 @@ mod tests {
         let mut machine = KvMachine::new();
         let shard = ShardId(3);
         let mut take = |command: &Command<'_>| -> Bytes {
-            machine.apply(Moment { index: 1, time_ms: 1 }, &proto::encode(command))
+            machine.apply(ApplyContext { index: 1, time_ms: 1 }, &proto::encode(command))
         };
         take(&Command::Own { shards: [shard].into_iter().collect(), epoch: Epoch(1) });
         for number in 0..KEYS {

@@ -10,7 +10,7 @@ use super::KvMachine;
 use super::copy::{Copy, Now};
 use super::held::Held;
 use proto::{Epoch, ShardCopyId, ShardId, ShardState, SpaceId};
-use raftstore::CopyStep;
+use raftstore::SnapshotChunk;
 
 /// The most concurrent single-shard copies; each tracks the writes to its shard.
 pub const SHARD_COPIES_MAX: usize = 32;
@@ -142,7 +142,7 @@ impl KvMachine {
             _ => None,
         };
         let now = Now { time_ms: self.time_ms, spaces: &self.spaces };
-        let CopyStep { bytes, remaining } = running.step(now, &self.shards, bytes_max);
+        let SnapshotChunk { bytes, remaining } = running.step(now, &self.shards, bytes_max);
         Ok(ShardCopyStep { bytes, remaining, frozen })
     }
 

@@ -46,7 +46,7 @@ impl Rig {
 
     pub(super) fn apply_bytes(&mut self, command: &[u8]) -> Bytes {
         self.index += 1;
-        let answer = self.machine.apply(Moment { index: self.index, time_ms: self.time_ms }, command);
+        let answer = self.machine.apply(ApplyContext { index: self.index, time_ms: self.time_ms }, command);
         check(&self.machine);
         answer
     }
@@ -101,7 +101,7 @@ pub(super) fn owning_all() -> KvMachine {
 pub(super) fn owning(mut machine: KvMachine, shards: impl IntoIterator<Item = u32>) -> KvMachine {
     let shards = shards.into_iter().map(ShardId).collect();
     let command = proto::encode(&Command::Own { shards, epoch: Epoch(1) });
-    let answer = machine.apply(Moment { index: 0, time_ms: 0 }, &command);
+    let answer = machine.apply(ApplyContext { index: 0, time_ms: 0 }, &command);
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
     machine
 }
@@ -148,7 +148,7 @@ pub(super) fn pieces(machine: &mut KvMachine, bytes_max: usize) -> Vec<Vec<u8>> 
 }
 
 /// The remaining chunks of a copy.
-pub(super) fn rest_of(machine: &mut KvMachine, copy: CopyId, bytes_max: usize) -> Vec<Vec<u8>> {
+pub(super) fn rest_of(machine: &mut KvMachine, copy: SnapshotCopyId, bytes_max: usize) -> Vec<Vec<u8>> {
     let mut pieces = Vec::new();
     loop {
         let step = machine.copy_next(copy, bytes_max);

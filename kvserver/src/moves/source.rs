@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{ClusterMap, Epoch, GroupId, MoveCommand, MoveStep, MoveView, ShardCopyId, ShardId, ShardState};
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{ProposeError, Refusal, Role};
+use raftstore::{CallRejection, ProposeError, RaftRole};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -73,9 +73,9 @@ impl Source {
     /// Answers a destination.
     ///
     /// # Errors
-    /// [`Refusal::Unsupported`] if the request cannot be decoded.
-    pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, Refusal> {
-        let question = proto::decode(body).map_err(|error| Refusal::Unsupported(error.to_string()))?;
+    /// [`CallRejection::Unsupported`] if the request cannot be decoded.
+    pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, CallRejection> {
+        let question = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         let word = match question {
             Question::Begin { group, shard, epoch } => self.begin(group, shard, epoch).await,
             Question::Resume { group, shard, copy, number, held } => {
@@ -102,7 +102,7 @@ impl Source {
     fn leading(&self, group: GroupId) -> Result<Arc<Replica>, Word> {
         let replica = self.replicas.get(group).ok_or(Word::NotLeader(None))?;
         match replica.group.status() {
-            status if status.role == Role::Leader => Ok(replica),
+            status if status.role == RaftRole::Leader => Ok(replica),
             status => Err(Word::NotLeader(status.leader)),
         }
     }

@@ -25,7 +25,7 @@ use proto::{
     ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, GroupId, GroupView, LeaseId,
     Level, Limits, NodeId, ShardMap, SpaceId, SpaceStatus,
 };
-use raftstore::{Address, DiskRoom, Host};
+use raftstore::{Address, DiskHeadroom, Host};
 use shardctrler::{ControllerHandle, ExecuteError, Plan};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -430,7 +430,7 @@ pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn disk_room_status(room: DiskRoom) -> DiskRoomStatus {
+fn disk_room_status(room: DiskHeadroom) -> DiskRoomStatus {
     DiskRoomStatus {
         room_bytes: room.space.room(),
         needed_bytes: room.needed,
@@ -478,11 +478,11 @@ fn group_status(status: &raftstore::GroupStatus, usage: Usage, serving: bool) ->
     GroupStatus {
         id: status.group.0,
         role: match status.role {
-            raftstore::Role::Leader => Role::Leader,
-            raftstore::Role::Follower => Role::Follower,
-            raftstore::Role::Candidate => Role::Candidate,
-            raftstore::Role::Learner => Role::Learner,
-            raftstore::Role::Stopped => Role::Stopped,
+            raftstore::RaftRole::Leader => Role::Leader,
+            raftstore::RaftRole::Follower => Role::Follower,
+            raftstore::RaftRole::Candidate => Role::Candidate,
+            raftstore::RaftRole::Learner => Role::Learner,
+            raftstore::RaftRole::Stopped => Role::Stopped,
         },
         term: status.term,
         leader: status.leader.map(|leader| leader.0),

@@ -10,7 +10,7 @@ mod room;
 use crate::config::NodeConfig;
 use crate::http;
 use cgroup::Cgroup;
-use raftstore::{Intake, Shortage};
+use raftstore::{ResourceShortage, WriteAdmission};
 use room::{Bound, Room, Stand};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl Memory {
     /// block.
     pub(crate) async fn watch(
         self,
-        intake: Arc<Intake>,
+        intake: Arc<WriteAdmission>,
         data_bytes: impl Fn() -> u64 + Send + Sync + 'static,
     ) {
         let looking = Arc::new(move || (self.look(), data_bytes()));
@@ -110,8 +110,8 @@ impl Memory {
             };
             let before = mem::replace(&mut room, stand.look(&bound, data));
             match room {
-                Room::None => intake.refuse(Shortage::Memory, bound.to_string()),
-                Room::Scarce | Room::Plenty => intake.resume(Shortage::Memory),
+                Room::None => intake.refuse(ResourceShortage::Memory, bound.to_string()),
+                Room::Scarce | Room::Plenty => intake.resume(ResourceShortage::Memory),
             }
             if (before, room) == (Room::Plenty, Room::Scarce) {
                 tracing::warn!(%bound, "memory runs short: new data will be refused once a quarter is left");

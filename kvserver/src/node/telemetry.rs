@@ -8,7 +8,8 @@ use crate::routing::shard_traffic::ShardTraffic;
 use crate::service::{MetricKind, MetricsText};
 use proto::{GroupId, ShardId, SpaceId};
 use raftstore::{
-    DiskRoom, Group, GroupStatus, Host, LATENCY_BUCKETS, LaneStats, RaftCalls, Role, Shortage, StorageStats,
+    DiskHeadroom, Group, GroupStatus, Host, LATENCY_BUCKETS, LaneStats, RaftRole, RaftRpcCounts,
+    ResourceShortage, StorageStats,
 };
 use shardctrler::ControllerMachine;
 use std::cmp::Reverse;
@@ -26,7 +27,7 @@ type Sample<T> = (&'static str, MetricKind, &'static str, fn(&T) -> u64);
 const GROUP: &[Sample<GroupStatus>] = &[
     ("flotilla_group_term", MetricKind::Gauge, "The replica's term.", |status| status.term),
     ("flotilla_group_is_leader", MetricKind::Gauge, "1 where this replica leads its group.", |status| {
-        u64::from(status.role == Role::Leader)
+        u64::from(status.role == RaftRole::Leader)
     }),
     ("flotilla_group_last_index", MetricKind::Gauge, "The last entry in the replica's log.", |status| {
         status.last_index.unwrap_or(0)
@@ -141,7 +142,7 @@ fn traces(counts: Counts, into: &mut MetricsText) {
 }
 
 /// Counts of Raft RPCs sent.
-fn calls(sent: &RaftCalls, into: &mut MetricsText) {
+fn calls(sent: &RaftRpcCounts, into: &mut MetricsText) {
     let name = "flotilla_raft_calls_total";
     into.family(name, MetricKind::Counter, "Raft's remote calls sent, by type.");
     for (call, count) in [
@@ -256,7 +257,7 @@ fn storage(stats: &StorageStats, into: &mut MetricsText) {
 
 /// Disk space, if monitored, and whether the node accepts new data.
 fn room(host: &Host, into: &mut MetricsText) {
-    if let Some(DiskRoom { space, needed, is_low }) = host.disk_room() {
+    if let Some(DiskHeadroom { space, needed, is_low }) = host.disk_room() {
         let gauges = [
             ("flotilla_disk_total_bytes", "Capacity of the data directory's disk.", space.total),
             (
@@ -274,7 +275,7 @@ fn room(host: &Host, into: &mut MetricsText) {
     }
     let (name, reasons) = ("flotilla_refuses_data", host.intake().reasons());
     into.family(name, MetricKind::Gauge, "1 while the node takes no new data because of this shortage.");
-    for shortage in Shortage::ALL {
+    for shortage in ResourceShortage::ALL {
         let refuses = u64::from(reasons.contains_key(&shortage));
         into.sample(name, &[("shortage", shortage.name())], refuses);
     }

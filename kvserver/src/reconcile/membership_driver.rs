@@ -11,7 +11,7 @@ use proto::{
     ClusterMap, ControllerChange, Epoch, GroupId, GroupView, Incarnation, MembersReport, NodeId, NodeSpec,
     NodeState,
 };
-use raftstore::{Address, Group, GroupStatus, Machine, Member, MemberError, Role};
+use raftstore::{Address, Group, GroupStatus, Machine, Member, MemberError, RaftRole};
 use shardctrler::{ControllerHandle, ControllerMachine, Disk, Members, MembershipStep, next_step};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -95,7 +95,7 @@ impl MembershipDriver {
                         continue;
                     }
                     let status = held.status();
-                    if status.role != Role::Leader {
+                    if status.role != RaftRole::Leader {
                         continue;
                     }
                     let since = led_since.entry(group).or_insert((status.term, Instant::now()));
@@ -442,7 +442,7 @@ mod tests {
         let status = GroupStatus {
             group: GroupId(1),
             node: NodeId(1),
-            role: Role::Leader,
+            role: RaftRole::Leader,
             term: 2,
             leader: Some(NodeId(1)),
             voters: NODES.map(NodeId).to_vec(),

@@ -11,7 +11,7 @@ use crate::startup::cluster_shape::ClusterShape;
 use crate::startup::known_peers::KnownPeers;
 use crate::startup::voter_readiness::VoterReadiness;
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
-use raftstore::{Address, Disk, Fatal, Group, Host, Member, Role};
+use raftstore::{Address, Disk, Fatal, Group, Host, Member, RaftRole};
 use shardctrler::{ControllerHandle, ControllerMachine};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -115,7 +115,7 @@ impl ReplicaReconciler {
         let mut done = self.settle_controller(map).await;
         for view in map.groups.iter().filter(|view| wanted.contains(&view.group)) {
             if let Some(replica) = self.replicas.get(view.group) {
-                if replica.group.status().role != Role::Stopped {
+                if replica.group.status().role != RaftRole::Stopped {
                     continue;
                 }
                 // Its drop failed halfway, and it is wanted again.

@@ -7,7 +7,7 @@ use crate::machine::KvMachine;
 use crate::service::{BACKUP_PIECE_BYTES_MAX, BackupAsk, BackupQuestion, BackupWord};
 use bytes::Bytes;
 use proto::{Command, ShardCopyId, ShardSet};
-use raftstore::{Refusal, Role};
+use raftstore::{CallRejection, RaftRole};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -110,7 +110,7 @@ impl Replica {
     /// Pauses writes, and waits until none is in flight and no transaction locks a key.
     async fn hold(&self, hold: u64, time_ms: u32) -> Result<(), String> {
         let status = self.group.status();
-        if status.role != Role::Leader {
+        if status.role != RaftRole::Leader {
             return Err(format!("this node does not lead {}", self.group.id()));
         }
         let until = Instant::now() + Duration::from_millis(time_ms.into());
@@ -159,10 +159,10 @@ impl LocalReplicas {
     /// Answers a backup request for a replica on this node.
     ///
     /// # Errors
-    /// [`Refusal::Unsupported`] if the request cannot be decoded.
-    pub(crate) async fn answer_backup(&self, question: &[u8]) -> Result<Bytes, Refusal> {
+    /// [`CallRejection::Unsupported`] if the request cannot be decoded.
+    pub(crate) async fn answer_backup(&self, question: &[u8]) -> Result<Bytes, CallRejection> {
         let question: BackupQuestion =
-            proto::decode(question).map_err(|error| Refusal::Unsupported(error.to_string()))?;
+            proto::decode(question).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         Ok(match self.get(question.group) {
             Some(replica) => replica.answer_backup(question.ask).await,
             None => encoded(&BackupWord::Refused(format!("{} has no replica here", question.group))),

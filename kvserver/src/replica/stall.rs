@@ -4,7 +4,7 @@
 //! on, so no election would replace the leader.
 
 use crate::machine::KvMachine;
-use raftstore::{Group, GroupStatus, PauseWatch, Role};
+use raftstore::{Group, GroupStatus, PauseStopwatch, RaftRole};
 use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl StallDetector {
     ) -> bool {
         let (mut proposals, mut idle_at) = (pin!(proposals), None);
         loop {
-            let pauses = PauseWatch::start();
+            let pauses = PauseStopwatch::start();
             let check_at = deadline.min(Instant::now() + CHECK_INTERVAL);
             if timeout_at(check_at, &mut proposals).await.is_ok() {
                 return true;
@@ -65,7 +65,7 @@ impl StallDetector {
 /// The last index of a leader that has applied its whole log and hears another voter: a write that waits there has not reached the log.
 fn idle_index(status: &GroupStatus) -> Option<u64> {
     let has_successor = status.voters.iter().any(|voter| status.heard.contains(voter));
-    let is_idle = status.role == Role::Leader && status.applied_index == status.last_index;
+    let is_idle = status.role == RaftRole::Leader && status.applied_index == status.last_index;
     status.last_index.filter(|_| is_idle && has_successor)
 }
 

@@ -37,7 +37,7 @@ use proto::{
     Operation, ShardId, ShardState, SpaceId,
 };
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{Host, Refusal, random};
+use raftstore::{CallRejection, Host, random};
 use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -431,16 +431,22 @@ impl Router {
     /// Answers a forwarded batch for one group. The machine rejects items for shards that the group does not serve.
     ///
     /// # Errors
-    /// [`Refusal::Unsupported`], without effect, if the sender uses another format.
-    pub(crate) async fn serve(&self, service: u8, body: &[u8], deadline: Duration) -> Result<Bytes, Refusal> {
-        let malformed = || Refusal::Unsupported(format!("message for service {service} holds no batch"));
+    /// [`CallRejection::Unsupported`], without effect, if the sender uses another format.
+    pub(crate) async fn serve(
+        &self,
+        service: u8,
+        body: &[u8],
+        deadline: Duration,
+    ) -> Result<Bytes, CallRejection> {
+        let malformed =
+            || CallRejection::Unsupported(format!("message for service {service} holds no batch"));
         let Envelope { trace, author, space, group, batch } =
             Envelope::decode(service, body).ok_or_else(malformed)?;
         let request: BatchRequest<'_> =
-            proto::decode(batch).map_err(|error| Refusal::Unsupported(error.to_string()))?;
+            proto::decode(batch).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         if request.items.len() > ITEMS_MAX {
             let why = format!("batch has {} items, limit is {}", request.items.len(), ITEMS_MAX);
-            return Err(Refusal::Unsupported(why));
+            return Err(CallRejection::Unsupported(why));
         }
         let deadline = Instant::now() + deadline.min(Duration::from_millis(u64::from(request.deadline_ms)));
         let terms = RequestOptions::new(space, deadline, request.request_id);

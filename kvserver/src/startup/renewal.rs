@@ -103,7 +103,7 @@ pub(crate) async fn carry_out(disk: &Arc<dyn Disk>, node: NodeId) -> Result<bool
     if !DUE.is_raised(disk).await? {
         return Ok(false);
     }
-    raftstore::begin_anew(disk).await?;
+    raftstore::reset_disk(disk).await?;
     let known = KnownPeers::load(disk).await?.unwrap_or_default();
     KnownPeers { named: Epoch(0), ..known }.save(disk).await?;
     DUE.set(disk, false).await?;
@@ -175,14 +175,16 @@ impl Renewal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftstore::{RaftConfig, SimulatedNetwork, StorageConfig, Syncs, SystemClock, TransportConfig};
+    use raftstore::{
+        RaftConfig, SimulatedNetwork, StorageConfig, SyncFrequency, SystemClock, TransportConfig,
+    };
     use std::collections::BTreeMap;
 
     /// Only a disk with a pending wipe is wiped, once; it keeps its peers and forgets that a map listed it.
     #[tokio::test]
     async fn a_disk_is_emptied_when_it_is_due() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        disk.create("log-1", Syncs::Often).unwrap();
+        disk.create("log-1", SyncFrequency::Often).unwrap();
         let peers = BTreeMap::from([(NodeId(2), "a:1".to_owned())]);
         KnownPeers { named: Epoch(7), peers: peers.clone() }.save(&disk).await.unwrap();
         assert!(!carry_out(&disk, NodeId(1)).await.unwrap());

@@ -70,7 +70,7 @@ async fn tend(shards: Shards, replica: Arc<Replica>, round: Round) -> (GroupId, 
         Round::Due => {
             let due = replica.group.read_stale(|machine: &KvMachine| machine.due_shards(now_ms));
             shards.expire(&due).await;
-            if let Err(error) = replica.group.log_time(TIME_LAG_MAX).await {
+            if let Err(error) = replica.group.propose_time(TIME_LAG_MAX).await {
                 tracing::debug!(group = %replica.group.id(), %error, "cannot log the current time");
             }
         }

@@ -16,7 +16,7 @@ use crate::watching::news::{Cursor, Found, NarrowQuestion, Question, tell};
 use crate::watching::selection::Selection;
 use bytes::Bytes;
 use proto::{Code, Error, GroupId, NodeId, Revision, ShardId, SpaceId};
-use raftstore::{CallError, Group, Refusal};
+use raftstore::{CallError, CallRejection, Group};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -317,7 +317,7 @@ impl Hub {
             let found = match self.call(node, &address, &question, time).await {
                 Ok(found) => proto::decode::<Vec<Found>>(&found).map_err(|error| error.to_string()),
                 Err(error) => {
-                    if !matches!(error, CallError::Refused(Refusal::Overloaded(_))) {
+                    if !matches!(error, CallError::Refused(CallRejection::Overloaded(_))) {
                         self.router.routes.doubt(group, node);
                     }
                     Err(error.to_string())
@@ -348,7 +348,7 @@ impl Hub {
         let send =
             |service, body: Vec<u8>| self.router.host.call(node, address, service, Bytes::from(body), time);
         match send(NARROW_WATCH_SERVICE, proto::encode(asked)).await {
-            Err(CallError::Refused(Refusal::Unsupported(_))) => {
+            Err(CallError::Refused(CallRejection::Unsupported(_))) => {
                 send(WATCH_SERVICE, proto::encode(&asked.question)).await
             }
             answered => answered,
@@ -423,19 +423,23 @@ async fn look_at(
 /// Answers another node's poll once there are changes.
 ///
 /// # Errors
-/// [`Refusal`]; another replica may answer.
-pub(crate) async fn serve(router: &Router, body: &[u8], deadline: Duration) -> Result<Bytes, Refusal> {
-    let question = proto::decode(body).map_err(|error| Refusal::Unsupported(error.to_string()))?;
+/// [`CallRejection`]; another replica may answer.
+pub(crate) async fn serve(router: &Router, body: &[u8], deadline: Duration) -> Result<Bytes, CallRejection> {
+    let question = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
     answer(router, question, None, deadline).await
 }
 
 /// Answers another node's poll once there are matching changes, or many others.
 ///
 /// # Errors
-/// [`Refusal`]; another replica may answer.
-pub(crate) async fn serve_narrow(router: &Router, body: &[u8], deadline: Duration) -> Result<Bytes, Refusal> {
+/// [`CallRejection`]; another replica may answer.
+pub(crate) async fn serve_narrow(
+    router: &Router,
+    body: &[u8],
+    deadline: Duration,
+) -> Result<Bytes, CallRejection> {
     let NarrowQuestion { question, wanted } =
-        proto::decode(body).map_err(|error| Refusal::Unsupported(error.to_string()))?;
+        proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
     answer(router, question, Some(wanted.into_iter().collect()), deadline).await
 }
 
@@ -444,9 +448,9 @@ async fn answer(
     Question { group, cursors: asked, wait_ms }: Question,
     wanted: Option<Filter>,
     deadline: Duration,
-) -> Result<Bytes, Refusal> {
+) -> Result<Bytes, CallRejection> {
     let replica = replica_of(router, group);
-    let missing = || Refusal::Unavailable(format!("no replica of {group} that is up to date is here"));
+    let missing = || CallRejection::Unavailable(format!("no replica of {group} that is up to date is here"));
     let replica = replica.ok_or_else(missing)?;
     let until = Instant::now() + deadline.min(Duration::from_millis(u64::from(wait_ms)));
     let mut applied = replica.group.applied();

@@ -170,7 +170,7 @@ pub(crate) mod tests {
     use crate::watching::selection::Selection;
     use bytes::Bytes;
     use proto::{Command, Epoch, KnownSpaces, Operation, Write, WritePrecondition};
-    use raftstore::{Machine, Moment};
+    use raftstore::{ApplyContext, Machine};
 
     const SHARDS: u32 = 3;
     const OTHER: SpaceId = SpaceId(1);
@@ -185,7 +185,7 @@ pub(crate) mod tests {
     }
 
     fn apply(machine: &mut KvMachine, command: &Command<'_>) {
-        machine.apply(Moment { index: 1, time_ms: 1 }, &proto::encode(command));
+        machine.apply(ApplyContext { index: 1, time_ms: 1 }, &proto::encode(command));
     }
 
     pub(crate) fn put(machine: &mut KvMachine, shard: u32, space: SpaceId, key: &str, value: &[u8]) {

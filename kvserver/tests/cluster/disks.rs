@@ -2,7 +2,7 @@
 
 use crate::fleet::{Fleet, NODES, Settings, eventually, keys_of_groups, others};
 use kvserver::NodeConfig;
-use raftstore::{Fault, SimulatedDisk};
+use raftstore::{DiskFault, SimulatedDisk};
 use reqwest::Method;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -99,7 +99,7 @@ async fn a_failed_disk_stops_its_node() {
         let failing = if leads { leader } else { others(&[leader])[0] };
         let writer = fleet.door(others(&[leader, failing])[0]);
         assert!(writer.put("before", "v").await.is_done());
-        fleet.disks[&failing].fail_sync(0, Fault::Failed);
+        fleet.disks[&failing].fail_sync(0, DiskFault::Failed);
         assert!(writer.put("after", "v").await.is_done());
         let why = timeout(PATIENCE, fleet.node(failing).failed()).await.unwrap();
         // The first to notice says so: the log's writer, or the group that waits for it.

@@ -3,7 +3,7 @@
 use crate::door::{Answer, Door};
 use crate::fleet::{Fleet, NODES, SHARDS, Settings, address, eventually, host, others};
 use kvserver::{Join, NodeConfig};
-use raftstore::Link;
+use raftstore::LinkConfig;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -256,7 +256,7 @@ async fn watches_go_on_while_a_replica_arrives() {
         assert!(door.put(&format!("large{number}"), vec![b'v'; 1 << 20]).await.is_done());
     }
     let token = token_of(fleet.door(4), "k").await;
-    let slow = Link { bytes_per_second: Some(100 << 10), ..Link::default() };
+    let slow = LinkConfig { bytes_per_second: Some(100 << 10), ..LinkConfig::default() };
     NODES.iter().for_each(|node| fleet.network.set_link(&host(*node), &host(4), slow));
     let drained = door.ask(Method::POST, "/v1/cluster/nodes/3/drain", &[], "").await;
     assert!(drained.is_done(), "{drained:?}");

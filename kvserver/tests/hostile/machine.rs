@@ -14,12 +14,12 @@ use proto::{
     ClientId, Command, Epoch, GroupId, KnownSpaces, MoveCommand, MoveStep, Operation, PieceContinuation,
     Sequence, SessionStamp, ShardCopyId, ShardId, SpaceId, Write, WritePrecondition,
 };
-use raftstore::{Machine, Moment};
+use raftstore::{ApplyContext, Machine};
 
 const SHARDS: u32 = 8;
 
-fn at(index: u64) -> Moment {
-    Moment { index, time_ms: 1_000 * index }
+fn at(index: u64) -> ApplyContext {
+    ApplyContext { index, time_ms: 1_000 * index }
 }
 
 /// A machine that serves a few shards with a few keys and sessions.

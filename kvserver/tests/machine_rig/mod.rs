@@ -2,7 +2,7 @@
 
 use kvserver::machine::KvMachine;
 use proto::{Command, Epoch, Operation, SessionStamp, ShardId, ShardLifecycleResult, Write};
-use raftstore::{Machine, Moment};
+use raftstore::{ApplyContext, Machine};
 
 /// The bytes of a write's command.
 pub fn write(shard: ShardId, stamp: Option<SessionStamp>, operation: Operation<'_>) -> Vec<u8> {
@@ -13,7 +13,7 @@ pub fn write(shard: ShardId, stamp: Option<SessionStamp>, operation: Operation<'
 pub fn owning(mut machine: KvMachine, shards: u32) -> KvMachine {
     let shards = (0..shards).map(ShardId).collect();
     let command = proto::encode(&Command::Own { shards, epoch: Epoch(1) });
-    let answer = machine.apply(Moment { index: 0, time_ms: 0 }, &command);
+    let answer = machine.apply(ApplyContext { index: 0, time_ms: 0 }, &command);
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
     machine
 }

@@ -3,7 +3,7 @@
 use crate::machine_rig::write;
 use kvserver::machine::KvMachine;
 use proto::{Command, KnownSpaces, Operation, SessionStamp, ShardId, ShardLifecycleResult, SpaceId, Write};
-use raftstore::{Machine, Moment};
+use raftstore::{ApplyContext, Machine};
 
 /// The bytes of a write's command in a space; that of `default` is a command of its own.
 pub fn write_in(
@@ -21,7 +21,8 @@ pub fn write_in(
 /// The machine, which has heard of so many spaces beside `default`.
 pub fn with_spaces(mut machine: KvMachine, spaces: u32) -> KvMachine {
     let known = KnownSpaces { last: SpaceId(spaces), live: (1..=spaces).map(SpaceId).collect() };
-    let answer = machine.apply(Moment { index: 0, time_ms: 0 }, &proto::encode(&Command::Spaces(known)));
+    let answer =
+        machine.apply(ApplyContext { index: 0, time_ms: 0 }, &proto::encode(&Command::Spaces(known)));
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
     machine
 }

@@ -11,7 +11,7 @@ use crate::wait::eventually;
 use crate::world::{PATIENCE, at_rest, keys};
 use hyper::Request;
 use kvserver::{Node, NodeConfig};
-use raftstore::{Link, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use raftstore::{LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -73,7 +73,7 @@ async fn arrival(connection: &mut Connection, to: u64) {
 async fn moves_have_writers_wait_for_50_ms_at_most() {
     raftstore::seed(7);
     let network = SimulatedNetwork::new();
-    network.set_default_link(Link { delay_max: DELAY_MAX, ..Link::default() });
+    network.set_default_link(LinkConfig { delay_max: DELAY_MAX, ..LinkConfig::default() });
     let nodes = nodes(&network).await;
     let keys: Arc<Vec<String>> = Arc::new(
         keys(KEYS).into_iter().filter(|key| proto::shard_of(key.as_bytes(), SHARDS).0 == SHARD).collect(),
@@ -131,7 +131,7 @@ async fn moves_have_writers_wait_for_50_ms_at_most() {
 async fn a_slow_copy_comes_to_its_end() {
     raftstore::seed(7);
     let network = SimulatedNetwork::new();
-    network.set_default_link(Link { delay_max: DELAY_MAX, ..Link::default() });
+    network.set_default_link(LinkConfig { delay_max: DELAY_MAX, ..LinkConfig::default() });
     let _nodes = nodes(&network).await;
     let keys = keys(KEYS).into_iter().filter(|key| proto::shard_of(key.as_bytes(), SHARDS).0 == SHARD);
     let keys: Vec<String> = keys.collect();

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::{Epoch, GroupId, NodeId, NodeSpec};
 use raftstore::{
-    Address, Host, HostConfig, RaftConfig, Refusal, Services, SimulatedDisk, SimulatedNetwork, StorageConfig,
-    SystemClock, TransportConfig,
+    Address, CallRejection, Host, HostConfig, PeerServices, RaftConfig, SimulatedDisk, SimulatedNetwork,
+    StorageConfig, SystemClock, TransportConfig,
 };
 use shardctrler::{ControllerHandle, ControllerMachine, Settings, Shape};
 use std::collections::BTreeMap;
@@ -59,14 +59,14 @@ async fn give_birth(disks: &BTreeMap<u64, SimulatedDisk>) {
 /// Answers the other midwives, who want to know which build this one runs.
 struct Peers(Arc<ControllerHandle>);
 
-impl Services for Peers {
+impl PeerServices for Peers {
     fn call(
         &self,
         _from: NodeId,
         _service: u8,
         body: Bytes,
         deadline: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         let handle = self.0.clone();
         Box::pin(async move { handle.serve(&body, deadline, |_| async { None }).await })
     }

@@ -11,7 +11,7 @@ use crate::rack::{Rack, SNAPSHOT_LOG_BYTES};
 use crate::wait::eventually;
 use kvserver::moves::watch::Watch;
 use proto::GroupId;
-use raftstore::{GroupStatus, Role};
+use raftstore::{GroupStatus, RaftRole};
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -131,7 +131,7 @@ impl Cluster {
     async fn all_vote(&self) {
         let nodes = self.shape.nodes as usize;
         let votes = |status: &GroupStatus| {
-            status.voters.len() == nodes && [Role::Leader, Role::Follower].contains(&status.role)
+            status.voters.len() == nodes && [RaftRole::Leader, RaftRole::Follower].contains(&status.role)
         };
         eventually("every node has a vote", async || {
             (self.replicas().iter().filter(|status| votes(status)).count() == nodes).then_some(())

@@ -14,7 +14,7 @@ use proto::{
     WritePrecondition,
 };
 use raftstore::{
-    Address, Group, GroupStatus, Host, HostConfig, Link, ProposeError, RaftConfig, SimulatedClock,
+    Address, Group, GroupStatus, Host, HostConfig, LinkConfig, ProposeError, RaftConfig, SimulatedClock,
     SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
 };
 use std::cell::Cell;
@@ -94,7 +94,7 @@ pub(crate) async fn examine(raft: RaftConfig, seed: u64, test: impl AsyncFnOnce(
     raftstore::seed(seed);
     let history = Arc::new(History::new(seed));
     let network = SimulatedNetwork::new();
-    network.set_default_link(Link { delay_max: DELAY_MAX, ..Link::default() });
+    network.set_default_link(LinkConfig { delay_max: DELAY_MAX, ..LinkConfig::default() });
     let mut replicas = Replicas {
         seed,
         raft,

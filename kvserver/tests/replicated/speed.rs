@@ -13,7 +13,7 @@ use crate::fleet::host;
 use crate::history::History;
 use crate::request::{Seen, What};
 use kvserver::{Node, NodeConfig};
-use raftstore::{Link, SimulatedClock, SimulatedNetwork};
+use raftstore::{LinkConfig, SimulatedClock, SimulatedNetwork};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ async fn put(connection: &mut Connection, key: &str, name: u32, value: &str) -> 
 async fn time_puts(shape: Shape) {
     raftstore::seed(shape.seed);
     let network = SimulatedNetwork::new();
-    network.set_default_link(Link { delay_max: DELAY_MAX, ..Link::default() });
+    network.set_default_link(LinkConfig { delay_max: DELAY_MAX, ..LinkConfig::default() });
     let mut nodes = Vec::new();
     for (node, disk) in birth::disks(5).await {
         disk.set_sync_delay(SYNC_TIME);

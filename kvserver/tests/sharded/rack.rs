@@ -8,7 +8,7 @@ use crate::form::seed_of;
 use crate::plug::{Plug, Plugged};
 use crate::wait::eventually;
 use kvserver::{Node, NodeConfig};
-use raftstore::{Disk, Fatal, Link, SimulatedDisk, SimulatedNetwork, SystemClock};
+use raftstore::{Disk, Fatal, LinkConfig, SimulatedDisk, SimulatedNetwork, SystemClock};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -82,8 +82,8 @@ pub(crate) struct Rack {
 
 /// Each message takes up to 26 ms, and some writes break their connection with what is under way on it: one in fifty,
 /// since an exchange between nodes takes several writes, and a lost connection loses more than one message.
-fn unreliable() -> Link {
-    Link { delay_max: Duration::from_millis(26), reset_probability: 0.02, ..Link::default() }
+fn unreliable() -> LinkConfig {
+    LinkConfig { delay_max: Duration::from_millis(26), reset_probability: 0.02, ..LinkConfig::default() }
 }
 
 impl Rack {
@@ -187,7 +187,7 @@ impl Rack {
 
     pub(crate) fn make_reliable(&self) {
         self.lock().is_unreliable = false;
-        self.network.set_default_link(Link::default());
+        self.network.set_default_link(LinkConfig::default());
     }
 
     pub(crate) fn is_unreliable(&self) -> bool {

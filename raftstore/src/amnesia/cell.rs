@@ -7,19 +7,19 @@
 //! Owns the framing; the cell's owner interprets the content. Must never return content that is damaged or of another
 //! version.
 
-use crate::codec::{Malformed, take_u8, take_u32};
-use crate::disk::{Disk, offload};
+use crate::codec::{DecodeError, take_u8, take_u32};
+use crate::disk::{Disk, run_blocking_io};
 use crate::error::Fatal;
 use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 
 /// The name of a cell, and the version of its content.
-pub(crate) struct Cell {
+pub(crate) struct MetadataCell {
     pub(crate) name: &'static str,
     pub(crate) version: u8,
 }
 
-impl Cell {
+impl MetadataCell {
     /// Reads the cell from disk, if it exists, and decodes it.
     ///
     /// # Errors
@@ -27,11 +27,11 @@ impl Cell {
     pub(crate) async fn load<T>(
         &self,
         disk: &Arc<dyn Disk>,
-        decode: impl FnOnce(Bytes) -> Result<T, Malformed>,
+        decode: impl FnOnce(Bytes) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, Fatal> {
         let name = self.name;
         let reading = disk.clone();
-        let cell = offload(disk, async move { reading.read_cell(name) }).await??;
+        let cell = run_blocking_io(disk, async move { reading.read_cell(name) }).await??;
         let damaged = |error| Fatal::Storage(format!("cell {name} is damaged: {error}"));
         cell.map(decode).transpose().map_err(damaged)
     }
@@ -42,7 +42,7 @@ impl Cell {
     /// [`Fatal::Storage`] if the disk fails.
     pub(crate) async fn save(&self, disk: &Arc<dyn Disk>, cell: Bytes) -> Result<(), Fatal> {
         let (name, writing) = (self.name, disk.clone());
-        Ok(offload(disk, async move { writing.write_cell(name, &cell) }).await??)
+        Ok(run_blocking_io(disk, async move { writing.write_cell(name, &cell) }).await??)
     }
 
     pub(crate) fn seal(&self, content: &[u8]) -> Bytes {
@@ -56,14 +56,14 @@ impl Cell {
     /// The content of a cell.
     ///
     /// # Errors
-    /// [`Malformed`] if it is damaged or of another version.
-    pub(crate) fn unseal(&self, mut cell: Bytes) -> Result<Bytes, Malformed> {
+    /// [`DecodeError`] if it is damaged or of another version.
+    pub(crate) fn unseal(&self, mut cell: Bytes) -> Result<Bytes, DecodeError> {
         let what = self.name;
         if take_u8(&mut cell, what)? != self.version {
-            return Err(Malformed { what, why: "unknown version" });
+            return Err(DecodeError { what, why: "unknown version" });
         }
         if take_u32(&mut cell, what)? != crc32fast::hash(&cell) {
-            return Err(Malformed { what, why: "checksum does not match" });
+            return Err(DecodeError { what, why: "checksum does not match" });
         }
         Ok(cell)
     }

@@ -6,7 +6,7 @@
 //! anything before
 //!
 //! 1. **all other voters of its group have confirmed** the disk's position at startup; or a majority has, itself included,
-//!    and the rest had [`PATIENCE`] to do so;
+//!    and the rest had [`STRAGGLER_TIMEOUT`] to do so;
 //! 2. the disk has counted this start, and **the same nodes know of it**: any earlier copy is behind from then on, whatever
 //!    happens to this process.
 //!
@@ -24,15 +24,17 @@
 //! Must never mistake a crash for a rollback: only durable positions are reported.
 
 use crate::amnesia::disk_rollback::DiskRollback;
-use crate::amnesia::position::{Position, answer, answered, load_starts, save_starts, tell, told};
-use crate::amnesia::witness::Witness;
+use crate::amnesia::position::{
+    DiskPosition, decode_reply, decode_report, encode_reply, encode_report, load_starts, save_starts,
+};
+use crate::amnesia::witness::PeerDiskWitness;
 use crate::disk::Disk;
 use crate::error::Fatal;
-use crate::failure::Failure;
-use crate::replicas::Replicas;
+use crate::failure::FatalErrorSignal;
+use crate::replicas::ReplicaRegistry;
 use crate::services;
-use crate::storage::Storage;
-use crate::transport::{CallError, Refusal, Transport};
+use crate::storage::NodeStorage;
+use crate::transport::{CallError, CallRejection, Transport};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -46,20 +48,20 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 /// How long to wait for the remaining nodes once a majority has replied, so that all nodes that start together can reply.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long one answer may take, and the pause before a node that gave none is asked again.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
-const ASK_PACE: Duration = Duration::from_millis(200);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The pause before a start is counted again on a disk that was full.
-const FULL_PACE: Duration = Duration::from_secs(1);
+const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How often new log records are reported to peers.
-const TELL_PACE: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-struct State {
+struct RollbackCheckState {
     /// The start count reported to peers: the previous one until this start is counted.
     starts: u64,
     is_counted: bool,
@@ -69,39 +71,39 @@ struct State {
     /// The voters whose confirmation local replicas wait for, and how many replicas wait for each.
     awaited: BTreeMap<NodeId, usize>,
     /// The start count last reported to each peer.
-    told: BTreeMap<NodeId, u64>,
+    reported: BTreeMap<NodeId, u64>,
     /// Nodes that contacted a lone local replica and must be asked about the disk, with their addresses.
-    strangers: BTreeMap<NodeId, String>,
+    unverified_peers: BTreeMap<NodeId, String>,
     /// Whether those that have not answered yet are waited for.
-    is_patient: bool,
+    awaits_stragglers: bool,
     /// Whether a local replica may have sent messages to peers since this process started.
     takes_part: bool,
     /// Whether any local replica may be active, even one that is alone in its group.
-    speaks: bool,
-    forgotten: Option<DiskRollback>,
+    may_send: bool,
+    rollback: Option<DiskRollback>,
 }
 
-impl State {
-    fn has_told(&self, node: NodeId) -> bool {
-        self.told.get(&node) == Some(&self.starts)
+impl RollbackCheckState {
+    fn has_reported_to(&self, node: NodeId) -> bool {
+        self.reported.get(&node) == Some(&self.starts)
     }
 
     /// Whether enough of `voters` know the disk's position, counting the `own` node.
-    fn is_enough(&self, voters: &BTreeSet<NodeId>, own: NodeId) -> bool {
-        let knows = |node: &&NodeId| **node == own || self.has_told(**node);
+    fn has_confirmation_quorum(&self, voters: &BTreeSet<NodeId>, own: NodeId) -> bool {
+        let knows = |node: &&NodeId| **node == own || self.has_reported_to(**node);
         let known = voters.iter().filter(knows).count();
-        known == voters.len() || !self.is_patient && known * 2 > voters.len()
+        known == voters.len() || !self.awaits_stragglers && known * 2 > voters.len()
     }
 }
 
 /// Voters whose confirmation a replica waits for. They are polled only while it waits: they may be gone for good.
-struct Awaited<'a> {
-    state: &'a watch::Sender<State>,
+struct AwaitedVotersGuard<'a> {
+    state: &'a watch::Sender<RollbackCheckState>,
     voters: BTreeSet<NodeId>,
 }
 
-impl<'a> Awaited<'a> {
-    fn new(state: &'a watch::Sender<State>, voters: BTreeSet<NodeId>) -> Self {
+impl<'a> AwaitedVotersGuard<'a> {
+    fn new(state: &'a watch::Sender<RollbackCheckState>, voters: BTreeSet<NodeId>) -> Self {
         state.send_if_modified(|state| {
             let before = state.awaited.len();
             voters.iter().for_each(|voter| *state.awaited.entry(*voter).or_default() += 1);
@@ -111,7 +113,7 @@ impl<'a> Awaited<'a> {
     }
 }
 
-impl Drop for Awaited<'_> {
+impl Drop for AwaitedVotersGuard<'_> {
     fn drop(&mut self) {
         self.state.send_if_modified(|state| {
             for voter in &self.voters {
@@ -126,41 +128,46 @@ impl Drop for Awaited<'_> {
 }
 
 /// See the [module](self).
-pub(crate) struct Continuity {
+pub(crate) struct RollbackChecker {
     node: NodeId,
     incarnation: Incarnation,
     disk: Arc<dyn Disk>,
-    storage: Storage,
+    storage: NodeStorage,
     /// The disk's position when this process started: nothing higher was reported before.
-    found: Position,
+    initial_position: DiskPosition,
     transport: Arc<Transport>,
-    state: watch::Sender<State>,
+    state: watch::Sender<RollbackCheckState>,
     /// Held while the start is counted.
     counting: tokio::sync::Mutex<()>,
-    failure: Failure,
+    failure: FatalErrorSignal,
 }
 
-impl Continuity {
+impl RollbackChecker {
     pub(crate) async fn load(
         node: NodeId,
         incarnation: Incarnation,
         disk: &Arc<dyn Disk>,
-        storage: &Storage,
+        storage: &NodeStorage,
         transport: &Arc<Transport>,
-        failure: &Failure,
+        failure: &FatalErrorSignal,
     ) -> Result<Arc<Self>, Fatal> {
         let forgotten = DiskRollback::load(disk, incarnation).await?;
         if let Some(forgotten) = &forgotten {
             tracing::error!(%node, "replicas keep silent: {forgotten}");
         }
-        let found = Position { starts: load_starts(disk).await?, record: storage.sequence() };
-        let state = State { starts: found.starts, is_patient: true, forgotten, ..State::default() };
+        let found = DiskPosition { starts: load_starts(disk).await?, record: storage.durable_sequence() };
+        let state = RollbackCheckState {
+            starts: found.starts,
+            awaits_stragglers: true,
+            rollback: forgotten,
+            ..RollbackCheckState::default()
+        };
         Ok(Arc::new(Self {
             node,
             incarnation,
             disk: disk.clone(),
             storage: storage.clone(),
-            found,
+            initial_position: found,
             transport: transport.clone(),
             state: watch::Sender::new(state),
             counting: tokio::sync::Mutex::default(),
@@ -169,28 +176,31 @@ impl Continuity {
     }
 
     /// Waits until a replica may become active, given the voters of each of its group's configurations.
-    pub(crate) async fn vouched_by(&self, voters: &[BTreeSet<NodeId>]) {
+    pub(crate) async fn wait_confirmed_by(&self, voters: &[BTreeSet<NodeId>]) {
         let is_alone = voters.iter().flatten().all(|voter| *voter == self.node);
-        let _awaited = Awaited::new(&self.state, voters.iter().flatten().copied().collect());
-        self.until(is_alone, |state| voters.iter().all(|voters| state.is_enough(voters, self.node))).await;
+        let _awaited = AwaitedVotersGuard::new(&self.state, voters.iter().flatten().copied().collect());
+        self.wait_until_may_send(is_alone, |state| {
+            voters.iter().all(|voters| state.has_confirmation_quorum(voters, self.node))
+        })
+        .await;
     }
 
     /// Waits until a replica with no state on this disk may become active: the disk may be a copy that predates the replica.
-    pub(crate) async fn vouched(&self) {
-        let is_alone = self.transport.nodes().is_empty();
-        self.until(is_alone, |state| self.is_enough_known(state)).await;
+    pub(crate) async fn wait_confirmed(&self) {
+        let is_alone = self.transport.known_nodes().is_empty();
+        self.wait_until_may_send(is_alone, |state| self.has_enough_confirmations(state)).await;
     }
 
-    /// Whether [`vouched`](Self::vouched) would return at once.
-    pub(crate) fn is_vouched(&self) -> bool {
+    /// Whether [`wait_confirmed`](Self::wait_confirmed) would return at once.
+    pub(crate) fn is_confirmed(&self) -> bool {
         let state = self.state.borrow();
-        state.is_counted && state.forgotten.is_none() && self.is_enough_known(&state)
+        state.is_counted && state.rollback.is_none() && self.has_enough_confirmations(&state)
     }
 
-    fn is_enough_known(&self, state: &State) -> bool {
-        let others = self.transport.nodes();
-        let mut known = others.iter().map(|node| state.has_told(*node));
-        if state.is_patient {
+    fn has_enough_confirmations(&self, state: &RollbackCheckState) -> bool {
+        let others = self.transport.known_nodes();
+        let mut known = others.iter().map(|node| state.has_reported_to(*node));
+        if state.awaits_stragglers {
             known.all(|known| known)
         } else {
             others.is_empty() || known.any(|known| known)
@@ -198,58 +208,58 @@ impl Continuity {
     }
 
     /// Whether `node` has confirmed this disk since the process started. If not, schedules a request to the address `at`.
-    pub(crate) fn is_vouched_by(&self, node: NodeId, at: &str) -> bool {
+    pub(crate) fn is_confirmed_by(&self, node: NodeId, at: &str) -> bool {
         let mut is_vouched = false;
         self.state.send_if_modified(|state| {
-            let is_behind = state.forgotten.is_some();
-            is_vouched = !is_behind && state.told.contains_key(&node);
-            !is_behind && !is_vouched && state.strangers.insert(node, at.to_owned()).is_none()
+            let is_behind = state.rollback.is_some();
+            is_vouched = !is_behind && state.reported.contains_key(&node);
+            !is_behind && !is_vouched && state.unverified_peers.insert(node, at.to_owned()).is_none()
         });
         is_vouched
     }
 
     /// A readable reason why local replicas are silent; `None` if they are not, or wait only for their own groups.
-    pub(crate) fn doubt(&self) -> Option<String> {
+    pub(crate) fn blocked_reason(&self) -> Option<String> {
         let state = self.state.borrow();
-        if let Some(forgotten) = &state.forgotten {
+        if let Some(forgotten) = &state.rollback {
             return Some(forgotten.to_string());
         }
         // A node without replicas requests no confirmation, and nothing is blocked.
-        if !state.is_wanted || state.speaks || self.is_enough_known(&state) {
+        if !state.is_wanted || state.may_send || self.has_enough_confirmations(&state) {
             return None;
         }
-        let silent = self.transport.nodes().into_iter().filter(|node| !state.has_told(*node));
+        let silent = self.transport.known_nodes().into_iter().filter(|node| !state.has_reported_to(*node));
         let silent: Vec<String> = silent.map(|node| node.to_string()).collect();
         Some(format!("waits for {} to say whether the data directory is up to date", silent.join(" or ")))
     }
 
     /// Resolves once this disk is known to be behind a position it reported.
-    pub(crate) async fn disproved(&self) {
+    pub(crate) async fn wait_for_rollback(&self) {
         let mut state = self.state.subscribe();
-        if state.wait_for(|state| state.forgotten.is_some()).await.is_err() {
+        if state.wait_for(|state| state.rollback.is_some()).await.is_err() {
             pending::<()>().await;
         }
     }
 
     /// The node that knew a higher position of this disk, and its address.
-    pub(crate) fn disproved_by(&self) -> Option<(NodeId, String)> {
-        self.state.borrow().forgotten.as_ref().map(|forgotten| (forgotten.by, forgotten.at.clone()))
+    pub(crate) fn rollback_witness(&self) -> Option<(NodeId, String)> {
+        self.state.borrow().rollback.as_ref().map(|forgotten| (forgotten.by, forgotten.at.clone()))
     }
 
     /// Waits for `enough`, counts the start, and waits until enough nodes know the new count.
-    async fn until(&self, is_alone: bool, enough: impl Fn(&State) -> bool) {
+    async fn wait_until_may_send(&self, is_alone: bool, enough: impl Fn(&RollbackCheckState) -> bool) {
         self.state.send_if_modified(|state| !std::mem::replace(&mut state.is_wanted, true));
         let mut state = self.state.subscribe();
         loop {
-            if state.wait_for(|state| state.forgotten.is_none() && enough(state)).await.is_err() {
+            if state.wait_for(|state| state.rollback.is_none() && enough(state)).await.is_err() {
                 // The sender lives in `self`.
                 pending::<()>().await;
             }
             let mut may_speak = false;
             self.state.send_if_modified(|state| {
-                may_speak = state.is_counted && state.forgotten.is_none() && enough(state);
+                may_speak = state.is_counted && state.rollback.is_none() && enough(state);
                 state.takes_part |= may_speak && !is_alone;
-                state.speaks |= may_speak;
+                state.may_send |= may_speak;
                 false
             });
             if may_speak {
@@ -279,23 +289,23 @@ impl Continuity {
             let saved = saving.await.unwrap_or_else(|error| Err(Fatal::Storage(error.to_string())));
             let Err(fatal) = saved else { return };
             if !matches!(fatal, Fatal::Full(_)) {
-                self.failure.note(fatal);
+                self.failure.report(fatal);
                 pending::<()>().await;
             }
             // The reserved space is being freed.
-            sleep(FULL_PACE).await;
+            sleep(DISK_FULL_BACKOFF).await;
         }
     }
 
     /// Reports the disk's position to peers for as long as the node runs.
-    pub(crate) async fn run(self: Arc<Self>, replicas: Arc<Replicas>) {
+    pub(crate) async fn run(self: Arc<Self>, replicas: Arc<ReplicaRegistry>) {
         let mut state = self.state.subscribe();
         if state.wait_for(|state| state.is_wanted).await.is_err() {
             return;
         }
-        let mut patience = pin!(sleep(PATIENCE));
-        let mut reached = self.transport.heard();
-        let mut turns: BTreeMap<NodeId, Turn> = BTreeMap::new();
+        let mut patience = pin!(sleep(STRAGGLER_TIMEOUT));
+        let mut reached = self.transport.subscribe_connections();
+        let mut turns: BTreeMap<NodeId, PeerReportState> = BTreeMap::new();
         let mut asking = FuturesUnordered::new();
         let mut starts = None;
         loop {
@@ -306,16 +316,17 @@ impl Continuity {
                     starts = Some(state.starts);
                     turns.values_mut().for_each(|turn| turn.next = None);
                 }
-                (state.is_patient, state.takes_part, Instant::now())
+                (state.awaits_stragglers, state.takes_part, Instant::now())
             };
-            let position = Position { starts: starts.unwrap_or_default(), record: self.storage.sequence() };
-            let listeners = self.listeners(&replicas);
+            let position =
+                DiskPosition { starts: starts.unwrap_or_default(), record: self.storage.durable_sequence() };
+            let listeners = self.report_targets(&replicas);
             let is_searching = !listeners.is_empty() && (is_patient || !takes_part);
             for (node, address) in listeners {
                 let turn = turns.entry(node).or_default();
                 if turn.is_due(position, now) {
-                    turn.asks(position, self.found);
-                    asking.push(self.clone().ask(node, address, position));
+                    turn.on_request_sent(position, self.initial_position);
+                    asking.push(self.clone().report_position(node, address, position));
                 }
             }
             tokio::select! {
@@ -324,42 +335,42 @@ impl Continuity {
                     let turn = turns.entry(node).or_default();
                     // A start counted since the request was sent must be reported without delay.
                     let is_stale = starts != Some(told.starts);
-                    turn.answered(told, answer.is_some(), is_stale, Instant::now());
+                    turn.on_request_finished(told, answer.is_some(), is_stale, Instant::now());
                     let latest = turn.latest;
                     self.state.send_if_modified(|state| {
-                        state.strangers.remove(&node);
+                        state.unverified_peers.remove(&node);
                         false
                     });
-                    if let Some(forgotten) = answer.and_then(|known| self.heard(node, told, latest, known)) {
-                        self.give_up(forgotten).await;
+                    if let Some(forgotten) = answer.and_then(|known| self.check_known_position(node, told, latest, known)) {
+                        self.stop_on_rollback(forgotten).await;
                     }
                 }
                 // A reconnected node may have missed or lost the last report.
                 Ok(node) = reached.recv() => {
                     if let Some(turn) = turns.get_mut(&node) {
-                        (turn.told, turn.next) = (None, None);
+                        (turn.reported, turn.next) = (None, None);
                     }
                 }
                 // The sender lives in `self`.
                 _ = state.changed() => {}
-                () = &mut patience, if is_patient => self.state.send_modify(|state| state.is_patient = false),
-                () = sleep(if is_searching { ASK_PACE } else { TELL_PACE }) => {}
+                () = &mut patience, if is_patient => self.state.send_modify(|state| state.awaits_stragglers = false),
+                () = sleep(if is_searching { RETRY_INTERVAL } else { REPORT_INTERVAL }) => {}
             }
         }
     }
 
     /// The nodes that rely on this disk, with their addresses if known. Initially all other nodes, because the disk may have
     /// lost track of which ones do.
-    fn listeners(&self, replicas: &Replicas) -> BTreeMap<NodeId, String> {
+    fn report_targets(&self, replicas: &ReplicaRegistry) -> BTreeMap<NodeId, String> {
         let mut listeners = BTreeMap::new();
         let is_settled = {
             let state = self.state.borrow();
             listeners.extend(state.awaited.keys().map(|node| (*node, String::new())));
-            listeners.extend(state.strangers.clone());
-            !state.is_patient && state.told.values().any(|told| *told == state.starts)
+            listeners.extend(state.unverified_peers.clone());
+            !state.awaits_stragglers && state.reported.values().any(|told| *told == state.starts)
         };
         if !is_settled {
-            for node in self.transport.nodes() {
+            for node in self.transport.known_nodes() {
                 listeners.entry(node).or_default();
             }
         }
@@ -369,20 +380,20 @@ impl Continuity {
     }
 
     /// Reports the disk's position to a node; returns the position it knew before, if it replies.
-    async fn ask(
+    async fn report_position(
         self: Arc<Self>,
         node: NodeId,
         address: String,
-        position: Position,
-    ) -> (NodeId, Position, Option<Position>) {
-        let question = tell(self.incarnation, position);
-        let answer = self.transport.call(node, &address, services::POSITION, question, ANSWER_TIME).await;
+        position: DiskPosition,
+    ) -> (NodeId, DiskPosition, Option<DiskPosition>) {
+        let question = encode_report(self.incarnation, position);
+        let answer = self.transport.call(node, &address, services::POSITION, question, REPLY_TIMEOUT).await;
         let known = match answer {
-            Ok(answer) => answered(answer)
+            Ok(answer) => decode_reply(answer)
                 .inspect_err(|error| tracing::warn!(%node, %error, "peer sent a malformed disk position"))
                 .ok(),
             // The peer's build does not track disk positions.
-            Err(CallError::Refused(Refusal::Unsupported(_))) => Some(Position::default()),
+            Err(CallError::Refused(CallRejection::Unsupported(_))) => Some(DiskPosition::default()),
             Err(error) => {
                 tracing::debug!(%node, %error, "it has not said yet how far it knows this disk to have come");
                 None
@@ -393,17 +404,23 @@ impl Continuity {
 
     /// Checks the position that `by` knew, which is at most `latest` if this is the same disk. Returns the rollback if a
     /// replica was active before it was detected.
-    fn heard(&self, by: NodeId, told: Position, latest: Position, known: Position) -> Option<DiskRollback> {
+    fn check_known_position(
+        &self,
+        by: NodeId,
+        told: DiskPosition,
+        latest: DiskPosition,
+        known: DiskPosition,
+    ) -> Option<DiskRollback> {
         if !latest.is_behind(known) {
-            self.state.send_if_modified(|state| state.told.insert(by, told.starts) != Some(told.starts));
+            self.state.send_if_modified(|state| state.reported.insert(by, told.starts) != Some(told.starts));
             return None;
         }
-        let forgotten = DiskRollback { by, at: self.transport.address(by), known, here: latest };
+        let forgotten = DiskRollback { by, at: self.transport.peer_address(by), known, here: latest };
         let mut has_spoken = false;
         let is_news = self.state.send_if_modified(|state| {
-            let is_news = state.forgotten.is_none();
-            state.forgotten.get_or_insert_with(|| forgotten.clone());
-            has_spoken = state.speaks;
+            let is_news = state.rollback.is_none();
+            state.rollback.get_or_insert_with(|| forgotten.clone());
+            has_spoken = state.may_send;
             is_news
         });
         if !is_news {
@@ -414,32 +431,32 @@ impl Continuity {
     }
 
     /// Records the rollback on disk and stops the node.
-    async fn give_up(&self, forgotten: DiskRollback) {
+    async fn stop_on_rollback(&self, forgotten: DiskRollback) {
         if let Err(fatal) = forgotten.save(&self.disk, self.incarnation).await {
             tracing::warn!(node = %self.node, %fatal, "the next start has to find out again that the disk is behind");
         }
-        self.failure.note(Fatal::Outdated { node: self.node, why: forgotten.to_string() });
+        self.failure.report(Fatal::Outdated { node: self.node, why: forgotten.to_string() });
     }
 }
 
 /// The state of position reports to one peer.
 #[derive(Debug, Default)]
-struct Turn {
-    is_asked: bool,
-    told: Option<Position>,
+struct PeerReportState {
+    is_in_flight: bool,
+    reported: Option<DiskPosition>,
     /// When the next report is due; `None` means at once.
     next: Option<Instant>,
     has_answered: bool,
     /// The position last sent, whether or not it arrived.
-    tried: Option<Position>,
+    tried: Option<DiskPosition>,
     /// The highest position of this disk that the peer can have known before the current report.
-    latest: Position,
+    latest: DiskPosition,
 }
 
-impl Turn {
+impl PeerReportState {
     /// Records that `position` is being sent by a process that started at `found`.
-    fn asks(&mut self, position: Position, found: Position) {
-        self.is_asked = true;
+    fn on_request_sent(&mut self, position: DiskPosition, found: DiskPosition) {
+        self.is_in_flight = true;
         // Writes since startup prove nothing before the first reply: a replica alone in its group writes without one. After
         // that reply, this process is the one the peer knows.
         self.latest = if self.has_answered { position } else { self.tried.unwrap_or(found) };
@@ -447,29 +464,34 @@ impl Turn {
     }
 
     /// Records that a report was acknowledged or got no reply.
-    fn answered(&mut self, told: Position, is_answer: bool, is_stale: bool, now: Instant) {
-        self.is_asked = false;
+    fn on_request_finished(&mut self, told: DiskPosition, is_answer: bool, is_stale: bool, now: Instant) {
+        self.is_in_flight = false;
         if is_answer {
-            (self.told, self.has_answered) = (Some(told), true);
+            (self.reported, self.has_answered) = (Some(told), true);
         }
         self.next = match is_answer {
             true if is_stale => None,
-            true => Some(now + TELL_PACE),
-            false => Some(now + ASK_PACE),
+            true => Some(now + REPORT_INTERVAL),
+            false => Some(now + RETRY_INTERVAL),
         };
     }
 
-    fn is_due(&self, position: Position, now: Instant) -> bool {
-        !self.is_asked && self.told != Some(position) && self.next.is_none_or(|next| next <= now)
+    fn is_due(&self, position: DiskPosition, now: Instant) -> bool {
+        !self.is_in_flight && self.reported != Some(position) && self.next.is_none_or(|next| next <= now)
     }
 }
 
 /// Handles a peer's report of its disk position, using `witness`.
-pub(crate) async fn serve(witness: &Witness, from: NodeId, question: Bytes) -> Result<Bytes, Refusal> {
-    let (incarnation, position) = told(question).map_err(|error| Refusal::Unsupported(error.to_string()))?;
-    let known = witness.hear(from, incarnation, position).await;
-    let known = known.map_err(|error| Refusal::Unavailable(error.to_string()))?;
-    Ok(answer(known))
+pub(crate) async fn handle_position_report(
+    witness: &PeerDiskWitness,
+    from: NodeId,
+    question: Bytes,
+) -> Result<Bytes, CallRejection> {
+    let (incarnation, position) =
+        decode_report(question).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
+    let known = witness.record_position(from, incarnation, position).await;
+    let known = known.map_err(|error| CallRejection::Unavailable(error.to_string()))?;
+    Ok(encode_reply(known))
 }
 
 #[cfg(test)]
@@ -478,18 +500,18 @@ mod tests {
 
     const OWN: NodeId = NodeId(1);
 
-    fn state(told: &[u64], is_patient: bool) -> State {
-        State {
+    fn state(told: &[u64], is_patient: bool) -> RollbackCheckState {
+        RollbackCheckState {
             starts: 4,
             is_counted: false,
             is_wanted: true,
             awaited: BTreeMap::new(),
-            told: told.iter().map(|&node| (NodeId(node), 4)).collect(),
-            strangers: BTreeMap::new(),
-            is_patient,
+            reported: told.iter().map(|&node| (NodeId(node), 4)).collect(),
+            unverified_peers: BTreeMap::new(),
+            awaits_stragglers: is_patient,
             takes_part: false,
-            speaks: false,
-            forgotten: None,
+            may_send: false,
+            rollback: None,
         }
     }
 
@@ -501,15 +523,15 @@ mod tests {
     #[test]
     fn a_majority_is_enough_in_the_end() {
         let three = voters(&[1, 2, 3]);
-        assert!(state(&[], true).is_enough(&voters(&[1]), OWN));
-        assert!(state(&[2, 3], true).is_enough(&three, OWN));
-        assert!(!state(&[2], true).is_enough(&three, OWN));
-        assert!(state(&[2], false).is_enough(&three, OWN));
-        assert!(!state(&[], false).is_enough(&three, OWN));
-        assert!(!state(&[2], false).is_enough(&voters(&[1, 2, 3, 4]), OWN));
+        assert!(state(&[], true).has_confirmation_quorum(&voters(&[1]), OWN));
+        assert!(state(&[2, 3], true).has_confirmation_quorum(&three, OWN));
+        assert!(!state(&[2], true).has_confirmation_quorum(&three, OWN));
+        assert!(state(&[2], false).has_confirmation_quorum(&three, OWN));
+        assert!(!state(&[], false).has_confirmation_quorum(&three, OWN));
+        assert!(!state(&[2], false).has_confirmation_quorum(&voters(&[1, 2, 3, 4]), OWN));
         // Without a vote of its own, the others must be a majority by themselves.
-        assert!(!state(&[2], false).is_enough(&voters(&[2, 3, 4]), OWN));
-        assert!(state(&[2, 3], false).is_enough(&voters(&[2, 3, 4]), OWN));
+        assert!(!state(&[2], false).has_confirmation_quorum(&voters(&[2, 3, 4]), OWN));
+        assert!(state(&[2, 3], false).has_confirmation_quorum(&voters(&[2, 3, 4]), OWN));
     }
 
     /// A report of an earlier start does not confirm this one.
@@ -517,53 +539,57 @@ mod tests {
     fn an_earlier_start_does_not_count() {
         let mut state = state(&[2, 3], false);
         state.starts += 1;
-        assert!(!state.is_enough(&voters(&[1, 2, 3]), OWN));
-        state.told.insert(NodeId(3), 5);
-        assert!(state.is_enough(&voters(&[1, 2, 3]), OWN));
+        assert!(!state.has_confirmation_quorum(&voters(&[1, 2, 3]), OWN));
+        state.reported.insert(NodeId(3), 5);
+        assert!(state.has_confirmation_quorum(&voters(&[1, 2, 3]), OWN));
     }
 
     /// A peer receives each new position once, when its report is due.
     #[tokio::test(start_paused = true)]
     async fn each_has_its_turn() {
-        let (now, here) = (Instant::now(), Position { starts: 1, record: 1 });
-        let later = Position { record: 2, ..here };
-        assert!(Turn::default().is_due(here, now));
-        let turn = Turn { told: Some(here), next: Some(now + TELL_PACE), ..Turn::default() };
-        assert!(!turn.is_due(here, now + TELL_PACE));
+        let (now, here) = (Instant::now(), DiskPosition { starts: 1, record: 1 });
+        let later = DiskPosition { record: 2, ..here };
+        assert!(PeerReportState::default().is_due(here, now));
+        let turn = PeerReportState {
+            reported: Some(here),
+            next: Some(now + REPORT_INTERVAL),
+            ..PeerReportState::default()
+        };
+        assert!(!turn.is_due(here, now + REPORT_INTERVAL));
         assert!(!turn.is_due(later, now));
-        assert!(turn.is_due(later, now + TELL_PACE));
-        assert!(!Turn { is_asked: true, ..turn }.is_due(later, now + TELL_PACE));
+        assert!(turn.is_due(later, now + REPORT_INTERVAL));
+        assert!(!PeerReportState { is_in_flight: true, ..turn }.is_due(later, now + REPORT_INTERVAL));
     }
 
     /// A peer whose reply was in flight while the start was counted gets the new count at once.
     #[tokio::test(start_paused = true)]
     async fn a_new_start_does_not_wait() {
-        let (now, before) = (Instant::now(), Position { starts: 1, record: 1 });
-        let counted = Position { starts: 2, ..before };
-        let mut turn = Turn { is_asked: true, ..Turn::default() };
-        turn.answered(before, true, true, now);
-        assert!(turn.is_due(counted, now) && turn.told == Some(before));
-        turn.answered(counted, true, false, now);
-        assert!(!turn.is_due(counted, now + TELL_PACE) && turn.told == Some(counted));
-        turn.answered(counted, false, false, now);
-        assert!(!turn.is_due(before, now) && turn.is_due(before, now + ASK_PACE));
+        let (now, before) = (Instant::now(), DiskPosition { starts: 1, record: 1 });
+        let counted = DiskPosition { starts: 2, ..before };
+        let mut turn = PeerReportState { is_in_flight: true, ..PeerReportState::default() };
+        turn.on_request_finished(before, true, true, now);
+        assert!(turn.is_due(counted, now) && turn.reported == Some(before));
+        turn.on_request_finished(counted, true, false, now);
+        assert!(!turn.is_due(counted, now + REPORT_INTERVAL) && turn.reported == Some(counted));
+        turn.on_request_finished(counted, false, false, now);
+        assert!(!turn.is_due(before, now) && turn.is_due(before, now + RETRY_INTERVAL));
     }
 
     /// The first reply detects a copy even if it has written more than it lost; positions that this process reported never
     /// count as a rollback.
     #[test]
     fn what_was_written_since_proves_nothing() {
-        let (found, known) = (Position { starts: 1, record: 9 }, Position { starts: 1, record: 20 });
-        let [written, more] = [30, 40].map(|record| Position { starts: 2, record });
+        let (found, known) = (DiskPosition { starts: 1, record: 9 }, DiskPosition { starts: 1, record: 20 });
+        let [written, more] = [30, 40].map(|record| DiskPosition { starts: 2, record });
         let now = Instant::now();
-        let mut turn = Turn::default();
-        turn.asks(written, found);
+        let mut turn = PeerReportState::default();
+        turn.on_request_sent(written, found);
         assert!(turn.latest.is_behind(known));
-        turn.answered(written, false, false, now);
-        turn.asks(more, found);
+        turn.on_request_finished(written, false, false, now);
+        turn.on_request_sent(more, found);
         assert!(!turn.latest.is_behind(written), "the question may have arrived, and the answer not");
-        turn.answered(more, true, false, now);
-        turn.asks(more, found);
+        turn.on_request_finished(more, true, false, now);
+        turn.on_request_sent(more, found);
         assert!(!turn.latest.is_behind(more));
     }
 }

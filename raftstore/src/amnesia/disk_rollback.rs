@@ -9,9 +9,9 @@
 //!                               · where `by` was reached, UTF-8 up to the end
 //! ```
 
-use crate::amnesia::cell::Cell;
-use crate::amnesia::position::Position;
-use crate::codec::{Malformed, take_u64, take_u128};
+use crate::amnesia::cell::MetadataCell;
+use crate::amnesia::position::DiskPosition;
+use crate::codec::{DecodeError, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -19,7 +19,7 @@ use proto::{Incarnation, NodeId};
 use std::fmt;
 use std::sync::Arc;
 
-const CELL: Cell = Cell { name: "forgotten", version: 1 };
+const CELL: MetadataCell = MetadataCell { name: "forgotten", version: 1 };
 
 /// See the [module](self).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +27,8 @@ pub(crate) struct DiskRollback {
     pub(crate) by: NodeId,
     /// That node's address; empty if unknown.
     pub(crate) at: String,
-    pub(crate) known: Position,
-    pub(crate) here: Position,
+    pub(crate) known: DiskPosition,
+    pub(crate) here: DiskPosition,
 }
 
 impl fmt::Display for DiskRollback {
@@ -57,20 +57,21 @@ impl DiskRollback {
         let mut content = BytesMut::new();
         content.put_u128_le(incarnation.0);
         content.put_u64_le(self.by.0);
-        self.known.put(&mut content);
-        self.here.put(&mut content);
+        self.known.encode_into(&mut content);
+        self.here.encode_into(&mut content);
         content.put_slice(self.at.as_bytes());
         CELL.seal(&content)
     }
 
-    fn decode(cell: Bytes) -> Result<(Incarnation, Self), Malformed> {
+    fn decode(cell: Bytes) -> Result<(Incarnation, Self), DecodeError> {
         let what = CELL.name;
         let mut rest = CELL.unseal(cell)?;
         let incarnation = Incarnation(take_u128(&mut rest, what)?);
         let by = NodeId(take_u64(&mut rest, what)?);
-        let (known, here) = (Position::take(&mut rest, what)?, Position::take(&mut rest, what)?);
+        let (known, here) =
+            (DiskPosition::decode_from(&mut rest, what)?, DiskPosition::decode_from(&mut rest, what)?);
         let at = String::from_utf8(rest.to_vec());
-        let at = at.map_err(|_| Malformed { what, why: "address is not UTF-8" })?;
+        let at = at.map_err(|_| DecodeError { what, why: "address is not UTF-8" })?;
         Ok((incarnation, Self { by, at, known, here }))
     }
 }
@@ -81,7 +82,7 @@ mod tests {
     use crate::disk::SimulatedDisk;
 
     fn forgotten() -> DiskRollback {
-        let (known, here) = (Position { starts: 8, record: 258 }, Position { starts: 7, record: 12 });
+        let (known, here) = (DiskPosition { starts: 8, record: 258 }, DiskPosition { starts: 7, record: 12 });
         DiskRollback { by: NodeId(2), at: "b:1".into(), known, here }
     }
 

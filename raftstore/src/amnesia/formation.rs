@@ -18,8 +18,8 @@
 //!                               per member: node u64, incarnation u128
 //! ```
 
-use crate::amnesia::cell::Cell;
-use crate::codec::{Malformed, expect_end, take_u8, take_u16, take_u64, take_u128};
+use crate::amnesia::cell::MetadataCell;
+use crate::codec::{DecodeError, expect_end, take_u8, take_u16, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
 use crate::runtime::random;
@@ -29,24 +29,24 @@ use rand::Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const CELL: Cell = Cell { name: "formation", version: 2 };
+const CELL: MetadataCell = MetadataCell { name: "formation", version: 2 };
 
 /// A disk's incarnation and the cluster's initial members, as persisted and as sent to other initial members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Formation {
+pub(crate) struct BootstrapRecord {
     /// Drawn once, when the disk was new.
     pub(crate) incarnation: Incarnation,
     /// The initial members' incarnations, once settled; never changed after that, and the same on every node that has them.
     pub(crate) members: Option<BTreeMap<NodeId, Incarnation>>,
 }
 
-impl Formation {
+impl BootstrapRecord {
     /// Loads the record, or creates a new incarnation on a disk that has none.
     pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
         if let Some(formation) = CELL.load(disk, Self::decode).await? {
             return Ok(formation);
         }
-        let formation = Self { incarnation: draw(), members: None };
+        let formation = Self { incarnation: random_incarnation(), members: None };
         formation.save(disk).await?;
         Ok(formation)
     }
@@ -57,20 +57,20 @@ impl Formation {
     }
 
     /// The same record with a new incarnation.
-    pub(crate) fn renewed(self) -> Self {
-        Self { incarnation: draw(), ..self }
+    pub(crate) fn with_new_incarnation(self) -> Self {
+        Self { incarnation: random_incarnation(), ..self }
     }
 
     fn encode(&self) -> Bytes {
-        CELL.seal(&self.tell())
+        CELL.seal(&self.encode_reply())
     }
 
-    fn decode(cell: Bytes) -> Result<Self, Malformed> {
-        Self::heard(CELL.unseal(cell)?)
+    fn decode(cell: Bytes) -> Result<Self, DecodeError> {
+        Self::decode_reply(CELL.unseal(cell)?)
     }
 
     /// Encodes the reply to another initial member's request.
-    pub(crate) fn tell(&self) -> Bytes {
+    pub(crate) fn encode_reply(&self) -> Bytes {
         let mut bytes = BytesMut::new();
         bytes.put_u128_le(self.incarnation.0);
         bytes.put_u8(u8::from(self.members.is_some()));
@@ -84,13 +84,13 @@ impl Formation {
     }
 
     /// Decodes such a reply.
-    pub(crate) fn heard(mut answer: Bytes) -> Result<Self, Malformed> {
+    pub(crate) fn decode_reply(mut answer: Bytes) -> Result<Self, DecodeError> {
         let what = "formation";
         let incarnation = Incarnation(take_u128(&mut answer, what)?);
         let formed = match take_u8(&mut answer, what)? {
             0 => false,
             1 => true,
-            _ => return Err(Malformed { what, why: "neither formed nor not" }),
+            _ => return Err(DecodeError { what, why: "neither formed nor not" }),
         };
         let mut members = BTreeMap::new();
         for _ in 0..take_u16(&mut answer, what)? {
@@ -107,11 +107,11 @@ impl Formation {
 /// # Errors
 /// [`Fatal::Storage`] if the disk fails or its cell is damaged.
 pub async fn has_formed(disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
-    let formation = CELL.load(disk, Formation::decode).await?;
+    let formation = CELL.load(disk, BootstrapRecord::decode).await?;
     Ok(formation.is_some_and(|formation| formation.members.is_some()))
 }
 
-fn draw() -> Incarnation {
+fn random_incarnation() -> Incarnation {
     let half = || u128::from(random().next_u64());
     Incarnation(half() << 64 | half())
 }
@@ -121,26 +121,27 @@ mod tests {
     use super::*;
     use crate::disk::SimulatedDisk;
 
-    fn formed() -> Formation {
+    fn formed() -> BootstrapRecord {
         let members = BTreeMap::from([(NodeId(1), Incarnation(11)), (NodeId(2), Incarnation(22 << 100))]);
-        Formation { incarnation: Incarnation(11), members: Some(members) }
+        BootstrapRecord { incarnation: Incarnation(11), members: Some(members) }
     }
 
     /// The cell's layout does not drift, and comes back as it was.
     #[test]
     fn golden_cell() {
         let members = BTreeMap::from([(NodeId(1), Incarnation(7))]);
-        let cell = Formation { incarnation: Incarnation(258 | 3 << 120), members: Some(members) }.encode();
+        let cell =
+            BootstrapRecord { incarnation: Incarnation(258 | 3 << 120), members: Some(members) }.encode();
         let own = [2, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 3, 1, 1, 0];
         let member = [1, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(cell[0], 2);
         assert_eq!(cell[1..5], [0x8a, 0xe5, 0x04, 0x20]);
         assert_eq!(cell[5..], [&own[..], &member[..]].concat());
-        for formation in [formed(), Formation { incarnation: Incarnation(5), members: None }] {
-            assert_eq!(Formation::decode(formation.encode()), Ok(formation.clone()));
-            assert_eq!(Formation::heard(formation.tell()), Ok(formation));
+        for formation in [formed(), BootstrapRecord { incarnation: Incarnation(5), members: None }] {
+            assert_eq!(BootstrapRecord::decode(formation.encode()), Ok(formation.clone()));
+            assert_eq!(BootstrapRecord::decode_reply(formation.encode_reply()), Ok(formation));
         }
-        assert!(Formation::heard(Bytes::from_static(b"short")).is_err());
+        assert!(BootstrapRecord::decode_reply(Bytes::from_static(b"short")).is_err());
     }
 
     /// A damaged cell keeps the node from starting, and says why: no flipped bit and no cut passes for
@@ -158,7 +159,7 @@ mod tests {
         for cell in flipped.chain(cut).chain(stray) {
             let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
             disk.write_cell(CELL.name, &cell).unwrap();
-            let fatal = Formation::load(&disk).await.unwrap_err();
+            let fatal = BootstrapRecord::load(&disk).await.unwrap_err();
             assert!(
                 matches!(&fatal, Fatal::Storage(why) if why.contains("cell formation is damaged")),
                 "{cell:?}: {fatal}"
@@ -166,6 +167,6 @@ mod tests {
         }
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         disk.write_cell(CELL.name, &whole).unwrap();
-        assert_eq!(Formation::load(&disk).await.unwrap(), formed());
+        assert_eq!(BootstrapRecord::load(&disk).await.unwrap(), formed());
     }
 }

@@ -11,8 +11,8 @@
 //! position                     starts u64 · record u64
 //! ```
 
-use crate::amnesia::cell::Cell;
-use crate::codec::{Malformed, expect_end, take_u8, take_u64, take_u128};
+use crate::amnesia::cell::MetadataCell;
+use crate::codec::{DecodeError, expect_end, take_u8, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -20,43 +20,43 @@ use proto::Incarnation;
 use std::fmt;
 use std::sync::Arc;
 
-const CELL: Cell = Cell { name: "position", version: 1 };
+const CELL: MetadataCell = MetadataCell { name: "position", version: 1 };
 
 /// The format version of requests and replies.
 const VERSION: u8 = 1;
 
 /// See the [module](self).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Position {
+pub(crate) struct DiskPosition {
     /// The starts in which the disk has taken part in its groups.
     pub(crate) starts: u64,
     /// The last record of its log that is durable.
     pub(crate) record: u64,
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for DiskPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "start {}, record {}", self.starts, self.record)
     }
 }
 
-impl Position {
+impl DiskPosition {
     /// Whether a disk at this position has lost data, given that it was `known` to be at that one.
     pub(crate) fn is_behind(self, known: Self) -> bool {
         self.starts < known.starts || self.record < known.record
     }
 
     /// The maximum of each field.
-    pub(crate) fn or(self, other: Self) -> Self {
+    pub(crate) fn fieldwise_max(self, other: Self) -> Self {
         Self { starts: self.starts.max(other.starts), record: self.record.max(other.record) }
     }
 
-    pub(crate) fn put(self, into: &mut BytesMut) {
+    pub(crate) fn encode_into(self, into: &mut BytesMut) {
         into.put_u64_le(self.starts);
         into.put_u64_le(self.record);
     }
 
-    pub(crate) fn take(from: &mut Bytes, what: &'static str) -> Result<Self, Malformed> {
+    pub(crate) fn decode_from(from: &mut Bytes, what: &'static str) -> Result<Self, DecodeError> {
         Ok(Self { starts: take_u64(from, what)?, record: take_u64(from, what)? })
     }
 }
@@ -77,43 +77,43 @@ pub(crate) async fn save_starts(disk: &Arc<dyn Disk>, starts: u64) -> Result<(),
 }
 
 /// Encodes a node's report of its own disk position.
-pub(crate) fn tell(incarnation: Incarnation, position: Position) -> Bytes {
+pub(crate) fn encode_report(incarnation: Incarnation, position: DiskPosition) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + 16 + 16);
     bytes.put_u8(VERSION);
     bytes.put_u128_le(incarnation.0);
-    position.put(&mut bytes);
+    position.encode_into(&mut bytes);
     bytes.freeze()
 }
 
 /// Decodes a peer's report of its disk position.
-pub(crate) fn told(mut question: Bytes) -> Result<(Incarnation, Position), Malformed> {
+pub(crate) fn decode_report(mut question: Bytes) -> Result<(Incarnation, DiskPosition), DecodeError> {
     let what = "position";
     check_version(&mut question, what)?;
     let incarnation = Incarnation(take_u128(&mut question, what)?);
-    let position = Position::take(&mut question, what)?;
+    let position = DiskPosition::decode_from(&mut question, what)?;
     expect_end(&question, what, (incarnation, position))
 }
 
 /// Encodes the reply: the previously known position.
-pub(crate) fn answer(known: Position) -> Bytes {
+pub(crate) fn encode_reply(known: DiskPosition) -> Bytes {
     let mut bytes = BytesMut::with_capacity(1 + 16);
     bytes.put_u8(VERSION);
-    known.put(&mut bytes);
+    known.encode_into(&mut bytes);
     bytes.freeze()
 }
 
 /// Decodes such a reply.
-pub(crate) fn answered(mut answer: Bytes) -> Result<Position, Malformed> {
+pub(crate) fn decode_reply(mut answer: Bytes) -> Result<DiskPosition, DecodeError> {
     let what = "known position";
     check_version(&mut answer, what)?;
-    let known = Position::take(&mut answer, what)?;
+    let known = DiskPosition::decode_from(&mut answer, what)?;
     expect_end(&answer, what, known)
 }
 
-fn check_version(from: &mut Bytes, what: &'static str) -> Result<(), Malformed> {
+fn check_version(from: &mut Bytes, what: &'static str) -> Result<(), DecodeError> {
     match take_u8(from, what)? {
         VERSION => Ok(()),
-        _ => Err(Malformed { what, why: "unknown version" }),
+        _ => Err(DecodeError { what, why: "unknown version" }),
     }
 }
 
@@ -122,17 +122,17 @@ mod tests {
     use super::*;
     use crate::disk::SimulatedDisk;
 
-    const HERE: Position = Position { starts: 258, record: 3 };
+    const HERE: DiskPosition = DiskPosition { starts: 258, record: 3 };
 
     /// A disk is behind where either count is: a copy may be of the same start, and a start may write nothing.
     #[test]
     fn either_count_tells() {
-        let at = |starts, record| Position { starts, record };
+        let at = |starts, record| DiskPosition { starts, record };
         assert!(!at(2, 7).is_behind(at(2, 7)));
         assert!(!at(3, 9).is_behind(at(2, 7)));
         assert!(at(1, 7).is_behind(at(2, 7)));
         assert!(at(3, 6).is_behind(at(2, 7)));
-        assert_eq!(at(3, 6).or(at(2, 7)), at(3, 7));
+        assert_eq!(at(3, 6).fieldwise_max(at(2, 7)), at(3, 7));
     }
 
     /// Neither the cell nor what crosses the wire drifts; nothing that is cut or of another version passes for it.
@@ -140,23 +140,23 @@ mod tests {
     async fn golden_bytes() {
         let position = [2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0];
         let own = [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5];
-        let question = tell(Incarnation(5 << 120 | 7), HERE);
+        let question = encode_report(Incarnation(5 << 120 | 7), HERE);
         assert_eq!(question[..], [&[1][..], &own, &position].concat());
-        assert_eq!(told(question.clone()), Ok((Incarnation(5 << 120 | 7), HERE)));
-        let reply = answer(HERE);
+        assert_eq!(decode_report(question.clone()), Ok((Incarnation(5 << 120 | 7), HERE)));
+        let reply = encode_reply(HERE);
         assert_eq!(reply[..], [&[1][..], &position].concat());
-        assert_eq!(answered(reply.clone()), Ok(HERE));
+        assert_eq!(decode_reply(reply.clone()), Ok(HERE));
         for length in 0..question.len() {
-            assert!(told(question.slice(..length)).is_err());
+            assert!(decode_report(question.slice(..length)).is_err());
         }
         for length in 0..reply.len() {
-            assert!(answered(reply.slice(..length)).is_err());
+            assert!(decode_reply(reply.slice(..length)).is_err());
         }
         for whole in [question, reply] {
             let (later, stray) = ([&[2], &whole[1..]].concat(), [&whole[..], &[0]].concat());
             for bad in [later, stray] {
-                assert!(told(bad.clone().into()).is_err());
-                assert!(answered(bad.into()).is_err());
+                assert!(decode_report(bad.clone().into()).is_err());
+                assert!(decode_reply(bad.into()).is_err());
             }
         }
 

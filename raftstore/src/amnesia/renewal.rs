@@ -3,8 +3,8 @@
 //! Its groups cannot rely on its contents: both votes and entries may be missing. The disk gets a new incarnation first, so
 //! that even after a crash half-way no group mistakes the remains for its former replica.
 
-use crate::amnesia::formation::Formation;
-use crate::disk::{Disk, DiskError, offload};
+use crate::amnesia::formation::BootstrapRecord;
+use crate::disk::{Disk, DiskError, run_blocking_io};
 use crate::error::Fatal;
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// [`Fatal::Storage`] if the disk fails.
-pub async fn begin_anew(disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
-    Formation::load(disk).await?.renewed().save(disk).await?;
+pub async fn reset_disk(disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
+    BootstrapRecord::load(disk).await?.with_new_incarnation().save(disk).await?;
     let of = disk.clone();
-    Ok(offload(disk, async move { empty(&*of) }).await??)
+    Ok(run_blocking_io(disk, async move { erase_logs_and_snapshots(&*of) }).await??)
 }
 
-fn empty(disk: &dyn Disk) -> Result<(), DiskError> {
+fn erase_logs_and_snapshots(disk: &dyn Disk) -> Result<(), DiskError> {
     for table in disk.tables()? {
         disk.remove(&table)?;
     }
@@ -33,7 +33,7 @@ fn empty(disk: &dyn Disk) -> Result<(), DiskError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{SimulatedDisk, SledDisk, Syncs};
+    use crate::disk::{SimulatedDisk, SledDisk, SyncFrequency};
 
     /// Nothing is left of logs, snapshots and the mark, the disk has another incarnation, and it is still known who was
     /// there at the cluster's beginning; on either kind of disk.
@@ -43,15 +43,15 @@ mod tests {
         let disks: [Arc<dyn Disk>; 2] =
             [Arc::new(SimulatedDisk::new()), Arc::new(SledDisk::open(folder.path()).unwrap())];
         for disk in disks {
-            let before = Formation::load(&disk).await.unwrap();
+            let before = BootstrapRecord::load(&disk).await.unwrap();
             let formed =
-                Formation { members: Some([(proto::NodeId(1), before.incarnation)].into()), ..before };
+                BootstrapRecord { members: Some([(proto::NodeId(1), before.incarnation)].into()), ..before };
             formed.save(&disk).await.unwrap();
-            disk.create("log-1", Syncs::Often).unwrap().put(1, b"entry").unwrap();
+            disk.create("log-1", SyncFrequency::Often).unwrap().put(1, b"entry").unwrap();
             [7, 8, 9].into_iter().for_each(|mark| disk.write_mark(mark).unwrap());
-            begin_anew(&disk).await.unwrap();
+            reset_disk(&disk).await.unwrap();
             assert_eq!((disk.tables().unwrap().len(), disk.read_mark().unwrap()), (0, Some(0)));
-            let after = Formation::load(&disk).await.unwrap();
+            let after = BootstrapRecord::load(&disk).await.unwrap();
             assert_ne!(after.incarnation, formed.incarnation);
             assert_eq!(after.members, formed.members);
         }

@@ -9,8 +9,8 @@
 //!                           per group: group u64, generation u64 (from 1), forgotten u8 (0 or 1)
 //! ```
 
-use crate::amnesia::cell::Cell;
-use crate::codec::{Malformed, expect_end, take_u8, take_u32, take_u64};
+use crate::amnesia::cell::MetadataCell;
+use crate::codec::{DecodeError, expect_end, take_u8, take_u32, take_u64};
 use crate::disk::Disk;
 use crate::error::Fatal;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -18,11 +18,11 @@ use proto::GroupId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const CELL: Cell = Cell { name: "lives", version: 1 };
+const CELL: MetadataCell = MetadataCell { name: "lives", version: 1 };
 
 /// The generation of a group that this disk has dropped before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Generation {
+pub(crate) struct ReplicaGeneration {
     /// The number of replicas that were dropped.
     pub(crate) number: u64,
     /// Whether nothing of them is left.
@@ -31,7 +31,7 @@ pub(crate) struct Generation {
 
 /// See the module. Groups that were never dropped are not in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ReplicaGenerations(BTreeMap<GroupId, Generation>);
+pub(crate) struct ReplicaGenerations(BTreeMap<GroupId, ReplicaGeneration>);
 
 impl ReplicaGenerations {
     /// Loads the generations; a disk without the cell has dropped nothing.
@@ -40,8 +40,8 @@ impl ReplicaGenerations {
     }
 
     /// The generation that a replica of the group is of, or would have if it were opened now.
-    pub(crate) fn of(&self, group: GroupId) -> Generation {
-        self.0.get(&group).copied().unwrap_or(Generation { number: 0, forgotten: true })
+    pub(crate) fn generation(&self, group: GroupId) -> ReplicaGeneration {
+        self.0.get(&group).copied().unwrap_or(ReplicaGeneration { number: 0, forgotten: true })
     }
 
     /// Sets and persists a group's generation. A cancelled caller cannot know what the disk holds, so memory is ahead of the
@@ -50,7 +50,7 @@ impl ReplicaGenerations {
         &mut self,
         disk: &Arc<dyn Disk>,
         group: GroupId,
-        generation: Generation,
+        generation: ReplicaGeneration,
     ) -> Result<(), Fatal> {
         self.0.insert(group, generation);
         CELL.save(disk, self.encode()).await
@@ -67,9 +67,9 @@ impl ReplicaGenerations {
         CELL.seal(&rest)
     }
 
-    fn decode(cell: Bytes) -> Result<Self, Malformed> {
+    fn decode(cell: Bytes) -> Result<Self, DecodeError> {
         let what = CELL.name;
-        let refuse = |why| Err(Malformed { what, why });
+        let refuse = |why| Err(DecodeError { what, why });
         let mut rest = CELL.unseal(cell)?;
         let mut generations = BTreeMap::new();
         for _ in 0..take_u32(&mut rest, what)? {
@@ -80,7 +80,7 @@ impl ReplicaGenerations {
                 1 => true,
                 _ => return refuse("neither forgotten nor not"),
             };
-            generations.insert(group, Generation { number, forgotten });
+            generations.insert(group, ReplicaGeneration { number, forgotten });
         }
         expect_end(&rest, what, Self(generations))
     }
@@ -94,8 +94,10 @@ mod tests {
     /// The cell's layout does not drift; a damaged one is refused, and so passes for no other generation.
     #[tokio::test]
     async fn golden_cell() {
-        let generations =
-            ReplicaGenerations(BTreeMap::from([(GroupId(3), Generation { number: 2, forgotten: true })]));
+        let generations = ReplicaGenerations(BTreeMap::from([(
+            GroupId(3),
+            ReplicaGeneration { number: 2, forgotten: true },
+        )]));
         let cell = generations.encode();
         assert_eq!(cell[0], 1);
         assert_eq!(cell[5..], [1, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1]);
@@ -115,11 +117,11 @@ mod tests {
     async fn generations_outlast_the_process() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         let mut generations = ReplicaGenerations::load(&disk).await.unwrap();
-        assert_eq!(generations.of(GroupId(1)), Generation { number: 0, forgotten: true });
-        let ended = Generation { number: 1, forgotten: false };
+        assert_eq!(generations.generation(GroupId(1)), ReplicaGeneration { number: 0, forgotten: true });
+        let ended = ReplicaGeneration { number: 1, forgotten: false };
         generations.set(&disk, GroupId(1), ended).await.unwrap();
         let again = ReplicaGenerations::load(&disk).await.unwrap();
-        assert_eq!((again.of(GroupId(1)), again.of(GroupId(2)).number), (ended, 0));
+        assert_eq!((again.generation(GroupId(1)), again.generation(GroupId(2)).number), (ended, 0));
         assert_eq!(again, generations);
     }
 }

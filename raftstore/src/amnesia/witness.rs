@@ -10,9 +10,9 @@
 //!                             per disk: node u64, incarnation u128, position     a node's latest disk first
 //! ```
 
-use crate::amnesia::cell::Cell;
-use crate::amnesia::position::Position;
-use crate::codec::{Malformed, expect_end, take_u32, take_u64, take_u128};
+use crate::amnesia::cell::MetadataCell;
+use crate::amnesia::position::DiskPosition;
+use crate::codec::{DecodeError, expect_end, take_u32, take_u64, take_u128};
 use crate::disk::Disk;
 use crate::error::Fatal;
 use crate::locks::lock;
@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const CELL: Cell = Cell { name: "witness", version: 1 };
+const CELL: MetadataCell = MetadataCell { name: "witness", version: 1 };
 
 /// How often peers' record numbers are persisted, if they changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -35,58 +35,58 @@ const NODES_MAX: usize = 4_096;
 
 /// Counts of received updates: of starts and unknown disks; and of all updates, records included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct News {
+struct UpdateCounts {
     starts: u64,
     all: u64,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    disks: BTreeMap<NodeId, Vec<(Incarnation, Position)>>,
-    heard: News,
+struct PeerDiskPositions {
+    disks: BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>>,
+    received: UpdateCounts,
     /// The counts that are persisted.
-    saved: News,
+    saved: UpdateCounts,
 }
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct Witness {
+pub(crate) struct PeerDiskWitness {
     disk: Arc<dyn Disk>,
-    known: Mutex<Known>,
+    known: Mutex<PeerDiskPositions>,
     /// Held while the cell is written, so that an older version never lands last and nodes that start together share a
     /// write.
     writing: tokio::sync::Mutex<()>,
 }
 
-impl Witness {
+impl PeerDiskWitness {
     /// Reads what this disk remembers.
     pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Self, Fatal> {
         let disks = CELL.load(disk, decode).await?.unwrap_or_default();
-        let known = Known { disks, ..Known::default() };
+        let known = PeerDiskPositions { disks, ..PeerDiskPositions::default() };
         Ok(Self { disk: disk.clone(), known: Mutex::new(known), writing: tokio::sync::Mutex::default() })
     }
 
     /// Records the disk position that `node` reports; returns the previously known one. A higher start count is durable on
     /// return.
-    pub(crate) async fn hear(
+    pub(crate) async fn record_position(
         &self,
         node: NodeId,
         incarnation: Incarnation,
-        position: Position,
-    ) -> Result<Position, Fatal> {
-        let before = lock(&self.known).note(node, incarnation, position);
+        position: DiskPosition,
+    ) -> Result<DiskPosition, Fatal> {
+        let before = lock(&self.known).record_position(node, incarnation, position);
         // Also covers updates of earlier callers that were cancelled.
-        self.write(|heard, saved| heard.starts == saved.starts).await?;
+        self.save_unless(|heard, saved| heard.starts == saved.starts).await?;
         Ok(before)
     }
 
     /// Persists the updates received since the last save.
     pub(crate) async fn save(&self) -> Result<(), Fatal> {
-        self.write(|heard, saved| heard == saved).await
+        self.save_unless(|heard, saved| heard == saved).await
     }
 
     /// Saves periodically for as long as the node runs.
-    pub(crate) async fn keep_saved(self: Arc<Self>) {
+    pub(crate) async fn save_periodically(self: Arc<Self>) {
         loop {
             tokio::time::sleep(SAVE_INTERVAL).await;
             if let Err(fatal) = self.save().await {
@@ -96,8 +96,8 @@ impl Witness {
     }
 
     /// Writes the cell, unless enough of the updates are persisted by then.
-    async fn write(&self, is_enough: impl Fn(News, News) -> bool) -> Result<(), Fatal> {
-        let is_saved = |known: &Known| is_enough(known.heard, known.saved);
+    async fn save_unless(&self, is_enough: impl Fn(UpdateCounts, UpdateCounts) -> bool) -> Result<(), Fatal> {
+        let is_saved = |known: &PeerDiskPositions| is_enough(known.received, known.saved);
         if is_saved(&lock(&self.known)) {
             return Ok(());
         }
@@ -107,7 +107,7 @@ impl Witness {
             if is_saved(&known) {
                 return Ok(());
             }
-            (encode(&known.disks), known.heard)
+            (encode(&known.disks), known.received)
         };
         CELL.save(&self.disk, cell).await?;
         lock(&self.known).saved = heard;
@@ -115,21 +115,26 @@ impl Witness {
     }
 }
 
-impl Known {
-    fn note(&mut self, node: NodeId, incarnation: Incarnation, position: Position) -> Position {
+impl PeerDiskPositions {
+    fn record_position(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        position: DiskPosition,
+    ) -> DiskPosition {
         if self.disks.len() >= NODES_MAX && !self.disks.contains_key(&node) {
             tracing::debug!(%node, "too many nodes report disk positions, ignoring this one");
-            return Position::default();
+            return DiskPosition::default();
         }
         let disks = self.disks.entry(node).or_default();
         let at = disks.iter().position(|(disk, _)| *disk == incarnation);
-        let before = at.map_or_else(Position::default, |at| disks[at].1);
-        let after = before.or(position);
+        let before = at.map_or_else(DiskPosition::default, |at| disks[at].1);
+        let after = before.fieldwise_max(position);
         if at.is_some() && after == before {
             return before;
         }
-        self.heard.all += 1;
-        self.heard.starts += u64::from(at.is_none() || after.starts > before.starts);
+        self.received.all += 1;
+        self.received.starts += u64::from(at.is_none() || after.starts > before.starts);
         if let Some(at) = at {
             disks.remove(at);
         }
@@ -139,7 +144,7 @@ impl Known {
     }
 }
 
-fn encode(disks: &BTreeMap<NodeId, Vec<(Incarnation, Position)>>) -> Bytes {
+fn encode(disks: &BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>>) -> Bytes {
     let mut rest = BytesMut::new();
     let count = disks.values().map(Vec::len).sum::<usize>();
     rest.put_u32_le(u32::try_from(count).expect("their number is bounded"));
@@ -147,20 +152,20 @@ fn encode(disks: &BTreeMap<NodeId, Vec<(Incarnation, Position)>>) -> Bytes {
         for (incarnation, position) in disks {
             rest.put_u64_le(node.0);
             rest.put_u128_le(incarnation.0);
-            position.put(&mut rest);
+            position.encode_into(&mut rest);
         }
     }
     CELL.seal(&rest)
 }
 
-fn decode(cell: Bytes) -> Result<BTreeMap<NodeId, Vec<(Incarnation, Position)>>, Malformed> {
+fn decode(cell: Bytes) -> Result<BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>>, DecodeError> {
     let what = CELL.name;
     let mut rest = CELL.unseal(cell)?;
-    let mut disks: BTreeMap<NodeId, Vec<(Incarnation, Position)>> = BTreeMap::new();
+    let mut disks: BTreeMap<NodeId, Vec<(Incarnation, DiskPosition)>> = BTreeMap::new();
     for _ in 0..take_u32(&mut rest, what)? {
         let node = NodeId(take_u64(&mut rest, what)?);
         let incarnation = Incarnation(take_u128(&mut rest, what)?);
-        disks.entry(node).or_default().push((incarnation, Position::take(&mut rest, what)?));
+        disks.entry(node).or_default().push((incarnation, DiskPosition::decode_from(&mut rest, what)?));
     }
     expect_end(&rest, what, disks)
 }
@@ -172,8 +177,8 @@ mod tests {
 
     const NODE: NodeId = NodeId(3);
 
-    fn at(starts: u64, record: u64) -> Position {
-        Position { starts, record }
+    fn at(starts: u64, record: u64) -> DiskPosition {
+        DiskPosition { starts, record }
     }
 
     /// The cell's layout does not drift; a damaged one is refused.
@@ -201,30 +206,30 @@ mod tests {
     #[tokio::test]
     async fn starts_outlast_the_process() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        let witness = Witness::load(&disk).await.unwrap();
+        let witness = PeerDiskWitness::load(&disk).await.unwrap();
         let (present, other) = (Incarnation(7), Incarnation(8));
-        assert_eq!(witness.hear(NODE, present, at(1, 5)).await.unwrap(), at(0, 0));
-        assert_eq!(witness.hear(NODE, present, at(1, 9)).await.unwrap(), at(1, 5));
-        let again = Witness::load(&disk).await.unwrap();
-        assert_eq!(again.hear(NODE, present, at(0, 0)).await.unwrap(), at(1, 5));
+        assert_eq!(witness.record_position(NODE, present, at(1, 5)).await.unwrap(), at(0, 0));
+        assert_eq!(witness.record_position(NODE, present, at(1, 9)).await.unwrap(), at(1, 5));
+        let again = PeerDiskWitness::load(&disk).await.unwrap();
+        assert_eq!(again.record_position(NODE, present, at(0, 0)).await.unwrap(), at(1, 5));
         witness.save().await.unwrap();
-        let again = Witness::load(&disk).await.unwrap();
-        assert_eq!(again.hear(NODE, other, at(1, 1)).await.unwrap(), at(0, 0));
-        assert_eq!(again.hear(NODE, present, at(0, 3)).await.unwrap(), at(1, 9));
-        assert_eq!(again.hear(NODE, present, at(2, 3)).await.unwrap(), at(1, 9));
-        assert_eq!(again.hear(NODE, present, at(2, 9)).await.unwrap(), at(2, 9));
+        let again = PeerDiskWitness::load(&disk).await.unwrap();
+        assert_eq!(again.record_position(NODE, other, at(1, 1)).await.unwrap(), at(0, 0));
+        assert_eq!(again.record_position(NODE, present, at(0, 3)).await.unwrap(), at(1, 9));
+        assert_eq!(again.record_position(NODE, present, at(2, 3)).await.unwrap(), at(1, 9));
+        assert_eq!(again.record_position(NODE, present, at(2, 9)).await.unwrap(), at(2, 9));
     }
 
     /// Recorded positions are bounded, and the disk is written only after a change.
     #[tokio::test]
     async fn what_is_kept_is_bounded() {
         let disk = SimulatedDisk::new();
-        let witness = Witness::load(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).await.unwrap();
+        let witness = PeerDiskWitness::load(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).await.unwrap();
         for number in 0..10 {
-            witness.hear(NODE, Incarnation(number), at(1, 1)).await.unwrap();
+            witness.record_position(NODE, Incarnation(number), at(1, 1)).await.unwrap();
         }
         let written = disk.counters().operations;
-        witness.hear(NODE, Incarnation(9), at(1, 1)).await.unwrap();
+        witness.record_position(NODE, Incarnation(9), at(1, 1)).await.unwrap();
         witness.save().await.unwrap();
         assert_eq!(disk.counters().operations, written);
         assert_eq!(lock(&witness.known).disks[&NODE].len(), DISKS_MAX);
@@ -234,9 +239,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn starts_share_a_write() {
         let disk = SimulatedDisk::new();
-        let witness = Witness::load(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).await.unwrap();
+        let witness = PeerDiskWitness::load(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).await.unwrap();
         let first = witness.writing.lock().await;
-        let nodes = (1..=6).map(|node| witness.hear(NodeId(node), Incarnation(node.into()), at(1, 1)));
+        let nodes =
+            (1..=6).map(|node| witness.record_position(NodeId(node), Incarnation(node.into()), at(1, 1)));
         let heard = futures_util::future::join_all(nodes);
         let release = async {
             tokio::task::yield_now().await;
@@ -246,7 +252,7 @@ mod tests {
         let (heard, ()) = tokio::join!(heard, release);
         assert!(heard.into_iter().all(|before| before.unwrap() == at(0, 0)));
         assert_eq!(disk.counters().operations, written + 1);
-        let again = Witness::load(&(Arc::new(disk) as Arc<dyn Disk>)).await.unwrap();
+        let again = PeerDiskWitness::load(&(Arc::new(disk) as Arc<dyn Disk>)).await.unwrap();
         assert_eq!(lock(&again.known).disks.len(), 6);
     }
 }

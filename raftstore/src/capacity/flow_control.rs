@@ -41,34 +41,34 @@ pub(crate) fn disk_bytes_max(config: &RaftConfig, data_bytes: u64) -> u64 {
 
 /// How far one copy lets the log grow. Pure.
 #[derive(Debug)]
-pub(crate) struct Allowance {
+pub(crate) struct LogAllowance {
     /// The space for the log and the new snapshot: the bound minus the previous snapshot.
     bytes_max: u64,
-    copied: u64,
+    record_copied: u64,
     /// See [`log_bytes_max`](Self::log_bytes_max).
     log_bytes_max: u64,
 }
 
-impl Allowance {
+impl LogAllowance {
     /// Starts a copy with `remaining` bytes to copy and a log of `log_bytes`.
     pub(crate) fn new(bytes_max: u64, remaining: u64, log_bytes: u64) -> Self {
-        let mut allowance = Self { bytes_max, copied: 0, log_bytes_max: log_bytes };
-        allowance.log_bytes_max += allowance.free(remaining, log_bytes) / AHEAD_SHARE;
+        let mut allowance = Self { bytes_max, record_copied: 0, log_bytes_max: log_bytes };
+        allowance.log_bytes_max += allowance.free_bytes(remaining, log_bytes) / AHEAD_SHARE;
         allowance
     }
 
     /// What the log may still be allowed to grow by until the copy is done, beyond what it is allowed already.
-    fn free(&self, remaining: u64, log_bytes: u64) -> u64 {
-        let taken = self.copied.saturating_add(remaining).saturating_add(log_bytes);
+    fn free_bytes(&self, remaining: u64, log_bytes: u64) -> u64 {
+        let taken = self.record_copied.saturating_add(remaining).saturating_add(log_bytes);
         let promised = self.log_bytes_max.saturating_sub(log_bytes);
         (self.bytes_max.saturating_sub(taken) / 2).saturating_sub(promised)
     }
 
     /// Records that `bytes` more were copied and `remaining` are left.
-    pub(crate) fn copied(&mut self, bytes: u64, remaining: u64, log_bytes: u64) {
+    pub(crate) fn record_copied(&mut self, bytes: u64, remaining: u64, log_bytes: u64) {
         let before = remaining.saturating_add(bytes);
-        self.copied += bytes;
-        let free = self.free(remaining, log_bytes);
+        self.record_copied += bytes;
+        let free = self.free_bytes(remaining, log_bytes);
         // In the worst case each byte let in now is one more to be copied, and one less that is free twice over:
         // then the share stays as it is to the end, where both are used up.
         let (bytes, shares) = (u128::from(bytes), u128::from(free) + u128::from(before));
@@ -83,8 +83,8 @@ impl Allowance {
     }
 
     /// All is copied: what the log grows by from now on counts once.
-    fn end(&mut self, log_bytes: u64) {
-        let taken = self.copied.saturating_add(log_bytes);
+    fn finish_copy(&mut self, log_bytes: u64) {
+        let taken = self.record_copied.saturating_add(log_bytes);
         let free = self.bytes_max.saturating_sub(taken);
         self.log_bytes_max = self.log_bytes_max.max(log_bytes.saturating_add(free));
     }
@@ -138,10 +138,10 @@ impl FlowControl {
     }
 
     /// Starts a copy of `data_bytes` beside a snapshot of `last_bytes`. The limits apply until the result is dropped.
-    pub(crate) fn begin(&self, last_bytes: u64, data_bytes: u64) -> CopyFlow<'_> {
+    pub(crate) fn begin_snapshot(&self, last_bytes: u64, data_bytes: u64) -> SnapshotThrottle<'_> {
         let bytes_max = disk_bytes_max(&self.config, data_bytes).saturating_sub(last_bytes);
-        let allowance = Allowance::new(bytes_max, data_bytes, (self.log_bytes)());
-        CopyFlow { control: self, last_bytes, allowance }
+        let allowance = LogAllowance::new(bytes_max, data_bytes, (self.log_bytes)());
+        SnapshotThrottle { control: self, last_bytes, allowance }
     }
 }
 
@@ -153,13 +153,13 @@ impl fmt::Debug for FlowControl {
 
 /// The limits that one copy sets; dropped with it, however it ends.
 #[derive(Debug)]
-pub(crate) struct CopyFlow<'a> {
+pub(crate) struct SnapshotThrottle<'a> {
     control: &'a FlowControl,
     last_bytes: u64,
-    allowance: Allowance,
+    allowance: LogAllowance,
 }
 
-impl CopyFlow<'_> {
+impl SnapshotThrottle<'_> {
     /// Updates the bound after the data has grown or shrunk to `data_bytes`.
     pub(crate) fn resize(&mut self, data_bytes: u64) {
         let bytes_max = disk_bytes_max(&self.control.config, data_bytes).saturating_sub(self.last_bytes);
@@ -167,17 +167,17 @@ impl CopyFlow<'_> {
     }
 
     /// Records that `bytes` more were copied and about `remaining` are left.
-    pub(crate) fn copied(&mut self, bytes: u64, remaining: u64) {
+    pub(crate) fn record_copied(&mut self, bytes: u64, remaining: u64) {
         let log_bytes = (self.control.log_bytes)();
-        self.allowance.copied(bytes, remaining, log_bytes);
+        self.allowance.record_copied(bytes, remaining, log_bytes);
         if remaining == 0 {
-            self.allowance.end(log_bytes);
+            self.allowance.finish_copy(log_bytes);
         }
         self.control.log_bytes_max.send_replace(self.allowance.log_bytes_max());
     }
 }
 
-impl Drop for CopyFlow<'_> {
+impl Drop for SnapshotThrottle<'_> {
     fn drop(&mut self) {
         self.control.log_bytes_max.send_replace(u64::MAX);
     }
@@ -200,13 +200,13 @@ mod tests {
     fn the_worst_writers_use_up_the_room_evenly() {
         let (bytes_max, log) = (1_800 * KIB, 300 * KIB);
         let (mut remaining, mut grown, mut stretches) = (1_000 * KIB, 0, vec![0; 10]);
-        let mut allowance = Allowance::new(bytes_max, remaining, log);
+        let mut allowance = LogAllowance::new(bytes_max, remaining, log);
         let mut copied = 0;
         grown += allowance.log_bytes_max() - log;
         while remaining > 0 {
             let bytes = remaining.min(KIB);
             copied += bytes;
-            allowance.copied(bytes, remaining - bytes, log + grown);
+            allowance.record_copied(bytes, remaining - bytes, log + grown);
             let more = allowance.log_bytes_max() - log - grown;
             grown += more;
             remaining = if bytes < KIB { 0 } else { remaining - bytes + more };
@@ -228,21 +228,21 @@ mod tests {
     /// What calm writers leave is not lost to them, nor promised twice.
     #[test]
     fn what_is_not_used_is_kept() {
-        let mut allowance = Allowance::new(1_800 * KIB, 1_000 * KIB, 300 * KIB);
+        let mut allowance = LogAllowance::new(1_800 * KIB, 1_000 * KIB, 300 * KIB);
         for left in (0..1_000).rev() {
-            allowance.copied(KIB, left * KIB, 300 * KIB);
+            allowance.record_copied(KIB, left * KIB, 300 * KIB);
         }
         let allowed = allowance.log_bytes_max() - 300 * KIB;
         assert!((240 * KIB..=250 * KIB).contains(&allowed), "{} KiB", allowed / KIB);
-        allowance.end(300 * KIB);
+        allowance.finish_copy(300 * KIB);
         assert_eq!(allowance.log_bytes_max(), 800 * KIB, "all that is free, once nothing is copied again");
     }
 
     /// With no free space at all, a copy still admits an eighth of what it copies.
     #[test]
     fn writers_are_never_stopped() {
-        let mut allowance = Allowance::new(0, 1_000 * KIB, 300 * KIB);
-        allowance.copied(800 * KIB, 200 * KIB, 300 * KIB);
+        let mut allowance = LogAllowance::new(0, 1_000 * KIB, 300 * KIB);
+        allowance.record_copied(800 * KIB, 200 * KIB, 300 * KIB);
         assert_eq!(allowance.log_bytes_max(), 400 * KIB);
     }
 
@@ -255,16 +255,16 @@ mod tests {
         log.store(u64::MAX - 1, Ordering::Relaxed);
         control.admit().await;
         log.store(400 * KIB, Ordering::Relaxed);
-        let mut copy = control.begin(1_000 * KIB, 1_000 * KIB);
+        let mut copy = control.begin_snapshot(1_000 * KIB, 1_000 * KIB);
         assert!(!control.is_full());
-        copy.copied(KIB, 999 * KIB);
+        copy.record_copied(KIB, 999 * KIB);
         assert!(!control.is_full());
         log.store(500 * KIB, Ordering::Relaxed);
         assert!(control.is_full());
         let copying = async {
             for left in (0..999).rev() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
-                copy.copied(KIB, left * KIB);
+                copy.record_copied(KIB, left * KIB);
                 if !control.is_full() {
                     break;
                 }
@@ -285,9 +285,9 @@ mod tests {
     fn the_bound_follows_the_data() {
         let control = FlowControl::new(&config(), Box::new(|| 900 * KIB));
         let limit = |data_bytes: u64| {
-            let mut copy = control.begin(500 * KIB, 600 * KIB);
+            let mut copy = control.begin_snapshot(500 * KIB, 600 * KIB);
             copy.resize(data_bytes);
-            copy.copied(100 * KIB, 500 * KIB);
+            copy.record_copied(100 * KIB, 500 * KIB);
             copy.allowance.log_bytes_max()
         };
         assert!(limit(900 * KIB) > limit(600 * KIB) + 20 * KIB);

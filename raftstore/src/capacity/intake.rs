@@ -1,7 +1,7 @@
 //! Whether this node accepts new data.
 //!
 //! A node that runs short of a resource keeps serving reads, deletes and consensus, and rejects writes that would grow its
-//! data. The disk and memory monitors report a shortage ([`Intake::refuse`]) and its end ([`Intake::resume`]). Proposers of
+//! data. The disk and memory monitors report a shortage ([`WriteAdmission::refuse`]) and its end ([`WriteAdmission::resume`]). Proposers of
 //! new data check first, so a rejected write is in no log and has no effect. Must cost a write almost nothing while there is
 //! no shortage.
 
@@ -14,14 +14,14 @@ use tokio::sync::Notify;
 
 /// What a node can run short of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Shortage {
+pub enum ResourceShortage {
     /// Free space on the data directory's disk.
     Disk,
     /// Memory that it may use.
     Memory,
 }
 
-impl Shortage {
+impl ResourceShortage {
     /// All there are.
     pub const ALL: [Self; 2] = [Self::Disk, Self::Memory];
 
@@ -34,7 +34,7 @@ impl Shortage {
     }
 }
 
-impl fmt::Display for Shortage {
+impl fmt::Display for ResourceShortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -42,18 +42,18 @@ impl fmt::Display for Shortage {
 
 /// The reasons for which a node rejects new data, normally none. Proposers of new data check it first.
 #[derive(Debug, Default)]
-pub struct Intake {
-    reasons: Mutex<BTreeMap<Shortage, Arc<str>>>,
+pub struct WriteAdmission {
+    reasons: Mutex<BTreeMap<ResourceShortage, Arc<str>>>,
     /// Whether there are any.
     refuses: AtomicBool,
     /// Wakes the one task that notifies peers.
     began: Notify,
 }
 
-impl Intake {
+impl WriteAdmission {
     /// Rejects new data from now on because of a shortage. `why` is a readable reason: how much is available and how much is
     /// needed. Repeated calls replace the reason; only the first is logged.
-    pub fn refuse(&self, shortage: Shortage, why: impl Into<Arc<str>>) {
+    pub fn refuse(&self, shortage: ResourceShortage, why: impl Into<Arc<str>>) {
         let why = why.into();
         let mut reasons = lock(&self.reasons);
         if reasons.insert(shortage, Arc::clone(&why)).is_none() {
@@ -64,7 +64,7 @@ impl Intake {
     }
 
     /// Waits until new data is refused.
-    pub(crate) async fn refused(&self) -> Arc<str> {
+    pub(crate) async fn wait_until_rejecting(&self) -> Arc<str> {
         loop {
             if let Some(why) = self.refusal() {
                 return why;
@@ -74,7 +74,7 @@ impl Intake {
     }
 
     /// Ends a shortage. New data is accepted again once no shortage remains.
-    pub fn resume(&self, shortage: Shortage) {
+    pub fn resume(&self, shortage: ResourceShortage) {
         let mut reasons = lock(&self.reasons);
         if reasons.remove(&shortage).is_some() {
             tracing::info!(%shortage, "node has enough of it again to take new data");
@@ -91,7 +91,7 @@ impl Intake {
     }
 
     /// All reasons why no new data is taken.
-    pub fn reasons(&self) -> BTreeMap<Shortage, Arc<str>> {
+    pub fn reasons(&self) -> BTreeMap<ResourceShortage, Arc<str>> {
         lock(&self.reasons).clone()
     }
 }
@@ -103,17 +103,17 @@ mod tests {
     /// New data is refused as long as there is too little of anything, with the present reason.
     #[test]
     fn every_shortage_counts() {
-        let intake = Intake::default();
+        let intake = WriteAdmission::default();
         assert_eq!(intake.refusal(), None);
-        intake.refuse(Shortage::Memory, "1 MiB left");
-        intake.refuse(Shortage::Disk, "2 MiB left");
-        intake.refuse(Shortage::Disk, "3 MiB left");
+        intake.refuse(ResourceShortage::Memory, "1 MiB left");
+        intake.refuse(ResourceShortage::Disk, "2 MiB left");
+        intake.refuse(ResourceShortage::Disk, "3 MiB left");
         assert_eq!(intake.refusal().as_deref(), Some("3 MiB left"));
-        intake.resume(Shortage::Disk);
+        intake.resume(ResourceShortage::Disk);
         assert_eq!(intake.refusal().as_deref(), Some("1 MiB left"));
-        assert_eq!(intake.reasons().into_keys().collect::<Vec<_>>(), [Shortage::Memory]);
-        intake.resume(Shortage::Memory);
-        intake.resume(Shortage::Memory);
+        assert_eq!(intake.reasons().into_keys().collect::<Vec<_>>(), [ResourceShortage::Memory]);
+        intake.resume(ResourceShortage::Memory);
+        intake.resume(ResourceShortage::Memory);
         assert_eq!(intake.refusal(), None);
     }
 }

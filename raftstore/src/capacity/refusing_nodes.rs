@@ -9,9 +9,9 @@
 //! answer     empty
 //! ```
 
-use crate::capacity::intake::Intake;
+use crate::capacity::intake::WriteAdmission;
 use crate::locks::lock;
-use crate::replicas::{Hosted, Replicas};
+use crate::replicas::{HostedReplica, ReplicaRegistry};
 use crate::services;
 use crate::transport::Transport;
 use crate::types::Address;
@@ -26,25 +26,25 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// How often a shortage is reported.
-pub(crate) const PACE: Duration = Duration::from_secs(1);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a report stays valid.
-const BELIEVED: Duration = Duration::from_secs(4);
+const REPORT_TTL: Duration = Duration::from_secs(4);
 
 /// The longest reason that is kept, in bytes.
 const WHY_BYTES_MAX: usize = 1 << 10;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct RefusingNodes {
+pub(crate) struct PeerShortages {
     refusing: Mutex<BTreeMap<NodeId, (Arc<str>, Instant)>>,
     /// Whether there may be any.
     any: AtomicBool,
 }
 
-impl RefusingNodes {
+impl PeerShortages {
     /// Records a peer's report.
-    pub(crate) fn heard(&self, from: NodeId, why: &Bytes) {
+    pub(crate) fn record_report(&self, from: NodeId, why: &Bytes) {
         let mut refusing = lock(&self.refusing);
         if why.is_empty() {
             refusing.remove(&from);
@@ -61,7 +61,7 @@ impl RefusingNodes {
             return BTreeMap::new();
         }
         let mut refusing = lock(&self.refusing);
-        refusing.retain(|_, (_, said)| said.elapsed() < BELIEVED);
+        refusing.retain(|_, (_, said)| said.elapsed() < REPORT_TTL);
         self.any.store(!refusing.is_empty(), Ordering::Relaxed);
         refusing.iter().map(|(&node, (why, _))| (node, Arc::clone(why))).collect()
     }
@@ -69,34 +69,39 @@ impl RefusingNodes {
 
 /// Notifies the nodes that share groups with this one while it rejects new data, and transfers leadership to one that has
 /// capacity. Runs until `ended` is set.
-pub(crate) async fn tell(
+pub(crate) async fn report_shortages(
     own: NodeId,
-    replicas: Weak<Replicas>,
+    replicas: Weak<ReplicaRegistry>,
     transport: Arc<Transport>,
-    intake: Arc<Intake>,
+    intake: Arc<WriteAdmission>,
     mut ended: watch::Receiver<bool>,
 ) {
     loop {
         let why = tokio::select! {
             biased;
             _ = ended.wait_for(|ended| *ended) => return,
-            why = intake.refused() => why,
+            why = intake.wait_until_rejecting() => why,
         };
         let Some(groups) = replicas.upgrade().map(|replicas| replicas.all()) else { return };
         let yielding = join_all(groups.iter().map(|group| group.yield_leadership()));
-        let telling = say(own, &groups, &transport, Bytes::copy_from_slice(why.as_bytes()));
-        tokio::join!(yielding, telling, tokio::time::sleep(PACE));
+        let telling = broadcast_shortage(own, &groups, &transport, Bytes::copy_from_slice(why.as_bytes()));
+        tokio::join!(yielding, telling, tokio::time::sleep(REPORT_INTERVAL));
         if intake.refusal().is_none() {
-            say(own, &groups, &transport, Bytes::new()).await;
+            broadcast_shortage(own, &groups, &transport, Bytes::new()).await;
         }
     }
 }
 
-async fn say(own: NodeId, groups: &[Arc<dyn Hosted>], transport: &Transport, word: Bytes) {
+async fn broadcast_shortage(
+    own: NodeId,
+    groups: &[Arc<dyn HostedReplica>],
+    transport: &Transport,
+    word: Bytes,
+) {
     let members: BTreeMap<NodeId, Address> = groups.iter().flat_map(|group| group.members()).collect();
     let others = members.iter().filter(|(node, _)| **node != own);
     let said = others.map(|(&node, address)| {
-        let call = transport.call(node, &address.peer, services::INTAKE, word.clone(), PACE);
+        let call = transport.call(node, &address.peer, services::INTAKE, word.clone(), REPORT_INTERVAL);
         async move {
             if let Err(error) = call.await {
                 tracing::debug!(%node, %error, "node was not told whether new data is taken here");
@@ -112,19 +117,19 @@ mod tests {
 
     /// A report holds until the node withdraws it or stops repeating it.
     #[tokio::test(start_paused = true)]
-    async fn a_word_is_believed_as_long_as_it_is_said() {
-        let nodes = RefusingNodes::default();
+    async fn a_report_expires_unless_repeated() {
+        let nodes = PeerShortages::default();
         let refusing = || nodes.all().into_keys().map(|node| node.0).collect::<Vec<_>>();
         assert!(refusing().is_empty());
         for node in [2, 3] {
-            nodes.heard(NodeId(node), &Bytes::from_static(b"disk is full"));
+            nodes.record_report(NodeId(node), &Bytes::from_static(b"disk is full"));
         }
-        tokio::time::advance(PACE).await;
-        nodes.heard(NodeId(3), &Bytes::from_static(b"disk is full"));
+        tokio::time::advance(REPORT_INTERVAL).await;
+        nodes.record_report(NodeId(3), &Bytes::from_static(b"disk is full"));
         assert_eq!(refusing(), [2, 3]);
-        tokio::time::advance(BELIEVED - PACE).await;
+        tokio::time::advance(REPORT_TTL - REPORT_INTERVAL).await;
         assert_eq!(refusing(), [3]);
-        nodes.heard(NodeId(3), &Bytes::new());
+        nodes.record_report(NodeId(3), &Bytes::new());
         assert!(refusing().is_empty());
     }
 }

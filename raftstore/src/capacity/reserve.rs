@@ -11,21 +11,21 @@
 //!                                                                                    └─▶ intake: refused or taken
 //! ```
 //!
-//! Owns the ballast and the disk shortage in [`Intake`]. Must never let new data use the reserve, nor make a system call for
+//! Owns the ballast and the disk shortage in [`WriteAdmission`]. Must never let new data use the reserve, nor make a system call for
 //! each write.
 
 mod budget;
 mod plan;
 
-pub use budget::Admitted;
+pub use budget::AdmissionPermit;
 
-use crate::capacity::intake::{Intake, Shortage};
+use crate::capacity::intake::{ResourceShortage, WriteAdmission};
 use crate::config::StorageConfig;
-use crate::disk::{Disk, DiskError, Space, offload};
+use crate::disk::{Disk, DiskError, DiskSpace, run_blocking_io};
 use crate::error::StorageError;
 use crate::locks::lock;
-use budget::Budget;
-use plan::{Needs, Plan, copy_bytes, free_bytes_min, reserve_bytes};
+use budget::DiskBudget;
+use plan::{DiskSpacePlan, SnapshotSpaceNeeds, free_bytes_min, reserve_bytes, snapshot_disk_bytes};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,14 +35,14 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// How often free space is measured when no writer asks for it, and the minimum interval.
-const PACE: Duration = Duration::from_secs(1);
-const PACE_MIN: Duration = Duration::from_millis(10);
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+const MEASURE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// How long new data waits for space before it is rejected: a snapshot may be about to free some.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause before a waiting writer triggers another measurement.
-const WAITING_PACE: Duration = Duration::from_millis(50);
+const ADMISSION_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Below this much free space, the log checks before each write: another program may use it up between two measurements.
 const PLENTY_BYTES: u64 = 1 << 30;
@@ -63,9 +63,9 @@ type DataBytes = Box<dyn Fn() -> u64 + Send + Sync>;
 
 /// The space on a node's disk at the last measurement, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskRoom {
+pub struct DiskHeadroom {
     /// The measured space.
-    pub space: Space,
+    pub space: DiskSpace,
     /// Space withheld from new data, for the next snapshot and for the log.
     pub needed: u64,
     /// Whether it is time to free space.
@@ -73,25 +73,25 @@ pub struct DiskRoom {
 }
 
 /// See the [module](self).
-pub(crate) struct Reserve {
+pub(crate) struct DiskReserve {
     disk: Arc<dyn Disk>,
     config: StorageConfig,
-    intake: Arc<Intake>,
-    budget: Budget,
+    intake: Arc<WriteAdmission>,
+    budget: DiskBudget,
     /// Log growth since the last measurement, and the growth that triggers the next.
     written: AtomicU64,
     written_max: AtomicU64,
     due: Notify,
     data_bytes: DataBytes,
     /// Held while space is measured and the ballast resized.
-    keeping: Mutex<Keeping>,
-    room: watch::Sender<Option<DiskRoom>>,
+    state: Mutex<ReserveState>,
+    watch_headroom: watch::Sender<Option<DiskHeadroom>>,
     /// Notifies only when the value changes.
-    low: watch::Sender<bool>,
+    watch_low_space: watch::Sender<bool>,
 }
 
 #[derive(Default)]
-struct Keeping {
+struct ReserveState {
     /// Bytes still to write for each snapshot in progress.
     lent: BTreeMap<u64, u64>,
     next_loan: u64,
@@ -106,18 +106,18 @@ struct Keeping {
 }
 
 /// Reserve space that a follower uses for entries in flight to its log; dropped once they are written.
-pub(crate) struct Drawn {
-    reserve: Arc<Reserve>,
+pub(crate) struct ReserveDrawGuard {
+    reserve: Arc<DiskReserve>,
     bytes: u64,
 }
 
 /// Disk space reserved for a snapshot that is being written; released on drop.
-pub(crate) struct Loan {
-    reserve: Arc<Reserve>,
+pub(crate) struct SnapshotReservation {
+    reserve: Arc<DiskReserve>,
     number: u64,
 }
 
-impl Reserve {
+impl DiskReserve {
     /// Creates a reserve that queries the largest group's data size at each measurement.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
@@ -128,79 +128,79 @@ impl Reserve {
             disk,
             config,
             intake: Arc::default(),
-            budget: Budget::unlimited(),
+            budget: DiskBudget::unlimited(),
             written: AtomicU64::new(0),
             written_max: AtomicU64::new(u64::MAX),
             due: Notify::new(),
             data_bytes: Box::new(data_bytes),
-            keeping: Mutex::default(),
-            room: watch::Sender::new(None),
-            low: watch::Sender::new(false),
+            state: Mutex::default(),
+            watch_headroom: watch::Sender::new(None),
+            watch_low_space: watch::Sender::new(false),
         })
     }
 
     /// Whether this node takes new data.
-    pub(crate) fn intake(&self) -> &Arc<Intake> {
+    pub(crate) fn intake(&self) -> &Arc<WriteAdmission> {
         &self.intake
     }
 
     /// The last measurement; `None` if the disk is unbounded or has no reserve. Changes with each measurement.
-    pub(crate) fn room(&self) -> watch::Receiver<Option<DiskRoom>> {
-        self.room.subscribe()
+    pub(crate) fn watch_headroom(&self) -> watch::Receiver<Option<DiskHeadroom>> {
+        self.watch_headroom.subscribe()
     }
 
     /// Whether space is low: compaction and the log writer then free what they can.
-    pub(crate) fn low(&self) -> watch::Receiver<bool> {
-        self.low.subscribe()
+    pub(crate) fn watch_low_space(&self) -> watch::Receiver<bool> {
+        self.watch_low_space.subscribe()
     }
 
     pub(crate) fn is_low(&self) -> bool {
-        *self.low.borrow()
+        *self.watch_low_space.borrow()
     }
 
     /// Maintains the reserve until `ended` is set; calls `low` repeatedly while space is low.
-    pub(crate) async fn keep(self: Arc<Self>, mut ended: watch::Receiver<bool>, low: impl Fn()) {
+    pub(crate) async fn maintain(self: Arc<Self>, mut ended: watch::Receiver<bool>, low: impl Fn()) {
         if self.config.reserve_bytes == 0 {
             let reserve = Arc::clone(&self);
-            return self.offloaded(async move { reserve.give_up() }).await;
+            return self.run_blocking(async move { reserve.release_ballast() }).await;
         }
         loop {
             tokio::select! {
                 biased;
                 _ = ended.wait_for(|ended| *ended) => return,
-                () = self.measured() => {}
+                () = self.measure_async() => {}
             }
-            if self.room.borrow().is_none() && lock(&self.keeping).failed.is_none() {
+            if self.watch_headroom.borrow().is_none() && lock(&self.state).failed.is_none() {
                 return;
             }
             if self.is_low() {
                 low();
             }
-            tokio::time::sleep(PACE_MIN).await;
+            tokio::time::sleep(MEASURE_INTERVAL_MIN).await;
             tokio::select! {
                 biased;
                 _ = ended.wait_for(|ended| *ended) => return,
                 () = self.due.notified() => {}
-                () = tokio::time::sleep(PACE) => {}
+                () = tokio::time::sleep(MEASURE_INTERVAL) => {}
             }
         }
     }
 
     /// Starts a new measurement and waits for it.
-    async fn measured(self: &Arc<Self>) {
+    async fn measure_async(self: &Arc<Self>) {
         let reserve = Arc::clone(self);
-        self.offloaded(async move { reserve.measure() }).await;
+        self.run_blocking(async move { reserve.measure() }).await;
     }
 
-    async fn offloaded(&self, work: impl Future<Output = ()> + Send + 'static) {
-        if let Err(error) = offload(&self.disk, work).await {
+    async fn run_blocking(&self, work: impl Future<Output = ()> + Send + 'static) {
+        if let Err(error) = run_blocking_io(&self.disk, work).await {
             tracing::debug!(%error, "could not maintain the disk reserve");
         }
     }
 
     /// Releases the ballast for good: the disk filled up anyway, and the next start needs the space. Blocks.
-    pub(crate) fn give_up(&self) {
-        let mut keeping = lock(&self.keeping);
+    pub(crate) fn release_ballast(&self) {
+        let mut keeping = lock(&self.state);
         keeping.given_up = true;
         if let Err(error) = self.disk.set_ballast(0) {
             tracing::warn!(%error, "could not release the ballast");
@@ -209,7 +209,7 @@ impl Reserve {
 
     /// Measures free space and adjusts ballast and admission. Blocks.
     pub(crate) fn measure(&self) {
-        let mut keeping = lock(&self.keeping);
+        let mut keeping = lock(&self.state);
         if self.config.reserve_bytes == 0 || keeping.given_up {
             return;
         }
@@ -226,88 +226,95 @@ impl Reserve {
         }
     }
 
-    fn measure_with(&self, keeping: &mut Keeping) -> Result<(), DiskError> {
+    fn measure_with(&self, keeping: &mut ReserveState) -> Result<(), DiskError> {
         let settled = self.budget.settled();
         self.written.store(0, Ordering::Relaxed);
         let Some(space) = self.disk.space()? else { return Ok(()) };
         let now = Instant::now();
-        let needs = Needs {
+        let needs = SnapshotSpaceNeeds {
             data_bytes: (self.data_bytes)(),
             lent_bytes: (!keeping.lent.is_empty()).then(|| keeping.lent.values().sum()),
         };
-        let space = self.believed(space, keeping, now);
-        let plan = Plan::new(&self.config, space, needs);
-        let (space, plan) = if plan.is_off(space, needs.lent_bytes) {
+        let space = self.effective_space(space, keeping, now);
+        let plan = DiskSpacePlan::new(&self.config, space, needs);
+        let (space, plan) = if plan.needs_ballast_resize(space, needs.lent_bytes) {
             self.change_ballast(plan, needs, keeping, now)?
         } else {
             (space, plan)
         };
         let free_min = free_bytes_min(plan.reserve_bytes);
         self.written_max.store((free_min / 4).max(space.free / 8), Ordering::Relaxed);
-        self.decide(space, &plan, settled, keeping, now);
+        self.update_admission(space, &plan, settled, keeping, now);
         Ok(())
     }
 
     /// The free space to assume if a quota has shown the system's figure to be wrong.
-    fn believed(&self, space: Space, keeping: &mut Keeping, now: Instant) -> Space {
+    fn effective_space(&self, space: DiskSpace, keeping: &mut ReserveState, now: Instant) -> DiskSpace {
         keeping.distrusted = keeping.distrusted.filter(|until| now < *until);
         let free_min = free_bytes_min(reserve_bytes(&self.config, space));
         let free = if keeping.distrusted.is_some() { space.free.min(free_min) } else { space.free };
-        Space { free, ..space }
+        DiskSpace { free, ..space }
     }
 
     fn change_ballast(
         &self,
-        plan: Plan,
-        needs: Needs,
-        keeping: &mut Keeping,
+        plan: DiskSpacePlan,
+        needs: SnapshotSpaceNeeds,
+        keeping: &mut ReserveState,
         now: Instant,
-    ) -> Result<(Space, Plan), DiskError> {
+    ) -> Result<(DiskSpace, DiskSpacePlan), DiskError> {
         let taken = self.disk.set_ballast(plan.ballast_bytes)?;
         let measured = self.disk.space()?.unwrap_or_default();
-        let mut space = self.believed(measured, keeping, now);
+        let mut space = self.effective_space(measured, keeping, now);
         // Part was allocated, so the disk supports ballast, yet it gave less than it reports free.
         let lacks = taken > 0 && taken < plan.ballast_bytes / 8 * 7;
         if lacks && space.free > plan.ballast_bytes - taken {
             keeping.distrusted = Some(now + DISTRUST);
             let free_min = free_bytes_min(plan.reserve_bytes);
             let ballast = self.disk.set_ballast(taken.saturating_sub(free_min))?;
-            space = Space { free: taken - ballast.min(taken), ballast, ..space };
+            space = DiskSpace { free: taken - ballast.min(taken), ballast, ..space };
         }
-        Ok((space, Plan::new(&self.config, space, needs)))
+        Ok((space, DiskSpacePlan::new(&self.config, space, needs)))
     }
 
     /// Sets the budget for new data and publishes any changes.
-    fn decide(&self, space: Space, plan: &Plan, settled: u64, keeping: &mut Keeping, now: Instant) {
+    fn update_admission(
+        &self,
+        space: DiskSpace,
+        plan: &DiskSpacePlan,
+        settled: u64,
+        keeping: &mut ReserveState,
+        now: Instant,
+    ) {
         if plan.is_short(keeping.refuses) {
             let since = *keeping.short_since.get_or_insert(now);
-            keeping.refuses |= now - since >= PATIENCE;
-            self.budget.allow(settled, 0, plan.drawn_bytes(space));
+            keeping.refuses |= now - since >= ADMISSION_TIMEOUT;
+            self.budget.set_limits(settled, 0, plan.drawable_bytes(space));
         } else {
             (keeping.short_since, keeping.refuses) = (None, false);
             let ample = plan.spare_bytes >= AMPLE_BYTES;
             let bytes = if ample { u64::MAX } else { plan.spare_bytes / BUDGET_SHARE };
-            self.budget.allow(settled, bytes, plan.drawn_bytes(space));
+            self.budget.set_limits(settled, bytes, plan.drawable_bytes(space));
         }
-        let room = DiskRoom { space, needed: plan.needed_bytes, is_low: plan.is_low };
+        let room = DiskHeadroom { space, needed: plan.needed_bytes, is_low: plan.is_low };
         if keeping.refuses {
-            self.intake.refuse(Shortage::Disk, self.shortage(&room));
+            self.intake.refuse(ResourceShortage::Disk, self.describe_shortage(&room));
         } else {
-            self.intake.resume(Shortage::Disk);
+            self.intake.resume(ResourceShortage::Disk);
         }
-        self.room.send_replace(Some(room));
-        if !self.low.send_if_modified(|low| std::mem::replace(low, plan.is_low) != plan.is_low) {
+        self.watch_headroom.send_replace(Some(room));
+        if !self.watch_low_space.send_if_modified(|low| std::mem::replace(low, plan.is_low) != plan.is_low) {
             return;
         }
-        let (left, needed) = (mebibytes(space.room()), mebibytes(room.needed));
+        let (left, needed) = (format_mebibytes(space.room()), format_mebibytes(room.needed));
         match plan.is_low {
             true => tracing::warn!(room = %left, %needed, "disk is filling up{}", self.location()),
             false => tracing::info!(room = %left, %needed, "disk has room again{}", self.location()),
         }
     }
 
-    fn shortage(&self, room: &DiskRoom) -> String {
-        let (left, needed) = (left(room.space), mebibytes(room.needed));
+    fn describe_shortage(&self, room: &DiskHeadroom) -> String {
+        let (left, needed) = (format_space_left(room.space), format_mebibytes(room.needed));
         format!("disk is full{}: {left}, and {needed} are needed to go on", self.location())
     }
 
@@ -321,32 +328,32 @@ impl Reserve {
     ///
     /// # Errors
     /// The reason for the rejection.
-    pub(crate) async fn admit(&self, bytes: u64, until: Instant) -> Result<Admitted<'_>, Arc<str>> {
+    pub(crate) async fn admit(&self, bytes: u64, until: Instant) -> Result<AdmissionPermit<'_>, Arc<str>> {
         let mut since = None;
         loop {
             if let Some(why) = self.intake.refusal() {
                 return Err(why);
             }
-            if let Some(admitted) = self.budget.take(bytes) {
+            if let Some(admitted) = self.budget.try_admit(bytes) {
                 return Ok(admitted);
             }
             let now = Instant::now();
             let waited = now - *since.get_or_insert(now);
             // Writes in flight may use less space than was counted for them.
-            if now >= until || waited >= PATIENCE && self.budget.is_idle() {
+            if now >= until || waited >= ADMISSION_TIMEOUT && self.budget.is_idle() {
                 // Less would fit, but to take one value and not another would puzzle people.
-                lock(&self.keeping).refuses = true;
+                lock(&self.state).refuses = true;
                 self.due.notify_one();
-                return Err(self.shortage(&self.room.borrow().unwrap_or_default()).into());
+                return Err(self.describe_shortage(&self.watch_headroom.borrow().unwrap_or_default()).into());
             }
             self.due.notify_one();
-            tokio::time::sleep(WAITING_PACE).await;
+            tokio::time::sleep(ADMISSION_RETRY_INTERVAL).await;
         }
     }
 
     /// Whether there is capacity for `bytes` of entries from a leader.
-    pub(crate) fn follows(&self, bytes: u64) -> bool {
-        let has_room = self.intake.refusal().is_none() && self.budget.take(bytes).is_some();
+    pub(crate) fn can_accept_entries(&self, bytes: u64) -> bool {
+        let has_room = self.intake.refusal().is_none() && self.budget.try_admit(bytes).is_some();
         if !has_room {
             self.due.notify_one();
         }
@@ -355,33 +362,34 @@ impl Reserve {
 
     /// Accepts `bytes` of entries from a leader although there is no space for new data: the deletes among them free some.
     /// `None` if the node is short of more than disk space, or the reserve is exhausted.
-    pub(crate) fn draw(self: &Arc<Self>, bytes: u64) -> Option<Drawn> {
-        let lacks_disk_alone = self.intake.reasons().into_keys().all(|shortage| shortage == Shortage::Disk);
-        let is_drawn = lacks_disk_alone && self.budget.draw(bytes);
-        is_drawn.then(|| Drawn { reserve: Arc::clone(self), bytes })
+    pub(crate) fn draw_from_reserve(self: &Arc<Self>, bytes: u64) -> Option<ReserveDrawGuard> {
+        let lacks_disk_alone =
+            self.intake.reasons().into_keys().all(|shortage| shortage == ResourceShortage::Disk);
+        let is_drawn = lacks_disk_alone && self.budget.try_draw_reserve(bytes);
+        is_drawn.then(|| ReserveDrawGuard { reserve: Arc::clone(self), bytes })
     }
 
     /// Prepares for appending `bytes` to the log. If another program has used the free space, shrinks the ballast now: a log
     /// write on a full disk stops the node. Blocks.
-    pub(crate) fn make_way(&self, bytes: u64) {
-        let Some(room) = *self.room.borrow() else { return };
+    pub(crate) fn ensure_log_space(&self, bytes: u64) {
+        let Some(room) = *self.watch_headroom.borrow() else { return };
         if room.space.free >= PLENTY_BYTES {
             return;
         }
         let free_min = self.log_bytes(room.space);
-        let suffices = |space: Space| space.ballast == 0 || space.free >= free_min.saturating_add(bytes);
+        let suffices = |space: DiskSpace| space.ballast == 0 || space.free >= free_min.saturating_add(bytes);
         if !matches!(self.disk.space(), Ok(Some(space)) if suffices(space)) {
             self.measure();
         }
     }
 
     /// The free space that the log alone needs until the next measurement.
-    fn log_bytes(&self, space: Space) -> u64 {
+    fn log_bytes(&self, space: DiskSpace) -> u64 {
         free_bytes_min(reserve_bytes(&self.config, space)) / 2
     }
 
     /// The log has grown.
-    pub(crate) fn wrote(&self, bytes: u64) {
+    pub(crate) fn record_written(&self, bytes: u64) {
         let written = self.written.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if written > self.written_max.load(Ordering::Relaxed) {
             self.due.notify_one();
@@ -389,24 +397,29 @@ impl Reserve {
     }
 
     /// Whether a snapshot of `data_bytes` fits, by the last measurement.
-    pub(crate) fn has_room_to_copy(&self, data_bytes: u64) -> bool {
-        let room = *self.room.borrow();
-        room.is_none_or(|room| room.space.room() >= copy_bytes(data_bytes) + self.log_bytes(room.space))
+    pub(crate) fn has_space_for_snapshot(&self, data_bytes: u64) -> bool {
+        let room = *self.watch_headroom.borrow();
+        room.is_none_or(|room| {
+            room.space.room() >= snapshot_disk_bytes(data_bytes) + self.log_bytes(room.space)
+        })
     }
 
     /// Shrinks the ballast to make space for a snapshot of `data_bytes`. Blocks.
     ///
     /// # Errors
     /// [`StorageError::NoRoom`] if there is not as much.
-    pub(crate) fn lend(self: &Arc<Self>, data_bytes: u64) -> Result<Loan, StorageError> {
+    pub(crate) fn reserve_for_snapshot(
+        self: &Arc<Self>,
+        data_bytes: u64,
+    ) -> Result<SnapshotReservation, StorageError> {
         self.measure();
-        let bytes = copy_bytes(data_bytes);
+        let bytes = snapshot_disk_bytes(data_bytes);
         let number = {
-            let mut keeping = lock(&self.keeping);
-            if let Some(DiskRoom { space, .. }) = *self.room.borrow() {
+            let mut keeping = lock(&self.state);
+            if let Some(DiskHeadroom { space, .. }) = *self.watch_headroom.borrow() {
                 let taken = keeping.lent.values().sum::<u64>().saturating_add(self.log_bytes(space));
                 if space.room() < bytes.saturating_add(taken) {
-                    let why = format!("it takes {}, {}", mebibytes(bytes), left(space));
+                    let why = format!("it takes {}, {}", format_mebibytes(bytes), format_space_left(space));
                     return Err(StorageError::NoRoom(why));
                 }
             }
@@ -415,66 +428,66 @@ impl Reserve {
             keeping.lent.insert(number, bytes);
             number
         };
-        let loan = Loan { reserve: Arc::clone(self), number };
+        let loan = SnapshotReservation { reserve: Arc::clone(self), number };
         self.measure();
         Ok(loan)
     }
 }
 
-impl Drop for Drawn {
+impl Drop for ReserveDrawGuard {
     fn drop(&mut self) {
         self.reserve.budget.settle(self.bytes);
     }
 }
 
-impl Loan {
+impl SnapshotReservation {
     /// Ensures that `bytes` can be written without using the space that the log needs. Blocks.
     ///
     /// # Errors
     /// [`StorageError::NoRoom`] if another program has used the space.
-    pub(crate) fn spend(&self, bytes: u64) -> Result<(), StorageError> {
+    pub(crate) fn ensure_space(&self, bytes: u64) -> Result<(), StorageError> {
         let reserve = &self.reserve;
-        if reserve.room.borrow().is_none() {
+        if reserve.watch_headroom.borrow().is_none() {
             return Ok(());
         }
-        let lacks = |space: &Space| space.free < bytes.saturating_add(reserve.log_bytes(*space));
+        let lacks = |space: &DiskSpace| space.free < bytes.saturating_add(reserve.log_bytes(*space));
         if reserve.disk.space()?.as_ref().is_some_and(lacks) {
             reserve.measure();
             if let Some(space) = reserve.disk.space()?.filter(lacks) {
-                return Err(StorageError::NoRoom(left(space)));
+                return Err(StorageError::NoRoom(format_space_left(space)));
             }
         }
-        if let Some(lent) = lock(&reserve.keeping).lent.get_mut(&self.number) {
+        if let Some(lent) = lock(&reserve.state).lent.get_mut(&self.number) {
             *lent = lent.saturating_sub(bytes);
         }
         Ok(())
     }
 }
 
-impl Drop for Loan {
+impl Drop for SnapshotReservation {
     fn drop(&mut self) {
-        lock(&self.reserve.keeping).lent.remove(&self.number);
+        lock(&self.reserve.state).lent.remove(&self.number);
         self.reserve.due.notify_one();
     }
 }
 
-impl fmt::Debug for Reserve {
+impl fmt::Debug for DiskReserve {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Reserve").field(&*self.room.borrow()).finish()
+        f.debug_tuple("Reserve").field(&*self.watch_headroom.borrow()).finish()
     }
 }
 
-impl fmt::Debug for Loan {
+impl fmt::Debug for SnapshotReservation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Loan").field(&self.number).finish()
     }
 }
 
-fn left(space: Space) -> String {
-    format!("{} are left of {}", mebibytes(space.room()), mebibytes(space.total))
+fn format_space_left(space: DiskSpace) -> String {
+    format!("{} are left of {}", format_mebibytes(space.room()), format_mebibytes(space.total))
 }
 
-fn mebibytes(bytes: u64) -> String {
+fn format_mebibytes(bytes: u64) -> String {
     const KIB: u64 = 1 << 10;
     let tenths = bytes / KIB * 10 / KIB;
     format!("{}.{} MiB", tenths / 10, tenths % 10)

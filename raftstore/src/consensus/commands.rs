@@ -4,7 +4,7 @@
 //! version u8 (1) · time_ms u64 · count u32 · per command: length u32 · bytes
 //! ```
 
-use crate::codec::{Malformed, expect_end, take_u8, take_u32, take_u64};
+use crate::codec::{DecodeError, expect_end, take_u8, take_u32, take_u64};
 use bytes::{BufMut, Bytes};
 
 const VERSION: u8 = 1;
@@ -16,7 +16,7 @@ pub(crate) const COMMAND_OVERHEAD: usize = 4;
 pub(crate) const HEADER: usize = 1 + 8 + 4;
 
 /// The data of an entry that carries `commands`, proposed at `time_ms`.
-pub(crate) fn pack(time_ms: u64, commands: &[&[u8]]) -> Bytes {
+pub(crate) fn encode_commands(time_ms: u64, commands: &[&[u8]]) -> Bytes {
     let length = HEADER + commands.iter().map(|command| COMMAND_OVERHEAD + command.len()).sum::<usize>();
     let mut bytes = Vec::with_capacity(length);
     bytes.put_u8(VERSION);
@@ -33,10 +33,10 @@ pub(crate) fn pack(time_ms: u64, commands: &[&[u8]]) -> Bytes {
 /// The time and the commands of an entry's data.
 ///
 /// # Errors
-/// [`Malformed`] if the data was not written by [`pack`]. The record around it carries a checksum, so this is a newer format
+/// [`DecodeError`] if the data was not written by [`encode_commands`]. The record around it carries a checksum, so this is a newer format
 /// or a defect, never a flipped bit.
-pub(crate) fn unpack(data: &[u8]) -> Result<(u64, Vec<&[u8]>), Malformed> {
-    let malformed = |why| Malformed { what: "commands", why };
+pub(crate) fn decode_commands(data: &[u8]) -> Result<(u64, Vec<&[u8]>), DecodeError> {
+    let malformed = |why| DecodeError { what: "commands", why };
     let mut from = data;
     if take_u8(&mut from, "commands")? != VERSION {
         return Err(malformed("unknown version"));
@@ -64,7 +64,7 @@ mod tests {
     /// The layout does not drift.
     #[test]
     fn golden_bytes() {
-        let packed = pack(258, &[b"a", b""]);
+        let packed = encode_commands(258, &[b"a", b""]);
         assert_eq!(&packed[..], [1, 2, 1, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 1, 0, 0, 0, b'a', 0, 0, 0, 0]);
     }
 
@@ -73,8 +73,8 @@ mod tests {
         #[test]
         fn round_trip(time in any::<u64>(), commands in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..50), 0..20)) {
             let commands: Vec<&[u8]> = commands.iter().map(|command| &command[..]).collect();
-            let packed = pack(time, &commands);
-            prop_assert_eq!(unpack(&packed), Ok((time, commands)));
+            let packed = encode_commands(time, &commands);
+            prop_assert_eq!(decode_commands(&packed), Ok((time, commands)));
         }
 
         /// Hostile bytes are refused or read, never a panic and never a large allocation.
@@ -82,8 +82,8 @@ mod tests {
         fn arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             let mut bytes = bytes;
             if let Some(first) = bytes.first_mut() { *first = VERSION; }
-            if let Ok((time, commands)) = unpack(&bytes) {
-                prop_assert_eq!(pack(time, &commands), bytes);
+            if let Ok((time, commands)) = decode_commands(&bytes) {
+                prop_assert_eq!(encode_commands(time, &commands), bytes);
             }
         }
     }

@@ -12,11 +12,11 @@
 //! it.
 //!
 //! Replicas apply the same bytes, so they would all build snapshots at once, and a write would find no majority of idle
-//! disks. So their snapshots are staggered; see [`Turn`].
+//! disks. So their snapshots are staggered; see [`SnapshotSchedule`].
 
 use crate::capacity::flow_control::{FlowControl, disk_bytes_max};
 use crate::config::RaftConfig;
-use crate::consensus::state_machine::{Raft, SharedMachine};
+use crate::consensus::state_machine::{Raft, SharedStateMachine};
 use crate::consensus::stop_reason;
 use crate::storage::log::GroupLog;
 use crate::storage::snapshot::SnapshotStore;
@@ -26,13 +26,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The interval between checks of a busy group. A snapshot is late by at most what is applied meanwhile.
-const PACE: Duration = Duration::from_millis(200);
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The interval between checks of an idle group.
-const LOOK: Duration = Duration::from_secs(10);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The same while disk space is low.
-const LOW_LOOK: Duration = Duration::from_secs(1);
+const LOW_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When space is low, a snapshot is built once it frees this fraction of its size, and at least this many bytes.
 const GAIN_SHARE: u64 = 4;
@@ -53,7 +53,7 @@ const LEAST_DUE_SHARE: u64 = 8;
 
 /// What the log holds, in entries and bytes: enough to turn bytes to keep into entries to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct LogView {
+struct LogStats {
     /// The last index that a snapshot covers.
     snapshot: u64,
     /// The last index that was purged; 0 for none.
@@ -68,8 +68,8 @@ struct LogView {
 /// While it is made, the disk holds the last one, the new one and the log since the last one. What the log grows by
 /// meanwhile may count twice, for it may be copied again. So the more the last one takes beyond the data, the sooner
 /// the next one begins.
-fn due_bytes(config: &RaftConfig, last_bytes: u64, data_bytes: u64) -> u64 {
-    let room = room(config, last_bytes, data_bytes, data_bytes / COPY_ROOM_SHARE);
+fn snapshot_threshold_bytes(config: &RaftConfig, last_bytes: u64, data_bytes: u64) -> u64 {
+    let room = bytes_left_under_bound(config, last_bytes, data_bytes, data_bytes / COPY_ROOM_SHARE);
     room.min(replayed_bytes_max(last_bytes, data_bytes))
         .max(data_bytes / LEAST_DUE_SHARE)
         .max(config.snapshot_log_bytes_min)
@@ -80,7 +80,7 @@ fn due_bytes(config: &RaftConfig, last_bytes: u64, data_bytes: u64) -> u64 {
 /// data that a fresh snapshot would hold too: an earlier snapshot would save a restart little and rewrite the data
 /// repeatedly. Then each of a replica's snapshots is three times the size of its previous one. In between, the limit falls
 /// by a quarter byte, not a whole one, per byte of the last snapshot: the replica that built its last snapshot later must
-/// not catch up with another (see [`Turn`]).
+/// not catch up with another (see [`SnapshotSchedule`]).
 fn replayed_bytes_max(last_bytes: u64, data_bytes: u64) -> u64 {
     let grown = data_bytes.saturating_mul(3).saturating_sub(last_bytes) / 4;
     grown.min(data_bytes / 3 * 2).max(last_bytes / 2)
@@ -88,11 +88,12 @@ fn replayed_bytes_max(last_bytes: u64, data_bytes: u64) -> u64 {
 
 /// The most bytes of log that are held for a follower.
 fn held_bytes_max(config: &RaftConfig, last_bytes: u64, data_bytes: u64) -> u64 {
-    room(config, last_bytes, data_bytes, data_bytes / HELD_ROOM_SHARE).max(config.snapshot_log_bytes_min)
+    bytes_left_under_bound(config, last_bytes, data_bytes, data_bytes / HELD_ROOM_SHARE)
+        .max(config.snapshot_log_bytes_min)
 }
 
 /// The space left under the disk bound after the last snapshot, the next one and the headroom needed to build it.
-fn room(config: &RaftConfig, last_bytes: u64, data_bytes: u64, needed_bytes: u64) -> u64 {
+fn bytes_left_under_bound(config: &RaftConfig, last_bytes: u64, data_bytes: u64, needed_bytes: u64) -> u64 {
     let taken = last_bytes.saturating_add(data_bytes).saturating_add(needed_bytes);
     disk_bytes_max(config, data_bytes).saturating_sub(taken)
 }
@@ -103,8 +104,8 @@ fn has_shrunk(config: &RaftConfig, last_bytes: u64, data_bytes: u64) -> bool {
 }
 
 /// Whether a snapshot would give back enough of the disk to be made for that alone.
-fn gives_room(sizes: Sizes) -> bool {
-    let Sizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
+fn frees_enough_space(sizes: ReplicaSizes) -> bool {
+    let ReplicaSizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
     let gain = last_bytes.saturating_add(uncovered_bytes).saturating_sub(data_bytes);
     gain >= (data_bytes / GAIN_SHARE).max(GAIN_BYTES_MIN)
 }
@@ -126,49 +127,55 @@ struct VoterRank {
 /// and between two snapshots of one, every other builds one: at the same distance if data is overwritten, in the same
 /// proportion if it grows. A replica needs a new offset only when its last snapshot was not built in its own turn.
 #[derive(Clone, Copy, Debug)]
-struct Turn {
+struct SnapshotSchedule {
     /// Whether the last snapshot was built in this replica's turn. A snapshot found at startup counts as such: a replica
     /// that restarts alone must not move into another's turn.
     own: bool,
     /// How many snapshots had been installed by then. One installed since was built in the leader's turn.
-    taken_in: u64,
+    installed_snapshots: u64,
 }
 
-impl Turn {
+impl SnapshotSchedule {
     /// The schedule of a starting replica whose last snapshot takes `last_bytes`; that snapshot may have been installed
     /// again.
     fn new(last_bytes: u64, taken_in: u64) -> Self {
-        Self { own: last_bytes > 0, taken_in }
+        Self { own: last_bytes > 0, installed_snapshots: taken_in }
     }
 
     /// Whether this replica should build a snapshot now. `taken_in` counts the snapshots installed since it started, and
     /// `rank` is its rank if it is a voter.
-    fn comes(&mut self, config: &RaftConfig, sizes: Sizes, taken_in: u64, rank: Option<VoterRank>) -> bool {
-        let Sizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
+    fn should_snapshot(
+        &mut self,
+        config: &RaftConfig,
+        sizes: ReplicaSizes,
+        taken_in: u64,
+        rank: Option<VoterRank>,
+    ) -> bool {
+        let ReplicaSizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
         if has_shrunk(config, last_bytes, data_bytes) {
             // All replicas may make theirs at this entry.
-            *self = Self { own: false, taken_in };
+            *self = Self { own: false, installed_snapshots: taken_in };
             return true;
         }
-        let due_bytes = due_bytes(config, last_bytes, data_bytes);
+        let due_bytes = snapshot_threshold_bytes(config, last_bytes, data_bytes);
         let Some(rank) = rank else { return uncovered_bytes >= due_bytes };
-        let maker = match (taken_in == self.taken_in, self.own) {
+        let maker = match (taken_in == self.installed_snapshots, self.own) {
             (false, _) => rank.leader,
             (true, true) => rank.own,
             (true, false) => 0,
         };
-        let comes = uncovered_bytes >= first_due(due_bytes, maker, rank);
+        let comes = uncovered_bytes >= staggered_due_bytes(due_bytes, maker, rank);
         if comes {
-            *self = Self { own: true, taken_in };
+            *self = Self { own: true, installed_snapshots: taken_in };
         }
         comes
     }
 }
 
 /// The bytes after which a replica builds its next snapshot if its last was built in the turn of the voter of rank `maker`:
-/// the fraction of `due_bytes` by which its own rank is ahead of that one, among all voters. It is all of it if the turn was
+/// the fraction of `snapshot_threshold_bytes` by which its own rank is ahead of that one, among all voters. It is all of it if the turn was
 /// its own. If no voter built it in a turn, `maker` is 0, and the last voter waits for all of it.
-fn first_due(due_bytes: u64, maker: u64, rank: VoterRank) -> u64 {
+fn staggered_due_bytes(due_bytes: u64, maker: u64, rank: VoterRank) -> u64 {
     let VoterRank { own, voters, .. } = rank;
     let behind = (maker + voters - own) % voters;
     due_bytes - due_bytes / voters * behind
@@ -176,7 +183,7 @@ fn first_due(due_bytes: u64, maker: u64, rank: VoterRank) -> u64 {
 
 /// The last index that may be purged, or `None` where nothing may. `held` are indexes that followers hold: each needs
 /// what comes after it.
-fn purge_upto(view: LogView, kept_bytes: u64, held: impl Iterator<Item = u64>) -> Option<u64> {
+fn purge_upto(view: LogStats, kept_bytes: u64, held: impl Iterator<Item = u64>) -> Option<u64> {
     let mean = (view.applied_bytes / view.applied_entries.max(1)).max(1);
     let kept = kept_bytes / mean;
     let upto = held.fold(view.snapshot.saturating_sub(kept), u64::min);
@@ -184,9 +191,9 @@ fn purge_upto(view: LogView, kept_bytes: u64, held: impl Iterator<Item = u64>) -
 }
 
 /// The task that keeps one group's log short.
-pub(crate) struct Compactor {
+pub(crate) struct LogCompactor {
     pub(crate) raft: Raft,
-    pub(crate) shared: Arc<SharedMachine>,
+    pub(crate) shared: Arc<SharedStateMachine>,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) config: RaftConfig,
     pub(crate) floor: LogFloor,
@@ -196,7 +203,7 @@ pub(crate) struct Compactor {
 
 /// The sizes of a replica's snapshot, data and log.
 #[derive(Clone, Copy, Debug)]
-struct Sizes {
+struct ReplicaSizes {
     /// The last snapshot.
     last_bytes: u64,
     /// What a snapshot would take now; 0 where that is neither known nor of any importance.
@@ -205,20 +212,27 @@ struct Sizes {
     uncovered_bytes: u64,
 }
 
-impl Compactor {
+impl LogCompactor {
     /// Runs until the group stops.
     pub(crate) async fn run(self) {
-        let mut applied = self.shared.applied();
-        let mut turn = Turn::new(self.sizes().last_bytes, self.shared.taken_in());
+        let mut applied = self.shared.watch_applied_index();
+        let mut turn = SnapshotSchedule::new(self.sizes().last_bytes, self.shared.installed_snapshots());
         let reserve = self.snapshots.reserve().clone();
-        let mut low = reserve.low();
+        let mut low = reserve.watch_low_space();
         // Check once at startup: the replayed log may already warrant a snapshot.
         loop {
             let mut sizes = self.sizes();
             let is_low = *low.borrow_and_update();
-            let comes = turn.comes(&self.config, sizes, self.shared.taken_in(), self.rank());
-            if (comes || is_low && gives_room(sizes)) && reserve.has_room_to_copy(sizes.data_bytes) {
-                if !self.snapshot().await {
+            let comes = turn.should_snapshot(
+                &self.config,
+                sizes,
+                self.shared.installed_snapshots(),
+                self.voter_rank(),
+            );
+            if (comes || is_low && frees_enough_space(sizes))
+                && reserve.has_space_for_snapshot(sizes.data_bytes)
+            {
+                if !self.build_snapshot().await {
                     return;
                 }
                 sizes = self.sizes();
@@ -233,27 +247,28 @@ impl Compactor {
                 _ = stop_reason(&self.raft) => return,
                 // Retry a postponed purge even if no client writes any more.
                 changed = low.changed() => changed.expect("the sender lives in what this task shares"),
-                () = tokio::time::sleep(if is_low { LOW_LOOK } else { LOOK }) => {}
+                () = tokio::time::sleep(if is_low { LOW_SPACE_CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL }) => {}
             }
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(BUSY_CHECK_INTERVAL).await;
         }
     }
 
-    fn sizes(&self) -> Sizes {
+    fn sizes(&self) -> ReplicaSizes {
         let last_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.bytes);
         let uncovered_bytes = self.shared.uncovered_bytes();
-        let (least, voters) = (self.config.snapshot_log_bytes_min, self.rank().map_or(1, |rank| rank.voters));
+        let (least, voters) =
+            (self.config.snapshot_log_bytes_min, self.voter_rank().map_or(1, |rank| rank.voters));
         // The machine is asked only where its size may matter: where a snapshot may be due, or the log held too long.
         let matters = last_bytes >= least
             || uncovered_bytes >= least / voters
             || self.flow.log_bytes() >= least
             || self.snapshots.reserve().is_low();
         let data_bytes = if matters { self.shared.data_bytes() } else { 0 };
-        Sizes { last_bytes, data_bytes, uncovered_bytes }
+        ReplicaSizes { last_bytes, data_bytes, uncovered_bytes }
     }
 
     /// This replica's rank among the voters; `None` where it is not one.
-    fn rank(&self) -> Option<VoterRank> {
+    fn voter_rank(&self) -> Option<VoterRank> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
@@ -266,10 +281,10 @@ impl Compactor {
     }
 
     /// Makes a snapshot and waits for it; `false` once the group has stopped.
-    async fn snapshot(&self) -> bool {
+    async fn build_snapshot(&self) -> bool {
         let mut metrics = self.raft.data_metrics();
         let before = metrics.borrow_watched().snapshot;
-        let applied = *self.shared.applied().borrow();
+        let applied = *self.shared.watch_applied_index().borrow();
         // A snapshot from the leader came first: openraft would ignore another of the same entries.
         if before.is_some_and(|id| id.index() >= applied) {
             return true;
@@ -290,7 +305,7 @@ impl Compactor {
     }
 
     /// Purges what may be; `false` once the group has stopped.
-    async fn purge(&self, Sizes { last_bytes, data_bytes, .. }: Sizes) -> bool {
+    async fn purge(&self, ReplicaSizes { last_bytes, data_bytes, .. }: ReplicaSizes) -> bool {
         let (snapshot, purged, followers) = {
             let metrics = self.raft.data_metrics();
             let metrics = metrics.borrow_watched();
@@ -301,7 +316,7 @@ impl Compactor {
             };
             (snapshot.index(), metrics.purged.map_or(0, |id| id.index()), followers)
         };
-        let view = LogView {
+        let view = LogStats {
             snapshot,
             purged,
             applied_entries: self.shared.applied_entries(),
@@ -314,7 +329,7 @@ impl Compactor {
         };
         let kept_bytes = if is_low { 0 } else { self.config.log_bytes_kept };
         // A follower below what was purged needs a snapshot.
-        let held = followers.iter().copied().chain(self.snapshots.in_use()).filter(|&index| {
+        let held = followers.iter().copied().chain(self.snapshots.indexes_in_use()).filter(|&index| {
             index >= purged && (index >= snapshot || self.log.bytes_after(index) < held_bytes_max)
         });
         let Some(upto) = purge_upto(view, kept_bytes, held) else { return true };
@@ -334,8 +349,8 @@ mod simulation;
 mod tests {
     use super::*;
 
-    fn view() -> LogView {
-        LogView { snapshot: 1_000, purged: 100, applied_entries: 1_000, applied_bytes: 1_000_000 }
+    fn view() -> LogStats {
+        LogStats { snapshot: 1_000, purged: 100, applied_entries: 1_000, applied_bytes: 1_000_000 }
     }
 
     /// The last snapshot is as large as the data: half of it makes the next one due. The more it takes beyond the
@@ -344,7 +359,7 @@ mod tests {
     fn a_snapshot_is_due_in_time() {
         const MIB: u64 = 1 << 20;
         let config = RaftConfig::default();
-        let due = |last: u64, data: u64| due_bytes(&config, last * MIB, data * MIB) / MIB;
+        let due = |last: u64, data: u64| snapshot_threshold_bytes(&config, last * MIB, data * MIB) / MIB;
         let (small, large) =
             ([due(0, 0), due(100, 100), due(0, 1_024)], [due(1_000, 1_000), due(1_536, 1_024)]);
         assert_eq!((small, large), ([64, 64, 682], [500, 128]));
@@ -359,7 +374,7 @@ mod tests {
     /// their total size. `data_mib` maps log size to data size; `last` is the last snapshot's size.
     fn snapshots(
         (own, voters): (u64, u64),
-        turn: &mut Turn,
+        turn: &mut SnapshotSchedule,
         mut last: u64,
         (from, to): (u64, u64),
         data_mib: impl Fn(u64) -> u64,
@@ -369,12 +384,12 @@ mod tests {
         let (mut covered, mut written, mut at) = (from, 0, Vec::new());
         for log in from..=to {
             let data = data_mib(log);
-            let sizes = Sizes {
+            let sizes = ReplicaSizes {
                 last_bytes: last * MIB,
                 data_bytes: data * MIB,
                 uncovered_bytes: (log - covered) * MIB,
             };
-            if turn.comes(&RaftConfig::default(), sizes, turn.taken_in, rank) {
+            if turn.should_snapshot(&RaftConfig::default(), sizes, turn.installed_snapshots, rank) {
                 (covered, last, written) = (log, data, written + data);
                 at.push(log);
             }
@@ -399,7 +414,7 @@ mod tests {
             for there in [0, 128, 1_000] {
                 let mut all = Vec::new();
                 for own in 1..=voters {
-                    let mut turn = Turn { own: false, taken_in: 0 };
+                    let mut turn = SnapshotSchedule { own: false, installed_snapshots: 0 };
                     let (at, written) =
                         snapshots((own, voters), &mut turn, there, (there, 16 << 10), |log| log);
                     let case = format!("n{own} of {voters} from {there} MiB on: {at:?}, {written} MiB");
@@ -415,7 +430,7 @@ mod tests {
             }
         }
         assert_eq!(
-            due_bytes(&RaftConfig::default(), 0, 1_200 * MIB),
+            snapshot_threshold_bytes(&RaftConfig::default(), 0, 1_200 * MIB),
             800 * MIB,
             "two thirds of growing data"
         );
@@ -434,7 +449,8 @@ mod tests {
         for voters in [3, 5] {
             let mut all = Vec::new();
             for own in 1..=voters {
-                let (at, _) = snapshots((own, voters), &mut Turn::new(0, 0), 0, (0, 40_000), data);
+                let (at, _) =
+                    snapshots((own, voters), &mut SnapshotSchedule::new(0, 0), 0, (0, 40_000), data);
                 all.extend(at.into_iter().map(|at| (at, own)));
             }
             all.sort_unstable();
@@ -467,7 +483,7 @@ mod tests {
         const MIB: u64 = 1 << 20;
         let gives = |last: u64, data: u64, uncovered: u64| {
             let (last_bytes, data_bytes, uncovered_bytes) = (last * MIB, data * MIB, uncovered * MIB);
-            gives_room(Sizes { last_bytes, data_bytes, uncovered_bytes })
+            frees_enough_space(ReplicaSizes { last_bytes, data_bytes, uncovered_bytes })
         };
         assert!(!gives(0, 100, 100) && !gives(100, 100, 24) && gives(100, 100, 25));
         assert!(gives(0, 20, 25) && gives(100, 80, 0) && !gives(80, 80, 0));
@@ -482,7 +498,7 @@ mod tests {
         let held = |last: u64, data: u64| held_bytes_max(&config, last * MIB, data * MIB) / MIB;
         assert_eq!([held(0, 0), held(1_200, 1_024), held(3_000, 1_024)], [128, 602, 64]);
         for last in (1_024..1_600).step_by(16) {
-            assert!(held(last, 1_024) > due_bytes(&config, last * MIB, 1_024 * MIB) / MIB);
+            assert!(held(last, 1_024) > snapshot_threshold_bytes(&config, last * MIB, 1_024 * MIB) / MIB);
         }
     }
 
@@ -490,12 +506,13 @@ mod tests {
     /// one that all built at once, or that was installed.
     #[test]
     fn replicas_take_turns() {
-        let first =
-            |maker| [1, 2, 3].map(|own| first_due(90, maker, VoterRank { own, leader: 0, voters: 3 }));
+        let first = |maker| {
+            [1, 2, 3].map(|own| staggered_due_bytes(90, maker, VoterRank { own, leader: 0, voters: 3 }))
+        };
         assert_eq!(first(0), [30, 60, 90]);
         assert_eq!(first(1), [90, 30, 60], "after one that the first has made");
         assert_eq!(first(3), [30, 60, 90]);
-        assert_eq!(first_due(90, 1, VoterRank { own: 1, leader: 1, voters: 1 }), 90);
+        assert_eq!(staggered_due_bytes(90, 1, VoterRank { own: 1, leader: 1, voters: 1 }), 90);
     }
 
     /// A replica keeps its turn, across a restart too; after an installed snapshot it follows its leader by their difference
@@ -504,26 +521,29 @@ mod tests {
     fn a_turn_is_kept_until_a_snapshot_is_anothers() {
         const MIB: u64 = 1 << 20;
         let (config, third) = (RaftConfig::default(), VoterRank { own: 3, leader: 2, voters: 3 });
-        let sizes = |uncovered: u64| Sizes {
+        let sizes = |uncovered: u64| ReplicaSizes {
             last_bytes: 900 * MIB,
             data_bytes: 900 * MIB,
             uncovered_bytes: uncovered * MIB,
         };
-        let mut turn = Turn::new(900 * MIB, 1);
-        assert!(!turn.comes(&config, sizes(449), 1, Some(third)), "half of the last snapshot");
-        assert!(turn.comes(&config, sizes(450), 1, Some(third)));
-        assert!(!turn.comes(&config, sizes(149), 2, Some(third)), "one after its leader");
-        assert!(turn.comes(&config, sizes(150), 2, Some(third)));
-        assert!(!turn.comes(&config, sizes(449), 2, Some(third)), "its own again");
-        let mut learner = Turn::new(0, 0);
-        assert!(learner.comes(&config, sizes(450), 1, None) && !learner.comes(&config, sizes(449), 1, None));
-        assert!(learner.comes(&config, sizes(150), 1, Some(third)), "it votes now");
-        let shrunk = Sizes { last_bytes: 900 * MIB, data_bytes: 300 * MIB, uncovered_bytes: 0 };
-        let first = VoterRank { own: 1, ..third };
-        assert!(turn.comes(&config, shrunk, 2, Some(first)));
+        let mut turn = SnapshotSchedule::new(900 * MIB, 1);
+        assert!(!turn.should_snapshot(&config, sizes(449), 1, Some(third)), "half of the last snapshot");
+        assert!(turn.should_snapshot(&config, sizes(450), 1, Some(third)));
+        assert!(!turn.should_snapshot(&config, sizes(149), 2, Some(third)), "one after its leader");
+        assert!(turn.should_snapshot(&config, sizes(150), 2, Some(third)));
+        assert!(!turn.should_snapshot(&config, sizes(449), 2, Some(third)), "its own again");
+        let mut learner = SnapshotSchedule::new(0, 0);
         assert!(
-            turn.comes(&config, sizes(150), 2, Some(first))
-                && !turn.comes(&config, sizes(150), 2, Some(first))
+            learner.should_snapshot(&config, sizes(450), 1, None)
+                && !learner.should_snapshot(&config, sizes(449), 1, None)
+        );
+        assert!(learner.should_snapshot(&config, sizes(150), 1, Some(third)), "it votes now");
+        let shrunk = ReplicaSizes { last_bytes: 900 * MIB, data_bytes: 300 * MIB, uncovered_bytes: 0 };
+        let first = VoterRank { own: 1, ..third };
+        assert!(turn.should_snapshot(&config, shrunk, 2, Some(first)));
+        assert!(
+            turn.should_snapshot(&config, sizes(150), 2, Some(first))
+                && !turn.should_snapshot(&config, sizes(150), 2, Some(first))
         );
     }
 

@@ -18,21 +18,21 @@ const CALM_SHARE: f64 = 0.25;
 
 /// The rate limiter of one snapshot build.
 #[derive(Debug)]
-pub(crate) struct CopyPace {
+pub(crate) struct SnapshotRateLimiter {
     bytes_per_second_max: u64,
     /// When the bytes copied so far were due.
     due: Instant,
     copied: u64,
 }
 
-impl CopyPace {
+impl SnapshotRateLimiter {
     pub(crate) fn new(now: Instant, bytes_per_second_max: u64) -> Self {
         Self { bytes_per_second_max, due: now, copied: 0 }
     }
 
     /// Records that `bytes` more were copied while the log has grown by `log_bytes` since the copy began; returns when to
     /// resume. A copy that writers wait for (`awaited`) is never calm.
-    pub(crate) fn next(&mut self, now: Instant, bytes: u64, log_bytes: u64, awaited: bool) -> Instant {
+    pub(crate) fn resume_at(&mut self, now: Instant, bytes: u64, log_bytes: u64, awaited: bool) -> Instant {
         self.copied += bytes;
         let calm = !awaited && log_bytes.saturating_mul(CALM_LOG_SHARE) <= self.copied;
         let bytes_per_second = self.bytes_per_second_max as f64 * if calm { CALM_SHARE } else { 1.0 };
@@ -58,11 +58,11 @@ mod tests {
     fn copy_awaited(bytes: u64, log_share: f64, work: Duration, tick: Duration, awaited: bool) -> f64 {
         let start = Instant::now();
         let (mut now, mut copied) = (start, 0);
-        let mut pace = CopyPace::new(start, 256 * MIB);
+        let mut pace = SnapshotRateLimiter::new(start, 256 * MIB);
         while copied < bytes {
             now += work;
             copied += PIECE;
-            let until = pace.next(now, PIECE, (copied as f64 * log_share) as u64, awaited);
+            let until = pace.resume_at(now, PIECE, (copied as f64 * log_share) as u64, awaited);
             if until > now {
                 let ticks = (until - start).as_nanos().div_ceil(tick.as_nanos());
                 now = start + Duration::from_nanos((ticks * tick.as_nanos()) as u64);
@@ -111,11 +111,11 @@ mod tests {
     #[test]
     fn a_stall_is_not_followed_by_a_burst() {
         let start = Instant::now();
-        let mut pace = CopyPace::new(start, 256 * MIB);
+        let mut pace = SnapshotRateLimiter::new(start, 256 * MIB);
         let now = start + Duration::from_secs(10);
         let (mut copied, mut until) = (0, now);
         while until <= now {
-            until = pace.next(now, PIECE, u64::MAX, false);
+            until = pace.resume_at(now, PIECE, u64::MAX, false);
             copied += PIECE;
         }
         assert!((25 * MIB..26 * MIB).contains(&copied), "{copied} bytes at once");

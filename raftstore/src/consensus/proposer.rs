@@ -6,12 +6,12 @@
 
 use crate::capacity::flow_control::FlowControl;
 use crate::config::RaftConfig;
-use crate::consensus::batching::let_others_come;
+use crate::consensus::batching::yield_while_queue_grows;
 use crate::consensus::commands::{self, COMMAND_OVERHEAD};
 use crate::consensus::replicated_time::ReplicatedTime;
 use crate::consensus::state_machine::Raft;
 use crate::error::ProposeError;
-use crate::types::{Answers, Callback, Data, TypeConfig};
+use crate::types::{EntryData, EntryReplies, ProposalCallback, TypeConfig};
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
@@ -24,11 +24,11 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
-type Reply = oneshot::Sender<Result<(Vec<Bytes>, Took), ProposeError>>;
+type Reply = oneshot::Sender<Result<(Vec<Bytes>, ProposalTimings), ProposeError>>;
 
 /// How long a command spent in each stage before its reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Took {
+pub struct ProposalTimings {
     /// Queued behind entries in flight, until its entry was proposed.
     pub waiting: Duration,
     /// Until a quorum had the entry on disk.
@@ -39,7 +39,7 @@ pub struct Took {
 
 /// Commands waiting to be proposed in one entry, and the channel for their replies.
 struct Proposal {
-    commands: Commands,
+    commands: CommandBatch,
     /// One queue permit per command.
     permits: OwnedSemaphorePermit,
     since: Instant,
@@ -47,7 +47,7 @@ struct Proposal {
 }
 
 /// A caller waiting for the replies to some of an entry's commands.
-struct Waiting {
+struct ProposalWaiter {
     commands: usize,
     since: Instant,
     reply: Reply,
@@ -55,7 +55,7 @@ struct Waiting {
 
 /// Commands that one entry can carry.
 #[derive(Default)]
-struct Commands {
+struct CommandBatch {
     commands: Vec<Bytes>,
     /// What they take in an entry.
     bytes: usize,
@@ -63,31 +63,31 @@ struct Commands {
 
 /// How much one entry may carry.
 #[derive(Clone, Copy)]
-struct Room {
+struct BatchLimits {
     commands_max: usize,
     bytes_max: usize,
 }
 
-impl Room {
+impl BatchLimits {
     /// Whether `more` fits into a non-empty batch of `commands`.
-    fn takes(&self, (commands, bytes): (usize, usize), more: (usize, usize)) -> bool {
+    fn fits(&self, (commands, bytes): (usize, usize), more: (usize, usize)) -> bool {
         commands + more.0 <= self.commands_max && bytes + more.1 <= self.bytes_max
     }
 }
 
-impl Commands {
+impl CommandBatch {
     fn size(&self) -> (usize, usize) {
         (self.commands.len(), self.bytes)
     }
 
     fn push(&mut self, command: Bytes) {
-        self.bytes += size(&command).1;
+        self.bytes += command_size(&command).1;
         self.commands.push(command);
     }
 }
 
 /// One command's count and bytes towards an entry's limits.
-fn size(command: &Bytes) -> (usize, usize) {
+fn command_size(command: &Bytes) -> (usize, usize) {
     (1, command.len() + COMMAND_OVERHEAD)
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct Proposer {
     queue: mpsc::UnboundedSender<Proposal>,
     /// A permit for each command that may wait: what bounds the queue.
     permits: Arc<Semaphore>,
-    room: Room,
+    room: BatchLimits,
     command_bytes_max: usize,
 }
 
@@ -112,8 +112,8 @@ impl Proposer {
         flow: Arc<FlowControl>,
     ) -> Self {
         let (queue, proposals) = mpsc::unbounded_channel();
-        let room = Room { commands_max: config.entry_commands_max, bytes_max: config.entry_bytes_max };
-        let gatherer = Gatherer {
+        let room = BatchLimits { commands_max: config.entry_commands_max, bytes_max: config.entry_bytes_max };
+        let gatherer = ProposalBatcher {
             group,
             raft,
             time,
@@ -130,8 +130,8 @@ impl Proposer {
 
     /// Proposes `command` and waits for its answer.
     pub(crate) async fn propose(&self, command: Bytes) -> Result<Bytes, ProposeError> {
-        self.check(&command)?;
-        let mut commands = Commands::default();
+        self.check_command_size(&command)?;
+        let mut commands = CommandBatch::default();
         commands.push(command);
         let (mut answers, _) = self.submit(commands).await?;
         Ok(answers.pop().expect("a machine answers every command"))
@@ -142,41 +142,41 @@ impl Proposer {
     pub(crate) fn propose_all<'a>(
         &'a self,
         commands: impl IntoIterator<Item = Bytes>,
-        noted: impl Fn(Took) + Copy + 'a,
+        noted: impl Fn(ProposalTimings) + Copy + 'a,
     ) -> impl Stream<Item = (usize, Result<Bytes, ProposeError>)> {
         // Batch no more than the queue can take now: a batch is rejected as a whole.
         let commands_max = self.room.commands_max.min(self.permits.available_permits());
-        let room = Room { commands_max, ..self.room };
+        let room = BatchLimits { commands_max, ..self.room };
         let (mut refused, under_way) = (Vec::new(), FuturesUnordered::new());
-        let (mut together, mut places) = (Commands::default(), Vec::new());
+        let (mut together, mut places) = (CommandBatch::default(), Vec::new());
         for (place, command) in commands.into_iter().enumerate() {
-            if let Err(error) = self.check(&command) {
+            if let Err(error) = self.check_command_size(&command) {
                 refused.push((place, Err(error)));
                 continue;
             }
-            if !places.is_empty() && !room.takes(together.size(), size(&command)) {
-                under_way.push(self.submit_at(mem::take(&mut places), mem::take(&mut together), noted));
+            if !places.is_empty() && !room.fits(together.size(), command_size(&command)) {
+                under_way.push(self.submit_indexed(mem::take(&mut places), mem::take(&mut together), noted));
             }
             together.push(command);
             places.push(place);
         }
         if !places.is_empty() {
-            under_way.push(self.submit_at(places, together, noted));
+            under_way.push(self.submit_indexed(places, together, noted));
         }
         stream::iter(refused).chain(under_way.flat_map(stream::iter))
     }
 
-    fn check(&self, command: &Bytes) -> Result<(), ProposeError> {
+    fn check_command_size(&self, command: &Bytes) -> Result<(), ProposeError> {
         let (bytes, bytes_max) = (command.len(), self.command_bytes_max);
         if bytes > bytes_max { Err(ProposeError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
     }
 
     /// Submits a batch and pairs each reply with its command's index.
-    async fn submit_at(
+    async fn submit_indexed(
         &self,
         places: Vec<usize>,
-        commands: Commands,
-        noted: impl Fn(Took),
+        commands: CommandBatch,
+        noted: impl Fn(ProposalTimings),
     ) -> Vec<(usize, Result<Bytes, ProposeError>)> {
         match self.submit(commands).await {
             Ok((answers, took)) => {
@@ -187,7 +187,7 @@ impl Proposer {
         }
     }
 
-    async fn submit(&self, commands: Commands) -> Result<(Vec<Bytes>, Took), ProposeError> {
+    async fn submit(&self, commands: CommandBatch) -> Result<(Vec<Bytes>, ProposalTimings), ProposeError> {
         let group = self.group;
         let count = u32::try_from(commands.commands.len()).unwrap_or(u32::MAX);
         let Ok(permits) = self.permits.clone().try_acquire_many_owned(count) else {
@@ -202,62 +202,62 @@ impl Proposer {
 }
 
 /// The task behind a [`Proposer`].
-struct Gatherer {
+struct ProposalBatcher {
     group: GroupId,
     raft: Raft,
     time: Arc<ReplicatedTime>,
     flow: Arc<FlowControl>,
     /// One permit per entry in flight.
     in_flight: Arc<Semaphore>,
-    room: Room,
+    room: BatchLimits,
     /// A proposal that did not fit the entry before; goes first into the next.
     carried: Option<Proposal>,
     proposals: mpsc::UnboundedReceiver<Proposal>,
 }
 
-impl Gatherer {
+impl ProposalBatcher {
     async fn run(mut self) {
         loop {
             // Wait for the first command before the in-flight permit, so that an idle group holds none. Commands that arrive
             // meanwhile join the batch.
-            let Some(first) = self.first().await else { return };
+            let Some(first) = self.next_proposal().await else { return };
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
             self.flow.admit().await;
             // Under overload most queued proposals may have been cancelled: they must not displace live ones.
             if first.reply.is_closed() {
                 continue;
             }
-            let_others_come(|| self.proposals.len()).await;
-            let proposals = self.gather(first);
+            yield_while_queue_grows(|| self.proposals.len()).await;
+            let proposals = self.collect_batch(first);
             let commands =
                 proposals.iter().flat_map(|proposal| &proposal.commands.commands).map(|command| &command[..]);
-            let data = commands::pack(self.time.now_ms(), &commands.collect::<Vec<_>>());
+            let data = commands::encode_commands(self.time.now_ms(), &commands.collect::<Vec<_>>());
             let leave = |Proposal { commands, permits, since, reply }| {
                 drop(permits);
-                Waiting { commands: commands.commands.len(), since, reply }
+                ProposalWaiter { commands: commands.commands.len(), since, reply }
             };
-            let waiting: Vec<Waiting> = proposals.into_iter().map(leave).collect();
+            let waiting: Vec<ProposalWaiter> = proposals.into_iter().map(leave).collect();
             let (group, left) = (self.group, Instant::now());
-            let callback = Callback::new(move |result| {
+            let callback = ProposalCallback::new(move |result| {
                 drop(permit);
-                answer(group, left, result, waiting);
+                reply_to_proposers(group, left, result, waiting);
             });
             // An error means that the group stopped and dropped the callback, which answers all as unknown.
-            if let Err(fatal) = self.raft.write(Data(data)).responder(callback).await {
+            if let Err(fatal) = self.raft.write(EntryData(data)).responder(callback).await {
                 tracing::debug!(%group, %fatal, "proposals end with the group");
                 return;
             }
         }
     }
 
-    async fn first(&mut self) -> Option<Proposal> {
+    async fn next_proposal(&mut self) -> Option<Proposal> {
         match self.carried.take() {
             Some(proposal) => Some(proposal),
             None => self.proposals.recv().await,
         }
     }
 
-    fn gather(&mut self, first: Proposal) -> Vec<Proposal> {
+    fn collect_batch(&mut self, first: Proposal) -> Vec<Proposal> {
         let (mut count, mut bytes) = first.commands.size();
         let mut gathered = vec![first];
         while let Ok(next) = self.proposals.try_recv() {
@@ -265,7 +265,7 @@ impl Gatherer {
                 continue;
             }
             let more = next.commands.size();
-            if !self.room.takes((count, bytes), more) {
+            if !self.room.fits((count, bytes), more) {
                 self.carried = Some(next);
                 break;
             }
@@ -278,28 +278,36 @@ impl Gatherer {
 }
 
 /// The leader that a rejection names.
-pub(crate) fn leader_of(forward: &ForwardToLeader<TypeConfig>) -> Option<NodeId> {
+pub(crate) fn leader_hint(forward: &ForwardToLeader<TypeConfig>) -> Option<NodeId> {
     forward.leader_id.map(NodeId)
 }
 
 /// Sends each waiter the results of its commands, for an entry that was proposed at `left`.
-fn answer(group: GroupId, left: Instant, result: ClientWriteResult<TypeConfig>, waiting: Vec<Waiting>) {
+fn reply_to_proposers(
+    group: GroupId,
+    left: Instant,
+    result: ClientWriteResult<TypeConfig>,
+    waiting: Vec<ProposalWaiter>,
+) {
     let error = match result {
         Ok(response) => {
-            let Answers { answers, committed } = response.data;
+            let EntryReplies { answers, committed } = response.data;
             let mut answers = answers.into_iter();
             let commands = waiting.iter().map(|waiting| waiting.commands).sum();
             assert_eq!(answers.len(), commands, "a machine answers every command of an entry");
             let (now, committed) = (Instant::now(), committed.unwrap_or(left));
-            for Waiting { commands, since, reply } in waiting {
-                let took =
-                    Took { waiting: left - since, committing: committed - left, applying: now - committed };
-                send(reply, Ok((answers.by_ref().take(commands).collect(), took)));
+            for ProposalWaiter { commands, since, reply } in waiting {
+                let took = ProposalTimings {
+                    waiting: left - since,
+                    committing: committed - left,
+                    applying: now - committed,
+                };
+                send_reply(reply, Ok((answers.by_ref().take(commands).collect(), took)));
             }
             return;
         }
         Err(ClientWriteError::ForwardToLeader(forward)) => {
-            ProposeError::NotLeader { group, leader: leader_of(&forward) }
+            ProposeError::NotLeader { group, leader: leader_hint(&forward) }
         }
         Err(ClientWriteError::LogEntryDiscarded(_)) => {
             ProposeError::Unknown { group, why: "leadership changed while it was in the log" }
@@ -308,10 +316,10 @@ fn answer(group: GroupId, left: Instant, result: ClientWriteResult<TypeConfig>, 
             unreachable!("a proposal of commands changes no members and has no precondition")
         }
     };
-    waiting.into_iter().for_each(|waiting| send(waiting.reply, Err(error.clone())));
+    waiting.into_iter().for_each(|waiting| send_reply(waiting.reply, Err(error.clone())));
 }
 
-fn send(reply: Reply, answers: Result<(Vec<Bytes>, Took), ProposeError>) {
+fn send_reply(reply: Reply, answers: Result<(Vec<Bytes>, ProposalTimings), ProposeError>) {
     if reply.send(answers).is_err() {
         tracing::trace!("a proposer left before its answers came");
     }

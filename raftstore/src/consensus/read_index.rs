@@ -4,8 +4,8 @@
 //! Owns the queue of waiting reads. Must never hand out an index for a read that came after the round began.
 
 use crate::config::RaftConfig;
-use crate::consensus::batching::let_others_come;
-use crate::consensus::proposer::leader_of;
+use crate::consensus::batching::yield_while_queue_grows;
+use crate::consensus::proposer::leader_hint;
 use crate::consensus::state_machine::Raft;
 use crate::error::ReadError;
 use crate::mutation::{self, Mutation};
@@ -16,20 +16,26 @@ use proto::GroupId;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-type Waiting = oneshot::Sender<Result<u64, ReadError>>;
+type ReadIndexSender = oneshot::Sender<Result<u64, ReadError>>;
 
 /// The handle through which reads are confirmed; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ReadIndexer {
     group: GroupId,
-    queue: mpsc::Sender<Waiting>,
+    queue: mpsc::Sender<ReadIndexSender>,
 }
 
 impl ReadIndexer {
     /// Starts a group's confirming task. It ends when the last handle is dropped.
     pub(crate) fn start(group: GroupId, raft: Raft, config: &RaftConfig) -> Self {
         let (queue, waiting) = mpsc::channel(config.reads_waiting_max);
-        tokio::spawn(run(group, raft, config.election_timeout_max(), config.reads_waiting_max, waiting));
+        tokio::spawn(confirm_reads(
+            group,
+            raft,
+            config.election_timeout_max(),
+            config.reads_waiting_max,
+            waiting,
+        ));
         Self { group, queue }
     }
 
@@ -47,18 +53,18 @@ impl ReadIndexer {
     }
 }
 
-async fn run(
+async fn confirm_reads(
     group: GroupId,
     raft: Raft,
     timeout: Duration,
     reads_max: usize,
-    mut waiting: mpsc::Receiver<Waiting>,
+    mut waiting: mpsc::Receiver<ReadIndexSender>,
 ) {
     let option = || LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
     let mut round = Vec::new();
     while let Some(first) = waiting.recv().await {
         round.push(first);
-        let_others_come(|| waiting.len()).await;
+        yield_while_queue_grows(|| waiting.len()).await;
         while round.len() < reads_max
             && let Ok(next) = waiting.try_recv()
         {
@@ -67,7 +73,7 @@ async fn run(
         let result = match raft.get_read_linearizer(option()).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(ReadError::NotLeader { group, leader: leader_of(&forward) })
+                Err(ReadError::NotLeader { group, leader: leader_hint(&forward) })
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
                 Err(ReadError::NoQuorum(group))

@@ -16,22 +16,22 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub(crate) struct ReplicatedTime {
     clock: Arc<dyn Clock>,
-    base: Mutex<Option<Base>>,
+    lock_anchor: Mutex<Option<TimeAnchor>>,
 }
 
 /// A replicated time and the local instant at which it held.
 #[derive(Clone, Copy, Debug)]
-struct Base {
+struct TimeAnchor {
     time_ms: u64,
     at: Instant,
 }
 
-impl Base {
+impl TimeAnchor {
     fn now(time_ms: u64) -> Self {
         Self { time_ms, at: Instant::now() }
     }
 
-    fn reads_ms(self) -> u64 {
+    fn current_ms(self) -> u64 {
         let passed = |since: Duration| u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         self.time_ms.saturating_add(passed(self.at.elapsed()))
     }
@@ -39,24 +39,24 @@ impl Base {
 
 impl ReplicatedTime {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, base: Mutex::default() }
+        Self { clock, lock_anchor: Mutex::default() }
     }
 
-    fn base(&self) -> MutexGuard<'_, Option<Base>> {
-        lock(&self.base)
+    fn lock_anchor(&self) -> MutexGuard<'_, Option<TimeAnchor>> {
+        lock(&self.lock_anchor)
     }
 
     /// The machine's time is `time_ms` after an entry that another leader proposed, or after a snapshot.
-    pub(crate) fn follow(&self, time_ms: u64) {
+    pub(crate) fn resync_to(&self, time_ms: u64) {
         // A machine that nothing was ever applied to knows no time.
         if time_ms > 0 {
-            *self.base() = Some(Base::now(time_ms));
+            *self.lock_anchor() = Some(TimeAnchor::now(time_ms));
         }
     }
 
     /// The time for the next entry, should this replica lead.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.base().get_or_insert_with(|| Base::now(self.clock.now_ms())).reads_ms()
+        self.lock_anchor().get_or_insert_with(|| TimeAnchor::now(self.clock.now_ms())).current_ms()
     }
 }
 
@@ -100,11 +100,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_new_leader_goes_on_from_the_last_entry() {
         let (_, time) = at(99_000_000);
-        time.follow(0);
-        time.follow(5_000);
+        time.resync_to(0);
+        time.resync_to(5_000);
         pass(700).await;
         assert_eq!(time.now_ms(), 5_700);
-        time.follow(5_600);
+        time.resync_to(5_600);
         pass(100).await;
         assert_eq!(time.now_ms(), 5_700);
     }

@@ -13,12 +13,12 @@ use tokio::time::Instant;
 
 /// Tracks how far a follower lags behind its leader's commits.
 #[derive(Debug)]
-pub(crate) struct Staleness {
-    heard: Mutex<Heard>,
+pub(crate) struct StalenessTracker {
+    record_leader_commit: Mutex<LeaderProgress>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Heard {
+struct LeaderProgress {
     /// The highest term whose leader sent a message; older leaders are ignored.
     term: u64,
     /// When this replica was last known to hold all that its leader had committed.
@@ -27,8 +27,8 @@ struct Heard {
     pending: Option<(Instant, u64)>,
 }
 
-impl Heard {
-    fn settle(&mut self, applied: u64) {
+impl LeaderProgress {
+    fn advance_to_applied(&mut self, applied: u64) {
         if let Some((at, _)) = self.pending.filter(|&(_, committed)| committed <= applied) {
             self.fresh_at = Some(at);
             self.pending = None;
@@ -36,20 +36,20 @@ impl Heard {
     }
 }
 
-impl Staleness {
+impl StalenessTracker {
     pub(crate) fn new() -> Self {
-        Self { heard: Mutex::default() }
+        Self { record_leader_commit: Mutex::default() }
     }
 
     /// Records that the leader of `term` has committed `committed`, while `applied` is applied here.
-    pub(crate) fn heard(&self, term: u64, committed: LogId, applied: u64) {
+    pub(crate) fn record_leader_commit(&self, term: u64, committed: LogId, applied: u64) {
         let now = Instant::now();
-        let mut heard = lock(&self.heard);
+        let mut heard = lock(&self.record_leader_commit);
         if term < heard.term {
             return;
         }
         heard.term = term;
-        heard.settle(applied);
+        heard.advance_to_applied(applied);
         // Until it has committed an entry of its own term, a leader does not know how far its predecessors committed.
         if committed.committed_leader_id().term < term {
             return;
@@ -65,8 +65,8 @@ impl Staleness {
 
     /// The lag with `applied` applied; `None` if no leader has reported since the start.
     pub(crate) fn lag(&self, applied: u64) -> Option<Duration> {
-        let mut heard = lock(&self.heard);
-        heard.settle(applied);
+        let mut heard = lock(&self.record_leader_commit);
+        heard.advance_to_applied(applied);
         heard.fresh_at.map(|at| at.elapsed())
     }
 }
@@ -87,14 +87,14 @@ mod tests {
     /// The lag counts from the last message whose index is applied, not from the last message.
     #[tokio::test(start_paused = true)]
     async fn counts_from_what_was_applied() {
-        let staleness = Staleness::new();
+        let staleness = StalenessTracker::new();
         assert_eq!(staleness.lag(0), None);
-        staleness.heard(1, id(1, 5), 5);
+        staleness.record_leader_commit(1, id(1, 5), 5);
         pass(10).await;
         assert_eq!(staleness.lag(5), Some(Duration::from_millis(10)));
-        staleness.heard(1, id(1, 8), 5);
+        staleness.record_leader_commit(1, id(1, 8), 5);
         pass(10).await;
-        staleness.heard(1, id(1, 9), 5);
+        staleness.record_leader_commit(1, id(1, 9), 5);
         assert_eq!(staleness.lag(7), Some(Duration::from_millis(20)));
         assert_eq!(staleness.lag(8), Some(Duration::from_millis(10)));
     }
@@ -102,10 +102,10 @@ mod tests {
     /// A deposed leader's messages do not make a replica look fresh.
     #[tokio::test(start_paused = true)]
     async fn a_deposed_leader_says_nothing() {
-        let staleness = Staleness::new();
-        staleness.heard(2, id(2, 5), 5);
+        let staleness = StalenessTracker::new();
+        staleness.record_leader_commit(2, id(2, 5), 5);
         pass(10).await;
-        staleness.heard(1, id(1, 5), 5);
+        staleness.record_leader_commit(1, id(1, 5), 5);
         assert_eq!(staleness.lag(5), Some(Duration::from_millis(10)));
     }
 
@@ -113,10 +113,10 @@ mod tests {
     /// come further.
     #[tokio::test(start_paused = true)]
     async fn a_new_leader_says_nothing() {
-        let staleness = Staleness::new();
-        staleness.heard(2, id(1, 5), 5);
+        let staleness = StalenessTracker::new();
+        staleness.record_leader_commit(2, id(1, 5), 5);
         assert_eq!(staleness.lag(5), None);
-        staleness.heard(2, id(2, 6), 6);
+        staleness.record_leader_commit(2, id(2, 6), 6);
         assert_eq!(staleness.lag(6), Some(Duration::ZERO));
     }
 }

@@ -7,13 +7,13 @@
 use crate::capacity::flow_control::FlowControl;
 use crate::codec::ENTRY_OVERHEAD;
 use crate::consensus::commands;
-use crate::consensus::copy_pace::CopyPace;
+use crate::consensus::copy_pace::SnapshotRateLimiter;
 use crate::consensus::replicated_time::ReplicatedTime;
 use crate::error::StorageError;
 use crate::locks::{read, write};
-use crate::machine::{CopyId, Machine, Moment};
-use crate::storage::snapshot::{CopySlot, Snapshot, SnapshotStore};
-use crate::types::{Answers, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::machine::{ApplyContext, Machine, SnapshotCopyId};
+use crate::storage::snapshot::{BuildSlotGuard, Snapshot, SnapshotStore};
+use crate::types::{EntryReplies, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
@@ -41,15 +41,15 @@ pub const COPY_LAST_BYTES: u64 = 256 << 10;
 const COPY_ROUNDS_MAX: u64 = 4;
 
 /// The bytes copied between checks of the machine's size.
-const SIZED_BYTES: u64 = 16 << 20;
+const RESIZE_CHECK_BYTES: u64 = 16 << 20;
 
 /// The openraft instance of every group. Not generic over the machine, so it is compiled once.
-pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachineAdapter>;
 
 /// Creates an empty machine; called at startup and for each installed snapshot.
-pub(crate) type Factory = Box<dyn Fn() -> Box<dyn Machine> + Send + Sync>;
+pub(crate) type MachineFactory = Box<dyn Fn() -> Box<dyn Machine> + Send + Sync>;
 
-struct State {
+struct AppliedState {
     machine: Box<dyn Machine>,
     /// The last entry whose commands the machine holds; goes only forward.
     applied: Option<LogId>,
@@ -58,35 +58,36 @@ struct State {
 }
 
 /// A machine shared by the task that applies entries, the one that copies it, and every reader.
-pub(crate) struct SharedMachine {
+pub(crate) struct SharedStateMachine {
     group: GroupId,
-    factory: Factory,
+    factory: MachineFactory,
     time: Arc<ReplicatedTime>,
-    state: RwLock<State>,
+    state: RwLock<AppliedState>,
     /// The index up to which the machine may be read; 0 before the first entry. Follows `state.applied`.
-    applied: watch::Sender<u64>,
+    watch_applied_index: watch::Sender<u64>,
     /// Entries and their bytes applied since this replica started.
     applied_entries: AtomicU64,
     applied_bytes: AtomicU64,
     /// How many of these bytes the last snapshot covers, whether built or installed.
     covered_bytes: AtomicU64,
     /// How many snapshots were installed since this replica started.
-    taken_in: AtomicU64,
+    installed_snapshots: AtomicU64,
 }
 
-impl SharedMachine {
-    pub(crate) fn new(group: GroupId, factory: Factory, time: Arc<ReplicatedTime>) -> Arc<Self> {
-        let state = State { machine: factory(), applied: None, membership: StoredMembership::default() };
+impl SharedStateMachine {
+    pub(crate) fn new(group: GroupId, factory: MachineFactory, time: Arc<ReplicatedTime>) -> Arc<Self> {
+        let state =
+            AppliedState { machine: factory(), applied: None, membership: StoredMembership::default() };
         Arc::new(Self {
             group,
             factory,
             time,
             state: RwLock::new(state),
-            applied: watch::Sender::new(0),
+            watch_applied_index: watch::Sender::new(0),
             applied_entries: AtomicU64::new(0),
             applied_bytes: AtomicU64::new(0),
             covered_bytes: AtomicU64::new(0),
-            taken_in: AtomicU64::new(0),
+            installed_snapshots: AtomicU64::new(0),
         })
     }
 
@@ -114,8 +115,8 @@ impl SharedMachine {
     }
 
     /// Follows the index of the last applied entry.
-    pub(crate) fn applied(&self) -> watch::Receiver<u64> {
-        self.applied.subscribe()
+    pub(crate) fn watch_applied_index(&self) -> watch::Receiver<u64> {
+        self.watch_applied_index.subscribe()
     }
 
     /// How many entries were applied since this replica started.
@@ -134,13 +135,13 @@ impl SharedMachine {
     }
 
     /// How many snapshots were installed since this replica started.
-    pub(crate) fn taken_in(&self) -> u64 {
-        self.taken_in.load(Ordering::Relaxed)
+    pub(crate) fn installed_snapshots(&self) -> u64 {
+        self.installed_snapshots.load(Ordering::Relaxed)
     }
 
     /// Whether the log of the leader of `term`, given as ids in order, conflicts with this replica: it has a different entry
     /// at the last applied index, or an entry of a later term before it.
-    pub(crate) fn is_contradicted(&self, term: u64, log: impl IntoIterator<Item = LogId>) -> bool {
+    pub(crate) fn conflicts_with_applied(&self, term: u64, log: impl IntoIterator<Item = LogId>) -> bool {
         let Some(applied) = self.lock_read().applied else { return false };
         // A leader of an earlier term was deposed, so its log may legitimately diverge.
         if term < applied.committed_leader_id().term {
@@ -157,16 +158,16 @@ impl SharedMachine {
 
     // A panic inside a machine stops the group's task; readers may still look at what it left, which is no
     // worse than before the command that it could not finish.
-    fn lock_read(&self) -> RwLockReadGuard<'_, State> {
+    fn lock_read(&self) -> RwLockReadGuard<'_, AppliedState> {
         read(&self.state)
     }
 
-    fn lock_write(&self) -> RwLockWriteGuard<'_, State> {
+    fn lock_write(&self) -> RwLockWriteGuard<'_, AppliedState> {
         write(&self.state)
     }
 
     /// Applies an entry; `own` means that this replica proposed it.
-    fn apply(&self, log_id: LogId, payload: Payload, own: bool) -> io::Result<Answers> {
+    fn apply(&self, log_id: LogId, payload: Payload, own: bool) -> io::Result<EntryReplies> {
         let mut answers = Vec::new();
         let committed = own.then(Instant::now);
         let mut bytes = ENTRY_OVERHEAD;
@@ -184,14 +185,14 @@ impl SharedMachine {
                 }
                 Payload::Normal(data) => {
                     bytes += data.0.len();
-                    let (time_ms, commands) = commands::unpack(&data.0).map_err(io::Error::other)?;
+                    let (time_ms, commands) = commands::decode_commands(&data.0).map_err(io::Error::other)?;
                     let time_ms = time_ms.max(state.machine.time_ms());
-                    let at = Moment { index: log_id.index(), time_ms };
+                    let at = ApplyContext { index: log_id.index(), time_ms };
                     if own {
                         answers.extend(commands.into_iter().map(|command| state.machine.apply(at, command)));
                     } else {
                         commands.into_iter().for_each(|command| state.machine.apply_unanswered(at, command));
-                        self.time.follow(state.machine.time_ms());
+                        self.time.resync_to(state.machine.time_ms());
                     }
                 }
             }
@@ -199,47 +200,48 @@ impl SharedMachine {
         }
         self.applied_entries.fetch_add(1, Ordering::Relaxed);
         self.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.applied.send_replace(log_id.index());
-        Ok(Answers { answers, committed })
+        self.watch_applied_index.send_replace(log_id.index());
+        Ok(EntryReplies { answers, committed })
     }
 
     /// Loads a snapshot into a new machine, then swaps it for the one in use.
-    async fn install(&self, meta: &SnapshotMeta, snapshot: &Snapshot) -> io::Result<()> {
+    async fn install_snapshot(&self, meta: &SnapshotMeta, snapshot: &Snapshot) -> io::Result<()> {
         let mut machine = (self.factory)();
         let mut pieces = snapshot.read();
         while let Some(piece) = pieces.next().await? {
             machine.load(&piece).map_err(io::Error::other)?;
         }
         let mut state = self.lock_write();
-        self.time.follow(machine.time_ms());
+        self.time.resync_to(machine.time_ms());
         assert!(
             state.applied <= meta.last_log_id,
             "a snapshot never takes a machine back: {:?}",
             state.applied
         );
-        let loaded = State { machine, applied: meta.last_log_id, membership: meta.last_membership.clone() };
+        let loaded =
+            AppliedState { machine, applied: meta.last_log_id, membership: meta.last_membership.clone() };
         let replaced = std::mem::replace(&mut *state, loaded);
         drop(state);
         self.covered_bytes.fetch_max(self.applied_bytes(), Ordering::Relaxed);
-        self.taken_in.fetch_add(1, Ordering::Relaxed);
+        self.installed_snapshots.fetch_add(1, Ordering::Relaxed);
         // Drop outside the lock, so that readers and the next entry do not wait while a large machine is freed.
         drop(replaced);
-        self.applied.send_replace(meta.last_log_id.map_or(0, |id| id.index()));
+        self.watch_applied_index.send_replace(meta.last_log_id.map_or(0, |id| id.index()));
         Ok(())
     }
 }
 
 /// The state machine that openraft drives.
-pub(crate) struct StateMachine {
-    pub(crate) shared: Arc<SharedMachine>,
+pub(crate) struct StateMachineAdapter {
+    pub(crate) shared: Arc<SharedStateMachine>,
     pub(crate) snapshots: SnapshotStore,
     pub(crate) flow: Arc<FlowControl>,
     pub(crate) copy_bytes_per_second_max: u64,
 }
 
-impl RaftStateMachine<TypeConfig> for StateMachine {
+impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     type SnapshotData = Snapshot;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let state = self.shared.lock_read();
@@ -260,8 +262,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder {
             shared: self.shared.clone(),
             snapshots: self.snapshots.clone(),
             flow: self.flow.clone(),
@@ -270,10 +272,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Snapshot) -> io::Result<()> {
-        let _slot = self.snapshots.slot().install().await;
+        let _slot = self.snapshots.slot().acquire_for_install().await;
         // Make the snapshot durable and current before anything relies on it: after this the log below it may be purged.
         self.snapshots.install(&snapshot).await?;
-        self.shared.install(meta, &snapshot).await?;
+        self.shared.install_snapshot(meta, &snapshot).await?;
         let index = meta.last_log_id.map(|id| id.index());
         tracing::info!(group = %self.shared.group, bytes = snapshot.bytes, index, "snapshot installed");
         Ok(())
@@ -286,8 +288,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 /// Copies a running machine into a snapshot.
-pub(crate) struct Builder {
-    shared: Arc<SharedMachine>,
+pub(crate) struct SnapshotBuilder {
+    shared: Arc<SharedStateMachine>,
     snapshots: SnapshotStore,
     flow: Arc<FlowControl>,
     bytes_per_second_max: u64,
@@ -295,8 +297,8 @@ pub(crate) struct Builder {
 
 /// Ends the copy on drop, so that the machine stops tracking changes for it.
 struct CopyGuard<'a> {
-    shared: &'a SharedMachine,
-    copy: CopyId,
+    shared: &'a SharedStateMachine,
+    copy: SnapshotCopyId,
 }
 
 impl Drop for CopyGuard<'_> {
@@ -306,7 +308,7 @@ impl Drop for CopyGuard<'_> {
 }
 
 /// What one hold of the machine's lock copied.
-struct Step {
+struct SnapshotCopyBatch {
     pieces: Vec<Bytes>,
     /// About how much is still to be copied.
     remaining: u64,
@@ -316,9 +318,9 @@ struct Step {
     applied_bytes: u64,
 }
 
-impl Builder {
+impl SnapshotBuilder {
     /// Copies one chunk; or all the rest if little remains or `finish` is set, so that writers cannot keep adding to it.
-    fn step(&self, copy: CopyId, finish: bool) -> Step {
+    fn copy_next_batch(&self, copy: SnapshotCopyId, finish: bool) -> SnapshotCopyBatch {
         let mut state = self.shared.lock_write();
         let (mut pieces, applied_bytes) = (Vec::new(), self.shared.applied_bytes());
         loop {
@@ -329,10 +331,10 @@ impl Builder {
             if step.remaining == 0 {
                 let end =
                     SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() };
-                return Step { pieces, remaining: 0, end: Some(end), applied_bytes };
+                return SnapshotCopyBatch { pieces, remaining: 0, end: Some(end), applied_bytes };
             }
             if step.remaining > COPY_LAST_BYTES && !finish {
-                return Step { pieces, remaining: step.remaining, end: None, applied_bytes };
+                return SnapshotCopyBatch { pieces, remaining: step.remaining, end: None, applied_bytes };
             }
         }
     }
@@ -343,18 +345,18 @@ impl Builder {
         let last_log_id = |snapshot: &Snapshot| snapshot.meta.last_log_id;
         let before = self.snapshots.current().as_ref().and_then(last_log_id);
         loop {
-            let slot = self.snapshots.slot().copy().await;
+            let slot = self.snapshots.slot().acquire_for_build().await;
             if let Some(snapshot) = self.snapshots.current().filter(|current| last_log_id(current) > before) {
                 return Ok(OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot });
             }
             let group = self.shared.group;
-            match self.copy(&slot).await {
+            match self.copy_machine(&slot).await {
                 Ok(Some(made)) => return Ok(made),
                 Ok(None) => tracing::info!(%group, "snapshot given up: the leader sends one"),
                 Err(error) if error.is_full() => {
                     drop(slot);
                     tracing::info!(%group, %error, "snapshot waits for room");
-                    self.snapshots.wait_for_room(|| self.shared.data_bytes()).await?;
+                    self.snapshots.wait_for_space(|| self.shared.data_bytes()).await?;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -362,19 +364,19 @@ impl Builder {
     }
 
     /// Copies the machine; `None` if an incoming snapshot preempted the copy, which then leaves nothing behind.
-    async fn copy(&self, slot: &CopySlot) -> Result<Option<OpenraftSnapshot>, StorageError> {
+    async fn copy_machine(&self, slot: &BuildSlotGuard) -> Result<Option<OpenraftSnapshot>, StorageError> {
         let started = Instant::now();
         let mut writer = self.snapshots.create(self.shared.data_bytes()).await?;
         let copy = self.shared.lock_write().machine.copy_begin();
         let _ends = CopyGuard { shared: &self.shared, copy };
         let (mut copied, mut began_with) = (0_u64, None);
-        let mut pace = CopyPace::new(started, self.bytes_per_second_max);
+        let mut pace = SnapshotRateLimiter::new(started, self.bytes_per_second_max);
         let last_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.bytes);
-        let (mut flow, mut sized) = (self.flow.begin(last_bytes, self.shared.data_bytes()), 0);
+        let (mut flow, mut sized) = (self.flow.begin_snapshot(last_bytes, self.shared.data_bytes()), 0);
         let (applied_before, waited_before) = (self.shared.applied_bytes(), self.flow.waited());
         let (meta, covered_bytes) = loop {
             let outrun = began_with.is_some_and(|bytes: u64| copied > bytes.saturating_mul(COPY_ROUNDS_MAX));
-            let step = self.step(copy, outrun);
+            let step = self.copy_next_batch(copy, outrun);
             began_with.get_or_insert(step.remaining.max(COPY_LAST_BYTES));
             let before = copied;
             for piece in step.pieces {
@@ -382,11 +384,11 @@ impl Builder {
                 writer.append(piece).await?;
             }
             // Allowance is granted for bytes already on disk, apart from the write buffer, so a slow disk grants slowly.
-            if copied - sized >= SIZED_BYTES {
+            if copied - sized >= RESIZE_CHECK_BYTES {
                 sized = copied;
                 flow.resize(self.shared.data_bytes());
             }
-            flow.copied(copied - before, step.remaining);
+            flow.record_copied(copied - before, step.remaining);
             if let Some(meta) = step.end {
                 break (meta, step.applied_bytes);
             }
@@ -394,8 +396,8 @@ impl Builder {
             let (now, awaited) = (Instant::now(), self.flow.is_full());
             tokio::select! {
                 biased;
-                () = slot.wanted() => return Ok(None),
-                () = tokio::time::sleep_until(pace.next(now, copied - before, log_bytes, awaited)) => {}
+                () = slot.wait_for_preemption() => return Ok(None),
+                () = tokio::time::sleep_until(pace.resume_at(now, copied - before, log_bytes, awaited)) => {}
             }
         };
         let snapshot = writer.finish(meta.clone()).await?;
@@ -411,7 +413,7 @@ impl Builder {
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = Snapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {

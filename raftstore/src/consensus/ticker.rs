@@ -10,14 +10,14 @@
 
 use crate::config::RaftConfig;
 use crate::consensus::state_machine::Raft;
-use crate::runtime::{Runtime, grid};
+use crate::runtime::{RaftRuntime, grid};
 use crate::transport::LeaderLease;
 use openraft::ServerState;
 use openraft::async_runtime::{AsyncRuntime, Instant, WatchReceiver};
 use std::time::Duration;
 
 /// The task that controls one replica's ticks. It ends when the replica stops.
-pub(crate) struct Ticker {
+pub(crate) struct RaftTicker {
     raft: Raft,
     heartbeat_interval: Duration,
     election_timeout_min: Duration,
@@ -25,14 +25,14 @@ pub(crate) struct Ticker {
     lease: LeaderLease,
 }
 
-impl Drop for Ticker {
+impl Drop for RaftTicker {
     // Re-enable ticks however the task ends, even by a panic.
     fn drop(&mut self) {
         self.raft.runtime_config().tick(true);
     }
 }
 
-impl Ticker {
+impl RaftTicker {
     pub(crate) fn new(raft: Raft, config: &RaftConfig, lease: LeaderLease) -> Self {
         Self {
             raft,
@@ -47,7 +47,8 @@ impl Ticker {
         let mut server = self.raft.server_metrics();
         loop {
             let leads = server.borrow_and_update().state == ServerState::Leader;
-            let pause = if leads { Some(self.lead()) } else { self.follow().await };
+            let pause =
+                if leads { Some(self.pause_ticks_as_leader()) } else { self.schedule_follower_ticks().await };
             let Some(pause) = pause else { return };
             tokio::select! {
                 biased;
@@ -69,9 +70,9 @@ impl Ticker {
     }
 
     /// Disables a leader's ticks; returns the time until its next heartbeat.
-    fn lead(&self) -> Duration {
+    fn pause_ticks_as_leader(&self) -> Duration {
         self.raft.runtime_config().tick(false);
-        grid::until_line(self.heartbeat_interval)
+        grid::time_to_next_line(self.heartbeat_interval)
     }
 
     /// Whether the lease that a quorum last granted this leader has expired. No other leader is elected before the minimum
@@ -87,17 +88,17 @@ impl Ticker {
 
     /// Enables a follower's ticks if an election may be due; returns the time until the next check. `None` once the replica
     /// has stopped.
-    async fn follow(&self) -> Option<Duration> {
+    async fn schedule_follower_ticks(&self) -> Option<Duration> {
         // The next term that this replica leads begins with another lease.
         self.lease.set_expired(false);
         let heard = self.raft.with_raft_state(|state| state.vote_last_modified()).await.ok()?;
-        let now = <Runtime as AsyncRuntime>::Instant::now();
+        let now = <RaftRuntime as AsyncRuntime>::Instant::now();
         let quiet = heard.map_or(Duration::ZERO, |heard| {
             (heard + self.election_timeout_min).saturating_duration_since(now)
         });
         self.raft.runtime_config().tick(quiet.is_zero());
         let pause = if quiet.is_zero() { self.heartbeat_interval } else { quiet };
-        Some(pause + grid::delay(pause))
+        Some(pause + grid::alignment_delay(pause))
     }
 }
 

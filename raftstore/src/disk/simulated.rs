@@ -4,7 +4,7 @@
 //! and a list of changes to the directory (tables made and removed). A crash keeps a prefix of each list, of
 //! which the seed decides, and may damage the last value that it keeps.
 
-use super::{Disk, DiskError, Space, Syncs, Table, VALUE_BYTES_MAX, up_to};
+use super::{Disk, DiskError, DiskSpace, SyncFrequency, Table, VALUE_BYTES_MAX, take_up_to_bytes};
 use crate::locks::lock;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -18,14 +18,14 @@ use std::time::Duration;
 
 /// A fault of the device, as programs see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum DiskFault {
     /// The device failed: EIO.
     Failed,
     /// The device is full: ENOSPC.
     Full,
 }
 
-impl Fault {
+impl DiskFault {
     fn error(self, during: &str) -> DiskError {
         let kind = match self {
             Self::Failed => io::Error::other("input/output error"),
@@ -37,7 +37,7 @@ impl Fault {
 
 /// What happens to the operation during which power is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum PowerLossEffect {
     /// It did not happen.
     Lost,
     /// It took effect, but the caller got an error.
@@ -61,28 +61,28 @@ pub struct DiskCounters {
 /// An in-memory disk that separates synced from unsynced data and injects faults on request. Clones share one disk.
 #[derive(Clone, Debug, Default)]
 pub struct SimulatedDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SimulatedDiskState>>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct State {
+struct SimulatedDiskState {
     /// Names as reads see them.
     names: BTreeMap<String, u64>,
     /// Names as a crash leaves them, before any of `changes`.
     durable_names: BTreeMap<String, u64>,
     /// Unsynced changes of the directory, oldest first.
-    changes: Vec<Change>,
+    changes: Vec<DirectoryChange>,
     /// Every table under either kind of name, or held open.
-    contents: BTreeMap<u64, Contents>,
+    contents: BTreeMap<u64, TableContents>,
     next_id: u64,
     cells: BTreeMap<String, Bytes>,
     mark: Option<u64>,
     durable_mark: Option<u64>,
     sync_delay: Duration,
     counters: DiskCounters,
-    fail_write: Option<(u64, Fault)>,
-    fail_sync: Option<(u64, Fault)>,
-    fail_cell: Option<(String, Fault)>,
+    fail_write: Option<(u64, DiskFault)>,
+    fail_sync: Option<(u64, DiskFault)>,
+    fail_cell: Option<(String, DiskFault)>,
     stall_cell: Option<(String, Duration)>,
     /// Whether the cell that stalls was written since work was last offloaded.
     stalls: bool,
@@ -91,18 +91,18 @@ struct State {
     ballast: u64,
     /// Bytes used by another program.
     foreign: u64,
-    die_at: Option<(u64, Effect)>,
+    die_at: Option<(u64, PowerLossEffect)>,
     dead: bool,
 }
 
 #[derive(Clone, Debug)]
-enum Change {
+enum DirectoryChange {
     Made(String, u64),
     Removed(String),
 }
 
 #[derive(Clone, Debug, Default)]
-struct Contents {
+struct TableContents {
     visible: BTreeMap<u64, Bytes>,
     durable: BTreeMap<u64, Bytes>,
     /// Unsynced writes, oldest first.
@@ -123,20 +123,20 @@ impl SimulatedDisk {
     }
 
     /// Fails the write after `successes` more.
-    pub fn fail_write(&self, successes: u64, fault: Fault) {
+    pub fn fail_write(&self, successes: u64, fault: DiskFault) {
         let mut state = lock(&self.state);
         state.fail_write = Some((state.counters.writes + successes, fault));
     }
 
     /// Fails the sync after `successes` more. Its writes never become durable, even if a later sync succeeds, as on systems
     /// that drop failed pages from their cache.
-    pub fn fail_sync(&self, successes: u64, fault: Fault) {
+    pub fn fail_sync(&self, successes: u64, fault: DiskFault) {
         let mut state = lock(&self.state);
         state.fail_sync = Some((state.counters.syncs + successes, fault));
     }
 
     /// Lets the next write of a cell fail, which leaves the cell as it was.
-    pub fn fail_cell(&self, name: &str, fault: Fault) {
+    pub fn fail_cell(&self, name: &str, fault: DiskFault) {
         lock(&self.state).fail_cell = Some((name.to_owned(), fault));
     }
 
@@ -159,7 +159,7 @@ impl SimulatedDisk {
 
     /// Cuts the power at the operation after `successes` more: it and everything later fails. What survives is
     /// for [`crash`](Self::crash) to say.
-    pub fn die_at(&self, successes: u64, effect: Effect) {
+    pub fn die_at(&self, successes: u64, effect: PowerLossEffect) {
         let mut state = lock(&self.state);
         state.die_at = Some((state.counters.operations + successes, effect));
     }
@@ -174,7 +174,7 @@ impl SimulatedDisk {
     pub fn crash(&self, seed: u64) -> Self {
         let mut state = lock(&self.state);
         state.dead = true;
-        let survived = state.survivors(&mut StdRng::seed_from_u64(seed));
+        let survived = state.state_after_crash(&mut StdRng::seed_from_u64(seed));
         Self { state: Arc::new(Mutex::new(survived)) }
     }
 
@@ -190,7 +190,7 @@ impl SimulatedDisk {
     pub fn flip_bit(&self, seed: u64) -> Option<(String, u64)> {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut state = lock(&self.state);
-        let State { names, contents, .. } = &mut *state;
+        let SimulatedDiskState { names, contents, .. } = &mut *state;
         let mut places = Vec::new();
         for (name, id) in names.iter() {
             let values = contents.get(id).into_iter().flat_map(|table| &table.durable);
@@ -214,36 +214,39 @@ impl SimulatedDisk {
         lock(&self.state).counters
     }
 
-    fn handle(&self, id: u64, name: &str) -> Arc<dyn Table> {
+    fn open_handle(&self, id: u64, name: &str) -> Arc<dyn Table> {
         lock(&self.state).table(id).handles += 1;
         Arc::new(SimulatedTable { disk: self.clone(), id, name: name.to_owned() })
     }
 }
 
-impl State {
-    fn alive(&self) -> Result<(), DiskError> {
+impl SimulatedDiskState {
+    fn check_powered(&self) -> Result<(), DiskError> {
         if self.dead { Err(DiskError::Gone("the power went")) } else { Ok(()) }
     }
 
     /// Counts an operation and executes it, unless power is lost.
-    fn operate<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, DiskError>) -> Result<T, DiskError> {
-        self.alive()?;
+    fn run_operation<T>(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<T, DiskError>,
+    ) -> Result<T, DiskError> {
+        self.check_powered()?;
         let number = self.counters.operations;
         self.counters.operations += 1;
         match self.die_at {
             Some((at, effect)) if at == number => {
-                if effect == Effect::Done {
+                if effect == PowerLossEffect::Done {
                     work(self)?;
                 }
                 self.dead = true;
-                self.alive()?;
+                self.check_powered()?;
                 Err(DiskError::Gone("the power went"))
             }
             _ => work(self),
         }
     }
 
-    fn table(&mut self, id: u64) -> &mut Contents {
+    fn table(&mut self, id: u64) -> &mut TableContents {
         self.contents.entry(id).or_default()
     }
 
@@ -255,7 +258,7 @@ impl State {
             return Err(fault.error("write"));
         }
         if self.space().is_some_and(|space| space.free < value.len() as u64) {
-            return Err(Fault::Full.error("write"));
+            return Err(DiskFault::Full.error("write"));
         }
         let value = Bytes::copy_from_slice(value);
         let table = self.table(id);
@@ -275,12 +278,12 @@ impl State {
         }
         table.durable.extend(pending);
         // The directory's changes are kept in order, so those before this table's making come along.
-        let made = |change: &Change| matches!(change, Change::Made(_, made) if *made == id);
+        let made = |change: &DirectoryChange| matches!(change, DirectoryChange::Made(_, made) if *made == id);
         if let Some(last) = self.changes.iter().rposition(made) {
             for change in self.changes.drain(..=last).collect::<Vec<_>>() {
                 change.apply(&mut self.durable_names);
             }
-            self.collect();
+            self.collect_garbage();
         }
         Ok(())
     }
@@ -290,22 +293,23 @@ impl State {
         tables.flat_map(|table| table.visible.values()).map(|value| value.len() as u64).sum()
     }
 
-    fn space(&self) -> Option<Space> {
+    fn space(&self) -> Option<DiskSpace> {
         let (total, ballast) = (self.capacity?, self.ballast);
         let taken = self.bytes() + ballast + self.foreign;
-        Some(Space { free: total.saturating_sub(taken), total, ballast })
+        Some(DiskSpace { free: total.saturating_sub(taken), total, ballast })
     }
 
     /// Frees tables that no name or handle refers to.
-    fn collect(&mut self) {
+    fn collect_garbage(&mut self) {
         let Self { names, durable_names, changes, contents, .. } = self;
         let named = |id: u64| names.values().chain(durable_names.values()).any(|&named| named == id);
-        let made =
-            |id: u64| changes.iter().any(|change| matches!(change, Change::Made(_, made) if *made == id));
+        let made = |id: u64| {
+            changes.iter().any(|change| matches!(change, DirectoryChange::Made(_, made) if *made == id))
+        };
         contents.retain(|&id, table| table.handles > 0 || named(id) || made(id));
     }
 
-    fn survivors(&self, rng: &mut StdRng) -> Self {
+    fn state_after_crash(&self, rng: &mut StdRng) -> Self {
         let mut names = self.durable_names.clone();
         let kept = rng.random_range(0..=self.changes.len());
         for change in &self.changes[..kept] {
@@ -314,8 +318,9 @@ impl State {
         let mut contents = BTreeMap::new();
         for id in names.values() {
             let table = self.contents.get(id).cloned().unwrap_or_default();
-            let durable = table.survivors(rng);
-            contents.insert(*id, Contents { visible: durable.clone(), durable, ..Contents::default() });
+            let durable = table.values_after_crash(rng);
+            contents
+                .insert(*id, TableContents { visible: durable.clone(), durable, ..TableContents::default() });
         }
         let mark = if rng.random_bool(0.5) { self.mark } else { self.durable_mark };
         Self {
@@ -335,7 +340,7 @@ impl State {
     }
 }
 
-impl Change {
+impl DirectoryChange {
     fn apply(self, names: &mut BTreeMap<String, u64>) {
         match self {
             Self::Made(name, id) => {
@@ -348,9 +353,9 @@ impl Change {
     }
 }
 
-impl Contents {
+impl TableContents {
     /// The durable values and a prefix of the others, the last of which may be cut or garbled.
-    fn survivors(&self, rng: &mut StdRng) -> BTreeMap<u64, Bytes> {
+    fn values_after_crash(&self, rng: &mut StdRng) -> BTreeMap<u64, Bytes> {
         let mut durable = self.durable.clone();
         let kept = rng.random_range(0..=self.pending.len());
         durable.extend(self.pending[..kept].iter().cloned());
@@ -373,33 +378,33 @@ impl Contents {
 }
 
 impl Disk for SimulatedDisk {
-    fn create(&self, table: &str, _: Syncs) -> Result<Arc<dyn Table>, DiskError> {
-        let id = lock(&self.state).operate(|state| {
+    fn create(&self, table: &str, _: SyncFrequency) -> Result<Arc<dyn Table>, DiskError> {
+        let id = lock(&self.state).run_operation(|state| {
             if state.names.contains_key(table) {
                 return Err(DiskError::Exists(table.to_owned()));
             }
             let id = state.next_id;
             state.next_id += 1;
             state.names.insert(table.to_owned(), id);
-            state.changes.push(Change::Made(table.to_owned(), id));
-            state.contents.insert(id, Contents::default());
+            state.changes.push(DirectoryChange::Made(table.to_owned(), id));
+            state.contents.insert(id, TableContents::default());
             Ok(id)
         })?;
-        Ok(self.handle(id, table))
+        Ok(self.open_handle(id, table))
     }
 
     fn open(&self, table: &str) -> Result<Arc<dyn Table>, DiskError> {
         let state = lock(&self.state);
-        state.alive()?;
+        state.check_powered()?;
         let id = state.names.get(table).copied();
         drop(state);
-        id.map(|id| self.handle(id, table)).ok_or_else(|| DiskError::Missing(table.to_owned()))
+        id.map(|id| self.open_handle(id, table)).ok_or_else(|| DiskError::Missing(table.to_owned()))
     }
 
     fn remove(&self, table: &str) -> Result<(), DiskError> {
-        lock(&self.state).operate(|state| {
+        lock(&self.state).run_operation(|state| {
             if state.names.remove(table).is_some() {
-                state.changes.push(Change::Removed(table.to_owned()));
+                state.changes.push(DirectoryChange::Removed(table.to_owned()));
             }
             Ok(())
         })
@@ -407,7 +412,7 @@ impl Disk for SimulatedDisk {
 
     /// There are none: making and removing are one step here.
     fn remove_leftovers(&self) -> Result<(), DiskError> {
-        lock(&self.state).alive()
+        lock(&self.state).check_powered()
     }
 
     fn release(&self, table: Arc<dyn Table>) {
@@ -416,18 +421,18 @@ impl Disk for SimulatedDisk {
 
     fn tables(&self) -> Result<Vec<String>, DiskError> {
         let state = lock(&self.state);
-        state.alive()?;
+        state.check_powered()?;
         Ok(state.names.keys().cloned().collect())
     }
 
     fn read_cell(&self, name: &str) -> Result<Option<Bytes>, DiskError> {
         let state = lock(&self.state);
-        state.alive()?;
+        state.check_powered()?;
         Ok(state.cells.get(name).cloned())
     }
 
     fn write_cell(&self, name: &str, value: &[u8]) -> Result<(), DiskError> {
-        lock(&self.state).operate(|state| {
+        lock(&self.state).run_operation(|state| {
             if let Some((_, fault)) = state.fail_cell.take_if(|(cell, _)| cell == name) {
                 return Err(fault.error("write"));
             }
@@ -439,19 +444,19 @@ impl Disk for SimulatedDisk {
 
     fn read_mark(&self) -> Result<Option<u64>, DiskError> {
         let state = lock(&self.state);
-        state.alive()?;
+        state.check_powered()?;
         Ok(state.mark)
     }
 
     fn write_mark(&self, mark: u64) -> Result<(), DiskError> {
-        lock(&self.state).operate(|state| {
+        lock(&self.state).run_operation(|state| {
             state.mark = Some(mark);
             Ok(())
         })
     }
 
     fn sync_mark(&self) -> Result<(), DiskError> {
-        lock(&self.state).operate(|state| {
+        lock(&self.state).run_operation(|state| {
             state.durable_mark = state.mark;
             Ok(())
         })
@@ -459,19 +464,19 @@ impl Disk for SimulatedDisk {
 
     fn bytes(&self) -> Result<u64, DiskError> {
         let state = lock(&self.state);
-        state.alive()?;
+        state.check_powered()?;
         Ok(state.bytes())
     }
 
-    fn space(&self) -> Result<Option<Space>, DiskError> {
+    fn space(&self) -> Result<Option<DiskSpace>, DiskError> {
         let state = lock(&self.state);
-        state.alive()?;
+        state.check_powered()?;
         Ok(state.space())
     }
 
     fn set_ballast(&self, bytes: u64) -> Result<u64, DiskError> {
         let mut state = lock(&self.state);
-        state.alive()?;
+        state.check_powered()?;
         state.ballast = 0;
         state.ballast = state.space().map_or(0, |space| space.free.min(bytes));
         Ok(state.ballast)
@@ -506,14 +511,14 @@ impl Table for SimulatedTable {
         if value.len() > VALUE_BYTES_MAX {
             return Err(DiskError::TooLarge(value.len()));
         }
-        lock(&self.disk.state).operate(|state| state.put(self.id, key, value))
+        lock(&self.disk.state).run_operation(|state| state.put(self.id, key, value))
     }
 
     fn scan(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, DiskError> {
         let mut state = lock(&self.disk.state);
-        state.alive()?;
+        state.check_powered()?;
         let values = state.table(self.id).visible.range(from..).map(|(&key, value)| (key, value.clone()));
-        Ok(up_to(bytes_max, values).collect())
+        Ok(take_up_to_bytes(bytes_max, values).collect())
     }
 
     fn sync(&self) -> BoxFuture<'_, Result<(), DiskError>> {
@@ -523,7 +528,7 @@ impl Table for SimulatedTable {
                 tokio::time::sleep(delay).await;
             }
             tracing::trace!(table = self.name, "sync");
-            lock(&self.disk.state).operate(|state| state.sync(self.id))
+            lock(&self.disk.state).run_operation(|state| state.sync(self.id))
         })
     }
 }
@@ -532,6 +537,6 @@ impl Drop for SimulatedTable {
     fn drop(&mut self) {
         let mut state = lock(&self.disk.state);
         state.table(self.id).handles -= 1;
-        state.collect();
+        state.collect_garbage();
     }
 }

@@ -40,26 +40,26 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use super::mark::{SLOT_BYTES, SLOT_OFFSETS, put_slot, take_slot};
-use super::{Disk, DiskError, Space, Syncs, Table};
+use super::mark::{SLOT_BYTES, SLOT_OFFSETS, decode_slot, encode_slot};
+use super::{Disk, DiskError, DiskSpace, SyncFrequency, Table};
 use crate::locks::lock;
-use ballast::Ballast;
+use ballast::BallastFile;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use registry::Registry;
+use registry::TableRegistry;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use syncer::{Syncer, SystemSyncer};
+use syncer::{FileSyncer, SystemSyncer};
 use table::SledTable;
 use tokio::runtime::Handle;
 
 const REMOVED: &str = "removed.";
 
 /// The file that marks a table's creation as complete.
-const MADE: &str = "made";
+const CREATED_MARKER: &str = "made";
 
 /// The free space needed to open tables, each of which writes metadata: the ballast shrinks to provide it.
 const OPENING_BYTES: u64 = 16 << 20;
@@ -67,29 +67,29 @@ const OPENING_BYTES: u64 = 16 << 20;
 /// The real disk: a directory, in which every table is a small sled database.
 #[derive(Debug)]
 pub struct SledDisk {
-    root: Arc<Root>,
-    ballast: Ballast,
-    mark: Mutex<Mark>,
+    root: Arc<LockedDataDir>,
+    ballast: BallastFile,
+    mark: Mutex<MarkFile>,
     /// Held while a cell is written: a cancelled caller may start the next write before the last one ends.
     cells: Mutex<()>,
-    registry: Arc<Registry<SledTable>>,
+    registry: Arc<TableRegistry<SledTable>>,
 }
 
 /// The directory, locked. Open tables hold it too, so that the lock outlives them.
 #[derive(Debug)]
-struct Root {
+struct LockedDataDir {
     path: PathBuf,
-    syncer: Arc<dyn Syncer>,
+    syncer: Arc<dyn FileSyncer>,
     _lock: File,
 }
 
-impl Root {
+impl LockedDataDir {
     fn sync_data(&self, file: &File, path: &Path) -> Result<(), DiskError> {
-        self.syncer.sync_data(file, path).map_err(failed("sync", path))
+        self.syncer.sync_data(file, path).map_err(io_error_for("sync", path))
     }
 
     fn sync_all(&self, file: &File, path: &Path) -> Result<(), DiskError> {
-        self.syncer.sync_all(file, path).map_err(failed("sync", path))
+        self.syncer.sync_all(file, path).map_err(io_error_for("sync", path))
     }
 
     fn sync_folder(&self, path: &Path) -> Result<(), DiskError> {
@@ -98,7 +98,7 @@ impl Root {
 }
 
 #[derive(Debug)]
-struct Mark {
+struct MarkFile {
     file: Option<Arc<File>>,
     /// Whether the file's name is durable.
     named: bool,
@@ -123,7 +123,7 @@ impl SledDisk {
     pub fn room_in(path: impl AsRef<Path>) -> Result<u64, DiskError> {
         let path = path.as_ref();
         let there = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
-        Ok(space_in(there)?.free.saturating_add(Ballast::new(path).bytes()?))
+        Ok(filesystem_space(there)?.free.saturating_add(BallastFile::new(path).bytes()?))
     }
 
     /// Whether a node has kept something in the data directory `path` before, as far as that can be seen.
@@ -131,47 +131,47 @@ impl SledDisk {
         fs::read_dir(path.as_ref().join("cells")).is_ok_and(|mut cells| cells.next().is_some())
     }
 
-    fn open_with(path: &Path, syncer: Arc<dyn Syncer>) -> Result<Self, DiskError> {
+    fn open_with(path: &Path, syncer: Arc<dyn FileSyncer>) -> Result<Self, DiskError> {
         for made in [path.to_path_buf(), path.join("tables"), path.join("cells")] {
-            folder::make(&*syncer, &made)?;
+            folder::create_private_dir(&*syncer, &made)?;
         }
         let lock = open_file(&path.join("lock"))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => DiskError::InUse(path.display().to_string()),
-            TryLockError::Error(error) => failed("lock", path)(error),
+            TryLockError::Error(error) => io_error_for("lock", path)(error),
         })?;
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             sync_folder(&*syncer, parent)?;
         }
         sync_folder(&*syncer, path)?;
-        folder::close(path);
-        let ballast = Ballast::new(path);
-        let (held, lacking) = (ballast.bytes()?, OPENING_BYTES.saturating_sub(space_in(path)?.free));
+        folder::restrict_permissions(path);
+        let ballast = BallastFile::new(path);
+        let (held, lacking) = (ballast.bytes()?, OPENING_BYTES.saturating_sub(filesystem_space(path)?.free));
         if held > 0 && lacking > 0 {
-            ballast.set(held.saturating_sub(lacking))?;
+            ballast.resize(held.saturating_sub(lacking))?;
         }
         Ok(Self {
             ballast,
-            root: Arc::new(Root { path: path.to_path_buf(), syncer, _lock: lock }),
-            mark: Mutex::new(Mark { file: None, named: false, next_slot: 0 }),
+            root: Arc::new(LockedDataDir { path: path.to_path_buf(), syncer, _lock: lock }),
+            mark: Mutex::new(MarkFile { file: None, named: false, next_slot: 0 }),
             cells: Mutex::default(),
             registry: Arc::default(),
         })
     }
 
-    fn folder(&self, table: &str) -> PathBuf {
+    fn table_dir(&self, table: &str) -> PathBuf {
         self.root.path.join("tables").join(table)
     }
 
     /// Lists, in order, either the tables or the leftovers of interrupted creations and removals. A table without the
     /// creation marker is empty: it is handed out only once marked.
-    fn entries(&self, leftovers: bool) -> Result<Vec<String>, DiskError> {
+    fn list_table_dirs(&self, leftovers: bool) -> Result<Vec<String>, DiskError> {
         let folder = self.root.path.join("tables");
         let mut names = Vec::new();
-        for entry in fs::read_dir(&folder).map_err(failed("list", &folder))? {
-            let entry = entry.map_err(failed("list", &folder))?;
+        for entry in fs::read_dir(&folder).map_err(io_error_for("list", &folder))? {
+            let entry = entry.map_err(io_error_for("list", &folder))?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if (name.starts_with(REMOVED) || !self.is_made(&name)?) == leftovers {
+            if (name.starts_with(REMOVED) || !self.is_fully_created(&name)?) == leftovers {
                 names.push(name);
             }
         }
@@ -180,22 +180,22 @@ impl SledDisk {
     }
 
     /// Returns I/O errors instead of guessing.
-    fn is_made(&self, table: &str) -> Result<bool, DiskError> {
-        let folder = self.folder(table);
-        folder.join(MADE).try_exists().map_err(failed("look into", &folder))
+    fn is_fully_created(&self, table: &str) -> Result<bool, DiskError> {
+        let folder = self.table_dir(table);
+        folder.join(CREATED_MARKER).try_exists().map_err(io_error_for("look into", &folder))
     }
 
     /// The names of the tables that are open, in order.
     #[cfg(test)]
     pub(crate) fn open_tables(&self) -> Vec<String> {
-        self.registry.open()
+        self.registry.open_table_names()
     }
 
     fn mark_path(&self) -> PathBuf {
         self.root.path.join("mark")
     }
 
-    fn mark_file(&self, mark: &mut Mark) -> Result<Arc<File>, DiskError> {
+    fn mark_file(&self, mark: &mut MarkFile) -> Result<Arc<File>, DiskError> {
         if mark.file.is_none() {
             mark.file = Some(Arc::new(open_file(&self.mark_path())?));
         }
@@ -204,34 +204,34 @@ impl SledDisk {
 }
 
 impl Disk for SledDisk {
-    fn create(&self, table: &str, syncs: Syncs) -> Result<Arc<dyn Table>, DiskError> {
+    fn create(&self, table: &str, syncs: SyncFrequency) -> Result<Arc<dyn Table>, DiskError> {
         let exists = || DiskError::Exists(table.to_owned());
-        let Err(claim) = self.registry.find(table) else { return Err(exists()) };
-        let folder = self.folder(table);
+        let Err(claim) = self.registry.find_or_claim(table) else { return Err(exists()) };
+        let folder = self.table_dir(table);
         DirBuilder::new().mode(0o700).create(&folder).map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => exists(),
-            _ => failed("create", &folder)(error),
+            _ => io_error_for("create", &folder)(error),
         })?;
         let made = SledTable::open(self, table, Some(syncs))?;
-        claim.opened(&made);
+        claim.register_open(&made);
         Ok(made)
     }
 
     fn open(&self, table: &str) -> Result<Arc<dyn Table>, DiskError> {
-        let claim = match self.registry.find(table) {
+        let claim = match self.registry.find_or_claim(table) {
             Ok(open) => return Ok(open),
             Err(claim) => claim,
         };
-        if !self.is_made(table)? {
+        if !self.is_fully_created(table)? {
             return Err(DiskError::Missing(table.to_owned()));
         }
         let opened = SledTable::open(self, table, None)?;
-        claim.opened(&opened);
+        claim.register_open(&opened);
         Ok(opened)
     }
 
     fn remove(&self, table: &str) -> Result<(), DiskError> {
-        let (folder, removed) = (self.folder(table), self.folder(&format!("{REMOVED}{table}")));
+        let (folder, removed) = (self.table_dir(table), self.table_dir(&format!("{REMOVED}{table}")));
         // Renamed first: a crash half-way must not leave what looks like an empty table.
         let claim = self.registry.claim(table);
         let renamed = fs::rename(&folder, &removed);
@@ -239,28 +239,28 @@ impl Disk for SledDisk {
         match renamed {
             Ok(()) => {}
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(failed("remove", &folder)(error)),
+            Err(error) => return Err(io_error_for("remove", &folder)(error)),
         }
         self.root.sync_folder(&self.root.path.join("tables"))?;
-        fs::remove_dir_all(&removed).map_err(failed("remove", &removed))
+        fs::remove_dir_all(&removed).map_err(io_error_for("remove", &removed))
     }
 
     fn remove_leftovers(&self) -> Result<(), DiskError> {
-        for name in self.entries(true)? {
-            let folder = self.folder(&name);
-            fs::remove_dir_all(&folder).map_err(failed("remove", &folder))?;
+        for name in self.list_table_dirs(true)? {
+            let folder = self.table_dir(&name);
+            fs::remove_dir_all(&folder).map_err(io_error_for("remove", &folder))?;
         }
         Ok(())
     }
 
     fn release(&self, table: Arc<dyn Table>) {
         let Ok(runtime) = Handle::try_current() else { return drop(table) };
-        let releasing = Registry::release(&self.registry, table);
+        let releasing = TableRegistry::release(&self.registry, table);
         drop(runtime.spawn_blocking(move || drop(releasing)));
     }
 
     fn tables(&self) -> Result<Vec<String>, DiskError> {
-        self.entries(false)
+        self.list_table_dirs(false)
     }
 
     fn read_cell(&self, name: &str) -> Result<Option<Bytes>, DiskError> {
@@ -268,7 +268,7 @@ impl Disk for SledDisk {
         match fs::read(&path) {
             Ok(bytes) => Ok(Some(bytes.into())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(failed("read", &path)(error)),
+            Err(error) => Err(io_error_for("read", &path)(error)),
         }
     }
 
@@ -277,12 +277,12 @@ impl Disk for SledDisk {
         let folder = self.root.path.join("cells");
         let (path, next) = (folder.join(name), folder.join(format!("{name}.next")));
         let write = || {
-            let file = private().truncate(true).open(&next)?;
+            let file = owner_only_options().truncate(true).open(&next)?;
             file.write_all_at(value, 0)?;
             self.root.syncer.sync_all(&file, &next)?;
             fs::rename(&next, &path)
         };
-        write().map_err(failed("write", &path))?;
+        write().map_err(io_error_for("write", &path))?;
         self.root.sync_folder(&folder)
     }
 
@@ -291,11 +291,11 @@ impl Disk for SledDisk {
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(failed("read", &path)(error)),
+            Err(error) => return Err(io_error_for("read", &path)(error)),
         };
         let slot = |offset: u64| {
             let from = usize::try_from(offset).ok()?;
-            take_slot(bytes.get(from..from + SLOT_BYTES)?)
+            decode_slot(bytes.get(from..from + SLOT_BYTES)?)
         };
         let [first, second] = SLOT_OFFSETS.map(slot);
         let greatest = first.max(second);
@@ -312,7 +312,7 @@ impl Disk for SledDisk {
         let mut mark = lock(&self.mark);
         let file = self.mark_file(&mut mark)?;
         let offset = SLOT_OFFSETS[mark.next_slot];
-        file.write_all_at(&put_slot(value), offset).map_err(failed("write", &self.mark_path()))?;
+        file.write_all_at(&encode_slot(value), offset).map_err(io_error_for("write", &self.mark_path()))?;
         mark.next_slot = 1 - mark.next_slot;
         Ok(())
     }
@@ -340,14 +340,14 @@ impl Disk for SledDisk {
         Some(std::path::absolute(&self.root.path).unwrap_or_else(|_| self.root.path.clone()))
     }
 
-    fn space(&self) -> Result<Option<Space>, DiskError> {
-        let space = Space { ballast: self.ballast.bytes()?, ..space_in(&self.root.path)? };
+    fn space(&self) -> Result<Option<DiskSpace>, DiskError> {
+        let space = DiskSpace { ballast: self.ballast.bytes()?, ..filesystem_space(&self.root.path)? };
         // A file system in memory that has no bound of its own.
         Ok((space.total > 0).then_some(space))
     }
 
     fn set_ballast(&self, bytes: u64) -> Result<u64, DiskError> {
-        self.ballast.set(bytes)
+        self.ballast.resize(bytes)
     }
 
     fn drive(&self, name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError> {
@@ -377,34 +377,34 @@ impl Drop for SledDisk {
     /// Waits for released tables to close, so that the next process can open the directory. May block while a few tables
     /// close, once in the disk's life.
     fn drop(&mut self) {
-        self.registry.settle();
+        self.registry.wait_for_releases();
     }
 }
 
-fn failed(what: &str, path: &Path) -> impl FnOnce(std::io::Error) -> DiskError {
+fn io_error_for(what: &str, path: &Path) -> impl FnOnce(std::io::Error) -> DiskError {
     DiskError::io(format!("{what} {}", path.display()))
 }
 
 /// How a file is opened, or made for its owner alone.
-fn private() -> OpenOptions {
+fn owner_only_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
     options
 }
 
 fn open_file(path: &Path) -> Result<File, DiskError> {
-    private().open(path).map_err(failed("open", path))
+    owner_only_options().open(path).map_err(io_error_for("open", path))
 }
 
 /// The file system's figures for the device, ignoring the ballast.
-fn space_in(path: &Path) -> Result<Space, DiskError> {
-    let device = rustix::fs::statvfs(path).map_err(|error| failed("measure", path)(error.into()))?;
+fn filesystem_space(path: &Path) -> Result<DiskSpace, DiskError> {
+    let device = rustix::fs::statvfs(path).map_err(|error| io_error_for("measure", path)(error.into()))?;
     let bytes = |blocks: u64| blocks.saturating_mul(device.f_frsize);
-    Ok(Space { free: bytes(device.f_bavail), total: bytes(device.f_blocks), ballast: 0 })
+    Ok(DiskSpace { free: bytes(device.f_bavail), total: bytes(device.f_blocks), ballast: 0 })
 }
 
-fn sync_folder(syncer: &dyn Syncer, path: &Path) -> Result<(), DiskError> {
-    File::open(path).and_then(|folder| syncer.sync_all(&folder, path)).map_err(failed("sync", path))
+fn sync_folder(syncer: &dyn FileSyncer, path: &Path) -> Result<(), DiskError> {
+    File::open(path).and_then(|folder| syncer.sync_all(&folder, path)).map_err(io_error_for("sync", path))
 }
 
 /// What the files of a folder take, but for the one at `without`.
@@ -414,14 +414,14 @@ fn folder_bytes(path: &Path, without: &Path) -> Result<u64, DiskError> {
     let gone = |error: &std::io::Error| error.kind() == ErrorKind::NotFound;
     let entries = match fs::read_dir(path) {
         Err(error) if gone(&error) => return Ok(0),
-        entries => entries.map_err(failed("list", path))?,
+        entries => entries.map_err(io_error_for("list", path))?,
     };
     for entry in entries {
-        let entry = entry.map_err(failed("list", path))?;
+        let entry = entry.map_err(io_error_for("list", path))?;
         let at = entry.path();
         let metadata = match entry.metadata() {
             Err(error) if gone(&error) => continue,
-            metadata => metadata.map_err(failed("measure", path))?,
+            metadata => metadata.map_err(io_error_for("measure", path))?,
         };
         bytes += match metadata.is_dir() {
             true => folder_bytes(&at, without)?,

@@ -12,9 +12,9 @@
 //! Owns these decisions; [`crate::capacity::reserve`] owns the space itself. A waiting follower acknowledges nothing, but
 //! still votes and receives its leader's heartbeats.
 
-use super::{Group, Role};
-use crate::capacity::refusing_nodes::RefusingNodes;
-use crate::capacity::reserve::{Admitted, Drawn, Reserve};
+use super::{Group, RaftRole};
+use crate::capacity::refusing_nodes::PeerShortages;
+use crate::capacity::reserve::{AdmissionPermit, DiskReserve, ReserveDrawGuard};
 use crate::error::ProposeError;
 use crate::locks::lock;
 use crate::machine::Machine;
@@ -25,49 +25,49 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a voter with capacity may take to become leader.
-const HAND_OVER_TIME: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause before retrying a failed leadership transfer; new data is rejected meanwhile.
-const OFFER_PACE: Duration = Duration::from_secs(10);
+const TRANSFER_BACKOFF: Duration = Duration::from_secs(10);
 
 /// How long a follower without capacity waits for some, and for its group to commit the entries without it.
-const PATIENCE: Duration = Duration::from_secs(1);
+const FOLLOWER_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long after that it accepts further entries at once, as far as the reserve allows.
-const DRAWS: Duration = Duration::from_secs(10);
+const RESERVE_DRAW_PERIOD: Duration = Duration::from_secs(10);
 
 /// How often a waiting follower checks again.
-const PACE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One replica's view of the capacity for its group's data.
 #[derive(Debug)]
-pub(crate) struct Admission {
+pub(crate) struct GroupAdmission {
     node: NodeId,
-    pub(crate) reserve: Arc<Reserve>,
-    refusing: Arc<RefusingNodes>,
+    pub(crate) reserve: Arc<DiskReserve>,
+    refusing: Arc<PeerShortages>,
     /// When a leadership transfer last failed.
-    offered: Mutex<Option<Instant>>,
+    last_failed_transfer: Mutex<Option<Instant>>,
     /// The last index that the group is known to have committed.
     committed: AtomicU64,
     /// Until when entries are taken out of the reserve at once.
-    draws: Mutex<Option<Instant>>,
+    draws_until: Mutex<Option<Instant>>,
 }
 
-impl Admission {
-    pub(crate) fn new(node: NodeId, reserve: Arc<Reserve>, refusing: Arc<RefusingNodes>) -> Self {
+impl GroupAdmission {
+    pub(crate) fn new(node: NodeId, reserve: Arc<DiskReserve>, refusing: Arc<PeerShortages>) -> Self {
         Self {
             node,
             reserve,
             refusing,
-            offered: Mutex::default(),
+            last_failed_transfer: Mutex::default(),
             committed: AtomicU64::new(0),
-            draws: Mutex::default(),
+            draws_until: Mutex::default(),
         }
     }
 
     /// Why too few of `voters` have capacity to commit new data; `None` if enough have. A voter that is not `heard` from
     /// counts as having none.
-    fn lacks_majority(&self, voters: &[NodeId], heard: impl Fn(NodeId) -> bool) -> Option<String> {
+    fn quorum_shortage(&self, voters: &[NodeId], heard: impl Fn(NodeId) -> bool) -> Option<String> {
         let mut refusing = self.refusing.all();
         if let Some(why) = self.reserve.intake().refusal() {
             refusing.insert(self.node, why);
@@ -82,31 +82,31 @@ impl Admission {
     }
 
     /// Records the group's commit index.
-    pub(crate) fn heard(&self, committed: u64) {
+    pub(crate) fn record_commit_index(&self, committed: u64) {
         self.committed.fetch_max(committed, Ordering::Relaxed);
     }
 
     /// Waits until this follower's node has capacity for `bytes` of entries up to `last`, or accepts them anyway because the
     /// group needs that or the reserve can bear it. The caller holds the result until the entries are written.
-    pub(crate) async fn follow(
+    pub(crate) async fn admit_entries(
         &self,
         bytes: u64,
         last: u64,
         voters: impl Fn() -> Vec<NodeId>,
-    ) -> Option<Drawn> {
+    ) -> Option<ReserveDrawGuard> {
         let mut since = None;
-        while !self.reserve.follows(bytes) {
-            if self.lacks_majority(&voters(), |_| true).is_some() {
+        while !self.reserve.can_accept_entries(bytes) {
+            if self.quorum_shortage(&voters(), |_| true).is_some() {
                 return None;
             }
             let now = Instant::now();
-            let is_patient = now - *since.get_or_insert(now) < PATIENCE;
+            let is_patient = now - *since.get_or_insert(now) < FOLLOWER_WAIT_TIMEOUT;
             if !is_patient {
                 // The deletes among these entries may be the only way to free space here.
-                *lock(&self.draws) = Some(now + DRAWS);
+                *lock(&self.draws_until) = Some(now + RESERVE_DRAW_PERIOD);
             }
-            if lock(&self.draws).is_some_and(|until| now < until)
-                && let Some(drawn) = self.reserve.draw(bytes)
+            if lock(&self.draws_until).is_some_and(|until| now < until)
+                && let Some(drawn) = self.reserve.draw_from_reserve(bytes)
             {
                 return Some(drawn);
             }
@@ -114,7 +114,7 @@ impl Admission {
             if !is_patient && self.committed.load(Ordering::Relaxed) < last {
                 return None;
             }
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         None
     }
@@ -127,18 +127,18 @@ impl<M: Machine + ?Sized> Group<M> {
     ///
     /// # Errors
     /// [`ProposeError::NoRoom`]; [`ProposeError::NotLeader`] if a voter with capacity is about to lead.
-    pub async fn admit(&self, bytes: u64, until: Instant) -> Result<Admitted<'_>, ProposeError> {
+    pub async fn admit(&self, bytes: u64, until: Instant) -> Result<AdmissionPermit<'_>, ProposeError> {
         if let Some(why) = self.shortage() {
-            return Err(self.turn_away(why));
+            return Err(self.rejection_error(why));
         }
         let admitted = self.inner.admission.reserve.admit(bytes, until).await;
-        admitted.map_err(|why| self.turn_away(format!("{}: {why}", self.inner.node)))
+        admitted.map_err(|why| self.rejection_error(format!("{}: {why}", self.inner.node)))
     }
 
-    fn turn_away(&self, why: String) -> ProposeError {
+    fn rejection_error(&self, why: String) -> ProposeError {
         let group = self.id();
         match self.leader() {
-            Some(leader) if leader == self.inner.node && self.successor().is_none() => {
+            Some(leader) if leader == self.inner.node && self.transfer_target().is_none() => {
                 ProposeError::NoRoom { group, why }
             }
             leader => {
@@ -156,37 +156,37 @@ impl<M: Machine + ?Sized> Group<M> {
         if admission.refusing.all().is_empty() {
             return None;
         }
-        admission.lacks_majority(&self.status().voters, |voter| self.hears(voter))
+        admission.quorum_shortage(&self.status().voters, |voter| self.is_responsive(voter))
     }
 
     /// The voter that should replace this node as leader while it rejects new data: one with capacity, provided a majority
     /// has capacity and no transfer failed recently.
-    fn successor(&self) -> Option<NodeId> {
+    fn transfer_target(&self) -> Option<NodeId> {
         let admission = &self.inner.admission;
         admission.reserve.intake().refusal()?;
         let status = self.status();
-        let in_vain = lock(&admission.offered).is_some_and(|at| at.elapsed() < OFFER_PACE);
-        if in_vain || status.role != Role::Leader {
+        let in_vain = lock(&admission.last_failed_transfer).is_some_and(|at| at.elapsed() < TRANSFER_BACKOFF);
+        if in_vain || status.role != RaftRole::Leader {
             return None;
         }
-        if admission.lacks_majority(&status.voters, |voter| self.hears(voter)).is_some() {
+        if admission.quorum_shortage(&status.voters, |voter| self.is_responsive(voter)).is_some() {
             return None;
         }
         let refusing = admission.refusing.all();
         let able = status.voters.iter().filter(|voter| {
-            **voter != self.inner.node && !refusing.contains_key(voter) && self.hears(**voter)
+            **voter != self.inner.node && !refusing.contains_key(voter) && self.is_responsive(**voter)
         });
         able.max_by_key(|voter| status.matched.get(voter).copied().flatten()).copied()
     }
 
     /// Transfers leadership to a voter that accepts new data, if this node leads and does not.
     pub(crate) async fn yield_leadership(&self) {
-        let Some(to) = self.successor() else { return };
+        let Some(to) = self.transfer_target() else { return };
         let group = self.id();
-        match self.hand_over(Some(to), HAND_OVER_TIME).await {
+        match self.hand_over(Some(to), TRANSFER_TIMEOUT).await {
             Ok(()) => tracing::info!(%group, %to, "leadership goes where there is room for new data"),
             Err(error) => {
-                *lock(&self.inner.admission.offered) = Some(Instant::now());
+                *lock(&self.inner.admission.last_failed_transfer) = Some(Instant::now());
                 tracing::info!(%group, %to, %error, "leadership was not taken, new data is refused");
             }
         }

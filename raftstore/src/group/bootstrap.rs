@@ -1,6 +1,6 @@
 //! Initializes a group's membership.
 
-use super::{Group, Standing};
+use super::{Group, JoinMode};
 use crate::error::Fatal;
 use crate::locks::read;
 use crate::machine::Machine;
@@ -23,8 +23,8 @@ impl<M: Machine + ?Sized> Group<M> {
         let mut pinned = BTreeMap::new();
         for (&node, address) in members {
             let own = alone.then_some(self.inner.replica.incarnation);
-            let incarnation = own.or_else(|| self.first_incarnation(node)).ok_or_else(|| {
-                self.fatal(&format!(
+            let incarnation = own.or_else(|| self.initial_incarnation(node)).ok_or_else(|| {
+                self.fatal_error(&format!(
                     "the cluster has not formed here, or {node} was not among its first members"
                 ))
             })?;
@@ -33,7 +33,7 @@ impl<M: Machine + ?Sized> Group<M> {
         self.bootstrap_pinned(&pinned).await
     }
 
-    fn first_incarnation(&self, node: NodeId) -> Option<Incarnation> {
+    fn initial_incarnation(&self, node: NodeId) -> Option<Incarnation> {
         let formation = read(&self.inner.formation);
         formation.members.as_ref()?.get(&node).copied()
     }
@@ -50,7 +50,7 @@ impl<M: Machine + ?Sized> Group<M> {
             return Ok(());
         }
         self.check_first_member(members)?;
-        self.inner.continuity.vouched().await;
+        self.inner.continuity.wait_confirmed().await;
         let alone = members.len() == 1;
         let descriptor = |member: &Member| ReplicaDescriptor {
             address: member.address.clone(),
@@ -68,9 +68,9 @@ impl<M: Machine + ?Sized> Group<M> {
                 Ok(())
             }
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
-                Err(self.fatal("this node is not among the members"))
+                Err(self.fatal_error("this node is not among the members"))
             }
-            Err(RaftError::Fatal(fatal)) => Err(self.fatal(&fatal.to_string())),
+            Err(RaftError::Fatal(fatal)) => Err(self.fatal_error(&fatal.to_string())),
         }
     }
 
@@ -81,13 +81,13 @@ impl<M: Machine + ?Sized> Group<M> {
             Some(own) if own.incarnation != incarnation => {
                 format!("this node's disk is {incarnation}, not {}", own.incarnation)
             }
-            Some(_) if self.inner.standing == Standing::Learner => "it was opened as a learner".to_owned(),
+            Some(_) if self.inner.join_mode == JoinMode::Learner => "it was opened as a learner".to_owned(),
             Some(_) if generation > 0 && members.len() > 1 => {
                 "this disk had a replica of it before".to_owned()
             }
             Some(_) => return Ok(()),
         };
-        Err(self.fatal(&format!("it cannot be a first member: {why}")))
+        Err(self.fatal_error(&format!("it cannot be a first member: {why}")))
     }
 
     /// Whether this replica has a log or a snapshot, and with it members.
@@ -95,10 +95,10 @@ impl<M: Machine + ?Sized> Group<M> {
     /// # Errors
     /// [`Fatal`] if the group has stopped.
     pub async fn is_initialized(&self) -> Result<bool, Fatal> {
-        self.inner.raft.is_initialized().await.map_err(|fatal| self.fatal(&fatal.to_string()))
+        self.inner.raft.is_initialized().await.map_err(|fatal| self.fatal_error(&fatal.to_string()))
     }
 
-    pub(crate) fn fatal(&self, why: &str) -> Fatal {
+    pub(crate) fn fatal_error(&self, why: &str) -> Fatal {
         Fatal::Group { group: self.inner.id, why: why.to_owned() }
     }
 }

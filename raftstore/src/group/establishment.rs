@@ -4,9 +4,9 @@
 //! never reply; so it asks the other nodes for a newer membership, whose voters can confirm it too. They know as much of
 //! what this disk has reported: memberships change only by consensus, and a node reports to its current voters.
 
-use super::membership::{View, ask_group};
-use super::{Group, Standing};
-use crate::codec::{put_stored_membership, take_stored_membership};
+use super::membership::{MembershipView, encode_group_request};
+use super::{Group, JoinMode};
+use crate::codec::{decode_stored_membership, encode_stored_membership};
 use crate::machine::Machine;
 use crate::services;
 use crate::types::StoredMembership;
@@ -21,47 +21,47 @@ use tokio::time::sleep;
 
 /// How long the known voters have to confirm before other nodes are asked for a newer membership, and the pause between
 /// rounds.
-const ASK_PACE: Duration = Duration::from_secs(5);
+const MEMBERSHIP_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long one answer may take.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<M: Machine + ?Sized> Group<M> {
     /// Makes the replica reachable for its peers as soon as that is safe. A prospective initial member has more to wait for;
-    /// see [`Group::bootstrap_pinned`].
-    pub(super) async fn establish(&self) {
-        let Ok((view, _)) = self.view().await else { return };
+    /// see [`GroupStorage::bootstrap_pinned`].
+    pub(super) async fn activate(&self) {
+        let Ok((view, _)) = self.membership_view().await else { return };
         let has_voters = view.membership.voter_ids().next().is_some();
-        match (has_voters, self.inner.standing) {
-            (true, _) => self.vouched_by_voters(view).await,
-            (false, Standing::Learner) => self.inner.continuity.vouched().await,
-            (false, Standing::FirstMember) => return,
+        match (has_voters, self.inner.join_mode) {
+            (true, _) => self.wait_confirmed_by_voters(view).await,
+            (false, JoinMode::Learner) => self.inner.continuity.wait_confirmed().await,
+            (false, JoinMode::FirstMember) => return,
         }
         self.inner.established.store(true, Ordering::Release);
     }
 
-    async fn vouched_by_voters(&self, mut view: View) {
+    async fn wait_confirmed_by_voters(&self, mut view: MembershipView) {
         loop {
             let configurations = view.membership.get_joint_config().iter();
             let voters: Vec<BTreeSet<NodeId>> =
                 configurations.map(|voters| voters.iter().copied().map(NodeId).collect()).collect();
             view = tokio::select! {
                 biased;
-                () = self.inner.continuity.vouched_by(&voters) => return,
-                later = self.later_members(&view) => later,
+                () = self.inner.continuity.wait_confirmed_by(&voters) => return,
+                later = self.fetch_newer_membership(&view) => later,
             };
         }
     }
 
     /// Polls the other nodes until one knows a committed membership newer than that of `view`.
-    async fn later_members(&self, view: &View) -> View {
+    async fn fetch_newer_membership(&self, view: &MembershipView) -> MembershipView {
         let (group, transport) = (self.id(), &self.inner.transport);
         loop {
-            sleep(ASK_PACE).await;
-            let question = ask_group(group);
-            let asked = transport.nodes().into_iter().map(|node| {
-                let call = transport.call(node, "", services::MEMBERS, question.clone(), ANSWER_TIME);
-                async move { take_stored_membership(&mut call.await.ok()?).ok() }
+            sleep(MEMBERSHIP_QUERY_INTERVAL).await;
+            let question = encode_group_request(group);
+            let asked = transport.known_nodes().into_iter().map(|node| {
+                let call = transport.call(node, "", services::MEMBERS, question.clone(), REPLY_TIMEOUT);
+                async move { decode_stored_membership(&mut call.await.ok()?).ok() }
             });
             let is_later = |told: &StoredMembership| {
                 *told.log_id() > view.at && told.membership().voter_ids().next().is_some()
@@ -69,19 +69,19 @@ impl<M: Machine + ?Sized> Group<M> {
             let later = join_all(asked).await.into_iter().flatten().filter(is_later);
             let Some(told) = later.max_by_key(|told| *told.log_id()) else { continue };
             let others = told.membership().nodes().filter(|(node, _)| **node != self.inner.node.0);
-            others.for_each(|(node, member)| transport.locate(NodeId(*node), &member.address.peer));
+            others.for_each(|(node, member)| transport.set_peer_address(NodeId(*node), &member.address.peer));
             let voters: Vec<String> =
                 told.membership().voter_ids().map(|id| NodeId(id).to_string()).collect();
             tracing::info!(%group, voters = %voters.join(","), "the replica's voters were replaced while it was off");
-            return View { membership: told.membership().clone(), at: *told.log_id() };
+            return MembershipView { membership: told.membership().clone(), at: *told.log_id() };
         }
     }
 
     /// Encodes the committed membership that this replica knows, for a replica that may have missed it.
-    pub(super) fn tell_members(&self) -> Bytes {
+    pub(super) fn encode_committed_membership(&self) -> Bytes {
         let metrics = self.inner.raft.server_metrics();
         let mut bytes = BytesMut::new();
-        put_stored_membership(&mut bytes, &metrics.borrow_watched().committed_membership_config);
+        encode_stored_membership(&mut bytes, &metrics.borrow_watched().committed_membership_config);
         bytes.freeze()
     }
 }

@@ -1,8 +1,8 @@
 //! A group's replica as the host drives it, without knowing its machine.
 
 use super::AnyGroup;
-use crate::replicas::Hosted;
-use crate::transport::Replica;
+use crate::replicas::HostedReplica;
+use crate::transport::RaftMessageHandler;
 use crate::types::{Address, ReplicaId};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-impl Hosted for AnyGroup {
+impl HostedReplica for AnyGroup {
     fn group(&self) -> GroupId {
         self.id()
     }
 
-    fn replica(&self) -> Arc<dyn Replica> {
+    fn peer_replica(&self) -> Arc<dyn RaftMessageHandler> {
         self.inner.clone()
     }
 
@@ -28,8 +28,8 @@ impl Hosted for AnyGroup {
         AnyGroup::voters(self)
     }
 
-    fn tell_members(&self) -> Bytes {
-        AnyGroup::tell_members(self)
+    fn encode_committed_membership(&self) -> Bytes {
+        AnyGroup::encode_committed_membership(self)
     }
 
     fn read_index(&self) -> BoxFuture<'static, Bytes> {
@@ -49,7 +49,7 @@ impl Hosted for AnyGroup {
         AnyGroup::yield_leadership(self).boxed()
     }
 
-    fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()> {
+    fn transfer_leadership(&self, deadline: Duration) -> BoxFuture<'_, ()> {
         async move {
             // A lone voter has no other to transfer leadership to, which is not an error.
             let is_alone = self.status().voters.len() <= 1;
@@ -63,7 +63,7 @@ impl Hosted for AnyGroup {
         .boxed()
     }
 
-    fn retry(&self, node: NodeId) -> BoxFuture<'_, ()> {
+    fn retry_replication(&self, node: NodeId) -> BoxFuture<'_, ()> {
         async move {
             if self.leads() && self.inner.raft.trigger().reset_backoff([node.0]).await.is_err() {
                 tracing::debug!(group = %self.id(), %node, "replication not retried: the group has stopped");

@@ -6,14 +6,14 @@ use proto::{GroupId, NodeId};
 const FOLLOWER_TARGET: &str = "raftstore::group::leader_log::follower";
 
 /// See the [module](self).
-pub(super) struct LeaderLog {
+pub(super) struct LeaderChangeLogger {
     node: NodeId,
     group: GroupId,
     /// The latest term whose leader is known; a term has at most one.
     term: Option<u64>,
 }
 
-impl LeaderLog {
+impl LeaderChangeLogger {
     /// `term` is that of the leader that the replica remembers from before its start, which is not new.
     pub(super) fn new(node: NodeId, group: GroupId, term: Option<u64>) -> Self {
         Self { node, group, term }

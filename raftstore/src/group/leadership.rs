@@ -5,7 +5,7 @@
 //! dies at that very moment, the others hold a normal election, and writes pause until then. The caller learns which node
 //! leads afterwards.
 
-use super::{Group, GroupStatus, Role};
+use super::{Group, GroupStatus, RaftRole};
 use crate::error::MemberError;
 use crate::machine::Machine;
 use openraft::Instant as _;
@@ -14,7 +14,7 @@ use proto::NodeId;
 use std::time::Duration;
 
 /// The follower with the highest match index among `followers`.
-pub(super) fn fullest<'a>(
+pub(super) fn most_up_to_date<'a>(
     status: &GroupStatus,
     followers: impl Iterator<Item = &'a NodeId>,
 ) -> Option<NodeId> {
@@ -29,21 +29,21 @@ impl<M: Machine + ?Sized> Group<M> {
     /// [`MemberError`] if no voter could take over, none is known to have done so within `deadline`, or a voter other than
     /// `to` did.
     pub async fn hand_over(&self, to: Option<NodeId>, deadline: Duration) -> Result<(), MemberError> {
-        if self.status().role != Role::Leader || to == Some(self.inner.node) {
+        if self.status().role != RaftRole::Leader || to == Some(self.inner.node) {
             return Ok(());
         }
         // The successor may have just started, and would resume from the last command's time.
-        let timed = tokio::time::timeout(deadline / 2, self.log_time(Duration::ZERO)).await;
+        let timed = tokio::time::timeout(deadline / 2, self.propose_time(Duration::ZERO)).await;
         if !matches!(timed, Ok(Ok(()))) {
             tracing::debug!(group = %self.inner.id, ?timed, "leadership is handed over without the time");
         }
         let status = self.status();
-        if status.role != Role::Leader {
+        if status.role != RaftRole::Leader {
             return Ok(());
         }
         let refuse = |why: &str| MemberError::Refused { group: self.inner.id, why: why.to_owned() };
         let successors = status.voters.iter().filter(|voter| status.heard.contains(voter));
-        let chosen = to.or(fullest(&status, successors));
+        let chosen = to.or(most_up_to_date(&status, successors));
         let chosen = chosen.ok_or_else(|| refuse("no other voter is heard from"))?;
         if !status.voters.contains(&chosen) {
             return Err(refuse("leadership goes to voters only"));
@@ -54,7 +54,7 @@ impl<M: Machine + ?Sized> Group<M> {
         let stopped = |error: String| MemberError::Unknown { group: self.inner.id, why: error };
         let asked = self.inner.raft.trigger().transfer_leader(chosen.0).await;
         asked.map_err(|fatal| stopped(fatal.to_string()))?;
-        let successor = tokio::time::timeout(deadline, self.next_leader()).await;
+        let successor = tokio::time::timeout(deadline, self.wait_for_next_leader()).await;
         match successor.map_err(|_| refuse("no voter took leadership in time"))? {
             None => Err(stopped("it has stopped".to_owned())),
             Some(leader) if to.is_some_and(|to| to != leader) => {
@@ -65,7 +65,7 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     /// Waits until another replica is known to lead; `None` if this one stops first.
-    async fn next_leader(&self) -> Option<NodeId> {
+    async fn wait_for_next_leader(&self) -> Option<NodeId> {
         let mut metrics = self.inner.raft.server_metrics();
         loop {
             let leader = metrics.borrow_and_update().current_leader.map(NodeId);
@@ -77,7 +77,7 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     /// Whether a member replied to this leader within the maximum election timeout.
-    pub(crate) fn hears(&self, node: NodeId) -> bool {
+    pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
         let patience = Duration::from_millis(self.inner.raft.config().election_timeout_max);
         let data = self.inner.raft.data_metrics();
         let data = data.borrow_watched();

@@ -1,6 +1,6 @@
 //! A group's membership, how it changes, and why no replica can ever act as one that was lost.
 //!
-//! A member is a *replica*, not a node: a disk (its [incarnation](crate::Host::incarnation)) plus the number of replicas of
+//! A member is a *replica*, not a node: a disk (its [incarnation](crate::SimulatedHost::incarnation)) plus the number of replicas of
 //! the group that this disk has dropped before. The membership, which is stored in the log, names the replica of each
 //! member, and three rules follow:
 //!
@@ -15,10 +15,10 @@
 //! The leader makes changes one at a time: a learner is added, catches up, and is promoted through a joint configuration. If
 //! a leader leaves a joint configuration behind, this module makes the next leader complete it.
 
-use super::leader_log::LeaderLog;
-use super::leadership::fullest;
-use super::{AnyGroup, Group, Role};
-use crate::codec::{Malformed, expect_end, put_replica_id, take_replica_id, take_u64};
+use super::leader_log::LeaderChangeLogger;
+use super::leadership::most_up_to_date;
+use super::{AnyGroup, Group, RaftRole};
+use crate::codec::{DecodeError, decode_replica_id, encode_replica_id, expect_end, take_u64};
 use crate::error::{MemberError, ReadError};
 use crate::machine::Machine;
 use crate::mutation::{Mutation, is_on};
@@ -41,21 +41,21 @@ use tokio::time::{Instant, timeout_at};
 const ENTRIES_BEHIND_MAX: u64 = 64;
 
 /// The pause before a leader retries leaving a joint configuration.
-const JOINT_PACE: Duration = Duration::from_millis(100);
+const JOINT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a quorum may take to confirm the membership.
-const CONFIRMATION_TIME: Duration = Duration::from_secs(2);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Change = ChangeMembers<u64, Node>;
+type MembershipChange = ChangeMembers<u64, Node>;
 type ChangeError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
 /// A replica's view of the membership; on a leader that begins a change it is committed.
-pub(super) struct View {
+pub(super) struct MembershipView {
     pub(super) membership: Membership,
     pub(super) at: Option<LogId>,
 }
 
-impl View {
+impl MembershipView {
     fn voters(&self) -> BTreeSet<NodeId> {
         self.membership.voter_ids().map(NodeId).collect()
     }
@@ -67,7 +67,7 @@ impl View {
 
 impl<M: Machine + ?Sized> Group<M> {
     /// Adds a node as a learner, which starts catching up at once. The node must have opened its replica
-    /// ([`crate::Host::open_learner`]) on the disk that `member` names. Succeeds if it is already a voter or learner.
+    /// ([`crate::SimulatedHost::open_learner`]) on the disk that `member` names. Succeeds if it is already a voter or learner.
     ///
     /// # Errors
     /// [`MemberError`]; [`MemberError::Former`] if the node is a member through a replica that it has lost.
@@ -78,14 +78,23 @@ impl<M: Machine + ?Sized> Group<M> {
         deadline: Duration,
     ) -> Result<(), MemberError> {
         let until = Instant::now() + deadline;
-        let change = self.begin(until).await?;
-        let replica = self.ask_replica(node, member, until).await?;
+        let change = self.begin_membership_change(until).await?;
+        let replica = self.fetch_replica_id(node, member, until).await?;
         let descriptor = Arc::new(ReplicaDescriptor { address: member.address.clone(), replica });
         match change.view.member(node) {
             Some(known) if *known == descriptor => Ok(()),
-            Some(known) if known.replica == replica => Err(self.refuse("it is a member at another address")),
+            Some(known) if known.replica == replica => {
+                Err(self.rejected_change("it is a member at another address"))
+            }
             Some(_) => Err(MemberError::Former { group: self.id(), node }),
-            None => self.make(change, Change::AddNodes([(node.0, descriptor)].into()), until).await,
+            None => {
+                self.commit_membership_change(
+                    change,
+                    MembershipChange::AddNodes([(node.0, descriptor)].into()),
+                    until,
+                )
+                .await
+            }
         }
     }
 
@@ -104,13 +113,16 @@ impl<M: Machine + ?Sized> Group<M> {
     /// [`MemberError`].
     pub async fn remove(&self, node: NodeId, deadline: Duration) -> Result<(), MemberError> {
         let until = Instant::now() + deadline;
-        let change = self.begin(until).await?;
+        let change = self.begin_membership_change(until).await?;
         let mut voters = change.view.voters();
         if voters.remove(&node) {
-            return self.make_voters(change, &voters, until).await;
+            return self.commit_voters(change, &voters, until).await;
         }
         match change.view.member(node) {
-            Some(_) => self.make(change, Change::RemoveNodes([node.0].into()), until).await,
+            Some(_) => {
+                self.commit_membership_change(change, MembershipChange::RemoveNodes([node.0].into()), until)
+                    .await
+            }
             None => Ok(()),
         }
     }
@@ -131,20 +143,20 @@ impl<M: Machine + ?Sized> Group<M> {
     /// The members, as just confirmed by a quorum; `None` if this replica is not the leader or is changing them: a change in
     /// progress may have fetched a node's replica id, and adds that replica next.
     pub async fn confirmed_members(&self) -> Option<BTreeSet<NodeId>> {
-        let unchanged = self.begin(Instant::now() + CONFIRMATION_TIME).await.ok()?;
+        let unchanged = self.begin_membership_change(Instant::now() + CONFIRMATION_TIMEOUT).await.ok()?;
         Some(unchanged.view.membership.nodes().map(|(node, _)| NodeId(*node)).collect())
     }
 
     /// Which of these members are lost: their nodes have dropped the replicas that the group relies on, and have newer ones.
     /// A node that does not reply by `deadline` is not reported: it may return with its replica.
     pub async fn lost_members(&self, nodes: &BTreeSet<NodeId>, deadline: Duration) -> BTreeSet<NodeId> {
-        let Ok((view, _)) = self.view().await else { return BTreeSet::new() };
+        let Ok((view, _)) = self.membership_view().await else { return BTreeSet::new() };
         let view = &view;
         let asked = nodes.iter().map(|&node| async move {
             let known = view.member(node)?;
-            let (peer, question) = (&known.address.peer, ask_group(self.id()));
+            let (peer, question) = (&known.address.peer, encode_group_request(self.id()));
             let answer = self.inner.transport.call(node, peer, services::REPLICA, question, deadline).await;
-            let present = heard_replica(answer.ok()?).ok()?;
+            let present = decode_replica_reply(answer.ok()?).ok()?;
             // For a different disk, the controller's map decides whether it has replaced this one.
             let is_later = present.incarnation == known.replica.incarnation
                 && present.generation > known.replica.generation;
@@ -165,14 +177,15 @@ impl<M: Machine + ?Sized> Group<M> {
         deadline: Duration,
     ) -> Result<(), MemberError> {
         let until = Instant::now() + deadline;
-        self.inner.transport.locate(node, &address.peer);
-        let change = self.begin(until).await?;
-        let known = change.view.member(node).ok_or_else(|| self.refuse("it is not a member"))?;
+        self.inner.transport.set_peer_address(node, &address.peer);
+        let change = self.begin_membership_change(until).await?;
+        let known = change.view.member(node).ok_or_else(|| self.rejected_change("it is not a member"))?;
         if known.address == *address {
             return Ok(());
         }
         let moved = Arc::new(ReplicaDescriptor { address: address.clone(), replica: known.replica });
-        self.make(change, Change::SetNodes([(node.0, moved)].into()), until).await
+        self.commit_membership_change(change, MembershipChange::SetNodes([(node.0, moved)].into()), until)
+            .await
     }
 
     async fn alter_voters(
@@ -182,7 +195,7 @@ impl<M: Machine + ?Sized> Group<M> {
     ) -> Result<(), MemberError> {
         let until = Instant::now() + deadline;
         loop {
-            let change = self.begin(until).await?;
+            let change = self.begin_membership_change(until).await?;
             let present = change.view.voters();
             let mut voters = present.clone();
             alter(&mut voters);
@@ -191,11 +204,11 @@ impl<M: Machine + ?Sized> Group<M> {
             }
             let added = voters.difference(&present);
             if let Some(stranger) = added.clone().find(|&&node| change.view.member(node).is_none()) {
-                return Err(self.refuse(&format!("{stranger} is not a member")));
+                return Err(self.rejected_change(&format!("{stranger} is not a member")));
             }
             let named_at = change.view.at;
             let Some(&behind) = added.clone().find(|&&node| !self.has_caught_up(node, named_at)) else {
-                return self.make_voters(change, &voters, until).await;
+                return self.commit_voters(change, &voters, until).await;
             };
             // Other callers may change the membership meanwhile, so check it again afterwards.
             drop(change);
@@ -203,9 +216,9 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    async fn make_voters(
+    async fn commit_voters(
         &self,
-        change: Begun,
+        change: MembershipChangeGuard,
         voters: &BTreeSet<NodeId>,
         until: Instant,
     ) -> Result<(), MemberError> {
@@ -214,14 +227,14 @@ impl<M: Machine + ?Sized> Group<M> {
             return Err(MemberError::NoVoter(group));
         }
         let present = change.view.voters();
-        let heard = voters.iter().filter(|&&voter| self.hears(voter)).count();
+        let heard = voters.iter().filter(|&&voter| self.is_responsive(voter)).count();
         if heard * 2 <= voters.len() {
             return Err(MemberError::NoQuorum(group));
         }
         // If no remaining voter could lead at once, openraft steps down by itself once the change is committed.
-        let successors = voters.intersection(&present).filter(|&&voter| self.hears(voter));
+        let successors = voters.intersection(&present).filter(|&&voter| self.is_responsive(voter));
         if !voters.contains(&self.inner.node)
-            && let Some(to) = fullest(&self.status(), successors)
+            && let Some(to) = most_up_to_date(&self.status(), successors)
         {
             drop(change);
             self.hand_over(Some(to), until.saturating_duration_since(Instant::now())).await?;
@@ -229,7 +242,7 @@ impl<M: Machine + ?Sized> Group<M> {
             return Err(MemberError::NotLeader { group, leader });
         }
         let voters = voters.iter().map(|voter| voter.0).collect();
-        self.make(change, Change::ReplaceAllVoters(voters), until).await
+        self.commit_membership_change(change, MembershipChange::ReplaceAllVoters(voters), until).await
     }
 
     /// Whether a member is responsive and holds nearly all of the log, including the entry that added it.
@@ -242,7 +255,7 @@ impl<M: Machine + ?Sized> Group<M> {
             let last = data.last_log.map_or(0, |id| id.index());
             matched >= named_at && matched.is_some_and(|id| id.index() + ENTRIES_BEHIND_MAX >= last)
         };
-        near && self.hears(node)
+        near && self.is_responsive(node)
     }
 
     async fn wait_until_caught_up(
@@ -256,8 +269,8 @@ impl<M: Machine + ?Sized> Group<M> {
         while !self.has_caught_up(node, named_at) {
             match timeout_at(until, data.changed()).await {
                 Err(_) => return Err(MemberError::NotCaughtUp { group, node }),
-                Ok(Err(_)) => return Err(self.refuse("it has stopped")),
-                Ok(Ok(())) if self.status().role == Role::Leader => {}
+                Ok(Err(_)) => return Err(self.rejected_change("it has stopped")),
+                Ok(Ok(())) if self.status().role == RaftRole::Leader => {}
                 Ok(Ok(())) => return Err(MemberError::NotLeader { group, leader: self.leader() }),
             }
         }
@@ -265,7 +278,7 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     /// Fetches the id of a node's replica of the group, and checks that it is on the expected disk.
-    async fn ask_replica(
+    async fn fetch_replica_id(
         &self,
         node: NodeId,
         member: &Member,
@@ -278,9 +291,10 @@ impl<M: Machine + ?Sized> Group<M> {
         } else {
             let left = until.saturating_duration_since(Instant::now());
             let peer = &member.address.peer;
-            let call = self.inner.transport.call(node, peer, services::REPLICA, ask_group(group), left);
+            let call =
+                self.inner.transport.call(node, peer, services::REPLICA, encode_group_request(group), left);
             let answer = call.await.map_err(|error| not_ready(error.to_string()))?;
-            heard_replica(answer).map_err(|error| not_ready(error.to_string()))?
+            decode_replica_reply(answer).map_err(|error| not_ready(error.to_string()))?
         };
         if replica.incarnation != incarnation {
             return Err(not_ready(format!("its disk is {}, not {incarnation}", replica.incarnation)));
@@ -288,29 +302,29 @@ impl<M: Machine + ?Sized> Group<M> {
         Ok(replica)
     }
 
-    fn refuse(&self, why: &str) -> MemberError {
+    fn rejected_change(&self, why: &str) -> MemberError {
         MemberError::Refused { group: self.id(), why: why.to_owned() }
     }
 
     /// Begins a change, ensuring that no other caller changes the membership from here, this replica leads, and its
     /// membership is committed.
-    async fn begin(&self, until: Instant) -> Result<Begun, MemberError> {
+    async fn begin_membership_change(&self, until: Instant) -> Result<MembershipChangeGuard, MemberError> {
         let group = self.id();
         let guard = self.inner.changes.clone().try_lock_owned();
         let guard = guard.map_err(|_| MemberError::UnderWay(group))?;
         // A newly elected leader holds changes that it does not yet know to be committed; it has applied them by the time it
         // can serve reads.
-        match timeout_at(until, self.catch_up()).await {
+        match timeout_at(until, self.wait_for_read_index()).await {
             Ok(Ok(())) => {}
             Ok(Err(ReadError::NotLeader { leader, .. })) => {
                 return Err(MemberError::NotLeader { group, leader });
             }
-            Ok(Err(ReadError::Stopped(_))) => return Err(self.refuse("it has stopped")),
+            Ok(Err(ReadError::Stopped(_))) => return Err(self.rejected_change("it has stopped")),
             Ok(Err(ReadError::NoQuorum(_) | ReadError::Overloaded(_))) | Err(_) => {
                 return Err(MemberError::NoQuorum(group));
             }
         }
-        let (view, settled) = self.view().await?;
+        let (view, settled) = self.membership_view().await?;
         if !settled {
             return Err(MemberError::UnderWay(group));
         }
@@ -318,25 +332,30 @@ impl<M: Machine + ?Sized> Group<M> {
         if !view.voters().contains(&self.inner.node) {
             return Err(MemberError::NotLeader { group, leader: None });
         }
-        Ok(Begun { guard, view })
+        Ok(MembershipChangeGuard { guard, view })
     }
 
     /// The membership, and whether it is committed and not joint.
-    pub(super) async fn view(&self) -> Result<(View, bool), MemberError> {
+    pub(super) async fn membership_view(&self) -> Result<(MembershipView, bool), MemberError> {
         let view = self.inner.raft.with_raft_state(|state| {
             let (effective, committed) =
                 (state.membership_state.effective(), state.membership_state.committed());
             let membership = effective.membership().clone();
             let settled = effective == committed && membership.get_joint_config().len() == 1;
-            (View { membership, at: *effective.log_id() }, settled)
+            (MembershipView { membership, at: *effective.log_id() }, settled)
         });
-        view.await.map_err(|fatal| self.refuse(&fatal.to_string()))
+        view.await.map_err(|fatal| self.rejected_change(&fatal.to_string()))
     }
 
     /// Starts a change and waits for it until the deadline; the change continues after that.
-    async fn make(&self, change: Begun, members: Change, until: Instant) -> Result<(), MemberError> {
+    async fn commit_membership_change(
+        &self,
+        change: MembershipChangeGuard,
+        members: MembershipChange,
+        until: Instant,
+    ) -> Result<(), MemberError> {
         let group = self.clone();
-        let made = tokio::spawn(async move { group.carry_out(change, members).await });
+        let made = tokio::spawn(async move { group.execute_membership_change(change, members).await });
         let unknown = |why: String| MemberError::Unknown { group: self.id(), why };
         match timeout_at(until, made).await {
             Ok(Ok(made)) => made,
@@ -345,28 +364,32 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    async fn carry_out(&self, Begun { guard, view }: Begun, members: Change) -> Result<(), MemberError> {
+    async fn execute_membership_change(
+        &self,
+        MembershipChangeGuard { guard, view }: MembershipChangeGuard,
+        members: MembershipChange,
+    ) -> Result<(), MemberError> {
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: view.at };
         let Err(error) = self.inner.raft.change_membership_if(members, false, [unchanged]).await else {
             return Ok(());
         };
         // The first of the two steps may have happened before the second was rejected.
-        let begun = self.view().await.map_or(true, |(now, _)| now.at != view.at);
+        let begun = self.membership_view().await.map_or(true, |(now, _)| now.at != view.at);
         drop(guard);
         let group = self.id();
         Err(match error {
             error if begun => MemberError::Unknown { group, why: error.to_string() },
-            RaftError::APIError(error) => self.refusal(error),
+            RaftError::APIError(error) => self.to_member_error(error),
             RaftError::Fatal(fatal) => MemberError::Unknown { group, why: fatal.to_string() },
         })
     }
 
     /// Converts an error for a change that openraft never started.
-    fn refusal(&self, error: ClientWriteError<TypeConfig>) -> MemberError {
+    fn to_member_error(&self, error: ClientWriteError<TypeConfig>) -> MemberError {
         let group = self.id();
         match error {
             ClientWriteError::ForwardToLeader(forward) => {
-                MemberError::NotLeader { group, leader: crate::consensus::proposer::leader_of(&forward) }
+                MemberError::NotLeader { group, leader: crate::consensus::proposer::leader_hint(&forward) }
             }
             ClientWriteError::LogEntryDiscarded(_) => {
                 MemberError::Unknown { group, why: "leadership was lost".to_owned() }
@@ -375,20 +398,20 @@ impl<M: Machine + ?Sized> Group<M> {
             | ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
                 MemberError::UnderWay(group)
             }
-            ClientWriteError::ChangeMembershipError(error) => self.refuse(&error.to_string()),
+            ClientWriteError::ChangeMembershipError(error) => self.rejected_change(&error.to_string()),
         }
     }
 
     /// Leaves a committed joint configuration; returns whether that is done.
-    async fn end_joint(&self) -> bool {
+    async fn leave_joint_consensus(&self) -> bool {
         // The change that holds the lock leaves the joint configuration itself.
         let Ok(_guard) = self.inner.changes.clone().try_lock_owned() else { return false };
-        let Ok((view, _)) = self.view().await else { return true };
+        let Ok((view, _)) = self.membership_view().await else { return true };
         if view.membership.get_joint_config().len() == 1 {
             return true;
         }
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: view.at };
-        let nothing_more = Change::AddVoterIds(BTreeSet::new());
+        let nothing_more = MembershipChange::AddVoterIds(BTreeSet::new());
         let ended: Result<_, ChangeError> =
             self.inner.raft.change_membership_if(nothing_more, false, [unchanged]).await;
         if let Err(error) = &ended {
@@ -399,24 +422,24 @@ impl<M: Machine + ?Sized> Group<M> {
 }
 
 /// Permission to make one membership change.
-struct Begun {
+struct MembershipChangeGuard {
     /// Keeps others from changing the members through this replica.
     guard: OwnedMutexGuard<()>,
-    view: View,
+    view: MembershipView,
 }
 
 /// Activates a replica once peers have confirmed its disk, and lets it campaign once a membership names it; leaves joint
 /// configurations while it leads, and logs new leaders. Ends with the group.
-pub(crate) async fn watch_over(group: AnyGroup) {
+pub(crate) async fn monitor_replica(group: AnyGroup) {
     let mut metrics = group.inner.raft.server_metrics();
     let remembered_term = {
         let metrics = metrics.borrow_watched();
         metrics.current_leader.map(|_| metrics.vote.leader_id().term)
     };
-    let mut leader_log = LeaderLog::new(group.inner.node, group.id(), remembered_term);
+    let mut leader_log = LeaderChangeLogger::new(group.inner.node, group.id(), remembered_term);
     tokio::select! {
-        () = group.establish() => {}
-        _ = group.failed() => return,
+        () = group.activate() => {}
+        _ = group.wait_until_stopped() => return,
     }
     let node = group.inner.node.0;
     let mut named = false;
@@ -436,9 +459,9 @@ pub(crate) async fn watch_over(group: AnyGroup) {
                 && membership.get_joint_config().len() > 1
                 && metrics.membership_config == metrics.committed_membership_config
         };
-        let changed = if abandoned && !group.end_joint().await {
+        let changed = if abandoned && !group.leave_joint_consensus().await {
             // Whatever happens, check again whether this replica must still leave it.
-            tokio::time::timeout(JOINT_PACE, metrics.changed()).await.unwrap_or(Ok(()))
+            tokio::time::timeout(JOINT_RETRY_INTERVAL, metrics.changed()).await.unwrap_or(Ok(()))
         } else {
             metrics.changed().await
         };
@@ -448,24 +471,24 @@ pub(crate) async fn watch_over(group: AnyGroup) {
     }
 }
 
-pub(super) fn ask_group(group: GroupId) -> Bytes {
+pub(super) fn encode_group_request(group: GroupId) -> Bytes {
     Bytes::copy_from_slice(&group.0.to_le_bytes())
 }
 
 /// Decodes the group that a request asks about.
-pub(crate) fn asked_group(mut question: Bytes) -> Result<GroupId, Malformed> {
+pub(crate) fn decode_group_request(mut question: Bytes) -> Result<GroupId, DecodeError> {
     let group = GroupId(take_u64(&mut question, "question")?);
     expect_end(&question, "question", group)
 }
 
-pub(crate) fn tell_replica(replica: ReplicaId) -> Bytes {
+pub(crate) fn encode_replica_reply(replica: ReplicaId) -> Bytes {
     let mut bytes = BytesMut::with_capacity(24);
-    put_replica_id(&mut bytes, replica);
+    encode_replica_id(&mut bytes, replica);
     bytes.freeze()
 }
 
-fn heard_replica(mut answer: Bytes) -> Result<ReplicaId, Malformed> {
-    let replica = take_replica_id(&mut answer)?;
+fn decode_replica_reply(mut answer: Bytes) -> Result<ReplicaId, DecodeError> {
+    let replica = decode_replica_id(&mut answer)?;
     expect_end(&answer, "replica id", replica)
 }
 
@@ -476,14 +499,14 @@ mod tests {
 
     /// A replica id round-trips over the wire, and trailing bytes are rejected.
     #[test]
-    fn replicas_are_told_and_heard() {
+    fn replica_ids_round_trip() {
         let replica = ReplicaId { incarnation: Incarnation(5 << 120 | 7), generation: 2 };
-        let told = tell_replica(replica);
+        let told = encode_replica_reply(replica);
         assert_eq!(told[..], [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5, 2, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(heard_replica(told.clone()), Ok(replica));
-        assert!(heard_replica(told.slice(1..)).is_err());
-        assert!(heard_replica([&told[..], &[0]].concat().into()).is_err());
-        assert_eq!(asked_group(ask_group(GroupId(258))), Ok(GroupId(258)));
-        assert!(asked_group(Bytes::from_static(b"\0\0\0\0\0\0\0\0\0")).is_err());
+        assert_eq!(decode_replica_reply(told.clone()), Ok(replica));
+        assert!(decode_replica_reply(told.slice(1..)).is_err());
+        assert!(decode_replica_reply([&told[..], &[0]].concat().into()).is_err());
+        assert_eq!(decode_group_request(encode_group_request(GroupId(258))), Ok(GroupId(258)));
+        assert!(decode_group_request(Bytes::from_static(b"\0\0\0\0\0\0\0\0\0")).is_err());
     }
 }

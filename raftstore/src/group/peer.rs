@@ -1,14 +1,16 @@
 //! A replica's peer-facing side: passes what the transport receives to openraft.
 //!
-//! A follower also records its leader's commit index here, for [`Staleness`].
+//! A follower also records its leader's commit index here, for [`StalenessTracker`].
 
-use super::{Admission, Inner};
-use crate::consensus::staleness::Staleness;
-use crate::consensus::state_machine::{Raft, SharedMachine};
+use super::{GroupAdmission, GroupReplica};
+use crate::consensus::staleness::StalenessTracker;
+use crate::consensus::state_machine::{Raft, SharedStateMachine};
 use crate::locks::lock;
 use crate::storage::log::record::entry_bytes;
-use crate::storage::snapshot::{ReceiveSlot, Snapshot, SnapshotReader, SnapshotWriter};
-use crate::transport::{PieceReader, Pieces, Replica, SnapshotSink, Stopped};
+use crate::storage::snapshot::{ReceiveSlotGuard, Snapshot, SnapshotReader, SnapshotWriter};
+use crate::transport::{
+    RaftMessageHandler, ReplicaStopped, SnapshotChunkReader, SnapshotChunkSource, SnapshotSink,
+};
 use crate::types::{
     AppendEntriesRequest, SnapshotMeta, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, TypeConfig, Vote, VoteRequest, VoteResponse,
@@ -32,59 +34,64 @@ const OUTVOTED: &str = "its sender leads no more, or the replica has stopped";
 /// The error for a log that no elected leader can have; openraft relies on never seeing one.
 const CONTRADICTS: &str = "the leader's log contradicts what was committed and applied here";
 
-fn stopped<E: std::fmt::Display>(error: E) -> Stopped {
-    Stopped(error.to_string())
+fn stopped_error<E: std::fmt::Display>(error: E) -> ReplicaStopped {
+    ReplicaStopped(error.to_string())
 }
 
 /// Records the commit index in a leader's message.
-fn overhear(
-    staleness: &Staleness,
-    admission: &Admission,
-    shared: &SharedMachine,
+fn record_leader_commit(
+    staleness: &StalenessTracker,
+    admission: &GroupAdmission,
+    shared: &SharedStateMachine,
     request: &AppendEntriesRequest,
 ) {
     if let Some(committed) = request.leader_commit {
-        admission.heard(committed.index());
-        staleness.heard(request.vote.leader_id().term, committed, *shared.applied().borrow());
+        admission.record_commit_index(committed.index());
+        staleness.record_leader_commit(
+            request.vote.leader_id().term,
+            committed,
+            *shared.watch_applied_index().borrow(),
+        );
     }
 }
 
-fn voters(raft: &Raft) -> Vec<NodeId> {
+fn voter_ids(raft: &Raft) -> Vec<NodeId> {
     let metrics = raft.server_metrics();
     metrics.borrow_watched().membership_config.membership().voter_ids().map(NodeId).collect()
 }
 
-fn is_contradicted(shared: &SharedMachine, request: &AppendEntriesRequest) -> bool {
+fn conflicts_with_applied(shared: &SharedStateMachine, request: &AppendEntriesRequest) -> bool {
     let entries = request.entries.iter().map(|entry| entry.log_id);
-    shared.is_contradicted(request.vote.leader_id().term, request.prev_log_id.into_iter().chain(entries))
+    shared
+        .conflicts_with_applied(request.vote.leader_id().term, request.prev_log_id.into_iter().chain(entries))
 }
 
-impl Replica for Inner {
+impl RaftMessageHandler for GroupReplica {
     /// A replica that is alone in its group has not had its disk confirmed, and the disk may be a copy from a time when it
     /// was alone. A node that contacts it may then be a member that knows better.
-    fn listens_to(&self, peer: NodeId, at: &str) -> bool {
+    fn accepts_messages_from(&self, peer: NodeId, at: &str) -> bool {
         let is_alone = {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();
             let voters = metrics.membership_config.membership().get_joint_config().iter().flatten();
             voters.eq([&self.node.0])
         };
-        !is_alone || self.continuity.is_vouched_by(peer, at)
+        !is_alone || self.continuity.is_confirmed_by(peer, at)
     }
 
     fn append(
         &self,
         request: AppendEntriesRequest,
-    ) -> BoxFuture<'static, Result<StreamAppendResult, Stopped>> {
-        overhear(&self.staleness, &self.admission, &self.shared, &request);
+    ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStopped>> {
+        record_leader_commit(&self.staleness, &self.admission, &self.shared, &request);
         let (prev, raft, shared) = (request.prev_log_id, self.raft.clone(), self.shared.clone());
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         async move {
             // Check inside the future: this waits for the machine, and the caller must move on to other groups' messages.
-            if is_contradicted(&shared, &request) {
-                return Err(stopped(CONTRADICTS));
+            if conflicts_with_applied(&shared, &request) {
+                return Err(stopped_error(CONTRADICTS));
             }
-            let response = raft.append_entries(request).await.map_err(stopped)?;
+            let response = raft.append_entries(request).await.map_err(stopped_error)?;
             Ok(response.into_stream_result(prev, last))
         }
         .boxed()
@@ -93,14 +100,14 @@ impl Replica for Inner {
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest>,
-    ) -> BoxStream<'static, Result<StreamAppendResult, Stopped>> {
+    ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStopped>> {
         let (staleness, shared, admission) =
             (self.staleness.clone(), self.shared.clone(), self.admission.clone());
         let contradicted = Arc::new(AtomicBool::new(false));
         let end = contradicted.clone();
         let heard = requests.take_while(move |request| {
-            overhear(&staleness, &admission, &shared, request);
-            let follows = !is_contradicted(&shared, request);
+            record_leader_commit(&staleness, &admission, &shared, request);
+            let follows = !conflicts_with_applied(&shared, request);
             contradicted.store(!follows, Ordering::Relaxed);
             ready(follows)
         });
@@ -117,7 +124,7 @@ impl Replica for Inner {
                 if let Some(last) = request.entries.last() {
                     flow.admit().await;
                     let bytes = request.entries.iter().map(|entry| entry_bytes(entry) as u64).sum();
-                    room = admission.follow(bytes, last.log_id.index(), || voters(&raft)).await;
+                    room = admission.admit_entries(bytes, last.log_id.index(), || voter_ids(&raft)).await;
                 }
                 lock(&drawn).push_back(room);
                 request
@@ -131,32 +138,32 @@ impl Replica for Inner {
                 // Dropped with the reply stream.
                 let _ = &is_open;
                 drop(lock(&answered).pop_front());
-                result.map_err(stopped::<Fatal<TypeConfig>>)
+                result.map_err(stopped_error::<Fatal<TypeConfig>>)
             })
             .chain(
                 lazy(move |_| end.load(Ordering::Relaxed))
                     .into_stream()
-                    .filter_map(|contradicted| ready(contradicted.then(|| Err(stopped(CONTRADICTS))))),
+                    .filter_map(|contradicted| ready(contradicted.then(|| Err(stopped_error(CONTRADICTS))))),
             )
             .boxed()
     }
 
-    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, Stopped>> {
+    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>> {
         let raft = self.raft.clone();
-        async move { raft.vote(request).await.map_err(stopped::<RaftError<TypeConfig>>) }.boxed()
+        async move { raft.vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>) }.boxed()
     }
 
-    fn pre_vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, Stopped>> {
+    fn pre_vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>> {
         let raft = self.raft.clone();
-        async move { raft.pre_vote(request).await.map_err(stopped::<RaftError<TypeConfig>>) }.boxed()
+        async move { raft.pre_vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>) }.boxed()
     }
 
     fn transfer_leader(
         &self,
         request: TransferLeaderRequest,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse, Stopped>> {
+    ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStopped>> {
         let raft = self.raft.clone();
-        async move { raft.handle_transfer_leader(request).await.map_err(stopped) }.boxed()
+        async move { raft.handle_transfer_leader(request).await.map_err(stopped_error) }.boxed()
     }
 
     fn receive_snapshot(&self, vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>> {
@@ -169,9 +176,9 @@ impl Replica for Inner {
             if raft.server_metrics().borrow_watched().vote > vote {
                 return Err(io::Error::other(OUTVOTED));
             }
-            let slot = snapshots.slot().receive().await;
+            let slot = snapshots.slot().acquire_for_receive().await;
             let writer = snapshots.create(data_bytes).await?;
-            Ok(Box::new(Sink { raft, shared, vote, writer, slot }) as Box<dyn SnapshotSink>)
+            Ok(Box::new(IncomingSnapshot { raft, shared, vote, writer, slot }) as Box<dyn SnapshotSink>)
         }
         .boxed()
     }
@@ -179,33 +186,33 @@ impl Replica for Inner {
 
 /// A snapshot being received by this replica. Its chunks are made durable beside the current snapshot; it becomes current
 /// only after openraft has checked that the sender still leads.
-struct Sink {
+struct IncomingSnapshot {
     raft: Raft,
-    shared: Arc<SharedMachine>,
+    shared: Arc<SharedStateMachine>,
     vote: Vote,
     writer: SnapshotWriter,
-    slot: ReceiveSlot,
+    slot: ReceiveSlotGuard,
 }
 
-impl Sink {
+impl IncomingSnapshot {
     /// Resolves once a vote is known that is later than the sender's, or the replica has stopped.
-    async fn outvoted(&self) {
+    async fn wait_for_newer_vote(&self) {
         let mut metrics = self.raft.server_metrics();
         while metrics.borrow_and_update().vote <= self.vote && metrics.changed().await.is_ok() {}
     }
 }
 
-impl SnapshotSink for Sink {
+impl SnapshotSink for IncomingSnapshot {
     fn append(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
         async move { Ok(self.writer.append(piece).await?) }.boxed()
     }
 
-    fn given_up(&self) -> BoxFuture<'_, &'static str> {
+    fn wait_for_abort(&self) -> BoxFuture<'_, &'static str> {
         async {
             tokio::select! {
                 biased;
-                () = self.slot.wanted() => "another snapshot is received instead",
-                () = self.outvoted() => OUTVOTED,
+                () = self.slot.wait_for_preemption() => "another snapshot is received instead",
+                () = self.wait_for_newer_vote() => OUTVOTED,
             }
         }
         .boxed()
@@ -218,7 +225,7 @@ impl SnapshotSink for Sink {
     ) -> BoxFuture<'static, io::Result<SnapshotResponse>> {
         async move {
             let Self { raft, shared, writer, slot: _slot, .. } = *self;
-            if shared.is_contradicted(vote.leader_id().term, meta.last_log_id) {
+            if shared.conflicts_with_applied(vote.leader_id().term, meta.last_log_id) {
                 return Err(io::Error::other(CONTRADICTS));
             }
             let snapshot: Snapshot = writer.finish(meta.clone()).await?;
@@ -229,18 +236,18 @@ impl SnapshotSink for Sink {
     }
 }
 
-impl Pieces for Snapshot {
-    fn pieces(&self) -> Box<dyn PieceReader> {
+impl SnapshotChunkSource for Snapshot {
+    fn chunk_reader(&self) -> Box<dyn SnapshotChunkReader> {
         Box::new(self.read())
     }
 }
 
-impl PieceReader for SnapshotReader {
+impl SnapshotChunkReader for SnapshotReader {
     fn next(&mut self) -> BoxFuture<'_, io::Result<Option<Bytes>>> {
         Box::pin(async move { Ok(SnapshotReader::next(self).await?) })
     }
 
-    fn withdrawn(&self) -> BoxFuture<'static, ()> {
+    fn wait_for_withdrawal(&self) -> BoxFuture<'static, ()> {
         Box::pin(SnapshotReader::withdrawn(self))
     }
 }

@@ -2,7 +2,7 @@
 //! before.
 
 use super::Group;
-use super::membership::ask_group;
+use super::membership::encode_group_request;
 use crate::error::ReadError;
 use crate::machine::Machine;
 use crate::services;
@@ -13,8 +13,8 @@ use std::time::Duration;
 
 /// How long a leader may take to confirm a read index to a replica that recovers, and the pause before it is asked
 /// again.
-const RECOVERY_PATIENCE: Duration = Duration::from_secs(1);
-const RECOVERY_PACE: Duration = Duration::from_millis(100);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1);
+const RECOVERY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl<M: Machine> Group<M> {
     /// Reads the machine, seeing every write acknowledged before this call (ReadIndex). Works only on the leader.
@@ -22,7 +22,7 @@ impl<M: Machine> Group<M> {
     /// # Errors
     /// [`ReadError`]; nothing was read.
     pub async fn read<T>(&self, read: impl FnOnce(&M) -> T) -> Result<T, ReadError> {
-        self.catch_up().await?;
+        self.wait_for_read_index().await?;
         Ok(self.read_stale(read))
     }
 
@@ -35,7 +35,7 @@ impl<M: Machine> Group<M> {
         deadline: Duration,
         read: impl FnOnce(&M) -> T,
     ) -> Result<T, ReadError> {
-        self.catch_up_following(deadline).await?;
+        self.wait_for_leader_read_index(deadline).await?;
         Ok(self.read_stale(read))
     }
 
@@ -47,33 +47,33 @@ impl<M: Machine> Group<M> {
 
 impl<M: Machine + ?Sized> Group<M> {
     /// Waits until the machine holds every write acknowledged before this call. Works only on the leader.
-    pub(super) async fn catch_up(&self) -> Result<(), ReadError> {
+    pub(super) async fn wait_for_read_index(&self) -> Result<(), ReadError> {
         let index = self.inner.reads.read_index().await?;
-        self.reach(index).await
+        self.wait_until_applied(index).await
     }
 
-    /// As [`catch_up`](Self::catch_up), on any replica.
-    async fn catch_up_following(&self, deadline: Duration) -> Result<(), ReadError> {
+    /// As [`wait_for_read_index`](Self::wait_for_read_index), on any replica.
+    async fn wait_for_leader_read_index(&self, deadline: Duration) -> Result<(), ReadError> {
         let index = match self.inner.reads.read_index().await {
             Err(ReadError::NotLeader { leader: Some(leader), .. }) if leader != self.inner.node => {
-                self.ask_read_index(leader, deadline).await?
+                self.fetch_read_index(leader, deadline).await?
             }
             own => own?,
         };
-        self.reach(index).await
+        self.wait_until_applied(index).await
     }
 
-    async fn reach(&self, index: u64) -> Result<(), ReadError> {
-        let mut applied = self.inner.shared.applied();
+    async fn wait_until_applied(&self, index: u64) -> Result<(), ReadError> {
+        let mut applied = self.inner.shared.watch_applied_index();
         let reached = applied.wait_for(|&applied| applied >= index).await;
         reached.map(drop).map_err(|_| ReadError::Stopped(self.inner.id))
     }
 
-    async fn ask_read_index(&self, leader: NodeId, deadline: Duration) -> Result<u64, ReadError> {
+    async fn fetch_read_index(&self, leader: NodeId, deadline: Duration) -> Result<u64, ReadError> {
         let group = self.inner.id;
         let unknown = ReadError::NotLeader { group, leader: None };
         let address = self.address_of(leader).ok_or(unknown)?;
-        let body = ask_group(group);
+        let body = encode_group_request(group);
         let call = self.inner.transport.call(leader, &address.peer, services::READ_INDEX, body, deadline);
         let answer = call.await.map_err(|error| {
             tracing::debug!(%group, %leader, %error, "read index was not answered");
@@ -106,10 +106,10 @@ impl<M: Machine + ?Sized> Group<M> {
         let stopped = ReadError::Stopped(self.inner.id);
         let confirmed = async {
             while !self.has_recovered() {
-                match self.catch_up_following(RECOVERY_PATIENCE).await {
+                match self.wait_for_leader_read_index(RECOVERY_TIMEOUT).await {
                     Ok(()) => self.inner.recovered.store(true, Ordering::Release),
                     Err(ReadError::Stopped(_)) => return Err(stopped.clone()),
-                    Err(_) => tokio::time::sleep(RECOVERY_PACE).await,
+                    Err(_) => tokio::time::sleep(RECOVERY_RETRY_INTERVAL).await,
                 }
             }
             Ok(())
@@ -117,7 +117,7 @@ impl<M: Machine + ?Sized> Group<M> {
         tokio::select! {
             biased;
             recovered = confirmed => recovered,
-            _ = self.failed() => Err(stopped.clone()),
+            _ = self.wait_until_stopped() => Err(stopped.clone()),
         }
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A replica's role in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum RaftRole {
     /// Not a member, or a member without a vote.
     Learner,
     /// Follows a leader, or waits for one.
@@ -25,7 +25,7 @@ pub enum Role {
     Stopped,
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for RaftRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Learner => "learner",
@@ -45,7 +45,7 @@ pub struct GroupStatus {
     /// The node of this replica.
     pub node: NodeId,
     /// This replica's role.
-    pub role: Role,
+    pub role: RaftRole,
     /// Its current term.
     pub term: u64,
     /// The leader of that term, if known.
@@ -96,11 +96,11 @@ impl<M: Machine + ?Sized> Group<M> {
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let role = match (&metrics.running_state, metrics.state) {
-            (Err(_), _) | (_, ServerState::Shutdown) => Role::Stopped,
-            (_, ServerState::Leader) => Role::Leader,
-            (_, ServerState::Candidate) => Role::Candidate,
-            (_, ServerState::Follower) => Role::Follower,
-            (_, ServerState::Learner) => Role::Learner,
+            (Err(_), _) | (_, ServerState::Shutdown) => RaftRole::Stopped,
+            (_, ServerState::Leader) => RaftRole::Leader,
+            (_, ServerState::Candidate) => RaftRole::Candidate,
+            (_, ServerState::Follower) => RaftRole::Follower,
+            (_, ServerState::Learner) => RaftRole::Learner,
         };
         let matched = metrics.replication.iter().flatten();
         let members = || membership.nodes();
@@ -130,7 +130,7 @@ impl<M: Machine + ?Sized> Group<M> {
                 .collect(),
             heard: members()
                 .map(|(&id, _)| NodeId(id))
-                .filter(|&node| node != self.inner.node && self.hears(node))
+                .filter(|&node| node != self.inner.node && self.is_responsive(node))
                 .collect(),
             lag: self.lag(),
             recovered: self.has_recovered(),
@@ -149,6 +149,6 @@ impl<M: Machine + ?Sized> Group<M> {
             let data = self.inner.raft.data_metrics();
             return data.borrow_watched().last_quorum_acked.as_ref().map(|at| at.elapsed());
         }
-        self.inner.staleness.lag(*self.inner.shared.applied().borrow())
+        self.inner.staleness.lag(*self.inner.shared.watch_applied_index().borrow())
     }
 }

@@ -1,7 +1,7 @@
 //! How the initial members learn each other's incarnations; see [`crate::amnesia::formation`].
 
 use super::Host;
-use crate::amnesia::formation::Formation;
+use crate::amnesia::formation::BootstrapRecord;
 use crate::error::Fatal;
 use crate::services;
 use crate::types::Address;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The timeout for one initial member's reply, and the pause between polling rounds.
-const FORMATION_PACE: Duration = Duration::from_millis(200);
+const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Host {
     /// Waits until the initial members' incarnations are settled, which happens once in a cluster's life; later calls return
@@ -33,36 +33,42 @@ impl Host {
             // disk since its last reply.
             let mut met = BTreeMap::from([(self.config.node, own.incarnation)]);
             let others = members.iter().filter(|(node, _)| **node != self.config.node);
-            let asked =
-                others.map(|(&other, address)| async move { (other, self.meet(other, address).await) });
+            let asked = others.map(|(&other, address)| async move {
+                (other, self.fetch_bootstrap_record(other, address).await)
+            });
             for (other, heard) in join_all(asked).await {
                 match heard {
-                    Some(Formation { members: Some(settled), .. }) => {
-                        return self.join_formation(settled, other, members).await;
+                    Some(BootstrapRecord { members: Some(settled), .. }) => {
+                        return self.adopt_initial_members(settled, other, members).await;
                     }
-                    Some(Formation { incarnation, .. }) => drop(met.insert(other, incarnation)),
+                    Some(BootstrapRecord { incarnation, .. }) => drop(met.insert(other, incarnation)),
                     None => {
                         tracing::debug!(node = %self.config.node, waits_for = %other, "cluster is not formed yet")
                     }
                 }
             }
             if settles && members.keys().all(|node| met.contains_key(node)) {
-                return self.formed(met).await;
+                return self.save_initial_members(met).await;
             }
-            tokio::time::sleep(FORMATION_PACE).await;
+            tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
         }
     }
 
-    async fn meet(&self, other: NodeId, address: &Address) -> Option<Formation> {
-        let call =
-            self.transport.call(other, &address.peer, services::FORMATION, Bytes::new(), FORMATION_PACE);
+    async fn fetch_bootstrap_record(&self, other: NodeId, address: &Address) -> Option<BootstrapRecord> {
+        let call = self.transport.call(
+            other,
+            &address.peer,
+            services::FORMATION,
+            Bytes::new(),
+            BOOTSTRAP_POLL_INTERVAL,
+        );
         let answer =
             call.await.inspect_err(|error| tracing::debug!(%other, %error, "first member is not met yet"));
-        Formation::heard(answer.ok()?).ok()
+        BootstrapRecord::decode_reply(answer.ok()?).ok()
     }
 
     /// Adopts the list of initial members from `by`.
-    async fn join_formation(
+    async fn adopt_initial_members(
         &self,
         settled: BTreeMap<NodeId, Incarnation>,
         by: NodeId,
@@ -75,10 +81,10 @@ impl Host {
             Some(_) if !settled.keys().eq(members.keys()) => Err(Fatal::Config(format!(
                 "members differ: {by} has formed the cluster of {}, and this node's members are {}; use the same members on \
                  every node",
-                ids(&settled),
-                ids(members)
+                format_node_ids(&settled),
+                format_node_ids(members)
             ))),
-            Some(_) => self.formed(settled).await,
+            Some(_) => self.save_initial_members(settled).await,
             None => Err(Fatal::Config(format!(
                 "members: {by} has formed the cluster without {node}, and only a new cluster is made of members; to add \
                  {node} to it, start it with --join {at} in place of members"
@@ -86,14 +92,14 @@ impl Host {
         }
     }
 
-    async fn formed(&self, members: BTreeMap<NodeId, Incarnation>) -> Result<(), Fatal> {
-        let formation = Formation { members: Some(members), ..self.dispatcher.formation() };
+    async fn save_initial_members(&self, members: BTreeMap<NodeId, Incarnation>) -> Result<(), Fatal> {
+        let formation = BootstrapRecord { members: Some(members), ..self.dispatcher.formation() };
         formation.save(&self.disk).await?;
         self.dispatcher.set_formation(formation);
         Ok(())
     }
 }
 
-fn ids<T>(members: &BTreeMap<NodeId, T>) -> String {
+fn format_node_ids<T>(members: &BTreeMap<NodeId, T>) -> String {
     members.keys().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }

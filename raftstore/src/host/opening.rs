@@ -1,20 +1,20 @@
 //! Opens and drops this node's replicas.
 
 use super::Host;
-use crate::amnesia::replica_generation::Generation;
+use crate::amnesia::replica_generation::ReplicaGeneration;
 use crate::capacity::flow_control::FlowControl;
-use crate::consensus::compaction::Compactor;
+use crate::consensus::compaction::LogCompactor;
 use crate::consensus::proposer::Proposer;
 use crate::consensus::read_index::ReadIndexer;
 use crate::consensus::replicated_time::ReplicatedTime;
-use crate::consensus::staleness::Staleness;
-use crate::consensus::state_machine::{Factory, SharedMachine, StateMachine};
-use crate::consensus::ticker::Ticker;
+use crate::consensus::staleness::StalenessTracker;
+use crate::consensus::state_machine::{MachineFactory, SharedStateMachine, StateMachineAdapter};
+use crate::consensus::ticker::RaftTicker;
 use crate::error::Fatal;
-use crate::group::{Admission, AnyGroup, Group, Inner, Standing, membership};
+use crate::group::{AnyGroup, Group, GroupAdmission, GroupReplica, JoinMode, membership};
 use crate::machine::Machine;
 use crate::replicas::ReplicaClaim;
-use crate::runtime::{Runtime, Supervisor};
+use crate::runtime::{PanicSupervisor, RaftRuntime};
 use crate::transport::{LeaderLease, LogFloor};
 use crate::types::ReplicaId;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -34,11 +34,11 @@ impl Host {
         id: GroupId,
         fresh: impl Fn() -> M + Send + Sync + 'static,
     ) -> Result<Group<M>, Fatal> {
-        self.open(id, Standing::FirstMember, fresh).await
+        self.open_replica(id, JoinMode::FirstMember, fresh).await
     }
 
     /// Like [`open_group`](Self::open_group), for an existing group: if the disk has no state for it, the replica waits for
-    /// [`Group::add_learner`] on the group's leader.
+    /// [`GroupStorage::add_learner`] on the group's leader.
     ///
     /// # Errors
     /// As [`open_group`](Self::open_group).
@@ -47,45 +47,47 @@ impl Host {
         id: GroupId,
         fresh: impl Fn() -> M + Send + Sync + 'static,
     ) -> Result<Group<M>, Fatal> {
-        self.open(id, Standing::Learner, fresh).await
+        self.open_replica(id, JoinMode::Learner, fresh).await
     }
 
-    async fn open<M: Machine>(
+    async fn open_replica<M: Machine>(
         &self,
         id: GroupId,
-        standing: Standing,
+        standing: JoinMode,
         fresh: impl Fn() -> M + Send + Sync + 'static,
     ) -> Result<Group<M>, Fatal> {
-        self.open_any(id, standing, Box::new(move || Box::new(fresh()))).await.map(Group::of)
+        self.open_untyped_replica(id, standing, Box::new(move || Box::new(fresh())))
+            .await
+            .map(Group::from_replica)
     }
 
     /// Boxed, so that callers do not compile all of openraft.
-    fn open_any(
+    fn open_untyped_replica(
         &self,
         id: GroupId,
-        standing: Standing,
-        fresh: Factory,
-    ) -> BoxFuture<'_, Result<Arc<Inner>, Fatal>> {
+        standing: JoinMode,
+        fresh: MachineFactory,
+    ) -> BoxFuture<'_, Result<Arc<GroupReplica>, Fatal>> {
         self.start_replica(id, standing, fresh).boxed()
     }
 
     async fn start_replica(
         &self,
         id: GroupId,
-        standing: Standing,
-        fresh: Factory,
-    ) -> Result<Arc<Inner>, Fatal> {
+        standing: JoinMode,
+        fresh: MachineFactory,
+    ) -> Result<Arc<GroupReplica>, Fatal> {
         let failed = |why: String| Fatal::Group { group: id, why };
         // Two replicas on one log would destroy it, so claim the group before creating anything.
         let _claim = self.replicas.claim(id)?;
-        if self.replicas.of(id).is_some() {
+        if self.replicas.by_group(id).is_some() {
             return Err(failed("it runs on this node already".into()));
         }
-        let generation = self.present_generation(id).await?;
+        let generation = self.prepare_generation(id).await?;
         let replica = ReplicaId { incarnation: self.incarnation(), generation };
         let raft_config = &self.config.raft;
         let time = Arc::new(ReplicatedTime::new(self.clock.clone()));
-        let shared = SharedMachine::new(id, fresh, time.clone());
+        let shared = SharedStateMachine::new(id, fresh, time.clone());
         let snapshots = self.storage.snapshots(id);
         let mut log = self.storage.log(id);
         let covered = snapshots.current().and_then(|snapshot| snapshot.meta.last_log_id);
@@ -96,20 +98,20 @@ impl Host {
         };
         let flow = Arc::new(FlowControl::new(raft_config, Box::new(log_bytes)));
         let compacted = log.clone();
-        let machine = StateMachine {
+        let machine = StateMachineAdapter {
             shared: shared.clone(),
             snapshots: snapshots.clone(),
             flow: flow.clone(),
             copy_bytes_per_second_max: raft_config.snapshot_bytes_per_second_max,
         };
         let (floor, lease) = (LogFloor::default(), LeaderLease::default());
-        let network = self.transport.factory(id, floor.clone(), lease.clone());
+        let network = self.transport.raft_client_factory(id, floor.clone(), lease.clone());
         // It may campaign once a membership names it, but not if one names only its predecessor.
-        let openraft = openraft::Config { enable_elect: false, ..(*raft_config.openraft()?).clone() };
+        let openraft = openraft::Config { enable_elect: false, ..(*raft_config.to_openraft()?).clone() };
         let raft = openraft::Raft::new(self.config.node.0, Arc::new(openraft), network, log, machine);
-        let supervisor = Supervisor::default();
-        let raft = supervisor.watch_over(raft).await.map_err(|error| failed(error.to_string()))?;
-        let compactor = Compactor {
+        let supervisor = PanicSupervisor::default();
+        let raft = supervisor.supervise(raft).await.map_err(|error| failed(error.to_string()))?;
+        let compactor = LogCompactor {
             raft: raft.clone(),
             shared: shared.clone(),
             snapshots: snapshots.clone(),
@@ -119,9 +121,9 @@ impl Host {
             log: compacted,
         };
         // The compactor calls into the machine too: if that panics, the group must stop.
-        supervisor.watch_over(async { drop(Runtime::spawn(compactor.run())) }).await;
-        tokio::spawn(Ticker::new(raft.clone(), raft_config, lease).run());
-        let group = AnyGroup::of(Arc::new(Inner {
+        supervisor.supervise(async { drop(RaftRuntime::spawn(compactor.run())) }).await;
+        tokio::spawn(RaftTicker::new(raft.clone(), raft_config, lease).run());
+        let group = AnyGroup::from_replica(Arc::new(GroupReplica {
             id,
             node: self.config.node,
             proposer: Proposer::start(id, raft.clone(), raft_config, time, flow.clone()),
@@ -130,34 +132,34 @@ impl Host {
             shared,
             snapshots,
             flow,
-            admission: Arc::new(Admission::new(
+            admission: Arc::new(GroupAdmission::new(
                 self.config.node,
                 self.storage.reserve().clone(),
                 self.dispatcher.refusing.clone(),
             )),
-            staleness: Arc::new(Staleness::new()),
+            staleness: Arc::new(StalenessTracker::new()),
             transport: self.transport.clone(),
             recovered: AtomicBool::new(false),
             replica,
-            standing,
+            join_mode: standing,
             established: AtomicBool::new(false),
             continuity: self.continuity.clone(),
             formation: self.dispatcher.formation.clone(),
             changes: Arc::default(),
         }));
-        tokio::spawn(membership::watch_over(group.clone()));
+        tokio::spawn(membership::monitor_replica(group.clone()));
         self.watch_group(&group, supervisor);
         Self::recover_group(&group);
-        self.replicas.list(Arc::new(group.clone()), replica.mailbox(id));
+        self.replicas.register(Arc::new(group.clone()), replica.mailbox(id));
         Ok(group.inner)
     }
 
     /// The generation with which a replica starts or resumes, after erasing the remains of earlier ones.
-    async fn present_generation(&self, id: GroupId) -> Result<u64, Fatal> {
-        let generation = self.generations.lock().await.of(id);
+    async fn prepare_generation(&self, id: GroupId) -> Result<u64, Fatal> {
+        let generation = self.generations.lock().await.generation(id);
         if !generation.forgotten {
-            self.count_dropped(id, generation).await?;
-            self.forget(id, generation).await?;
+            self.persist_generation(id, generation).await?;
+            self.erase_replica_data(id, generation).await?;
         }
         Ok(generation.number)
     }
@@ -188,46 +190,50 @@ impl Host {
     /// [`Fatal::Storage`] if the disk fails.
     pub async fn finish_drop(&self, claim: ReplicaClaim) -> Result<(), Fatal> {
         let id = claim.group();
-        let hosted = self.replicas.of(id);
-        let mut generation = self.generations.lock().await.of(id);
+        let hosted = self.replicas.by_group(id);
+        let mut generation = self.generations.lock().await.generation(id);
         if hosted.is_none() && generation.forgotten && !self.storage.groups().contains(&id) {
             return Ok(());
         }
         if generation.forgotten {
-            generation = Generation { number: generation.number + 1, forgotten: false };
+            generation = ReplicaGeneration { number: generation.number + 1, forgotten: false };
         }
-        self.count_dropped(id, generation).await?;
+        self.persist_generation(id, generation).await?;
         // It stays registered until it is erased: after a cancellation half-way it can only be dropped again, not opened.
         if let Some(hosted) = hosted {
             hosted.shutdown().await;
         }
-        self.forget(id, generation).await?;
-        self.replicas.strike(id);
+        self.erase_replica_data(id, generation).await?;
+        self.replicas.unregister(id);
         Ok(())
     }
 
     /// Durably counts a replica as dropped before any of its data is erased. An earlier attempt may have failed, updating
     /// memory but not the disk.
-    async fn count_dropped(&self, id: GroupId, generation: Generation) -> Result<(), Fatal> {
+    async fn persist_generation(&self, id: GroupId, generation: ReplicaGeneration) -> Result<(), Fatal> {
         self.generations.lock().await.set(&self.disk, id, generation).await
     }
 
     /// Erases the remains of earlier generations, and records that none are left.
-    async fn forget(&self, id: GroupId, generation: Generation) -> Result<(), Fatal> {
-        self.storage.forget(id).await.map_err(Fatal::from)?;
-        self.generations.lock().await.set(&self.disk, id, Generation { forgotten: true, ..generation }).await
+    async fn erase_replica_data(&self, id: GroupId, generation: ReplicaGeneration) -> Result<(), Fatal> {
+        self.storage.erase_group(id).await.map_err(Fatal::from)?;
+        self.generations
+            .lock()
+            .await
+            .set(&self.disk, id, ReplicaGeneration { forgotten: true, ..generation })
+            .await
     }
 
-    fn watch_group(&self, group: &AnyGroup, supervisor: Supervisor) {
+    fn watch_group(&self, group: &AnyGroup, supervisor: PanicSupervisor) {
         let (group, failure) = (group.clone(), self.failure.clone());
         tokio::spawn(async move {
             let why = tokio::select! {
                 biased;
-                panic = supervisor.panicked() => Some(format!("a task of it panicked: {panic}")),
-                why = group.failed() => why,
+                panic = supervisor.wait_for_panic() => Some(format!("a task of it panicked: {panic}")),
+                why = group.wait_until_stopped() => why,
             };
             let Some(why) = why else { return };
-            failure.note(Fatal::Group { group: group.id(), why });
+            failure.report(Fatal::Group { group: group.id(), why });
             // The other tasks may not notice the lost one: shut down, so that its waiting callers get an error.
             group.shutdown().await;
         });

@@ -15,55 +15,57 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long to wait for a fresh result if the name is cached.
-const FRESH_TIME: Duration = Duration::from_millis(250);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The most cached names: enough for a cluster's current and some former node names.
 const NAMES_MAX: usize = 1_024;
 
 /// A name's addresses, or why the lookup failed.
-type Found = Result<Vec<SocketAddr>, (io::ErrorKind, String)>;
+type LookupResult = Result<Vec<SocketAddr>, (io::ErrorKind, String)>;
 
-type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
+type LookupFn = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 #[derive(Debug, Default)]
-struct Known {
+struct DnsCacheEntry {
     /// The last successful result.
     addresses: Vec<SocketAddr>,
     /// Set while a thread looks the name up.
-    under_way: Option<watch::Receiver<Option<Found>>>,
+    in_flight: Option<watch::Receiver<Option<LookupResult>>>,
 }
 
 /// See the [module](self). Clones share the cache.
 #[derive(Clone)]
-pub(super) struct Names {
-    known: Arc<Mutex<BTreeMap<String, Known>>>,
-    look_up: Arc<LookUp>,
+pub(super) struct DnsResolver {
+    cache: Arc<Mutex<BTreeMap<String, DnsCacheEntry>>>,
+    look_up: Arc<LookupFn>,
 }
 
-impl fmt::Debug for Names {
+impl fmt::Debug for DnsResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Names").finish_non_exhaustive()
     }
 }
 
-impl Default for Names {
+impl Default for DnsResolver {
     fn default() -> Self {
-        Self::by(|name| name.to_socket_addrs().map(Iterator::collect))
+        Self::with_lookup(|name| name.to_socket_addrs().map(Iterator::collect))
     }
 }
 
-impl Names {
+impl DnsResolver {
     /// Creates a resolver that uses `look_up`, which may block.
-    pub(super) fn by(look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static) -> Self {
-        Self { known: Arc::default(), look_up: Arc::new(look_up) }
+    pub(super) fn with_lookup(
+        look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
+    ) -> Self {
+        Self { cache: Arc::default(), look_up: Arc::new(look_up) }
     }
 
     /// All addresses of `name` (`host:port`), in the resolver's order.
-    pub(super) async fn find(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
+    pub(super) async fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
         }
-        let (before, mut under_way) = self.begin(name)?;
+        let (before, mut under_way) = self.start_lookup(name)?;
         let found = async {
             let found = under_way.wait_for(Option::is_some).await;
             // The thread panicked.
@@ -74,19 +76,22 @@ impl Names {
         };
         let found = match before.is_empty() {
             true => found.await,
-            false => timeout(FRESH_TIME, found).await.ok().and_then(Result::ok).map_or(Ok(before), Ok),
+            false => timeout(REFRESH_TIMEOUT, found).await.ok().and_then(Result::ok).map_or(Ok(before), Ok),
         };
         found.map_err(|(kind, why)| io::Error::new(kind, why))
     }
 
     /// Starts a lookup unless one is in flight; also returns the cached addresses.
-    fn begin(&self, name: &str) -> io::Result<(Vec<SocketAddr>, watch::Receiver<Option<Found>>)> {
-        let mut names = lock(&self.known);
+    fn start_lookup(
+        &self,
+        name: &str,
+    ) -> io::Result<(Vec<SocketAddr>, watch::Receiver<Option<LookupResult>>)> {
+        let mut names = lock(&self.cache);
         if names.len() >= NAMES_MAX && !names.contains_key(name) {
-            names.retain(|_, known| known.under_way.is_some());
+            names.retain(|_, known| known.in_flight.is_some());
         }
         let known = names.entry(name.to_owned()).or_default();
-        if let Some(under_way) = &known.under_way {
+        if let Some(under_way) = &known.in_flight {
             return Ok((known.addresses.clone(), under_way.clone()));
         }
         let (tell, told) = watch::channel(None);
@@ -96,8 +101,8 @@ impl Names {
                 true => Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address")),
                 false => Ok(addresses),
             });
-            if let Some(known) = lock(&names.known).get_mut(&name) {
-                known.under_way = None;
+            if let Some(known) = lock(&names.cache).get_mut(&name) {
+                known.in_flight = None;
                 if let Ok(addresses) = &found {
                     known.addresses.clone_from(addresses);
                 }
@@ -105,7 +110,7 @@ impl Names {
             tell.send_replace(Some(found.map_err(|error| (error.kind(), error.to_string()))));
         };
         std::thread::Builder::new().name("look-up".to_owned()).spawn(look_up)?;
-        known.under_way = Some(told.clone());
+        known.in_flight = Some(told.clone());
         Ok((known.addresses.clone(), told))
     }
 }
@@ -127,7 +132,7 @@ mod tests {
         let (answer, answers) = mpsc::channel::<u16>();
         let (answers, asked) = (Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
         let count = asked.clone();
-        let names = Names::by(move |name| {
+        let names = DnsResolver::with_lookup(move |name| {
             if name == "other:1" {
                 return Ok(vec![at(1)]);
             }
@@ -137,26 +142,26 @@ mod tests {
         });
         let short = Duration::from_millis(20);
         for _ in 0..5 {
-            assert!(timeout(short, names.find("dead:1")).await.is_err());
+            assert!(timeout(short, names.resolve("dead:1")).await.is_err());
         }
-        assert_eq!(names.find("other:1").await.unwrap(), [at(1)]);
+        assert_eq!(names.resolve("other:1").await.unwrap(), [at(1)]);
         assert_eq!(asked.load(Ordering::SeqCst), 1);
         answer.send(7).unwrap();
-        assert_eq!(names.find("dead:1").await.unwrap(), [at(7), at(8)]);
+        assert_eq!(names.resolve("dead:1").await.unwrap(), [at(7), at(8)]);
         // The next look-up hangs again, and the one after the server is gone fails.
-        assert_eq!(names.find("dead:1").await.unwrap(), [at(7), at(8)]);
+        assert_eq!(names.resolve("dead:1").await.unwrap(), [at(7), at(8)]);
         drop(answer);
         for _ in 0..3 {
-            assert_eq!(names.find("dead:1").await.unwrap(), [at(7), at(8)]);
+            assert_eq!(names.resolve("dead:1").await.unwrap(), [at(7), at(8)]);
         }
     }
 
     /// An address needs no resolver, and a name that has none is an error.
     #[tokio::test]
     async fn addresses_need_no_look_up() {
-        let names = Names::by(|_| Ok(Vec::new()));
-        assert_eq!(names.find("127.0.0.1:7").await.unwrap(), [at(7)]);
-        assert_eq!(names.find("[::1]:7").await.unwrap(), ["[::1]:7".parse().unwrap()]);
-        assert_eq!(names.find("nowhere:7").await.unwrap_err().kind(), io::ErrorKind::NotFound);
+        let names = DnsResolver::with_lookup(|_| Ok(Vec::new()));
+        assert_eq!(names.resolve("127.0.0.1:7").await.unwrap(), [at(7)]);
+        assert_eq!(names.resolve("[::1]:7").await.unwrap(), ["[::1]:7".parse().unwrap()]);
+        assert_eq!(names.resolve("nowhere:7").await.unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 }

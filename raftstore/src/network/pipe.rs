@@ -19,21 +19,21 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Whether and when a chunk is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ChunkDelivery {
     /// It arrives after the delay, and after the time that the link takes to carry it.
     Arrives { delay: Duration, bytes_per_second: Option<u64> },
     /// It never arrives, nor does anything after it: a gap ends a stream of bytes.
     Vanishes,
 }
 
-struct Chunk {
+struct InflightChunk {
     due: Instant,
     bytes: Bytes,
 }
 
 #[derive(Default)]
-struct State {
-    chunks: VecDeque<Chunk>,
+struct PipeState {
+    chunks: VecDeque<InflightChunk>,
     /// Written and not yet read, vanished bytes included.
     buffered: usize,
     /// When the link has carried what was written so far.
@@ -52,7 +52,7 @@ struct State {
     writer: Option<Waker>,
 }
 
-impl State {
+impl PipeState {
     fn wake_all(&mut self) {
         self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
     }
@@ -60,13 +60,13 @@ impl State {
 
 /// See the module.
 #[derive(Default)]
-pub(crate) struct Pipe(Mutex<State>);
+pub(crate) struct SimulatedPipe(Mutex<PipeState>);
 
-fn was_reset() -> io::Error {
+fn connection_reset_error() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionReset, "connection was reset")
 }
 
-impl Pipe {
+impl SimulatedPipe {
     /// Resets the pipe, dropping everything in flight.
     pub(crate) fn reset(&self) {
         let mut state = lock(&self.0);
@@ -76,37 +76,37 @@ impl Pipe {
     }
 
     /// Whether bytes of it vanished.
-    pub(crate) fn lost(&self) -> bool {
+    pub(crate) fn has_lost_bytes(&self) -> bool {
         lock(&self.0).lost
     }
 
     /// Closes the write side; if the close is lost, the reader never learns of it.
-    pub(crate) fn end(&self, fate: Fate) {
+    pub(crate) fn close_write(&self, fate: ChunkDelivery) {
         let mut state = lock(&self.0);
         match fate {
-            Fate::Vanishes => state.lost = true,
-            Fate::Arrives { delay, .. } if !state.ended => {
+            ChunkDelivery::Vanishes => state.lost = true,
+            ChunkDelivery::Arrives { delay, .. } if !state.ended => {
                 state.ended = true;
                 let due = Instant::now() + delay;
                 state.last_due = Some(state.last_due.map_or(due, |last| last.max(due)));
             }
-            Fate::Arrives { .. } => {}
+            ChunkDelivery::Arrives { .. } => {}
         }
         state.wake_all();
     }
 
     /// The reader is gone and the writer's next write fails.
-    pub(crate) fn abandon(&self) {
+    pub(crate) fn close_read(&self) {
         let mut state = lock(&self.0);
         state.unread = true;
         state.wake_all();
     }
 
     /// How many of `length` bytes a write would take now.
-    pub(crate) fn poll_room(&self, context: &Context<'_>, length: usize) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_capacity(&self, context: &Context<'_>, length: usize) -> Poll<io::Result<usize>> {
         let mut state = lock(&self.0);
         if state.reset || state.unread {
-            return Poll::Ready(Err(was_reset()));
+            return Poll::Ready(Err(connection_reset_error()));
         }
         if state.ended {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
@@ -121,10 +121,10 @@ impl Pipe {
     }
 
     /// Writes bytes that fit into the buffer.
-    pub(crate) fn write(&self, bytes: &[u8], fate: Fate) {
+    pub(crate) fn write(&self, bytes: &[u8], fate: ChunkDelivery) {
         let mut state = lock(&self.0);
         state.buffered += bytes.len();
-        let Fate::Arrives { delay, bytes_per_second } = fate else {
+        let ChunkDelivery::Arrives { delay, bytes_per_second } = fate else {
             state.lost = true;
             return;
         };
@@ -137,7 +137,7 @@ impl Pipe {
         let free = state.free.map_or(now, |free| free.max(now)) + carried;
         let due = state.last_due.map_or(free + delay, |last| last.max(free + delay));
         (state.free, state.last_due) = (Some(free), Some(due));
-        state.chunks.push_back(Chunk { due, bytes: Bytes::copy_from_slice(bytes) });
+        state.chunks.push_back(InflightChunk { due, bytes: Bytes::copy_from_slice(bytes) });
         if let Some(reader) = state.reader.take() {
             reader.wake();
         }
@@ -153,7 +153,7 @@ impl Pipe {
         loop {
             let mut state = lock(&self.0);
             if state.reset {
-                return Poll::Ready(Err(was_reset()));
+                return Poll::Ready(Err(connection_reset_error()));
             }
             state.reader = Some(context.waker().clone());
             let due = match (state.chunks.front(), state.last_due) {
@@ -175,7 +175,7 @@ impl Pipe {
     }
 }
 
-impl State {
+impl PipeState {
     /// Moves bytes of the first chunk into `into`; moves nothing at the end of the stream.
     fn read(&mut self, into: &mut ReadBuf<'_>) {
         let Some(chunk) = self.chunks.front_mut() else { return };

@@ -4,7 +4,7 @@
 //! bytes silently, like a partition: connections that lost any hang until the link is healed, and are then reset, because
 //! their streams have a gap. New connections over a cut link hang too.
 
-use super::pipe::{Fate, Pipe};
+use super::pipe::{ChunkDelivery, SimulatedPipe};
 use super::{Listener, Network, Stream};
 use crate::locks::lock;
 use futures_util::future::BoxFuture;
@@ -25,7 +25,7 @@ const BACKLOG: usize = 128;
 
 /// A link's delay, bandwidth and failure rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Link {
+pub struct LinkConfig {
     /// The minimum delay.
     pub delay_min: Duration,
     /// The maximum delay; each write draws its own, and none overtakes another.
@@ -50,63 +50,63 @@ pub struct LinkCounters {
 }
 
 /// Sees every write: from, to, bytes.
-pub type Observer = Arc<dyn Fn(&str, &str, &[u8]) + Send + Sync>;
+pub type WriteObserver = Arc<dyn Fn(&str, &str, &[u8]) + Send + Sync>;
 
-type Direction = (String, String);
+type LinkDirection = (String, String);
 
-struct Accepted {
+struct PendingConnection {
     stream: SimulatedStream,
     name: String,
 }
 
 /// Both directions of a connection, kept for cuts and resets as long as an end lives.
-struct Connection {
-    ends: Direction,
-    there: Arc<Pipe>,
-    back: Arc<Pipe>,
+struct SimulatedConnection {
+    ends: LinkDirection,
+    there: Arc<SimulatedPipe>,
+    back: Arc<SimulatedPipe>,
 }
 
 #[derive(Default)]
-struct State {
-    listeners: BTreeMap<String, mpsc::Sender<Accepted>>,
+struct SimulatedNetworkState {
+    listeners: BTreeMap<String, mpsc::Sender<PendingConnection>>,
     next_port: u16,
-    default_link: Link,
-    links: BTreeMap<Direction, Link>,
-    cut: BTreeSet<Direction>,
-    counters: BTreeMap<Direction, LinkCounters>,
-    connections: Vec<Weak<Connection>>,
-    observer: Option<Observer>,
+    default_link: LinkConfig,
+    links: BTreeMap<LinkDirection, LinkConfig>,
+    cut: BTreeSet<LinkDirection>,
+    counters: BTreeMap<LinkDirection, LinkCounters>,
+    live_connections: Vec<Weak<SimulatedConnection>>,
+    observer: Option<WriteObserver>,
 }
 
-impl State {
-    fn link(&self, direction: &Direction) -> Link {
+impl SimulatedNetworkState {
+    fn link(&self, direction: &LinkDirection) -> LinkConfig {
         self.links.get(direction).copied().unwrap_or(self.default_link)
     }
 
-    fn counters(&mut self, direction: &Direction) -> &mut LinkCounters {
+    fn counters(&mut self, direction: &LinkDirection) -> &mut LinkCounters {
         self.counters.entry(direction.clone()).or_default()
     }
 
-    fn fate(&self, direction: &Direction) -> Fate {
+    fn sample_delivery(&self, direction: &LinkDirection) -> ChunkDelivery {
         if self.cut.contains(direction) {
-            return Fate::Vanishes;
+            return ChunkDelivery::Vanishes;
         }
         let link = self.link(direction);
         let (min, max) = (link.delay_min, link.delay_max.max(link.delay_min));
         let delay = if min == max { min } else { crate::random().random_range(min..=max) };
-        Fate::Arrives { delay, bytes_per_second: link.bytes_per_second }
+        ChunkDelivery::Arrives { delay, bytes_per_second: link.bytes_per_second }
     }
 
-    fn connections(&mut self) -> Vec<Arc<Connection>> {
-        self.connections.retain(|connection| connection.strong_count() > 0);
-        self.connections.iter().filter_map(Weak::upgrade).collect()
+    fn live_connections(&mut self) -> Vec<Arc<SimulatedConnection>> {
+        self.live_connections.retain(|connection| connection.strong_count() > 0);
+        self.live_connections.iter().filter_map(Weak::upgrade).collect()
     }
 }
 
 /// The simulated network; clones share it.
 #[derive(Clone, Default)]
 pub struct SimulatedNetwork {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SimulatedNetworkState>>,
 }
 
 impl fmt::Debug for SimulatedNetwork {
@@ -119,7 +119,7 @@ impl fmt::Debug for SimulatedNetwork {
     }
 }
 
-fn direction(from: &str, to: &str) -> Direction {
+fn link_direction(from: &str, to: &str) -> LinkDirection {
     (from.to_owned(), to.to_owned())
 }
 
@@ -131,22 +131,22 @@ impl SimulatedNetwork {
 
     /// The network as seen by the host `name`, which can listen only on its own name.
     pub fn host(&self, name: &str) -> Arc<dyn Network> {
-        Arc::new(Host { name: name.to_owned(), network: self.clone() })
+        Arc::new(SimulatedHost { name: name.to_owned(), network: self.clone() })
     }
 
     /// Sets the behaviour of links that have no settings of their own.
-    pub fn set_default_link(&self, link: Link) {
+    pub fn set_default_link(&self, link: LinkConfig) {
         lock(&self.state).default_link = link;
     }
 
     /// Sets how one link behaves from now on.
-    pub fn set_link(&self, from: &str, to: &str, link: Link) {
-        lock(&self.state).links.insert(direction(from, to), link);
+    pub fn set_link(&self, from: &str, to: &str, link: LinkConfig) {
+        lock(&self.state).links.insert(link_direction(from, to), link);
     }
 
     /// Makes bytes from one host to another vanish, not those that come back.
     pub fn cut(&self, from: &str, to: &str) {
-        lock(&self.state).cut.insert(direction(from, to));
+        lock(&self.state).cut.insert(link_direction(from, to));
     }
 
     /// Cuts all links between the hosts of two sides, both ways.
@@ -162,10 +162,11 @@ impl SimulatedNetwork {
         let connections = {
             let mut state = lock(&self.state);
             state.cut.clear();
-            state.connections()
+            state.live_connections()
         };
-        for connection in
-            connections.iter().filter(|connection| connection.there.lost() || connection.back.lost())
+        for connection in connections
+            .iter()
+            .filter(|connection| connection.there.has_lost_bytes() || connection.back.has_lost_bytes())
         {
             connection.reset();
         }
@@ -173,8 +174,8 @@ impl SimulatedNetwork {
 
     /// Breaks all connections between two hosts; new ones can be made.
     pub fn reset(&self, one: &str, other: &str) {
-        let ends = [direction(one, other), direction(other, one)];
-        let connections = lock(&self.state).connections();
+        let ends = [link_direction(one, other), link_direction(other, one)];
+        let connections = lock(&self.state).live_connections();
         connections
             .iter()
             .filter(|connection| ends.contains(&connection.ends))
@@ -183,71 +184,74 @@ impl SimulatedNetwork {
 
     /// What went over a link so far.
     pub fn counters(&self, from: &str, to: &str) -> LinkCounters {
-        lock(&self.state).counters.get(&direction(from, to)).copied().unwrap_or_default()
+        lock(&self.state).counters.get(&link_direction(from, to)).copied().unwrap_or_default()
     }
 
     /// Shows every write to `observer` from now on.
-    pub fn observe(&self, observer: Observer) {
+    pub fn observe(&self, observer: WriteObserver) {
         lock(&self.state).observer = Some(observer);
     }
 
     async fn connect(&self, from: &str, address: &str) -> io::Result<SimulatedStream> {
         let to = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let (there, back) = (direction(from, to), direction(to, from));
+        let (there, back) = (link_direction(from, to), link_direction(to, from));
         for way in [&there, &back] {
-            let fate = lock(&self.state).fate(way);
+            let fate = lock(&self.state).sample_delivery(way);
             match fate {
-                Fate::Vanishes => std::future::pending().await,
-                Fate::Arrives { delay, .. } => tokio::time::sleep(delay).await,
+                ChunkDelivery::Vanishes => std::future::pending().await,
+                ChunkDelivery::Arrives { delay, .. } => tokio::time::sleep(delay).await,
             }
         }
         let mut state = lock(&self.state);
         let refused =
             || io::Error::new(io::ErrorKind::ConnectionRefused, format!("connection refused: {address}"));
         let listener = state.listeners.get(address).cloned().ok_or_else(refused)?;
-        let connection =
-            Arc::new(Connection { ends: there.clone(), there: Arc::default(), back: Arc::default() });
-        state.connections.retain(|connection| connection.strong_count() > 0);
-        state.connections.push(Arc::downgrade(&connection));
+        let connection = Arc::new(SimulatedConnection {
+            ends: there.clone(),
+            there: Arc::default(),
+            back: Arc::default(),
+        });
+        state.live_connections.retain(|connection| connection.strong_count() > 0);
+        state.live_connections.push(Arc::downgrade(&connection));
         state.counters(&there).connections += 1;
         drop(state);
-        let near = self.stream(&connection, there, &connection.back, &connection.there);
-        let far = self.stream(&connection, back, &connection.there, &connection.back);
-        listener.try_send(Accepted { stream: far, name: from.to_owned() }).map_err(|_| refused())?;
+        let near = self.new_stream(&connection, there, &connection.back, &connection.there);
+        let far = self.new_stream(&connection, back, &connection.there, &connection.back);
+        listener.try_send(PendingConnection { stream: far, name: from.to_owned() }).map_err(|_| refused())?;
         Ok(near)
     }
 
-    fn stream(
+    fn new_stream(
         &self,
-        of: &Arc<Connection>,
-        out: Direction,
-        read: &Arc<Pipe>,
-        write: &Arc<Pipe>,
+        of: &Arc<SimulatedConnection>,
+        out: LinkDirection,
+        read: &Arc<SimulatedPipe>,
+        write: &Arc<SimulatedPipe>,
     ) -> SimulatedStream {
         let (read, write) = (read.clone(), write.clone());
         SimulatedStream { network: self.clone(), connection: of.clone(), out, read, write, alarm: None }
     }
 }
 
-impl Connection {
+impl SimulatedConnection {
     fn reset(&self) {
         self.there.reset();
         self.back.reset();
     }
 }
 
-struct Host {
+struct SimulatedHost {
     name: String,
     network: SimulatedNetwork,
 }
 
-impl fmt::Debug for Host {
+impl fmt::Debug for SimulatedHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "host {}", self.name)
     }
 }
 
-impl Network for Host {
+impl Network for SimulatedHost {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             let stream = self.network.connect(&self.name, address).await?;
@@ -277,22 +281,23 @@ impl Network for Host {
             }
             let (sender, accepted) = mpsc::channel(BACKLOG);
             state.listeners.insert(address.clone(), sender);
-            Ok(Box::new(Listening { address, accepted, network: self.network.clone() }) as Box<dyn Listener>)
+            Ok(Box::new(SimulatedListener { address, accepted, network: self.network.clone() })
+                as Box<dyn Listener>)
         })
     }
 }
 
-struct Listening {
+struct SimulatedListener {
     address: String,
-    accepted: mpsc::Receiver<Accepted>,
+    accepted: mpsc::Receiver<PendingConnection>,
     network: SimulatedNetwork,
 }
 
-impl Listener for Listening {
+impl Listener for SimulatedListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>> {
         Box::pin(async move {
             let accepted = self.accepted.recv().await;
-            let Accepted { stream, name } =
+            let PendingConnection { stream, name } =
                 accepted.ok_or_else(|| io::Error::other("listener is replaced"))?;
             Ok((Box::new(stream) as Box<dyn Stream>, name))
         })
@@ -303,7 +308,7 @@ impl Listener for Listening {
     }
 }
 
-impl Drop for Listening {
+impl Drop for SimulatedListener {
     fn drop(&mut self) {
         self.accepted.close();
         let mut state = lock(&self.network.state);
@@ -316,11 +321,11 @@ impl Drop for Listening {
 /// One end of a connection.
 struct SimulatedStream {
     network: SimulatedNetwork,
-    connection: Arc<Connection>,
+    connection: Arc<SimulatedConnection>,
     /// The link that this end writes to.
-    out: Direction,
-    read: Arc<Pipe>,
-    write: Arc<Pipe>,
+    out: LinkDirection,
+    read: Arc<SimulatedPipe>,
+    write: Arc<SimulatedPipe>,
     alarm: Option<Pin<Box<Sleep>>>,
 }
 
@@ -337,17 +342,17 @@ impl AsyncRead for SimulatedStream {
 
 impl AsyncWrite for SimulatedStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
-        let count = std::task::ready!(self.write.poll_room(context, from.len()))?;
+        let count = std::task::ready!(self.write.poll_capacity(context, from.len()))?;
         let bytes = &from[..count];
         let (fate, breaks, observer) = {
             let mut state = lock(&self.network.state);
-            let fate = state.fate(&self.out);
+            let fate = state.sample_delivery(&self.out);
             let probability = state.link(&self.out).reset_probability;
             let breaks = probability > 0.0 && crate::random().random_bool(probability);
             let counters = state.counters(&self.out);
             counters.writes += 1;
             counters.bytes += count as u64;
-            counters.bytes_lost += if fate == Fate::Vanishes || breaks { count as u64 } else { 0 };
+            counters.bytes_lost += if fate == ChunkDelivery::Vanishes || breaks { count as u64 } else { 0 };
             (fate, breaks, state.observer.clone())
         };
         if let Some(observer) = observer {
@@ -367,18 +372,18 @@ impl AsyncWrite for SimulatedStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let fate = lock(&self.network.state).fate(&self.out);
-        self.write.end(fate);
+        let fate = lock(&self.network.state).sample_delivery(&self.out);
+        self.write.close_write(fate);
         Poll::Ready(Ok(()))
     }
 }
 
 impl Drop for SimulatedStream {
     fn drop(&mut self) {
-        let fate = lock(&self.network.state).fate(&self.out);
-        self.write.end(fate);
-        if fate != Fate::Vanishes && !self.write.lost() {
-            self.read.abandon();
+        let fate = lock(&self.network.state).sample_delivery(&self.out);
+        self.write.close_write(fate);
+        if fate != ChunkDelivery::Vanishes && !self.write.has_lost_bytes() {
+            self.read.close_read();
         }
     }
 }

@@ -1,6 +1,6 @@
 //! TCP through tokio, with Nagle's algorithm disabled: the transport batches writes itself.
 
-use super::names::Names;
+use super::names::DnsResolver;
 use super::{Listener, Network, Stream};
 use futures_util::future::BoxFuture;
 use std::io;
@@ -9,13 +9,13 @@ use tokio::net::{TcpListener, TcpStream};
 /// The real network.
 #[derive(Clone, Debug, Default)]
 pub struct TcpNetwork {
-    names: Names,
+    names: DnsResolver,
 }
 
 impl Network for TcpNetwork {
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
         Box::pin(async move {
-            let found = self.names.find(address).await?;
+            let found = self.names.resolve(address).await?;
             Ok(found.iter().map(ToString::to_string).collect())
         })
     }
@@ -35,17 +35,17 @@ impl Network for TcpNetwork {
             };
             let listener = TcpListener::bind(address).await.map_err(named)?;
             let address = listener.local_addr()?.to_string();
-            Ok(Box::new(Tcp { listener, address }) as Box<dyn Listener>)
+            Ok(Box::new(TcpAcceptor { listener, address }) as Box<dyn Listener>)
         })
     }
 }
 
-struct Tcp {
+struct TcpAcceptor {
     listener: TcpListener,
     address: String,
 }
 
-impl Listener for Tcp {
+impl Listener for TcpAcceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>> {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;

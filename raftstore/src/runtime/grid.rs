@@ -22,28 +22,28 @@ thread_local! {
 }
 
 /// Starts a grid for this thread now, so that a simulation sees the same lines in every run.
-pub(super) fn restart() {
+pub(super) fn reset_origin() {
     SIMULATED.set(Some(Instant::now()));
 }
 
-fn origin() -> Instant {
+fn grid_origin() -> Instant {
     static ORIGIN: OnceLock<Instant> = OnceLock::new();
     SIMULATED.get().unwrap_or_else(|| *ORIGIN.get_or_init(Instant::now))
 }
 
 /// How much longer than `wait` to wait from now, so as to end on a line.
-pub(crate) fn delay(wait: Duration) -> Duration {
-    let past = past_line(origin(), Instant::now() + wait, WIDTH);
+pub(crate) fn alignment_delay(wait: Duration) -> Duration {
+    let past = time_since_last_line(grid_origin(), Instant::now() + wait, WIDTH);
     if wait < SOON || past.is_zero() { Duration::ZERO } else { WIDTH - past }
 }
 
 /// From now to the next of the lines that are `width` apart; never zero.
-pub(crate) fn until_line(width: Duration) -> Duration {
-    width - past_line(origin(), Instant::now(), width)
+pub(crate) fn time_to_next_line(width: Duration) -> Duration {
+    width - time_since_last_line(grid_origin(), Instant::now(), width)
 }
 
 /// From the last of the lines that are `width` apart to `moment`.
-fn past_line(origin: Instant, moment: Instant, width: Duration) -> Duration {
+fn time_since_last_line(origin: Instant, moment: Instant, width: Duration) -> Duration {
     let past = moment.saturating_duration_since(origin).as_nanos() % width.as_nanos();
     Duration::from_nanos(u64::try_from(past).unwrap_or(0))
 }
@@ -55,31 +55,31 @@ mod tests {
     /// Deadlines move to the next line, by less than its width; what is on a line stays.
     #[tokio::test(start_paused = true)]
     async fn deadlines_meet_on_lines() {
-        restart();
+        reset_origin();
         let ms = Duration::from_millis;
         for (deadline, later) in [(20, 0), (21, 19), (39, 1), (40, 0), (1_000_001, 19)] {
-            assert_eq!(delay(ms(deadline)), ms(later), "{deadline}");
+            assert_eq!(alignment_delay(ms(deadline)), ms(later), "{deadline}");
         }
     }
 
     /// A task that waits from line to line wakes once at each, whatever the lines' distance.
     #[tokio::test(start_paused = true)]
     async fn lines_follow_each_other() {
-        restart();
+        reset_origin();
         let ms = Duration::from_millis;
         for (pass, until) in [(0, 200), (1, 199), (198, 1), (1, 200), (250, 150)] {
             tokio::time::advance(ms(pass)).await;
-            assert_eq!(until_line(ms(200)), ms(until), "{pass}");
+            assert_eq!(time_to_next_line(ms(200)), ms(until), "{pass}");
         }
     }
 
     /// A pause that a caller waits for is not drawn out.
     #[tokio::test(start_paused = true)]
     async fn short_pauses_stay() {
-        restart();
+        reset_origin();
         tokio::time::advance(Duration::from_millis(1)).await;
-        assert_eq!(delay(Duration::from_micros(1)), Duration::ZERO);
-        assert_eq!(delay(Duration::from_millis(4)), Duration::ZERO);
-        assert_eq!(delay(Duration::from_millis(5)), Duration::from_millis(14));
+        assert_eq!(alignment_delay(Duration::from_micros(1)), Duration::ZERO);
+        assert_eq!(alignment_delay(Duration::from_millis(4)), Duration::ZERO);
+        assert_eq!(alignment_delay(Duration::from_millis(5)), Duration::from_millis(14));
     }
 }

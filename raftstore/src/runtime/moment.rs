@@ -1,4 +1,4 @@
-//! openraft's clock: tokio's, except that [`as_of`] freezes it at an earlier instant while a closure runs.
+//! openraft's clock: tokio's, except that [`with_frozen_clock`] freezes it at an earlier instant while a closure runs.
 
 use openraft::async_runtime::Instant;
 use std::cell::Cell;
@@ -7,34 +7,34 @@ use std::time::Duration;
 
 thread_local! {
     /// The instant at which this thread's clock is frozen, if it is.
-    static STANDS: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
+    static FROZEN_AT: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
 }
 
 /// Runs `work` with openraft's clock frozen at `moment`.
-pub(crate) fn as_of<T>(moment: tokio::time::Instant, work: impl FnOnce() -> T) -> T {
+pub(crate) fn with_frozen_clock<T>(moment: tokio::time::Instant, work: impl FnOnce() -> T) -> T {
     /// Unfreezes the clock on drop, even if the work panics.
-    struct GoesOn;
-    impl Drop for GoesOn {
+    struct UnfreezeGuard;
+    impl Drop for UnfreezeGuard {
         fn drop(&mut self) {
-            STANDS.set(None);
+            FROZEN_AT.set(None);
         }
     }
-    STANDS.set(Some(moment));
-    let _goes_on = GoesOn;
+    FROZEN_AT.set(Some(moment));
+    let _goes_on = UnfreezeGuard;
     work()
 }
 
 /// An instant of openraft's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment(pub(super) tokio::time::Instant);
+pub struct RaftInstant(pub(super) tokio::time::Instant);
 
-impl Instant for Moment {
+impl Instant for RaftInstant {
     fn now() -> Self {
-        Self(STANDS.get().unwrap_or_else(tokio::time::Instant::now))
+        Self(FROZEN_AT.get().unwrap_or_else(tokio::time::Instant::now))
     }
 }
 
-impl Add<Duration> for Moment {
+impl Add<Duration> for RaftInstant {
     type Output = Self;
 
     fn add(self, time: Duration) -> Self {
@@ -42,13 +42,13 @@ impl Add<Duration> for Moment {
     }
 }
 
-impl AddAssign<Duration> for Moment {
+impl AddAssign<Duration> for RaftInstant {
     fn add_assign(&mut self, time: Duration) {
         self.0 += time;
     }
 }
 
-impl Sub<Duration> for Moment {
+impl Sub<Duration> for RaftInstant {
     type Output = Self;
 
     fn sub(self, time: Duration) -> Self {
@@ -56,13 +56,13 @@ impl Sub<Duration> for Moment {
     }
 }
 
-impl SubAssign<Duration> for Moment {
+impl SubAssign<Duration> for RaftInstant {
     fn sub_assign(&mut self, time: Duration) {
         self.0 -= time;
     }
 }
 
-impl Sub for Moment {
+impl Sub for RaftInstant {
     type Output = Duration;
 
     fn sub(self, earlier: Self) -> Duration {
@@ -79,9 +79,9 @@ mod tests {
     #[test]
     fn the_clock_stands_and_goes_on() {
         let past = tokio::time::Instant::now() - Duration::from_secs(5);
-        assert_eq!(as_of(past, Moment::now), Moment(past));
-        assert!(Moment::now() > Moment(past));
-        assert!(catch_unwind(|| as_of(past, || panic!("on purpose"))).is_err());
-        assert!(Moment::now() > Moment(past));
+        assert_eq!(with_frozen_clock(past, RaftInstant::now), RaftInstant(past));
+        assert!(RaftInstant::now() > RaftInstant(past));
+        assert!(catch_unwind(|| with_frozen_clock(past, || panic!("on purpose"))).is_err());
+        assert!(RaftInstant::now() > RaftInstant(past));
     }
 }

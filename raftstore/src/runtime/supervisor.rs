@@ -12,40 +12,40 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 tokio::task_local! {
-    static SUPERVISOR: Supervisor;
+    static SUPERVISOR: PanicSupervisor;
 }
 
-/// Observes panics of the tasks spawned within [`watch_over`](Self::watch_over), and of their descendants.
+/// Observes panics of the tasks spawned within [`supervise`](Self::supervise), and of their descendants.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Supervisor {
-    panicked: Arc<watch::Sender<Option<String>>>,
+pub(crate) struct PanicSupervisor {
+    wait_for_panic: Arc<watch::Sender<Option<String>>>,
 }
 
-impl Supervisor {
+impl PanicSupervisor {
     /// Runs `future` so that the tasks it starts are under this supervisor.
-    pub(crate) fn watch_over<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
+    pub(crate) fn supervise<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
         SUPERVISOR.scope(self.clone(), future)
     }
 
     /// Resolves with the message of the first panic.
-    pub(crate) async fn panicked(&self) -> String {
-        let mut panicked = self.panicked.subscribe();
+    pub(crate) async fn wait_for_panic(&self) -> String {
+        let mut panicked = self.wait_for_panic.subscribe();
         let first = panicked.wait_for(Option::is_some).await.ok().and_then(|first| first.clone());
         first.expect("the sender lives in `self`")
     }
 
     /// Wraps `future` to run under the current task's supervisor, if there is one.
-    pub(super) fn supervised<F: Future>(future: F) -> impl Future<Output = F::Output> + use<F> {
+    pub(super) fn inherit_supervisor<F: Future>(future: F) -> impl Future<Output = F::Output> + use<F> {
         let supervisor = SUPERVISOR.try_with(Self::clone).ok();
         async move {
             let Some(supervisor) = supervisor else { return future.await };
             // State that the panic may have left inconsistent is never used again: the group stops.
-            match AssertUnwindSafe(supervisor.watch_over(future)).catch_unwind().await {
+            match AssertUnwindSafe(supervisor.supervise(future)).catch_unwind().await {
                 Ok(output) => output,
                 Err(panic) => {
-                    let message = message(&*panic);
+                    let message = panic_message(&*panic);
                     supervisor
-                        .panicked
+                        .wait_for_panic
                         .send_if_modified(|first| first.is_none() && first.replace(message).is_none());
                     resume_unwind(panic)
                 }
@@ -54,7 +54,7 @@ impl Supervisor {
     }
 }
 
-fn message(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "without a message".to_owned())
 }
@@ -62,29 +62,29 @@ fn message(panic: &(dyn Any + Send)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::Runtime;
+    use crate::runtime::RaftRuntime;
     use openraft::async_runtime::AsyncRuntime;
 
     /// A panic in a nested task is reported, and that task's own waiters still see it.
     #[tokio::test]
     async fn panics_are_heard_of_however_deep() {
-        let supervisor = Supervisor::default();
-        let inner = async { Runtime::spawn(async { panic!("{} left", 3) }).await };
-        let outer = supervisor.watch_over(async move { Runtime::spawn(inner).await });
+        let supervisor = PanicSupervisor::default();
+        let inner = async { RaftRuntime::spawn(async { panic!("{} left", 3) }).await };
+        let outer = supervisor.supervise(async move { RaftRuntime::spawn(inner).await });
         let inner: Result<(), _> = outer.await.unwrap();
         assert!(inner.unwrap_err().is_panic());
-        assert_eq!(supervisor.panicked().await, "3 left");
+        assert_eq!(supervisor.wait_for_panic().await, "3 left");
     }
 
     /// A supervisor observes only its own tasks: not another supervisor's, nor unsupervised ones.
     #[tokio::test]
     async fn supervisors_hear_of_their_own_alone() {
-        let (one, other) = (Supervisor::default(), Supervisor::default());
+        let (one, other) = (PanicSupervisor::default(), PanicSupervisor::default());
         let lost: Result<(), _> =
-            one.watch_over(async { Runtime::spawn(async { panic!("mine") }).await }).await;
-        let stray: Result<(), _> = Runtime::spawn(async { panic!("unsupervised") }).await;
+            one.supervise(async { RaftRuntime::spawn(async { panic!("mine") }).await }).await;
+        let stray: Result<(), _> = RaftRuntime::spawn(async { panic!("unsupervised") }).await;
         assert!(lost.is_err() && stray.is_err());
-        assert_eq!(one.panicked().now_or_never(), Some("mine".to_owned()));
-        assert_eq!(other.panicked().now_or_never(), None);
+        assert_eq!(one.wait_for_panic().now_or_never(), Some("mine".to_owned()));
+        assert_eq!(other.wait_for_panic().now_or_never(), None);
     }
 }

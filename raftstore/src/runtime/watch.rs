@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 pub struct OrderedWatch;
 
 /// What both sides share.
-struct Shared<T> {
+struct WatchChannelState<T> {
     value: RwLock<T>,
     /// How often the value has changed, times two, and one more once the last sender has gone. Changes are counted under
     /// the value's lock.
@@ -31,7 +31,7 @@ struct Shared<T> {
 const CLOSED: u64 = 1;
 const CHANGE: u64 = 2;
 
-impl<T> Shared<T> {
+impl<T> WatchChannelState<T> {
     // A lock is poisoned where `modify` of a sender panicked: openraft's task has ended by that, and its watchers
     // must see the last value and then the end.
     fn read(&self) -> RwLockReadGuard<'_, T> {
@@ -43,7 +43,7 @@ impl<T> Shared<T> {
     }
 
     /// Returns the result for a receiver that has seen the changes up to `seen`, if it need not wait.
-    fn look(&self, seen: &mut u64) -> Option<Result<(), RecvError>> {
+    fn poll_change(&self, seen: &mut u64) -> Option<Result<(), RecvError>> {
         let state = self.state.load(Ordering::Acquire);
         if state & !CLOSED != *seen {
             *seen = state & !CLOSED;
@@ -65,7 +65,7 @@ impl<T> Shared<T> {
 }
 
 /// The sending side of an [`OrderedWatch`].
-pub struct Sender<T>(Arc<Shared<T>>);
+pub struct Sender<T>(Arc<WatchChannelState<T>>);
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
@@ -84,7 +84,7 @@ impl<T> Drop for Sender<T> {
 
 /// The receiving side of an [`OrderedWatch`].
 pub struct Receiver<T> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<WatchChannelState<T>>,
     /// The state, without [`CLOSED`], whose value was seen.
     seen: u64,
 }
@@ -107,7 +107,7 @@ impl Watch for OrderedWatch {
     type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
 
     fn channel<T: OptionalSend + OptionalSync>(init: T) -> (Sender<T>, Receiver<T>) {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WatchChannelState {
             value: RwLock::new(init),
             state: AtomicU64::new(0),
             senders: AtomicUsize::new(0),
@@ -160,12 +160,12 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver
     async fn changed(&mut self) -> Result<(), RecvError> {
         let Self { shared, seen } = self;
         loop {
-            if let Some(change) = shared.look(seen) {
+            if let Some(change) = shared.poll_change(seen) {
                 return change;
             }
             let mut turn = pin!(shared.waiting.notified());
             turn.as_mut().enable();
-            if let Some(change) = shared.look(seen) {
+            if let Some(change) = shared.poll_change(seen) {
                 return change;
             }
             turn.await;
@@ -228,7 +228,7 @@ mod tests {
 
     /// What no receiver can see any more is given back, and a later receiver waits for what is sent after that.
     #[tokio::test]
-    async fn a_value_for_nobody_is_given_back() {
+    async fn a_value_without_receivers_is_returned() {
         let (sender, receiver) = OrderedWatch::channel(0);
         let other = receiver.clone();
         drop(receiver);

@@ -4,7 +4,7 @@
 //! cell "identity"   version u8 (1) · CRC-32 of what follows u32 · node u64 · cluster: UTF-8 until the end
 //! ```
 
-use crate::codec::{Malformed, take_u8, take_u32, take_u64};
+use crate::codec::{DecodeError, take_u8, take_u32, take_u64};
 use crate::disk::{Disk, DiskError};
 use crate::error::StorageError;
 use bytes::{BufMut, Bytes};
@@ -17,24 +17,24 @@ const CELL: &str = "identity";
 
 /// The cluster and node that a data directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct NodeIdentity {
     /// The cluster's name.
     pub cluster: String,
     /// The node.
     pub node: NodeId,
 }
 
-impl fmt::Display for Identity {
+impl fmt::Display for NodeIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of cluster {:?}", self.node, self.cluster)
     }
 }
 
-impl Identity {
+impl NodeIdentity {
     /// Compares this identity with the disk's; writes it where the disk is empty.
-    pub(super) fn establish(&self, disk: &dyn Disk) -> Result<(), StorageError> {
+    pub(super) fn verify_or_write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
         if let Some(cell) = disk.read_cell(CELL)? {
-            let found = Self::take(cell)?;
+            let found = Self::decode(cell)?;
             if found != *self {
                 return Err(StorageError::Foreign { found: found.to_string(), wanted: self.to_string() });
             }
@@ -53,10 +53,10 @@ impl Identity {
         // Write the mark first: an identity without a mark, once there are tables, means data loss.
         disk.write_mark(0)?;
         disk.sync_mark()?;
-        Ok(disk.write_cell(CELL, &self.put())?)
+        Ok(disk.write_cell(CELL, &self.encode())?)
     }
 
-    fn put(&self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         let mut rest = Vec::new();
         rest.put_u64_le(self.node.0);
         rest.put_slice(self.cluster.as_bytes());
@@ -66,9 +66,9 @@ impl Identity {
         cell
     }
 
-    fn take(mut cell: Bytes) -> Result<Self, StorageError> {
+    fn decode(mut cell: Bytes) -> Result<Self, StorageError> {
         let damaged = |why: String| StorageError::from(DiskError::damaged(format!("cell {CELL}"), why));
-        let malformed = |error: Malformed| damaged(error.to_string());
+        let malformed = |error: DecodeError| damaged(error.to_string());
         let found = take_u8(&mut cell, CELL).map_err(malformed)?;
         if found > VERSION {
             return Err(StorageError::Version { found, known: VERSION });
@@ -89,25 +89,25 @@ mod tests {
     /// The layout does not drift, and what is written is read back.
     #[test]
     fn golden_bytes() {
-        let identity = Identity { cluster: "c".into(), node: NodeId(2) };
-        let cell = identity.put();
+        let identity = NodeIdentity { cluster: "c".into(), node: NodeId(2) };
+        let cell = identity.encode();
         let rest = [2, 0, 0, 0, 0, 0, 0, 0, b'c'];
         assert_eq!(cell[0], 1);
         assert_eq!(cell[1..5], crc32fast::hash(&rest).to_le_bytes());
         assert_eq!(cell[5..], rest);
-        assert_eq!(Identity::take(cell.into()).unwrap(), identity);
+        assert_eq!(NodeIdentity::decode(cell.into()).unwrap(), identity);
     }
 
     /// A newer format and a damaged cell are told apart.
     #[test]
     fn refusals() {
-        let mut cell = Identity { cluster: "c".into(), node: NodeId(2) }.put();
+        let mut cell = NodeIdentity { cluster: "c".into(), node: NodeId(2) }.encode();
         cell[0] = 2;
-        let newer = Identity::take(cell.clone().into()).unwrap_err();
+        let newer = NodeIdentity::decode(cell.clone().into()).unwrap_err();
         assert!(matches!(newer, StorageError::Version { found: 2, known: 1 }), "{newer}");
         cell[0] = 1;
         cell[9] ^= 1;
-        let damaged = Identity::take(cell.into()).unwrap_err();
+        let damaged = NodeIdentity::decode(cell.into()).unwrap_err();
         assert!(matches!(damaged, StorageError::Disk(DiskError::Damaged { .. })), "{damaged}");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A replica sees its own log, a [`GroupLog`]. Appended entries are readable at once from memory, and are reported durable
 //! once the node's log writer has synced their record. See [`record`] for the format, [`writer`] for writing, [`recovery`]
-//! for replay, and [`carry`] for reclaiming disk space.
+//! for replay, and [`relocate_live_entries`] for reclaiming disk space.
 
 mod carry;
 mod index;
@@ -14,17 +14,17 @@ pub(crate) mod state;
 mod tail;
 pub(crate) mod writer;
 
-use crate::disk::offload;
+use crate::disk::run_blocking_io;
 use crate::error::StorageError;
-use crate::storage::count;
-use crate::storage::shared::{Handle, Shared};
+use crate::storage::increment;
+use crate::storage::shared::{SharedStorage, StorageHandle};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use futures_util::stream::{self, Stream, StreamExt};
-use index::Run;
+use index::EntryRun;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use queue::{Done, Item};
-use record::{Operation, entry_bytes, next_index};
-use state::{Group, State};
+use queue::{QueuedWrite, WriteCompletion};
+use record::{LogOperation, entry_bytes, next_index};
+use state::{GroupLogState, GroupStorage};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
@@ -37,66 +37,66 @@ const READ_ATTEMPTS: usize = 8;
 /// One group's log.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupLog {
-    handle: Arc<Handle>,
-    pub(crate) group: Arc<Group>,
+    handle: Arc<StorageHandle>,
+    pub(crate) group: Arc<GroupStorage>,
 }
 
 /// What a read must fetch.
-struct Plan {
+struct LogReadPlan {
     /// On disk, in order.
-    runs: Vec<Run>,
+    runs: Vec<EntryRun>,
     /// After these, from memory.
     memory: Vec<Entry>,
 }
 
 impl GroupLog {
-    pub(crate) fn new(handle: Arc<Handle>, group: Arc<Group>) -> Self {
+    pub(crate) fn new(handle: Arc<StorageHandle>, group: Arc<GroupStorage>) -> Self {
         Self { handle, group }
     }
 
-    fn shared(&self) -> &Arc<Shared> {
+    fn shared(&self) -> &Arc<SharedStorage> {
         &self.handle.shared
     }
 
     /// The approximate size of the unpurged entries, each counted once.
     pub(crate) fn bytes(&self) -> u64 {
-        self.group.state().view.log_bytes
+        self.group.lock_state().view.log_bytes
     }
 
     /// About what the entries after `index` take on disk.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
-        self.group.state().bytes_after(index)
+        self.group.lock_state().bytes_after(index)
     }
 
     /// Waits for queue capacity, then updates the view and queues the operation in one step.
     async fn enqueue(
         &self,
-        operation: Operation,
-        done: Done,
-        change: impl FnOnce(&mut State) -> Result<(), String>,
+        operation: LogOperation,
+        done: WriteCompletion,
+        change: impl FnOnce(&mut GroupLogState) -> Result<(), String>,
     ) -> Result<(), StorageError> {
         let shared = self.shared();
-        let mut item = Item::new(&self.group, operation, done);
-        item.room = match shared.queue.room(item.bytes).await {
+        let mut item = QueuedWrite::new(&self.group, operation, done);
+        item.permit = match shared.queue.acquire_capacity(item.bytes).await {
             None => {
-                item.done.tell(Err(shared.stopped()));
-                return Err(shared.stopped());
+                item.done.complete(Err(shared.stop_error()));
+                return Err(shared.stop_error());
             }
             room => room,
         };
         let refused = {
-            let mut state = self.group.state();
+            let mut state = self.group.lock_state();
             match change(&mut state) {
                 Ok(()) => {
                     (item.truncations, item.times_forgotten) =
                         (state.view.truncations, state.times_forgotten);
-                    shared.queue.push(item).err().map(|item| (item.done, shared.stopped()))
+                    shared.queue.push(item).err().map(|item| (item.done, shared.stop_error()))
                 }
                 Err(why) => Some((item.done, StorageError::Refused(format!("{}: {why}", self.group.id)))),
             }
         };
         let Some((done, error)) = refused else { return Ok(()) };
-        done.tell(Err(error.clone()));
+        done.complete(Err(error.clone()));
         Err(error)
     }
 
@@ -104,45 +104,45 @@ impl GroupLog {
     /// that may be of a later term than the snapshot's; openraft compares terms first, keeps them, and could append nothing
     /// after the snapshot.
     pub(crate) async fn purge_replaced(&mut self, snapshot: Option<LogId>) -> Result<(), io::Error> {
-        let next = next_index(self.group.state().view.last.as_ref());
+        let next = next_index(self.group.lock_state().view.last.as_ref());
         match snapshot.filter(|snapshot| next <= snapshot.index()) {
             Some(snapshot) => self.purge(snapshot).await,
             None => Ok(()),
         }
     }
 
-    /// See [`crate::storage::Storage::forget`].
-    pub(crate) async fn forget(&self) -> Result<(), StorageError> {
+    /// See [`crate::storage::NodeStorage::erase_group`].
+    pub(crate) async fn erase(&self) -> Result<(), StorageError> {
         let (tell, told) = oneshot::channel();
-        let clear = |state: &mut State| {
+        let clear = |state: &mut GroupLogState| {
             // Keep counting, so that entries still queued are not mistaken for the next log's.
             let truncations = state.view.truncations + 1;
-            state.view = state::View { truncations, ..state::View::default() };
+            state.view = state::ReplicaLogView { truncations, ..state::ReplicaLogView::default() };
             state.times_forgotten += 1;
             Ok(())
         };
-        self.enqueue(Operation::Forget, Done::Waiter(tell), clear).await?;
+        self.enqueue(LogOperation::Forget, WriteCompletion::Waiter(tell), clear).await?;
         told.await.unwrap_or(Err(StorageError::Closed))
     }
 
     /// Reads about `bytes_max` of the entries that exist in a range, from the first on.
     async fn read(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
-        let mut plan = self.group.state().plan(start, end, bytes_max);
+        let mut plan = self.group.lock_state().plan_read(start, end, bytes_max);
         for _ in 0..READ_ATTEMPTS {
             if plan.runs.is_empty() {
                 break;
             }
-            count(&self.shared().counters.disk_reads, 1);
+            increment(&self.shared().counters.disk_reads, 1);
             let (shared, group, runs) = (Arc::clone(self.shared()), self.group.id, plan.runs.clone());
-            let work = async move { shared.open_segments.entries(group, &runs) };
-            let read = offload(&self.shared().disk, work).await.map_err(StorageError::from).flatten();
+            let work = async move { shared.open_segments.read_runs(group, &runs) };
+            let read = run_blocking_io(&self.shared().disk, work).await.map_err(StorageError::from).flatten();
             match read {
                 Ok(mut entries) => {
                     entries.append(&mut plan.memory);
-                    return Ok(limit(entries, bytes_max));
+                    return Ok(limit_entry_bytes(entries, bytes_max));
                 }
                 Err(error) => {
-                    let again = self.group.state().plan(start, end, bytes_max);
+                    let again = self.group.lock_state().plan_read(start, end, bytes_max);
                     if again.runs == plan.runs {
                         self.shared().fail(error.clone());
                         return Err(error);
@@ -152,7 +152,7 @@ impl GroupLog {
             }
         }
         if plan.runs.is_empty() {
-            return Ok(limit(plan.memory, bytes_max));
+            return Ok(limit_entry_bytes(plan.memory, bytes_max));
         }
         Err(StorageError::Refused(format!(
             "entries of {} moved {READ_ATTEMPTS} times while being read",
@@ -161,13 +161,13 @@ impl GroupLog {
     }
 }
 
-impl State {
+impl GroupLogState {
     /// Where the entries of a range are, about `bytes_max` of them.
-    fn plan(&self, start: u64, end: u64, bytes_max: usize) -> Plan {
+    fn plan_read(&self, start: u64, end: u64, bytes_max: usize) -> LogReadPlan {
         let Self { view, durable, .. } = self;
         let start = start.max(next_index(view.purged.as_ref()));
         let end = end.min(next_index(view.last.as_ref()));
-        let in_memory = view.tail.first().unwrap_or(end);
+        let in_memory = view.tail.first_index().unwrap_or(end);
         let mut bytes = 0;
         let mut below = |more: usize| {
             let below = bytes < bytes_max;
@@ -175,7 +175,7 @@ impl State {
             below
         };
         let on_disk = durable.index.range(start, end.min(in_memory).max(start));
-        let runs: Vec<Run> =
+        let runs: Vec<EntryRun> =
             on_disk.take_while(|run| below(usize::try_from(run.bytes).unwrap_or(usize::MAX))).collect();
         let complete = runs.last().is_none_or(|run| run.last + 1 >= end.min(in_memory));
         let memory = match complete {
@@ -184,12 +184,12 @@ impl State {
             }
             _ => Vec::new(),
         };
-        Plan { runs, memory }
+        LogReadPlan { runs, memory }
     }
 }
 
 /// At most `bytes_max` of entries, but at least one.
-fn limit(mut entries: Vec<Entry>, bytes_max: usize) -> Vec<Entry> {
+fn limit_entry_bytes(mut entries: Vec<Entry>, bytes_max: usize) -> Vec<Entry> {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {
         bytes += entry_bytes(entry);
@@ -200,7 +200,7 @@ fn limit(mut entries: Vec<Entry>, bytes_max: usize) -> Vec<Entry> {
     entries
 }
 
-fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn half_open_bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(&start) => start,
         Bound::Excluded(&before) => before.saturating_add(1),
@@ -219,7 +219,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let (start, end) = bounds(&range);
+        let (start, end) = half_open_bounds(&range);
         Ok(self.read(start, end, usize::MAX).await?)
     }
 
@@ -232,7 +232,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let (start, end) = bounds(&range);
+        let (start, end) = half_open_bounds(&range);
         let log = self.clone();
         let pieces = stream::unfold(Some(start), move |next| {
             let log = log.clone();
@@ -257,14 +257,14 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.group.state().view.vote)
+        Ok(self.group.lock_state().view.vote)
     }
 
     /// The last log id of each leader in the range, known without reading an entry.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> Result<Vec<LogId>, io::Error> {
         let (first, last) = (range.start().index(), *range.end());
-        let state = self.group.state();
-        let in_memory = state.view.tail.first().unwrap_or(last.index() + 1).max(first);
+        let state = self.group.lock_state();
+        let in_memory = state.view.tail.first_index().unwrap_or(last.index() + 1).max(first);
         let on_disk = state.durable.index.range(first, in_memory.min(last.index() + 1));
         let on_disk = on_disk.map(|run| LogId::new(crate::types::CommittedLeaderId::new(run.term), run.last));
         let memory = state.view.tail.range(in_memory, last.index() + 1).map(|entry| entry.log_id);
@@ -287,7 +287,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let state = self.group.state();
+        let state = self.group.lock_state();
         Ok(LogState { last_purged_log_id: state.view.purged, last_log_id: state.view.last })
     }
 
@@ -298,21 +298,21 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     /// Returns once the vote is durable.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (tell, told) = oneshot::channel();
-        self.enqueue(Operation::Vote(*vote), Done::Waiter(tell), |_| Ok(())).await?;
+        self.enqueue(LogOperation::Vote(*vote), WriteCompletion::Waiter(tell), |_| Ok(())).await?;
         Ok(told.await.unwrap_or(Err(StorageError::Closed))?)
     }
 
     /// Queues the commit index; it reaches the disk with the next write, or when the storage closes.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let shared = self.shared();
-        let mut state = self.group.state();
+        let mut state = self.group.lock_state();
         state.view.committed = committed;
-        let item = Item::new(&self.group, Operation::Commit(committed), Done::Unawaited);
-        Ok(shared.queue.push(item).map_err(|_| shared.stopped())?)
+        let item = QueuedWrite::new(&self.group, LogOperation::Commit(committed), WriteCompletion::Unawaited);
+        Ok(shared.queue.push(item).map_err(|_| shared.stop_error())?)
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.group.state().view.committed)
+        Ok(self.group.lock_state().view.committed)
     }
 
     /// Returns once the entries are readable; calls `callback` once they are durable.
@@ -323,26 +323,26 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let readable = entries.clone();
-        let done = Done::Flushed(callback);
-        Ok(self.enqueue(Operation::Append(entries), done, |state| state.append(readable)).await?)
+        let done = WriteCompletion::Flushed(callback);
+        Ok(self.enqueue(LogOperation::Append(entries), done, |state| state.append(readable)).await?)
     }
 
     /// Returns at once: this group's later operations are queued behind it, so no later entry is ever durable before the
     /// truncation is, and the truncation itself acknowledges nothing.
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
-        let cut = |state: &mut State| {
+        let cut = |state: &mut GroupLogState| {
             state.truncate(last_log_id);
             Ok(())
         };
-        Ok(self.enqueue(Operation::Truncate(last_log_id), Done::Unawaited, cut).await?)
+        Ok(self.enqueue(LogOperation::Truncate(last_log_id), WriteCompletion::Unawaited, cut).await?)
     }
 
     /// Returns at once: a purge that a crash undoes only leaves entries that no replica needs.
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        let purge = |state: &mut State| {
+        let purge = |state: &mut GroupLogState| {
             state.purge(log_id);
             Ok(())
         };
-        Ok(self.enqueue(Operation::Purge(log_id), Done::Unawaited, purge).await?)
+        Ok(self.enqueue(LogOperation::Purge(log_id), WriteCompletion::Unawaited, purge).await?)
     }
 }

@@ -4,7 +4,7 @@
 //! manifest   version u8 (1) · number u64 · meta (see codec) · parts u32 · values u64 · pieces u64 · bytes u64
 //! ```
 
-use crate::codec::{Malformed, put_snapshot_meta, take_snapshot_meta, take_u8, take_u32, take_u64};
+use crate::codec::{DecodeError, decode_snapshot_meta, encode_snapshot_meta, take_u8, take_u32, take_u64};
 use crate::types::SnapshotMeta;
 use bytes::{BufMut, Bytes};
 use proto::GroupId;
@@ -13,7 +13,7 @@ const VERSION: u8 = 1;
 
 /// Describes a complete snapshot.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Manifest {
+pub(crate) struct SnapshotManifest {
     /// Rises with each snapshot of the group.
     pub(crate) number: u64,
     pub(crate) meta: SnapshotMeta,
@@ -25,24 +25,24 @@ pub(crate) struct Manifest {
     pub(crate) bytes: u64,
 }
 
-impl Manifest {
-    pub(crate) fn put(&self, into: &mut Vec<u8>) {
+impl SnapshotManifest {
+    pub(crate) fn encode(&self, into: &mut Vec<u8>) {
         into.put_u8(VERSION);
         into.put_u64_le(self.number);
-        put_snapshot_meta(into, &self.meta);
+        encode_snapshot_meta(into, &self.meta);
         into.put_u32_le(self.parts);
         into.put_u64_le(self.values);
         into.put_u64_le(self.pieces);
         into.put_u64_le(self.bytes);
     }
 
-    pub(crate) fn take(from: &mut Bytes) -> Result<Self, Malformed> {
+    pub(crate) fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         if take_u8(from, "manifest")? != VERSION {
-            return Err(Malformed { what: "manifest", why: "unknown version" });
+            return Err(DecodeError { what: "manifest", why: "unknown version" });
         }
         Ok(Self {
             number: take_u64(from, "manifest")?,
-            meta: take_snapshot_meta(from)?,
+            meta: decode_snapshot_meta(from)?,
             parts: take_u32(from, "manifest")?,
             values: take_u64(from, "manifest")?,
             pieces: take_u64(from, "manifest")?,
@@ -72,17 +72,23 @@ mod tests {
     /// The layout does not drift, and what is written is read back.
     #[test]
     fn golden_bytes() {
-        let manifest =
-            Manifest { number: 7, meta: SnapshotMeta::default(), parts: 2, values: 3, pieces: 4, bytes: 5 };
+        let manifest = SnapshotManifest {
+            number: 7,
+            meta: SnapshotMeta::default(),
+            parts: 2,
+            values: 3,
+            pieces: 4,
+            bytes: 5,
+        };
         let mut bytes = Vec::new();
-        manifest.put(&mut bytes);
+        manifest.encode(&mut bytes);
         let want: &[u8] = &[
             1, 7, 0, 0, 0, 0, 0, 0, 0, // version, number
             0, 0, 0, 0, 0, 0, // meta: no log id, a membership of no configs and no nodes
             2, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0,
         ];
         assert_eq!(bytes, want);
-        assert_eq!(Manifest::take(&mut bytes.into()), Ok(manifest));
+        assert_eq!(SnapshotManifest::decode(&mut bytes.into()), Ok(manifest));
     }
 
     /// A part's name says what it is, and other names are not taken for one.

@@ -1,12 +1,12 @@
 //! State shared by the storage's handles, its log writer and its snapshots: the disk, the queue, the groups, and the error
 //! that stopped them, if any.
 
-use super::log::queue::{Item, Queue};
-use super::log::segment::OpenSegments;
-use super::log::state::{Group, State};
-use super::snapshot_tables::Bin;
-use super::stats::Counters;
-use crate::capacity::reserve::Reserve;
+use super::log::queue::{LogWriteQueue, QueuedWrite};
+use super::log::segment::OpenSegmentCache;
+use super::log::state::{GroupLogState, GroupStorage};
+use super::snapshot_tables::TableRemovalQueue;
+use super::stats::StorageCounters;
+use crate::capacity::reserve::DiskReserve;
 use crate::config::StorageConfig;
 use crate::disk::{Disk, DiskError};
 use crate::error::StorageError;
@@ -20,14 +20,14 @@ use tokio::sync::watch;
 
 /// Held by every handle; closes the queue when dropped.
 #[derive(Debug)]
-pub(crate) struct Handle {
-    pub(crate) shared: Arc<Shared>,
+pub(crate) struct StorageHandle {
+    pub(crate) shared: Arc<SharedStorage>,
 }
 
 /// Returns the data size of a group's machine; `None` until it has fully recovered.
-struct Machines(Box<dyn Fn(GroupId) -> Option<u64> + Send + Sync>);
+struct DataSizeCallback(Box<dyn Fn(GroupId) -> Option<u64> + Send + Sync>);
 
-impl fmt::Debug for Machines {
+impl fmt::Debug for DataSizeCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Machines")
     }
@@ -35,17 +35,17 @@ impl fmt::Debug for Machines {
 
 /// What handles and the log writer share.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedStorage {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) config: StorageConfig,
-    pub(crate) queue: Arc<Queue>,
-    pub(crate) bin: Arc<Bin>,
-    pub(crate) open_segments: OpenSegments,
-    pub(crate) counters: Counters,
-    pub(crate) reserve: Arc<Reserve>,
+    pub(crate) queue: Arc<LogWriteQueue>,
+    pub(crate) bin: Arc<TableRemovalQueue>,
+    pub(crate) open_segments: OpenSegmentCache,
+    pub(crate) counters: StorageCounters,
+    pub(crate) reserve: Arc<DiskReserve>,
     /// The source of each group's data size.
-    machines: OnceLock<Machines>,
-    groups: Mutex<BTreeMap<GroupId, Arc<Group>>>,
+    machines: OnceLock<DataSizeCallback>,
+    groups: Mutex<BTreeMap<GroupId, Arc<GroupStorage>>>,
     /// Above every number in use.
     next_snapshot: AtomicU64,
     /// The first error, for good.
@@ -54,34 +54,34 @@ pub(crate) struct Shared {
     pub(super) ended: watch::Sender<bool>,
 }
 
-impl Drop for Handle {
+impl Drop for StorageHandle {
     fn drop(&mut self) {
         self.shared.queue.close();
     }
 }
 
-impl Shared {
+impl SharedStorage {
     /// For a disk that was recovered, with its `groups`; `next_snapshot` is above every number in use.
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         config: StorageConfig,
-        queue: Arc<Queue>,
-        bin: Arc<Bin>,
-        groups: BTreeMap<GroupId, Arc<Group>>,
+        queue: Arc<LogWriteQueue>,
+        bin: Arc<TableRemovalQueue>,
+        groups: BTreeMap<GroupId, Arc<GroupStorage>>,
         next_snapshot: u64,
     ) -> Arc<Self> {
         Arc::new_cyclic(|shared: &Weak<Self>| {
             let shared = Weak::clone(shared);
             let data_bytes = move || shared.upgrade().map_or(0, |shared| shared.largest_data_bytes());
             Self {
-                open_segments: OpenSegments::new(Arc::clone(&disk)),
-                reserve: Reserve::new(Arc::clone(&disk), config.clone(), data_bytes),
+                open_segments: OpenSegmentCache::new(Arc::clone(&disk)),
+                reserve: DiskReserve::new(Arc::clone(&disk), config.clone(), data_bytes),
                 machines: OnceLock::new(),
                 disk,
                 config,
                 queue,
                 bin,
-                counters: Counters::default(),
+                counters: StorageCounters::default(),
                 groups: Mutex::new(groups),
                 next_snapshot: AtomicU64::new(next_snapshot),
                 failure: watch::Sender::new(None),
@@ -91,20 +91,20 @@ impl Shared {
     }
 
     /// Sets the callback for a group's data size; returns whether it was unset before.
-    pub(super) fn ask_machines(
+    pub(super) fn set_data_size_source(
         &self,
         data_bytes: impl Fn(GroupId) -> Option<u64> + Send + Sync + 'static,
     ) -> bool {
-        self.machines.set(Machines(Box::new(data_bytes))).is_ok()
+        self.machines.set(DataSizeCallback(Box::new(data_bytes))).is_ok()
     }
 
-    pub(crate) fn group(&self, id: GroupId) -> Arc<Group> {
+    pub(crate) fn group(&self, id: GroupId) -> Arc<GroupStorage> {
         let mut groups = lock(&self.groups);
-        Arc::clone(groups.entry(id).or_insert_with(|| Arc::new(Group::new(id))))
+        Arc::clone(groups.entry(id).or_insert_with(|| Arc::new(GroupStorage::new(id))))
     }
 
     /// All groups, in order.
-    pub(crate) fn all_groups(&self) -> Vec<Arc<Group>> {
+    pub(crate) fn all_groups(&self) -> Vec<Arc<GroupStorage>> {
         lock(&self.groups).values().cloned().collect()
     }
 
@@ -113,7 +113,11 @@ impl Shared {
     fn largest_data_bytes(&self) -> u64 {
         let known = |id| self.machines.get().and_then(|machines| (machines.0)(id));
         let groups = self.all_groups();
-        groups.iter().map(|group| known(group.id).unwrap_or_else(|| group.state().bytes())).max().unwrap_or(0)
+        groups
+            .iter()
+            .map(|group| known(group.id).unwrap_or_else(|| group.lock_state().bytes()))
+            .max()
+            .unwrap_or(0)
     }
 
     pub(crate) fn next_snapshot(&self) -> u64 {
@@ -121,31 +125,31 @@ impl Shared {
     }
 
     /// The error that stopped the storage, if one did.
-    pub(crate) fn alive(&self) -> Result<(), StorageError> {
+    pub(crate) fn check_not_failed(&self) -> Result<(), StorageError> {
         self.failure.borrow().clone().map_or(Ok(()), Err)
     }
 
     /// Also fails if the storage was closed.
-    pub(crate) fn is_open(&self) -> Result<(), StorageError> {
-        if *self.ended.borrow() { Err(self.stopped()) } else { self.alive() }
+    pub(crate) fn check_open(&self) -> Result<(), StorageError> {
+        if *self.ended.borrow() { Err(self.stop_error()) } else { self.check_not_failed() }
     }
 
     /// Why nothing can be written any more.
-    pub(crate) fn stopped(&self) -> StorageError {
+    pub(crate) fn stop_error(&self) -> StorageError {
         self.failure.borrow().clone().unwrap_or(StorageError::Closed)
     }
 
     /// Waits for capacity, then checks the group's state with `check` and queues the item in one step.
     pub(crate) async fn submit(
         &self,
-        mut item: Item,
-        check: impl FnOnce(&State) -> Result<(), StorageError>,
+        mut item: QueuedWrite,
+        check: impl FnOnce(&GroupLogState) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        item.room = Some(self.queue.room(item.bytes).await.ok_or_else(|| self.stopped())?);
+        item.permit = Some(self.queue.acquire_capacity(item.bytes).await.ok_or_else(|| self.stop_error())?);
         let group = Arc::clone(&item.group);
-        let state = group.state();
+        let state = group.lock_state();
         check(&state)?;
-        self.queue.push(item).map_err(|_| self.stopped())
+        self.queue.push(item).map_err(|_| self.stop_error())
     }
 
     /// Stops the storage for good: nothing more is written, waiting callers get the error, and the host learns why.
@@ -166,13 +170,13 @@ impl Shared {
         if first {
             tracing::error!(%error, "storage stops");
         }
-        let stopped = self.stopped();
-        for item in self.queue.abandon() {
-            item.done.tell(Err(stopped.clone()));
+        let stopped = self.stop_error();
+        for item in self.queue.close_and_drain() {
+            item.done.complete(Err(stopped.clone()));
         }
     }
 
-    pub(crate) fn end(&self) {
+    pub(crate) fn mark_writer_ended(&self) {
         self.ended.send_replace(true);
     }
 }

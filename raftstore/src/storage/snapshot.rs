@@ -18,17 +18,17 @@ mod writer;
 
 pub(crate) use super::snapshot_tables::Snapshot;
 pub(crate) use reader::SnapshotReader;
-pub(crate) use slot::{CopySlot, ReceiveSlot, SnapshotSlot};
+pub(crate) use slot::{BuildSlotGuard, ReceiveSlotGuard, SnapshotSlot};
 pub(crate) use writer::SnapshotWriter;
 
-use crate::capacity::reserve::Reserve;
-use crate::disk::offload;
+use crate::capacity::reserve::DiskReserve;
+use crate::disk::run_blocking_io;
 use crate::error::StorageError;
-use crate::storage::log::queue::{Done, Item};
-use crate::storage::log::record::Operation;
-use crate::storage::log::state::{Group, State};
-use crate::storage::shared::Handle;
-use crate::storage::snapshot_tables::Stored;
+use crate::storage::log::queue::{QueuedWrite, WriteCompletion};
+use crate::storage::log::record::LogOperation;
+use crate::storage::log::state::{GroupLogState, GroupStorage};
+use crate::storage::shared::StorageHandle;
+use crate::storage::snapshot_tables::StoredSnapshot;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -37,21 +37,21 @@ use tokio::sync::oneshot;
 pub const PIECE_BYTES_MAX: usize = (4 << 20) + (64 << 10);
 
 /// How often to check whether there is disk space again.
-const ROOM_PACE: Duration = Duration::from_secs(1);
+const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One group's snapshots, until the group is erased.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotStore {
-    handle: Arc<Handle>,
-    group: Arc<Group>,
+    handle: Arc<StorageHandle>,
+    group: Arc<GroupStorage>,
     slot: Arc<SnapshotSlot>,
-    /// The [`State::times_forgotten`] of the group when this was made.
+    /// The [`GroupLogState::times_forgotten`] of the group when this was made.
     times_forgotten: u64,
 }
 
 impl SnapshotStore {
-    pub(crate) fn new(handle: Arc<Handle>, group: Arc<Group>) -> Self {
-        let times_forgotten = group.state().times_forgotten;
+    pub(crate) fn new(handle: Arc<StorageHandle>, group: Arc<GroupStorage>) -> Self {
+        let times_forgotten = group.lock_state().times_forgotten;
         Self { handle, group, slot: Arc::default(), times_forgotten }
     }
 
@@ -61,13 +61,13 @@ impl SnapshotStore {
     }
 
     /// Fails if the storage has stopped or the group was erased.
-    fn alive(&self) -> Result<(), StorageError> {
-        self.handle.shared.alive()?;
-        self.check_not_forgotten(&self.group.state())
+    fn check_writable(&self) -> Result<(), StorageError> {
+        self.handle.shared.check_not_failed()?;
+        self.check_not_erased(&self.group.lock_state())
     }
 
     /// A copy in progress when its group is dropped ends only at its next write. It must never become current.
-    fn check_not_forgotten(&self, state: &State) -> Result<(), StorageError> {
+    fn check_not_erased(&self, state: &GroupLogState) -> Result<(), StorageError> {
         if state.times_forgotten == self.times_forgotten {
             return Ok(());
         }
@@ -75,7 +75,7 @@ impl SnapshotStore {
     }
 
     /// The disk space reserve.
-    pub(crate) fn reserve(&self) -> &Arc<Reserve> {
+    pub(crate) fn reserve(&self) -> &Arc<DiskReserve> {
         &self.handle.shared.reserve
     }
 
@@ -84,9 +84,14 @@ impl SnapshotStore {
     /// # Errors
     /// If the storage has stopped or the group was erased; [`StorageError::NoRoom`] if the disk lacks the space.
     pub(crate) async fn create(&self, data_bytes: u64) -> Result<SnapshotWriter, StorageError> {
-        self.alive()?;
+        self.check_writable()?;
         let reserve = Arc::clone(self.reserve());
-        let loan = offload(&self.handle.shared.disk, async move { reserve.lend(data_bytes) }).await??;
+        let loan =
+            run_blocking_io(
+                &self.handle.shared.disk,
+                async move { reserve.reserve_for_snapshot(data_bytes) },
+            )
+            .await??;
         Ok(SnapshotWriter::new(self.clone(), loan))
     }
 
@@ -94,12 +99,12 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// If the storage has stopped or the group was erased.
-    pub(crate) async fn wait_for_room(&self, data_bytes: impl Fn() -> u64) -> Result<(), StorageError> {
+    pub(crate) async fn wait_for_space(&self, data_bytes: impl Fn() -> u64) -> Result<(), StorageError> {
         loop {
-            tokio::time::sleep(ROOM_PACE).await;
-            self.handle.shared.is_open()?;
-            self.alive()?;
-            if self.reserve().has_room_to_copy(data_bytes()) {
+            tokio::time::sleep(SPACE_POLL_INTERVAL).await;
+            self.handle.shared.check_open()?;
+            self.check_writable()?;
+            if self.reserve().has_space_for_snapshot(data_bytes()) {
                 return Ok(());
             }
         }
@@ -116,34 +121,34 @@ impl SnapshotStore {
             return Ok(());
         }
         let (tell, told) = oneshot::channel();
-        let operation = Operation::Snapshot(Box::new(snapshot.manifest().clone()));
-        let item = Item::new(&self.group, operation, Done::Waiter(tell));
-        let item = Item { snapshot: Some(Box::new(snapshot.clone())), ..item };
-        self.handle.shared.submit(item, |state| self.check_not_forgotten(state)).await?;
+        let operation = LogOperation::Snapshot(Box::new(snapshot.manifest().clone()));
+        let item = QueuedWrite::new(&self.group, operation, WriteCompletion::Waiter(tell));
+        let item = QueuedWrite { snapshot: Some(Box::new(snapshot.clone())), ..item };
+        self.handle.shared.submit(item, |state| self.check_not_erased(state)).await?;
         told.await.unwrap_or(Err(StorageError::Closed))
     }
 
     /// The last indexes of superseded snapshots that are still being read: a follower that receives one needs the log after
     /// it.
-    pub(crate) fn in_use(&self) -> Vec<u64> {
-        self.retired().iter().map(|stored| stored.index()).collect()
+    pub(crate) fn indexes_in_use(&self) -> Vec<u64> {
+        self.superseded_snapshots().iter().map(|stored| stored.last_index()).collect()
     }
 
     /// Stops sending the superseded snapshots that end before `index`.
     pub(crate) fn withdraw_before(&self, index: u64) {
-        for stored in self.retired().iter().filter(|stored| stored.index() < index) {
+        for stored in self.superseded_snapshots().iter().filter(|stored| stored.last_index() < index) {
             stored.withdraw();
         }
     }
 
-    fn retired(&self) -> Vec<Arc<Stored>> {
-        let mut state = self.group.state();
+    fn superseded_snapshots(&self) -> Vec<Arc<StoredSnapshot>> {
+        let mut state = self.group.lock_state();
         state.durable.retired.retain(|retired| retired.strong_count() > 0);
         state.durable.retired.iter().filter_map(Weak::upgrade).collect()
     }
 
     /// The snapshot that a restart would find.
     pub(crate) fn current(&self) -> Option<Snapshot> {
-        self.group.state().durable.snapshot.clone()
+        self.group.lock_state().durable.snapshot.clone()
     }
 }

@@ -1,7 +1,7 @@
 //! A finished snapshot and its tables, which are removed once no handle to them is left and a newer one is current.
 
-use super::manifest::{Manifest, table_name};
-use crate::disk::{Disk, OpenTable, Syncs};
+use super::manifest::{SnapshotManifest, table_name};
+use crate::disk::{Disk, OpenTable, SyncFrequency};
 use crate::error::StorageError;
 use crate::locks::lock;
 use crate::types::SnapshotMeta;
@@ -17,20 +17,20 @@ pub(crate) struct Snapshot {
     pub(crate) meta: SnapshotMeta,
     /// The bytes of all chunks.
     pub(crate) bytes: u64,
-    stored: Arc<Stored>,
+    stored: Arc<StoredSnapshot>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Stored {
-    manifest: Manifest,
-    tables: Arc<Tables>,
+pub(crate) struct StoredSnapshot {
+    manifest: SnapshotManifest,
+    tables: Arc<SnapshotTables>,
     /// Set once no more of it may be sent to peers.
     withdrawn: watch::Sender<bool>,
 }
 
-impl Stored {
+impl StoredSnapshot {
     /// The last index that it covers.
-    pub(super) fn index(&self) -> u64 {
+    pub(super) fn last_index(&self) -> u64 {
         self.manifest.meta.last_log_id.map_or(0, |id| id.index())
     }
 
@@ -41,24 +41,24 @@ impl Stored {
 }
 
 impl Snapshot {
-    pub(crate) fn new(manifest: Manifest, tables: Arc<Tables>) -> Self {
+    pub(crate) fn new(manifest: SnapshotManifest, tables: Arc<SnapshotTables>) -> Self {
         let (meta, bytes) = (manifest.meta.clone(), manifest.bytes);
-        let stored = Stored { manifest, tables, withdrawn: watch::Sender::new(false) };
+        let stored = StoredSnapshot { manifest, tables, withdrawn: watch::Sender::new(false) };
         Self { meta, bytes, stored: Arc::new(stored) }
     }
 
-    pub(crate) fn manifest(&self) -> &Manifest {
+    pub(crate) fn manifest(&self) -> &SnapshotManifest {
         &self.stored.manifest
     }
 
-    pub(super) fn tables(&self) -> &Tables {
+    pub(super) fn tables(&self) -> &SnapshotTables {
         &self.stored.tables
     }
 
     /// Checks that every part is among the tables.
     pub(crate) fn check_tables(&self, tables: &[String]) -> Result<(), StorageError> {
         let stored = &self.stored;
-        let mut parts = (0..stored.manifest.parts).map(|part| stored.tables.name(part));
+        let mut parts = (0..stored.manifest.parts).map(|part| stored.tables.part_name(part));
         match parts.find(|name| !tables.contains(name)) {
             None => Ok(()),
             Some(name) => Err(StorageError::Snapshot {
@@ -69,7 +69,7 @@ impl Snapshot {
     }
 
     /// Resolves once the snapshot must no longer be sent.
-    pub(crate) fn withdrawn(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn wait_for_withdrawal(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut withdrawn = self.stored.withdrawn.subscribe();
         async move {
             // An error means that it cannot be withdrawn any more.
@@ -80,13 +80,13 @@ impl Snapshot {
     }
 
     /// Keeps the tables: the snapshot is current, durably.
-    pub(crate) fn keep(&self) {
-        self.stored.tables.doom(false);
+    pub(crate) fn keep_tables(&self) {
+        self.stored.tables.set_remove_on_drop(false);
     }
 
     /// Marks the tables for removal after the last handle: another snapshot is current, durably.
-    pub(crate) fn supersede(self) -> Weak<Stored> {
-        self.stored.tables.doom(true);
+    pub(crate) fn supersede(self) -> Weak<StoredSnapshot> {
+        self.stored.tables.set_remove_on_drop(true);
         Arc::downgrade(&self.stored)
     }
 }
@@ -98,81 +98,94 @@ impl fmt::Debug for Snapshot {
 }
 
 /// The tables of one snapshot. They are removed on drop if the snapshot is unfinished or superseded.
-pub(crate) struct Tables {
+pub(crate) struct SnapshotTables {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) group: GroupId,
     pub(crate) number: u64,
-    made: Mutex<u32>,
-    doomed: AtomicBool,
-    bin: Arc<Bin>,
+    part_count: Mutex<u32>,
+    remove_on_drop: AtomicBool,
+    bin: Arc<TableRemovalQueue>,
 }
 
-impl Tables {
-    pub(crate) fn new(disk: Arc<dyn Disk>, bin: Arc<Bin>, group: GroupId, number: u64, made: u32) -> Self {
-        Self { disk, group, number, made: Mutex::new(made), doomed: AtomicBool::new(false), bin }
+impl SnapshotTables {
+    pub(crate) fn new(
+        disk: Arc<dyn Disk>,
+        bin: Arc<TableRemovalQueue>,
+        group: GroupId,
+        number: u64,
+        made: u32,
+    ) -> Self {
+        Self {
+            disk,
+            group,
+            number,
+            part_count: Mutex::new(made),
+            remove_on_drop: AtomicBool::new(false),
+            bin,
+        }
     }
 
     /// Creates the next part's table. Only one task creates parts at a time, so the counter is not locked during disk I/O.
-    pub(super) fn make(&self) -> Result<OpenTable, StorageError> {
-        let part = self.made();
-        let table = self.disk.create(&self.name(part), Syncs::Seldom)?;
-        *lock(&self.made) = part + 1;
+    pub(super) fn create_part(&self) -> Result<OpenTable, StorageError> {
+        let part = self.part_count();
+        let table = self.disk.create(&self.part_name(part), SyncFrequency::Seldom)?;
+        *lock(&self.part_count) = part + 1;
         Ok(OpenTable::new(Arc::clone(&self.disk), table))
     }
 
     pub(super) fn open(&self, part: u32) -> Result<OpenTable, StorageError> {
-        let table = self.disk.open(&self.name(part))?;
+        let table = self.disk.open(&self.part_name(part))?;
         Ok(OpenTable::new(Arc::clone(&self.disk), table))
     }
 
-    pub(super) fn made(&self) -> u32 {
-        *lock(&self.made)
+    pub(super) fn part_count(&self) -> u32 {
+        *lock(&self.part_count)
     }
 
-    fn name(&self, part: u32) -> String {
+    fn part_name(&self, part: u32) -> String {
         table_name(self.group, self.number, part)
     }
 
-    pub(super) fn doom(&self, doomed: bool) {
-        self.doomed.store(doomed, Ordering::Release);
+    pub(super) fn set_remove_on_drop(&self, doomed: bool) {
+        self.remove_on_drop.store(doomed, Ordering::Release);
     }
 }
 
-impl Drop for Tables {
+impl Drop for SnapshotTables {
     fn drop(&mut self) {
-        if self.doomed.load(Ordering::Acquire) {
-            self.bin.throw((0..self.made()).map(|part| self.name(part)));
+        if self.remove_on_drop.load(Ordering::Acquire) {
+            self.bin.schedule_removal((0..self.part_count()).map(|part| self.part_name(part)));
         }
     }
 }
 
-impl fmt::Debug for Tables {
+impl fmt::Debug for SnapshotTables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} snapshot {} in {} tables", self.group, self.number, self.made())
+        write!(f, "{} snapshot {} in {} tables", self.group, self.number, self.part_count())
     }
 }
 
 /// Tables for the log writer to remove, oldest first. Any left here when the storage closes are removed when it is opened
 /// again.
-pub(crate) struct Bin {
+pub(crate) struct TableRemovalQueue {
     tables: Mutex<Vec<String>>,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
-impl fmt::Debug for Bin {
+impl fmt::Debug for TableRemovalQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Bin").field(&*lock(&self.tables)).finish()
     }
 }
 
-impl Bin {
+impl TableRemovalQueue {
     /// Creates an empty queue; `wake` wakes the log writer.
     pub(crate) fn new(wake: impl Fn() + Send + Sync + 'static) -> Self {
         Self { tables: Mutex::default(), wake: Box::new(wake) }
     }
 
     /// Adds tables that no reader needs any more.
-    pub(crate) fn throw(&self, tables: impl Iterator<Item = String>) {
+    pub(crate) fn schedule_removal(&self, tables: impl Iterator<Item = String>) {
         lock(&self.tables).extend(tables);
         (self.wake)();
     }
@@ -182,7 +195,7 @@ impl Bin {
     }
 
     /// Takes everything out.
-    pub(crate) fn empty(&self) -> Vec<String> {
+    pub(crate) fn take_all(&self) -> Vec<String> {
         std::mem::take(&mut lock(&self.tables))
     }
 }

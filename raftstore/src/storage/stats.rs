@@ -39,7 +39,7 @@ pub struct StorageStats {
 
 /// The live counters behind the statistics.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct StorageCounters {
     pub(crate) records: AtomicU64,
     pub(crate) syncs: AtomicU64,
     pub(crate) bytes_written: AtomicU64,
@@ -57,20 +57,20 @@ pub(crate) struct Counters {
     pub(crate) sequence: AtomicU64,
 }
 
-pub(crate) fn count(counter: &AtomicU64, more: u64) {
+pub(crate) fn increment(counter: &AtomicU64, more: u64) {
     counter.fetch_add(more, Ordering::Relaxed);
 }
 
-impl Counters {
-    pub(crate) fn synced(&self, took: Duration) {
+impl StorageCounters {
+    pub(crate) fn record_sync(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = (u64::BITS - micros.leading_zeros()) as usize;
-        count(&self.sync_micros[bucket.min(LATENCY_BUCKETS - 1)], 1);
-        count(&self.sync_micros_sum, micros);
-        count(&self.syncs, 1);
+        increment(&self.sync_micros[bucket.min(LATENCY_BUCKETS - 1)], 1);
+        increment(&self.sync_micros_sum, micros);
+        increment(&self.syncs, 1);
     }
 
-    pub(crate) fn read(&self) -> StorageStats {
+    pub(crate) fn to_stats(&self) -> StorageStats {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         StorageStats {
             records: read(&self.records),

@@ -18,18 +18,18 @@ use std::sync::Mutex;
 const ADDRESSES_MAX: usize = 8;
 
 #[derive(Debug, Default)]
-struct Known {
+struct KnownAddresses {
     own: String,
     others: BTreeMap<NodeId, VecDeque<String>>,
 }
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct Addresses(Mutex<Known>);
+pub(crate) struct AddressBook(Mutex<KnownAddresses>);
 
-impl Addresses {
+impl AddressBook {
     /// This node's advertised address; empty if it has none.
-    pub(crate) fn own(&self) -> String {
+    pub(crate) fn own_address(&self) -> String {
         lock(&self.0).own.clone()
     }
 
@@ -39,23 +39,23 @@ impl Addresses {
     }
 
     /// Adds an address that a node had at some time; it goes first unless it was known already.
-    pub(crate) fn told(&self, node: NodeId, address: &str) {
+    pub(crate) fn add_if_new(&self, node: NodeId, address: &str) {
         let mut known = lock(&self.0);
         let addresses = known.others.entry(node).or_default();
         if !addresses.iter().any(|known| known == address) {
-            first(addresses, address);
+            move_to_front(addresses, address);
         }
     }
 
     /// Records a node's current address.
-    pub(crate) fn locate(&self, node: NodeId, address: &str) {
-        first(lock(&self.0).others.entry(node).or_default(), address);
+    pub(crate) fn set_current(&self, node: NodeId, address: &str) {
+        move_to_front(lock(&self.0).others.entry(node).or_default(), address);
     }
 
     /// Records the current address that a peer claiming to be `node` sent, if that node is known.
-    pub(crate) fn heard(&self, node: NodeId, address: &str) {
+    pub(crate) fn update_from_hello(&self, node: NodeId, address: &str) {
         if let Some(addresses) = lock(&self.0).others.get_mut(&node) {
-            first(addresses, address);
+            move_to_front(addresses, address);
         }
     }
 
@@ -65,13 +65,13 @@ impl Addresses {
     }
 
     /// Where to try next; empty where no address of the node is known.
-    pub(crate) fn likeliest(&self, node: NodeId) -> String {
+    pub(crate) fn next_address(&self, node: NodeId) -> String {
         let known = lock(&self.0);
         known.others.get(&node).and_then(|addresses| addresses.front()).cloned().unwrap_or_default()
     }
 
     /// Records that the node was not reached at this address: others are tried before it again.
-    pub(crate) fn failed(&self, node: NodeId, address: &str) {
+    pub(crate) fn record_failure(&self, node: NodeId, address: &str) {
         let mut known = lock(&self.0);
         let addresses = known.others.get_mut(&node);
         // Another of the node's lanes may have rotated the list already.
@@ -81,7 +81,7 @@ impl Addresses {
     }
 }
 
-fn first(addresses: &mut VecDeque<String>, address: &str) {
+fn move_to_front(addresses: &mut VecDeque<String>, address: &str) {
     if address.is_empty() {
         return;
     }
@@ -98,31 +98,31 @@ mod tests {
 
     /// A current address goes before earlier ones, and a known address does not move to the front when it is added again.
     #[test]
-    fn news_come_first() {
-        let addresses = Addresses::default();
-        assert_eq!(addresses.likeliest(NODE), "");
+    fn current_addresses_come_first() {
+        let addresses = AddressBook::default();
+        assert_eq!(addresses.next_address(NODE), "");
         for address in ["a:1", "b:1", "", "a:1"] {
-            addresses.told(NODE, address);
+            addresses.add_if_new(NODE, address);
         }
-        assert_eq!(addresses.likeliest(NODE), "b:1");
-        addresses.locate(NODE, "a:1");
-        assert_eq!(addresses.likeliest(NODE), "a:1");
-        addresses.heard(NODE, "c:1");
-        assert_eq!(addresses.likeliest(NODE), "c:1");
+        assert_eq!(addresses.next_address(NODE), "b:1");
+        addresses.set_current(NODE, "a:1");
+        assert_eq!(addresses.next_address(NODE), "a:1");
+        addresses.update_from_hello(NODE, "c:1");
+        assert_eq!(addresses.next_address(NODE), "c:1");
     }
 
     /// Every address is tried in its turn, also where several lanes find the same one wrong.
     #[test]
     fn every_address_has_its_turn() {
-        let addresses = Addresses::default();
+        let addresses = AddressBook::default();
         for address in ["a:1", "b:1", "c:1"] {
-            addresses.told(NODE, address);
+            addresses.add_if_new(NODE, address);
         }
         let mut tried = Vec::new();
         for _ in 0..4 {
-            let address = addresses.likeliest(NODE);
-            addresses.failed(NODE, &address);
-            addresses.failed(NODE, &address);
+            let address = addresses.next_address(NODE);
+            addresses.record_failure(NODE, &address);
+            addresses.record_failure(NODE, &address);
             tried.push(address);
         }
         assert_eq!(tried, ["c:1", "b:1", "a:1", "c:1"]);
@@ -131,13 +131,13 @@ mod tests {
     /// Hellos of unknown nodes leave nothing behind, and a node's addresses are bounded.
     #[test]
     fn what_is_kept_is_bounded() {
-        let addresses = Addresses::default();
-        addresses.heard(NODE, "a:1");
-        assert_eq!(addresses.likeliest(NODE), "");
+        let addresses = AddressBook::default();
+        addresses.update_from_hello(NODE, "a:1");
+        assert_eq!(addresses.next_address(NODE), "");
         for port in 0..100 {
-            addresses.told(NODE, &format!("a:{port}"));
+            addresses.add_if_new(NODE, &format!("a:{port}"));
         }
         assert_eq!(lock(&addresses.0).others[&NODE].len(), ADDRESSES_MAX);
-        assert_eq!(addresses.likeliest(NODE), "a:99");
+        assert_eq!(addresses.next_address(NODE), "a:99");
     }
 }

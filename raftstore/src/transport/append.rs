@@ -19,16 +19,16 @@
 //! leader, and confirms reads by it. So every request created while replies are outstanding is backdated to the oldest
 //! unanswered request.
 
-use super::batch::Hold;
+use super::batch::CapacityPermit;
 use super::config::TransportConfig;
 use super::frame::{Frame, Kind, encode};
-use super::message::{APPEND_OVERHEAD, AppendHead, put_append, take_appended};
-use super::queue::{Answer, Failure, Queue, StreamCall};
-use super::rpc_error::{reason, rpc_error, rpc_refusal};
+use super::message::{APPEND_OVERHEAD, AppendHeader, decode_append_reply, encode_append};
+use super::queue::{CallFailure, LaneQueue, ReplyResult, StreamCall};
+use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejection};
 use super::window::SendWindow;
 use crate::codec::ENTRY_OVERHEAD;
 use crate::mutation::{Mutation, is_on};
-use crate::runtime::as_of;
+use crate::runtime::with_frozen_clock;
 use crate::types::{AppendEntriesRequest, Entry, Payload, StreamAppendResult, TypeConfig};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -46,14 +46,14 @@ use tokio::time::{Instant, Sleep};
 
 /// How long a notice waits for a request with entries: followers, and clients that read there, learn of a lone commit that
 /// much later.
-const NOTICE_WAIT: Duration = Duration::from_millis(2);
+const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(2);
 
 pub(crate) type AppendItem = Result<StreamAppendResult, RPCError<TypeConfig>>;
 
 /// What a stream needs beside its requests.
 #[derive(Clone)]
-pub(crate) struct Appender {
-    pub(crate) queue: Arc<Queue>,
+pub(crate) struct AppendStreamContext {
+    pub(crate) queue: Arc<LaneQueue>,
     pub(crate) group: GroupId,
     pub(crate) config: Arc<TransportConfig>,
     pub(crate) window: SendWindow,
@@ -73,20 +73,24 @@ impl LogFloor {
 }
 
 /// Splits an outgoing request into frames of bounded size.
-struct Parts {
-    head: AppendHead,
+struct AppendSplitter {
+    head: AppendHeader,
     entries: Peekable<std::vec::IntoIter<Entry>>,
     /// Whether the first part is still to be sent: it goes even where there are no entries.
     first: bool,
 }
 
-impl Parts {
+impl AppendSplitter {
     fn new(request: AppendEntriesRequest) -> Self {
-        Self { head: AppendHead::of(&request), entries: request.entries.into_iter().peekable(), first: true }
+        Self {
+            head: AppendHeader::from_request(&request),
+            entries: request.entries.into_iter().peekable(),
+            first: true,
+        }
     }
 
     /// The next part's head and entries: as many as stay within `bytes_max`, at least one.
-    fn next(&mut self, bytes_max: usize) -> Option<(AppendHead, Vec<Entry>, usize)> {
+    fn next(&mut self, bytes_max: usize) -> Option<(AppendHeader, Vec<Entry>, usize)> {
         if !std::mem::take(&mut self.first) && self.entries.peek().is_none() {
             return None;
         }
@@ -94,9 +98,9 @@ impl Parts {
         let mut taken = Vec::new();
         let mut bytes = APPEND_OVERHEAD;
         while let Some(entry) =
-            self.entries.next_if(|entry| taken.is_empty() || bytes + size(entry) <= bytes_max)
+            self.entries.next_if(|entry| taken.is_empty() || bytes + estimate_entry_bytes(entry) <= bytes_max)
         {
-            bytes += size(&entry);
+            bytes += estimate_entry_bytes(&entry);
             self.head.prev_log_id = Some(entry.log_id);
             taken.push(entry);
         }
@@ -105,7 +109,7 @@ impl Parts {
 }
 
 /// About the bytes of an entry; exact for data, which is all that is ever large.
-fn size(entry: &Entry) -> usize {
+fn estimate_entry_bytes(entry: &Entry) -> usize {
     ENTRY_OVERHEAD
         + match &entry.payload {
             Payload::Blank => 0,
@@ -118,35 +122,35 @@ fn size(entry: &Entry) -> usize {
 }
 
 /// A frame that waits for capacity in the window.
-struct Ready {
+struct PendingAppendFrame {
     bytes: Bytes,
-    room: BoxFuture<'static, Hold>,
+    room: BoxFuture<'static, CapacityPermit>,
 }
 
 /// A request in flight.
-struct InFlight {
+struct InflightAppend {
     bytes: usize,
     /// When openraft created it.
     made: Instant,
     /// Released when the reply arrives or the stream ends.
-    _hold: Hold,
+    _hold: CapacityPermit,
 }
 
 /// The state of one stream. Sequences count its frames from 0.
 struct AppendStream<S> {
-    appender: Appender,
+    appender: AppendStreamContext,
     call: StreamCall,
     /// `None` once it has ended.
     input: Option<S>,
-    parts: Option<Parts>,
+    parts: Option<AppendSplitter>,
     /// When openraft created the request that is being split.
     made: Instant,
     /// A delayed notice that the next request may replace; while it is set there are no parts.
     waiting: Option<AppendEntriesRequest>,
     /// Fires when the notice's delay is over.
     waited: Pin<Box<Sleep>>,
-    ready: Option<Ready>,
-    in_flight: VecDeque<InFlight>,
+    ready: Option<PendingAppendFrame>,
+    in_flight: VecDeque<InflightAppend>,
     in_flight_bytes: usize,
     next_sequence: u64,
     next_answer: u64,
@@ -154,7 +158,7 @@ struct AppendStream<S> {
     /// The last index that the follower is known to have; `None` before the first request.
     matched: Option<u64>,
     /// How long the stream may go without a reply while one is outstanding.
-    patience: Duration,
+    progress_timeout: Duration,
     /// When the last reply arrived, or when one first became outstanding.
     progress: Instant,
     /// Fires at or before the progress deadline; reset only when it fires.
@@ -162,15 +166,15 @@ struct AppendStream<S> {
 }
 
 /// Returns the replies to `input`'s requests. Ends after an unsuccessful reply, an error, or the input's end.
-pub(crate) fn stream<'s, S>(
-    appender: Appender,
+pub(crate) fn start_append_stream<'s, S>(
+    appender: AppendStreamContext,
     input: S,
     patience: Duration,
 ) -> Result<Pin<Box<dyn Stream<Item = AppendItem> + Send + 's>>, RPCError<TypeConfig>>
 where
     S: Stream<Item = AppendEntriesRequest> + Send + Unpin + 'static,
 {
-    let call = appender.queue.stream(appender.group).map_err(|failure| rpc_error(&failure))?;
+    let call = appender.queue.open_stream(appender.group).map_err(|failure| rpc_error(&failure))?;
     let patience = patience.max(appender.config.progress_timeout());
     let state = AppendStream {
         floor: appender.floor.0.subscribe(),
@@ -187,7 +191,7 @@ where
         in_flight_bytes: 0,
         next_sequence: 0,
         next_answer: 0,
-        patience,
+        progress_timeout: patience,
         progress: Instant::now(),
         alarm: Box::pin(tokio::time::sleep(patience)),
     };
@@ -205,9 +209,9 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
     async fn next(&mut self) -> Option<AppendItem> {
         loop {
             if self.input.is_none() {
-                self.wait_no_longer();
+                self.flush_commit_notice();
             }
-            if let Err(error) = self.prepare() {
+            if let Err(error) = self.prepare_next_frame() {
                 return Some(Err(error));
             }
             let reads = self.input.is_some() && self.ready.is_none() && self.may_send();
@@ -219,23 +223,23 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
             }
             tokio::select! {
                 biased;
-                answer = self.call.answer(), if due => return Some(self.answered(answer)),
-                hold = room(&mut self.ready), if self.ready.is_some() => {
+                answer = self.call.next_reply(), if due => return Some(self.handle_reply(answer)),
+                hold = wait_for_window(&mut self.ready), if self.ready.is_some() => {
                     if let Err(error) = self.send(hold) {
                         return Some(Err(error));
                     }
                 }
                 request = next_request(&mut self.input, oldest), if reads => {
-                    request.into_iter().for_each(|request| self.begin(request));
+                    request.into_iter().for_each(|request| self.accept_request(request));
                 }
-                () = &mut self.waited, if self.waiting.is_some() => self.wait_no_longer(),
+                () = &mut self.waited, if self.waiting.is_some() => self.flush_commit_notice(),
                 Ok(()) = self.floor.changed() => {
-                    if let Some(end) = self.below_floor() {
+                    if let Some(end) = self.check_log_floor() {
                         return Some(end);
                     }
                 }
                 () = &mut self.alarm, if due => {
-                    if let Some(failure) = self.alarmed() {
+                    if let Some(failure) = self.check_progress_timeout() {
                         return Some(Err(rpc_error(&failure)));
                     }
                 }
@@ -243,30 +247,30 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
         }
     }
 
-    fn begin(&mut self, request: AppendEntriesRequest) {
+    fn accept_request(&mut self, request: AppendEntriesRequest) {
         self.matched.get_or_insert(request.prev_log_id.map_or(0, |prev| prev.index()));
         self.made = Instant::now();
         if !request.entries.is_empty() {
             self.waiting = None;
-            self.parts = Some(Parts::new(request));
+            self.parts = Some(AppendSplitter::new(request));
         } else if self.waiting.replace(request).is_none() {
-            self.waited.as_mut().reset(self.made + NOTICE_WAIT);
+            self.waited.as_mut().reset(self.made + COMMIT_NOTICE_DELAY);
         }
     }
 
-    fn wait_no_longer(&mut self) {
+    fn flush_commit_notice(&mut self) {
         if let Some(notice) = self.waiting.take() {
-            self.parts = Some(Parts::new(notice));
+            self.parts = Some(AppendSplitter::new(notice));
         }
     }
 
     /// The error to end with, where the floor was raised above the follower.
-    fn below_floor(&mut self) -> Option<AppendItem> {
+    fn check_log_floor(&mut self) -> Option<AppendItem> {
         let floor = *self.floor.borrow_and_update();
         let matched = self.matched.filter(|&matched| matched < floor)?;
         let group = self.appender.group;
         tracing::info!(%group, matched, floor, "a follower is too slow for the log: the leader sends it a snapshot");
-        Some(Err(rpc_refusal(format!(
+        Some(Err(rpc_rejection(format!(
             "the log is purged up to {floor}, the follower has it up to {matched}"
         ))))
     }
@@ -277,7 +281,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
     }
 
     /// Encodes the next part, if there is one and the stream has capacity for it.
-    fn prepare(&mut self) -> Result<(), RPCError<TypeConfig>> {
+    fn prepare_next_frame(&mut self) -> Result<(), RPCError<TypeConfig>> {
         if self.ready.is_some() || !self.may_send() {
             return Ok(());
         }
@@ -288,63 +292,65 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
             self.parts = None;
             return Ok(());
         };
-        let put = |into: &mut Vec<u8>| put_append(into, self.next_sequence, &head, &entries);
+        let put = |into: &mut Vec<u8>| encode_append(into, self.next_sequence, &head, &entries);
         let bytes = encode(Kind::Append, self.appender.group, self.call.id(), capacity, put);
         if bytes.len() > config.frame_bytes_max {
             let (group, size, max) = (self.appender.group, bytes.len(), config.frame_bytes_max);
             tracing::error!(%group, "an entry is too large for a frame: {size} bytes, at most {max}");
-            return Err(rpc_refusal(format!("entry is too large for a frame: {size} bytes, at most {max}")));
+            return Err(rpc_rejection(format!(
+                "entry is too large for a frame: {size} bytes, at most {max}"
+            )));
         }
-        let room = self.appender.window.room(bytes.len());
-        self.ready = Some(Ready { bytes, room });
-        self.widen_room();
+        let room = self.appender.window.acquire_capacity(bytes.len());
+        self.ready = Some(PendingAppendFrame { bytes, room });
+        self.allow_reserved_window();
         Ok(())
     }
 
     /// With nothing in flight, the next frame may use the window's reserved share.
-    fn widen_room(&mut self) {
+    fn allow_reserved_window(&mut self) {
         if self.in_flight.is_empty()
-            && let Some(Ready { bytes, room }) = self.ready.take()
+            && let Some(PendingAppendFrame { bytes, room }) = self.ready.take()
         {
-            let room = self.appender.window.room_for_one(bytes.len(), room);
-            self.ready = Some(Ready { bytes, room });
+            let room = self.appender.window.or_reserved_capacity(bytes.len(), room);
+            self.ready = Some(PendingAppendFrame { bytes, room });
         }
     }
 
-    fn send(&mut self, hold: Hold) -> Result<(), RPCError<TypeConfig>> {
-        let Some(Ready { bytes, .. }) = self.ready.take() else { return Ok(()) };
+    fn send(&mut self, hold: CapacityPermit) -> Result<(), RPCError<TypeConfig>> {
+        let Some(PendingAppendFrame { bytes, .. }) = self.ready.take() else { return Ok(()) };
         if self.in_flight.is_empty() {
             self.progress = Instant::now();
         }
         let length = bytes.len();
         self.call.send(Kind::Append, bytes, Some(hold.clone())).map_err(|failure| rpc_error(&failure))?;
-        self.in_flight.push_back(InFlight { bytes: length, made: self.made, _hold: hold });
+        self.in_flight.push_back(InflightAppend { bytes: length, made: self.made, _hold: hold });
         self.in_flight_bytes += length;
         self.next_sequence += 1;
         Ok(())
     }
 
-    fn answered(&mut self, answer: Answer) -> AppendItem {
+    fn handle_reply(&mut self, answer: ReplyResult) -> AppendItem {
         let frame = answer.map_err(|failure| rpc_error(&failure))?;
-        let outcome = self.outcome(frame)?;
+        let outcome = self.decode_reply(frame)?;
         if let Ok(Some(matched)) = &outcome {
             self.matched = self.matched.max(Some(matched.index()));
         }
         if let Some(sent) = self.in_flight.pop_front() {
             self.in_flight_bytes -= sent.bytes;
         }
-        self.widen_room();
+        self.allow_reserved_window();
         self.next_answer += 1;
         self.progress = Instant::now();
         Ok(outcome)
     }
 
-    fn outcome(&self, Frame { kind, payload, .. }: Frame) -> AppendItem {
+    fn decode_reply(&self, Frame { kind, payload, .. }: Frame) -> AppendItem {
         if kind != Kind::Appended {
-            return Err(rpc_refusal(reason(payload)));
+            return Err(rpc_rejection(decode_failure_reason(payload)));
         }
         let wrong = |why: String| RPCError::Network(NetworkError::from_string(why));
-        let (sequence, outcome) = take_appended(payload).map_err(|error| wrong(error.to_string()))?;
+        let (sequence, outcome) = decode_append_reply(payload).map_err(|error| wrong(error.to_string()))?;
         if sequence != self.next_answer {
             return Err(wrong(format!("answer {sequence} came where {} was due", self.next_answer)));
         }
@@ -352,17 +358,17 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
     }
 
     /// The failure to end with, unless there was progress since the timer was set.
-    fn alarmed(&mut self) -> Option<Failure> {
-        let deadline = self.progress + self.patience;
+    fn check_progress_timeout(&mut self) -> Option<CallFailure> {
+        let deadline = self.progress + self.progress_timeout;
         if Instant::now() >= deadline {
-            return Some(self.call.give_up(self.patience));
+            return Some(self.call.abort_on_timeout(self.progress_timeout));
         }
         self.alarm.as_mut().reset(deadline);
         None
     }
 }
 
-async fn room(ready: &mut Option<Ready>) -> Hold {
+async fn wait_for_window(ready: &mut Option<PendingAppendFrame>) -> CapacityPermit {
     match ready {
         Some(ready) => (&mut ready.room).await,
         None => std::future::pending().await,
@@ -377,7 +383,7 @@ where
     let request = match input {
         Some(stream) => {
             poll_fn(|cx| match date {
-                Some(date) => as_of(date, || stream.poll_next_unpin(cx)),
+                Some(date) => with_frozen_clock(date, || stream.poll_next_unpin(cx)),
                 None => stream.poll_next_unpin(cx),
             })
             .await

@@ -2,7 +2,7 @@
 //! a lone frame is sent at once and many cost one system call.
 
 use super::frame::Kind;
-use super::stats::{LaneCounters, add};
+use super::stats::{LaneCounters, add_to_counter};
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -14,28 +14,28 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 const COPIED_BYTES_MAX: usize = 4 << 10;
 
 /// Capacity in a bounded budget, released when the last holder drops it.
-pub(crate) type Hold = Arc<OwnedSemaphorePermit>;
+pub(crate) type CapacityPermit = Arc<OwnedSemaphorePermit>;
 
 /// A frame waiting to be sent.
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingFrame {
     pub(crate) kind: Kind,
     pub(crate) bytes: Bytes,
     /// Kept until the bytes are written.
-    pub(crate) hold: Option<Hold>,
+    pub(crate) hold: Option<CapacityPermit>,
 }
 
 /// Frames that are sent in one write.
-pub(crate) struct Batch {
+pub(crate) struct FrameBatch {
     /// In order; ends with what `small` collects.
     segments: VecDeque<Bytes>,
     small: BytesMut,
-    holds: Vec<Hold>,
+    holds: Vec<CapacityPermit>,
     bytes: usize,
     frames: u64,
     bytes_max: usize,
 }
 
-impl Batch {
+impl FrameBatch {
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
             segments: VecDeque::new(),
@@ -52,7 +52,7 @@ impl Batch {
         self.bytes >= self.bytes_max
     }
 
-    pub(crate) fn push(&mut self, frame: Outgoing) {
+    pub(crate) fn push(&mut self, frame: OutgoingFrame) {
         self.bytes += frame.bytes.len();
         self.frames += 1;
         self.holds.extend(frame.hold);
@@ -71,7 +71,7 @@ impl Batch {
     }
 }
 
-impl Buf for Batch {
+impl Buf for FrameBatch {
     fn remaining(&self) -> usize {
         self.segments.iter().map(Bytes::len).sum()
     }
@@ -102,18 +102,18 @@ impl Buf for Batch {
 }
 
 /// Writes the batches that `take` fills until the connection fails; `wake` signals queued frames.
-pub(crate) async fn write_all<W>(
+pub(crate) async fn write_batches<W>(
     writer: &mut W,
     wake: &Notify,
     counters: &LaneCounters,
     bytes_max: usize,
-    mut take: impl FnMut(&mut Batch),
+    mut take: impl FnMut(&mut FrameBatch),
 ) -> io::Error
 where
     W: AsyncWrite + Unpin,
 {
     loop {
-        let mut batch = Batch::new(bytes_max);
+        let mut batch = FrameBatch::new(bytes_max);
         take(&mut batch);
         if batch.frames == 0 {
             wake.notified().await;
@@ -124,17 +124,17 @@ where
         batch.seal();
         let (frames, bytes) = (batch.frames, batch.bytes as u64);
         let holds = std::mem::take(&mut batch.holds);
-        if let Err(error) = write(writer, &mut batch).await {
+        if let Err(error) = write_and_flush(writer, &mut batch).await {
             return error;
         }
         drop(holds);
-        add(&counters.frames_sent, frames);
-        add(&counters.bytes_sent, bytes);
-        add(&counters.writes, 1);
+        add_to_counter(&counters.frames_sent, frames);
+        add_to_counter(&counters.bytes_sent, bytes);
+        add_to_counter(&counters.writes, 1);
     }
 }
 
-async fn write<W: AsyncWrite + Unpin>(writer: &mut W, batch: &mut Batch) -> io::Result<()> {
+async fn write_and_flush<W: AsyncWrite + Unpin>(writer: &mut W, batch: &mut FrameBatch) -> io::Result<()> {
     writer.write_all_buf(batch).await?;
     writer.flush().await
 }
@@ -143,21 +143,21 @@ async fn write<W: AsyncWrite + Unpin>(writer: &mut W, batch: &mut Batch) -> io::
 mod tests {
     use super::*;
 
-    fn frame(bytes: Vec<u8>) -> Outgoing {
-        Outgoing { kind: Kind::Reply, bytes: Bytes::from(bytes), hold: None }
+    fn frame(bytes: Vec<u8>) -> OutgoingFrame {
+        OutgoingFrame { kind: Kind::Reply, bytes: Bytes::from(bytes), hold: None }
     }
 
     /// Small and large frames leave in the order in which they came, whatever the writer takes at a time.
     #[tokio::test]
     async fn order_is_kept() {
         let frames = [vec![1; 10], vec![2; 20], vec![3; 5_000], vec![4; 7], vec![5; 4_096], vec![6; 1]];
-        let mut batch = Batch::new(usize::MAX);
+        let mut batch = FrameBatch::new(usize::MAX);
         frames.iter().for_each(|bytes| batch.push(frame(bytes.clone())));
         batch.seal();
         assert_eq!(batch.segments.len(), 5, "neighbours below the bound are one segment");
         let (mut near, mut far) = tokio::io::duplex(100);
         let written = async {
-            write(&mut near, &mut batch).await.unwrap();
+            write_and_flush(&mut near, &mut batch).await.unwrap();
             drop(near);
         };
         let mut read = Vec::new();
@@ -169,7 +169,7 @@ mod tests {
     /// A batch takes what comes until it holds its bound, and its first frame whatever the size.
     #[test]
     fn a_batch_is_bounded() {
-        let mut batch = Batch::new(100);
+        let mut batch = FrameBatch::new(100);
         assert!(!batch.is_full());
         batch.push(frame(vec![0; 60]));
         assert!(!batch.is_full());

@@ -5,10 +5,10 @@
 
 use super::config::TransportConfig;
 use super::frame::{Frame, HEADER, Kind};
-use super::inbound::Refusal;
-use super::message::{put_request, put_text};
-use super::queue::Queue;
-use crate::codec::{Malformed, take_text, take_u8};
+use super::inbound::CallRejection;
+use super::message::{encode_request, encode_truncated_text};
+use super::queue::LaneQueue;
+use crate::codec::{DecodeError, decode_string, take_u8};
 use bytes::{BufMut, Bytes};
 use proto::GroupId;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub enum CallError {
     NotDelivered(String),
     /// The other node rejected it before doing anything.
     #[error("call was refused: {0}")]
-    Refused(#[from] Refusal),
+    Refused(#[from] CallRejection),
     /// The connection failed or the call timed out after it was sent: it may have been executed, or may still be.
     #[error("call may have been delivered: {0}")]
     MaybeDelivered(String),
@@ -39,8 +39,8 @@ impl CallError {
 }
 
 /// Sends one request and waits for its reply, without retries.
-pub(crate) async fn call(
-    queue: &Arc<Queue>,
+pub(crate) async fn send_request(
+    queue: &Arc<LaneQueue>,
     config: &TransportConfig,
     service: u8,
     body: &Bytes,
@@ -52,12 +52,12 @@ pub(crate) async fn call(
         return Err(CallError::NotDelivered(format!("request is too large: {bytes} bytes, at most {max}")));
     }
     let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
-    let put = |into: &mut Vec<u8>| put_request(into, service, deadline_ms, body);
-    let call = queue.call(Kind::Request, GroupId(0), REQUEST_OVERHEAD + body.len(), put);
+    let put = |into: &mut Vec<u8>| encode_request(into, service, deadline_ms, body);
+    let call = queue.start_call(Kind::Request, GroupId(0), REQUEST_OVERHEAD + body.len(), put);
     let call = call.map_err(|failure| CallError::NotDelivered(failure.reason))?;
-    match call.answer(deadline).await {
+    match call.wait_for_reply(deadline).await {
         Ok(Frame { kind: Kind::Reply, payload, .. }) => Ok(payload),
-        Ok(Frame { payload, .. }) => Err(match take_refusal(payload) {
+        Ok(Frame { payload, .. }) => Err(match decode_rejection(payload) {
             Ok(Some(refusal)) => CallError::Refused(refusal),
             Ok(None) => {
                 CallError::MaybeDelivered("carried out, but the reply is too large for a frame".into())
@@ -69,33 +69,33 @@ pub(crate) async fn call(
     }
 }
 
-pub(crate) fn put_refusal(into: &mut Vec<u8>, refusal: &Refusal) {
+pub(crate) fn encode_rejection(into: &mut Vec<u8>, refusal: &CallRejection) {
     let (code, why) = match refusal {
-        Refusal::Overloaded(why) => (1, why),
-        Refusal::Unavailable(why) => (2, why),
-        Refusal::Unsupported(why) => (3, why),
+        CallRejection::Overloaded(why) => (1, why),
+        CallRejection::Unavailable(why) => (2, why),
+        CallRejection::Unsupported(why) => (3, why),
     };
     into.put_u8(code);
-    put_text(into, why);
+    encode_truncated_text(into, why);
 }
 
 /// Encodes the error for a call that was executed but whose reply cannot be sent.
-pub(crate) fn put_lost_reply(into: &mut Vec<u8>, bytes: usize) {
+pub(crate) fn encode_reply_too_large(into: &mut Vec<u8>, bytes: usize) {
     into.put_u8(0);
-    put_text(into, &format!("reply is too large for a frame: {bytes} bytes"));
+    encode_truncated_text(into, &format!("reply is too large for a frame: {bytes} bytes"));
 }
 
 /// `None` if the call was executed but its reply could not be sent.
-fn take_refusal(mut from: Bytes) -> Result<Option<Refusal>, Malformed> {
+fn decode_rejection(mut from: Bytes) -> Result<Option<CallRejection>, DecodeError> {
     let what = "refusal";
     let code = take_u8(&mut from, what)?;
-    let why = take_text(&mut from, what)?;
+    let why = decode_string(&mut from, what)?;
     match code {
         0 => Ok(None),
-        1 => Ok(Some(Refusal::Overloaded(why))),
-        2 => Ok(Some(Refusal::Unavailable(why))),
-        3 => Ok(Some(Refusal::Unsupported(why))),
-        _ => Err(Malformed { what, why: "unknown code" }),
+        1 => Ok(Some(CallRejection::Overloaded(why))),
+        2 => Ok(Some(CallRejection::Unavailable(why))),
+        3 => Ok(Some(CallRejection::Unsupported(why))),
+        _ => Err(DecodeError { what, why: "unknown code" }),
     }
 }
 
@@ -107,17 +107,17 @@ mod tests {
     #[test]
     fn refusals_come_back() {
         let refusals = [
-            Refusal::Overloaded("a".into()),
-            Refusal::Unavailable("b".into()),
-            Refusal::Unsupported(String::new()),
+            CallRejection::Overloaded("a".into()),
+            CallRejection::Unavailable("b".into()),
+            CallRejection::Unsupported(String::new()),
         ];
         for refusal in refusals {
             let mut bytes = Vec::new();
-            put_refusal(&mut bytes, &refusal);
-            assert_eq!(take_refusal(Bytes::from(bytes)), Ok(Some(refusal)));
+            encode_rejection(&mut bytes, &refusal);
+            assert_eq!(decode_rejection(Bytes::from(bytes)), Ok(Some(refusal)));
         }
         let mut bytes = Vec::new();
-        put_refusal(&mut bytes, &Refusal::Overloaded("a".into()));
+        encode_rejection(&mut bytes, &CallRejection::Overloaded("a".into()));
         assert_eq!(bytes, [1, 1, 0, b'a']);
     }
 }

@@ -5,9 +5,9 @@
 //! as soon as one has failed or has taken [`HEAD_START`], and the first that completes the handshake is used.
 
 use super::frame::FrameReader;
-use super::handshake::{self, HELLO_BYTES_MAX, Hello};
-use super::local::Local;
-use super::unwelcome::GreetError;
+use super::handshake::{self, HELLO_BYTES_MAX, HelloMessage};
+use super::local::LocalNodeContext;
+use super::unwelcome::HandshakeError;
 use crate::network::Stream;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// A connection that has completed the handshake.
-pub(super) struct Connection {
+pub(super) struct PeerConnection {
     pub(super) peer: NodeId,
     pub(super) reader: FrameReader<ReadHalf<Box<dyn Stream>>>,
     pub(super) writer: WriteHalf<Box<dyn Stream>>,
@@ -31,15 +31,19 @@ pub(super) struct Connection {
 /// Connects and handshakes with the node at `address` (`host:port`).
 ///
 /// # Errors
-/// [`GreetError`]: a refusal, where one of the name's addresses gave any.
-pub(super) async fn dial(local: &Local, address: &str, hello: &Hello) -> Result<Connection, GreetError> {
-    let found = within(local, "name was not found", local.network.resolve(address)).await?;
+/// [`HandshakeError`]: a refusal, where one of the name's addresses gave any.
+pub(super) async fn dial(
+    local: &LocalNodeContext,
+    address: &str,
+    hello: &HelloMessage,
+) -> Result<PeerConnection, HandshakeError> {
+    let found = with_connect_timeout(local, "name was not found", local.network.resolve(address)).await?;
     let mut untried = found.iter();
     let mut trying = FuturesUnordered::new();
-    let mut failure = GreetError::Unreached("the name has no address".to_owned());
+    let mut failure = HandshakeError::Unreached("the name has no address".to_owned());
     loop {
         if let Some(address) = untried.next() {
-            trying.push(greet(local, address, hello));
+            trying.push(connect_and_handshake(local, address, hello));
         }
         let tried = tokio::select! {
             Some(tried) = trying.next() => tried,
@@ -48,31 +52,35 @@ pub(super) async fn dial(local: &Local, address: &str, hello: &Hello) -> Result<
         };
         match tried {
             Ok(connection) => return Ok(connection),
-            Err(error) if matches!(failure, GreetError::Unreached(_)) => failure = error,
+            Err(error) if matches!(failure, HandshakeError::Unreached(_)) => failure = error,
             Err(_) => {}
         }
     }
 }
 
-async fn greet(local: &Local, address: &str, hello: &Hello) -> Result<Connection, GreetError> {
-    let stream = within(local, "no connection", local.network.connect(address)).await?;
+async fn connect_and_handshake(
+    local: &LocalNodeContext,
+    address: &str,
+    hello: &HelloMessage,
+) -> Result<PeerConnection, HandshakeError> {
+    let stream = with_connect_timeout(local, "no connection", local.network.connect(address)).await?;
     let (from, mut writer) = tokio::io::split(stream);
     let mut reader = FrameReader::new(from, HELLO_BYTES_MAX);
     let limit = local.config.connect_timeout();
-    let greeted = timeout(limit, handshake::greet(hello, &mut reader, &mut writer)).await;
+    let greeted = timeout(limit, handshake::send_hello(hello, &mut reader, &mut writer)).await;
     let late =
-        |_| GreetError::Unreached(format!("no answer to the greeting within {} ms", limit.as_millis()));
-    Ok(Connection { peer: greeted.map_err(late)??, reader, writer })
+        |_| HandshakeError::Unreached(format!("no answer to the greeting within {} ms", limit.as_millis()));
+    Ok(PeerConnection { peer: greeted.map_err(late)??, reader, writer })
 }
 
-async fn within<T>(
-    local: &Local,
+async fn with_connect_timeout<T>(
+    local: &LocalNodeContext,
     what: &str,
     step: impl Future<Output = io::Result<T>>,
-) -> Result<T, GreetError> {
+) -> Result<T, HandshakeError> {
     let limit = local.config.connect_timeout();
     match timeout(limit, step).await {
-        Ok(done) => done.map_err(|error| GreetError::Unreached(error.to_string())),
-        Err(_) => Err(GreetError::Unreached(format!("{what} within {} ms", limit.as_millis()))),
+        Ok(done) => done.map_err(|error| HandshakeError::Unreached(error.to_string())),
+        Err(_) => Err(HandshakeError::Unreached(format!("{what} within {} ms", limit.as_millis()))),
     }
 }

@@ -161,17 +161,17 @@ pub(crate) struct FrameReader<R> {
     /// The largest frame to accept, header included.
     bytes_max: usize,
     /// Total bytes read; shared with the task that checks the connection's liveness.
-    received: Arc<AtomicU64>,
+    received_counter: Arc<AtomicU64>,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(crate) fn new(from: R, bytes_max: usize) -> Self {
-        Self { from, buffer: BytesMut::new(), bytes_max, received: Arc::default() }
+        Self { from, buffer: BytesMut::new(), bytes_max, received_counter: Arc::default() }
     }
 
     /// Counts the bytes read so far.
-    pub(crate) fn received(&self) -> Arc<AtomicU64> {
-        self.received.clone()
+    pub(crate) fn received_counter(&self) -> Arc<AtomicU64> {
+        self.received_counter.clone()
     }
 
     /// Accepts frames up to `bytes_max` from now on: small before the handshake, the lane's limit after it.
@@ -182,31 +182,31 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// The next frame; `None` where the stream ended between frames. Dropping the future loses nothing.
     pub(crate) async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
         loop {
-            let missing = match self.buffered()? {
+            let missing = match self.take_buffered_frame()? {
                 Ok(frame) => return Ok(Some(frame)),
                 Err(missing) => missing,
             };
-            if !self.read(missing.min(self.buffer.len().max(RESERVE_BYTES))).await? {
+            if !self.fill_buffer(missing.min(self.buffer.len().max(RESERVE_BYTES))).await? {
                 return if self.buffer.is_empty() { Ok(None) } else { Err(FrameError::Cut) };
             }
         }
     }
 
     /// Waits for the first byte of the next frame; `false` if the stream ends first. Dropping the future loses nothing.
-    pub(crate) async fn begins(&mut self) -> io::Result<bool> {
-        Ok(!self.buffer.is_empty() || self.read(RESERVE_BYTES).await?)
+    pub(crate) async fn wait_for_data(&mut self) -> io::Result<bool> {
+        Ok(!self.buffer.is_empty() || self.fill_buffer(RESERVE_BYTES).await?)
     }
 
     /// Reads what has arrived; `false` at the end of the stream.
-    async fn read(&mut self, reserve: usize) -> io::Result<bool> {
+    async fn fill_buffer(&mut self, reserve: usize) -> io::Result<bool> {
         self.buffer.reserve(reserve);
         let read = self.from.read_buf(&mut self.buffer).await?;
-        self.received.fetch_add(read as u64, Ordering::Relaxed);
+        self.received_counter.fetch_add(read as u64, Ordering::Relaxed);
         Ok(read > 0)
     }
 
     /// A complete buffered frame, or the number of bytes to reserve.
-    fn buffered(&mut self) -> Result<Result<Frame, usize>, FrameError> {
+    fn take_buffered_frame(&mut self) -> Result<Result<Frame, usize>, FrameError> {
         let Some(length) = self.buffer.first_chunk::<4>() else {
             return Ok(Err(RESERVE_BYTES));
         };

@@ -1,7 +1,7 @@
 //! The mutation `commit-one-vote-too-few`: a peer's answers are forged where the leader would receive them. Compiled with
 //! the feature `mutations` alone.
 
-use super::append::{self, AppendItem, Appender};
+use super::append::{self, AppendItem, AppendStreamContext};
 use crate::types::{AppendEntriesRequest, LogId, TypeConfig};
 use futures_util::{Stream, StreamExt};
 use openraft::base::BoxStream;
@@ -9,10 +9,10 @@ use openraft::errors::RPCError;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Like [`append::stream`], but every request is acknowledged as soon as it is read from the log. The peer's own replies are
+/// Like [`append::start_append_stream`], but every request is acknowledged as soon as it is read from the log. The peer's own replies are
 /// passed on only if they are failures.
-pub(super) fn stream<'s, S>(
-    appender: Appender,
+pub(super) fn start_stream_with_forged_acks<'s, S>(
+    appender: AppendStreamContext,
     input: S,
     patience: Duration,
 ) -> Result<BoxStream<'s, AppendItem>, RPCError<TypeConfig>>
@@ -26,7 +26,7 @@ where
             tracing::trace!("a stream has ended before its request was granted");
         }
     });
-    let said = append::stream(appender, input, patience)?;
+    let said = append::start_append_stream(appender, input, patience)?;
     let answers = futures_util::stream::unfold((said, granted), |(mut said, mut granted)| async move {
         loop {
             tokio::select! {

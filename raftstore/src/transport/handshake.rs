@@ -17,10 +17,10 @@
 
 use super::frame::{Frame, FrameError, FrameReader, Kind, encode};
 use super::lane_kind::LaneKind;
-use super::local::Local;
-use super::message::put_text;
-use super::unwelcome::{GreetError, Unwelcome};
-use crate::codec::{Malformed, expect_end, take_bytes, take_text, take_u8, take_u16, take_u64};
+use super::local::LocalNodeContext;
+use super::message::encode_truncated_text;
+use super::unwelcome::{HandshakeError, HandshakeRejection};
+use crate::codec::{DecodeError, decode_string, expect_end, take_bytes, take_u8, take_u16, take_u64};
 use bytes::{BufMut, Bytes};
 use proto::{GroupId, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -40,11 +40,11 @@ pub(crate) const CLUSTER_BYTES_MAX: usize = 255;
 pub(crate) const ADDRESS_BYTES_MAX: usize = 255;
 
 /// The target of a hello that asks which node is there.
-pub(crate) const ANYBODY: NodeId = NodeId(0);
+pub(crate) const ANY_NODE: NodeId = NodeId(0);
 
 /// The first message of the connecting node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Hello {
+pub(crate) struct HelloMessage {
     pub(crate) protocol: u16,
     pub(crate) lane: LaneKind,
     pub(crate) from: NodeId,
@@ -54,10 +54,10 @@ pub(crate) struct Hello {
     pub(crate) at: String,
 }
 
-impl Hello {
+impl HelloMessage {
     /// The hello that `local` sends to `to`.
-    pub(crate) fn of(local: &Local, lane: LaneKind, to: NodeId) -> Self {
-        let at = local.addresses.own();
+    pub(crate) fn new(local: &LocalNodeContext, lane: LaneKind, to: NodeId) -> Self {
+        let at = local.addresses.own_address();
         Self { protocol: PROTOCOL, lane, from: local.node, to, cluster: local.cluster.clone(), at }
     }
 
@@ -68,53 +68,56 @@ impl Hello {
             into.put_u8(self.lane as u8);
             into.put_u64_le(self.from.0);
             into.put_u64_le(self.to.0);
-            put_text(into, &self.cluster);
-            put_text(into, &self.at);
+            encode_truncated_text(into, &self.cluster);
+            encode_truncated_text(into, &self.at);
         })
     }
 
-    fn decode(frame: &Frame) -> Result<Self, Unwelcome> {
+    fn decode(frame: &Frame) -> Result<Self, HandshakeRejection> {
         if frame.kind != Kind::Hello {
-            return Err(Unwelcome::Malformed(format!("expected a hello, found {:?}", frame.kind)));
+            return Err(HandshakeRejection::Malformed(format!("expected a hello, found {:?}", frame.kind)));
         }
-        Self::take(frame.payload.clone()).map_err(|error| Unwelcome::Malformed(error.to_string()))?
+        Self::decode_payload(frame.payload.clone())
+            .map_err(|error| HandshakeRejection::Malformed(error.to_string()))?
     }
 
-    fn take(mut from: Bytes) -> Result<Result<Self, Unwelcome>, Malformed> {
+    fn decode_payload(mut from: Bytes) -> Result<Result<Self, HandshakeRejection>, DecodeError> {
         let what = "hello";
         if take_bytes(&mut from, MAGIC.len(), what)? != MAGIC[..] {
-            return Err(Malformed { what, why: "does not begin with flotilla's name" });
+            return Err(DecodeError { what, why: "does not begin with flotilla's name" });
         }
         let protocol = take_u16(&mut from, what)?;
         if protocol != PROTOCOL {
             // What follows may be laid out in a way that this build does not know.
             let why = format!("you speak {protocol}, this node speaks {PROTOCOL}");
-            return Ok(Err(Unwelcome::Protocol(why)));
+            return Ok(Err(HandshakeRejection::Protocol(why)));
         }
         let lane = take_u8(&mut from, what)?;
-        let lane = LaneKind::from_byte(lane).ok_or(Malformed { what, why: "unknown lane" })?;
+        let lane = LaneKind::from_byte(lane).ok_or(DecodeError { what, why: "unknown lane" })?;
         let (sender, to) = (NodeId(take_u64(&mut from, what)?), NodeId(take_u64(&mut from, what)?));
-        let (cluster, at) = (take_text(&mut from, what)?, take_text(&mut from, what)?);
+        let (cluster, at) = (decode_string(&mut from, what)?, decode_string(&mut from, what)?);
         if at.len() > ADDRESS_BYTES_MAX {
-            return Err(Malformed { what, why: "address is too long" });
+            return Err(DecodeError { what, why: "address is too long" });
         }
         expect_end(&from, what, Ok(Self { protocol, lane, from: sender, to, cluster, at }))
     }
 
     /// Checks that `node` of `cluster` is the sender's intended peer.
-    fn check(&self, node: NodeId, cluster: &str) -> Result<(), Unwelcome> {
+    fn check_target(&self, node: NodeId, cluster: &str) -> Result<(), HandshakeRejection> {
         if self.cluster != cluster {
             let why = format!(
                 "you are of {:?}, this node is of {cluster:?}; --set cluster={cluster} says the same",
                 self.cluster
             );
-            return Err(Unwelcome::Cluster(why));
+            return Err(HandshakeRejection::Cluster(why));
         }
-        if self.to != node && self.to != ANYBODY {
-            return Err(Unwelcome::Node(format!("you look for {}, this is {node}", self.to)));
+        if self.to != node && self.to != ANY_NODE {
+            return Err(HandshakeRejection::Node(format!("you look for {}, this is {node}", self.to)));
         }
         if self.from == node {
-            return Err(Unwelcome::NumberInUse(format!("you call yourself {node}, and so does this node")));
+            return Err(HandshakeRejection::NumberInUse(format!(
+                "you call yourself {node}, and so does this node"
+            )));
         }
         Ok(())
     }
@@ -123,87 +126,89 @@ impl Hello {
 /// Performs the connecting side of the handshake; returns the node that answered.
 ///
 /// # Errors
-/// [`GreetError`].
-pub(crate) async fn greet<R, W>(
-    hello: &Hello,
+/// [`HandshakeError`].
+pub(crate) async fn send_hello<R, W>(
+    hello: &HelloMessage,
     reader: &mut FrameReader<R>,
     writer: &mut W,
-) -> Result<NodeId, GreetError>
+) -> Result<NodeId, HandshakeError>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let failed = |error: &dyn std::fmt::Display| GreetError::Unreached(error.to_string());
+    let failed = |error: &dyn std::fmt::Display| HandshakeError::Unreached(error.to_string());
     writer.write_all(&hello.encode()).await.map_err(|error| failed(&error))?;
     let answer = reader.next().await.map_err(|error| match error {
-        FrameError::Http => GreetError::ForClients,
+        FrameError::Http => HandshakeError::ForClients,
         error => failed(&error),
     })?;
     let mut answer = answer.ok_or_else(|| failed(&"connection ended before it was welcome"))?;
     match answer.kind {
         Kind::Welcome => {
-            let node = take_welcome(answer.payload)?;
-            if hello.to == ANYBODY || hello.to == node {
+            let node = decode_welcome(answer.payload)?;
+            if hello.to == ANY_NODE || hello.to == node {
                 return Ok(node);
             }
-            Err(Unwelcome::Node(format!("{} was looked for, and welcome by {node}", hello.to)).into())
+            Err(HandshakeRejection::Node(format!("{} was looked for, and welcome by {node}", hello.to))
+                .into())
         }
         Kind::Refused => {
             let code = take_u8(&mut answer.payload, "refusal")?;
-            Err(refusal(code, take_text(&mut answer.payload, "refusal")?).into())
+            Err(rejection_from_code(code, decode_string(&mut answer.payload, "refusal")?).into())
         }
-        kind => Err(GreetError::Unreached(format!("peer answered the greeting with {kind:?}"))),
+        kind => Err(HandshakeError::Unreached(format!("peer answered the greeting with {kind:?}"))),
     }
 }
 
-fn take_welcome(mut from: Bytes) -> Result<NodeId, Malformed> {
+fn decode_welcome(mut from: Bytes) -> Result<NodeId, DecodeError> {
     let what = "welcome";
     let (protocol, node) = (take_u16(&mut from, what)?, NodeId(take_u64(&mut from, what)?));
     if protocol != PROTOCOL {
-        return Err(Malformed { what, why: "of another protocol" });
+        return Err(DecodeError { what, why: "of another protocol" });
     }
-    if node == ANYBODY {
-        return Err(Malformed { what, why: "names no node" });
+    if node == ANY_NODE {
+        return Err(DecodeError { what, why: "names no node" });
     }
     expect_end(&from, what, node)
 }
 
-fn refusal(code: u8, why: String) -> Unwelcome {
+fn rejection_from_code(code: u8, why: String) -> HandshakeRejection {
     match code {
-        1 => Unwelcome::Protocol(why),
-        2 => Unwelcome::Cluster(why),
-        3 => Unwelcome::Node(why),
-        4 => Unwelcome::Busy(why),
-        6 => Unwelcome::NumberInUse(why),
-        _ => Unwelcome::Malformed(why),
+        1 => HandshakeRejection::Protocol(why),
+        2 => HandshakeRejection::Cluster(why),
+        3 => HandshakeRejection::Node(why),
+        4 => HandshakeRejection::Busy(why),
+        6 => HandshakeRejection::NumberInUse(why),
+        _ => HandshakeRejection::Malformed(why),
     }
 }
 
-fn speaks_http() -> Unwelcome {
-    Unwelcome::Malformed(FrameError::Http.to_string())
+fn http_client_rejection() -> HandshakeRejection {
+    HandshakeRejection::Malformed(FrameError::Http.to_string())
 }
 
 /// Reads and validates a hello.
 ///
 /// # Errors
-/// The rejection to send (see [`refuse`]) and log.
-pub(crate) async fn receive<R>(
+/// The rejection to send (see [`encode_handshake_rejection`]) and log.
+pub(crate) async fn receive_hello<R>(
     reader: &mut FrameReader<R>,
     node: NodeId,
     cluster: &str,
-) -> Result<Hello, Unwelcome>
+) -> Result<HelloMessage, HandshakeRejection>
 where
     R: AsyncRead + Unpin,
 {
-    let frame = reader.next().await.map_err(|error| Unwelcome::Malformed(error.to_string()))?;
-    let frame = frame.ok_or_else(|| Unwelcome::Malformed("connection ended before the hello".into()))?;
-    let hello = Hello::decode(&frame)?;
-    hello.check(node, cluster)?;
+    let frame = reader.next().await.map_err(|error| HandshakeRejection::Malformed(error.to_string()))?;
+    let frame =
+        frame.ok_or_else(|| HandshakeRejection::Malformed("connection ended before the hello".into()))?;
+    let hello = HelloMessage::decode(&frame)?;
+    hello.check_target(node, cluster)?;
     Ok(hello)
 }
 
 /// The frame with which `node` accepts a connection.
-pub(crate) fn welcome(node: NodeId) -> Bytes {
+pub(crate) fn encode_welcome(node: NodeId) -> Bytes {
     encode(Kind::Welcome, GroupId(0), 0, 10, |into| {
         into.put_u16_le(PROTOCOL);
         into.put_u64_le(node.0);
@@ -211,23 +216,23 @@ pub(crate) fn welcome(node: NodeId) -> Bytes {
 }
 
 /// The reply to a client that mistook the peer address for the client address.
-const FOR_NODES: &str = "nodes talk to each other at this address; clients are served at http_listen, which is port 7101 \
+const PEER_PORT_HINT: &str = "nodes talk to each other at this address; clients are served at http_listen, which is port 7101 \
     unless it is set";
 
 /// The frame that rejects a peer; for an HTTP client, an HTTP response instead.
-pub(crate) fn refuse(why: &Unwelcome) -> Bytes {
-    if *why == speaks_http() {
+pub(crate) fn encode_handshake_rejection(why: &HandshakeRejection) -> Bytes {
+    if *why == http_client_rejection() {
         let problem = format!(
-            r#"{{"type":"about:blank","title":"Bad Request","status":400,"code":"bad_request","detail":"{FOR_NODES}","retryable":false,"outcome":"none"}}"#
+            r#"{{"type":"about:blank","title":"Bad Request","status":400,"code":"bad_request","detail":"{PEER_PORT_HINT}","retryable":false,"outcome":"none"}}"#
         );
         let length = problem.len();
         let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/problem+json\r\nconnection: close";
         return Bytes::from(format!("{head}\r\ncontent-length: {length}\r\n\r\n{problem}"));
     }
-    let (code, text) = why.parts();
+    let (code, text) = why.code_and_text();
     encode(Kind::Refused, GroupId(0), 0, 64, |into| {
         into.put_u8(code);
-        put_text(into, text);
+        encode_truncated_text(into, text);
     })
 }
 
@@ -236,8 +241,8 @@ mod tests {
     use super::super::frame::HEADER;
     use super::*;
 
-    fn hello() -> Hello {
-        Hello {
+    fn hello() -> HelloMessage {
+        HelloMessage {
             protocol: PROTOCOL,
             lane: LaneKind::Bulk,
             from: NodeId(1),
@@ -247,12 +252,12 @@ mod tests {
         }
     }
 
-    async fn judge(bytes: &[u8]) -> Result<Hello, Unwelcome> {
-        receive(&mut FrameReader::new(bytes, HELLO_BYTES_MAX), NodeId(2), "c").await
+    async fn judge(bytes: &[u8]) -> Result<HelloMessage, HandshakeRejection> {
+        receive_hello(&mut FrameReader::new(bytes, HELLO_BYTES_MAX), NodeId(2), "c").await
     }
 
-    async fn answered(hello: &Hello, answer: &[u8]) -> Result<NodeId, GreetError> {
-        greet(hello, &mut FrameReader::new(answer, HELLO_BYTES_MAX), &mut tokio::io::sink()).await
+    async fn answered(hello: &HelloMessage, answer: &[u8]) -> Result<NodeId, HandshakeError> {
+        send_hello(hello, &mut FrameReader::new(answer, HELLO_BYTES_MAX), &mut tokio::io::sink()).await
     }
 
     fn framed(kind: Kind, payload: &[u8]) -> Bytes {
@@ -267,17 +272,17 @@ mod tests {
             0, 0, 0, 1, 0, b'c', 3, 0, b'a', b':', b'1',
         ];
         assert_eq!(&hello().encode()[HEADER..], want);
-        assert_eq!(&welcome(NodeId(258))[HEADER..], [2, 0, 2, 1, 0, 0, 0, 0, 0, 0]);
-        let refusals: [fn(String) -> Unwelcome; 6] = [
-            Unwelcome::Protocol,
-            Unwelcome::Cluster,
-            Unwelcome::Node,
-            Unwelcome::Busy,
-            Unwelcome::Malformed,
-            Unwelcome::NumberInUse,
+        assert_eq!(&encode_welcome(NodeId(258))[HEADER..], [2, 0, 2, 1, 0, 0, 0, 0, 0, 0]);
+        let refusals: [fn(String) -> HandshakeRejection; 6] = [
+            HandshakeRejection::Protocol,
+            HandshakeRejection::Cluster,
+            HandshakeRejection::Node,
+            HandshakeRejection::Busy,
+            HandshakeRejection::Malformed,
+            HandshakeRejection::NumberInUse,
         ];
         for (code, why) in (1..).zip(refusals) {
-            assert_eq!(&refuse(&why("no".into()))[HEADER..], [code, 2, 0, b'n', b'o']);
+            assert_eq!(&encode_handshake_rejection(&why("no".into()))[HEADER..], [code, 2, 0, b'n', b'o']);
         }
     }
 
@@ -285,38 +290,39 @@ mod tests {
     #[tokio::test]
     async fn the_longest_hello_fits() {
         let (cluster, at) = ("c".repeat(CLUSTER_BYTES_MAX), "a".repeat(ADDRESS_BYTES_MAX));
-        let longest = Hello { cluster: cluster.clone(), at, ..hello() };
+        let longest = HelloMessage { cluster: cluster.clone(), at, ..hello() };
         let bytes = longest.encode();
         let mut bytes = FrameReader::new(&bytes[..], HELLO_BYTES_MAX);
-        assert_eq!(receive(&mut bytes, NodeId(2), &cluster).await, Ok(longest));
+        assert_eq!(receive_hello(&mut bytes, NodeId(2), &cluster).await, Ok(longest));
     }
 
     /// Only the node that is meant, in its own cluster and protocol, answers with a welcome; and any node
     /// to a hello that asks which one is there.
     #[tokio::test]
-    async fn strangers_are_refused() {
-        for to in [NodeId(2), ANYBODY] {
-            let known = Hello { to, ..hello() };
+    async fn unexpected_peers_are_rejected() {
+        for to in [NodeId(2), ANY_NODE] {
+            let known = HelloMessage { to, ..hello() };
             assert_eq!(judge(&known.encode()).await, Ok(known.clone()));
-            let wrong_cluster = Hello { cluster: "d".into(), ..known.clone() };
-            assert!(matches!(judge(&wrong_cluster.encode()).await, Err(Unwelcome::Cluster(_))));
-            let namesake = Hello { from: NodeId(2), ..known.clone() };
-            assert!(matches!(judge(&namesake.encode()).await, Err(Unwelcome::NumberInUse(_))));
-            let newer = Hello { protocol: PROTOCOL + 1, ..known };
-            assert!(matches!(judge(&newer.encode()).await, Err(Unwelcome::Protocol(_))));
+            let wrong_cluster = HelloMessage { cluster: "d".into(), ..known.clone() };
+            assert!(matches!(judge(&wrong_cluster.encode()).await, Err(HandshakeRejection::Cluster(_))));
+            let namesake = HelloMessage { from: NodeId(2), ..known.clone() };
+            assert!(matches!(judge(&namesake.encode()).await, Err(HandshakeRejection::NumberInUse(_))));
+            let newer = HelloMessage { protocol: PROTOCOL + 1, ..known };
+            assert!(matches!(judge(&newer.encode()).await, Err(HandshakeRejection::Protocol(_))));
         }
-        let wrong_node = Hello { to: NodeId(3), ..hello() };
-        assert!(matches!(judge(&wrong_node.encode()).await, Err(Unwelcome::Node(_))));
+        let wrong_node = HelloMessage { to: NodeId(3), ..hello() };
+        assert!(matches!(judge(&wrong_node.encode()).await, Err(HandshakeRejection::Node(_))));
     }
 
     /// What is no hello is refused as such: another protocol's bytes, one that is cut anywhere, an address that is
     /// too long, no lane, stray bytes.
     #[tokio::test]
     async fn hostile_hellos_are_malformed() {
-        let malformed = async |bytes: &[u8]| matches!(judge(bytes).await, Err(Unwelcome::Malformed(_)));
+        let malformed =
+            async |bytes: &[u8]| matches!(judge(bytes).await, Err(HandshakeRejection::Malformed(_)));
         assert!(malformed(b"GET / HTTP/1.1\r\nHost: n2\r\n\r\n").await);
         assert!(malformed(b"").await);
-        assert!(malformed(&Hello { at: "a".repeat(ADDRESS_BYTES_MAX + 1), ..hello() }.encode()).await);
+        assert!(malformed(&HelloMessage { at: "a".repeat(ADDRESS_BYTES_MAX + 1), ..hello() }.encode()).await);
         let whole = hello().encode().slice(HEADER..);
         for length in 0..whole.len() {
             assert!(malformed(&framed(Kind::Hello, &whole[..length])).await, "{length}");
@@ -329,33 +335,36 @@ mod tests {
     /// A node that asks which one is there gets its id; one that wants a certain node accepts no other's welcome.
     #[tokio::test]
     async fn the_welcome_names_the_node() {
-        let anybody = Hello { to: ANYBODY, ..hello() };
-        assert_eq!(answered(&anybody, &welcome(NodeId(17))).await, Ok(NodeId(17)));
-        assert_eq!(answered(&hello(), &welcome(NodeId(2))).await, Ok(NodeId(2)));
-        let other = answered(&hello(), &welcome(NodeId(17))).await;
-        assert!(matches!(other, Err(GreetError::Refused(Unwelcome::Node(_)))), "{other:?}");
+        let anybody = HelloMessage { to: ANY_NODE, ..hello() };
+        assert_eq!(answered(&anybody, &encode_welcome(NodeId(17))).await, Ok(NodeId(17)));
+        assert_eq!(answered(&hello(), &encode_welcome(NodeId(2))).await, Ok(NodeId(2)));
+        let other = answered(&hello(), &encode_welcome(NodeId(17))).await;
+        assert!(matches!(other, Err(HandshakeError::Refused(HandshakeRejection::Node(_)))), "{other:?}");
     }
 
     /// The rejected side learns the kind of error and its text; for an unknown kind, only the text.
     #[tokio::test]
     async fn the_reason_arrives() {
-        let why = Unwelcome::Node("you look for n3, this is n2".into());
-        let error = answered(&hello(), &refuse(&why)).await.unwrap_err();
+        let why = HandshakeRejection::Node("you look for n3, this is n2".into());
+        let error = answered(&hello(), &encode_handshake_rejection(&why)).await.unwrap_err();
         assert_eq!(error.to_string(), "node does not match: you look for n3, this is n2");
-        assert_eq!(error, GreetError::Refused(why));
-        let in_use = Unwelcome::NumberInUse("no".into());
-        assert_eq!(answered(&hello(), &refuse(&in_use)).await, Err(GreetError::Refused(in_use)));
+        assert_eq!(error, HandshakeError::Refused(why));
+        let in_use = HandshakeRejection::NumberInUse("no".into());
+        assert_eq!(
+            answered(&hello(), &encode_handshake_rejection(&in_use)).await,
+            Err(HandshakeError::Refused(in_use))
+        );
         let unknown = answered(&hello(), &framed(Kind::Refused, &[99, 2, 0, b'n', b'o'])).await;
-        assert_eq!(unknown, Err(GreetError::Refused(Unwelcome::Malformed("no".into()))));
+        assert_eq!(unknown, Err(HandshakeError::Refused(HandshakeRejection::Malformed("no".into()))));
     }
 
     /// Clients and nodes that connect to each other's port get an error in their own protocol.
     #[tokio::test]
     async fn addresses_are_mixed_up() {
         let answer = answered(&hello(), b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
-        assert_eq!(answer, Err(GreetError::ForClients));
+        assert_eq!(answer, Err(HandshakeError::ForClients));
         let why = judge(b"GET /v1/cluster HTTP/1.1\r\nHost: n2\r\n\r\n").await.expect_err("it is a client");
-        let told = String::from_utf8(refuse(&why).to_vec()).expect("text");
+        let told = String::from_utf8(encode_handshake_rejection(&why).to_vec()).expect("text");
         let (head, body) = told.split_once("\r\n\r\n").expect("a head");
         assert!(
             head.starts_with("HTTP/1.1 400 ") && head.ends_with(&format!("content-length: {}", body.len()))
@@ -367,17 +376,18 @@ mod tests {
     /// or of another kind.
     #[tokio::test]
     async fn hostile_answers_are_none() {
-        let anybody = Hello { to: ANYBODY, ..hello() };
-        let unreached =
-            async |answer: &[u8]| matches!(answered(&anybody, answer).await, Err(GreetError::Unreached(_)));
-        let welcomed = welcome(NodeId(17));
+        let anybody = HelloMessage { to: ANY_NODE, ..hello() };
+        let unreached = async |answer: &[u8]| {
+            matches!(answered(&anybody, answer).await, Err(HandshakeError::Unreached(_)))
+        };
+        let welcomed = encode_welcome(NodeId(17));
         for length in 0..welcomed.len() - HEADER {
             assert!(unreached(&framed(Kind::Welcome, &welcomed[HEADER..][..length])).await, "{length}");
             assert!(unreached(&welcomed[..HEADER + length]).await, "{length}");
         }
         assert!(unreached(&framed(Kind::Welcome, &[&welcomed[HEADER..], &[0]].concat())).await);
         assert!(unreached(&framed(Kind::Welcome, &[1, 0, 17, 0, 0, 0, 0, 0, 0, 0])).await);
-        assert!(unreached(&welcome(ANYBODY)).await);
+        assert!(unreached(&encode_welcome(ANY_NODE)).await);
         assert!(unreached(&framed(Kind::Pong, &welcomed[HEADER..])).await);
         for cut in [&[][..], &[3], &[3, 2], &[3, 2, 0, b'n'], &[3, 1, 0, 0xff]] {
             assert!(unreached(&framed(Kind::Refused, cut)).await, "{cut:?}");

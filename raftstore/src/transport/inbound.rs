@@ -15,27 +15,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Where received messages go.
-pub(crate) trait Inbound: Send + Sync + 'static {
+pub(crate) trait InboundHandler: Send + Sync + 'static {
     /// This node's replica of `group`, where it has one that runs.
-    fn replica(&self, group: GroupId) -> Option<Arc<dyn Replica>>;
+    fn replica(&self, group: GroupId) -> Option<Arc<dyn RaftMessageHandler>>;
 
     /// Executes a request of `from` for one of the node's services. Calls run concurrently and in any order; the future is
     /// dropped once `deadline` has passed, because the caller no longer waits.
     ///
     /// # Errors
-    /// [`Refusal`] if the request had no effect and will have none. Later errors belong in the reply's own bytes.
+    /// [`CallRejection`] if the request had no effect and will have none. Later errors belong in the reply's own bytes.
     fn call(
         &self,
         from: NodeId,
         service: u8,
         body: Bytes,
         deadline: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>>;
+    ) -> BoxFuture<'static, Result<Bytes, CallRejection>>;
 }
 
 /// Why a call was rejected without being executed; it had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum CallRejection {
     /// A bounded queue is full; later it may not be.
     #[error("overloaded: {0}")]
     Overloaded(String),
@@ -50,38 +50,38 @@ pub enum Refusal {
 /// The replica has stopped; carries the reason, for logs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("replica stopped: {0}")]
-pub(crate) struct Stopped(pub(crate) String);
+pub(crate) struct ReplicaStopped(pub(crate) String);
 
 /// One group's replica, as its peers reach it.
-pub(crate) trait Replica: Send + Sync + 'static {
+pub(crate) trait RaftMessageHandler: Send + Sync + 'static {
     /// Whether this replica accepts messages from `peer` yet, whose advertised address is `at`. Called for each message, so
     /// it must not block.
-    fn listens_to(&self, peer: NodeId, at: &str) -> bool;
+    fn accepts_messages_from(&self, peer: NodeId, at: &str) -> bool;
 
     /// One append that stands alone: a heartbeat.
     fn append(
         &self,
         request: AppendEntriesRequest,
-    ) -> BoxFuture<'static, Result<StreamAppendResult, Stopped>>;
+    ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStopped>>;
 
     /// Appends in order, answered in order. The answers end after the first that is not a success, or once the
     /// requests have ended and are answered.
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest>,
-    ) -> BoxStream<'static, Result<StreamAppendResult, Stopped>>;
+    ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStopped>>;
 
     /// A candidate's request for this replica's vote.
-    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, Stopped>>;
+    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>>;
 
     /// A pre-vote: asks whether a vote would be granted.
-    fn pre_vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, Stopped>>;
+    fn pre_vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>>;
 
     /// The leader asks another replica to lead.
     fn transfer_leader(
         &self,
         request: TransferLeaderRequest,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse, Stopped>>;
+    ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStopped>>;
 
     /// Prepares to receive a snapshot from the leader identified by `vote`. Preempts any snapshot being received; the future
     /// waits for that.
@@ -94,7 +94,7 @@ pub(crate) trait SnapshotSink: Send + 'static {
     fn append(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>>;
 
     /// Resolves with the reason once the transfer should be aborted; the caller then drops the sink.
-    fn given_up(&self) -> BoxFuture<'_, &'static str>;
+    fn wait_for_abort(&self) -> BoxFuture<'_, &'static str>;
 
     /// Installs the received chunks as the replica's state, provided the sender's vote is still current. May take minutes;
     /// dropping the future must leave the replica with its old state or the new one.

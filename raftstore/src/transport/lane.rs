@@ -10,14 +10,14 @@
 
 use super::batch;
 use super::config::TransportConfig;
-use super::dial::{Connection, dial};
+use super::dial::{PeerConnection, dial};
 use super::frame::{Frame, FrameError, FrameReader, HEADER, Kind};
-use super::handshake::Hello;
+use super::handshake::HelloMessage;
 use super::lane_kind::LaneKind;
-use super::local::Local;
-use super::queue::Queue;
-use super::stats::add;
-use super::unwelcome::GreetError;
+use super::local::LocalNodeContext;
+use super::queue::LaneQueue;
+use super::stats::add_to_counter;
+use super::unwelcome::HandshakeError;
 use crate::network::Stream;
 use proto::{GroupId, NodeId};
 use rand::RngExt;
@@ -28,17 +28,17 @@ use tokio::io::ReadHalf;
 use tokio::task::JoinHandle;
 
 /// One connection to a peer, with its queue and task; the task ends on drop.
-pub(crate) struct Lane {
-    pub(crate) queue: Arc<Queue>,
+pub(crate) struct PeerLane {
+    pub(crate) queue: Arc<LaneQueue>,
     task: JoinHandle<()>,
 }
 
-impl Lane {
-    pub(crate) fn start(local: Arc<Local>, kind: LaneKind, peer: NodeId) -> Self {
+impl PeerLane {
+    pub(crate) fn start(local: Arc<LocalNodeContext>, kind: LaneKind, peer: NodeId) -> Self {
         let name = format!("{peer} {}", kind.name());
-        let queue = Queue::new(kind, name, &local.config, local.counters.clone(), local.ids.clone());
+        let queue = LaneQueue::new(kind, name, &local.config, local.counters.clone(), local.ids.clone());
         let queue = Arc::new(queue);
-        let driver = Driver { local, peer, queue: queue.clone() };
+        let driver = LaneConnectionTask { local, peer, queue: queue.clone() };
         Self { queue, task: tokio::spawn(driver.run()) }
     }
 
@@ -54,7 +54,7 @@ impl Lane {
     }
 }
 
-impl Drop for Lane {
+impl Drop for PeerLane {
     fn drop(&mut self) {
         self.queue.close();
         self.task.abort();
@@ -62,13 +62,13 @@ impl Drop for Lane {
 }
 
 /// The backoff between connection attempts.
-struct Pause {
+struct ReconnectBackoff {
     min_ms: u64,
     max_ms: u64,
     next_ms: u64,
 }
 
-impl Pause {
+impl ReconnectBackoff {
     fn new(config: &TransportConfig) -> Self {
         Self {
             min_ms: config.reconnect_ms_min,
@@ -78,7 +78,7 @@ impl Pause {
     }
 
     /// Between half of the current backoff and all of it; the next is twice as long.
-    fn draw(&mut self) -> Duration {
+    fn next_delay(&mut self) -> Duration {
         let ms = self.next_ms;
         self.next_ms = (ms * 2).min(self.max_ms);
         Duration::from_micros(crate::random().random_range(ms * 500..=ms * 1_000))
@@ -89,23 +89,23 @@ impl Pause {
     }
 }
 
-struct Driver {
-    local: Arc<Local>,
+struct LaneConnectionTask {
+    local: Arc<LocalNodeContext>,
     peer: NodeId,
-    queue: Arc<Queue>,
+    queue: Arc<LaneQueue>,
 }
 
-impl Driver {
+impl LaneConnectionTask {
     async fn run(self) {
-        let mut pause = Pause::new(&self.local.config);
+        let mut pause = ReconnectBackoff::new(&self.local.config);
         loop {
             while !self.queue.has_frames() {
                 self.queue.wake.notified().await;
             }
-            let address = self.local.addresses.likeliest(self.peer);
+            let address = self.local.addresses.next_address(self.peer);
             if let Ok(connection) = self.connect(&address).await {
                 let (reason, answered) = self.serve(connection).await;
-                self.queue.disconnected(&reason);
+                self.queue.on_disconnected(&reason);
                 if answered {
                     pause.reset();
                     continue;
@@ -113,27 +113,27 @@ impl Driver {
             }
             tokio::select! {
                 biased;
-                () = self.local.reach.hears(self.peer) => pause.reset(),
-                () = tokio::time::sleep(pause.draw()) => {}
+                () = self.local.reachability.wait_for_peer(self.peer) => pause.reset(),
+                () = tokio::time::sleep(pause.next_delay()) => {}
             }
         }
     }
 
-    async fn connect(&self, address: &str) -> Result<Connection, GreetError> {
-        let hello = Hello::of(&self.local, self.queue.kind, self.peer);
+    async fn connect(&self, address: &str) -> Result<PeerConnection, HandshakeError> {
+        let hello = HelloMessage::new(&self.local, self.queue.kind, self.peer);
         let dialled = dial(&self.local, address, &hello).await;
         let counters = self.queue.lane_counters();
         match &dialled {
             Ok(_) => {
-                add(&counters.connects, 1);
-                self.queue.connected();
-                self.local.reach.connected(self.peer, address);
+                add_to_counter(&counters.connects, 1);
+                self.queue.on_connected();
+                self.local.reachability.record_connected(self.peer, address);
             }
             Err(error) => {
-                add(&counters.connect_failures, 1);
-                self.queue.unreachable(&error.to_string());
-                self.local.addresses.failed(self.peer, address);
-                self.local.reach.failed(self.peer, address, error);
+                add_to_counter(&counters.connect_failures, 1);
+                self.queue.on_unreachable(&error.to_string());
+                self.local.addresses.record_failure(self.peer, address);
+                self.local.reachability.record_connect_failure(self.peer, address, error);
             }
         }
         let mut connection = dialled?;
@@ -142,30 +142,31 @@ impl Driver {
     }
 
     /// Uses the connection until it ends; returns why, and whether it ever carried a reply.
-    async fn serve(&self, connection: Connection) -> (String, bool) {
-        let Connection { mut reader, mut writer, .. } = connection;
-        let received = reader.received();
+    async fn serve(&self, connection: PeerConnection) -> (String, bool) {
+        let PeerConnection { mut reader, mut writer, .. } = connection;
+        let received = reader.received_counter();
         let answered = AtomicBool::new(false);
         let write_bytes = self.local.config.write_bytes;
         let queue = &self.queue;
-        let write =
-            batch::write_all(&mut writer, &queue.wake, queue.lane_counters(), write_bytes, |b| queue.take(b));
+        let write = batch::write_batches(&mut writer, &queue.wake, queue.lane_counters(), write_bytes, |b| {
+            queue.fill_batch(b)
+        });
         let reason = tokio::select! {
             biased;
             error = write => format!("connection lost: {error}"),
-            reason = read(&mut reader, queue, &answered) => reason,
-            reason = watch(&self.local.config, queue, &received) => reason,
+            reason = read_replies(&mut reader, queue, &answered) => reason,
+            reason = monitor_liveness(&self.local.config, queue, &received) => reason,
         };
-        add(&queue.lane_counters().connections_lost, 1);
+        add_to_counter(&queue.lane_counters().connections_lost, 1);
         tracing::debug!(node = %self.local.node, lane = %queue.name, "{reason}");
         (reason, answered.into_inner())
     }
 }
 
 /// Delivers replies until the connection ends.
-async fn read(
+async fn read_replies(
     reader: &mut FrameReader<ReadHalf<Box<dyn Stream>>>,
-    queue: &Queue,
+    queue: &LaneQueue,
     answered: &AtomicBool,
 ) -> String {
     loop {
@@ -179,38 +180,38 @@ async fn read(
             }
         };
         let counters = queue.lane_counters();
-        add(&counters.frames_received, 1);
-        add(&counters.bytes_received, (HEADER + frame.payload.len()) as u64);
+        add_to_counter(&counters.frames_received, 1);
+        add_to_counter(&counters.bytes_received, (HEADER + frame.payload.len()) as u64);
         if frame.kind == Kind::Pong {
             continue;
         }
-        if let Err(why) = accept(queue, frame, answered) {
+        if let Err(why) = deliver_reply(queue, frame, answered) {
             tracing::warn!(lane = %queue.name, "{why}");
             return why.to_owned();
         }
     }
 }
 
-fn accept(queue: &Queue, frame: Frame, answered: &AtomicBool) -> Result<(), &'static str> {
+fn deliver_reply(queue: &LaneQueue, frame: Frame, answered: &AtomicBool) -> Result<(), &'static str> {
     answered.store(true, Ordering::Relaxed);
-    queue.deliver(frame)
+    queue.deliver_reply(frame)
 }
 
 /// Returns when the peer has been silent for too long while a reply is outstanding, or after the idle timeout.
-async fn watch(config: &TransportConfig, queue: &Queue, received: &AtomicU64) -> String {
+async fn monitor_liveness(config: &TransportConfig, queue: &LaneQueue, received: &AtomicU64) -> String {
     let tick = config.silence_timeout() / 4;
     let (mut heard, mut silent, mut idle) = (0, 0_u32, Duration::ZERO);
     loop {
         tokio::time::sleep(tick).await;
         let before = std::mem::replace(&mut heard, received.load(Ordering::Relaxed));
-        let due = queue.awaits_answer();
+        let due = queue.awaits_reply();
         idle = if due || heard != before || queue.has_frames() { Duration::ZERO } else { idle + tick };
         silent = if due && heard == before { silent + 1 } else { 0 };
         if idle >= config.idle_timeout() {
             return "connection was idle".to_owned();
         }
         match silent {
-            2 => queue.control(Kind::Ping, GroupId(0), 0),
+            2 => queue.send_control_frame(Kind::Ping, GroupId(0), 0),
             4.. => return format!("peer was silent for {} ms", config.silence_timeout_ms),
             _ => {}
         }

@@ -1,9 +1,9 @@
 //! The local side of every connection: this node's identity, its configuration, and what it knows of the other nodes.
 
-use super::addresses::Addresses;
+use super::addresses::AddressBook;
 use super::config::TransportConfig;
-use super::reach::Reach;
-use super::stats::Counters;
+use super::reach::ReachabilityTracker;
+use super::stats::TransportCounters;
 use crate::network::Network;
 use proto::NodeId;
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use std::sync::atomic::AtomicU64;
 
 /// What all lanes of a node share.
 #[derive(Clone, Debug)]
-pub(crate) struct Local {
+pub(crate) struct LocalNodeContext {
     pub(crate) node: NodeId,
     pub(crate) cluster: String,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) config: Arc<TransportConfig>,
-    pub(crate) addresses: Arc<Addresses>,
-    pub(crate) reach: Arc<Reach>,
-    pub(crate) counters: Arc<Counters>,
+    pub(crate) addresses: Arc<AddressBook>,
+    pub(crate) reachability: Arc<ReachabilityTracker>,
+    pub(crate) counters: Arc<TransportCounters>,
     /// The next id of a call or stream; from 1.
     pub(crate) ids: Arc<AtomicU64>,
 }

@@ -1,9 +1,9 @@
 //! The replies that one connection still has to write.
 
-use super::batch::{Batch, Hold, Outgoing};
-use super::call::put_refusal;
+use super::batch::{CapacityPermit, FrameBatch, OutgoingFrame};
+use super::call::encode_rejection;
 use super::frame::{Kind, encode};
-use super::inbound::Refusal;
+use super::inbound::CallRejection;
 use crate::locks::lock;
 use proto::GroupId;
 use std::collections::VecDeque;
@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 /// number. Frames that hold none are small: one pong, one end for each stream and transfer, a progress frame at each tick of
 /// a transfer that is being stored, and rejections of calls, up to twice the calls that may be in progress.
 #[derive(Default)]
-pub(crate) struct Outbox {
-    state: Mutex<Outgoings>,
+pub(crate) struct ReplyOutbox {
+    state: Mutex<OutboxState>,
     /// Notified when there is something to write.
     pub(super) wake: Notify,
     /// Frames ever handed to the writer.
@@ -25,22 +25,22 @@ pub(crate) struct Outbox {
 }
 
 #[derive(Default)]
-struct Outgoings {
-    frames: VecDeque<Outgoing>,
+struct OutboxState {
+    frames: VecDeque<OutgoingFrame>,
     pong: bool,
 }
 
-impl Outbox {
+impl ReplyOutbox {
     pub(crate) fn push(
         &self,
         kind: Kind,
         group: GroupId,
         id: u64,
-        hold: Option<Hold>,
+        hold: Option<CapacityPermit>,
         put: impl FnOnce(&mut Vec<u8>),
     ) {
         let bytes = encode(kind, group, id, 64, put);
-        lock(&self.state).frames.push_back(Outgoing { kind, bytes, hold });
+        lock(&self.state).frames.push_back(OutgoingFrame { kind, bytes, hold });
         self.wake.notify_one();
     }
 
@@ -50,22 +50,31 @@ impl Outbox {
     }
 
     /// Queues a frame that reports a failure or the end of a stream.
-    pub(crate) fn fail(&self, kind: Kind, group: GroupId, id: u64, hold: Option<Hold>, why: impl Display) {
-        self.push(kind, group, id, hold, |into| put_refusal(into, &Refusal::Unavailable(why.to_string())));
+    pub(crate) fn push_failure(
+        &self,
+        kind: Kind,
+        group: GroupId,
+        id: u64,
+        hold: Option<CapacityPermit>,
+        why: impl Display,
+    ) {
+        self.push(kind, group, id, hold, |into| {
+            encode_rejection(into, &CallRejection::Unavailable(why.to_string()))
+        });
     }
 
     /// Answers a ping.
-    pub(super) fn pong(&self) {
+    pub(super) fn queue_pong(&self) {
         lock(&self.state).pong = true;
         self.wake.notify_one();
     }
 
     /// Moves waiting frames into `batch`.
-    pub(super) fn take(&self, batch: &mut Batch) {
+    pub(super) fn fill_batch(&self, batch: &mut FrameBatch) {
         let mut state = lock(&self.state);
         let mut taken = 0;
         if std::mem::take(&mut state.pong) {
-            batch.push(Outgoing {
+            batch.push(OutgoingFrame {
                 kind: Kind::Pong,
                 bytes: encode(Kind::Pong, GroupId(0), 0, 0, |_| ()),
                 hold: None,

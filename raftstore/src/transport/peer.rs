@@ -2,10 +2,10 @@
 //! it.
 
 use super::config::TransportConfig;
-use super::lane::Lane;
+use super::lane::PeerLane;
 use super::lane_kind::LaneKind;
-use super::local::Local;
-use super::queue::Queue;
+use super::local::LocalNodeContext;
+use super::queue::LaneQueue;
 use super::window::SendWindow;
 use crate::locks::lock;
 use proto::NodeId;
@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Semaphore;
 
 #[derive(Default)]
-struct Lanes {
-    started: [Option<Lane>; LaneKind::ALL.len()],
+struct PeerLanes {
+    started: [Option<PeerLane>; LaneKind::ALL.len()],
     /// Once set, no lane is kept; a newly requested one starts closed.
     closed: bool,
 }
@@ -22,7 +22,7 @@ struct Lanes {
 /// A remote node, independent of its address.
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
-    lanes: Mutex<Lanes>,
+    lanes: Mutex<PeerLanes>,
     pub(crate) window: SendWindow,
     /// Snapshots that may be sent at the same time.
     pub(crate) snapshots: Arc<Semaphore>,
@@ -32,21 +32,21 @@ impl Peer {
     pub(crate) fn new(id: NodeId, config: &TransportConfig, closed: bool) -> Self {
         Self {
             id,
-            lanes: Mutex::new(Lanes { closed, ..Lanes::default() }),
+            lanes: Mutex::new(PeerLanes { closed, ..PeerLanes::default() }),
             window: SendWindow::new(config.window_bytes),
             snapshots: Arc::new(Semaphore::new(config.snapshots_max)),
         }
     }
 
     /// The queue of a lane.
-    pub(crate) fn queue(&self, local: &Arc<Local>, kind: LaneKind) -> Arc<Queue> {
+    pub(crate) fn queue(&self, local: &Arc<LocalNodeContext>, kind: LaneKind) -> Arc<LaneQueue> {
         let mut lanes = lock(&self.lanes);
         let closed = lanes.closed;
         let slot = &mut lanes.started[kind as usize - 1];
         if let Some(lane) = slot {
             return lane.queue.clone();
         }
-        let lane = Lane::start(local.clone(), kind, self.id);
+        let lane = PeerLane::start(local.clone(), kind, self.id);
         let queue = lane.queue.clone();
         if !closed {
             *slot = Some(lane);

@@ -2,16 +2,18 @@
 //! retries; see [`super::rpc_error`].
 
 use super::Transport;
-use super::append::{self, AppendItem, Appender, LogFloor};
+use super::append::{self, AppendItem, AppendStreamContext, LogFloor};
 use super::frame::{Frame, Kind};
 use super::lane_kind::LaneKind;
-use super::local::Local;
-use super::message::{self, AppendHead, take_outcome, take_transfer_response, take_vote_response};
+use super::local::LocalNodeContext;
+use super::message::{
+    self, AppendHeader, decode_append_result, decode_transfer_response, decode_vote_response,
+};
 use super::peer::Peer;
-use super::queue::Queue;
-use super::rpc_error::{reason, rpc_error, rpc_malformed, rpc_refusal};
-use super::snapshot::{self, Pieces};
-use crate::codec::Malformed;
+use super::queue::LaneQueue;
+use super::rpc_error::{decode_failure_reason, rpc_error, rpc_malformed, rpc_rejection};
+use super::snapshot::{self, SnapshotChunkSource};
+use crate::codec::DecodeError;
 use crate::types::{
     AppendEntriesRequest, Node, ReplicaDescriptor, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, TypeConfig, Vote, VoteRequest, VoteResponse,
@@ -52,14 +54,14 @@ impl LeaderLease {
     }
 
     /// Removes the commit index from a request if the lease has expired.
-    fn apply(&self, request: AppendEntriesRequest) -> AppendEntriesRequest {
+    fn hide_commit_if_expired(&self, request: AppendEntriesRequest) -> AppendEntriesRequest {
         let leader_commit = request.leader_commit.filter(|_| !self.expired.load(Ordering::Relaxed));
         AppendEntriesRequest { leader_commit, ..request }
     }
 }
 
 /// Creates the clients of one group. `D` is the source of a snapshot's chunks.
-pub(crate) struct Factory<D> {
+pub(crate) struct RaftClientFactory<D> {
     pub(crate) transport: Arc<Transport>,
     pub(crate) group: GroupId,
     pub(crate) floor: LogFloor,
@@ -67,31 +69,31 @@ pub(crate) struct Factory<D> {
     pub(crate) snapshots: PhantomData<fn() -> D>,
 }
 
-impl<D: Pieces> Factory<D> {
+impl<D: SnapshotChunkSource> RaftClientFactory<D> {
     /// Messages to a member are addressed to exactly the replica that the membership names, and reach no other.
-    fn client(&self, target: u64, node: &Node) -> Client<D> {
+    fn client(&self, target: u64, node: &Node) -> RaftPeerClient<D> {
         let ReplicaDescriptor { address, replica } = &**node;
-        let client = self.transport.client(replica.mailbox(self.group), NodeId(target), address);
-        Client { lease: self.lease.clone(), ..client }
+        let client = self.transport.raft_client(replica.mailbox(self.group), NodeId(target), address);
+        RaftPeerClient { lease: self.lease.clone(), ..client }
     }
 }
 
-impl<D: Pieces> RaftNetworkFactory<TypeConfig> for Factory<D> {
-    type Network = Client<D>;
+impl<D: SnapshotChunkSource> RaftNetworkFactory<TypeConfig> for RaftClientFactory<D> {
+    type Network = RaftPeerClient<D>;
 
-    async fn new_client(&mut self, target: u64, node: &Node) -> Client<D> {
+    async fn new_client(&mut self, target: u64, node: &Node) -> RaftPeerClient<D> {
         let floor = self.floor.clone();
-        Client { floor, ..self.client(target, node) }
+        RaftPeerClient { floor, ..self.client(target, node) }
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> Client<D> {
-        Client { heartbeats: true, ..self.client(target, node) }
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> RaftPeerClient<D> {
+        RaftPeerClient { heartbeats: true, ..self.client(target, node) }
     }
 }
 
 /// One group's client for one peer.
-pub(crate) struct Client<D> {
-    pub(crate) local: Arc<Local>,
+pub(crate) struct RaftPeerClient<D> {
+    pub(crate) local: Arc<LocalNodeContext>,
     pub(crate) peer: Arc<Peer>,
     pub(crate) group: GroupId,
     /// Whether appends are heartbeats and travel on their lane.
@@ -101,46 +103,47 @@ pub(crate) struct Client<D> {
     pub(crate) snapshots: PhantomData<fn() -> D>,
 }
 
-impl<D: Pieces> Client<D> {
-    fn queue(&self, lane: LaneKind) -> Arc<Queue> {
+impl<D: SnapshotChunkSource> RaftPeerClient<D> {
+    fn queue(&self, lane: LaneKind) -> Arc<LaneQueue> {
         self.peer.queue(&self.local, lane)
     }
 
-    fn timeout(&self, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
+    fn timeout_error(&self, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
         let (id, target) = (self.local.node.0, self.peer.id.0);
         RPCError::Timeout(Timeout { action, id, target, timeout })
     }
 
     /// Sends one RPC, on the heartbeat lane for heartbeats and otherwise on the entries lane, and decodes the reply.
-    async fn ask<T>(
+    async fn send_rpc<T>(
         &self,
         kind: Kind,
         action: RPCTypes,
         timeout: Duration,
         put: impl FnOnce(&mut Vec<u8>),
-        take: impl FnOnce(Bytes) -> Result<T, Malformed>,
+        take: impl FnOnce(Bytes) -> Result<T, DecodeError>,
     ) -> Result<T, RPCError<TypeConfig>> {
         let lane = if kind == Kind::Heartbeat { LaneKind::Heartbeat } else { LaneKind::Entries };
-        let call = self.queue(lane).call(kind, self.group, 64, put).map_err(|failure| rpc_error(&failure))?;
-        match call.answer(timeout).await {
+        let call =
+            self.queue(lane).start_call(kind, self.group, 64, put).map_err(|failure| rpc_error(&failure))?;
+        match call.wait_for_reply(timeout).await {
             Ok(Frame { kind: Kind::Reply, payload, .. }) => {
                 take(payload).map_err(|error| rpc_malformed(&error))
             }
-            Ok(frame) => Err(rpc_refusal(reason(frame.payload))),
-            Err(failure) if failure.timed_out && failure.sent => Err(self.timeout(action, timeout)),
+            Ok(frame) => Err(rpc_rejection(decode_failure_reason(frame.payload))),
+            Err(failure) if failure.timed_out && failure.sent => Err(self.timeout_error(action, timeout)),
             Err(failure) => Err(rpc_error(&failure)),
         }
     }
 
-    async fn heartbeat(&self, request: &AppendEntriesRequest, timeout: Duration) -> AppendItem {
+    async fn send_heartbeat(&self, request: &AppendEntriesRequest, timeout: Duration) -> AppendItem {
         assert!(request.entries.is_empty(), "openraft's heartbeat carries no entries");
-        let head = AppendHead::of(request);
-        let put = |into: &mut Vec<u8>| message::put_heartbeat(into, &head);
-        self.ask(Kind::Heartbeat, RPCTypes::AppendEntries, timeout, put, take_outcome).await
+        let head = AppendHeader::from_request(request);
+        let put = |into: &mut Vec<u8>| message::encode_heartbeat(into, &head);
+        self.send_rpc(Kind::Heartbeat, RPCTypes::AppendEntries, timeout, put, decode_append_result).await
     }
 }
 
-impl<D: Pieces> NetStreamAppend<TypeConfig> for Client<D> {
+impl<D: SnapshotChunkSource> NetStreamAppend<TypeConfig> for RaftPeerClient<D> {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -153,15 +156,16 @@ impl<D: Pieces> NetStreamAppend<TypeConfig> for Client<D> {
         S: Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
     {
         let lease = self.lease.clone();
-        let input = input.map(move |request| lease.apply(request));
+        let input = input.map(move |request| lease.hide_commit_if_expired(request));
         // openraft drops a heartbeat at the hard limit itself and has nothing to do meanwhile.
         let timeout = option.hard_ttl();
         if self.heartbeats {
             let client = &*self;
-            let beats = input.then(move |request| async move { client.heartbeat(&request, timeout).await });
+            let beats =
+                input.then(move |request| async move { client.send_heartbeat(&request, timeout).await });
             return Box::pin(async move { Ok(Box::pin(beats) as BoxStream<'s, AppendItem>) });
         }
-        let appender = Appender {
+        let appender = AppendStreamContext {
             queue: self.queue(LaneKind::Entries),
             group: self.group,
             config: self.local.config.clone(),
@@ -169,21 +173,23 @@ impl<D: Pieces> NetStreamAppend<TypeConfig> for Client<D> {
             floor: self.floor.clone(),
         };
         #[cfg(feature = "mutations")]
-        if crate::mutation::grants(self.local.node, self.peer.id) {
-            return Box::pin(async move { super::granted::stream(appender, input, timeout) });
+        if crate::mutation::assumes_ack_from(self.local.node, self.peer.id) {
+            return Box::pin(async move {
+                super::granted::start_stream_with_forged_acks(appender, input, timeout)
+            });
         }
-        Box::pin(async move { append::stream(appender, input, timeout) })
+        Box::pin(async move { append::start_append_stream(appender, input, timeout) })
     }
 }
 
-impl<D: Pieces> NetVote<TypeConfig> for Client<D> {
+impl<D: SnapshotChunkSource> NetVote<TypeConfig> for RaftPeerClient<D> {
     async fn vote(
         &mut self,
         request: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RPCError<TypeConfig>> {
-        let put = |into: &mut Vec<u8>| message::put_vote_request(into, &request);
-        self.ask(Kind::Vote, RPCTypes::Vote, option.soft_ttl(), put, take_vote_response).await
+        let put = |into: &mut Vec<u8>| message::encode_vote_request(into, &request);
+        self.send_rpc(Kind::Vote, RPCTypes::Vote, option.soft_ttl(), put, decode_vote_response).await
     }
 
     async fn pre_vote(
@@ -191,24 +197,25 @@ impl<D: Pieces> NetVote<TypeConfig> for Client<D> {
         request: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RPCError<TypeConfig>> {
-        let put = |into: &mut Vec<u8>| message::put_vote_request(into, &request);
-        self.ask(Kind::PreVote, RPCTypes::Vote, option.soft_ttl(), put, take_vote_response).await
+        let put = |into: &mut Vec<u8>| message::encode_vote_request(into, &request);
+        self.send_rpc(Kind::PreVote, RPCTypes::Vote, option.soft_ttl(), put, decode_vote_response).await
     }
 }
 
-impl<D: Pieces> NetTransferLeader<TypeConfig> for Client<D> {
+impl<D: SnapshotChunkSource> NetTransferLeader<TypeConfig> for RaftPeerClient<D> {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse, RPCError<TypeConfig>> {
-        let put = |into: &mut Vec<u8>| message::put_transfer(into, &request);
+        let put = |into: &mut Vec<u8>| message::encode_transfer_request(into, &request);
         let timeout = option.soft_ttl();
-        self.ask(Kind::TransferLeader, RPCTypes::TransferLeader, timeout, put, take_transfer_response).await
+        self.send_rpc(Kind::TransferLeader, RPCTypes::TransferLeader, timeout, put, decode_transfer_response)
+            .await
     }
 }
 
-impl<D: Pieces> NetSnapshot<TypeConfig> for Client<D> {
+impl<D: SnapshotChunkSource> NetSnapshot<TypeConfig> for RaftPeerClient<D> {
     type SnapshotData = D;
 
     async fn full_snapshot(
@@ -218,14 +225,14 @@ impl<D: Pieces> NetSnapshot<TypeConfig> for Client<D> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
-        let transfer = snapshot::Transfer {
+        let transfer = snapshot::SnapshotTransfer {
             queue: self.queue(LaneKind::Bulk),
             group: self.group,
             config: self.local.config.clone(),
             slots: self.peer.snapshots.clone(),
         };
         let OpenraftSnapshot { meta, snapshot } = snapshot;
-        let pieces = snapshot.pieces();
+        let pieces = snapshot.chunk_reader();
         // From here on it is held by its reader alone.
         drop(snapshot);
         tokio::select! {
@@ -236,14 +243,14 @@ impl<D: Pieces> NetSnapshot<TypeConfig> for Client<D> {
     }
 }
 
-impl<D: Pieces> NetBackoff<TypeConfig> for Client<D> {
+impl<D: SnapshotChunkSource> NetBackoff<TypeConfig> for RaftPeerClient<D> {
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(pauses()))
+        Some(Backoff::new(backoff_delays()))
     }
 }
 
 /// Jittered between half of each backoff and all of it, so that replicas that lost a peer together do not retry together.
-fn pauses() -> impl Iterator<Item = Duration> + Send + 'static {
+fn backoff_delays() -> impl Iterator<Item = Duration> + Send + 'static {
     let pauses = std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)));
     pauses.map(|pause| crate::random().random_range(pause / 2..=pause))
 }
@@ -255,7 +262,7 @@ mod tests {
     /// A peer that rejects requests or is down is retried less and less often, but at least once a second.
     #[test]
     fn pauses_grow_up_to_a_bound() {
-        let pauses: Vec<Duration> = pauses().take(50).collect();
+        let pauses: Vec<Duration> = backoff_delays().take(50).collect();
         assert!(pauses[0] <= BACKOFF_MIN);
         assert!(
             pauses[5..].iter().all(|pause| (BACKOFF_MAX / 2..=BACKOFF_MAX).contains(pause)),

@@ -1,7 +1,7 @@
 //! Tracks which peers are reachable: logs once when one is lost and once when it is back, however many lanes it has, and
 //! wakes the tasks that wait to retry.
 
-use super::unwelcome::GreetError;
+use super::unwelcome::HandshakeError;
 use crate::locks::lock;
 use proto::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,13 +9,13 @@ use std::sync::Mutex;
 use tokio::sync::broadcast;
 
 /// How many of a peer's rejections are remembered in order to log each once.
-const TOLD_MAX: usize = 16;
+const LOGGED_REJECTIONS_MAX: usize = 16;
 
 /// The most unread notifications per subscriber; one that lags further retries after its own backoff.
-const HEARD_MAX: usize = 256;
+const NOTIFICATIONS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
-struct Peer {
+struct PeerConnectionStatus {
     /// Whether it was ever reached.
     was_reached: bool,
     /// Whether it was logged as unreachable.
@@ -26,72 +26,74 @@ struct Peer {
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct Reach {
+pub(crate) struct ReachabilityTracker {
     node: NodeId,
-    peers: Mutex<BTreeMap<NodeId, Peer>>,
-    heard: broadcast::Sender<NodeId>,
+    peers: Mutex<BTreeMap<NodeId, PeerConnectionStatus>>,
+    subscribe: broadcast::Sender<NodeId>,
 }
 
-impl Reach {
+impl ReachabilityTracker {
     pub(crate) fn new(node: NodeId) -> Self {
-        Self { node, peers: Mutex::default(), heard: broadcast::Sender::new(HEARD_MAX) }
+        Self { node, peers: Mutex::default(), subscribe: broadcast::Sender::new(NOTIFICATIONS_MAX) }
     }
 
     /// Notifies subscribers that a peer has made or accepted a connection.
-    pub(crate) fn hear(&self, peer: NodeId) {
+    pub(crate) fn notify_connected(&self, peer: NodeId) {
         // An error says that no task waits for it.
-        drop(self.heard.send(peer));
+        drop(self.subscribe.send(peer));
     }
 
     /// Subscribes to the peers that connect from now on.
-    pub(crate) fn heard(&self) -> broadcast::Receiver<NodeId> {
-        self.heard.subscribe()
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<NodeId> {
+        self.subscribe.subscribe()
     }
 
     /// Resolves once a connection with `peer` is made.
-    pub(crate) async fn hears(&self, peer: NodeId) {
-        let mut heard = self.heard();
+    pub(crate) async fn wait_for_peer(&self, peer: NodeId) {
+        let mut heard = self.subscribe();
         while !matches!(heard.recv().await, Ok(node) if node == peer) {}
     }
 
     /// A connection to a peer was made at `address`.
-    pub(crate) fn connected(&self, peer: NodeId, address: &str) {
+    pub(crate) fn record_connected(&self, peer: NodeId, address: &str) {
         let was_lost = {
             let mut peers = lock(&self.peers);
-            let before = peers.insert(peer, Peer { was_reached: true, ..Peer::default() });
+            let before = peers
+                .insert(peer, PeerConnectionStatus { was_reached: true, ..PeerConnectionStatus::default() });
             before.is_some_and(|before| before.is_lost)
         };
         if was_lost {
             tracing::info!(node = %self.node, %peer, %address, "peer is reached");
         }
-        self.hear(peer);
+        self.notify_connected(peer);
     }
 
     /// An attempt to connect to a peer at `address` has failed.
-    pub(crate) fn failed(&self, peer: NodeId, address: &str, error: &GreetError) {
-        let (node, is_news) = (self.node, self.is_news(peer, address, error));
+    pub(crate) fn record_connect_failure(&self, peer: NodeId, address: &str, error: &HandshakeError) {
+        let (node, is_news) = (self.node, self.is_new_failure(peer, address, error));
         let was_reached = lock(&self.peers).get(&peer).is_some_and(|peer| peer.was_reached);
         match error {
             _ if !is_news => tracing::debug!(%node, %peer, %address, "peer is still not reached: {error}"),
             // Nodes are started one after another.
-            GreetError::Unreached(_) if !was_reached => {
+            HandshakeError::Unreached(_) if !was_reached => {
                 tracing::info!(%node, %peer, %address, "peer is not reached yet: {error}");
             }
-            GreetError::Unreached(_) | GreetError::Refused(_) | GreetError::ForClients => {
+            HandshakeError::Unreached(_) | HandshakeError::Refused(_) | HandshakeError::ForClients => {
                 tracing::warn!(%node, %peer, %address, "peer is unreachable: {error}");
             }
         }
     }
 
     /// Records a failure; returns whether it is new, that is, the peer's loss or this rejection was not known yet.
-    fn is_news(&self, peer: NodeId, address: &str, error: &GreetError) -> bool {
+    fn is_new_failure(&self, peer: NodeId, address: &str, error: &HandshakeError) -> bool {
         let mut peers = lock(&self.peers);
         let peer = peers.entry(peer).or_default();
         let is_first = !std::mem::replace(&mut peer.is_lost, true);
         match error {
-            GreetError::Unreached(_) => is_first,
-            GreetError::Refused(_) | GreetError::ForClients => {
-                peer.refusals.len() < TOLD_MAX && peer.refusals.insert(format!("{address}: {error}"))
+            HandshakeError::Unreached(_) => is_first,
+            HandshakeError::Refused(_) | HandshakeError::ForClients => {
+                peer.refusals.len() < LOGGED_REJECTIONS_MAX
+                    && peer.refusals.insert(format!("{address}: {error}"))
             }
         }
     }
@@ -100,36 +102,39 @@ impl Reach {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::Unwelcome;
+    use crate::transport::HandshakeRejection;
     use std::time::Duration;
     use tokio::time::timeout;
 
     /// A task that waits for a node is woken by that one, and by no other.
     #[tokio::test(start_paused = true)]
     async fn a_node_wakes_those_who_wait_for_it() {
-        let reach = Reach::new(NodeId(1));
+        let reach = ReachabilityTracker::new(NodeId(1));
         let woken = async {
-            tokio::join!(reach.hears(NodeId(2)), async {
+            tokio::join!(reach.wait_for_peer(NodeId(2)), async {
                 tokio::task::yield_now().await;
-                reach.hear(NodeId(3));
-                reach.hear(NodeId(2));
+                reach.notify_connected(NodeId(3));
+                reach.notify_connected(NodeId(2));
             })
         };
         timeout(Duration::from_secs(1), woken).await.expect("n2 is heard from");
-        assert!(timeout(Duration::from_secs(1), reach.hears(NodeId(2))).await.is_err(), "it is news once");
+        assert!(
+            timeout(Duration::from_secs(1), reach.wait_for_peer(NodeId(2))).await.is_err(),
+            "it is news once"
+        );
     }
 
     /// A peer is lost once, however many lanes and addresses say so, until it is reached; each refusal counts by itself.
     #[test]
     fn a_peer_is_lost_once() {
-        let (reach, peer) = (Reach::new(NodeId(1)), NodeId(2));
-        let unreached = GreetError::Unreached("refused".into());
-        let refused = GreetError::Refused(Unwelcome::Node("no".into()));
-        assert!(reach.is_news(peer, "a:1", &unreached));
-        assert!(!reach.is_news(peer, "b:1", &GreetError::Unreached("timed out".into())));
-        assert!(reach.is_news(peer, "b:1", &refused));
-        assert!(!reach.is_news(peer, "b:1", &refused));
-        reach.connected(peer, "a:1");
-        assert!(reach.is_news(peer, "a:1", &unreached));
+        let (reach, peer) = (ReachabilityTracker::new(NodeId(1)), NodeId(2));
+        let unreached = HandshakeError::Unreached("refused".into());
+        let refused = HandshakeError::Refused(HandshakeRejection::Node("no".into()));
+        assert!(reach.is_new_failure(peer, "a:1", &unreached));
+        assert!(!reach.is_new_failure(peer, "b:1", &HandshakeError::Unreached("timed out".into())));
+        assert!(reach.is_new_failure(peer, "b:1", &refused));
+        assert!(!reach.is_new_failure(peer, "b:1", &refused));
+        reach.record_connected(peer, "a:1");
+        assert!(reach.is_new_failure(peer, "a:1", &unreached));
     }
 }

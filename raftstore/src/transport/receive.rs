@@ -6,23 +6,24 @@
 //!
 //! Must never await a replica's work: each stream, call and transfer is its own task, so a stalled replica delays no other.
 
-use super::batch::{self, Hold};
-use super::call::{put_lost_reply, put_refusal};
+use super::batch::{self, CapacityPermit};
+use super::call::{encode_rejection, encode_reply_too_large};
 use super::config::{STREAM_REQUESTS_MAX, TransportConfig};
 use super::frame::{Frame, FrameReader, HEADER, Kind};
-use super::handshake::Hello;
-use super::inbound::{Inbound, Refusal, Replica};
+use super::handshake::HelloMessage;
+use super::inbound::{CallRejection, InboundHandler, RaftMessageHandler};
 use super::lane_kind::LaneKind;
-use super::local::Local;
+use super::local::LocalNodeContext;
 use super::message::{
-    put_outcome, put_transfer_response, put_vote_response, take_append, take_count, take_heartbeat,
-    take_request, take_snapshot_begin, take_transfer, take_vote_request,
+    decode_append, decode_count, decode_heartbeat, decode_request, decode_snapshot_begin,
+    decode_transfer_request, decode_vote_request, encode_append_result, encode_transfer_response,
+    encode_vote_response,
 };
-use super::outbox::Outbox;
-use super::receive_append::{self, OpenStream};
-use super::receive_snapshot::{self, Part};
-use super::stats::add;
-use crate::codec::Malformed;
+use super::outbox::ReplyOutbox;
+use super::receive_append::{self, InboundAppendStream};
+use super::receive_snapshot::{self, SnapshotTransferPart};
+use super::stats::add_to_counter;
+use crate::codec::DecodeError;
 use crate::network::Stream;
 use bytes::BufMut;
 use proto::{GroupId, NodeId};
@@ -47,23 +48,23 @@ const FRAME_COST: usize = 256;
 pub(super) const IDLE_FACTOR: u32 = 3;
 
 /// One connection's state.
-pub(crate) struct Session {
-    local: Arc<Local>,
-    inbound: Arc<dyn Inbound>,
+pub(crate) struct InboundConnection {
+    local: Arc<LocalNodeContext>,
+    inbound: Arc<dyn InboundHandler>,
     from: NodeId,
     /// The peer's advertised address.
     at: String,
     lane: LaneKind,
-    outbox: Arc<Outbox>,
+    outbox: Arc<ReplyOutbox>,
     /// Bytes that may be in progress.
     budget: Arc<Semaphore>,
     budget_bytes: usize,
     /// Calls of front ends that may be in progress.
     calls: Arc<Semaphore>,
     /// Streams whose task runs, by id. Frames of any other stream are dropped: it has ended, and its sender was notified.
-    streams: BTreeMap<u64, OpenStream>,
+    streams: BTreeMap<u64, InboundAppendStream>,
     /// Transfers whose task runs, by id.
-    transfers: BTreeMap<u64, (mpsc::UnboundedSender<Part>, AbortHandle)>,
+    transfers: BTreeMap<u64, (mpsc::UnboundedSender<SnapshotTransferPart>, AbortHandle)>,
     /// Each returns the id of the stream or transfer that ended with it, 0 for others.
     tasks: JoinSet<u64>,
 }
@@ -79,9 +80,13 @@ fn budget_bytes(lane: LaneKind, config: &TransportConfig) -> usize {
         }
 }
 
-impl Session {
-    pub(crate) fn new(local: Arc<Local>, inbound: Arc<dyn Inbound>, hello: Hello) -> Self {
-        let Hello { from, at, lane, .. } = hello;
+impl InboundConnection {
+    pub(crate) fn new(
+        local: Arc<LocalNodeContext>,
+        inbound: Arc<dyn InboundHandler>,
+        hello: HelloMessage,
+    ) -> Self {
+        let HelloMessage { from, at, lane, .. } = hello;
         let budget_bytes = budget_bytes(lane, &local.config);
         let calls = Arc::new(Semaphore::new(local.config.calls_in_progress_max));
         Self {
@@ -107,25 +112,26 @@ impl Session {
         mut writer: WriteHalf<Box<dyn Stream>>,
     ) -> String {
         let (outbox, local) = (self.outbox.clone(), self.local.clone());
-        let (received, counters) = (reader.received(), local.counters.lane(self.lane));
-        let write = batch::write_all(&mut writer, &outbox.wake, counters, local.config.write_bytes, |b| {
-            outbox.take(b)
-        });
+        let (received, counters) = (reader.received_counter(), local.counters.lane(self.lane));
+        let write =
+            batch::write_batches(&mut writer, &outbox.wake, counters, local.config.write_bytes, |b| {
+                outbox.fill_batch(b)
+            });
         // Biased, here and below, so that no order depends on the runtime's randomness in a simulation.
         tokio::select! {
             biased;
             error = write => format!("connection lost: {error}"),
-            reason = self.read(&mut reader) => reason,
-            reason = keep(&local.config, &outbox, &received) => reason,
+            reason = self.read_frames(&mut reader) => reason,
+            reason = run_keepalive(&local.config, &outbox, &received) => reason,
         }
     }
 
-    async fn read(&mut self, reader: &mut FrameReader<ReadHalf<Box<dyn Stream>>>) -> String {
+    async fn read_frames(&mut self, reader: &mut FrameReader<ReadHalf<Box<dyn Stream>>>) -> String {
         loop {
             let frame = tokio::select! {
                 biased;
                 Some(done) = self.tasks.join_next() => {
-                    self.ended(done);
+                    self.on_task_finished(done);
                     continue;
                 }
                 frame = reader.next() => frame,
@@ -136,16 +142,16 @@ impl Session {
                 Err(error) => return error.to_string(),
             };
             let counters = self.local.counters.lane(self.lane);
-            add(&counters.frames_received, 1);
-            add(&counters.bytes_received, (HEADER + frame.payload.len()) as u64);
-            if let Err(error) = self.take(frame).await {
+            add_to_counter(&counters.frames_received, 1);
+            add_to_counter(&counters.bytes_received, (HEADER + frame.payload.len()) as u64);
+            if let Err(error) = self.handle_frame(frame).await {
                 tracing::warn!(node = %self.local.node, peer = %self.from, "peer sent a bad message: {error}");
                 return error.to_string();
             }
         }
     }
 
-    fn ended(&mut self, done: Result<u64, tokio::task::JoinError>) {
+    fn on_task_finished(&mut self, done: Result<u64, tokio::task::JoinError>) {
         match done {
             Ok(id) => {
                 self.streams.remove(&id);
@@ -159,69 +165,90 @@ impl Session {
     }
 
     /// Dispatches a frame. Waits only for capacity in the budget.
-    async fn take(&mut self, frame: Frame) -> Result<(), Malformed> {
+    async fn handle_frame(&mut self, frame: Frame) -> Result<(), DecodeError> {
         match frame.kind {
-            Kind::Ping => self.outbox.pong(),
-            Kind::End => self.end(frame.id),
-            Kind::Request => self.request(frame)?,
+            Kind::Ping => self.outbox.queue_pong(),
+            Kind::End => self.abort_stream(frame.id),
+            Kind::Request => self.handle_request(frame)?,
             _ => {
                 let cost = (frame.payload.len() + FRAME_COST).min(self.budget_bytes);
                 let cost = u32::try_from(cost).expect("frames are bounded far below 4 GiB");
                 let hold =
                     self.budget.clone().acquire_many_owned(cost).await.expect("the budget is never closed");
-                self.take_held(frame, Arc::new(hold))?;
+                self.handle_admitted_frame(frame, Arc::new(hold))?;
             }
         }
         Ok(())
     }
 
-    fn take_held(&mut self, frame: Frame, hold: Hold) -> Result<(), Malformed> {
+    fn handle_admitted_frame(&mut self, frame: Frame, hold: CapacityPermit) -> Result<(), DecodeError> {
         match frame.kind {
-            Kind::Append => return self.append(frame, hold),
-            Kind::SnapshotBegin => return self.begin(frame, hold),
-            Kind::SnapshotPiece => self.part(frame.id, Part::Piece(frame.payload, hold)),
-            Kind::SnapshotEnd => self.part(frame.id, Part::End(take_count(frame.payload)?, hold)),
-            _ => return self.ask(frame, hold),
+            Kind::Append => return self.handle_append(frame, hold),
+            Kind::SnapshotBegin => return self.begin_snapshot(frame, hold),
+            Kind::SnapshotPiece => {
+                self.forward_snapshot_part(frame.id, SnapshotTransferPart::Piece(frame.payload, hold))
+            }
+            Kind::SnapshotEnd => self.forward_snapshot_part(
+                frame.id,
+                SnapshotTransferPart::End(decode_count(frame.payload)?, hold),
+            ),
+            _ => return self.handle_raft_rpc(frame, hold),
         }
         Ok(())
     }
 
     /// This node's replica of a group; if it has none, or none that accepts the sender, replies with an error.
-    fn replica(&self, frame: &Frame, kind: Kind, hold: &Hold) -> Option<Arc<dyn Replica>> {
+    fn find_replica(
+        &self,
+        frame: &Frame,
+        kind: Kind,
+        hold: &CapacityPermit,
+    ) -> Option<Arc<dyn RaftMessageHandler>> {
         let (node, group) = (self.local.node, frame.group);
         let why = match self.inbound.replica(group) {
-            Some(replica) if replica.listens_to(self.from, &self.at) => return Some(replica),
+            Some(replica) if replica.accepts_messages_from(self.from, &self.at) => return Some(replica),
             Some(_) => format!("{node} does not know yet that {} belongs to {group}", self.from),
             None => format!("{node} has no replica of {group}"),
         };
-        self.outbox.fail(kind, group, frame.id, Some(hold.clone()), why);
+        self.outbox.push_failure(kind, group, frame.id, Some(hold.clone()), why);
         None
     }
 
-    fn append(&mut self, frame: Frame, hold: Hold) -> Result<(), Malformed> {
-        let (sequence, request) = take_append(frame.payload.clone())?;
+    fn handle_append(&mut self, frame: Frame, hold: CapacityPermit) -> Result<(), DecodeError> {
+        let (sequence, request) = decode_append(frame.payload.clone())?;
         if sequence == 0 {
             if self.streams.contains_key(&frame.id) {
-                return Err(Malformed { what: "append", why: "the stream is open already" });
+                return Err(DecodeError { what: "append", why: "the stream is open already" });
             }
             if self.streams.len() >= STREAMS_MAX {
-                self.outbox.fail(Kind::End, frame.group, frame.id, Some(hold), "too many streams are open");
+                self.outbox.push_failure(
+                    Kind::End,
+                    frame.group,
+                    frame.id,
+                    Some(hold),
+                    "too many streams are open",
+                );
                 return Ok(());
             }
-            let Some(replica) = self.replica(&frame, Kind::End, &hold) else { return Ok(()) };
-            let stream =
-                receive_append::open(&mut self.tasks, replica, frame.group, frame.id, self.outbox.clone());
+            let Some(replica) = self.find_replica(&frame, Kind::End, &hold) else { return Ok(()) };
+            let stream = receive_append::spawn_append_stream(
+                &mut self.tasks,
+                replica,
+                frame.group,
+                frame.id,
+                self.outbox.clone(),
+            );
             self.streams.insert(frame.id, stream);
         }
         let Some(stream) = self.streams.get_mut(&frame.id) else { return Ok(()) };
         if let Some(why) = stream.push(sequence, request, hold.clone())? {
             self.streams.remove(&frame.id);
-            self.outbox.fail(Kind::End, frame.group, frame.id, Some(hold), why);
+            self.outbox.push_failure(Kind::End, frame.group, frame.id, Some(hold), why);
         }
         Ok(())
     }
 
-    fn end(&mut self, id: u64) {
+    fn abort_stream(&mut self, id: u64) {
         if let Some(stream) = self.streams.remove(&id) {
             stream.abort();
         }
@@ -230,10 +257,10 @@ impl Session {
         }
     }
 
-    fn begin(&mut self, frame: Frame, hold: Hold) -> Result<(), Malformed> {
-        let (vote, meta) = take_snapshot_begin(frame.payload.clone())?;
+    fn begin_snapshot(&mut self, frame: Frame, hold: CapacityPermit) -> Result<(), DecodeError> {
+        let (vote, meta) = decode_snapshot_begin(frame.payload.clone())?;
         if self.transfers.len() >= self.local.config.snapshots_max {
-            self.outbox.fail(
+            self.outbox.push_failure(
                 Kind::Failed,
                 frame.group,
                 frame.id,
@@ -243,20 +270,21 @@ impl Session {
             return Ok(());
         }
         if self.transfers.contains_key(&frame.id) {
-            return Err(Malformed { what: "snapshot", why: "the transfer has begun already" });
+            return Err(DecodeError { what: "snapshot", why: "the transfer has begun already" });
         }
-        let Some(replica) = self.replica(&frame, Kind::Failed, &hold) else { return Ok(()) };
+        let Some(replica) = self.find_replica(&frame, Kind::Failed, &hold) else { return Ok(()) };
         let (parts, receiver) = mpsc::unbounded_channel();
         let (group, id) = (frame.group, frame.id);
         let (outbox, config) = (self.outbox.clone(), self.local.config.clone());
-        let task =
-            self.tasks.spawn(receive_snapshot::run(replica, group, id, vote, meta, receiver, outbox, config));
+        let task = self.tasks.spawn(receive_snapshot::serve_snapshot_transfer(
+            replica, group, id, vote, meta, receiver, outbox, config,
+        ));
         self.transfers.insert(id, (parts, task));
         Ok(())
     }
 
     /// Parts of a transfer that has ended are dropped: its sender was notified.
-    fn part(&mut self, id: u64, part: Part) {
+    fn forward_snapshot_part(&mut self, id: u64, part: SnapshotTransferPart) {
         if let Some((parts, _)) = self.transfers.get(&id)
             && parts.send(part).is_err()
         {
@@ -265,7 +293,7 @@ impl Session {
     }
 
     /// Spawns a task that replies with one frame.
-    fn answer<E, F>(&mut self, frame: &Frame, hold: Hold, future: F)
+    fn spawn_reply<E, F>(&mut self, frame: &Frame, hold: CapacityPermit, future: F)
     where
         E: Display,
         F: Future<Output = Result<Vec<u8>, E>> + Send + 'static,
@@ -276,45 +304,47 @@ impl Session {
                 Ok(payload) => {
                     outbox.push(Kind::Reply, group, id, Some(hold), |into| into.put_slice(&payload))
                 }
-                Err(why) => outbox.fail(Kind::Failed, group, id, Some(hold), why),
+                Err(why) => outbox.push_failure(Kind::Failed, group, id, Some(hold), why),
             }
             0
         });
     }
 
-    fn ask(&mut self, frame: Frame, hold: Hold) -> Result<(), Malformed> {
-        let Some(replica) = self.replica(&frame, Kind::Failed, &hold) else { return Ok(()) };
+    fn handle_raft_rpc(&mut self, frame: Frame, hold: CapacityPermit) -> Result<(), DecodeError> {
+        let Some(replica) = self.find_replica(&frame, Kind::Failed, &hold) else { return Ok(()) };
         let payload = frame.payload.clone();
         match frame.kind {
             Kind::Heartbeat => {
-                let outcome = replica.append(take_heartbeat(payload)?);
-                self.answer(&frame, hold, async move {
-                    outcome.await.map(|o| written(|into| put_outcome(into, &o)))
+                let outcome = replica.append(decode_heartbeat(payload)?);
+                self.spawn_reply(&frame, hold, async move {
+                    outcome.await.map(|o| encode_to_vec(|into| encode_append_result(into, &o)))
                 });
             }
             Kind::Vote | Kind::PreVote => {
-                let request = take_vote_request(payload)?;
+                let request = decode_vote_request(payload)?;
                 let vote =
                     if frame.kind == Kind::Vote { replica.vote(request) } else { replica.pre_vote(request) };
-                self.answer(&frame, hold, async move {
-                    vote.await.map(|v| written(|into| put_vote_response(into, &v)))
+                self.spawn_reply(&frame, hold, async move {
+                    vote.await.map(|v| encode_to_vec(|into| encode_vote_response(into, &v)))
                 });
             }
             Kind::TransferLeader => {
-                let done = replica.transfer_leader(take_transfer(payload)?);
-                let done = async move { done.await.map(|r| written(|into| put_transfer_response(into, &r))) };
-                self.answer(&frame, hold, done);
+                let done = replica.transfer_leader(decode_transfer_request(payload)?);
+                let done = async move {
+                    done.await.map(|r| encode_to_vec(|into| encode_transfer_response(into, &r)))
+                };
+                self.spawn_reply(&frame, hold, done);
             }
-            _ => return Err(Malformed { what: "message", why: "a kind that asks nothing" }),
+            _ => return Err(DecodeError { what: "message", why: "a kind that asks nothing" }),
         }
         Ok(())
     }
 
-    fn request(&mut self, frame: Frame) -> Result<(), Malformed> {
+    fn handle_request(&mut self, frame: Frame) -> Result<(), DecodeError> {
         let Frame { group, id, .. } = frame;
         let cost =
             u32::try_from(frame.payload.len() + FRAME_COST).expect("frames are bounded far below 4 GiB");
-        let (service, deadline_ms, body) = take_request(frame.payload)?;
+        let (service, deadline_ms, body) = decode_request(frame.payload)?;
         let room = self
             .budget
             .clone()
@@ -323,7 +353,7 @@ impl Session {
             .zip(self.calls.clone().try_acquire_owned().ok());
         let Some((hold, slot)) = room else {
             // This reply takes no budget, so it is sent only while the outbox has space for it.
-            self.overloaded(id);
+            self.reply_overloaded(id);
             return Ok(());
         };
         let deadline = Duration::from_millis(deadline_ms.into());
@@ -337,11 +367,11 @@ impl Session {
                     Ok(reply) if reply.len() + HEADER <= bytes_max => {
                         outbox.push(Kind::Reply, group, id, hold, |into| into.put_slice(&reply));
                     }
-                    Ok(reply) => {
-                        outbox.push(Kind::Failed, group, id, hold, |into| put_lost_reply(into, reply.len()))
-                    }
+                    Ok(reply) => outbox.push(Kind::Failed, group, id, hold, |into| {
+                        encode_reply_too_large(into, reply.len())
+                    }),
                     Err(refusal) => {
-                        outbox.push(Kind::Failed, group, id, hold, |into| put_refusal(into, &refusal))
+                        outbox.push(Kind::Failed, group, id, hold, |into| encode_rejection(into, &refusal))
                     }
                 }
             }
@@ -351,23 +381,23 @@ impl Session {
         Ok(())
     }
 
-    fn overloaded(&self, id: u64) {
+    fn reply_overloaded(&self, id: u64) {
         let refusal =
-            Refusal::Overloaded(format!("{} has too many calls of yours in progress", self.local.node));
+            CallRejection::Overloaded(format!("{} has too many calls of yours in progress", self.local.node));
         if self.outbox.len() < 2 * self.local.config.calls_in_progress_max {
-            self.outbox.push(Kind::Failed, GroupId(0), id, None, |into| put_refusal(into, &refusal));
+            self.outbox.push(Kind::Failed, GroupId(0), id, None, |into| encode_rejection(into, &refusal));
         }
     }
 }
 
-fn written(put: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn encode_to_vec(put: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut payload = Vec::with_capacity(64);
     put(&mut payload);
     payload
 }
 
 /// Sends pongs while data arrives and no reply goes out, and closes a connection that the peer does not use.
-async fn keep(config: &TransportConfig, outbox: &Outbox, received: &AtomicU64) -> String {
+async fn run_keepalive(config: &TransportConfig, outbox: &ReplyOutbox, received: &AtomicU64) -> String {
     let tick = config.silence_timeout() / 4;
     let (mut heard, mut said, mut idle) = (0, 0, Duration::ZERO);
     loop {
@@ -376,7 +406,7 @@ async fn keep(config: &TransportConfig, outbox: &Outbox, received: &AtomicU64) -
         let said_before = std::mem::replace(&mut said, outbox.taken.load(Ordering::Relaxed));
         idle = if heard == heard_before { idle + tick } else { Duration::ZERO };
         if heard != heard_before && said == said_before {
-            outbox.pong();
+            outbox.queue_pong();
         }
         if idle >= config.idle_timeout() * IDLE_FACTOR {
             return "connection was idle".to_owned();

@@ -2,13 +2,13 @@
 //!
 //! After an unsuccessful reply the stream ends here; requests that its sender had already sent are dropped.
 
-use super::batch::Hold;
+use super::batch::CapacityPermit;
 use super::config::STREAM_REQUESTS_MAX;
 use super::frame::Kind;
-use super::inbound::Replica;
-use super::message::put_appended;
-use super::outbox::Outbox;
-use crate::codec::Malformed;
+use super::inbound::RaftMessageHandler;
+use super::message::encode_append_reply;
+use super::outbox::ReplyOutbox;
+use crate::codec::DecodeError;
 use crate::locks::lock;
 use crate::types::AppendEntriesRequest;
 use futures_util::StreamExt;
@@ -19,36 +19,36 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::task::{AbortHandle, JoinSet};
 
 /// A stream whose task runs.
-pub(crate) struct OpenStream {
+pub(crate) struct InboundAppendStream {
     /// The sequence that the next request must have.
     next: u64,
-    requests: mpsc::Sender<(AppendEntriesRequest, Hold)>,
+    requests: mpsc::Sender<(AppendEntriesRequest, CapacityPermit)>,
     task: AbortHandle,
 }
 
 /// Starts the task of a stream; it returns `id` when the stream is over.
-pub(crate) fn open(
+pub(crate) fn spawn_append_stream(
     tasks: &mut JoinSet<u64>,
-    replica: Arc<dyn Replica>,
+    replica: Arc<dyn RaftMessageHandler>,
     group: GroupId,
     id: u64,
-    outbox: Arc<Outbox>,
-) -> OpenStream {
+    outbox: Arc<ReplyOutbox>,
+) -> InboundAppendStream {
     let (requests, receiver) = mpsc::channel(STREAM_REQUESTS_MAX);
-    let task = tasks.spawn(run(replica, group, id, receiver, outbox));
-    OpenStream { next: 0, requests, task }
+    let task = tasks.spawn(serve_append_stream(replica, group, id, receiver, outbox));
+    InboundAppendStream { next: 0, requests, task }
 }
 
-impl OpenStream {
+impl InboundAppendStream {
     /// Forwards a request to the replica; returns `Some` with the reason if the stream has ended instead.
     pub(crate) fn push(
         &mut self,
         sequence: u64,
         request: AppendEntriesRequest,
-        hold: Hold,
-    ) -> Result<Option<&'static str>, Malformed> {
+        hold: CapacityPermit,
+    ) -> Result<Option<&'static str>, DecodeError> {
         if sequence != self.next {
-            return Err(Malformed { what: "append", why: "out of the stream's order" });
+            return Err(DecodeError { what: "append", why: "out of the stream's order" });
         }
         self.next += 1;
         match self.requests.try_send((request, hold)) {
@@ -67,21 +67,21 @@ impl OpenStream {
 
 /// What the two directions of a stream share.
 #[derive(Default)]
-struct Progress {
+struct InboundStreamState {
     /// The capacity that unanswered requests hold, oldest first.
-    holds: VecDeque<Hold>,
+    holds: VecDeque<CapacityPermit>,
     /// Whether the sender has ended the stream.
     ended: bool,
 }
 
-async fn run(
-    replica: Arc<dyn Replica>,
+async fn serve_append_stream(
+    replica: Arc<dyn RaftMessageHandler>,
     group: GroupId,
     id: u64,
-    requests: mpsc::Receiver<(AppendEntriesRequest, Hold)>,
-    outbox: Arc<Outbox>,
+    requests: mpsc::Receiver<(AppendEntriesRequest, CapacityPermit)>,
+    outbox: Arc<ReplyOutbox>,
 ) -> u64 {
-    let progress = Arc::new(Mutex::new(Progress::default()));
+    let progress = Arc::new(Mutex::new(InboundStreamState::default()));
     let shared = progress.clone();
     let input = futures_util::stream::unfold((requests, shared), |(mut requests, shared)| async move {
         let next = requests.recv().await;
@@ -100,20 +100,22 @@ async fn run(
         let hold = lock(&progress).holds.pop_front();
         match outcome {
             Ok(outcome) => {
-                outbox.push(Kind::Appended, group, id, hold, |into| put_appended(into, sequence, &outcome));
+                outbox.push(Kind::Appended, group, id, hold, |into| {
+                    encode_append_reply(into, sequence, &outcome)
+                });
                 if outcome.is_err() {
                     return id;
                 }
             }
             Err(stopped) => {
-                outbox.fail(Kind::End, group, id, hold, stopped);
+                outbox.push_failure(Kind::End, group, id, hold, stopped);
                 return id;
             }
         }
         sequence += 1;
     }
     if !lock(&progress).ended {
-        outbox.fail(Kind::End, group, id, None, "the replica ended the stream");
+        outbox.push_failure(Kind::End, group, id, None, "the replica ended the stream");
     }
     id
 }

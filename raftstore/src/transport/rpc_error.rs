@@ -4,16 +4,16 @@
 //! at once, and only the eleventh in a row backs off; `Unreachable` backs off at once. A lost connection is therefore
 //! `Network`: the retry waits in the lane and goes out on the next connection. A peer that could not be reached before the
 //! deadline, does not know the group, or whose replica has stopped is `Unreachable`: it is retried less and less often,
-//! until it connects itself (see [`crate::replicas::Replicas::retry`]).
+//! until it connects itself (see [`crate::replicas::ReplicaRegistry::retry_on_reconnect`]).
 
-use super::queue::Failure;
-use crate::codec::{Malformed, take_text, take_u8};
+use super::queue::CallFailure;
+use crate::codec::{DecodeError, decode_string, take_u8};
 use crate::types::TypeConfig;
 use bytes::Bytes;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 
 /// `Network` if the request was sent, otherwise `Unreachable`.
-pub(crate) fn rpc_error(failure: &Failure) -> RPCError<TypeConfig> {
+pub(crate) fn rpc_error(failure: &CallFailure) -> RPCError<TypeConfig> {
     if failure.sent {
         RPCError::Network(NetworkError::from_string(failure))
     } else {
@@ -22,17 +22,17 @@ pub(crate) fn rpc_error(failure: &Failure) -> RPCError<TypeConfig> {
 }
 
 /// An error after which openraft backs off: the peer is reachable but rejects the request.
-pub(crate) fn rpc_refusal(why: String) -> RPCError<TypeConfig> {
+pub(crate) fn rpc_rejection(why: String) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(why))
 }
 
 /// The error for a malformed reply.
-pub(crate) fn rpc_malformed(error: &Malformed) -> RPCError<TypeConfig> {
+pub(crate) fn rpc_malformed(error: &DecodeError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(error))
 }
 
 /// The reason in a failure frame.
-pub(crate) fn reason(mut payload: Bytes) -> String {
-    let text = take_u8(&mut payload, "failure").and_then(|_code| take_text(&mut payload, "failure"));
+pub(crate) fn decode_failure_reason(mut payload: Bytes) -> String {
+    let text = take_u8(&mut payload, "failure").and_then(|_code| decode_string(&mut payload, "failure"));
     text.unwrap_or_else(|error| error.to_string())
 }

@@ -6,13 +6,13 @@
 //! answers.
 
 use super::frame::FrameReader;
-use super::handshake::{self, ANYBODY, HELLO_BYTES_MAX, Hello};
-use super::inbound::Inbound;
+use super::handshake::{self, ANY_NODE, HELLO_BYTES_MAX, HelloMessage};
+use super::inbound::InboundHandler;
 use super::lane_kind::LaneKind;
-use super::local::Local;
-use super::receive::{IDLE_FACTOR, Session};
-use super::stats::add;
-use super::unwelcome::Unwelcome;
+use super::local::LocalNodeContext;
+use super::receive::{IDLE_FACTOR, InboundConnection};
+use super::stats::add_to_counter;
+use super::unwelcome::HandshakeRejection;
 use crate::locks::lock;
 use crate::network::{Listener, Stream};
 use bytes::Bytes;
@@ -25,24 +25,28 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 
 /// The pause after a failed accept, which is mostly caused by running out of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Refusals that are remembered in order to log each once.
-const TOLD_MAX: usize = 64;
+const LOGGED_REJECTIONS_MAX: usize = 64;
 
 /// A listening transport. Dropping it ends all it accepted.
-pub(crate) struct Server {
+pub(crate) struct TransportServer {
     address: String,
     stop: Mutex<Option<oneshot::Sender<()>>>,
     task: tokio::sync::Mutex<JoinHandle<()>>,
 }
 
-impl Server {
-    pub(crate) fn start(local: Arc<Local>, listener: Box<dyn Listener>, inbound: Arc<dyn Inbound>) -> Self {
+impl TransportServer {
+    pub(crate) fn start(
+        local: Arc<LocalNodeContext>,
+        listener: Box<dyn Listener>,
+        inbound: Arc<dyn InboundHandler>,
+    ) -> Self {
         let (stop, stopped) = oneshot::channel();
         let address = listener.local_address().to_owned();
-        let shared = Arc::new(Shared { local, inbound, registry: Mutex::default() });
-        let task = tokio::spawn(accept(shared, listener, stopped));
+        let shared = Arc::new(TransportServerState { local, inbound, registry: Mutex::default() });
+        let task = tokio::spawn(accept_connections(shared, listener, stopped));
         Self { address, stop: Mutex::new(Some(stop)), task: tokio::sync::Mutex::new(task) }
     }
 
@@ -65,46 +69,50 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for TransportServer {
     fn drop(&mut self) {
         self.task.get_mut().abort();
     }
 }
 
 #[derive(Default)]
-struct Registry {
+struct ConnectionRegistry {
     /// Ends the connection when it is dropped; the serial tells a connection from its successor.
     connections: BTreeMap<(NodeId, LaneKind), (u64, oneshot::Sender<()>)>,
     serial: u64,
     /// Refusals that were logged.
-    told: BTreeSet<Unwelcome>,
+    logged_rejections: BTreeSet<HandshakeRejection>,
 }
 
-struct Shared {
-    local: Arc<Local>,
-    inbound: Arc<dyn Inbound>,
-    registry: Mutex<Registry>,
+struct TransportServerState {
+    local: Arc<LocalNodeContext>,
+    inbound: Arc<dyn InboundHandler>,
+    registry: Mutex<ConnectionRegistry>,
 }
 
-async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>, mut stopped: oneshot::Receiver<()>) {
+async fn accept_connections(
+    shared: Arc<TransportServerState>,
+    mut listener: Box<dyn Listener>,
+    mut stopped: oneshot::Receiver<()>,
+) {
     let mut connections = JoinSet::new();
     let mut refused = false;
     loop {
         tokio::select! {
             biased;
             _ = &mut stopped => break,
-            Some(done) = connections.join_next() => report(done),
+            Some(done) = connections.join_next() => log_task_panic(done),
             accepted = listener.accept() => match accepted {
                 Ok((stream, name)) if connections.len() < shared.local.config.connections_max => {
-                    connections.spawn(shared.clone().greet(stream, name));
+                    connections.spawn(shared.clone().handle_connection(stream, name));
                     refused = false;
                 }
-                Ok((_, name)) => shared.tell(&name, Unwelcome::Busy("too many connections".into())),
+                Ok((_, name)) => shared.log_rejection(&name, HandshakeRejection::Busy("too many connections".into())),
                 Err(error) => {
                     if !std::mem::replace(&mut refused, true) {
                         tracing::warn!(node = %shared.local.node, "cannot accept, tries again until it can: {error}");
                     }
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -113,69 +121,70 @@ async fn accept(shared: Arc<Shared>, mut listener: Box<dyn Listener>, mut stoppe
     connections.shutdown().await;
 }
 
-fn report(done: Result<(), tokio::task::JoinError>) {
+fn log_task_panic(done: Result<(), tokio::task::JoinError>) {
     if let Err(error) = done {
         tracing::error!("connection's task panicked: {error}");
     }
 }
 
-impl Shared {
+impl TransportServerState {
     /// Logs a rejection, unless the same one was logged before.
-    fn tell(&self, name: &str, why: Unwelcome) {
+    fn log_rejection(&self, name: &str, why: HandshakeRejection) {
         let mut registry = lock(&self.registry);
-        if registry.told.contains(&why) {
+        if registry.logged_rejections.contains(&why) {
             return;
         }
-        if registry.told.len() >= TOLD_MAX {
-            registry.told.clear();
+        if registry.logged_rejections.len() >= LOGGED_REJECTIONS_MAX {
+            registry.logged_rejections.clear();
         }
         tracing::warn!(node = %self.local.node, peer = name, "connection refused: {why}");
-        registry.told.insert(why);
+        registry.logged_rejections.insert(why);
     }
 
-    async fn greet(self: Arc<Self>, stream: Box<dyn Stream>, name: String) {
+    async fn handle_connection(self: Arc<Self>, stream: Box<dyn Stream>, name: String) {
         let (from, mut into) = tokio::io::split(stream);
         let mut reader = FrameReader::new(from, HELLO_BYTES_MAX);
         let (local, timeout) = (&self.local, self.local.config.connect_timeout());
-        let hello = handshake::receive(&mut reader, local.node, &local.cluster);
+        let hello = handshake::receive_hello(&mut reader, local.node, &local.cluster);
         let greeted = tokio::time::timeout(timeout, hello).await;
-        let greeted = greeted.unwrap_or_else(|_| Err(Unwelcome::Malformed("no hello in time".into())));
+        let greeted =
+            greeted.unwrap_or_else(|_| Err(HandshakeRejection::Malformed("no hello in time".into())));
         match greeted {
             Ok(hello) => {
-                let welcome = say(&mut into, handshake::welcome(local.node), timeout).await;
-                local.addresses.heard(hello.from, &hello.at);
-                local.reach.hear(hello.from);
+                let welcome = write_frame(&mut into, handshake::encode_welcome(local.node), timeout).await;
+                local.addresses.update_from_hello(hello.from, &hello.at);
+                local.reachability.notify_connected(hello.from);
                 // A peer that only asks which node is here gets the welcome, and does not displace a lane's connection.
-                if welcome && hello.to != ANYBODY {
+                if welcome && hello.to != ANY_NODE {
                     reader.set_bytes_max(hello.lane.frame_bytes_max(&local.config));
                     self.serve(hello, reader, into).await;
                 }
             }
             Err(why) => {
                 // The peer may be gone; whether it receives the reason changes nothing here.
-                if !say(&mut into, handshake::refuse(&why), timeout).await {
+                if !write_frame(&mut into, handshake::encode_handshake_rejection(&why), timeout).await {
                     tracing::debug!(node = %local.node, peer = %name, "could not send the rejection");
                 }
-                self.tell(&name, why);
+                self.log_rejection(&name, why);
             }
         }
     }
 
     async fn serve(
         &self,
-        hello: Hello,
+        hello: HelloMessage,
         mut reader: FrameReader<tokio::io::ReadHalf<Box<dyn Stream>>>,
         writer: WriteHalf<Box<dyn Stream>>,
     ) {
         let (from, lane) = (hello.from, hello.lane);
-        add(&self.local.counters.lane(lane).accepted, 1);
+        add_to_counter(&self.local.counters.lane(lane).accepted, 1);
         let idle = self.local.config.idle_timeout() * IDLE_FACTOR;
-        if !matches!(tokio::time::timeout(idle, reader.begins()).await, Ok(Ok(true))) {
+        if !matches!(tokio::time::timeout(idle, reader.wait_for_data()).await, Ok(Ok(true))) {
             tracing::debug!(node = %self.local.node, peer = %from, lane = lane.name(), "connection was not used");
             return;
         }
         let (serial, superseded) = self.register(from, lane);
-        let session = Session::new(self.local.clone(), self.inbound.clone(), hello);
+        let session = InboundConnection::new(self.local.clone(), self.inbound.clone(), hello);
         let reason = tokio::select! {
             biased;
             _ = superseded => "peer connected again".to_owned(),
@@ -199,7 +208,7 @@ impl Shared {
 }
 
 /// Writes a lone frame; whether that succeeded.
-async fn say(into: &mut WriteHalf<Box<dyn Stream>>, bytes: Bytes, timeout: Duration) -> bool {
+async fn write_frame(into: &mut WriteHalf<Box<dyn Stream>>, bytes: Bytes, timeout: Duration) -> bool {
     let write = async {
         into.write_all(&bytes).await?;
         into.flush().await

@@ -60,12 +60,12 @@ pub struct TransportStats {
     /// Calls between front ends.
     pub request: LaneStats,
     /// Raft RPCs sent, by kind.
-    pub sent: RaftCalls,
+    pub sent: RaftRpcCounts,
 }
 
 /// Counts of Raft RPCs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RaftCalls {
+pub struct RaftRpcCounts {
     /// Appends with entries or with a new commit index.
     pub appends: u64,
     /// Heartbeats.
@@ -84,34 +84,34 @@ pub struct RaftCalls {
 
 /// The counters behind [`TransportStats`].
 #[derive(Debug)]
-pub(crate) struct Counters {
+pub(crate) struct TransportCounters {
     lanes: [LaneCounters; LaneKind::ALL.len()],
     sent: [AtomicU64; KINDS],
 }
 
-impl Default for Counters {
+impl Default for TransportCounters {
     fn default() -> Self {
         Self { lanes: Default::default(), sent: std::array::from_fn(|_| AtomicU64::new(0)) }
     }
 }
 
-impl Counters {
+impl TransportCounters {
     pub(crate) fn lane(&self, lane: LaneKind) -> &LaneCounters {
         &self.lanes[lane as usize - 1]
     }
 
     pub(crate) fn count_sent(&self, kind: Kind) {
-        add(&self.sent[kind as usize], 1);
+        add_to_counter(&self.sent[kind as usize], 1);
     }
 
-    pub(crate) fn read(&self) -> TransportStats {
+    pub(crate) fn to_stats(&self) -> TransportStats {
         let sent = |kind: Kind| self.sent[kind as usize].load(Ordering::Relaxed);
         TransportStats {
             entries: self.lane(LaneKind::Entries).read(),
             heartbeat: self.lane(LaneKind::Heartbeat).read(),
             bulk: self.lane(LaneKind::Bulk).read(),
             request: self.lane(LaneKind::Request).read(),
-            sent: RaftCalls {
+            sent: RaftRpcCounts {
                 appends: sent(Kind::Append),
                 heartbeats: sent(Kind::Heartbeat),
                 votes: sent(Kind::Vote),
@@ -124,6 +124,6 @@ impl Counters {
     }
 }
 
-pub(crate) fn add(counter: &AtomicU64, by: u64) {
+pub(crate) fn add_to_counter(counter: &AtomicU64, by: u64) {
     counter.fetch_add(by, Ordering::Relaxed);
 }

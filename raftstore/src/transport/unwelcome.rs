@@ -1,10 +1,10 @@
 //! Why a handshake fails.
 
-use crate::codec::Malformed;
+use crate::codec::DecodeError;
 
 /// Why a node rejects a connection, each with a readable reason.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-pub enum Unwelcome {
+pub enum HandshakeRejection {
     /// It speaks another protocol.
     #[error("protocol does not match: {0}")]
     Protocol(String),
@@ -27,10 +27,10 @@ pub enum Unwelcome {
 
 /// Why a handshake failed, split by what the connecting node does next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum GreetError {
+pub enum HandshakeError {
     /// Correct the address or this node's identity: the node there rejects the connection.
     #[error(transparent)]
-    Refused(#[from] Unwelcome),
+    Refused(#[from] HandshakeRejection),
     /// Correct the address: clients are served there.
     #[error("clients are served there, and not other nodes")]
     ForClients,
@@ -39,15 +39,15 @@ pub enum GreetError {
     Unreached(String),
 }
 
-impl From<Malformed> for GreetError {
-    fn from(error: Malformed) -> Self {
+impl From<DecodeError> for HandshakeError {
+    fn from(error: DecodeError) -> Self {
         Self::Unreached(error.to_string())
     }
 }
 
-impl Unwelcome {
+impl HandshakeRejection {
     /// The code and the text that cross the wire.
-    pub(super) fn parts(&self) -> (u8, &str) {
+    pub(super) fn code_and_text(&self) -> (u8, &str) {
         match self {
             Self::Protocol(why) => (1, why),
             Self::Cluster(why) => (2, why),

@@ -3,13 +3,13 @@
 //! A few groups whose replicas on that peer are stalled can fill the window. So part of it is reserved for streams with
 //! nothing in flight and little to send: the other groups continue, one small request at a time.
 
-use super::batch::Hold;
+use super::batch::CapacityPermit;
 use futures_util::future::{BoxFuture, FutureExt};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// The reserved fraction: one byte in this many.
-const KEPT_SHARE: usize = 8;
+const RESERVED_SHARE: usize = 8;
 
 /// The largest frame that may use it.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -25,7 +25,7 @@ pub(crate) struct SendWindow {
 
 impl SendWindow {
     pub(crate) fn new(bytes: usize) -> Self {
-        let kept_bytes = bytes / KEPT_SHARE;
+        let kept_bytes = bytes / RESERVED_SHARE;
         let common_bytes = bytes - kept_bytes;
         Self {
             common: Arc::new(Semaphore::new(common_bytes)),
@@ -36,20 +36,20 @@ impl SendWindow {
     }
 
     /// Waits for capacity for a frame. One that is larger than the window is sent when little else is in flight.
-    pub(crate) fn room(&self, bytes: usize) -> BoxFuture<'static, Hold> {
-        acquire(self.common.clone(), bytes.min(self.common_bytes)).boxed()
+    pub(crate) fn acquire_capacity(&self, bytes: usize) -> BoxFuture<'static, CapacityPermit> {
+        acquire_permits(self.common.clone(), bytes.min(self.common_bytes)).boxed()
     }
 
     /// Waits for `room` or for reserved capacity, whichever comes first; for the only in-flight frame of a stream.
-    pub(crate) fn room_for_one(
+    pub(crate) fn or_reserved_capacity(
         &self,
         bytes: usize,
-        room: BoxFuture<'static, Hold>,
-    ) -> BoxFuture<'static, Hold> {
+        room: BoxFuture<'static, CapacityPermit>,
+    ) -> BoxFuture<'static, CapacityPermit> {
         if bytes > self.small_bytes_max {
             return room;
         }
-        let kept = acquire(self.kept.clone(), bytes);
+        let kept = acquire_permits(self.kept.clone(), bytes);
         async move {
             tokio::select! {
                 biased;
@@ -61,7 +61,7 @@ impl SendWindow {
     }
 }
 
-async fn acquire(room: Arc<Semaphore>, bytes: usize) -> Hold {
+async fn acquire_permits(room: Arc<Semaphore>, bytes: usize) -> CapacityPermit {
     let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
     Arc::new(room.acquire_many_owned(permits).await.expect("the window is never closed"))
 }

@@ -6,8 +6,8 @@ use crate::truth::{Told, Truth, recorded};
 use bytes::Bytes;
 use proto::{GroupId, NodeId};
 use raftstore::{
-    Address, Fatal, Group, GroupStatus, Host, HostConfig, Member, ProposeError, RaftConfig, ReadError, Role,
-    SimulatedClock, SimulatedDisk, StorageConfig, TransportConfig,
+    Address, Fatal, Group, GroupStatus, Host, HostConfig, Member, ProposeError, RaftConfig, RaftRole,
+    ReadError, SimulatedClock, SimulatedDisk, StorageConfig, TransportConfig,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -355,7 +355,7 @@ impl Cluster {
             let leaders: BTreeSet<(u64, Option<NodeId>)> =
                 statuses.iter().map(|status| (status.term, status.leader)).collect();
             let (_, leader) = *leaders.first()?;
-            let leads = |status: &GroupStatus| status.role == Role::Leader && Some(status.node) == leader;
+            let leads = |status: &GroupStatus| status.role == RaftRole::Leader && Some(status.node) == leader;
             (leaders.len() == 1 && statuses.iter().any(leads)).then_some(leader?.0)
         };
         let leader = eventually("a leader that all agree on", ELECTION, agreed).await;
@@ -370,7 +370,7 @@ impl Cluster {
                 members.iter().map(|&node| self.status(node).leader).collect();
             let leader = known.first().copied().flatten().filter(|_| known.len() == 1)?;
             let runs = self.running.contains_key(&leader.0);
-            (runs && self.status(leader.0).role == Role::Leader).then_some(leader.0)
+            (runs && self.status(leader.0).role == RaftRole::Leader).then_some(leader.0)
         };
         eventually("a leader that these agree on", ELECTION, agreed).await
     }
@@ -383,7 +383,7 @@ impl Cluster {
 
     /// Nodes that lead, as far as they know.
     pub fn leaders(&self) -> Vec<u64> {
-        self.up().into_iter().filter(|&node| self.status(node).role == Role::Leader).collect()
+        self.up().into_iter().filter(|&node| self.status(node).role == RaftRole::Leader).collect()
     }
 
     /// No term has two leaders.
@@ -427,7 +427,7 @@ impl Cluster {
         let until = Instant::now() + AGREEMENT;
         loop {
             for node in self.majority() {
-                if self.node(node).groups[&group].status().role != Role::Leader {
+                if self.node(node).groups[&group].status().role != RaftRole::Leader {
                     continue;
                 }
                 let proposal = self.propose_in(node, group, self.fresh("w"));
@@ -480,7 +480,7 @@ impl Cluster {
     }
 }
 
-/// What a node does to join its cluster's life; see the crate's documentation of [`Host::form`].
+/// What a node does to join its cluster's life; see the crate's documentation of [`SimulatedHost::form`].
 async fn form(
     host: Arc<Host>,
     groups: BTreeMap<GroupId, Group<Journal>>,

@@ -6,7 +6,7 @@ use crate::membership::{Change, make, settled, welcome};
 use crate::power::Death;
 use crate::rounds;
 use proto::NodeId;
-use raftstore::{Address, Disk, Effect, Fatal, SimulatedDisk, begin_anew, random};
+use raftstore::{Address, Disk, Fatal, PowerLossEffect, SimulatedDisk, random, reset_disk};
 use rand::RngExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,7 +104,7 @@ async fn an_older_copy_does_not_vote() {
 
         cluster.kill(old);
         let disk: Arc<dyn Disk> = Arc::new(cluster.rack.disk(old));
-        begin_anew(&disk).await.unwrap();
+        reset_disk(&disk).await.unwrap();
         cluster.open_as_learner_from_now_on(old);
         cluster.boot(old).await.unwrap();
         make(&cluster, Change::Remove(old)).await;
@@ -158,7 +158,7 @@ async fn a_crash_is_no_older_copy() {
             }
             cluster.kill(node);
             if round % 2 == 0 {
-                let effect = if round % 4 == 0 { Effect::Lost } else { Effect::Done };
+                let effect = if round % 4 == 0 { PowerLossEffect::Lost } else { PowerLossEffect::Done };
                 cluster.rack.arm(round / 2, effect, &[node], &[node], seed);
                 let started = cluster.boot(node).await;
                 sleep(SECOND).await;

@@ -1,12 +1,12 @@
 //! Disks that fail: the node stops with the reason, the others go on, nothing acknowledged is lost.
 
 use crate::cluster::{Cluster, ELECTION, Settings};
-use raftstore::{Fatal, Fault};
+use raftstore::{DiskFault, Fatal};
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// One node's disk fails once; everything else is as ever.
-async fn one_fails(seed: u64, leads: bool, fault: Fault, at_sync: bool) {
+async fn one_fails(seed: u64, leads: bool, fault: DiskFault, at_sync: bool) {
     let mut cluster = Cluster::start(Settings::new(3, seed)).await;
     for _ in 0..3 {
         cluster.write_all().await;
@@ -24,8 +24,8 @@ async fn one_fails(seed: u64, leads: bool, fault: Fault, at_sync: bool) {
     }
     let fatal = cluster.node(struck).failure(ELECTION).await.expect("a node whose disk fails stops");
     let is_told = match &fatal {
-        Fatal::Storage(why) => fault == Fault::Failed && why.contains("input/output error"),
-        Fatal::Full(why) => fault == Fault::Full && why.contains("no storage space"),
+        Fatal::Storage(why) => fault == DiskFault::Failed && why.contains("input/output error"),
+        Fatal::Full(why) => fault == DiskFault::Full && why.contains("no storage space"),
         _ => false,
     };
     assert!(is_told, "{fatal}");
@@ -44,16 +44,16 @@ async fn one_fails(seed: u64, leads: bool, fault: Fault, at_sync: bool) {
 /// A sync that fails stops the node, whether it leads or follows.
 #[tokio::test(start_paused = true)]
 async fn a_failed_sync_stops_the_node() {
-    one_fails(80, true, Fault::Failed, true).await;
-    one_fails(81, false, Fault::Failed, true).await;
+    one_fails(80, true, DiskFault::Failed, true).await;
+    one_fails(81, false, DiskFault::Failed, true).await;
 }
 
 /// A full disk stops the node, whether it leads or follows.
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_stops_the_node() {
-    one_fails(82, true, Fault::Full, false).await;
-    one_fails(83, false, Fault::Full, false).await;
-    one_fails(84, true, Fault::Full, true).await;
+    one_fails(82, true, DiskFault::Full, false).await;
+    one_fails(83, false, DiskFault::Full, false).await;
+    one_fails(84, true, DiskFault::Full, true).await;
 }
 
 /// A failed node answers nothing that could mislead: what is proposed to it after the failure is never acknowledged,
@@ -63,7 +63,7 @@ async fn a_failed_leader_is_replaced_while_its_process_lives() {
     let cluster = Cluster::start(Settings::new(3, 85)).await;
     cluster.write_all().await;
     let leader = cluster.leader().await;
-    cluster.rack.disk(leader).fail_sync(0, Fault::Failed);
+    cluster.rack.disk(leader).fail_sync(0, DiskFault::Failed);
     let told = timeout(Duration::from_secs(2), cluster.propose(leader, cluster.fresh("d"))).await;
     cluster.node(leader).failure(ELECTION).await.expect("a node whose disk fails stops");
     let after = timeout(Duration::from_secs(2), cluster.propose(leader, cluster.fresh("d"))).await;

@@ -53,7 +53,7 @@ async fn re_election() {
     cluster.isolate(third);
     sleep(2 * ELECTION).await;
     for node in [first, third] {
-        assert_ne!(cluster.status(node).role, raftstore::Role::Leader, "n{node} has no quorum");
+        assert_ne!(cluster.status(node).role, raftstore::RaftRole::Leader, "n{node} has no quorum");
     }
     cluster.connect(third);
     cluster.leader().await;

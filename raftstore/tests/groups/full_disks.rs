@@ -5,7 +5,7 @@ use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address
 use crate::shrinking::{Ballast, LADEN};
 use bytes::Bytes;
 use proto::NodeId;
-use raftstore::{DiskRoom, Fault, Group, ProposeError};
+use raftstore::{DiskFault, DiskHeadroom, Group, ProposeError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -119,7 +119,7 @@ impl Laden {
         };
         let leader = eventually("a leader that all agree on", ELECTION, agreed).await;
         let laden = Self { cluster, groups, leader, full: leader % 3 + 1 };
-        let DiskRoom { space, needed, .. } = laden.room();
+        let DiskHeadroom { space, needed, .. } = laden.room();
         laden.cluster.rack.disk(laden.full).fill(space.room() - needed - 8 * MIB);
         for _ in 0..200 {
             laden.put().await;
@@ -135,7 +135,7 @@ impl Laden {
         sleep(100 * MS).await;
     }
 
-    fn room(&self) -> DiskRoom {
+    fn room(&self) -> DiskHeadroom {
         self.cluster.node(self.full).host.disk_room().expect("the disk has an end")
     }
 
@@ -336,7 +336,7 @@ async fn nodes_start_on_full_disks() {
 #[tokio::test(start_paused = true)]
 async fn a_write_that_finds_no_room_ends_the_node_until_it_is_started_again() {
     let (mut cluster, leader) = small(304).await;
-    cluster.rack.disk(leader).fail_write(0, Fault::Full);
+    cluster.rack.disk(leader).fail_write(0, DiskFault::Full);
     let lost = timeout(SECOND, cluster.propose(leader, cluster.fresh(&"v".repeat(64 << 10)))).await;
     assert!(!matches!(lost, Ok(Ok(_))) || cluster.truth().len() > 0);
     let fatal = cluster.node(leader).failure(5 * SECOND).await;
@@ -359,8 +359,8 @@ async fn any_call_may_find_no_room() {
             let mut cluster = Cluster::start(Settings::new(1, 305 + call).with_snapshots()).await;
             cluster.write().await;
             match at_sync {
-                true => cluster.rack.disk(1).fail_sync(call, Fault::Full),
-                false => cluster.rack.disk(1).fail_write(call, Fault::Full),
+                true => cluster.rack.disk(1).fail_sync(call, DiskFault::Full),
+                false => cluster.rack.disk(1).fail_write(call, DiskFault::Full),
             }
             for _ in 0..call + 30 {
                 let told = timeout(SECOND, cluster.propose(1, cluster.fresh("d"))).await;

@@ -7,7 +7,7 @@ use crate::power::host_name;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::NodeId;
-use raftstore::{Link, RaftConfig, Role, TransportConfig, random};
+use raftstore::{LinkConfig, RaftConfig, RaftRole, TransportConfig, random};
 use rand::RngExt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -39,7 +39,7 @@ async fn a_restarted_leader_is_not_a_leader() {
     cluster.boot(leader).await.unwrap();
     for _ in 0..2_000 {
         let status = cluster.status(leader);
-        assert!(status.role != Role::Leader || status.term > term, "{status:?}");
+        assert!(status.role != RaftRole::Leader || status.term > term, "{status:?}");
         sleep(MS).await;
     }
     cluster.settle().await;
@@ -139,7 +139,7 @@ async fn a_deaf_node_deposes_nobody() {
     cluster.rack.cut_one_way(leader, deaf);
     sleep(20 * SECOND).await;
     let status = cluster.status(leader);
-    assert_eq!((status.role, status.term), (Role::Leader, term));
+    assert_eq!((status.role, status.term), (RaftRole::Leader, term));
     cluster.heal();
     cluster.settle().await;
 }
@@ -220,7 +220,7 @@ async fn an_old_answer_confirms_no_read() {
     sleep(SECOND).await;
     let began = Instant::now();
     let set_delay = |from: u64, to: u64, delay: Duration| {
-        let link = Link { delay_min: delay, delay_max: delay, ..Link::default() };
+        let link = LinkConfig { delay_min: delay, delay_max: delay, ..LinkConfig::default() };
         cluster.rack.network.set_link(&host_name(from), &host_name(to), link);
     };
     let others: Vec<u64> = cluster.nodes().into_iter().filter(|&node| node != old).collect();
@@ -240,7 +240,7 @@ async fn an_old_answer_confirms_no_read() {
     cluster.propose(new, cluster.fresh("w")).await.unwrap();
     assert!(began.elapsed() < 4_900 * MS, "{:?}", began.elapsed());
     tokio::time::sleep_until(began + 4_900 * MS).await;
-    assert_eq!(cluster.status(old).role, Role::Leader, "it knows of nothing yet");
+    assert_eq!(cluster.status(old).role, RaftRole::Leader, "it knows of nothing yet");
     let read = timeout(SECOND, cluster.read(old)).await;
     assert!(last.is_finished(), "the first answer has committed the entry");
     assert!(!matches!(read, Ok(Ok(_))), "{read:?} without what was written at n{new}");
@@ -295,7 +295,7 @@ async fn reads_are_linearizable_under_churn() {
         }
         assert!(answered > 10, "only {answered} reads were answered");
         cluster.heal();
-        cluster.rack.network.set_default_link(Link::default());
+        cluster.rack.network.set_default_link(LinkConfig::default());
         cluster.settle().await;
         cluster.end().await;
     }
@@ -345,7 +345,7 @@ async fn replication_is_pipelined() {
     let cluster = Cluster::start(Settings { raft, ..settings }).await;
     cluster.write_all().await;
     let leader = cluster.leader().await;
-    let link = Link { delay_min: 20 * MS, delay_max: 20 * MS, ..Link::default() };
+    let link = LinkConfig { delay_min: 20 * MS, delay_max: 20 * MS, ..LinkConfig::default() };
     cluster.rack.network.set_default_link(link);
     sleep(SECOND).await;
     let (began, count) = (Instant::now(), 60);

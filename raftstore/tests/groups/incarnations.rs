@@ -8,7 +8,7 @@ use crate::power::Death;
 use crate::truth::{Truth, recorded};
 use bytes::Bytes;
 use proto::{GroupId, NodeId};
-use raftstore::{Fatal, Group, Member, MemberError, Role, SimulatedDisk};
+use raftstore::{Fatal, Group, Member, MemberError, RaftRole, SimulatedDisk};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,7 +162,7 @@ async fn a_successor_does_not_take_its_predecessors_vote() {
         assert!(cluster.len(lost) < count, "it has not got further");
         sleep(3 * ELECTION).await;
         let second = [lost, left].map(|node| (cluster.status(node).role, cluster.status(node).leader));
-        assert!(second.iter().all(|(role, _)| *role != Role::Leader), "{second:?}");
+        assert!(second.iter().all(|(role, _)| *role != RaftRole::Leader), "{second:?}");
         cluster.rack.disk(lost).set_sync_delay(Duration::ZERO);
         cluster.heal();
         make(&cluster, Change::Promote(lost)).await;
@@ -203,7 +203,7 @@ async fn nodes_are_wiped_under_fire() {
             cluster.write().await;
             cluster.check();
         }
-        cluster.rack.network.set_default_link(raftstore::Link::default());
+        cluster.rack.network.set_default_link(raftstore::LinkConfig::default());
         cluster.settle().await;
         cluster.end().await;
     }
@@ -216,7 +216,7 @@ async fn a_dropping_cut_short_is_finished() {
     for at in 0..3 {
         let (mut cluster, leader, dropping, _) = led(2440 + at).await;
         cluster.write_all().await;
-        cluster.rack.arm(at, raftstore::Effect::Done, &[dropping], &[dropping], 2);
+        cluster.rack.arm(at, raftstore::PowerLossEffect::Done, &[dropping], &[dropping], 2);
         let host = cluster.node(dropping).host.clone();
         let dropped = timeout(ELECTION, host.drop_group(GroupId(1))).await;
         assert!(cluster.rack.blown(), "the power went in the midst of it: {dropped:?}");
@@ -283,7 +283,7 @@ async fn a_group_is_made_while_the_cluster_runs() {
     let members: BTreeMap<NodeId, Member> = [2, 3, 4].map(|node| (NodeId(node), cluster.member(node))).into();
     let late = found(&cluster, 2, &truth, &members).await.unwrap();
     sleep(2 * ELECTION).await;
-    assert_ne!(late.status().role, Role::Leader, "one of three");
+    assert_ne!(late.status().role, RaftRole::Leader, "one of three");
     let second = found(&cluster, 4, &truth, &members).await.unwrap();
     assert_eq!(write_to(&[late.clone(), second.clone()], &truth).await, 0);
     drop(second);

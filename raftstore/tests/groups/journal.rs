@@ -6,7 +6,7 @@
 
 use crate::truth::Truth;
 use bytes::{Buf, BufMut, Bytes};
-use raftstore::{CopyId, CopyStep, LoadError, Machine, Moment};
+use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub struct Journal {
     writers: BTreeMap<Vec<u8>, u64>,
     /// The highest time that a command came with.
     time_ms: u64,
-    copies: BTreeMap<CopyId, Copy>,
+    copies: BTreeMap<SnapshotCopyId, Copy>,
     next_copy: u64,
 }
 
@@ -107,7 +107,7 @@ impl Digest {
 }
 
 impl Machine for Journal {
-    fn apply(&mut self, at: Moment, command: &[u8]) -> Bytes {
+    fn apply(&mut self, at: ApplyContext, command: &[u8]) -> Bytes {
         if at.time_ms < self.time_ms {
             self.truth.violated(format!("time went back from {} to {}", self.time_ms, at.time_ms));
         }
@@ -133,14 +133,14 @@ impl Machine for Journal {
         self.writers.keys().map(|writer| writer.len() as u64 + RECORD_BYTES).sum()
     }
 
-    fn copy_begin(&mut self) -> CopyId {
+    fn copy_begin(&mut self) -> SnapshotCopyId {
         self.next_copy += 1;
-        let id = CopyId(self.next_copy);
+        let id = SnapshotCopyId(self.next_copy);
         self.copies.insert(id, Copy { head: true, writers: self.writers.keys().cloned().collect() });
         id
     }
 
-    fn copy_next(&mut self, copy: CopyId, bytes_max: usize) -> CopyStep {
+    fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk {
         let copy = self.copies.get_mut(&copy).expect("a copy that goes on was begun and has not ended");
         let mut bytes = Vec::new();
         if std::mem::take(&mut copy.head) {
@@ -152,10 +152,10 @@ impl Machine for Journal {
             put_record(&mut bytes, WRITER, self.writers[&writer], 0, &writer);
         }
         let remaining = copy.writers.iter().map(|writer| writer.len() as u64 + RECORD_BYTES).sum();
-        CopyStep { bytes, remaining }
+        SnapshotChunk { bytes, remaining }
     }
 
-    fn copy_end(&mut self, copy: CopyId) {
+    fn copy_end(&mut self, copy: SnapshotCopyId) {
         self.copies.remove(&copy);
     }
 
@@ -192,7 +192,7 @@ fn a_copy_is_exact_whatever_happens_meanwhile() {
     let mut original = Journal::new(truth.clone());
     let write = |machine: &mut Journal, writer: u64| {
         let command = format!("{writer:020}/{}", machine.len());
-        machine.apply(Moment { index: 0, time_ms: 0 }, command.as_bytes());
+        machine.apply(ApplyContext { index: 0, time_ms: 0 }, command.as_bytes());
     };
     (0..20).for_each(|writer| write(&mut original, writer));
     let copy = original.copy_begin();

@@ -4,7 +4,7 @@ use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, Settings, eventually};
 use crate::power::host_name;
 use crate::snapshots::write_until_purged;
 use bytes::Bytes;
-use raftstore::{Disk, Effect, Link};
+use raftstore::{Disk, LinkConfig, PowerLossEffect};
 use std::collections::BTreeSet;
 use tokio::time::sleep;
 
@@ -64,7 +64,8 @@ fn snapshots_sent(cluster: &Cluster, node: u64) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn further_snapshots_do_not_disturb_a_transfer() {
     let (mut cluster, leader, laggard) = with_a_laggard(70, NAME_BYTES).await;
-    let slow = Link { delay_min: MS, delay_max: MS, bytes_per_second: Some(50_000), ..Link::default() };
+    let slow =
+        LinkConfig { delay_min: MS, delay_max: MS, bytes_per_second: Some(50_000), ..LinkConfig::default() };
     cluster.rack.network.set_link(&host_name(leader), &host_name(laggard), slow);
     cluster.boot(laggard).await.unwrap();
     eventually("a transfer begins", AGREEMENT, || (snapshots_sent(&cluster, leader) > 0).then_some(())).await;
@@ -94,8 +95,12 @@ async fn a_transfer_that_is_cut_is_made_again() {
     const LONG: usize = 25 * NAME_BYTES;
     for silent in [false, true] {
         let (mut cluster, leader, laggard) = with_a_laggard(71, LONG).await;
-        let slow =
-            Link { delay_min: MS, delay_max: MS, bytes_per_second: Some(1_000_000), ..Link::default() };
+        let slow = LinkConfig {
+            delay_min: MS,
+            delay_max: MS,
+            bytes_per_second: Some(1_000_000),
+            ..LinkConfig::default()
+        };
         cluster.rack.network.set_link(&host_name(leader), &host_name(laggard), slow);
         let bytes = || cluster_bytes(&cluster, leader, laggard);
         let before = bytes();
@@ -140,7 +145,7 @@ async fn a_follower_may_crash_at_every_sync_of_an_installation() {
     let (mut cluster, _, laggard) = with_a_laggard(72, NAME_BYTES).await;
     for at in 0.. {
         let written = cluster.truth().len();
-        let effect = if at % 2 == 0 { Effect::Lost } else { Effect::Done };
+        let effect = if at % 2 == 0 { PowerLossEffect::Lost } else { PowerLossEffect::Done };
         cluster.rack.arm(at, effect, &[laggard], &[laggard], at);
         let booted = cluster.boot(laggard).await;
         assert!(booted.is_ok() || cluster.rack.blown());
@@ -183,7 +188,8 @@ async fn a_follower_that_cannot_keep_up_does_not_hold_the_log() {
     cluster.write_all().await;
     let leader = cluster.leader().await;
     let slow = leader % 3 + 1;
-    let link = Link { delay_min: MS, delay_max: MS, bytes_per_second: Some(20_000), ..Link::default() };
+    let link =
+        LinkConfig { delay_min: MS, delay_max: MS, bytes_per_second: Some(20_000), ..LinkConfig::default() };
     cluster.rack.network.set_link(&host_name(leader), &host_name(slow), link);
     // The link carries ten commands a second, of fifty.
     for number in 0..2_000 {
@@ -194,7 +200,7 @@ async fn a_follower_that_cannot_keep_up_does_not_hold_the_log() {
         assert!(log_bytes < 6 * due, "{log_bytes} bytes of log after {number} commands");
     }
     assert!(snapshots_sent(&cluster, leader) > 1, "the slow follower is sent snapshots");
-    cluster.rack.network.set_link(&host_name(leader), &host_name(slow), Link::default());
+    cluster.rack.network.set_link(&host_name(leader), &host_name(slow), LinkConfig::default());
     cluster.settle().await;
     cluster.end().await;
 }

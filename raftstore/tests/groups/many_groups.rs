@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, eventually};
 use crate::power::host_name;
 use futures_util::future::join_all;
 use proto::GroupId;
-use raftstore::Role;
+use raftstore::RaftRole;
 use std::collections::BTreeSet;
 use tokio::time::sleep;
 
@@ -24,7 +24,7 @@ async fn started(seed: u64) -> Cluster {
     let cluster = Cluster::start(settings(seed)).await;
     for group in cluster.settings.groups.clone() {
         let led = || {
-            let leads = |&node: &u64| cluster.node(node).groups[&group].status().role == Role::Leader;
+            let leads = |&node: &u64| cluster.node(node).groups[&group].status().role == RaftRole::Leader;
             cluster.nodes().into_iter().find(leads)
         };
         eventually(&format!("{group} has a leader"), 4 * ELECTION, led).await;

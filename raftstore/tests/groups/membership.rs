@@ -8,7 +8,7 @@ use crate::rounds;
 use crate::snapshots::write_until_purged;
 use futures_util::future::join_all;
 use proto::{GroupId, NodeId};
-use raftstore::{Address, Group, GroupStatus, HostConfig, Link, Member, MemberError, Role, random};
+use raftstore::{Address, Group, GroupStatus, HostConfig, LinkConfig, Member, MemberError, RaftRole, random};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::collections::BTreeSet;
@@ -89,7 +89,7 @@ async fn a_learner_catches_up_and_gets_a_vote() {
         assert_eq!(status.members[&NodeId(4)], address_of(4));
         let count = cluster.write().await + 1;
         cluster.applied(&[4], count, AGREEMENT).await;
-        assert_eq!(cluster.status(4).role, Role::Learner);
+        assert_eq!(cluster.status(4).role, RaftRole::Learner);
         assert_eq!(cluster.status(4).snapshot_index.is_some(), by_snapshot);
 
         make(&cluster, Change::Promote(4)).await;
@@ -246,7 +246,7 @@ async fn a_removed_leader_is_followed_by_the_fullest() {
     cluster.write_all().await;
     let leader = cluster.leader().await;
     let behind = if leader == 1 { 2 } else { 1 };
-    let slow = Link { bytes_per_second: Some(100_000), ..Link::default() };
+    let slow = LinkConfig { bytes_per_second: Some(100_000), ..LinkConfig::default() };
     cluster.rack.network.set_link(&host_name(leader), &host_name(behind), slow);
     for number in 0..20 {
         let command = format!("{number}/{}", "x".repeat(50_000));
@@ -256,7 +256,7 @@ async fn a_removed_leader_is_followed_by_the_fullest() {
     let fullest = Some(NodeId(6 - leader - behind));
     assert!(matches!(asked, Err(MemberError::NotLeader { leader, .. }) if leader == fullest), "{asked:?}");
     make(&cluster, Change::Remove(leader)).await;
-    cluster.rack.network.set_link(&host_name(leader), &host_name(behind), Link::default());
+    cluster.rack.network.set_link(&host_name(leader), &host_name(behind), LinkConfig::default());
     welcome(&cluster, leader).await;
     cluster.settle().await;
     cluster.end().await;
@@ -333,7 +333,7 @@ async fn a_joint_configuration_survives_a_crash_of_all() {
         cluster.boot(4).await.unwrap();
         make(&cluster, Change::Add(4, cluster.member(4))).await;
         let leader = cluster.leaders()[0];
-        let link = Link { delay_min: 5 * MS, delay_max: 10 * MS, ..Link::default() };
+        let link = LinkConfig { delay_min: 5 * MS, delay_max: 10 * MS, ..LinkConfig::default() };
         cluster.rack.network.set_default_link(link);
         let swap: BTreeSet<NodeId> = (1..=4).filter(|&node| node != leader % 3 + 1).map(NodeId).collect();
         let change = {
@@ -416,8 +416,12 @@ async fn a_learner_may_crash_while_it_catches_up() {
             let command = format!("{number}/{}", "x".repeat(5_000));
             cluster.propose(leader, command.into()).await.unwrap();
         }
-        let slow =
-            Link { delay_min: MS, delay_max: 5 * MS, bytes_per_second: Some(100_000), ..Link::default() };
+        let slow = LinkConfig {
+            delay_min: MS,
+            delay_max: 5 * MS,
+            bytes_per_second: Some(100_000),
+            ..LinkConfig::default()
+        };
         cluster.rack.network.set_default_link(slow);
         cluster.boot(4).await.unwrap();
         make(&cluster, Change::Add(4, cluster.member(4))).await;
@@ -425,7 +429,7 @@ async fn a_learner_may_crash_while_it_catches_up() {
             sleep(Duration::from_millis(random().random_range(200..1_200))).await;
             cluster.restart(4).await;
         }
-        cluster.rack.network.set_default_link(Link::default());
+        cluster.rack.network.set_default_link(LinkConfig::default());
         make(&cluster, Change::Promote(4)).await;
         settled(&cluster, &[1, 2, 3, 4], &[]).await;
         cluster.settle().await;
@@ -537,7 +541,7 @@ async fn every_replica_is_replaced_under_fire() {
             cluster.wipe(old);
         }
         cluster.heal();
-        cluster.rack.network.set_default_link(Link::default());
+        cluster.rack.network.set_default_link(LinkConfig::default());
         settled(&cluster, &[4, 5, 6], &[]).await;
         cluster.settle().await;
         assert!(cluster.truth().acknowledged() > 40, "{} writes", cluster.truth().acknowledged());

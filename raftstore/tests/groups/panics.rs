@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, ELECTION, SECOND, Settings, address_of};
 use bytes::Bytes;
 use proto::{GroupId, NodeId};
-use raftstore::{CopyId, CopyStep, Fatal, Group, LoadError, Machine, Moment};
+use raftstore::{ApplyContext, Fatal, Group, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
 use std::collections::BTreeMap;
 use tokio::time::timeout;
 
@@ -23,7 +23,7 @@ struct Fragile {
 }
 
 impl Machine for Fragile {
-    fn apply(&mut self, _: Moment, command: &[u8]) -> Bytes {
+    fn apply(&mut self, _: ApplyContext, command: &[u8]) -> Bytes {
         assert!(self.breaks != Breaks::Applying || command != b"break", "cannot apply");
         Bytes::new()
     }
@@ -36,17 +36,17 @@ impl Machine for Fragile {
         0
     }
 
-    fn copy_begin(&mut self) -> CopyId {
+    fn copy_begin(&mut self) -> SnapshotCopyId {
         assert!(self.breaks != Breaks::Beginning, "cannot begin");
-        CopyId(0)
+        SnapshotCopyId(0)
     }
 
-    fn copy_next(&mut self, _: CopyId, _: usize) -> CopyStep {
+    fn copy_next(&mut self, _: SnapshotCopyId, _: usize) -> SnapshotChunk {
         assert!(self.breaks != Breaks::Copying, "cannot copy");
-        CopyStep::default()
+        SnapshotChunk::default()
     }
 
-    fn copy_end(&mut self, _: CopyId) {}
+    fn copy_end(&mut self, _: SnapshotCopyId) {}
 
     fn load(&mut self, _: &[u8]) -> Result<(), LoadError> {
         Ok(())

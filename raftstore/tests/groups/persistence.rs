@@ -2,7 +2,7 @@
 
 use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, Settings};
 use crate::rounds;
-use raftstore::{Link, random};
+use raftstore::{LinkConfig, random};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::time::Duration;
@@ -10,13 +10,13 @@ use tokio::time::{sleep, timeout};
 
 /// Each message takes up to 26 ms, and one write in ten breaks its connection, with what is under way on it. That
 /// is harder than losing single messages: a lost connection loses both directions and must be greeted again.
-pub fn unreliable() -> Link {
-    Link { delay_max: 26 * MS, reset_probability: 0.1, ..Link::default() }
+pub fn unreliable() -> LinkConfig {
+    LinkConfig { delay_max: 26 * MS, reset_probability: 0.1, ..LinkConfig::default() }
 }
 
 /// As [`unreliable`], with messages up to 2.2 s late: later than an election takes.
-fn long_delays() -> Link {
-    Link { delay_max: 2_200 * MS, reset_probability: 0.1, ..Link::default() }
+fn long_delays() -> LinkConfig {
+    LinkConfig { delay_max: 2_200 * MS, reset_probability: 0.1, ..LinkConfig::default() }
 }
 
 /// Every command survives crashes of all nodes, of the leader and of a follower.
@@ -140,7 +140,7 @@ async fn unreliable_agree() {
         futures_util::future::join_all(writes).await;
         cluster.write().await;
     }
-    cluster.rack.network.set_default_link(Link::default());
+    cluster.rack.network.set_default_link(LinkConfig::default());
     cluster.settle().await;
     assert!(cluster.truth().acknowledged() >= 245);
 }
@@ -179,7 +179,7 @@ async fn figure8_unreliable() {
             cluster.connect(isolated.swap_remove(back));
         }
     }
-    cluster.rack.network.set_default_link(Link::default());
+    cluster.rack.network.set_default_link(LinkConfig::default());
     cluster.heal();
     cluster.settle().await;
 }
@@ -188,7 +188,7 @@ async fn figure8_unreliable() {
 /// that was ever acknowledged stays.
 #[tokio::test(start_paused = true)]
 async fn reliable_churn() {
-    churn(Settings::new(5, 36), Link::default()).await;
+    churn(Settings::new(5, 36), LinkConfig::default()).await;
 }
 
 /// As [`reliable_churn`], on an unreliable network.
@@ -198,7 +198,7 @@ async fn unreliable_churn() {
 }
 
 /// 60 rounds of churn.
-pub async fn churn(settings: Settings, link: Link) {
+pub async fn churn(settings: Settings, link: LinkConfig) {
     let mut cluster = Cluster::start(settings).await;
     cluster.leader().await;
     cluster.rack.network.set_default_link(link);
@@ -232,7 +232,7 @@ pub async fn churn(settings: Settings, link: Link) {
         let patience = Duration::from_millis(random().random_range(100..1_000));
         timeout(patience, futures_util::future::join_all(clients)).await.ok();
     }
-    cluster.rack.network.set_default_link(Link::default());
+    cluster.rack.network.set_default_link(LinkConfig::default());
     cluster.heal();
     cluster.boot_all().await;
     cluster.settle().await;

@@ -7,7 +7,8 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftstore::{
-    Disk, DiskError, Effect, Listener, Network, SimulatedDisk, SimulatedNetwork, Space, Stream, Syncs, Table,
+    Disk, DiskError, DiskSpace, Listener, Network, PowerLossEffect, SimulatedDisk, SimulatedNetwork, Stream,
+    SyncFrequency, Table,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -34,7 +35,7 @@ pub enum Death {
 struct Fuse {
     /// The number of the sync point, counted over `nodes` since [`Rack::arm`].
     at: u64,
-    effect: Effect,
+    effect: PowerLossEffect,
     /// Whose sync points count.
     counted: BTreeSet<u64>,
     /// Who loses power.
@@ -173,7 +174,7 @@ impl Rack {
     }
 
     /// Lets the power of `victims` go at the sync point `at` (from 0) of `counted` from now on.
-    pub fn arm(&self, at: u64, effect: Effect, counted: &[u64], victims: &[u64], seed: u64) {
+    pub fn arm(&self, at: u64, effect: PowerLossEffect, counted: &[u64], victims: &[u64], seed: u64) {
         let (counted, victims) = (counted.iter().copied().collect(), victims.iter().copied().collect());
         let mut state = self.lock();
         state.fuse = Some(Fuse { at, effect, counted, victims, seed });
@@ -183,7 +184,7 @@ impl Rack {
 
     /// Counts the sync points of `counted` from now on and cuts nothing.
     pub fn count(&self, counted: &[u64]) {
-        self.arm(u64::MAX, Effect::Done, counted, &[], 0);
+        self.arm(u64::MAX, PowerLossEffect::Done, counted, &[], 0);
     }
 
     /// Sync points passed since [`arm`](Self::arm) or [`count`](Self::count).
@@ -223,7 +224,7 @@ impl Rack {
     /// Carries out something durable on `node`, and the loss of power with it.
     fn through<T>(&self, node: u64, work: impl FnOnce() -> Result<T, DiskError>) -> Result<T, DiskError> {
         let Some(fuse) = self.sync_point(node) else { return work() };
-        if fuse.effect == Effect::Lost {
+        if fuse.effect == PowerLossEffect::Lost {
             self.blow(&fuse);
             return work();
         }
@@ -253,7 +254,7 @@ impl PoweredDisk {
 }
 
 impl Disk for PoweredDisk {
-    fn create(&self, table: &str, syncs: Syncs) -> Result<Arc<dyn Table>, DiskError> {
+    fn create(&self, table: &str, syncs: SyncFrequency) -> Result<Arc<dyn Table>, DiskError> {
         self.disk.create(table, syncs).map(|table| self.table(table))
     }
 
@@ -301,7 +302,7 @@ impl Disk for PoweredDisk {
         self.disk.bytes()
     }
 
-    fn space(&self) -> Result<Option<Space>, DiskError> {
+    fn space(&self) -> Result<Option<DiskSpace>, DiskError> {
         self.disk.space()
     }
 
@@ -342,7 +343,7 @@ impl Table for PoweredTable {
     fn sync(&self) -> BoxFuture<'_, Result<(), DiskError>> {
         Box::pin(async move {
             let Some(fuse) = self.rack.sync_point(self.node) else { return self.table.sync().await };
-            if fuse.effect == Effect::Lost {
+            if fuse.effect == PowerLossEffect::Lost {
                 self.rack.blow(&fuse);
                 return self.table.sync().await;
             }

@@ -4,7 +4,7 @@
 use crate::cluster::{AGREEMENT, Cluster, ELECTION, Settings, address_of, eventually};
 use bytes::Bytes;
 use proto::{GroupId, NodeId};
-use raftstore::{CopyId, CopyStep, Disk, LoadError, Machine, Moment};
+use raftstore::{ApplyContext, Disk, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
 use std::collections::BTreeMap;
 
 pub const LADEN: GroupId = GroupId(8);
@@ -22,11 +22,11 @@ const COMMANDS: usize = 200;
 pub struct Ballast {
     bytes: usize,
     /// What each copy has handed out.
-    copies: BTreeMap<CopyId, usize>,
+    copies: BTreeMap<SnapshotCopyId, usize>,
 }
 
 impl Machine for Ballast {
-    fn apply(&mut self, _: Moment, command: &[u8]) -> Bytes {
+    fn apply(&mut self, _: ApplyContext, command: &[u8]) -> Bytes {
         self.bytes = if command == b"drop" { 0 } else { self.bytes + command.len() };
         Bytes::new()
     }
@@ -39,20 +39,20 @@ impl Machine for Ballast {
         self.bytes as u64
     }
 
-    fn copy_begin(&mut self) -> CopyId {
-        let id = CopyId(self.copies.last_key_value().map_or(0, |(last, _)| last.0 + 1));
+    fn copy_begin(&mut self) -> SnapshotCopyId {
+        let id = SnapshotCopyId(self.copies.last_key_value().map_or(0, |(last, _)| last.0 + 1));
         self.copies.insert(id, 0);
         id
     }
 
-    fn copy_next(&mut self, copy: CopyId, bytes_max: usize) -> CopyStep {
+    fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk {
         let handed = self.copies.get_mut(&copy).unwrap();
         let bytes = vec![0; bytes_max.min(self.bytes - *handed)];
         *handed += bytes.len();
-        CopyStep { bytes, remaining: (self.bytes - *handed) as u64 }
+        SnapshotChunk { bytes, remaining: (self.bytes - *handed) as u64 }
     }
 
-    fn copy_end(&mut self, copy: CopyId) {
+    fn copy_end(&mut self, copy: SnapshotCopyId) {
         self.copies.remove(&copy);
     }
 

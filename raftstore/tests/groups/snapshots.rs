@@ -4,7 +4,7 @@
 use crate::cluster::{AGREEMENT, Cluster, MS, Settings, eventually};
 use crate::persistence::unreliable;
 use crate::rounds;
-use raftstore::Link;
+use raftstore::LinkConfig;
 use tokio::time::{Instant, sleep};
 
 /// The most bytes of log that may remain once everything has come to rest.
@@ -87,7 +87,7 @@ async fn install(mut cluster: Cluster, crash: bool, iterations: u64) {
         cluster.applied(&[victim], count, AGREEMENT).await;
         assert!(sent(&cluster) > before, "n{victim} needed no snapshot");
     }
-    cluster.rack.network.set_default_link(Link::default());
+    cluster.rack.network.set_default_link(LinkConfig::default());
     cluster.settle().await;
     logs_are_bounded(&cluster).await;
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, eventually};
 use proto::NodeId;
-use raftstore::{Link, MemberError, Role};
+use raftstore::{LinkConfig, MemberError, RaftRole};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
@@ -13,7 +13,11 @@ use tokio::time::{Instant, sleep, timeout};
 async fn a_writer_hardly_notices_a_rolling_restart() {
     let mut cluster = Cluster::start(Settings::new(3, 110)).await;
     cluster.write_all().await;
-    cluster.rack.network.set_default_link(Link { delay_min: MS, delay_max: MS, ..Link::default() });
+    cluster.rack.network.set_default_link(LinkConfig {
+        delay_min: MS,
+        delay_max: MS,
+        ..LinkConfig::default()
+    });
     sleep(SECOND).await;
     for node in [1, 2, 3] {
         let writer = {
@@ -23,7 +27,7 @@ async fn a_writer_hardly_notices_a_rolling_restart() {
                 let (began, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
                 let mut number = 0;
                 while began.elapsed() < 2 * SECOND {
-                    for group in groups.iter().filter(|group| group.status().role == Role::Leader) {
+                    for group in groups.iter().filter(|group| group.status().role == RaftRole::Leader) {
                         number += 1;
                         let command = format!("stop{node}/{number}").into();
                         if let Ok(Ok(_)) = timeout(100 * MS, group.propose(command)).await {
@@ -37,7 +41,7 @@ async fn a_writer_hardly_notices_a_rolling_restart() {
             })
         };
         sleep(500 * MS).await;
-        let leads = cluster.status(node).role == Role::Leader;
+        let leads = cluster.status(node).role == RaftRole::Leader;
         cluster.stop(node).await;
         let (longest, number) = writer.await.unwrap();
         assert!(number > 200, "the writer wrote {number} times");
@@ -98,7 +102,7 @@ async fn leadership_goes_where_it_is_sent() {
     assert!(matches!(hand_over(first, 9).await, Err(MemberError::Refused { .. })));
     sleep(3 * SECOND).await;
     let status = cluster.status(first);
-    assert_eq!((status.role, status.term), (Role::Leader, term));
+    assert_eq!((status.role, status.term), (RaftRole::Leader, term));
     let second = first % 3 + 1;
     hand_over(first, second).await.unwrap();
     assert_eq!(cluster.leader().await, second);

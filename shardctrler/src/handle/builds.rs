@@ -6,7 +6,7 @@ use crate::api::{Build, Question, SPACE_USAGE_SERVICE, Word};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{ClusterMap, ControllerError, Level, NodeId, NodeSpec, NodeState, NodeView};
-use raftstore::{CallError, Refusal};
+use raftstore::{CallError, CallRejection};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl ControllerHandle {
             let build = match self.ask(node, peer, &Question::Build, until).await {
                 Ok(Word::Build(build)) => Ok(build),
                 Ok(other) => Err(format!("unexpected response: {other:?}")),
-                Err(CallError::Refused(Refusal::Unsupported(_))) => {
+                Err(CallError::Refused(CallRejection::Unsupported(_))) => {
                     self.earlier_build(node, peer, until).await
                 }
                 Err(error) => Err(error.to_string()),
@@ -64,7 +64,7 @@ impl ControllerHandle {
         let left = until.saturating_duration_since(Instant::now());
         match self.host.call(node, peer, SPACE_USAGE_SERVICE, Bytes::new(), left).await {
             Ok(_) => Ok(Build::earlier(true)),
-            Err(CallError::Refused(Refusal::Unsupported(_))) => Ok(Build::earlier(false)),
+            Err(CallError::Refused(CallRejection::Unsupported(_))) => Ok(Build::earlier(false)),
             Err(error) => Err(error.to_string()),
         }
     }

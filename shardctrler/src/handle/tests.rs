@@ -4,7 +4,7 @@ use super::*;
 use crate::Controller;
 use proto::{BootstrapConfig, Incarnation, NodeSpec};
 use raftstore::{
-    HostConfig, RaftConfig, Services, SimulatedClock, SimulatedDisk, SimulatedNetwork, StorageConfig,
+    HostConfig, PeerServices, RaftConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork, StorageConfig,
     TransportConfig,
 };
 use std::pin::Pin;
@@ -23,14 +23,14 @@ fn spec(node: u64) -> NodeSpec {
 
 struct Peers(Arc<ControllerHandle>);
 
-impl Services for Peers {
+impl PeerServices for Peers {
     fn call(
         &self,
         _from: NodeId,
         _service: u8,
         body: Bytes,
         deadline: Duration,
-    ) -> Pin<Box<dyn Future<Output = Result<Bytes, Refusal>> + Send>> {
+    ) -> Pin<Box<dyn Future<Output = Result<Bytes, CallRejection>> + Send>> {
         let handle = self.0.clone();
         Box::pin(async move { handle.serve(&body, deadline, |_| async { None }).await })
     }

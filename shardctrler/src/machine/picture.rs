@@ -9,7 +9,7 @@
 //! A chunk at offset 0 starts a new snapshot and discards any partial one.
 
 use crate::controller::Controller;
-use raftstore::{CopyId, CopyStep};
+use raftstore::{SnapshotChunk, SnapshotCopyId};
 use std::collections::BTreeMap;
 
 const VERSION: u8 = 1;
@@ -28,7 +28,7 @@ const PICTURE_BYTES_MAX: usize = 64 << 20;
 pub(super) struct Album {
     /// How many were ever begun; ids are never used again.
     begun: u64,
-    running: BTreeMap<CopyId, Option<Picture>>,
+    running: BTreeMap<SnapshotCopyId, Option<Picture>>,
 }
 
 /// An encoded state, and how much of it was sent.
@@ -39,14 +39,14 @@ struct Picture {
 }
 
 impl Album {
-    pub(super) fn begin(&mut self) -> CopyId {
+    pub(super) fn begin(&mut self) -> SnapshotCopyId {
         self.begun += 1;
-        let id = CopyId(self.begun);
+        let id = SnapshotCopyId(self.begun);
         self.running.insert(id, None);
         id
     }
 
-    pub(super) fn end(&mut self, id: CopyId) {
+    pub(super) fn end(&mut self, id: SnapshotCopyId) {
         self.running.remove(&id);
     }
 
@@ -56,7 +56,12 @@ impl Album {
     }
 
     /// The next chunk of copy `id`, from the current state.
-    pub(super) fn step(&mut self, id: CopyId, controller: &Controller, bytes_max: usize) -> CopyStep {
+    pub(super) fn step(
+        &mut self,
+        id: SnapshotCopyId,
+        controller: &Controller,
+        bytes_max: usize,
+    ) -> SnapshotChunk {
         let picture = self.running.get_mut(&id).expect("only a running copy takes a step");
         let picture = picture.get_or_insert_with(|| Picture { bytes: proto::encode(controller), handed: 0 });
         picture.step(bytes_max)
@@ -64,17 +69,17 @@ impl Album {
 }
 
 impl Picture {
-    fn step(&mut self, bytes_max: usize) -> CopyStep {
+    fn step(&mut self, bytes_max: usize) -> SnapshotChunk {
         assert!(self.bytes.len() <= PICTURE_BYTES_MAX, "the controller's bounds bound its picture");
         let left = &self.bytes[self.handed..];
         if left.is_empty() {
-            return CopyStep::default();
+            return SnapshotChunk::default();
         }
         let length = left.len().min(bytes_max.saturating_sub(HEAD_BYTES).clamp(1, PIECE_BYTES_MAX));
         let (offset, whole) = (self.handed as u32, self.bytes.len() as u32);
         let piece = [&[VERSION][..], &offset.to_le_bytes(), &whole.to_le_bytes(), &left[..length]].concat();
         self.handed += length;
-        CopyStep { bytes: piece, remaining: (self.bytes.len() - self.handed) as u64 }
+        SnapshotChunk { bytes: piece, remaining: (self.bytes.len() - self.handed) as u64 }
     }
 }
 

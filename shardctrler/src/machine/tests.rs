@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 fn apply(machine: &mut ControllerMachine, change: ControllerChange) -> ControllerResult {
     let command = proto::encode(&ControllerCommand { expect: None, change });
-    let answer = machine.apply(Moment { index: 1, time_ms: 1 }, &command);
+    let answer = machine.apply(ApplyContext { index: 1, time_ms: 1 }, &command);
     proto::decode(&answer).expect("an answer is always well formed")
 }
 
@@ -50,7 +50,7 @@ fn eventful() -> ControllerMachine {
 }
 
 /// The pieces of a copy that are left.
-fn rest_of(machine: &mut ControllerMachine, copy: CopyId, bytes_max: usize) -> Vec<Vec<u8>> {
+fn rest_of(machine: &mut ControllerMachine, copy: SnapshotCopyId, bytes_max: usize) -> Vec<Vec<u8>> {
     let mut pieces = Vec::new();
     loop {
         let step = machine.copy_next(copy, bytes_max);
@@ -76,7 +76,7 @@ fn loaded(pieces: &[Vec<u8>]) -> ControllerMachine {
 
 /// What this build cannot read stops the machine, by a panic that says so.
 fn stops(machine: &mut ControllerMachine, bytes: &[u8]) -> bool {
-    let applied = || machine.apply(Moment { index: 2, time_ms: 2 }, bytes);
+    let applied = || machine.apply(ApplyContext { index: 2, time_ms: 2 }, bytes);
     let panic = match catch_unwind(AssertUnwindSafe(applied)) {
         Ok(answer) => {
             drop(proto::decode::<ControllerResult>(&answer).expect("an answer is always well formed"));
@@ -135,7 +135,7 @@ fn a_copy_catches_up() {
     assert!(apply(&mut machine, ControllerChange::DeadAfter { ms: 0 }).is_err());
     handed.extend(rest_of(&mut machine, copy, 60));
     assert_eq!(loaded(&handed).controller, machine.controller);
-    assert_eq!(machine.copy_next(copy, 60), CopyStep::default());
+    assert_eq!(machine.copy_next(copy, 60), SnapshotChunk::default());
     apply(&mut machine, ControllerChange::MovesPause).unwrap();
     handed.extend(rest_of(&mut machine, copy, 60));
     assert_eq!(loaded(&handed).controller, machine.controller);

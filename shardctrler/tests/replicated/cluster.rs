@@ -6,8 +6,8 @@ use proto::{
     NodeId, NodeSpec, ShardMap,
 };
 use raftstore::{
-    Address, Host, HostConfig, Link, RaftConfig, Refusal, Role, Services, SimulatedClock, SimulatedDisk,
-    SimulatedNetwork, StorageConfig, TransportConfig,
+    Address, CallRejection, Host, HostConfig, LinkConfig, PeerServices, RaftConfig, RaftRole, SimulatedClock,
+    SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
 };
 use shardctrler::{
     CONTROLLER_SERVICE, ControllerHandle, ControllerMachine, ExecuteError, SPACE_USAGE_SERVICE, Settings,
@@ -58,22 +58,22 @@ struct Peers {
     says: Arc<Mutex<BTreeMap<u64, Says>>>,
 }
 
-impl Services for Peers {
+impl PeerServices for Peers {
     fn call(
         &self,
         _from: NodeId,
         service: u8,
         body: Bytes,
         deadline: Duration,
-    ) -> Pin<Box<dyn Future<Output = Result<Bytes, Refusal>> + Send>> {
+    ) -> Pin<Box<dyn Future<Output = Result<Bytes, CallRejection>> + Send>> {
         let is_of_builds = service == SPACE_USAGE_SERVICE || body[..] == BUILD;
         assert!(is_of_builds || service == CONTROLLER_SERVICE);
         let (handle, says) = (self.handle.clone(), self.says.lock().unwrap().get(&self.node).copied());
         Box::pin(async move {
             match says.filter(|_| is_of_builds) {
                 None => handle.serve(&body, deadline, |_| async { None }).await,
-                Some(Says::Nothing) => Err(Refusal::Unavailable("it is starting".into())),
-                Some(Says::FirstRelease) => Err(Refusal::Unsupported("it is unknown".into())),
+                Some(Says::Nothing) => Err(CallRejection::Unavailable("it is starting".into())),
+                Some(Says::FirstRelease) => Err(CallRejection::Unsupported("it is unknown".into())),
             }
         })
     }
@@ -267,7 +267,7 @@ impl Cluster {
 
     /// Makes the way between two nodes so long, in each direction.
     pub fn delay(&self, one: u64, other: u64, delay: Duration) {
-        let link = Link { delay_min: delay, delay_max: delay, ..Link::default() };
+        let link = LinkConfig { delay_min: delay, delay_max: delay, ..LinkConfig::default() };
         self.network.set_link(&host(one), &host(other), link);
         self.network.set_link(&host(other), &host(one), link);
     }
@@ -296,7 +296,7 @@ impl Cluster {
         eventually("the controller has a leader", async || {
             let leads = |node: &u64| {
                 let status = self.handle(*node).group().map(|group| group.status());
-                status.filter(|status| status.role == Role::Leader).map(|status| (status.term, *node))
+                status.filter(|status| status.role == RaftRole::Leader).map(|status| (status.term, *node))
             };
             self.connected().iter().filter_map(leads).max().map(|(_, node)| node)
         })

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, anyhow};
 use client::{Client, Config};
 use kvserver::{Node, NodeConfig};
 use proto::NodeId;
-use raftstore::{Address, Link, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use raftstore::{Address, LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use simulated_http::Http;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl Fleet {
     /// What a node says that is not.
     pub async fn start() -> Result<Self> {
         let network = SimulatedNetwork::new();
-        network.set_default_link(Link { delay_min: DELAY, delay_max: DELAY, ..Link::default() });
+        network.set_default_link(LinkConfig { delay_min: DELAY, delay_max: DELAY, ..LinkConfig::default() });
         let mut nodes = Vec::new();
         for node in NODES {
             let disk = SimulatedDisk::new();

@@ -4,7 +4,7 @@ use crate::trace::Trace;
 use crate::wire::Plug;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use raftstore::{Disk, DiskError, SimulatedDisk, Space, Syncs, Table};
+use raftstore::{Disk, DiskError, DiskSpace, SimulatedDisk, SyncFrequency, Table};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -72,7 +72,7 @@ impl TracedDisk {
 }
 
 impl Disk for TracedDisk {
-    fn create(&self, table: &str, syncs: Syncs) -> Result<Arc<dyn Table>, DiskError> {
+    fn create(&self, table: &str, syncs: SyncFrequency) -> Result<Arc<dyn Table>, DiskError> {
         let created = self.note("create", table, &[], self.disk.create(table, syncs))?;
         Ok(self.table(table, created))
     }
@@ -121,7 +121,7 @@ impl Disk for TracedDisk {
         self.disk.bytes()
     }
 
-    fn space(&self) -> Result<Option<Space>, DiskError> {
+    fn space(&self) -> Result<Option<DiskSpace>, DiskError> {
         self.disk.space()
     }
 

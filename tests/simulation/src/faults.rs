@@ -5,7 +5,7 @@ use crate::fleet::{Fleet, host};
 use crate::http::{Mishaps, SharedMishaps};
 use crate::lock;
 use crate::plan::{Stream, seed_of};
-use raftstore::{Effect, Fault, Link};
+use raftstore::{DiskFault, LinkConfig, PowerLossEffect};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -138,12 +138,13 @@ impl Faults {
                 }
             }
             Kind::DieAt => {
-                let effect = if self.rng.random_bool(0.5) { Effect::Lost } else { Effect::Done };
+                let effect =
+                    if self.rng.random_bool(0.5) { PowerLossEffect::Lost } else { PowerLossEffect::Done };
                 fleet.doom(node);
                 fleet.disk(node).die_at(self.rng.random_range(0..200), effect);
             }
             Kind::FailWrite | Kind::FailSync => {
-                let fault = if self.rng.random_bool(0.5) { Fault::Failed } else { Fault::Full };
+                let fault = if self.rng.random_bool(0.5) { DiskFault::Failed } else { DiskFault::Full };
                 fleet.doom(node);
                 let successes = self.rng.random_range(0..50);
                 match kind {
@@ -186,14 +187,14 @@ impl Faults {
             Kind::Slow | Kind::Resets => {
                 let calm = fleet.plan.link;
                 let link = match kind {
-                    Kind::Slow => Link {
+                    Kind::Slow => LinkConfig {
                         delay_max: Duration::from_millis(self.rng.random_range(20..800)),
                         bytes_per_second: Some(self.rng.random_range(20_000..2_000_000)),
                         ..calm
                     },
-                    _ => Link { reset_probability: self.rng.random_range(0.01..0.2), ..calm },
+                    _ => LinkConfig { reset_probability: self.rng.random_range(0.01..0.2), ..calm },
                 };
-                let of = move |fleet: &Fleet, link: Link| {
+                let of = move |fleet: &Fleet, link: LinkConfig| {
                     for other in fleet.nodes().into_iter().filter(|other| *other != node) {
                         fleet.network.set_link(&host(node), &host(other), link);
                         fleet.network.set_link(&host(other), &host(node), link);
@@ -215,7 +216,11 @@ impl Faults {
                 for (to, from) in &requests {
                     let ms = (elected + self.rng.random_range(0..600)).min(LATE_MS_MAX);
                     let delay = Duration::from_millis(ms);
-                    fleet.network.set_link(from, to, Link { delay_min: delay, delay_max: delay, ..calm });
+                    fleet.network.set_link(
+                        from,
+                        to,
+                        LinkConfig { delay_min: delay, delay_max: delay, ..calm },
+                    );
                 }
                 tasks.spawn(async move {
                     sleep(Duration::from_millis(asks)).await;

@@ -1,7 +1,7 @@
 //! What a seed decides before anything runs: how large the cluster is, how it behaves, who calls.
 
 use raftstore::mutation::Mutation;
-use raftstore::{Link, RaftConfig, StorageConfig};
+use raftstore::{LinkConfig, RaftConfig, StorageConfig};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::time::Duration;
@@ -74,7 +74,7 @@ pub struct Plan {
     /// The longest pause of a caller between two calls, in milliseconds.
     pub pause_ms_max: u64,
     /// How links behave where no fault is.
-    pub link: Link,
+    pub link: LinkConfig,
     /// How long a sync takes where no fault is.
     pub sync_delay: Duration,
     /// How groups behave.
@@ -131,7 +131,7 @@ impl Plan {
             ..StorageConfig::default()
         };
         let delay_min = Duration::from_micros(rng.random_range(50..=1_000));
-        let link = Link {
+        let link = LinkConfig {
             delay_min,
             delay_max: delay_min + Duration::from_micros(rng.random_range(0..=10_000)),
             reset_probability: if rng.random_bool(0.3) { 0.001 } else { 0.0 },

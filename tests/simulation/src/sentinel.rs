@@ -12,7 +12,7 @@ use crate::lock;
 use crate::report::Check;
 use kvserver::moves::watch::Watch;
 use proto::{Epoch, GroupId, NodeId, ShardId, ShardMap, ShardState};
-use raftstore::{GroupStatus, Role};
+use raftstore::{GroupStatus, RaftRole};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -121,7 +121,7 @@ impl Sentinel {
 
     fn leads(&self, seen: &mut Seen, node: u64, status: &GroupStatus) {
         let GroupStatus { group, term, .. } = *status;
-        if status.role == Role::Leader {
+        if status.role == RaftRole::Leader {
             let leader = *seen.leaders.entry((group, term)).or_insert(NodeId(node));
             if leader != NodeId(node) {
                 self.fleet.violations.add(

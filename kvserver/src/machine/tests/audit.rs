@@ -136,8 +136,10 @@ fn deletions_are_bounded() {
     rig.write_by("ada", None, put(b"stays", b"v"));
     for key in (0..DELETIONS_AUDITED_MAX + 2).map(usize::to_be_bytes) {
         for operation in [put(&key, b"v"), delete(&key)] {
-            rig.machine
-                .apply(Moment { index: 1, time_ms: 0 }, &entry("ada", (DEFAULT, DEFAULT), None, operation));
+            rig.machine.apply(
+                ApplyContext { index: 1, time_ms: 0 },
+                &entry("ada", (DEFAULT, DEFAULT), None, operation),
+            );
         }
     }
     rig.pass_time();

@@ -33,7 +33,7 @@ fn an_empty_machine_copies() {
     let step = machine.copy_next(copy, 1000);
     assert_eq!(step.remaining, 0);
     assert_equal(&loaded(&[step.bytes]), &machine);
-    assert_eq!(machine.copy_next(copy, 1000), CopyStep { bytes: vec![], remaining: 0 });
+    assert_eq!(machine.copy_next(copy, 1000), SnapshotChunk { bytes: vec![], remaining: 0 });
     loaded(&[vec![]]);
 }
 

@@ -164,7 +164,7 @@ fn many_keys_go_bit_by_bit() {
         // Without the rig, which looks at everything each time.
         let operation = Operation::Transact { key: b"own", adds_data: true, step: &step };
         let write = Command::Write(Write { shard: S0, stamp: None, operation });
-        rig.machine.apply(Moment { index: 1, time_ms: rig.time_ms }, &proto::encode(&write));
+        rig.machine.apply(ApplyContext { index: 1, time_ms: rig.time_ms }, &proto::encode(&write));
     }
     rig.time_ms += TTL_MS;
     assert!(rig.expire());

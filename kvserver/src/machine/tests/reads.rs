@@ -69,7 +69,7 @@ fn pages_are_bounded() {
         let key = number.to_be_bytes();
         let write = Write { shard: S0, stamp: None, operation: put(&key, b"") };
         let command = proto::encode(&Command::Write(write));
-        machine.apply(Moment { index: 1, time_ms: 1 }, &command);
+        machine.apply(ApplyContext { index: 1, time_ms: 1 }, &command);
     }
     let all = Operation::Scan { prefix: b"", after: None, start: b"", limit: ALL, bytes_max: ALL };
     let (keys, more) = scan(&machine, all);
@@ -125,6 +125,6 @@ fn gets() {
     let write = Write { shard: ShardId(0), stamp: None, operation: put(b"", b"0123456789") };
     let command = Command::Write(write);
     machine = owning_all();
-    machine.apply(Moment { index: 1, time_ms: 1 }, &proto::encode(&command));
+    machine.apply(ApplyContext { index: 1, time_ms: 1 }, &proto::encode(&command));
     assert_eq!(machine.query(&Operation::Get { key: b"" }, 8), Ok(value));
 }

@@ -357,7 +357,7 @@ fn sessions_are_small() {
         for stamp in [stamp(client, 1, 1), stamp(client, 1_000_000, 999_999)] {
             let write = Write { shard, stamp: Some(stamp), operation: put(b"k", b"v") };
             let command = Command::Write(write);
-            machine.apply(Moment { index: 1, time_ms }, &proto::encode(&command));
+            machine.apply(ApplyContext { index: 1, time_ms }, &proto::encode(&command));
         }
     }
     assert_eq!(machine.usage().sessions, 100_000);

@@ -3,7 +3,7 @@
 use super::*;
 use proto::{Epoch, GroupState, NodeSpec, NodeState, NodeView, ShardMap, ShardRange};
 use raftstore::{
-    Effect, HostConfig, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig, SystemClock,
+    HostConfig, PowerLossEffect, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig, SystemClock,
     TransportConfig,
 };
 use shardctrler::{Settings, Shape};
@@ -147,7 +147,12 @@ async fn a_disk_knows_that_it_waits_before_it_knows_its_name() {
         let is_new = known.is_none_or(|known| known.named == Epoch(0));
         (is_new, Arc::new(VoterReadiness::load(disk, NodeId(1), own, is_new).await.unwrap()))
     };
-    for (written, effect) in [(0, Effect::Lost), (0, Effect::Done), (1, Effect::Lost), (1, Effect::Done)] {
+    for (written, effect) in [
+        (0, PowerLossEffect::Lost),
+        (0, PowerLossEffect::Done),
+        (1, PowerLossEffect::Lost),
+        (1, PowerLossEffect::Done),
+    ] {
         let disk = SimulatedDisk::new();
         disk.die_at(written, effect);
         bench.reconciler.disk = Arc::new(disk.clone());
@@ -157,7 +162,11 @@ async fn a_disk_knows_that_it_waits_before_it_knows_its_name() {
         bench.reconciler.note(&lacking).await.unwrap_err();
         let after: Arc<dyn Disk> = Arc::new(disk.crash(0));
         let (is_new, voter_readiness) = start(&after).await;
-        assert_eq!(is_new, (written, effect) != (1, Effect::Done), "two cells, and its name in the second");
+        assert_eq!(
+            is_new,
+            (written, effect) != (1, PowerLossEffect::Done),
+            "two cells, and its name in the second"
+        );
         assert_eq!(voter_readiness.missing(&lacking), ["g9 has 2 of 3 voters"], "{written} {effect:?}");
         if !is_new {
             (bench.reconciler.disk, bench.reconciler.voter_readiness) = (after, voter_readiness);

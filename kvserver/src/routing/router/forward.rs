@@ -9,7 +9,7 @@ use crate::routing::routes::Routes;
 use crate::stages::{self, Stage};
 use futures_util::future::join_all;
 use proto::{BatchRequest, ClusterMap, Code, Consistency, FailureOutcome, GroupId, Item, NodeId};
-use raftstore::{CallError, Refusal};
+use raftstore::{CallError, CallRejection};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -151,7 +151,7 @@ impl Router {
                 (routed, last.unwrap_or(Word::Nothing))
             }
             Err(error) => {
-                let is_full = matches!(error, CallError::Refused(Refusal::Overloaded(_)));
+                let is_full = matches!(error, CallError::Refused(CallRejection::Overloaded(_)));
                 let word = if is_full { Word::Nothing } else { Word::Silence };
                 (Routed::refused(items, |item| unanswered(leader, item, &error)), word)
             }

@@ -17,8 +17,8 @@ use proto::{
     Version, WritePrecondition,
 };
 use raftstore::{
-    Address, HostConfig, RaftConfig, Services, SimulatedDisk, SimulatedNetwork, StorageConfig, SystemClock,
-    TransportConfig,
+    Address, HostConfig, PeerServices, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig,
+    SystemClock, TransportConfig,
 };
 use std::io;
 use std::sync::Mutex;
@@ -51,19 +51,19 @@ pub(crate) struct Bench {
 /// Answers batches of other nodes, and what they watch.
 struct Peer(Arc<Router>);
 
-impl Services for Peer {
+impl PeerServices for Peer {
     fn call(
         &self,
         _from: NodeId,
         service: u8,
         body: Bytes,
         deadline: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         let router = self.0.clone();
         Box::pin(async move {
             match service {
                 // A node without a tracer answers like a build without tracing.
-                TRACED_SERVICE if !router.tracer.is_on() => Err(Refusal::Unsupported("unknown".into())),
+                TRACED_SERVICE if !router.tracer.is_on() => Err(CallRejection::Unsupported("unknown".into())),
                 NARROW_WATCH_SERVICE => serve_narrow(&router, &body, deadline).await,
                 _ => router.serve(service, &body, deadline).await,
             }
@@ -454,20 +454,20 @@ struct Uneven {
     answers_more: bool,
 }
 
-impl Services for Uneven {
+impl PeerServices for Uneven {
     fn call(
         &self,
         _from: NodeId,
         service: u8,
         body: Bytes,
         deadline: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         let Envelope { batch, .. } = Envelope::decode(service, &body).expect("it names its group");
         let is_single = proto::decode::<BatchRequest<'_>>(batch).expect("it is a batch").items.len() == 1;
         let (leader, answers_more) = (self.leader.clone(), self.answers_more);
         Box::pin(async move {
             match is_single {
-                true => Err(Refusal::Unavailable("it answers no single items".into())),
+                true => Err(CallRejection::Unavailable("it answers no single items".into())),
                 false if answers_more => leader.serve(service, &body, deadline).await,
                 false => std::future::pending().await,
             }
@@ -485,7 +485,7 @@ impl Bench {
 
     /// A neighbour, and a third node that is said to lead the first group and answers as `services` do; the latter is there
     /// until it is dropped.
-    pub(crate) async fn misled(&self, services: Arc<dyn Services>) -> (Arc<Router>, Arc<Host>) {
+    pub(crate) async fn misled(&self, services: Arc<dyn PeerServices>) -> (Arc<Router>, Arc<Host>) {
         let (neighbour, third) = (self.neighbour().await, host(&self.network, UNEVEN.0).await);
         third.set_services(services);
         let mut map = ClusterMap::clone(&self.router.routes.map().unwrap());
@@ -598,7 +598,7 @@ async fn only_what_was_read_is_proposed() {
     let later = [&[2][..], &good[1..]].concat();
     for bad in [&b""[..], b"\x01", &good[..good.len() - 1], &later] {
         let served = bench.router.serve(BATCH_SERVICE, &[&group, bad].concat(), PATIENCE).await;
-        assert!(matches!(served, Err(Refusal::Unsupported(_))), "{served:?} to {bad:?}");
+        assert!(matches!(served, Err(CallRejection::Unsupported(_))), "{served:?} to {bad:?}");
     }
     assert_eq!(bench.log_of(SOURCE), before);
     let lost = bench.replica(SOURCE).group.propose(Bytes::from_static(b"\x02\x00")).await;

@@ -6,7 +6,7 @@ use super::Router;
 use super::envelope::{TRACED_SERVICE, with_trace};
 use bytes::Bytes;
 use proto::NodeId;
-use raftstore::{CallError, Refusal};
+use raftstore::{CallError, CallRejection};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl Router {
         if !self.traceless.has(node) {
             let message = with_trace(&span.context(), service, &body);
             match self.host.call(node, address, TRACED_SERVICE, message, deadline).await {
-                Err(CallError::Refused(Refusal::Unsupported(why))) => {
+                Err(CallError::Refused(CallRejection::Unsupported(why))) => {
                     tracing::debug!(%node, why, "node takes no traces");
                     self.traceless.add(node);
                 }

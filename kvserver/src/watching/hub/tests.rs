@@ -3,21 +3,21 @@
 use super::*;
 use crate::routing::router::tests::Bench;
 use futures_util::future::BoxFuture;
-use raftstore::Services;
+use raftstore::PeerServices;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Counts its requests and never answers.
 #[derive(Default)]
 struct Silent(AtomicUsize);
 
-impl Services for Silent {
+impl PeerServices for Silent {
     fn call(
         &self,
         _from: NodeId,
         _service: u8,
         _body: Bytes,
         _deadline: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         self.0.fetch_add(1, Ordering::Relaxed);
         Box::pin(std::future::pending())
     }

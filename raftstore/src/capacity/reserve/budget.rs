@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct DiskBudget {
     /// All bytes that were ever let in while they were counted.
     admitted: AtomicU64,
     /// Those of them whose write has ended, in the log or not.
@@ -20,12 +20,12 @@ pub(super) struct Budget {
 
 /// A permit for new data in flight to a log; dropped once its write has ended.
 #[derive(Debug)]
-pub struct Admitted<'a> {
-    budget: Option<&'a Budget>,
+pub struct AdmissionPermit<'a> {
+    budget: Option<&'a DiskBudget>,
     bytes: u64,
 }
 
-impl Drop for Admitted<'_> {
+impl Drop for AdmissionPermit<'_> {
     fn drop(&mut self) {
         if let Some(budget) = self.budget {
             budget.settle(self.bytes);
@@ -33,7 +33,7 @@ impl Drop for Admitted<'_> {
     }
 }
 
-impl Budget {
+impl DiskBudget {
     /// One that lets everything in.
     pub(super) fn unlimited() -> Self {
         Self {
@@ -45,21 +45,21 @@ impl Budget {
     }
 
     /// Admits `bytes` if they fit into the remaining budget.
-    pub(super) fn take(&self, bytes: u64) -> Option<Admitted<'_>> {
+    pub(super) fn try_admit(&self, bytes: u64) -> Option<AdmissionPermit<'_>> {
         let admitted_max = self.admitted_max.load(Ordering::Relaxed);
         if admitted_max == u64::MAX {
-            return Some(Admitted { budget: None, bytes });
+            return Some(AdmissionPermit { budget: None, bytes });
         }
         // Made only where it fits: to drop one settles its bytes.
-        self.count(bytes, admitted_max).then(|| Admitted { budget: Some(self), bytes })
+        self.try_charge(bytes, admitted_max).then(|| AdmissionPermit { budget: Some(self), bytes })
     }
 
     /// Admits `bytes` if the reserve can bear them. They count until the caller has them [settled](Self::settle).
-    pub(super) fn draw(&self, bytes: u64) -> bool {
-        self.count(bytes, self.drawn_max.load(Ordering::Relaxed))
+    pub(super) fn try_draw_reserve(&self, bytes: u64) -> bool {
+        self.try_charge(bytes, self.drawn_max.load(Ordering::Relaxed))
     }
 
-    fn count(&self, bytes: u64, admitted_max: u64) -> bool {
+    fn try_charge(&self, bytes: u64, admitted_max: u64) -> bool {
         let fits = self.admitted.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes) <= admitted_max;
         if !fits {
             self.admitted.fetch_sub(bytes, Ordering::Relaxed);
@@ -72,7 +72,7 @@ impl Budget {
         self.settled.fetch_add(bytes, Ordering::Release);
     }
 
-    /// The bytes settled so far; read this before measuring, for [`allow`](Self::allow).
+    /// The bytes settled so far; read this before measuring, for [`set_limits`](Self::set_limits).
     pub(super) fn settled(&self) -> u64 {
         self.settled.load(Ordering::Acquire)
     }
@@ -84,7 +84,7 @@ impl Budget {
 
     /// Sets the limits: space for `bytes` was measured after `settled` had ended, and the reserve can bear `drawn_bytes`.
     /// Everything else that was admitted counts against both.
-    pub(super) fn allow(&self, settled: u64, bytes: u64, drawn_bytes: u64) {
+    pub(super) fn set_limits(&self, settled: u64, bytes: u64, drawn_bytes: u64) {
         self.admitted_max.store(settled.saturating_add(bytes), Ordering::Relaxed);
         self.drawn_max.store(settled.saturating_add(drawn_bytes), Ordering::Relaxed);
     }
@@ -97,34 +97,34 @@ mod tests {
     /// Admitted data counts until its write has ended and space was measured after that.
     #[test]
     fn nothing_is_dealt_out_twice() {
-        let budget = Budget::unlimited();
-        drop(budget.take(u64::MAX).unwrap());
+        let budget = DiskBudget::unlimited();
+        drop(budget.try_admit(u64::MAX).unwrap());
         assert!(budget.is_idle());
-        budget.allow(budget.settled(), 100, 0);
-        let first = budget.take(60).unwrap();
-        assert!(budget.take(60).is_none() && !budget.is_idle());
-        let second = budget.take(40).unwrap();
+        budget.set_limits(budget.settled(), 100, 0);
+        let first = budget.try_admit(60).unwrap();
+        assert!(budget.try_admit(60).is_none() && !budget.is_idle());
+        let second = budget.try_admit(40).unwrap();
         drop(first);
-        assert!(budget.take(1).is_none(), "the room was not measured since");
+        assert!(budget.try_admit(1).is_none(), "the room was not measured since");
         // The first has ended and is in what was measured; the second still comes.
-        budget.allow(budget.settled(), 50, 0);
-        assert!(budget.take(11).is_none());
-        drop((budget.take(10).unwrap(), second));
+        budget.set_limits(budget.settled(), 50, 0);
+        assert!(budget.try_admit(11).is_none());
+        drop((budget.try_admit(10).unwrap(), second));
         assert!(budget.is_idle());
     }
 
     /// What a follower draws from the reserve counts until it is written and space was measured after that.
     #[test]
     fn the_reserve_is_not_drawn_twice() {
-        let budget = Budget::unlimited();
-        assert!(!budget.draw(1), "the room was not measured yet");
-        budget.allow(budget.settled(), 0, 100);
-        assert!(budget.take(1).is_none() && budget.draw(60) && !budget.draw(60));
-        budget.allow(budget.settled(), 0, 100);
-        assert!(!budget.draw(60), "the first is still on its way");
+        let budget = DiskBudget::unlimited();
+        assert!(!budget.try_draw_reserve(1), "the room was not measured yet");
+        budget.set_limits(budget.settled(), 0, 100);
+        assert!(budget.try_admit(1).is_none() && budget.try_draw_reserve(60) && !budget.try_draw_reserve(60));
+        budget.set_limits(budget.settled(), 0, 100);
+        assert!(!budget.try_draw_reserve(60), "the first is still on its way");
         budget.settle(60);
-        assert!(!budget.draw(60), "the room was not measured since");
-        budget.allow(budget.settled(), 0, 70);
-        assert!(budget.draw(60));
+        assert!(!budget.try_draw_reserve(60), "the room was not measured since");
+        budget.set_limits(budget.settled(), 0, 70);
+        assert!(budget.try_draw_reserve(60));
     }
 }

@@ -10,7 +10,7 @@
 //! ```
 
 use crate::config::StorageConfig;
-use crate::disk::Space;
+use crate::disk::DiskSpace;
 
 /// The part of a device that the reserve takes at most, and what it takes at least on a small one: below that not even
 /// the next segment of the log fits.
@@ -25,13 +25,13 @@ const TABLE_BYTES: u64 = 4 << 20;
 const WARNING_SHARE: u64 = 10;
 
 /// The disk space that a snapshot of `data_bytes` takes.
-pub(super) fn copy_bytes(data_bytes: u64) -> u64 {
+pub(super) fn snapshot_disk_bytes(data_bytes: u64) -> u64 {
     data_bytes.saturating_add(data_bytes / TABLE_SHARE).saturating_add(TABLE_BYTES)
 }
 
 /// The space that snapshots need.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Needs {
+pub(super) struct SnapshotSpaceNeeds {
     /// The data of the largest group.
     pub(super) data_bytes: u64,
     /// Bytes still to write for the snapshots in progress; `None` if there are none.
@@ -40,7 +40,7 @@ pub(super) struct Needs {
 
 /// How a disk's space is divided among reserve, ballast and new data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Plan {
+pub(super) struct DiskSpacePlan {
     /// Space reserved to keep running, in addition to the snapshots.
     pub(super) reserve_bytes: u64,
     /// What must not be taken by new data.
@@ -52,13 +52,13 @@ pub(super) struct Plan {
     pub(super) is_low: bool,
 }
 
-impl Plan {
-    pub(super) fn new(config: &StorageConfig, space: Space, needs: Needs) -> Self {
+impl DiskSpacePlan {
+    pub(super) fn new(config: &StorageConfig, space: DiskSpace, needs: SnapshotSpaceNeeds) -> Self {
         let reserve_bytes = reserve_bytes(config, space);
         let (copy, lent) = match needs.lent_bytes {
             // Snapshots in progress are written first, and free space when they are done.
             Some(lent) => (0, lent),
-            None => (copy_bytes(needs.data_bytes), 0),
+            None => (snapshot_disk_bytes(needs.data_bytes), 0),
         };
         let needed_bytes = reserve_bytes.saturating_add(copy).saturating_add(lent);
         let spare_bytes = space.room().saturating_sub(needed_bytes);
@@ -82,13 +82,13 @@ impl Plan {
 
     /// How much of the reserve a follower may use for its leader's entries until the next measurement: down to half of the
     /// reserve, counting each byte twice (log and next snapshot), and no more than is free for the log.
-    pub(super) fn drawn_bytes(&self, space: Space) -> u64 {
+    pub(super) fn drawable_bytes(&self, space: DiskSpace) -> u64 {
         let kept_bytes = self.needed_bytes - self.reserve_bytes / 2;
         space.room().saturating_sub(kept_bytes).min(space.free) / 2
     }
 
     /// Whether the ballast must be resized: the log lacks space, or the size is far from its target.
-    pub(super) fn is_off(&self, space: Space, lent_bytes: Option<u64>) -> bool {
+    pub(super) fn needs_ballast_resize(&self, space: DiskSpace, lent_bytes: Option<u64>) -> bool {
         let lacks =
             space.free < (free_bytes_min(self.reserve_bytes) / 2).saturating_add(lent_bytes.unwrap_or(0));
         let differs = space.ballast.abs_diff(self.ballast_bytes) > self.ballast_bytes / 8;
@@ -97,7 +97,7 @@ impl Plan {
 }
 
 /// What of the device is set aside beside the next snapshot.
-pub(super) fn reserve_bytes(config: &StorageConfig, space: Space) -> u64 {
+pub(super) fn reserve_bytes(config: &StorageConfig, space: DiskSpace) -> u64 {
     config.reserve_bytes.min((space.total / RESERVE_SHARE).max(RESERVE_BYTES_MIN))
 }
 
@@ -112,10 +112,10 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn plan(free: u64, ballast: u64, data: u64, lent: Option<u64>) -> Plan {
-        let space = Space { free: free * MIB, ballast: ballast * MIB, total: 100_000 * MIB };
-        let needs = Needs { data_bytes: data * MIB, lent_bytes: lent.map(|lent| lent * MIB) };
-        Plan::new(&StorageConfig::default(), space, needs)
+    fn plan(free: u64, ballast: u64, data: u64, lent: Option<u64>) -> DiskSpacePlan {
+        let space = DiskSpace { free: free * MIB, ballast: ballast * MIB, total: 100_000 * MIB };
+        let needs = SnapshotSpaceNeeds { data_bytes: data * MIB, lent_bytes: lent.map(|lent| lent * MIB) };
+        DiskSpacePlan::new(&StorageConfig::default(), space, needs)
     }
 
     /// With room to spare the ballast holds the next snapshot and half of the reserve, and what it takes changes
@@ -141,7 +141,7 @@ mod tests {
         // Another program has filled it to the last byte.
         let full = plan(0, 366, 320, None);
         assert_eq!((full.spare_bytes, full.ballast_bytes), (0, 334 * MIB));
-        assert!(full.is_off(Space { ballast: 366 * MIB, ..Space::default() }, None));
+        assert!(full.needs_ballast_resize(DiskSpace { ballast: 366 * MIB, ..DiskSpace::default() }, None));
         assert_eq!(plan(0, 10, 320, None).ballast_bytes, 0);
     }
 
@@ -149,8 +149,8 @@ mod tests {
     #[test]
     fn half_of_the_reserve_is_kept() {
         let drawn = |free: u64, ballast: u64| {
-            let space = Space { free: free * MIB, ballast: ballast * MIB, total: 100_000 * MIB };
-            plan(free, ballast, 320, None).drawn_bytes(space) / MIB
+            let space = DiskSpace { free: free * MIB, ballast: ballast * MIB, total: 100_000 * MIB };
+            plan(free, ballast, 320, None).drawable_bytes(space) / MIB
         };
         assert_eq!([drawn(32, 366), drawn(16, 366), drawn(8, 366)], [16, 8, 4]);
         assert_eq!([drawn(0, 366), drawn(32, 334), drawn(0, 398)], [0, 0, 0]);
@@ -168,8 +168,12 @@ mod tests {
     /// Of a small disk no more is set aside than it takes to go on.
     #[test]
     fn a_small_disk() {
-        let space = Space { free: 20 * MIB, ballast: 0, total: 24 * MIB };
-        let plan = Plan::new(&StorageConfig::default(), space, Needs { data_bytes: 0, lent_bytes: None });
+        let space = DiskSpace { free: 20 * MIB, ballast: 0, total: 24 * MIB };
+        let plan = DiskSpacePlan::new(
+            &StorageConfig::default(),
+            space,
+            SnapshotSpaceNeeds { data_bytes: 0, lent_bytes: None },
+        );
         assert_eq!((plan.reserve_bytes, plan.spare_bytes), (8 * MIB, 8 * MIB));
     }
 }

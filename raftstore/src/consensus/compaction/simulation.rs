@@ -9,7 +9,7 @@
 //! has left it behind, it is sent the leader's snapshot, loads it, and goes on with the log from there.
 
 use super::*;
-use crate::capacity::flow_control::Allowance;
+use crate::capacity::flow_control::LogAllowance;
 
 const MIB: u64 = 1 << 20;
 const DATA: f64 = 1024.0 * MIB as f64;
@@ -22,7 +22,7 @@ const SEND_BYTES_PER_SECOND: f64 = 200.0 * MIB as f64;
 const LOAD_BYTES_PER_SECOND: f64 = 200.0 * MIB as f64;
 
 #[derive(Clone, Copy, Debug)]
-struct Load {
+struct SimulatedWorkload {
     disk_mib_s: u64,
     writes_mib_s: u64,
     /// Whether all that is written has to be copied again.
@@ -31,7 +31,7 @@ struct Load {
     slow_mib_s: Option<u64>,
 }
 
-struct Rules {
+struct CompactionRules {
     /// The log that makes a snapshot due, by the last snapshot's size.
     due: fn(u64) -> u64,
     flow_control: bool,
@@ -44,51 +44,57 @@ struct Rules {
 }
 
 /// The rules in use.
-const RULES: Rules = Rules { due, flow_control: true, gives_way: true, holds_by_each: true, withdraws: true };
+const RULES: CompactionRules = CompactionRules {
+    default_snapshot_threshold,
+    flow_control: true,
+    gives_way: true,
+    holds_by_each: true,
+    withdraws: true,
+};
 
 #[derive(Default)]
-struct Node {
+struct SimulatedNode {
     /// Bytes that were ever written to the log, those that the last snapshot holds, and those that are purged.
     log: f64,
     covered: f64,
     purged: f64,
     last: f64,
-    copy: Option<Copy>,
+    copy: Option<SnapshotBuildModel>,
     /// A snapshot before the last that is still being sent.
     sent: f64,
-    incoming: Option<Incoming>,
+    incoming: Option<IncomingSnapshotModel>,
     /// Snapshots that came in.
     received: u64,
     peak: f64,
 }
 
 /// A snapshot on its way from the leader: received first, then loaded.
-struct Incoming {
+struct IncomingSnapshotModel {
     bytes: f64,
     upto: f64,
     received: f64,
     loaded: f64,
 }
 
-struct Copy {
-    allowance: Allowance,
+struct SnapshotBuildModel {
+    allowance: LogAllowance,
     reached: f64,
     dirty: f64,
     copied: f64,
 }
 
-impl Copy {
+impl SnapshotBuildModel {
     fn remaining(&self) -> f64 {
         DATA - self.reached + self.dirty
     }
 }
 
-impl Node {
+impl SimulatedNode {
     fn log_bytes(&self) -> u64 {
         (self.log - self.purged) as u64
     }
 
-    fn is_full(&self, rules: &Rules) -> bool {
+    fn is_full(&self, rules: &CompactionRules) -> bool {
         let limit = self.copy.as_ref().map_or(u64::MAX, |copy| copy.allowance.log_bytes_max());
         rules.flow_control && self.log_bytes() >= limit
     }
@@ -102,19 +108,19 @@ impl Node {
     }
 
     /// Copies `bytes`, or begins where a snapshot is due.
-    fn copy(&mut self, bytes: f64, rules: &Rules) {
+    fn copy(&mut self, bytes: f64, rules: &CompactionRules) {
         let log_bytes = self.log_bytes();
         if let Some(copy) = &mut self.copy {
             copy.copied += bytes;
             let first = bytes.min(DATA - copy.reached);
             copy.reached += first;
             copy.dirty -= (bytes - first).min(copy.dirty);
-            copy.allowance.copied(bytes as u64, copy.remaining() as u64, log_bytes);
+            copy.allowance.record_copied(bytes as u64, copy.remaining() as u64, log_bytes);
         } else if self.incoming.is_none() && self.log - self.covered >= (rules.due)(self.last as u64) as f64 {
             let bytes_max =
                 disk_bytes_max(&RaftConfig::default(), DATA as u64).saturating_sub(self.last as u64);
-            let allowance = Allowance::new(bytes_max, DATA as u64, log_bytes);
-            self.copy = Some(Copy { allowance, reached: 0.0, dirty: 0.0, copied: 0.0 });
+            let allowance = LogAllowance::new(bytes_max, DATA as u64, log_bytes);
+            self.copy = Some(SnapshotBuildModel { allowance, reached: 0.0, dirty: 0.0, copied: 0.0 });
         }
         let copied = self.copy.as_ref().map_or(0.0, |copy| copy.copied);
         let received = self.incoming.as_ref().map_or(0.0, |incoming| incoming.received);
@@ -126,7 +132,7 @@ impl Node {
     }
 
     /// Receives `bytes` of a snapshot, or loads what has come.
-    fn take_in(&mut self, bytes: f64) {
+    fn receive_snapshot(&mut self, bytes: f64) {
         let Some(incoming) = &mut self.incoming else { return };
         if incoming.received < incoming.bytes {
             incoming.received += bytes;
@@ -145,7 +151,7 @@ impl Node {
     }
 
     /// The log that is behind a follower is not purged, unless that is too much.
-    fn holds(&self, follower: &Node, rules: &Rules) -> Option<f64> {
+    fn log_needed_by(&self, follower: &SimulatedNode, rules: &CompactionRules) -> Option<f64> {
         let held_bytes_max = held_bytes_max(&RaftConfig::default(), self.last as u64, DATA as u64);
         let needed = follower.incoming.as_ref().map_or(follower.log, |incoming| incoming.upto);
         let held = if rules.holds_by_each { self.log - needed } else { self.log - self.purged };
@@ -154,30 +160,31 @@ impl Node {
 }
 
 /// Purges the logs, and sends a snapshot to followers that the leader's log has left behind.
-fn purge([leader, followers @ ..]: &mut [Node; 3], rules: &Rules) {
+fn purge([leader, followers @ ..]: &mut [SimulatedNode; 3], rules: &CompactionRules) {
     // A compactor that waits for its copy purges nothing.
     if leader.copy.is_none() {
-        let held = followers.iter().filter_map(|follower| leader.holds(follower, rules));
+        let held = followers.iter().filter_map(|follower| leader.log_needed_by(follower, rules));
         leader.purged = leader.purged.max(held.fold(leader.covered, f64::min));
     }
     leader.sent = 0.0;
     for follower in followers {
         follower.purged = follower.covered;
         let (copies, covered, purged) = (leader.copy.is_some(), leader.covered, leader.purged);
-        let withdrawn = |incoming: &Incoming| rules.withdraws && copies && incoming.upto < purged;
+        let withdrawn =
+            |incoming: &IncomingSnapshotModel| rules.withdraws && copies && incoming.upto < purged;
         follower.incoming.take_if(|incoming| incoming.received < incoming.bytes && withdrawn(incoming));
         let older = follower.incoming.as_ref().filter(|incoming| incoming.upto < covered);
         leader.sent = older.map_or(leader.sent, |incoming| leader.sent.max(incoming.bytes));
         if follower.log < leader.purged && follower.incoming.is_none() {
             let (bytes, upto) = (leader.last, leader.covered);
-            follower.incoming = Some(Incoming { bytes, upto, received: 0.0, loaded: 0.0 });
+            follower.incoming = Some(IncomingSnapshotModel { bytes, upto, received: 0.0, loaded: 0.0 });
             follower.copy.take_if(|_| rules.gives_way);
         }
     }
 }
 
 #[derive(Debug)]
-struct Outcome {
+struct SimulationResult {
     /// Of all nodes, and of the third.
     peak_mib: u64,
     third_mib: u64,
@@ -189,7 +196,7 @@ struct Outcome {
 }
 
 /// Fills the bandwidth fairly: none gets more than it demands.
-fn share<const N: usize>(demands: [f64; N], capacity: f64) -> [f64; N] {
+fn share_bandwidth<const N: usize>(demands: [f64; N], capacity: f64) -> [f64; N] {
     let (mut left, mut shares) = (capacity, [0.0; N]);
     let mut order = std::array::from_fn::<usize, N, _>(|who| who);
     order.sort_by(|&one, &other| demands[one].total_cmp(&demands[other]));
@@ -201,19 +208,19 @@ fn share<const N: usize>(demands: [f64; N], capacity: f64) -> [f64; N] {
 }
 
 /// The same with a disk of its own for the third node, where it has one.
-fn share_disks(mut demands: [f64; 6], load: Load) -> [f64; 6] {
+fn share_disks(mut demands: [f64; 6], load: SimulatedWorkload) -> [f64; 6] {
     let capacity = |mib_s: u64| mib_s as f64 * MIB as f64 * TICK_S;
-    let Some(slow) = load.slow_mib_s else { return share(demands, capacity(load.disk_mib_s)) };
-    let own = share([demands[2], demands[5]], capacity(slow));
+    let Some(slow) = load.slow_mib_s else { return share_bandwidth(demands, capacity(load.disk_mib_s)) };
+    let own = share_bandwidth([demands[2], demands[5]], capacity(slow));
     (demands[2], demands[5]) = (0.0, 0.0);
-    let mut shares = share(demands, capacity(load.disk_mib_s));
+    let mut shares = share_bandwidth(demands, capacity(load.disk_mib_s));
     (shares[2], shares[5]) = (own[0], own[1]);
     shares
 }
 
 /// Writes twelve times the data.
-fn run(load: Load, rules: &Rules) -> Outcome {
-    let mut nodes: [Node; 3] = Default::default();
+fn run(load: SimulatedWorkload, rules: &CompactionRules) -> SimulationResult {
+    let mut nodes: [SimulatedNode; 3] = Default::default();
     // Their turns, as they stand after the first snapshots.
     for (place, node) in nodes.iter_mut().enumerate() {
         node.last = DATA;
@@ -221,7 +228,7 @@ fn run(load: Load, rules: &Rules) -> Outcome {
         node.purged = node.covered;
     }
     let writes = load.writes_mib_s as f64 * MIB as f64;
-    let committed = |nodes: &[Node; 3]| {
+    let committed = |nodes: &[SimulatedNode; 3]| {
         let mut logs = nodes.each_ref().map(|node| node.log);
         logs.sort_by(f64::total_cmp);
         logs[1]
@@ -246,7 +253,7 @@ fn run(load: Load, rules: &Rules) -> Outcome {
             // Only without giving way are there both, and then they share.
             let both = if node.copy.is_some() && node.incoming.is_some() { 2.0 } else { 1.0 };
             node.copy(shares[3 + place] / both, rules);
-            node.take_in(shares[3 + place] / both);
+            node.receive_snapshot(shares[3 + place] / both);
         }
         purge(&mut nodes, rules);
         ticks += 1;
@@ -260,7 +267,7 @@ fn run(load: Load, rules: &Rules) -> Outcome {
     let peak = nodes.iter().map(|node| node.peak).fold(0.0, f64::max);
     let mean = committed(&nodes) / (ticks as f64 * TICK_S);
     let mib = MIB as f64;
-    Outcome {
+    SimulationResult {
         peak_mib: (peak / mib) as u64,
         third_mib: (nodes[2].peak / mib) as u64,
         mean_mib_s: mean / mib,
@@ -270,14 +277,14 @@ fn run(load: Load, rules: &Rules) -> Outcome {
 }
 
 /// The rule in use.
-fn due(last_bytes: u64) -> u64 {
-    due_bytes(&RaftConfig::default(), last_bytes, DATA as u64)
+fn default_snapshot_threshold(last_bytes: u64) -> u64 {
+    snapshot_threshold_bytes(&RaftConfig::default(), last_bytes, DATA as u64)
 }
 
 /// The same, with room for a copy of so many eighths of the data.
 fn due_with_room<const EIGHTHS: u64>(last_bytes: u64) -> u64 {
     let (config, data_bytes) = (RaftConfig::default(), DATA as u64);
-    let room = room(&config, last_bytes, data_bytes, data_bytes / 8 * EIGHTHS);
+    let room = bytes_left_under_bound(&config, last_bytes, data_bytes, data_bytes / 8 * EIGHTHS);
     room.min(replayed_bytes_max(last_bytes, data_bytes)).max(data_bytes / LEAST_DUE_SHARE)
 }
 
@@ -296,7 +303,7 @@ fn the_bound_holds_whatever_the_load() {
             .into_iter()
             .flat_map(|worst| [None, Some(20), Some(60), Some(100)].map(|slow| (worst, slow)))
         {
-            let load = Load { disk_mib_s, writes_mib_s, worst, slow_mib_s };
+            let load = SimulatedWorkload { disk_mib_s, writes_mib_s, worst, slow_mib_s };
             let outcome = run(load, &RULES);
             assert!(outcome.peak_mib <= bound_mib() + 8, "{load:?}: {outcome:?}");
             let could = (disk_mib_s as f64 / 3.0).min(writes_mib_s as f64);
@@ -308,10 +315,10 @@ fn the_bound_holds_whatever_the_load() {
 /// Why an incoming snapshot preempts a copy: the bound allows only one beside the last.
 #[test]
 fn beside_a_copy_there_is_no_room_for_what_comes_in() {
-    let load = Load { disk_mib_s: 400, writes_mib_s: 40, worst: false, slow_mib_s: Some(60) };
-    let both = run(load, &Rules { gives_way: false, withdraws: false, ..RULES });
+    let load = SimulatedWorkload { disk_mib_s: 400, writes_mib_s: 40, worst: false, slow_mib_s: Some(60) };
+    let both = run(load, &CompactionRules { gives_way: false, withdraws: false, ..RULES });
     assert!(both.third_mib > bound_mib() + 256 && both.received > 5, "{both:?}");
-    let one = run(load, &Rules { withdraws: false, ..RULES });
+    let one = run(load, &CompactionRules { withdraws: false, ..RULES });
     assert!(one.third_mib <= bound_mib() + 8 && one.received > 5, "{one:?}");
 }
 
@@ -319,8 +326,8 @@ fn beside_a_copy_there_is_no_room_for_what_comes_in() {
 /// Nothing is lost: the log that would have to follow it is gone by then.
 #[test]
 fn a_leader_has_no_room_for_three_snapshots() {
-    let load = Load { disk_mib_s: 400, writes_mib_s: 100, worst: false, slow_mib_s: Some(60) };
-    let three = run(load, &Rules { withdraws: false, ..RULES });
+    let load = SimulatedWorkload { disk_mib_s: 400, writes_mib_s: 100, worst: false, slow_mib_s: Some(60) };
+    let three = run(load, &CompactionRules { withdraws: false, ..RULES });
     assert!(three.peak_mib > bound_mib() + 256, "{three:?}");
     let two = run(load, &RULES);
     assert!(two.peak_mib <= bound_mib() + 8, "{two:?}");
@@ -332,9 +339,9 @@ fn a_leader_has_no_room_for_three_snapshots() {
 #[test]
 fn followers_that_keep_up_are_not_sent_snapshots() {
     for (disk_mib_s, writes_mib_s) in [(100, 25), (200, 30), (400, 100)] {
-        let load = Load { disk_mib_s, writes_mib_s, worst: false, slow_mib_s: None };
+        let load = SimulatedWorkload { disk_mib_s, writes_mib_s, worst: false, slow_mib_s: None };
         let by_each = run(load, &RULES);
-        let all_or_nothing = run(load, &Rules { holds_by_each: false, ..RULES });
+        let all_or_nothing = run(load, &CompactionRules { holds_by_each: false, ..RULES });
         assert!(by_each.received == 0 && all_or_nothing.received > 5, "{by_each:?} {all_or_nothing:?}");
         assert!(by_each.mean_mib_s > 1.3 * all_or_nothing.mean_mib_s, "{by_each:?} {all_or_nothing:?}");
     }
@@ -344,7 +351,7 @@ fn followers_that_keep_up_are_not_sent_snapshots() {
 #[test]
 fn writers_are_not_slowed_where_the_disk_keeps_up() {
     for worst in [false, true] {
-        let load = Load { disk_mib_s: 400, writes_mib_s: 30, worst, slow_mib_s: None };
+        let load = SimulatedWorkload { disk_mib_s: 400, writes_mib_s: 30, worst, slow_mib_s: None };
         let outcome = run(load, &RULES);
         assert!(outcome.least_mib_s > 29.9 && outcome.peak_mib < bound_mib(), "{outcome:?}");
     }
@@ -354,8 +361,8 @@ fn writers_are_not_slowed_where_the_disk_keeps_up() {
 /// writers. It ends only where they let it.
 #[test]
 fn without_flow_control_there_is_no_bound() {
-    let load = Load { disk_mib_s: 200, writes_mib_s: 100, worst: false, slow_mib_s: None };
-    let outcome = run(load, &Rules { flow_control: false, ..RULES });
+    let load = SimulatedWorkload { disk_mib_s: 200, writes_mib_s: 100, worst: false, slow_mib_s: None };
+    let outcome = run(load, &CompactionRules { flow_control: false, ..RULES });
     assert!(outcome.peak_mib > 3 * bound_mib(), "{outcome:?}");
 }
 
@@ -364,11 +371,11 @@ fn without_flow_control_there_is_no_bound() {
 /// disks that do not keep up, than half leaves them.
 #[test]
 fn half_of_the_data_is_the_room_of_a_copy() {
-    let worst = Load { disk_mib_s: 200, writes_mib_s: 30, worst: true, slow_mib_s: None };
-    let quarter = run(worst, &Rules { due: due_with_room::<2>, ..RULES });
+    let worst = SimulatedWorkload { disk_mib_s: 200, writes_mib_s: 30, worst: true, slow_mib_s: None };
+    let quarter = run(worst, &CompactionRules { due: due_with_room::<2>, ..RULES });
     assert!(quarter.peak_mib > bound_mib() + 64, "{quarter:?}");
-    let load = Load { worst: false, ..worst };
+    let load = SimulatedWorkload { worst: false, ..worst };
     let half = run(load, &RULES);
-    let whole = run(load, &Rules { due: due_with_room::<8>, ..RULES });
+    let whole = run(load, &CompactionRules { due: due_with_room::<8>, ..RULES });
     assert!(half.mean_mib_s > 1.1 * whole.mean_mib_s, "{half:?} {whole:?}");
 }

@@ -1,12 +1,12 @@
 //! Three nodes with a few idle groups on a simulated network, watched as they wake.
 
-use super::{Ticker, grid};
+use super::{RaftTicker, grid};
 use crate::disk::SimulatedDisk;
 use crate::network::SimulatedNetwork;
 use crate::transport::LeaderLease;
 use crate::{
-    Address, CopyId, CopyStep, Group, Host, HostConfig, LoadError, Machine, Moment, RaftConfig, Role,
-    SimulatedClock, StorageConfig, TransportConfig,
+    Address, ApplyContext, Group, Host, HostConfig, LoadError, Machine, RaftConfig, RaftRole, SimulatedClock,
+    SnapshotChunk, SnapshotCopyId, StorageConfig, TransportConfig,
 };
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
@@ -26,7 +26,7 @@ const BEAT: Duration = Duration::from_millis(5);
 pub(crate) struct StubMachine(pub(crate) Option<Arc<Barrier>>);
 
 impl Machine for StubMachine {
-    fn apply(&mut self, _at: Moment, _command: &[u8]) -> Bytes {
+    fn apply(&mut self, _at: ApplyContext, _command: &[u8]) -> Bytes {
         if let Some(barrier) = &self.0 {
             barrier.wait();
             barrier.wait();
@@ -42,22 +42,22 @@ impl Machine for StubMachine {
         0
     }
 
-    fn copy_begin(&mut self) -> CopyId {
-        CopyId(0)
+    fn copy_begin(&mut self) -> SnapshotCopyId {
+        SnapshotCopyId(0)
     }
 
-    fn copy_next(&mut self, _copy: CopyId, _bytes_max: usize) -> CopyStep {
-        CopyStep::default()
+    fn copy_next(&mut self, _copy: SnapshotCopyId, _bytes_max: usize) -> SnapshotChunk {
+        SnapshotChunk::default()
     }
 
-    fn copy_end(&mut self, _copy: CopyId) {}
+    fn copy_end(&mut self, _copy: SnapshotCopyId) {}
 
     fn load(&mut self, _piece: &[u8]) -> Result<(), LoadError> {
         Ok(())
     }
 }
 
-struct Nodes {
+struct TestCluster {
     network: SimulatedNetwork,
     hosts: Vec<Arc<Host>>,
     /// By group, by node.
@@ -68,7 +68,7 @@ fn name(node: u64) -> String {
     format!("n{node}")
 }
 
-impl Nodes {
+impl TestCluster {
     /// Three nodes whose groups have elected, some time ago.
     async fn start() -> Self {
         crate::seed(7);
@@ -121,7 +121,7 @@ impl Nodes {
 }
 
 /// How often a replica's core has something to do within `time`.
-async fn wakes(replica: &Group<StubMachine>, time: Duration) -> u32 {
+async fn count_wakeups(replica: &Group<StubMachine>, time: Duration) -> u32 {
     let mut metrics = replica.inner.raft.metrics();
     drop(metrics.borrow_and_update());
     let until = Instant::now() + time;
@@ -135,10 +135,10 @@ async fn wakes(replica: &Group<StubMachine>, time: Duration) -> u32 {
 /// An idle replica is woken by its leader's heartbeats and their answers, and hardly by anything else.
 #[tokio::test(start_paused = true)]
 async fn idle_replicas_sleep() {
-    let nodes = Nodes::start().await;
+    let nodes = TestCluster::start().await;
     let beats = 5 * 10;
     for replica in &nodes.groups[0] {
-        let (role, wakes) = (replica.status().role, wakes(replica, 10 * SECOND).await);
+        let (role, wakes) = (replica.status().role, count_wakeups(replica, 10 * SECOND).await);
         // A leader wakes to send and for two answers; a follower to answer, and half as often because it is
         // asked when it last heard.
         assert!(wakes >= beats, "{role:?} woke {wakes} times during {beats} heartbeats");
@@ -149,7 +149,7 @@ async fn idle_replicas_sleep() {
 /// The heartbeats of all groups that a node leads leave in one write to each peer, and come at their interval.
 #[tokio::test(start_paused = true)]
 async fn heartbeats_of_all_groups_leave_together() {
-    let nodes = Nodes::start().await;
+    let nodes = TestCluster::start().await;
     let (writes, heartbeats) = (nodes.writes(), nodes.heartbeats());
     sleep(10 * SECOND).await;
     let (writes, heartbeats) = (nodes.writes() - writes, nodes.heartbeats() - heartbeats);
@@ -163,10 +163,10 @@ async fn heartbeats_of_all_groups_leave_together() {
 /// and the longest election timeout have passed, and that timeout once more for each election that both lost.
 #[tokio::test(start_paused = true)]
 async fn a_silent_leader_is_replaced() {
-    let nodes = Nodes::start().await;
+    let nodes = TestCluster::start().await;
     let config = RaftConfig::default();
     for replicas in &nodes.groups {
-        let leader = replicas.iter().position(|replica| replica.status().role == Role::Leader).unwrap();
+        let leader = replicas.iter().position(|replica| replica.status().role == RaftRole::Leader).unwrap();
         let others: Vec<_> = (0..3).filter(|&node| node != leader).collect();
         let host = |node: usize| name(node as u64 + 1);
         let term = replicas[leader].status().term;
@@ -174,7 +174,7 @@ async fn a_silent_leader_is_replaced() {
         let led = async {
             loop {
                 let mut others = others.iter().map(|&node| replicas[node].status());
-                if let Some(status) = others.find(|status| status.role == Role::Leader) {
+                if let Some(status) = others.find(|status| status.role == RaftRole::Leader) {
                     return status.term - term;
                 }
                 sleep(Duration::from_millis(5)).await;
@@ -193,13 +193,13 @@ async fn a_silent_leader_is_replaced() {
 /// A ticker that ends leaves its replica to openraft's own ticks, so that no group is ever left without any.
 #[tokio::test(start_paused = true)]
 async fn an_end_of_the_ticker_leaves_ticks() {
-    let nodes = Nodes::start().await;
-    let leader = nodes.groups[0].iter().find(|replica| replica.status().role == Role::Leader).unwrap();
+    let nodes = TestCluster::start().await;
+    let leader = nodes.groups[0].iter().find(|replica| replica.status().role == RaftRole::Leader).unwrap();
     // Between two heartbeats, once the first is answered, a leader has nothing to do.
     let between = Duration::from_millis(RaftConfig::default().heartbeat_interval_ms) - 2 * BEAT;
-    sleep(grid::until_line(between + 2 * BEAT) + BEAT).await;
-    assert_eq!(wakes(leader, between).await, 0);
+    sleep(grid::time_to_next_line(between + 2 * BEAT) + BEAT).await;
+    assert_eq!(count_wakeups(leader, between).await, 0);
     sleep(2 * BEAT).await;
-    drop(Ticker::new(leader.inner.raft.clone(), &RaftConfig::default(), LeaderLease::default()));
-    assert!(wakes(leader, between).await >= 3, "openraft ticks about five times a heartbeat");
+    drop(RaftTicker::new(leader.inner.raft.clone(), &RaftConfig::default(), LeaderLease::default()));
+    assert!(count_wakeups(leader, between).await >= 3, "openraft ticks about five times a heartbeat");
 }

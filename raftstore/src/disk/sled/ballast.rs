@@ -1,6 +1,6 @@
 //! The ballast: a file that holds nothing, of which every block is allocated, so that no other program can have them.
 
-use super::{failed, open_file};
+use super::{io_error_for, open_file};
 use crate::disk::DiskError;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
@@ -15,13 +15,13 @@ const STEP_BYTES_MIN: u64 = 256 << 10;
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(super) struct Ballast {
+pub(super) struct BallastFile {
     path: PathBuf,
     /// Whether the file system cannot allocate what is not written.
     is_unsupported: AtomicBool,
 }
 
-impl Ballast {
+impl BallastFile {
     pub(super) fn new(root: &Path) -> Self {
         Self { path: root.join("ballast"), is_unsupported: AtomicBool::new(false) }
     }
@@ -36,16 +36,18 @@ impl Ballast {
         match fs::metadata(&self.path) {
             Ok(metadata) => Ok(metadata.blocks() * 512),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-            Err(error) => Err(failed("measure", &self.path)(error)),
+            Err(error) => Err(io_error_for("measure", &self.path)(error)),
         }
     }
 
     /// Resizes the ballast to `bytes`, or as many as are free. Returns its new size: 0 on a file system that cannot
     /// preallocate.
-    pub(super) fn set(&self, bytes: u64) -> Result<u64, DiskError> {
+    pub(super) fn resize(&self, bytes: u64) -> Result<u64, DiskError> {
         if bytes == 0 {
             return match fs::remove_file(&self.path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove", &self.path)(error)),
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    Err(io_error_for("remove", &self.path)(error))
+                }
                 _ => Ok(0),
             };
         }
@@ -55,7 +57,7 @@ impl Ballast {
         let file = open_file(&self.path)?;
         let mut taken = self.bytes()?;
         if bytes <= taken {
-            file.set_len(bytes).map_err(failed("shorten", &self.path))?;
+            file.set_len(bytes).map_err(io_error_for("shorten", &self.path))?;
             return self.bytes();
         }
         let mut step = bytes - taken;
@@ -68,15 +70,15 @@ impl Ballast {
                 Err(Errno::INTR) => {}
                 Err(Errno::NOSPC | Errno::DQUOT) => {
                     // Some of it may have been allocated.
-                    file.set_len(taken).map_err(failed("shorten", &self.path))?;
+                    file.set_len(taken).map_err(io_error_for("shorten", &self.path))?;
                     step /= 2;
                 }
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
                     tracing::warn!(path = %self.path.display(), "file system sets no room aside: others may take it");
                     self.is_unsupported.store(true, Ordering::Relaxed);
-                    return self.set(0);
+                    return self.resize(0);
                 }
-                Err(error) => return Err(failed("allocate", &self.path)(error.into())),
+                Err(error) => return Err(io_error_for("allocate", &self.path)(error.into())),
             }
         }
         Ok(taken)
@@ -91,13 +93,13 @@ mod tests {
     #[test]
     fn it_grows_and_shrinks() {
         let folder = tempfile::tempdir().unwrap();
-        let ballast = Ballast::new(folder.path());
-        assert_eq!((ballast.bytes().unwrap(), ballast.set(0).unwrap()), (0, 0));
+        let ballast = BallastFile::new(folder.path());
+        assert_eq!((ballast.bytes().unwrap(), ballast.resize(0).unwrap()), (0, 0));
         for bytes in [1 << 20, 5 << 20, 2 << 20, 2 << 20] {
-            assert_eq!(ballast.set(bytes).unwrap(), bytes);
+            assert_eq!(ballast.resize(bytes).unwrap(), bytes);
             assert_eq!(ballast.bytes().unwrap(), bytes);
         }
-        assert_eq!(ballast.set(0).unwrap(), 0);
+        assert_eq!(ballast.resize(0).unwrap(), 0);
         assert!(!ballast.path.exists());
     }
 }

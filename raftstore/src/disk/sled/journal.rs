@@ -19,7 +19,7 @@
 //! table. A process that opens the table after a kill leaves it in place: a sync of sled's file that failed for the previous
 //! process would succeed for this one, and prove nothing.
 
-use super::Root;
+use super::LockedDataDir;
 use crate::disk::{DiskError, VALUE_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -42,7 +42,7 @@ const _: () =
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(super) struct TableJournal {
     file: Arc<File>,
     path: PathBuf,
     lap: u32,
@@ -54,13 +54,13 @@ pub(super) struct Journal {
     values: BTreeMap<u64, Range<usize>>,
 }
 
-impl Journal {
+impl TableJournal {
     /// Makes the file, with all its blocks, durably but for its name.
-    pub(super) fn create(path: PathBuf, root: &Root) -> Result<Self, DiskError> {
+    pub(super) fn create(path: PathBuf, root: &LockedDataDir) -> Result<Self, DiskError> {
         let file = super::open_file(&path)?;
         let mut blocks = vec![0; JOURNAL_BYTES];
         blocks[..FORMAT.len()].copy_from_slice(&FORMAT);
-        file.write_all_at(&blocks, 0).map_err(super::failed("write", &path))?;
+        file.write_all_at(&blocks, 0).map_err(super::io_error_for("write", &path))?;
         root.sync_all(&file, &path)?;
         Ok(Self {
             file: Arc::new(file),
@@ -93,7 +93,7 @@ impl Journal {
     /// Writes all values of this lap. Returns the file, whose sync makes them durable.
     pub(super) fn write(&mut self) -> Result<(Arc<File>, PathBuf), DiskError> {
         let (fresh, at) = (&self.frames[self.written..], FORMAT.len() + self.written);
-        self.file.write_all_at(fresh, at as u64).map_err(super::failed("write", &self.path))?;
+        self.file.write_all_at(fresh, at as u64).map_err(super::io_error_for("write", &self.path))?;
         self.written = self.frames.len();
         Ok((Arc::clone(&self.file), self.path.clone()))
     }
@@ -125,20 +125,20 @@ impl Journal {
         let file = match File::open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(super::failed("read", path)(error)),
+            Err(error) => return Err(super::io_error_for("read", path)(error)),
         };
         let mut bytes = Vec::new();
         let most = JOURNAL_BYTES as u64 + 1;
-        file.take(most).read_to_end(&mut bytes).map_err(super::failed("read", path))?;
+        file.take(most).read_to_end(&mut bytes).map_err(super::io_error_for("read", path))?;
         let frames = bytes.strip_prefix(&FORMAT).filter(|_| bytes.len() == JOURNAL_BYTES);
         let why = "it has not the beginning and the length of a journal that this build knows";
         let frames = frames.ok_or_else(|| DiskError::damaged(path.display().to_string(), why))?;
-        Ok(Some(values_in(frames)))
+        Ok(Some(decode_lap(frames)))
     }
 }
 
 /// The values of the lap whose frames `bytes` begin with, as far as they are whole.
-fn values_in(mut bytes: &[u8]) -> BTreeMap<u64, Vec<u8>> {
+fn decode_lap(mut bytes: &[u8]) -> BTreeMap<u64, Vec<u8>> {
     let mut values = BTreeMap::new();
     let mut lap = None;
     while let Some((frame, rest)) = split_frame(bytes)
@@ -150,21 +150,22 @@ fn values_in(mut bytes: &[u8]) -> BTreeMap<u64, Vec<u8>> {
     values
 }
 
-struct Frame<'a> {
+struct JournalFrame<'a> {
     lap: u32,
     key: u64,
     value: &'a [u8],
 }
 
 /// The frame at the beginning of `bytes`, where it is whole, and what follows it.
-fn split_frame(bytes: &[u8]) -> Option<(Frame<'_>, &[u8])> {
+fn split_frame(bytes: &[u8]) -> Option<(JournalFrame<'_>, &[u8])> {
     let (crc, covered) = bytes.split_first_chunk()?;
     let (lap, rest) = covered.split_first_chunk()?;
     let (length, rest) = rest.split_first_chunk()?;
     let (key, rest) = rest.split_first_chunk()?;
     let (value, rest) = rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)?;
     let whole = crc32fast::hash(&covered[..covered.len() - rest.len()]) == u32::from_le_bytes(*crc);
-    whole.then(|| (Frame { lap: u32::from_le_bytes(*lap), key: u64::from_le_bytes(*key), value }, rest))
+    whole
+        .then(|| (JournalFrame { lap: u32::from_le_bytes(*lap), key: u64::from_le_bytes(*key), value }, rest))
 }
 
 #[cfg(test)]
@@ -173,12 +174,12 @@ mod tests {
     use crate::disk::sled::syncer::SystemSyncer;
     use proptest::collection::vec;
     use proptest::prelude::*;
-    fn root(folder: &Path) -> Root {
+    fn root(folder: &Path) -> LockedDataDir {
         let lock = super::super::open_file(&folder.join("lock")).unwrap();
-        Root { path: folder.to_path_buf(), syncer: Arc::new(SystemSyncer), _lock: lock }
+        LockedDataDir { path: folder.to_path_buf(), syncer: Arc::new(SystemSyncer), _lock: lock }
     }
 
-    fn sync(journal: &mut Journal) {
+    fn sync(journal: &mut TableJournal) {
         let (file, _) = journal.write().unwrap();
         file.sync_data().unwrap();
     }
@@ -193,7 +194,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let root = root(folder.path());
         let path = folder.path().join("journal");
-        let mut journal = Journal::create(path.clone(), &root).unwrap();
+        let mut journal = TableJournal::create(path.clone(), &root).unwrap();
         journal.put(258, b"ab");
         sync(&mut journal);
         let bytes = std::fs::read(&path).unwrap();
@@ -203,12 +204,12 @@ mod tests {
         assert_eq!(bytes[4..8], crc32fast::hash(&covered).to_le_bytes());
         assert_eq!(bytes[8..26], covered);
         assert!(bytes[26..].iter().all(|&byte| byte == 0));
-        assert_eq!(Journal::read(&path).unwrap().unwrap(), numbered(&[(258, "ab")]));
+        assert_eq!(TableJournal::read(&path).unwrap().unwrap(), numbered(&[(258, "ab")]));
         for other in
             [[b"fjl2", &bytes[4..]].concat(), bytes[1..].to_vec(), [&bytes[..], b"x"].concat(), Vec::new()]
         {
             std::fs::write(&path, other).unwrap();
-            let error = Journal::read(&path).unwrap_err().to_string();
+            let error = TableJournal::read(&path).unwrap_err().to_string();
             assert!(error.contains("journal is damaged"), "{error}");
         }
     }
@@ -219,9 +220,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let root = root(folder.path());
         let path = folder.path().join("journal");
-        let read = || Journal::read(&path).unwrap().unwrap();
-        assert_eq!(Journal::read(&path).unwrap(), None);
-        let mut journal = Journal::create(path.clone(), &root).unwrap();
+        let read = || TableJournal::read(&path).unwrap().unwrap();
+        assert_eq!(TableJournal::read(&path).unwrap(), None);
+        let mut journal = TableJournal::create(path.clone(), &root).unwrap();
         assert_eq!(read(), BTreeMap::new());
         for (key, value) in [(1, "one"), (2, "two"), (2, "zwo")] {
             journal.put(key, value.as_bytes());
@@ -256,13 +257,13 @@ mod tests {
                     want.insert(*key, value.clone());
                 }
             }
-            prop_assert_eq!(values_in(&bytes), want);
+            prop_assert_eq!(decode_lap(&bytes), want);
         }
 
         /// No bytes make it fail, or read more than there is.
         #[test]
         fn hostile_bytes_are_read(bytes in vec(any::<u8>(), 0..200)) {
-            let read: usize = values_in(&bytes).values().map(|value| HEADER_BYTES + value.len()).sum();
+            let read: usize = decode_lap(&bytes).values().map(|value| HEADER_BYTES + value.len()).sum();
             prop_assert!(read <= bytes.len());
         }
     }
@@ -274,7 +275,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let root = root(folder.path());
         let path = folder.path().join("journal");
-        let mut journal = Journal::create(path.clone(), &root).unwrap();
+        let mut journal = TableJournal::create(path.clone(), &root).unwrap();
         for (key, value) in [(1, "one"), (2, "two"), (3, "three")] {
             journal.put(key, value.as_bytes());
         }
@@ -282,13 +283,13 @@ mod tests {
         let whole = std::fs::read(&path).unwrap()[FORMAT.len()..].to_vec();
         let (first, second) = (HEADER_BYTES + 3, 2 * (HEADER_BYTES + 3));
         for at in first..second {
-            assert_eq!(values_in(&whole[..at]), numbered(&[(1, "one")]), "cut at {at}");
+            assert_eq!(decode_lap(&whole[..at]), numbered(&[(1, "one")]), "cut at {at}");
             for bit in 0..8 {
                 let mut damaged = whole.clone();
                 damaged[at] ^= 1 << bit;
-                assert_eq!(values_in(&damaged), numbered(&[(1, "one")]), "bit {bit} of {at}");
+                assert_eq!(decode_lap(&damaged), numbered(&[(1, "one")]), "bit {bit} of {at}");
             }
         }
-        assert_eq!(values_in(&whole[..second]), numbered(&[(1, "one"), (2, "two")]));
+        assert_eq!(decode_lap(&whole[..second]), numbered(&[(1, "one"), (2, "two")]));
     }
 }

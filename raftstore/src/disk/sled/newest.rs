@@ -7,9 +7,9 @@
 //! Crash points. A journal is reused once all its values are durable in sled. Later puts are never written before earlier
 //! ones are durable, so a prefix of the unsynced values survives, as for every table.
 
-use super::Root;
-use super::journal::Journal;
-use crate::disk::{DiskError, up_to};
+use super::LockedDataDir;
+use super::journal::TableJournal;
+use crate::disk::{DiskError, take_up_to_bytes};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,39 +17,39 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 /// The journals' names in the table's folder.
-const NAMES: [&str; 2] = ["journal", "journal.2"];
+const JOURNAL_FILE_NAMES: [&str; 2] = ["journal", "journal.2"];
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(super) struct Newest {
+pub(super) struct JournalPair {
     /// Receives new puts.
-    pub(super) filling: Journal,
+    pub(super) active: TableJournal,
     /// The previously active journal; empty once its values are durable in sled.
-    pub(super) filled: Journal,
+    pub(super) sealed: TableJournal,
     /// Whether both journals' values went to sled since the last sync, and all puts go directly to sled until the next.
     direct: bool,
     /// The first failure; after it the contents of sled's file are unknown, and the journals are kept.
     failure: Option<DiskError>,
 }
 
-impl Newest {
+impl JournalPair {
     /// Creates the files durably, except for their directory entries.
-    pub(super) fn create(folder: &Path, root: &Root) -> Result<Self, DiskError> {
-        let [filling, filled] = NAMES.map(|name| Journal::create(folder.join(name), root));
-        Ok(Self { filling: filling?, filled: filled?, direct: false, failure: None })
+    pub(super) fn create(folder: &Path, root: &LockedDataDir) -> Result<Self, DiskError> {
+        let [filling, filled] = JOURNAL_FILE_NAMES.map(|name| TableJournal::create(folder.join(name), root));
+        Ok(Self { active: filling?, sealed: filled?, direct: false, failure: None })
     }
 
     /// Puts a value if there is space for it; returns whether there was.
-    pub(super) fn take(&mut self, key: u64, value: &[u8]) -> bool {
+    pub(super) fn try_put(&mut self, key: u64, value: &[u8]) -> bool {
         if self.direct {
             return false;
         }
-        if !self.filling.has_room(value) && self.filled.is_empty() {
-            std::mem::swap(&mut self.filling, &mut self.filled);
+        if !self.active.has_room(value) && self.sealed.is_empty() {
+            std::mem::swap(&mut self.active, &mut self.sealed);
         }
-        let has_room = self.filling.has_room(value);
+        let has_room = self.active.has_room(value);
         if has_room {
-            self.filling.put(key, value);
+            self.active.put(key, value);
         }
         has_room
     }
@@ -60,28 +60,28 @@ impl Newest {
     }
 
     /// Switches to writing directly to sled: the journals' values and all that follow.
-    pub(super) fn go_direct(&mut self) {
+    pub(super) fn bypass_journals(&mut self) {
         self.direct = true;
     }
 
     /// Resets both journals, once everything is durable in sled.
     pub(super) fn begin_laps(&mut self) {
         self.direct = false;
-        self.filling.begin_lap();
-        self.filled.begin_lap();
+        self.active.begin_lap();
+        self.sealed.begin_lap();
     }
 
     /// Whether the sealed journal's values may go to sled: a sync has begun for them, and has returned for all earlier puts.
     pub(super) fn is_behind(&self) -> bool {
-        !self.direct && self.failure.is_none() && !self.filled.is_empty() && self.filled.is_written()
+        !self.direct && self.failure.is_none() && !self.sealed.is_empty() && self.sealed.is_written()
     }
 
     /// Resets the sealed journal, once its values are durable in sled.
-    pub(super) fn caught_up(&mut self) {
-        self.filled.begin_lap();
+    pub(super) fn reset_sealed(&mut self) {
+        self.sealed.begin_lap();
     }
 
-    pub(super) fn fail(&mut self, error: &DiskError) {
+    pub(super) fn record_failure(&mut self, error: &DiskError) {
         self.failure.get_or_insert_with(|| error.clone());
     }
 
@@ -90,16 +90,16 @@ impl Newest {
     }
 
     /// Copies as many of the journalled values as [`Table::scan`](crate::Table::scan) returns.
-    pub(super) fn newest(&self, from: u64, bytes_max: usize) -> Vec<(u64, Bytes)> {
-        let values = self.filled.values(from).chain(self.filling.values(from));
-        up_to(bytes_max, values).map(|(key, value)| (key, Bytes::copy_from_slice(value))).collect()
+    pub(super) fn scan(&self, from: u64, bytes_max: usize) -> Vec<(u64, Bytes)> {
+        let values = self.sealed.values(from).chain(self.active.values(from));
+        take_up_to_bytes(bytes_max, values).map(|(key, value)| (key, Bytes::copy_from_slice(value))).collect()
     }
 
     /// Reads the journals of an earlier process, the one with the older values first.
     pub(super) fn read(folder: &Path) -> Result<Vec<BTreeMap<u64, Vec<u8>>>, DiskError> {
         let mut journals = Vec::new();
-        for name in NAMES {
-            journals.extend(Journal::read(&folder.join(name))?.filter(|values| !values.is_empty()));
+        for name in JOURNAL_FILE_NAMES {
+            journals.extend(TableJournal::read(&folder.join(name))?.filter(|values| !values.is_empty()));
         }
         journals.sort_by_key(|values| values.first_key_value().map(|(&first, _)| first));
         Ok(journals)
@@ -107,14 +107,14 @@ impl Newest {
 
     /// Removes the journals of a table whose values are all durable in sled. A crash in between is harmless: sled has
     /// whatever a remaining journal holds.
-    pub(super) fn remove(folder: &Path, root: &Root) -> Result<(), DiskError> {
-        for name in NAMES {
+    pub(super) fn remove(folder: &Path, root: &LockedDataDir) -> Result<(), DiskError> {
+        for name in JOURNAL_FILE_NAMES {
             let path = folder.join(name);
             match fs::remove_file(&path) {
                 Ok(()) => {}
                 // The table was removed while it was open.
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-                Err(error) => return Err(super::failed("remove", &path)(error)),
+                Err(error) => return Err(super::io_error_for("remove", &path)(error)),
             }
         }
         root.sync_folder(folder)

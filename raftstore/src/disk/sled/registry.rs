@@ -11,20 +11,20 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 
 /// See the [module](self). `T` is an open table.
 #[derive(Debug)]
-pub(super) struct Registry<T> {
-    names: Mutex<Names<T>>,
+pub(super) struct TableRegistry<T> {
+    names: Mutex<TableRegistryState<T>>,
     changed: Condvar,
 }
 
-impl<T> Default for Registry<T> {
+impl<T> Default for TableRegistry<T> {
     fn default() -> Self {
-        let names = Names { open: BTreeMap::new(), claimed: BTreeSet::new(), releasing: 0 };
+        let names = TableRegistryState { open: BTreeMap::new(), claimed: BTreeSet::new(), releasing: 0 };
         Self { names: Mutex::new(names), changed: Condvar::new() }
     }
 }
 
 #[derive(Debug)]
-struct Names<T> {
+struct TableRegistryState<T> {
     /// A table is listed from before its first handle is returned until after its database is closed.
     open: BTreeMap<String, Weak<T>>,
     claimed: BTreeSet<String>,
@@ -34,41 +34,44 @@ struct Names<T> {
 
 /// The exclusive right to create, open or rename a table's directory.
 #[derive(Debug)]
-pub(super) struct Claim<'a, T> {
-    registry: &'a Registry<T>,
+pub(super) struct TableNameClaim<'a, T> {
+    registry: &'a TableRegistry<T>,
     table: &'a str,
 }
 
 /// A released table that is waiting to be closed.
 #[derive(Debug)]
-pub(super) struct Releasing<T> {
-    registry: Arc<Registry<T>>,
+pub(super) struct TableReleaseGuard<T> {
+    registry: Arc<TableRegistry<T>>,
     table: Option<Arc<dyn Table>>,
 }
 
-impl<T> Registry<T> {
-    fn wait<'a>(&self, names: MutexGuard<'a, Names<T>>) -> MutexGuard<'a, Names<T>> {
+impl<T> TableRegistry<T> {
+    fn wait<'a>(
+        &self,
+        names: MutexGuard<'a, TableRegistryState<T>>,
+    ) -> MutexGuard<'a, TableRegistryState<T>> {
         self.changed.wait(names).unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change<R>(&self, change: impl FnOnce(&mut Names<T>) -> R) -> R {
+    fn update_and_notify<R>(&self, change: impl FnOnce(&mut TableRegistryState<T>) -> R) -> R {
         let changed = change(&mut lock(&self.names));
         self.changed.notify_all();
         changed
     }
 
     /// Waits for the exclusive right to a table's directory, whether or not the table is open.
-    pub(super) fn claim<'a>(&'a self, table: &'a str) -> Claim<'a, T> {
+    pub(super) fn claim<'a>(&'a self, table: &'a str) -> TableNameClaim<'a, T> {
         let mut names = lock(&self.names);
         while names.claimed.contains(table) {
             names = self.wait(names);
         }
         names.claimed.insert(table.to_owned());
-        Claim { registry: self, table }
+        TableNameClaim { registry: self, table }
     }
 
     /// Returns the table if it is open, otherwise the right to open it.
-    pub(super) fn find<'a>(&'a self, table: &'a str) -> Result<Arc<T>, Claim<'a, T>> {
+    pub(super) fn find_or_claim<'a>(&'a self, table: &'a str) -> Result<Arc<T>, TableNameClaim<'a, T>> {
         let mut names = lock(&self.names);
         loop {
             if !names.claimed.contains(table) {
@@ -82,22 +85,22 @@ impl<T> Registry<T> {
             names = self.wait(names);
         }
         names.claimed.insert(table.to_owned());
-        Err(Claim { registry: self, table })
+        Err(TableNameClaim { registry: self, table })
     }
 
     /// Records that a table's database is closed.
-    pub(super) fn closed(&self, table: &str) {
-        self.change(|names| names.open.remove(table));
+    pub(super) fn mark_closed(&self, table: &str) {
+        self.update_and_notify(|names| names.open.remove(table));
     }
 
     /// Counts a table as being released until the returned guard, and the table with it, is dropped.
-    pub(super) fn release(registry: &Arc<Self>, table: Arc<dyn Table>) -> Releasing<T> {
-        registry.change(|names| names.releasing += 1);
-        Releasing { registry: Arc::clone(registry), table: Some(table) }
+    pub(super) fn release(registry: &Arc<Self>, table: Arc<dyn Table>) -> TableReleaseGuard<T> {
+        registry.update_and_notify(|names| names.releasing += 1);
+        TableReleaseGuard { registry: Arc::clone(registry), table: Some(table) }
     }
 
     /// Waits until every released table is closed, unless another handle keeps it open.
-    pub(super) fn settle(&self) {
+    pub(super) fn wait_for_releases(&self) {
         let mut names = lock(&self.names);
         while names.releasing > 0 {
             names = self.wait(names);
@@ -106,28 +109,28 @@ impl<T> Registry<T> {
 
     /// The names of the tables that are open.
     #[cfg(test)]
-    pub(super) fn open(&self) -> Vec<String> {
+    pub(super) fn open_table_names(&self) -> Vec<String> {
         lock(&self.names).open.keys().cloned().collect()
     }
 }
 
-impl<T> Claim<'_, T> {
+impl<T> TableNameClaim<'_, T> {
     /// Lists the table as open, and ends the claim.
-    pub(super) fn opened(self, table: &Arc<T>) {
+    pub(super) fn register_open(self, table: &Arc<T>) {
         let name = self.table.to_owned();
-        self.registry.change(|names| names.open.insert(name, Arc::downgrade(table)));
+        self.registry.update_and_notify(|names| names.open.insert(name, Arc::downgrade(table)));
     }
 }
 
-impl<T> Drop for Claim<'_, T> {
+impl<T> Drop for TableNameClaim<'_, T> {
     fn drop(&mut self) {
-        self.registry.change(|names| names.claimed.remove(self.table));
+        self.registry.update_and_notify(|names| names.claimed.remove(self.table));
     }
 }
 
-impl<T> Drop for Releasing<T> {
+impl<T> Drop for TableReleaseGuard<T> {
     fn drop(&mut self) {
         drop(self.table.take());
-        self.registry.change(|names| names.releasing -= 1);
+        self.registry.update_and_notify(|names| names.releasing -= 1);
     }
 }

@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 
 /// See the [module](self).
-pub(crate) trait Syncer: fmt::Debug + Send + Sync {
+pub(crate) trait FileSyncer: fmt::Debug + Send + Sync {
     /// Makes a file's bytes durable, and its length with them.
     fn sync_data(&self, file: &File, path: &Path) -> io::Result<()>;
 
@@ -19,7 +19,7 @@ pub(crate) trait Syncer: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub(super) struct SystemSyncer;
 
-impl Syncer for SystemSyncer {
+impl FileSyncer for SystemSyncer {
     fn sync_data(&self, file: &File, _path: &Path) -> io::Result<()> {
         file.sync_data()
     }

@@ -1,10 +1,10 @@
 //! One table: one sled database in its directory, and journals beside it where it is synced often.
 
-use super::super::{DiskError, Syncs, Table, VALUE_BYTES_MAX, up_to};
-use super::folder::close_one;
-use super::newest::Newest;
-use super::registry::Registry;
-use super::{MADE, Root, SledDisk, failed, open_file};
+use super::super::{DiskError, SyncFrequency, Table, VALUE_BYTES_MAX, take_up_to_bytes};
+use super::folder::restrict_path;
+use super::newest::JournalPair;
+use super::registry::TableRegistry;
+use super::{CREATED_MARKER, LockedDataDir, SledDisk, io_error_for, open_file};
 use crate::locks::lock;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -37,26 +37,26 @@ pub(super) struct SledTable {
     path: PathBuf,
     folder: PathBuf,
     /// The journals for the newest values, if the table is synced often.
-    newest: Option<Mutex<Newest>>,
+    journals: Option<Mutex<JournalPair>>,
     /// Held while journalled values are copied to sled, so that copies run one at a time, in order. Taken before `newest` is
     /// locked.
-    handing_on: Mutex<()>,
+    sled_write_lock: Mutex<()>,
     /// The tree that takes the next value, and the bytes in it. New trees only ever follow it.
     last_tree: Mutex<Option<(u64, usize)>>,
-    registry: Arc<Registry<SledTable>>,
-    root: Arc<Root>,
+    registry: Arc<TableRegistry<SledTable>>,
+    root: Arc<LockedDataDir>,
 }
 
 /// Removes the snapshot files that sled was writing when its process was killed while opening: sled would take them for
 /// complete, even for the newest, and then for damaged. Complete ones have another name.
-fn remove_unfinished_notes(folder: &Path) -> Result<(), DiskError> {
-    for entry in fs::read_dir(folder).map_err(failed("list", folder))? {
-        let entry = entry.map_err(failed("list", folder))?;
+fn remove_unfinished_sled_snapshots(folder: &Path) -> Result<(), DiskError> {
+    for entry in fs::read_dir(folder).map_err(io_error_for("list", folder))? {
+        let entry = entry.map_err(io_error_for("list", folder))?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
         if name.starts_with("snap.") && name.ends_with(".generating") {
             let path = entry.path();
-            fs::remove_file(&path).map_err(failed("remove", &path))?;
+            fs::remove_file(&path).map_err(io_error_for("remove", &path))?;
         }
     }
     Ok(())
@@ -65,41 +65,45 @@ fn remove_unfinished_notes(folder: &Path) -> Result<(), DiskError> {
 impl SledTable {
     /// Opens a database, or durably creates a `new` one. An existing journalled table has all its values in sled afterwards,
     /// and no journal of its own.
-    pub(super) fn open(disk: &SledDisk, name: &str, new: Option<Syncs>) -> Result<Arc<Self>, DiskError> {
-        let (folder, root) = (disk.folder(name), &disk.root);
+    pub(super) fn open(
+        disk: &SledDisk,
+        name: &str,
+        new: Option<SyncFrequency>,
+    ) -> Result<Arc<Self>, DiskError> {
+        let (folder, root) = (disk.table_dir(name), &disk.root);
         let path = folder.join("db");
         if new.is_none() && path.exists() {
             // Wait for a straggler's lock, and sync what an earlier process may have left in the page cache before sled
             // writes snapshots that rely on it.
             let file = open_file(&path)?;
-            file.lock().map_err(failed("lock", &path))?;
+            file.lock().map_err(io_error_for("lock", &path))?;
             root.sync_data(&file, &path)?;
-            remove_unfinished_notes(&folder)?;
-            file.unlock().map_err(failed("unlock", &path))?;
+            remove_unfinished_sled_snapshots(&folder)?;
+            file.unlock().map_err(io_error_for("unlock", &path))?;
         }
         let config = ::sled::Config::new()
             .path(&folder)
             .segment_size(SEGMENT_BYTES)
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None);
-        let database = guarded(name, || config.open())?;
+        let database = catch_sled_panic(name, || config.open())?;
         let file = open_file(&path)?;
         let mut newest = None;
         if let Some(syncs) = new {
-            if syncs == Syncs::Often {
-                newest = Some(Mutex::new(Newest::create(&folder, root)?));
+            if syncs == SyncFrequency::Often {
+                newest = Some(Mutex::new(JournalPair::create(&folder, root)?));
             }
-            guarded(name, || database.flush())?;
+            catch_sled_panic(name, || database.flush())?;
             root.sync_all(&file, &path)?;
             let conf = folder.join("conf");
             root.sync_all(&open_file(&conf)?, &conf)?;
             root.sync_folder(&folder)?;
             // sled creates its files with the permissions that the process's umask allows.
             for made in [&path, &conf] {
-                close_one(made, &mut 0).map_err(failed("close", made))?;
+                restrict_path(made, &mut 0).map_err(io_error_for("close", made))?;
             }
             // Only now: a process that is killed before this leaves what the next start removes.
-            open_file(&folder.join(MADE))?;
+            open_file(&folder.join(CREATED_MARKER))?;
             root.sync_folder(&folder)?;
             root.sync_folder(&root.path.join("tables"))?;
         }
@@ -109,29 +113,29 @@ impl SledTable {
             file,
             path,
             folder,
-            newest,
-            handing_on: Mutex::default(),
+            journals: newest,
+            sled_write_lock: Mutex::default(),
             last_tree: Mutex::new(None),
             registry: Arc::clone(&disk.registry),
             root: Arc::clone(root),
         };
-        let last = table.trees().last().copied();
+        let last = table.tree_first_keys().last().copied();
         // An existing tree's size was not recorded, so it takes only replacements.
         *lock(&table.last_tree) = last.map(|tree| (tree, TREE_BYTES_MAX));
         if new.is_none() {
-            Newest::read(&table.folder)?.iter().try_for_each(|values| table.restore(values))?;
+            JournalPair::read(&table.folder)?.iter().try_for_each(|values| table.replay_journal(values))?;
         }
         Ok(Arc::new(table))
     }
 
     /// Durably inserts the journalled values that sled lacks.
-    fn restore(&self, values: &BTreeMap<u64, Vec<u8>>) -> Result<(), DiskError> {
-        let greatest = self.greatest()?;
+    fn replay_journal(&self, values: &BTreeMap<u64, Vec<u8>>) -> Result<(), DiskError> {
+        let greatest = self.last_key()?;
         let mut missing = false;
         for (&key, value) in values {
-            let tree = self.tree_of(key);
+            let tree = self.find_tree(key);
             let held = match tree {
-                Some(tree) => guarded(&self.name, || {
+                Some(tree) => catch_sled_panic(&self.name, || {
                     self.database().open_tree(tree.to_be_bytes())?.contains_key(key.to_be_bytes())
                 })?,
                 None => false,
@@ -150,9 +154,9 @@ impl SledTable {
     }
 
     /// The greatest number that sled holds.
-    fn greatest(&self) -> Result<Option<u64>, DiskError> {
-        let Some(tree) = self.trees().last().copied() else { return Ok(None) };
-        let last = guarded(&self.name, || self.database().open_tree(tree.to_be_bytes())?.last())?;
+    fn last_key(&self) -> Result<Option<u64>, DiskError> {
+        let Some(tree) = self.tree_first_keys().last().copied() else { return Ok(None) };
+        let last = catch_sled_panic(&self.name, || self.database().open_tree(tree.to_be_bytes())?.last())?;
         Ok(last.and_then(|(key, _)| <[u8; 8]>::try_from(&key[..]).ok()).map(u64::from_be_bytes))
     }
 
@@ -161,7 +165,7 @@ impl SledTable {
     }
 
     /// The trees' names: the first number of each, in order.
-    fn trees(&self) -> Vec<u64> {
+    fn tree_first_keys(&self) -> Vec<u64> {
         let names = self.database().tree_names();
         let mut trees: Vec<u64> = names
             .iter()
@@ -173,12 +177,12 @@ impl SledTable {
     }
 
     /// The tree that `key` belongs to, where there is one.
-    fn tree_of(&self, key: u64) -> Option<u64> {
-        self.trees().into_iter().rev().find(|&first| first <= key)
+    fn find_tree(&self, key: u64) -> Option<u64> {
+        self.tree_first_keys().into_iter().rev().find(|&first| first <= key)
     }
 
     /// The tree that a new value goes to; counts the value.
-    fn tree_for(&self, key: u64, length: usize) -> u64 {
+    fn assign_tree(&self, key: u64, length: usize) -> u64 {
         let mut last = lock(&self.last_tree);
         let bytes = length + VALUE_OVERHEAD;
         match &mut *last {
@@ -186,7 +190,7 @@ impl SledTable {
                 *taken += bytes;
                 *tree
             }
-            Some((tree, _)) if key < *tree => self.tree_of(key).unwrap_or(key),
+            Some((tree, _)) if key < *tree => self.find_tree(key).unwrap_or(key),
             _ => {
                 *last = Some((key, bytes));
                 key
@@ -195,11 +199,11 @@ impl SledTable {
     }
 
     fn insert(&self, key: u64, value: &[u8]) -> Result<(), DiskError> {
-        self.insert_into(self.tree_for(key, value.len()), key, value)
+        self.insert_into(self.assign_tree(key, value.len()), key, value)
     }
 
     fn insert_into(&self, tree: u64, key: u64, value: &[u8]) -> Result<(), DiskError> {
-        guarded(&self.name, || {
+        catch_sled_panic(&self.name, || {
             let tree = self.database().open_tree(tree.to_be_bytes())?;
             tree.insert(key.to_be_bytes(), value).map(|_| ())
         })
@@ -207,46 +211,46 @@ impl SledTable {
 
     /// Makes sled's inserts durable.
     fn flush(&self) -> Result<(), DiskError> {
-        guarded(&self.name, || self.database().flush())?;
+        catch_sled_panic(&self.name, || self.database().flush())?;
         self.root.sync_data(&self.file, &self.path)
     }
 
     /// Inserts values into sled, in order.
-    fn hand_on<'v>(&self, mut values: impl Iterator<Item = (u64, &'v [u8])>) -> Result<(), DiskError> {
+    fn insert_all<'v>(&self, mut values: impl Iterator<Item = (u64, &'v [u8])>) -> Result<(), DiskError> {
         values.try_for_each(|(key, value)| self.insert(key, value))
     }
 
     /// Inserts the values of both journals into sled, at most one journal's worth between syncs: see
     /// [`super::journal::JOURNAL_BYTES`].
-    fn hand_on_all(&self, newest: &Newest) -> Result<(), DiskError> {
-        if !newest.filled.is_empty() {
-            self.hand_on(newest.filled.values(0))?;
+    fn copy_journals_to_sled(&self, newest: &JournalPair) -> Result<(), DiskError> {
+        if !newest.sealed.is_empty() {
+            self.insert_all(newest.sealed.values(0))?;
             self.flush()?;
         }
-        self.hand_on(newest.filling.values(0))
+        self.insert_all(newest.active.values(0))
     }
 
-    fn put_newest(&self, newest: &Mutex<Newest>, key: u64, value: &[u8]) -> Result<(), DiskError> {
-        if lock(newest).take(key, value) {
+    fn put_journalled(&self, newest: &Mutex<JournalPair>, key: u64, value: &[u8]) -> Result<(), DiskError> {
+        if lock(newest).try_put(key, value) {
             return Ok(());
         }
         // There may be space again if a journal was just being copied to sled.
-        let _alone = lock(&self.handing_on);
+        let _alone = lock(&self.sled_write_lock);
         let mut newest = lock(newest);
         if let Some(error) = newest.failure() {
             return Err(error.clone());
         }
-        if newest.take(key, value) {
+        if newest.try_put(key, value) {
             return Ok(());
         }
         if !newest.is_direct() {
-            newest.go_direct();
-            self.hand_on_all(&newest)?;
+            newest.bypass_journals();
+            self.copy_journals_to_sled(&newest)?;
         }
         self.insert(key, value)
     }
 
-    fn sync_newest(&self, newest: &Mutex<Newest>) -> Result<(), DiskError> {
+    fn sync_journalled(&self, newest: &Mutex<JournalPair>) -> Result<(), DiskError> {
         if lock(newest).is_direct() {
             self.flush()?;
             lock(newest).begin_laps();
@@ -257,43 +261,43 @@ impl SledTable {
             let (file, path): (Arc<File>, PathBuf) = written?;
             self.root.sync_data(&file, &path)
         };
-        if !lock(newest).filled.is_written() {
-            let written = lock(newest).filled.write();
+        if !lock(newest).sealed.is_written() {
+            let written = lock(newest).sealed.write();
             sync(written)?;
         }
-        let written = lock(newest).filling.write();
+        let written = lock(newest).active.write();
         sync(written)
     }
 
     /// Durably copies the sealed journal's values to sled.
-    fn catch_up_with(&self, newest: &Mutex<Newest>) -> Result<(), DiskError> {
+    fn flush_sealed_journal(&self, newest: &Mutex<JournalPair>) -> Result<(), DiskError> {
         let values: Vec<(u64, Vec<u8>)> = {
             let newest = lock(newest);
             if !newest.is_behind() {
                 return Ok(());
             }
-            newest.filled.values(0).map(|(key, value)| (key, value.to_vec())).collect()
+            newest.sealed.values(0).map(|(key, value)| (key, value.to_vec())).collect()
         };
-        self.hand_on(values.iter().map(|(key, value)| (*key, &value[..])))?;
+        self.insert_all(values.iter().map(|(key, value)| (*key, &value[..])))?;
         self.flush()?;
-        lock(newest).caught_up();
+        lock(newest).reset_sealed();
         Ok(())
     }
 
     /// Records the failure, if `outcome` is one.
-    fn noting<T>(&self, outcome: Result<T, DiskError>) -> Result<T, DiskError> {
-        if let (Err(error), Some(newest)) = (&outcome, &self.newest) {
-            lock(newest).fail(error);
+    fn record_failure<T>(&self, outcome: Result<T, DiskError>) -> Result<T, DiskError> {
+        if let (Err(error), Some(newest)) = (&outcome, &self.journals) {
+            lock(newest).record_failure(error);
         }
         outcome
     }
 
     fn scan_sled(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, DiskError> {
-        let trees = self.trees();
+        let trees = self.tree_first_keys();
         let start = trees.partition_point(|&first| first <= from).saturating_sub(1);
         let mut found = Vec::new();
         let mut bytes = 0;
-        guarded(&self.name, || {
+        catch_sled_panic(&self.name, || {
             for tree in &trees[start..] {
                 for item in self.database().open_tree(tree.to_be_bytes())?.range(from.to_be_bytes()..) {
                     let (key, value) = item?;
@@ -312,16 +316,16 @@ impl SledTable {
 
     /// Moves all journalled values to sled and removes the journals, unless something has failed.
     fn close_journals(&self) -> Result<(), DiskError> {
-        let Some(newest) = &self.newest else { return Ok(()) };
+        let Some(newest) = &self.journals else { return Ok(()) };
         let newest = lock(newest);
         if newest.failure().is_some() {
             return Ok(());
         }
         if !newest.is_direct() {
-            self.hand_on_all(&newest)?;
+            self.copy_journals_to_sled(&newest)?;
         }
         self.flush()?;
-        Newest::remove(&self.folder, &self.root)
+        JournalPair::remove(&self.folder, &self.root)
     }
 }
 
@@ -330,40 +334,40 @@ impl Table for SledTable {
         if value.len() > VALUE_BYTES_MAX {
             return Err(DiskError::TooLarge(value.len()));
         }
-        match &self.newest {
-            Some(newest) => self.noting(self.put_newest(newest, key, value)),
+        match &self.journals {
+            Some(newest) => self.record_failure(self.put_journalled(newest, key, value)),
             None => self.insert(key, value),
         }
     }
 
     fn scan(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, DiskError> {
         // Read the journals first: values copied to sled meanwhile are then found twice, not missed.
-        let newest = self.newest.as_ref().map(|newest| lock(newest).newest(from, bytes_max));
+        let newest = self.journals.as_ref().map(|newest| lock(newest).scan(from, bytes_max));
         let found = self.scan_sled(from, bytes_max)?;
         let Some(newest) = newest.filter(|newest| !newest.is_empty()) else { return Ok(found) };
         let mut merged: BTreeMap<u64, Bytes> = found.into_iter().collect();
         merged.extend(newest);
-        Ok(up_to(bytes_max, merged.into_iter()).collect())
+        Ok(take_up_to_bytes(bytes_max, merged.into_iter()).collect())
     }
 
     fn sync(&self) -> BoxFuture<'_, Result<(), DiskError>> {
         Box::pin(async move {
-            match &self.newest {
-                Some(newest) => self.noting(self.sync_newest(newest)),
+            match &self.journals {
+                Some(newest) => self.record_failure(self.sync_journalled(newest)),
                 None => self.flush(),
             }
         })
     }
 
     fn is_behind(&self) -> bool {
-        self.newest.as_ref().is_some_and(|newest| lock(newest).is_behind())
+        self.journals.as_ref().is_some_and(|newest| lock(newest).is_behind())
     }
 
     fn catch_up(&self) -> Result<(), DiskError> {
-        let Some(newest) = &self.newest else { return Ok(()) };
+        let Some(newest) = &self.journals else { return Ok(()) };
         // Held until a failure is recorded: nothing may be written to sled after one.
-        let _alone = lock(&self.handing_on);
-        self.noting(self.catch_up_with(newest))
+        let _alone = lock(&self.sled_write_lock);
+        self.record_failure(self.flush_sealed_journal(newest))
     }
 }
 
@@ -377,7 +381,7 @@ impl Drop for SledTable {
         if catch_unwind(AssertUnwindSafe(|| drop(database))).is_err() {
             tracing::error!(table = self.name, "closing the table failed");
         }
-        self.registry.closed(&self.name);
+        self.registry.mark_closed(&self.name);
     }
 }
 
@@ -388,7 +392,7 @@ impl fmt::Debug for SledTable {
 }
 
 /// Calls into sled, converting its panics on damage into errors.
-fn guarded<T>(table: &str, work: impl FnOnce() -> ::sled::Result<T>) -> Result<T, DiskError> {
+fn catch_sled_panic<T>(table: &str, work: impl FnOnce() -> ::sled::Result<T>) -> Result<T, DiskError> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(::sled::Error::Io(error))) => Err(DiskError::io(format!("table {table}"))(error)),

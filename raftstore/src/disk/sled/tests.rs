@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 /// One sync, as the disk asked for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Synced {
+struct RecordedSync {
     path: PathBuf,
     inode: u64,
     /// What stood in the file; nothing for a folder.
@@ -22,16 +22,16 @@ struct Synced {
 
 /// Records every sync, and fails those of one path on demand.
 #[derive(Debug, Default)]
-struct Witness {
-    syncs: Mutex<Vec<Synced>>,
+struct RecordingSyncer {
+    syncs: Mutex<Vec<RecordedSync>>,
     fails: Mutex<Option<PathBuf>>,
 }
 
-impl Witness {
-    fn note(&self, file: &File, path: &Path) -> std::io::Result<()> {
+impl RecordingSyncer {
+    fn record_sync(&self, file: &File, path: &Path) -> std::io::Result<()> {
         let inode = file.metadata()?.ino();
         let bytes = if path.is_dir() { Vec::new() } else { fs::read(path)? };
-        lock(&self.syncs).push(Synced { path: path.to_path_buf(), inode, bytes });
+        lock(&self.syncs).push(RecordedSync { path: path.to_path_buf(), inode, bytes });
         if lock(&self.fails).as_deref() == Some(path) {
             return Err(std::io::Error::other("input/output error"));
         }
@@ -39,33 +39,33 @@ impl Witness {
     }
 
     /// The syncs since this was last asked.
-    fn take(&self) -> Vec<Synced> {
+    fn take_syncs(&self) -> Vec<RecordedSync> {
         std::mem::take(&mut lock(&self.syncs))
     }
 
-    fn fail(&self, path: Option<PathBuf>) {
+    fn fail_syncs_of(&self, path: Option<PathBuf>) {
         *lock(&self.fails) = path;
     }
 }
 
-impl Syncer for Witness {
+impl FileSyncer for RecordingSyncer {
     fn sync_data(&self, file: &File, path: &Path) -> std::io::Result<()> {
-        self.note(file, path)
+        self.record_sync(file, path)
     }
 
     fn sync_all(&self, file: &File, path: &Path) -> std::io::Result<()> {
-        self.note(file, path)
+        self.record_sync(file, path)
     }
 }
 
-fn witnessed() -> (TempDir, Arc<Witness>, SledDisk) {
-    let (folder, witness) = (TempDir::new().unwrap(), Arc::new(Witness::default()));
+fn recording_disk() -> (TempDir, Arc<RecordingSyncer>, SledDisk) {
+    let (folder, witness) = (TempDir::new().unwrap(), Arc::new(RecordingSyncer::default()));
     let disk = SledDisk::open_with(folder.path(), witness.clone()).unwrap();
-    witness.take();
+    witness.take_syncs();
     (folder, witness, disk)
 }
 
-fn paths(syncs: &[Synced]) -> Vec<&Path> {
+fn paths(syncs: &[RecordedSync]) -> Vec<&Path> {
     syncs.iter().map(|synced| &*synced.path).collect()
 }
 
@@ -80,7 +80,7 @@ fn contains(bytes: &[u8], value: &[u8]) -> bool {
 /// A disk's reported size excludes its ballast.
 #[test]
 fn the_ballast_is_not_counted() {
-    let (_folder, _, disk) = witnessed();
+    let (_folder, _, disk) = recording_disk();
     let taken = disk.bytes().unwrap();
     for ballast in [4 << 20, 1 << 20, 0] {
         disk.set_ballast(ballast).unwrap();
@@ -92,21 +92,21 @@ fn the_ballast_is_not_counted() {
 /// is not durable. A sync that fails is not taken for one that succeeded.
 #[test]
 fn a_tables_sync_syncs_its_file() {
-    let (folder, witness, disk) = witnessed();
-    let table = disk.create("t", Syncs::Seldom).unwrap();
+    let (folder, witness, disk) = recording_disk();
+    let table = disk.create("t", SyncFrequency::Seldom).unwrap();
     let path = folder.path().join("tables/t/db");
     let inode = fs::metadata(&path).unwrap().ino();
     for number in 0..3 {
         let value = format!("a value that nothing else in the file looks like: {number}").into_bytes();
         table.put(number, &value).unwrap();
-        witness.take();
+        witness.take_syncs();
         sync(&*table).unwrap();
-        let syncs = witness.take();
+        let syncs = witness.take_syncs();
         assert_eq!(paths(&syncs), [&path]);
         assert_eq!(syncs[0].inode, inode);
         assert!(contains(&syncs[0].bytes, &value), "value {number} was not in the file when it was synced");
     }
-    witness.fail(Some(path));
+    witness.fail_syncs_of(Some(path));
     let error = sync(&*table).unwrap_err();
     assert!(matches!(&error, DiskError::Io { during, .. } if during.contains("tables/t/db")), "{error}");
 }
@@ -114,12 +114,12 @@ fn a_tables_sync_syncs_its_file() {
 /// A new table's file, sled's settings, and the names of all of them are durable before anyone has the table.
 #[test]
 fn a_new_table_is_durable() {
-    let (folder, witness, disk) = witnessed();
-    let _table = disk.create("t", Syncs::Seldom).unwrap();
+    let (folder, witness, disk) = recording_disk();
+    let _table = disk.create("t", SyncFrequency::Seldom).unwrap();
     let tables = folder.path().join("tables");
     let table = tables.join("t");
     let want = [table.join("db"), table.join("conf"), table.clone(), table, tables];
-    assert_eq!(paths(&witness.take()), want);
+    assert_eq!(paths(&witness.take_syncs()), want);
 }
 
 /// A table that is synced often has the blocks of its journals, all of them, before anyone has the table; then a sync is
@@ -128,11 +128,11 @@ fn a_new_table_is_durable() {
 #[test]
 fn journals_are_synced_in_place_of_sled() {
     for catches_up in [true, false] {
-        let (folder, witness, disk) = witnessed();
-        let table = disk.create("t", Syncs::Often).unwrap();
+        let (folder, witness, disk) = recording_disk();
+        let table = disk.create("t", SyncFrequency::Often).unwrap();
         let folder = folder.path().join("tables/t");
         let (journals, db) = ([folder.join("journal"), folder.join("journal.2")], folder.join("db"));
-        let making = witness.take();
+        let making = witness.take_syncs();
         assert_eq!(paths(&making[..2]), [&journals[0], &journals[1]]);
         assert!(making[..2].iter().all(|made| made.bytes.len() == JOURNAL_BYTES));
         let value = |number: u64| format!("{number:08}").repeat(5_000).into_bytes();
@@ -140,9 +140,9 @@ fn journals_are_synced_in_place_of_sled() {
         let mut used = Vec::new();
         for number in 0..40 {
             table.put(number, &value(number)).unwrap();
-            let while_put = witness.take();
+            let while_put = witness.take_syncs();
             sync(&*table).unwrap();
-            let syncs = witness.take();
+            let syncs = witness.take_syncs();
             let [synced] = &syncs[..] else { panic!("one sync: {:?}", paths(&syncs)) };
             // Sled is never given more than one journal holds without a sync.
             assert_eq!(paths(&while_put), if synced.path == db { vec![&db] } else { vec![] });
@@ -158,7 +158,7 @@ fn journals_are_synced_in_place_of_sled() {
             assert_eq!(table.is_behind(), is_behind, "after {number}");
             if catches_up && is_behind {
                 table.catch_up().unwrap();
-                let [synced] = &witness.take()[..] else { panic!("catching up is one sync") };
+                let [synced] = &witness.take_syncs()[..] else { panic!("catching up is one sync") };
                 assert_eq!(synced.path, db);
                 assert!(all_to(&synced.bytes, number - 1), "up to {number}");
                 assert!(!table.is_behind());
@@ -173,7 +173,7 @@ fn journals_are_synced_in_place_of_sled() {
 
         // Closed, it has everything in sled, durably, and no journal.
         drop(table);
-        let syncs = witness.take();
+        let syncs = witness.take_syncs();
         assert_eq!(paths(&syncs), [&db, &folder]);
         assert!(all_to(&syncs[0].bytes, 39));
         assert!(!journals.iter().any(|journal| journal.exists()));
@@ -184,17 +184,17 @@ fn journals_are_synced_in_place_of_sled() {
 /// written before the first is synced.
 #[test]
 fn journals_are_written_in_order() {
-    let (folder, witness, disk) = witnessed();
-    let table = disk.create("t", Syncs::Often).unwrap();
+    let (folder, witness, disk) = recording_disk();
+    let table = disk.create("t", SyncFrequency::Often).unwrap();
     let path = |name: &str| folder.path().join("tables/t").join(name);
-    witness.take();
+    witness.take_syncs();
     for number in 0..8 {
         table.put(number, &[number as u8; 40_000]).unwrap();
     }
     assert!(!table.is_behind(), "sled is given only what is durable");
-    witness.fail(Some(path("journal")));
+    witness.fail_syncs_of(Some(path("journal")));
     sync(&*table).unwrap_err();
-    assert_eq!(paths(&witness.take()), [path("journal")]);
+    assert_eq!(paths(&witness.take_syncs()), [path("journal")]);
     assert!(!contains(&fs::read(path("journal.2")).unwrap(), &[7; 40_000]));
 }
 
@@ -206,10 +206,10 @@ fn after_a_failed_sync_the_journal_stays() {
     for (what, catches_up, fails_at) in
         [("journal", false, 1), ("journal.2", false, 14), ("db", false, 26), ("db", true, 14)]
     {
-        let (folder, witness, disk) = witnessed();
-        let table = disk.create("t", Syncs::Often).unwrap();
+        let (folder, witness, disk) = recording_disk();
+        let table = disk.create("t", SyncFrequency::Often).unwrap();
         let path = folder.path().join("tables/t").join(what);
-        witness.fail(Some(path.clone()));
+        witness.fail_syncs_of(Some(path.clone()));
         let mut number = 0;
         let error = loop {
             if let Err(error) = table.put(number + 1, &[number as u8; 20_000]) {
@@ -224,8 +224,8 @@ fn after_a_failed_sync_the_journal_stays() {
         let named = format!("tables/t/{what}");
         assert!(matches!(&error, DiskError::Io { during, .. } if during.contains(&named)), "{error}");
         assert_eq!(number, fails_at);
-        witness.fail(None);
-        witness.take();
+        witness.fail_syncs_of(None);
+        witness.take_syncs();
         // Who has not heard of it yet puts what the journals have room for, and nothing into sled.
         while catches_up && table.put(number + 1, &[0; 20_000]).is_ok() {
             number += 1;
@@ -233,9 +233,9 @@ fn after_a_failed_sync_the_journal_stays() {
             table.catch_up().unwrap();
         }
         assert_eq!(number, if catches_up { 26 } else { fails_at });
-        assert!(witness.take().iter().all(|synced| synced.path != path));
+        assert!(witness.take_syncs().iter().all(|synced| synced.path != path));
         drop(table);
-        assert_eq!(paths(&witness.take()), Vec::<&Path>::new());
+        assert_eq!(paths(&witness.take_syncs()), Vec::<&Path>::new());
         for start in 0..2 {
             let table = disk.open("t").unwrap();
             let found: Vec<u64> = table.scan(0, usize::MAX).unwrap().iter().map(|(key, _)| *key).collect();
@@ -250,8 +250,8 @@ fn after_a_failed_sync_the_journal_stays() {
 /// A table that is removed while a reader has it open closes without an error.
 #[test]
 fn a_journalled_table_may_be_removed_while_it_is_open() {
-    let (_folder, _witness, disk) = witnessed();
-    let table = disk.create("t", Syncs::Often).unwrap();
+    let (_folder, _witness, disk) = recording_disk();
+    let table = disk.create("t", SyncFrequency::Often).unwrap();
     table.put(1, b"one").unwrap();
     sync(&*table).unwrap();
     disk.remove("t").unwrap();
@@ -263,9 +263,9 @@ fn a_journalled_table_may_be_removed_while_it_is_open() {
 /// Whatever is read of a table that is synced often is what was put, wherever it stands at that moment.
 #[test]
 fn a_journalled_table_reads_as_any_other() {
-    let (_folder, _witness, disk) = witnessed();
-    let often = disk.create("often", Syncs::Often).unwrap();
-    let seldom = disk.create("seldom", Syncs::Seldom).unwrap();
+    let (_folder, _witness, disk) = recording_disk();
+    let often = disk.create("often", SyncFrequency::Often).unwrap();
+    let seldom = disk.create("seldom", SyncFrequency::Seldom).unwrap();
     let mut number = 0;
     for step in 0..400_u64 {
         number += 1 + step % 3;
@@ -300,14 +300,14 @@ fn a_journalled_table_reads_as_any_other() {
 /// killed itself before it is done.
 #[test]
 fn what_was_synced_outlives_its_process() {
-    let (folder, witness, disk) = witnessed();
-    let table = disk.create("t", Syncs::Often).unwrap();
-    let making = witness.take();
+    let (folder, witness, disk) = recording_disk();
+    let table = disk.create("t", SyncFrequency::Often).unwrap();
+    let making = witness.take_syncs();
     let path = folder.path().join("tables/t");
     let value = |number: u64| vec![number as u8; 20_000];
     // What stood in each file when it was last synced: what a loss of power leaves at least.
     let mut durable: BTreeMap<PathBuf, Vec<u8>> = BTreeMap::new();
-    let mut note = |syncs: Vec<Synced>| {
+    let mut note = |syncs: Vec<RecordedSync>| {
         let files = syncs.into_iter().filter(|synced| !synced.bytes.is_empty());
         durable.extend(files.map(|synced| (synced.path, synced.bytes)));
         durable.clone()
@@ -319,12 +319,12 @@ fn what_was_synced_outlives_its_process() {
         if number % 30 > 14 {
             table.catch_up().unwrap();
         }
-        let durable = note(witness.take());
+        let durable = note(witness.take_syncs());
         let power_lost = TempDir::new().unwrap();
         let killed = TempDir::new().unwrap();
         for root in [power_lost.path(), killed.path()] {
             fs::create_dir_all(root.join("tables/t")).unwrap();
-            fs::write(root.join("tables/t").join(MADE), b"").unwrap();
+            fs::write(root.join("tables/t").join(CREATED_MARKER), b"").unwrap();
         }
         for (file, bytes) in &durable {
             fs::write(power_lost.path().join("tables/t").join(file.file_name().unwrap()), bytes).unwrap();
@@ -350,21 +350,21 @@ fn what_was_synced_outlives_its_process() {
 
 /// Copies a table's files whenever sled's is about to be synced, with the greatest number that was acknowledged by then.
 #[derive(Debug, Default)]
-struct Photographer {
+struct CrashImageSyncer {
     acknowledged: AtomicU64,
-    pictures: Mutex<Vec<(u64, TempDir)>>,
+    crash_images: Mutex<Vec<(u64, TempDir)>>,
 }
 
-impl Syncer for Photographer {
+impl FileSyncer for CrashImageSyncer {
     fn sync_data(&self, file: &File, path: &Path) -> std::io::Result<()> {
         if path.ends_with("t/db") {
             let (acknowledged, picture) = (self.acknowledged.load(Ordering::SeqCst), TempDir::new()?);
             let table = picture.path().join("tables/t");
             fs::create_dir_all(&table)?;
-            for name in [MADE, "conf", "db", "journal", "journal.2"] {
+            for name in [CREATED_MARKER, "conf", "db", "journal", "journal.2"] {
                 fs::copy(path.with_file_name(name), table.join(name))?;
             }
-            lock(&self.pictures).push((acknowledged, picture));
+            lock(&self.crash_images).push((acknowledged, picture));
         }
         file.sync_data()
     }
@@ -378,9 +378,9 @@ impl Syncer for Photographer {
 /// by the process that starts after a kill in the middle of it.
 #[test]
 fn sled_catches_up_beside_the_writing() {
-    let (folder, photographer) = (TempDir::new().unwrap(), Arc::new(Photographer::default()));
+    let (folder, photographer) = (TempDir::new().unwrap(), Arc::new(CrashImageSyncer::default()));
     let disk = SledDisk::open_with(folder.path(), photographer.clone()).unwrap();
-    let table = disk.create("t", Syncs::Often).unwrap();
+    let table = disk.create("t", SyncFrequency::Often).unwrap();
     let numbers = |found: Vec<(u64, Bytes)>| found.iter().map(|(key, _)| *key).collect::<Vec<_>>();
     let (last, done) = (300, AtomicBool::new(false));
     std::thread::scope(|scope| {
@@ -397,7 +397,7 @@ fn sled_catches_up_beside_the_writing() {
         }
         done.store(true, Ordering::SeqCst);
     });
-    let pictures = std::mem::take(&mut *lock(&photographer.pictures));
+    let pictures = std::mem::take(&mut *lock(&photographer.crash_images));
     assert!(pictures.len() >= 10, "{} pictures", pictures.len());
     for (acknowledged, picture) in pictures {
         let disk = SledDisk::open(picture.path()).unwrap();
@@ -410,20 +410,20 @@ fn sled_catches_up_beside_the_writing() {
 /// What an earlier process left of a table in the system's cache is durable before sled looks at it.
 #[test]
 fn a_table_that_is_opened_is_synced_first() {
-    let (folder, witness, disk) = witnessed();
-    drop(disk.create("t", Syncs::Seldom).unwrap());
-    witness.take();
+    let (folder, witness, disk) = recording_disk();
+    drop(disk.create("t", SyncFrequency::Seldom).unwrap());
+    witness.take_syncs();
     let _table = disk.open("t").unwrap();
-    assert_eq!(paths(&witness.take()), [folder.path().join("tables/t/db")]);
+    assert_eq!(paths(&witness.take_syncs()), [folder.path().join("tables/t/db")]);
 }
 
 /// A cell is replaced once its new value is durable, and its name after that.
 #[test]
 fn a_cell_is_durable() {
-    let (folder, witness, disk) = witnessed();
+    let (folder, witness, disk) = recording_disk();
     let cells = folder.path().join("cells");
     disk.write_cell("c", b"value").unwrap();
-    let syncs = witness.take();
+    let syncs = witness.take_syncs();
     assert_eq!(paths(&syncs), [&cells.join("c.next"), &cells]);
     assert_eq!(syncs[0].bytes, b"value");
     assert_eq!(disk.read_cell("c").unwrap().unwrap(), "value");
@@ -433,32 +433,32 @@ fn a_cell_is_durable() {
 /// remembered as a success.
 #[test]
 fn a_marks_name_is_durable_once_its_sync_succeeded() {
-    let (folder, witness, disk) = witnessed();
+    let (folder, witness, disk) = recording_disk();
     let (root, mark) = (folder.path().to_path_buf(), folder.path().join("mark"));
     disk.write_mark(1).unwrap();
     for failing in [&mark, &root] {
-        witness.fail(Some(failing.clone()));
+        witness.fail_syncs_of(Some(failing.clone()));
         disk.sync_mark().unwrap_err();
-        witness.take();
+        witness.take_syncs();
     }
-    witness.fail(None);
+    witness.fail_syncs_of(None);
     disk.sync_mark().unwrap();
-    assert_eq!(paths(&witness.take()), [&mark, &root]);
+    assert_eq!(paths(&witness.take_syncs()), [&mark, &root]);
     disk.write_mark(2).unwrap();
     disk.sync_mark().unwrap();
-    assert_eq!(paths(&witness.take()), [&mark]);
+    assert_eq!(paths(&witness.take_syncs()), [&mark]);
     assert_eq!(disk.read_mark().unwrap(), Some(2));
 }
 
 /// Lets the creation of the table "slow" wait until another was created.
 #[derive(Debug)]
-struct Gate {
+struct BlockingSyncer {
     reached: mpsc::SyncSender<()>,
     passed: Mutex<mpsc::Receiver<()>>,
     overtaken: AtomicBool,
 }
 
-impl Syncer for Gate {
+impl FileSyncer for BlockingSyncer {
     fn sync_data(&self, _: &File, _: &Path) -> std::io::Result<()> {
         Ok(())
     }
@@ -477,17 +477,18 @@ impl Syncer for Gate {
 /// While one table is being created, which takes several syncs, others can be created, opened and removed; only callers that
 /// want the same table wait.
 #[test]
-fn nobody_waits_for_the_making_of_another_table() {
+fn creating_a_table_blocks_no_other_table() {
     let folder = TempDir::new().unwrap();
     let ((reached, arrival), (pass, passed)) = (mpsc::sync_channel(1), mpsc::channel());
-    let gate = Arc::new(Gate { reached, passed: Mutex::new(passed), overtaken: AtomicBool::new(false) });
+    let gate =
+        Arc::new(BlockingSyncer { reached, passed: Mutex::new(passed), overtaken: AtomicBool::new(false) });
     let disk = SledDisk::open_with(folder.path(), gate.clone()).unwrap();
-    drop(disk.create("old", Syncs::Seldom).unwrap());
+    drop(disk.create("old", SyncFrequency::Seldom).unwrap());
     std::thread::scope(|scope| {
-        let slow = scope.spawn(|| disk.create("slow", Syncs::Seldom).unwrap());
+        let slow = scope.spawn(|| disk.create("slow", SyncFrequency::Seldom).unwrap());
         arrival.recv().unwrap();
-        let same = scope.spawn(|| disk.create("slow", Syncs::Seldom).map(|_| ()).unwrap_err());
-        let _quick = disk.create("quick", Syncs::Seldom).unwrap();
+        let same = scope.spawn(|| disk.create("slow", SyncFrequency::Seldom).map(|_| ()).unwrap_err());
+        let _quick = disk.create("quick", SyncFrequency::Seldom).unwrap();
         drop(disk.open("old").unwrap());
         disk.remove("old").unwrap();
         pass.send(()).unwrap();
@@ -512,7 +513,7 @@ fn with_the_blocking_thread_busy(test: impl AsyncFnOnce(Arc<SledDisk>, Box<dyn F
 /// Work that is offloaded while the runtime shuts down does not report a disk failure.
 #[test]
 fn the_end_of_a_runtime_is_no_failure() {
-    let (_folder, _, disk) = witnessed();
+    let (_folder, _, disk) = recording_disk();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
     let handle = runtime.handle().clone();
     runtime.shutdown_background();
@@ -529,14 +530,14 @@ async fn until_closed(disk: &SledDisk, table: &str) {
 /// A task that releases a table on a runtime worker does not wait for it to close, which happens on a blocking thread; the
 /// directory stays locked until then.
 #[test]
-fn letting_go_of_a_table_blocks_no_worker() {
+fn releasing_a_table_blocks_no_worker() {
     with_the_blocking_thread_busy(async |disk, free| {
-        let table = disk.create("t", Syncs::Seldom).unwrap();
+        let table = disk.create("t", SyncFrequency::Seldom).unwrap();
         drop(OpenTable::new(disk.clone(), table));
         assert_eq!(disk.open_tables(), ["t"]);
         free();
         until_closed(&disk, "t").await;
-        let table = disk.create("u", Syncs::Seldom).unwrap();
+        let table = disk.create("u", SyncFrequency::Seldom).unwrap();
         drop(OpenTable::new(disk.clone(), table));
         let path = disk.root.path.clone();
         drop(disk);

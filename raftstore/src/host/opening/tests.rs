@@ -3,7 +3,7 @@
 use crate::consensus::ticker::tests::StubMachine;
 use crate::disk::SimulatedDisk;
 use crate::network::SimulatedNetwork;
-use crate::storage::{Identity, Storage};
+use crate::storage::{NodeIdentity, NodeStorage};
 use crate::types::{CommittedLeaderId, Entry, LogId, Payload, SnapshotMeta, TypeConfig, Vote};
 use crate::{Address, Group, Host, HostConfig, RaftConfig, SimulatedClock, StorageConfig, TransportConfig};
 use bytes::Bytes;
@@ -17,15 +17,15 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const G: GroupId = GroupId(1);
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-fn identity() -> Identity {
-    Identity { cluster: "test".into(), node: NodeId(1) }
+fn identity() -> NodeIdentity {
+    NodeIdentity { cluster: "test".into(), node: NodeId(1) }
 }
 
 /// Starts the only node of a cluster, and its replica of a group, which leads.
 async fn start(disk: &SimulatedDisk) -> (Arc<Host>, Group<StubMachine>) {
-    let Identity { cluster, node } = identity();
+    let NodeIdentity { cluster, node } = identity();
     let address = Address { peer: "n1:1".into(), http: String::new() };
     let config = HostConfig {
         cluster,
@@ -42,12 +42,12 @@ async fn start(disk: &SimulatedDisk) -> (Arc<Host>, Group<StubMachine>) {
     let members = BTreeMap::from([(node, address)]);
     host.form(&members).await.unwrap();
     group.bootstrap(&members).await.unwrap();
-    group.wait_for_leader(PATIENCE).await.unwrap();
+    group.wait_for_leader(TIMEOUT).await.unwrap();
     (host, group)
 }
 
 async fn propose(group: &Group<StubMachine>) {
-    timeout(PATIENCE, group.propose(Bytes::from_static(b"command"))).await.unwrap().unwrap();
+    timeout(TIMEOUT, group.propose(Bytes::from_static(b"command"))).await.unwrap().unwrap();
 }
 
 /// A replica resumes from its last installed snapshot if its process died before the log was purged, even though the log
@@ -66,7 +66,8 @@ async fn a_snapshot_outlasts_the_log_that_it_has_replaced() {
     host.shutdown().await.unwrap();
     drop((host, group));
 
-    let storage = Storage::open(Arc::new(disk.clone()), identity(), StorageConfig::default()).await.unwrap();
+    let storage =
+        NodeStorage::open(Arc::new(disk.clone()), identity(), StorageConfig::default()).await.unwrap();
     let mut log = storage.log(G);
     let last = log.get_log_state().await.unwrap().last_log_id.unwrap();
     let id = |terms, entries| {

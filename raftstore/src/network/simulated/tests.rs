@@ -18,8 +18,12 @@ async fn connect(network: &SimulatedNetwork) -> (Box<dyn Stream>, Box<dyn Stream
 async fn delay_and_bandwidth_are_exact() {
     let network = SimulatedNetwork::new();
     let (mut near, mut far) = connect(&network).await;
-    let link =
-        Link { delay_min: 30 * MS, delay_max: 30 * MS, bytes_per_second: Some(10_000), ..Link::default() };
+    let link = LinkConfig {
+        delay_min: 30 * MS,
+        delay_max: 30 * MS,
+        bytes_per_second: Some(10_000),
+        ..LinkConfig::default()
+    };
     network.set_link("a", "b", link);
     let start = Instant::now();
     near.write_all(&[7; 1_000]).await.unwrap();
@@ -39,7 +43,7 @@ async fn order_is_kept_and_seeds_repeat() {
         crate::seed(11);
         let network = SimulatedNetwork::new();
         let (mut near, mut far) = connect(&network).await;
-        network.set_default_link(Link { delay_max: 50 * MS, ..Link::default() });
+        network.set_default_link(LinkConfig { delay_max: 50 * MS, ..LinkConfig::default() });
         let start = Instant::now();
         for byte in 0..100 {
             near.write_all(&[byte]).await.unwrap();

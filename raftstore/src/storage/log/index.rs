@@ -10,7 +10,7 @@ use std::ops::Range;
 
 /// Consecutive entries of one term in one record. Invariant: `first <= last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Run {
+pub(crate) struct EntryRun {
     pub(crate) first: u64,
     pub(crate) last: u64,
     pub(crate) term: u64,
@@ -21,22 +21,22 @@ pub(crate) struct Run {
     pub(crate) bytes: u64,
 }
 
-impl Run {
-    fn entries(&self) -> u64 {
+impl EntryRun {
+    fn entry_count(&self) -> u64 {
         self.last - self.first + 1
     }
 
     /// The part of this run from `first` to `last`.
-    fn cut(self, first: u64, last: u64) -> Self {
+    fn slice(self, first: u64, last: u64) -> Self {
         let part = last - first + 1;
-        let bytes = u128::from(self.bytes) * u128::from(part) / u128::from(self.entries());
+        let bytes = u128::from(self.bytes) * u128::from(part) / u128::from(self.entry_count());
         Self { first, last, bytes: u64::try_from(bytes).unwrap_or(self.bytes), ..self }
     }
 }
 
 /// Splits one record's entries into runs by term.
-pub(crate) fn runs_of(entries: &[Entry], segment: u64, sequence: u64) -> Vec<Run> {
-    let mut runs: Vec<Run> = Vec::new();
+pub(crate) fn split_into_runs(entries: &[Entry], segment: u64, sequence: u64) -> Vec<EntryRun> {
+    let mut runs: Vec<EntryRun> = Vec::new();
     for entry in entries {
         let (index, term) = (entry.log_id.index(), entry.log_id.committed_leader_id().term);
         let bytes = entry_bytes(entry) as u64;
@@ -45,7 +45,7 @@ pub(crate) fn runs_of(entries: &[Entry], segment: u64, sequence: u64) -> Vec<Run
                 run.last = index;
                 run.bytes += bytes;
             }
-            _ => runs.push(Run { first: index, last: index, term, segment, sequence, bytes }),
+            _ => runs.push(EntryRun { first: index, last: index, term, segment, sequence, bytes }),
         }
     }
     runs
@@ -53,19 +53,19 @@ pub(crate) fn runs_of(entries: &[Entry], segment: u64, sequence: u64) -> Vec<Run
 
 /// The live data in each segment.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
-    segments: BTreeMap<u64, Usage>,
+pub(crate) struct SegmentUsageTable {
+    segments: BTreeMap<u64, SegmentUsage>,
 }
 
 /// The live data in one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Usage {
+pub(crate) struct SegmentUsage {
     pub(crate) runs: u64,
     pub(crate) bytes: u64,
 }
 
-impl Ledger {
-    pub(crate) fn usage(&self, segment: u64) -> Usage {
+impl SegmentUsageTable {
+    pub(crate) fn usage(&self, segment: u64) -> SegmentUsage {
         self.segments.get(&segment).copied().unwrap_or_default()
     }
 
@@ -73,17 +73,17 @@ impl Ledger {
         self.segments.values().map(|usage| usage.bytes).sum()
     }
 
-    pub(crate) fn forget(&mut self, segment: u64) {
+    pub(crate) fn remove_segment(&mut self, segment: u64) {
         self.segments.remove(&segment);
     }
 
-    fn add(&mut self, run: &Run) {
+    fn add_run(&mut self, run: &EntryRun) {
         let usage = self.segments.entry(run.segment).or_default();
         usage.runs += 1;
         usage.bytes += run.bytes;
     }
 
-    fn remove(&mut self, run: &Run) {
+    fn remove_run(&mut self, run: &EntryRun) {
         let usage = self.segments.entry(run.segment).or_default();
         usage.runs -= 1;
         usage.bytes -= run.bytes;
@@ -92,17 +92,17 @@ impl Ledger {
 
 /// One group's runs. Invariant: in order, without overlap; without holes, too, once recovery is over.
 #[derive(Debug, Default)]
-pub(crate) struct Index {
-    runs: VecDeque<Run>,
+pub(crate) struct EntryLocationIndex {
+    runs: VecDeque<EntryRun>,
     bytes: u64,
 }
 
-impl Index {
-    pub(crate) fn first(&self) -> Option<&Run> {
+impl EntryLocationIndex {
+    pub(crate) fn first(&self) -> Option<&EntryRun> {
         self.runs.front()
     }
 
-    pub(crate) fn last(&self) -> Option<&Run> {
+    pub(crate) fn last(&self) -> Option<&EntryRun> {
         self.runs.back()
     }
 
@@ -112,46 +112,46 @@ impl Index {
     }
 
     /// The entries before and after the first hole, where there is one.
-    pub(crate) fn hole(&self) -> Option<(u64, u64)> {
+    pub(crate) fn first_gap(&self) -> Option<(u64, u64)> {
         let pairs = self.runs.iter().zip(self.runs.iter().skip(1));
         pairs.map(|(run, next)| (run.last, next.first)).find(|(last, next)| last + 1 != *next)
     }
 
     /// The runs that hold entries from `start` up to, not including, `end`, cut to these.
-    pub(crate) fn range(&self, start: u64, end: u64) -> impl Iterator<Item = Run> {
+    pub(crate) fn range(&self, start: u64, end: u64) -> impl Iterator<Item = EntryRun> {
         let from = self.runs.partition_point(|run| run.last < start);
         let runs = self.runs.range(from..).take_while(move |run| start < end && run.first < end);
-        runs.map(move |run| run.cut(run.first.max(start), run.last.min(end - 1)))
+        runs.map(move |run| run.slice(run.first.max(start), run.last.min(end - 1)))
     }
 
     /// The runs stored in a segment.
-    pub(crate) fn in_segment(&self, segment: u64) -> impl Iterator<Item = Run> {
+    pub(crate) fn in_segment(&self, segment: u64) -> impl Iterator<Item = EntryRun> {
         self.runs.iter().filter(move |run| run.segment == segment).copied()
     }
 
     /// The parts of a run that are still live at the location it names.
-    pub(crate) fn standing(&self, run: &Run) -> Vec<Run> {
-        let place = |run: &Run| (run.segment, run.sequence, run.term);
+    pub(crate) fn live_parts(&self, run: &EntryRun) -> Vec<EntryRun> {
+        let place = |run: &EntryRun| (run.segment, run.sequence, run.term);
         self.range(run.first, run.last + 1).filter(|found| place(found) == place(run)).collect()
     }
 
     /// Appends a run. Existing entries at its indexes are replaced, and all that follow them are dropped.
-    pub(crate) fn append(&mut self, run: Run, ledger: &mut Ledger) {
+    pub(crate) fn append(&mut self, run: EntryRun, ledger: &mut SegmentUsageTable) {
         self.truncate(run.first, ledger);
         self.replace(self.runs.len()..self.runs.len(), &[run], ledger);
     }
 
     /// Records a new location for entries; adds them if they are not indexed yet.
-    pub(crate) fn carry(&mut self, run: Run, ledger: &mut Ledger) {
+    pub(crate) fn relocate(&mut self, run: EntryRun, ledger: &mut SegmentUsageTable) {
         let from = self.runs.partition_point(|old| old.last < run.first);
         let to = self.runs.partition_point(|old| old.first <= run.last);
         let overlapped = self.runs.range(from..to);
         let before = overlapped.clone().next().filter(|old| old.first < run.first);
         let after = overlapped.clone().next_back().filter(|old| old.last > run.last);
-        let parts: Vec<Run> = [
-            before.map(|old| old.cut(old.first, run.first - 1)),
+        let parts: Vec<EntryRun> = [
+            before.map(|old| old.slice(old.first, run.first - 1)),
             Some(run),
-            after.map(|old| old.cut(run.last + 1, old.last)),
+            after.map(|old| old.slice(run.last + 1, old.last)),
         ]
         .into_iter()
         .flatten()
@@ -160,29 +160,29 @@ impl Index {
     }
 
     /// Drops the entries from `end` on.
-    pub(crate) fn truncate(&mut self, end: u64, ledger: &mut Ledger) {
+    pub(crate) fn truncate(&mut self, end: u64, ledger: &mut SegmentUsageTable) {
         let from = self.runs.partition_point(|run| run.last < end);
-        let kept = self.runs.get(from).filter(|run| run.first < end).map(|run| run.cut(run.first, end - 1));
+        let kept = self.runs.get(from).filter(|run| run.first < end).map(|run| run.slice(run.first, end - 1));
         self.replace(from..self.runs.len(), kept.as_slice(), ledger);
     }
 
     /// Drops the entries before `start`.
-    pub(crate) fn purge(&mut self, start: u64, ledger: &mut Ledger) {
+    pub(crate) fn purge(&mut self, start: u64, ledger: &mut SegmentUsageTable) {
         let whole = self.runs.partition_point(|run| run.last < start);
-        let cut = self.runs.get(whole).filter(|run| run.first < start).map(|run| run.cut(start, run.last));
+        let cut = self.runs.get(whole).filter(|run| run.first < start).map(|run| run.slice(start, run.last));
         self.replace(0..whole + usize::from(cut.is_some()), cut.as_slice(), ledger);
     }
 
-    fn replace(&mut self, range: Range<usize>, by: &[Run], ledger: &mut Ledger) {
+    fn replace(&mut self, range: Range<usize>, by: &[EntryRun], ledger: &mut SegmentUsageTable) {
         let at = range.start;
         for run in self.runs.range(range.clone()) {
-            ledger.remove(run);
+            ledger.remove_run(run);
             self.bytes -= run.bytes;
         }
         // Both ends of the queue are cheap to change, and nearly every change is at an end.
         self.runs.drain(range);
         for (offset, run) in by.iter().enumerate() {
-            ledger.add(run);
+            ledger.add_run(run);
             self.bytes += run.bytes;
             self.runs.insert(at + offset, *run);
         }
@@ -194,29 +194,29 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn run(first: u64, last: u64, segment: u64) -> Run {
-        Run { first, last, term: 1, segment, sequence: segment * 100, bytes: (last - first + 1) * 10 }
+    fn run(first: u64, last: u64, segment: u64) -> EntryRun {
+        EntryRun { first, last, term: 1, segment, sequence: segment * 100, bytes: (last - first + 1) * 10 }
     }
 
     /// The places of all entries, one by one.
-    fn places(index: &Index) -> BTreeMap<u64, u64> {
+    fn entry_segments(index: &EntryLocationIndex) -> BTreeMap<u64, u64> {
         index.runs.iter().flat_map(|run| (run.first..=run.last).map(|i| (i, run.segment))).collect()
     }
 
     #[derive(Clone, Debug)]
-    enum Step {
+    enum IndexOperation {
         Append(u64, u64),
         Carry(u64, u64),
         Truncate(u64),
         Purge(u64),
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = IndexOperation> {
         prop_oneof![
-            (0u64..30, 0u64..6).prop_map(|(first, more)| Step::Append(first, first + more)),
-            (0u64..30, 0u64..6).prop_map(|(first, more)| Step::Carry(first, first + more)),
-            (0u64..30).prop_map(Step::Truncate),
-            (0u64..30).prop_map(Step::Purge),
+            (0u64..30, 0u64..6).prop_map(|(first, more)| IndexOperation::Append(first, first + more)),
+            (0u64..30, 0u64..6).prop_map(|(first, more)| IndexOperation::Carry(first, first + more)),
+            (0u64..30).prop_map(IndexOperation::Truncate),
+            (0u64..30).prop_map(IndexOperation::Purge),
         ]
     }
 
@@ -225,28 +225,28 @@ mod tests {
         /// the index.
         #[test]
         fn agrees_with_a_map(steps in proptest::collection::vec(step(), 0..40)) {
-            let (mut index, mut ledger, mut model) = (Index::default(), Ledger::default(), BTreeMap::new());
+            let (mut index, mut ledger, mut model) = (EntryLocationIndex::default(), SegmentUsageTable::default(), BTreeMap::new());
             for (segment, step) in (1..).zip(&steps) {
                 match *step {
-                    Step::Append(first, last) => {
+                    IndexOperation::Append(first, last) => {
                         index.append(run(first, last, segment), &mut ledger);
                         model.retain(|&i, _| i < first);
                         model.extend((first..=last).map(|i| (i, segment)));
                     }
-                    Step::Carry(first, last) => {
-                        index.carry(run(first, last, segment), &mut ledger);
+                    IndexOperation::Carry(first, last) => {
+                        index.relocate(run(first, last, segment), &mut ledger);
                         model.extend((first..=last).map(|i| (i, segment)));
                     }
-                    Step::Truncate(end) => {
+                    IndexOperation::Truncate(end) => {
                         index.truncate(end, &mut ledger);
                         model.retain(|&i, _| i < end);
                     }
-                    Step::Purge(start) => {
+                    IndexOperation::Purge(start) => {
                         index.purge(start, &mut ledger);
                         model.retain(|&i, _| i >= start);
                     }
                 }
-                prop_assert_eq!(&places(&index), &model);
+                prop_assert_eq!(&entry_segments(&index), &model);
                 prop_assert_eq!(index.bytes(), model.len() as u64 * 10);
                 prop_assert_eq!(ledger.live_bytes(), index.bytes());
                 for segment in 1..=segment {
@@ -263,7 +263,7 @@ mod tests {
     /// An empty range lies within a run as well as between two, and holds nothing.
     #[test]
     fn an_empty_range_holds_nothing() {
-        let (mut index, mut ledger) = (Index::default(), Ledger::default());
+        let (mut index, mut ledger) = (EntryLocationIndex::default(), SegmentUsageTable::default());
         index.append(run(1, 5, 1), &mut ledger);
         for at in 0..8 {
             assert_eq!(index.range(at, at).count(), 0, "at {at}");

@@ -4,9 +4,9 @@
 //! the write is done, so the bound covers writes in flight too. Commit marks take no capacity and do not wake the writer;
 //! they go out with the next write.
 
-use super::index::Run;
-use super::record::{OPERATION_OVERHEAD, Operation, entry_bytes};
-use super::state::Group;
+use super::index::EntryRun;
+use super::record::{LogOperation, OPERATION_OVERHEAD, entry_bytes};
+use super::state::GroupStorage;
 use crate::error::StorageError;
 use crate::locks::lock;
 use crate::storage::snapshot_tables::Snapshot;
@@ -29,7 +29,7 @@ const MANIFEST_BYTES: usize = 1024;
 const SMALL_BYTES: usize = 32;
 
 /// How the log writer reports that an operation is durable, or never will be.
-pub(crate) enum Done {
+pub(crate) enum WriteCompletion {
     /// No caller waits for it.
     Unawaited,
     /// openraft, for appended entries.
@@ -38,8 +38,8 @@ pub(crate) enum Done {
     Waiter(oneshot::Sender<Result<(), StorageError>>),
 }
 
-impl Done {
-    pub(crate) fn tell(self, result: Result<(), StorageError>) {
+impl WriteCompletion {
+    pub(crate) fn complete(self, result: Result<(), StorageError>) {
         match self {
             Self::Unawaited => {}
             Self::Flushed(callback) => callback.io_completed(result.map_err(Into::into)),
@@ -53,32 +53,32 @@ impl Done {
 }
 
 /// A queued operation with its context.
-pub(crate) struct Item {
-    pub(crate) group: Arc<Group>,
-    pub(crate) operation: Operation,
-    /// The group's count of truncations when this was added, see [`super::state::View`].
+pub(crate) struct QueuedWrite {
+    pub(crate) group: Arc<GroupStorage>,
+    pub(crate) operation: LogOperation,
+    /// The group's count of truncations when this was added, see [`super::state::ReplicaLogView`].
     pub(crate) truncations: u64,
     /// How often the group had been erased by then; see [`super::state::State`].
     pub(crate) times_forgotten: u64,
     pub(crate) bytes: usize,
-    pub(crate) done: Done,
+    pub(crate) done: WriteCompletion,
     /// The snapshot that a snapshot operation's manifest describes.
     pub(crate) snapshot: Option<Box<Snapshot>>,
     /// Where a carry operation's entries were stored when it was queued.
-    pub(crate) origin: Option<Box<Run>>,
+    pub(crate) origin: Option<Box<EntryRun>>,
     /// Queue capacity, released when the item is dropped.
-    pub(crate) room: Option<OwnedSemaphorePermit>,
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Item {
+impl QueuedWrite {
     /// Creates an item that holds no capacity yet.
-    pub(crate) fn new(group: &Arc<Group>, operation: Operation, done: Done) -> Self {
+    pub(crate) fn new(group: &Arc<GroupStorage>, operation: LogOperation, done: WriteCompletion) -> Self {
         let bytes = OPERATION_OVERHEAD
             + match &operation {
-                Operation::Append(entries) | Operation::Carry(entries) => {
+                LogOperation::Append(entries) | LogOperation::Carry(entries) => {
                     entries.iter().map(entry_bytes).sum()
                 }
-                Operation::Snapshot(_) => MANIFEST_BYTES,
+                LogOperation::Snapshot(_) => MANIFEST_BYTES,
                 _ => SMALL_BYTES,
             };
         let group = Arc::clone(group);
@@ -91,71 +91,71 @@ impl Item {
             done,
             snapshot: None,
             origin: None,
-            room: None,
+            permit: None,
         }
     }
 }
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct Queue {
-    waiting: Mutex<Waiting>,
+pub(crate) struct LogWriteQueue {
+    waiting: Mutex<WriteQueueState>,
     arrived: Notify,
-    room: Arc<Semaphore>,
+    acquire_capacity: Arc<Semaphore>,
     bytes_max: u32,
 }
 
 #[derive(Default)]
-struct Waiting {
-    items: VecDeque<Item>,
+struct WriteQueueState {
+    items: VecDeque<QueuedWrite>,
     /// The commit marks among them.
     marks: usize,
     /// Whether any of it must be written soon: all but commit marks.
-    wanted: bool,
+    needs_write: bool,
     closed: bool,
 }
 
-impl std::fmt::Debug for Waiting {
+impl std::fmt::Debug for WriteQueueState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
             "{} items, {} marks, wanted {}, closed {}",
             self.items.len(),
             self.marks,
-            self.wanted,
+            self.needs_write,
             self.closed
         )
     }
 }
 
-impl Queue {
+impl LogWriteQueue {
     pub(crate) fn new(bytes_max: usize) -> Self {
         let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
         Self {
             waiting: Mutex::default(),
             arrived: Notify::new(),
-            room: Arc::new(Semaphore::new(bytes_max as usize)),
+            acquire_capacity: Arc::new(Semaphore::new(bytes_max as usize)),
             bytes_max,
         }
     }
 
     /// Waits for capacity for `bytes`; `None` once the queue is closed. An operation larger than the queue takes all of it.
-    pub(crate) async fn room(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn acquire_capacity(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let share = self.bytes_max / u32::try_from(OPERATIONS_MAX).unwrap_or(u32::MAX);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).max(share).clamp(1, self.bytes_max);
-        Arc::clone(&self.room).acquire_many_owned(bytes).await.ok()
+        Arc::clone(&self.acquire_capacity).acquire_many_owned(bytes).await.ok()
     }
 
     /// Adds an item.
     ///
     /// # Errors
     /// The item, if the queue is closed.
-    pub(crate) fn push(&self, item: Item) -> Result<(), Box<Item>> {
+    pub(crate) fn push(&self, item: QueuedWrite) -> Result<(), Box<QueuedWrite>> {
         let mut waiting = lock(&self.waiting);
         if waiting.closed {
             return Err(Box::new(item));
         }
-        if is_mark(&item) {
+        if is_commit_mark(&item) {
             if waiting.marks < MARKS_MAX {
                 waiting.marks += 1;
                 waiting.items.push_back(item);
@@ -163,28 +163,28 @@ impl Queue {
             return Ok(());
         }
         waiting.items.push_back(item);
-        if !waiting.wanted {
-            waiting.wanted = true;
+        if !waiting.needs_write {
+            waiting.needs_write = true;
             self.arrived.notify_one();
         }
         Ok(())
     }
 
     /// Wakes the writer though nothing was added.
-    pub(crate) fn nudge(&self) {
-        lock(&self.waiting).wanted = true;
+    pub(crate) fn wake_writer(&self) {
+        lock(&self.waiting).needs_write = true;
         self.arrived.notify_one();
     }
 
     /// Waits until something must be written, then takes everything that waits, up to about `bytes_max`
     /// (at least one item, where there is one). `None` once the queue is closed and empty.
-    pub(crate) async fn take(&self, bytes_max: usize) -> Option<Vec<Item>> {
+    pub(crate) async fn next_batch(&self, bytes_max: usize) -> Option<Vec<QueuedWrite>> {
         loop {
             let arrived = self.arrived.notified();
             {
                 let mut waiting = lock(&self.waiting);
-                if waiting.wanted || waiting.closed {
-                    let batch = waiting.take(bytes_max);
+                if waiting.needs_write || waiting.closed {
+                    let batch = waiting.take_batch(bytes_max);
                     return (!batch.is_empty() || !waiting.closed).then_some(batch);
                 }
             }
@@ -195,33 +195,33 @@ impl Queue {
     /// Rejects further items.
     pub(crate) fn close(&self) {
         lock(&self.waiting).closed = true;
-        self.room.close();
+        self.acquire_capacity.close();
         self.arrived.notify_one();
     }
 
     /// Closes the queue and returns everything in it.
-    pub(crate) fn abandon(&self) -> Vec<Item> {
+    pub(crate) fn close_and_drain(&self) -> Vec<QueuedWrite> {
         self.close();
         lock(&self.waiting).items.drain(..).collect()
     }
 }
 
-impl Waiting {
-    fn take(&mut self, bytes_max: usize) -> Vec<Item> {
+impl WriteQueueState {
+    fn take_batch(&mut self, bytes_max: usize) -> Vec<QueuedWrite> {
         let mut bytes = 0;
-        let fits = |item: &&Item| {
+        let fits = |item: &&QueuedWrite| {
             let fits = bytes == 0 || bytes + item.bytes <= bytes_max;
             bytes += item.bytes;
             fits
         };
         let count = self.items.iter().take_while(fits).count();
-        let batch: Vec<Item> = self.items.drain(..count).collect();
-        self.marks -= batch.iter().filter(|item| is_mark(item)).count();
-        self.wanted = self.items.len() > self.marks;
+        let batch: Vec<QueuedWrite> = self.items.drain(..count).collect();
+        self.marks -= batch.iter().filter(|item| is_commit_mark(item)).count();
+        self.needs_write = self.items.len() > self.marks;
         batch
     }
 }
 
-fn is_mark(item: &Item) -> bool {
-    matches!(item.operation, Operation::Commit(_))
+fn is_commit_mark(item: &QueuedWrite) -> bool {
+    matches!(item.operation, LogOperation::Commit(_))
 }

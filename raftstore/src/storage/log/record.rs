@@ -22,11 +22,11 @@
 //! except itself. Sequences rise by one across all segments, so a lost record is detected.
 
 use crate::codec::{
-    ENTRY_OVERHEAD, Malformed, expect_end, put_entry, put_log_id, put_option, put_vote, take_bytes,
-    take_entry, take_log_id, take_option, take_u8, take_u16, take_u32, take_u64, take_vote,
+    DecodeError, ENTRY_OVERHEAD, decode_entry, decode_log_id, decode_option, decode_vote, encode_entry,
+    encode_log_id, encode_option, encode_vote, expect_end, take_bytes, take_u8, take_u16, take_u32, take_u64,
 };
 use crate::disk::VALUE_BYTES_MAX;
-use crate::storage::manifest::Manifest;
+use crate::storage::manifest::SnapshotManifest;
 use crate::types::{Entry, LogId, Payload, Vote};
 use bytes::{BufMut, Bytes};
 use proto::GroupId;
@@ -47,7 +47,7 @@ const _: () = assert!(2 * crate::config::QUEUE_BYTES_MAX <= RECORD_BYTES_MAX);
 
 /// One write of a group. Most are entries, which are on the heap; rare large variants are boxed too.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Operation {
+pub(crate) enum LogOperation {
     /// This is the first record of the segment.
     Begin(u64),
     /// Appends entries after the last one.
@@ -61,18 +61,18 @@ pub(crate) enum Operation {
     /// Entries up to this one are committed.
     Commit(Option<LogId>),
     /// Sets the current snapshot.
-    Snapshot(Box<Manifest>),
+    Snapshot(Box<SnapshotManifest>),
     /// Entries from an old segment are now stored here too.
     Carry(Vec<Entry>),
     /// All of a group's state but for its entries.
-    Checkpoint(Box<Checkpoint>),
+    Checkpoint(Box<GroupLogCheckpoint>),
     /// The group has left this node.
     Forget,
 }
 
-/// See [`Operation::Checkpoint`].
+/// See [`LogOperation::Checkpoint`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Checkpoint {
+pub(crate) struct GroupLogCheckpoint {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
@@ -80,20 +80,20 @@ pub(crate) struct Checkpoint {
     pub(crate) last: Option<LogId>,
     /// The index of the first entry; where there is none, of the one that comes next, or 0.
     pub(crate) first: u64,
-    pub(crate) snapshot: Option<Manifest>,
+    pub(crate) snapshot: Option<SnapshotManifest>,
 }
 
-impl Checkpoint {
+impl GroupLogCheckpoint {
     /// Makes the purged entry the last one if no other follows it: it may be of an earlier term than the entries it has
     /// replaced.
-    pub(crate) fn end_with_purged(&mut self) {
+    pub(crate) fn clamp_last_to_purged(&mut self) {
         if next_index(self.last.as_ref()) <= next_index(self.purged.as_ref()) {
             self.last = self.purged;
         }
     }
 }
 
-impl Operation {
+impl LogOperation {
     fn kind(&self) -> u8 {
         match self {
             Self::Begin(_) => 0,
@@ -109,56 +109,56 @@ impl Operation {
         }
     }
 
-    fn put_payload(&self, into: &mut Vec<u8>) {
+    fn encode_payload(&self, into: &mut Vec<u8>) {
         match self {
             Self::Begin(segment) => into.put_u64_le(*segment),
             Self::Append(entries) | Self::Carry(entries) => {
-                entries.iter().for_each(|entry| put_entry(into, entry));
+                entries.iter().for_each(|entry| encode_entry(into, entry));
             }
-            Self::Vote(vote) => put_vote(into, vote),
-            Self::Truncate(id) | Self::Commit(id) => put_option(into, id.as_ref(), put_log_id),
-            Self::Purge(id) => put_log_id(into, id),
-            Self::Snapshot(manifest) => manifest.put(into),
+            Self::Vote(vote) => encode_vote(into, vote),
+            Self::Truncate(id) | Self::Commit(id) => encode_option(into, id.as_ref(), encode_log_id),
+            Self::Purge(id) => encode_log_id(into, id),
+            Self::Snapshot(manifest) => manifest.encode(into),
             Self::Checkpoint(checkpoint) => {
-                put_option(into, checkpoint.vote.as_ref(), put_vote);
-                put_option(into, checkpoint.committed.as_ref(), put_log_id);
-                put_option(into, checkpoint.purged.as_ref(), put_log_id);
-                put_option(into, checkpoint.last.as_ref(), put_log_id);
+                encode_option(into, checkpoint.vote.as_ref(), encode_vote);
+                encode_option(into, checkpoint.committed.as_ref(), encode_log_id);
+                encode_option(into, checkpoint.purged.as_ref(), encode_log_id);
+                encode_option(into, checkpoint.last.as_ref(), encode_log_id);
                 into.put_u64_le(checkpoint.first);
-                put_option(into, checkpoint.snapshot.as_ref(), |into, manifest| manifest.put(into));
+                encode_option(into, checkpoint.snapshot.as_ref(), |into, manifest| manifest.encode(into));
             }
             Self::Forget => {}
         }
     }
 
-    fn take_payload(kind: u8, from: &mut Bytes) -> Result<Self, Malformed> {
+    fn decode_payload(kind: u8, from: &mut Bytes) -> Result<Self, DecodeError> {
         Ok(match kind {
             0 => Self::Begin(take_u64(from, "begin")?),
-            1 => Self::Append(take_entries(from)?),
-            2 => Self::Vote(take_vote(from)?),
-            3 => Self::Truncate(take_option(from, "truncate", take_log_id)?),
-            4 => Self::Purge(take_log_id(from)?),
-            5 => Self::Commit(take_option(from, "commit", take_log_id)?),
-            6 => Self::Snapshot(Box::new(Manifest::take(from)?)),
-            7 => Self::Carry(take_entries(from)?),
-            8 => Self::Checkpoint(Box::new(Checkpoint {
-                vote: take_option(from, "checkpoint", take_vote)?,
-                committed: take_option(from, "checkpoint", take_log_id)?,
-                purged: take_option(from, "checkpoint", take_log_id)?,
-                last: take_option(from, "checkpoint", take_log_id)?,
+            1 => Self::Append(decode_entries(from)?),
+            2 => Self::Vote(decode_vote(from)?),
+            3 => Self::Truncate(decode_option(from, "truncate", decode_log_id)?),
+            4 => Self::Purge(decode_log_id(from)?),
+            5 => Self::Commit(decode_option(from, "commit", decode_log_id)?),
+            6 => Self::Snapshot(Box::new(SnapshotManifest::decode(from)?)),
+            7 => Self::Carry(decode_entries(from)?),
+            8 => Self::Checkpoint(Box::new(GroupLogCheckpoint {
+                vote: decode_option(from, "checkpoint", decode_vote)?,
+                committed: decode_option(from, "checkpoint", decode_log_id)?,
+                purged: decode_option(from, "checkpoint", decode_log_id)?,
+                last: decode_option(from, "checkpoint", decode_log_id)?,
                 first: take_u64(from, "checkpoint")?,
-                snapshot: take_option(from, "checkpoint", Manifest::take)?,
+                snapshot: decode_option(from, "checkpoint", SnapshotManifest::decode)?,
             })),
             9 => Self::Forget,
-            _ => return Err(Malformed { what: "operation", why: "unknown kind" }),
+            _ => return Err(DecodeError { what: "operation", why: "unknown kind" }),
         })
     }
 }
 
-fn take_entries(from: &mut Bytes) -> Result<Vec<Entry>, Malformed> {
+fn decode_entries(from: &mut Bytes) -> Result<Vec<Entry>, DecodeError> {
     let mut entries = Vec::new();
     while !from.is_empty() {
-        entries.push(take_entry(from)?);
+        entries.push(decode_entry(from)?);
     }
     Ok(entries)
 }
@@ -176,18 +176,18 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
 
 /// Builds one record.
 #[derive(Debug, Default)]
-pub(crate) struct RecordWriter {
+pub(crate) struct RecordEncoder {
     body: Vec<u8>,
 }
 
-impl RecordWriter {
+impl RecordEncoder {
     /// Adds an operation.
-    pub(crate) fn push(&mut self, group: GroupId, operation: &Operation) {
+    pub(crate) fn push(&mut self, group: GroupId, operation: &LogOperation) {
         self.body.put_u64_le(group.0);
         self.body.put_u8(operation.kind());
         let length_at = self.body.len();
         self.body.put_u32_le(0);
-        operation.put_payload(&mut self.body);
+        operation.encode_payload(&mut self.body);
         let length = u32::try_from(self.body.len() - length_at - 4)
             .expect("an operation is bounded by the queue's bytes, far below 4 GiB");
         self.body[length_at..length_at + 4].copy_from_slice(&length.to_le_bytes());
@@ -199,7 +199,7 @@ impl RecordWriter {
         let count = u16::try_from(parts.len()).expect("a batch is bounded far below 65,535 parts");
         parts
             .zip(0u16..)
-            .map(move |(body, part)| (part_key(sequence, part), put_part(sequence, part, count, body)))
+            .map(move |(body, part)| (part_key(sequence, part), encode_part(sequence, part, count, body)))
     }
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn part_key(sequence: u64, part: u16) -> u64 {
     (sequence << 16) | u64::from(part)
 }
 
-fn put_part(sequence: u64, part: u16, parts: u16, body: &[u8]) -> Vec<u8> {
+fn encode_part(sequence: u64, part: u16, parts: u16, body: &[u8]) -> Vec<u8> {
     let mut value = Vec::with_capacity(PART_HEADER + body.len());
     value.put_u8(VERSION);
     value.put_u64_le(sequence);
@@ -230,7 +230,7 @@ fn part_crc(value: &[u8]) -> u32 {
 
 /// A verified part of a record.
 #[derive(Debug)]
-pub(crate) struct Part {
+pub(crate) struct RecordPart {
     pub(crate) part: u16,
     pub(crate) parts: u16,
     pub(crate) body: Bytes,
@@ -239,9 +239,9 @@ pub(crate) struct Part {
 /// Decodes and verifies a value of a segment's table.
 ///
 /// # Errors
-/// [`Malformed`] if it is damaged, or is not the part that its key names.
-pub(crate) fn take_part(key: u64, mut value: Bytes) -> Result<Part, Malformed> {
-    let refuse = |why| Err(Malformed { what: "record", why });
+/// [`DecodeError`] if it is damaged, or is not the part that its key names.
+pub(crate) fn decode_part(key: u64, mut value: Bytes) -> Result<RecordPart, DecodeError> {
+    let refuse = |why| Err(DecodeError { what: "record", why });
     if value.len() < PART_HEADER {
         return refuse("part ends early");
     }
@@ -259,51 +259,51 @@ pub(crate) fn take_part(key: u64, mut value: Bytes) -> Result<Part, Malformed> {
     if key != part_key(sequence, part) || part >= parts {
         return refuse("part stands in another's place");
     }
-    Ok(Part { part, parts, body: value })
+    Ok(RecordPart { part, parts, body: value })
 }
 
 /// The operations of a whole record's body, one after another.
 #[derive(Debug)]
-pub(crate) struct Operations {
+pub(crate) struct OperationDecoder {
     body: Bytes,
 }
 
-impl Operations {
+impl OperationDecoder {
     pub(crate) fn new(body: Bytes) -> Self {
         Self { body }
     }
 
     /// Decodes only the entries of one group, skipping other operations.
-    pub(crate) fn entries_of(mut self, group: GroupId) -> Result<Vec<Entry>, Malformed> {
+    pub(crate) fn entries_of(mut self, group: GroupId) -> Result<Vec<Entry>, DecodeError> {
         let mut entries = Vec::new();
         while !self.body.is_empty() {
-            let (owner, kind, mut payload) = self.take_header()?;
+            let (owner, kind, mut payload) = self.decode_header()?;
             if owner == group && (kind == 1 || kind == 7) {
-                entries.append(&mut take_entries(&mut payload)?);
+                entries.append(&mut decode_entries(&mut payload)?);
             }
         }
         Ok(entries)
     }
 
-    fn take_header(&mut self) -> Result<(GroupId, u8, Bytes), Malformed> {
+    fn decode_header(&mut self) -> Result<(GroupId, u8, Bytes), DecodeError> {
         let group = GroupId(take_u64(&mut self.body, "operation")?);
         let kind = take_u8(&mut self.body, "operation")?;
         let length = take_u32(&mut self.body, "operation")? as usize;
         Ok((group, kind, take_bytes(&mut self.body, length, "operation")?))
     }
 
-    fn take_operation(&mut self) -> Result<(GroupId, Operation), Malformed> {
-        let (group, kind, mut payload) = self.take_header()?;
-        let operation = Operation::take_payload(kind, &mut payload)?;
+    fn decode_operation(&mut self) -> Result<(GroupId, LogOperation), DecodeError> {
+        let (group, kind, mut payload) = self.decode_header()?;
+        let operation = LogOperation::decode_payload(kind, &mut payload)?;
         expect_end(&payload, "operation", (group, operation))
     }
 }
 
-impl Iterator for Operations {
-    type Item = Result<(GroupId, Operation), Malformed>;
+impl Iterator for OperationDecoder {
+    type Item = Result<(GroupId, LogOperation), DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        (!self.body.is_empty()).then(|| self.take_operation())
+        (!self.body.is_empty()).then(|| self.decode_operation())
     }
 }
 
@@ -315,7 +315,7 @@ pub(crate) fn next_index(id: Option<&LogId>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{CommittedLeaderId, Data};
+    use crate::types::{CommittedLeaderId, EntryData};
     use proptest::prelude::*;
 
     fn id(term: u64, index: u64) -> LogId {
@@ -323,15 +323,15 @@ mod tests {
     }
 
     fn entry(index: u64, bytes: usize) -> Entry {
-        Entry { log_id: id(1, index), payload: Payload::Normal(Data(vec![7; bytes].into())) }
+        Entry { log_id: id(1, index), payload: Payload::Normal(EntryData(vec![7; bytes].into())) }
     }
 
-    fn manifest() -> Manifest {
-        Manifest { number: 7, meta: Default::default(), parts: 2, values: 3, pieces: 4, bytes: 5 }
+    fn manifest() -> SnapshotManifest {
+        SnapshotManifest { number: 7, meta: Default::default(), parts: 2, values: 3, pieces: 4, bytes: 5 }
     }
 
-    fn every_operation() -> Vec<Operation> {
-        let checkpoint = Checkpoint {
+    fn every_operation() -> Vec<LogOperation> {
+        let checkpoint = GroupLogCheckpoint {
             vote: Some(Vote::new(1, 2)),
             committed: Some(id(1, 4)),
             purged: Some(id(1, 3)),
@@ -340,22 +340,22 @@ mod tests {
             snapshot: Some(manifest()),
         };
         vec![
-            Operation::Begin(3),
-            Operation::Append(vec![entry(1, 2), entry(2, 0)]),
-            Operation::Vote(Vote::new_committed(1, 2)),
-            Operation::Truncate(None),
-            Operation::Purge(id(1, 2)),
-            Operation::Commit(Some(id(1, 2))),
-            Operation::Snapshot(Box::new(manifest())),
-            Operation::Carry(vec![entry(3, 1)]),
-            Operation::Checkpoint(Box::new(checkpoint)),
-            Operation::Checkpoint(Box::default()),
-            Operation::Forget,
+            LogOperation::Begin(3),
+            LogOperation::Append(vec![entry(1, 2), entry(2, 0)]),
+            LogOperation::Vote(Vote::new_committed(1, 2)),
+            LogOperation::Truncate(None),
+            LogOperation::Purge(id(1, 2)),
+            LogOperation::Commit(Some(id(1, 2))),
+            LogOperation::Snapshot(Box::new(manifest())),
+            LogOperation::Carry(vec![entry(3, 1)]),
+            LogOperation::Checkpoint(Box::new(checkpoint)),
+            LogOperation::Checkpoint(Box::default()),
+            LogOperation::Forget,
         ]
     }
 
-    fn write(operations: &[Operation]) -> RecordWriter {
-        let mut record = RecordWriter::default();
+    fn write(operations: &[LogOperation]) -> RecordEncoder {
+        let mut record = RecordEncoder::default();
         operations.iter().for_each(|operation| record.push(GroupId(9), operation));
         record
     }
@@ -363,7 +363,7 @@ mod tests {
     /// The layout does not drift: the part's header, the operation's header, and each kind's payload.
     #[test]
     fn golden_bytes() {
-        let (key, part) = write(&[Operation::Purge(id(2, 3))]).parts(258).next().unwrap();
+        let (key, part) = write(&[LogOperation::Purge(id(2, 3))]).parts(258).next().unwrap();
         assert_eq!(key, 258 << 16);
         let body = [9, 0, 0, 0, 0, 0, 0, 0, 4, 16, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0];
         let header = [1, 2, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
@@ -371,9 +371,9 @@ mod tests {
         assert_eq!(part[13..17], crc32fast::hash(&[&header[..], &body].concat()).to_le_bytes());
         assert_eq!(part[17..], body);
 
-        let payload = |operation: &Operation| {
+        let payload = |operation: &LogOperation| {
             let mut bytes = Vec::new();
-            operation.put_payload(&mut bytes);
+            operation.encode_payload(&mut bytes);
             (operation.kind(), bytes)
         };
         let kinds: Vec<(u8, Vec<u8>)> = every_operation().iter().map(payload).collect();
@@ -391,22 +391,22 @@ mod tests {
     #[test]
     fn operations_come_back() {
         let mut operations = every_operation();
-        operations.push(Operation::Append((0..5).map(|index| entry(index, 100_000)).collect()));
+        operations.push(LogOperation::Append((0..5).map(|index| entry(index, 100_000)).collect()));
         let record = write(&operations);
         let mut body = Vec::new();
         for (number, (key, value)) in (0..).zip(record.parts(5)) {
             assert!(value.len() <= VALUE_BYTES_MAX);
-            let part = take_part(key, value.into()).unwrap();
+            let part = decode_part(key, value.into()).unwrap();
             assert_eq!((key >> 16, part.part, part.parts), (5, number, 6));
             body.extend_from_slice(&part.body);
         }
         let body = Bytes::from(body);
-        let found: Vec<_> = Operations::new(body.clone()).collect::<Result<_, _>>().unwrap();
+        let found: Vec<_> = OperationDecoder::new(body.clone()).collect::<Result<_, _>>().unwrap();
         assert!(found.iter().all(|(group, _)| *group == GroupId(9)));
         assert_eq!(found.into_iter().map(|(_, operation)| operation).collect::<Vec<_>>(), operations);
-        let entries = Operations::new(body.clone()).entries_of(GroupId(9)).unwrap();
+        let entries = OperationDecoder::new(body.clone()).entries_of(GroupId(9)).unwrap();
         assert_eq!(entries.len(), 2 + 1 + 5);
-        assert_eq!(Operations::new(body).entries_of(GroupId(8)).unwrap(), vec![]);
+        assert_eq!(OperationDecoder::new(body).entries_of(GroupId(8)).unwrap(), vec![]);
     }
 
     /// No flipped bit, no cut and no other place goes unnoticed.
@@ -416,13 +416,13 @@ mod tests {
         for bit in 0..part.len() * 8 {
             let mut damaged = part.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(take_part(key, damaged.into()).is_err(), "bit {bit}");
+            assert!(decode_part(key, damaged.into()).is_err(), "bit {bit}");
         }
         for length in 0..part.len() {
-            assert!(take_part(key, part[..length].to_vec().into()).is_err(), "length {length}");
+            assert!(decode_part(key, part[..length].to_vec().into()).is_err(), "length {length}");
         }
-        assert!(take_part(key + 1, part.clone().into()).is_err());
-        assert!(take_part(key, part.into()).is_ok());
+        assert!(decode_part(key + 1, part.clone().into()).is_err());
+        assert!(decode_part(key, part.into()).is_ok());
     }
 
     proptest! {
@@ -430,8 +430,8 @@ mod tests {
         #[test]
         fn arbitrary_bodies_never_panic(body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let body = Bytes::from(body);
-            let read = Operations::new(body.clone()).take(100).collect::<Result<Vec<_>, _>>();
-            let entries = Operations::new(body.clone()).entries_of(GroupId(0));
+            let read = OperationDecoder::new(body.clone()).take(100).collect::<Result<Vec<_>, _>>();
+            let entries = OperationDecoder::new(body.clone()).entries_of(GroupId(0));
             prop_assert!(body.is_empty() || body.len() >= OPERATION_OVERHEAD || read.is_err() && entries.is_err());
         }
     }

@@ -10,39 +10,39 @@
 //! every start the writer begins a new segment at the torn record's sequence; so such damage may also be at the end of an
 //! older segment, and is recognised by what follows it.
 
-use super::index::Ledger;
-use super::record::{Operation, Operations, next_index};
-use super::segment::{Record, RecordReader, Unreadable, parse_segment_name, segment_name};
-use super::state::{Durable, Group, State, View, level_tails};
+use super::index::SegmentUsageTable;
+use super::record::{LogOperation, OperationDecoder, next_index};
+use super::segment::{LogRecord, RecordReadError, RecordReader, parse_segment_name, segment_name};
+use super::state::{DurableLogState, GroupLogState, GroupStorage, ReplicaLogView, trim_tail_caches};
 use crate::config::StorageConfig;
 use crate::disk::Disk;
 use crate::error::StorageError;
 use crate::storage::manifest::parse_table_name;
-use crate::storage::snapshot_tables::{Bin, Snapshot, Tables};
+use crate::storage::snapshot_tables::{Snapshot, SnapshotTables, TableRemovalQueue};
 use proto::GroupId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// The result of recovery.
 #[derive(Debug)]
-pub(crate) struct Recovered {
-    pub(crate) groups: BTreeMap<GroupId, Arc<Group>>,
+pub(crate) struct RecoveredStorage {
+    pub(crate) groups: BTreeMap<GroupId, Arc<GroupStorage>>,
     pub(crate) next_snapshot: u64,
-    pub(crate) log: LogEnd,
+    pub(crate) log: LogWritePosition,
 }
 
 /// Where the log writer resumes.
 #[derive(Debug, Default)]
-pub(crate) struct LogEnd {
+pub(crate) struct LogWritePosition {
     /// The sequence of the last record.
     pub(crate) sequence: u64,
-    pub(crate) segments: VecDeque<Segment>,
-    pub(crate) ledger: Ledger,
+    pub(crate) segments: VecDeque<SegmentInfo>,
+    pub(crate) ledger: SegmentUsageTable,
 }
 
 /// A segment on disk.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Segment {
+pub(crate) struct SegmentInfo {
     pub(crate) number: u64,
     /// The size of its records.
     pub(crate) bytes: u64,
@@ -51,16 +51,16 @@ pub(crate) struct Segment {
 /// Replays the whole log. Its only change to the disk is to remove leftovers, at the very end.
 pub(crate) fn recover(
     disk: &Arc<dyn Disk>,
-    bin: &Arc<Bin>,
+    bin: &Arc<TableRemovalQueue>,
     config: &StorageConfig,
-) -> Result<Recovered, StorageError> {
+) -> Result<RecoveredStorage, StorageError> {
     let tables = disk.tables()?;
     let mut segments: Vec<u64> = tables.iter().filter_map(|name| parse_segment_name(name)).collect();
     segments.sort_unstable();
-    let mut replay = Replay { tail_bytes_max: config.tail_bytes_max, ..Replay::default() };
+    let mut replay = LogReplay { tail_bytes_max: config.tail_bytes_max, ..LogReplay::default() };
     for &segment in &segments {
         let reader = RecordReader::new(disk.open(&segment_name(segment))?);
-        replay.segment(segment, reader)?;
+        replay.replay_segment(segment, reader)?;
     }
     replay.check_mark(disk.read_mark()?)?;
     replay.check_groups()?;
@@ -68,13 +68,13 @@ pub(crate) fn recover(
 }
 
 #[derive(Debug, Default)]
-struct Replay {
-    groups: BTreeMap<GroupId, Arc<Group>>,
-    end: LogEnd,
+struct LogReplay {
+    groups: BTreeMap<GroupId, Arc<GroupStorage>>,
+    end: LogWritePosition,
     /// The sequence that comes next, once one is known.
     expected: Option<u64>,
     /// Whether a complete record was read: from then on, checkpoints must agree with the records before them.
-    based: bool,
+    has_read_record: bool,
     /// The damage at the end of the last segment that was read.
     damage: Option<StorageError>,
     tail_bytes_max: usize,
@@ -82,26 +82,26 @@ struct Replay {
     fresh: usize,
 }
 
-impl Replay {
-    fn segment(&mut self, segment: u64, mut reader: RecordReader) -> Result<(), StorageError> {
-        self.end.segments.push_back(Segment { number: segment, bytes: 0 });
+impl LogReplay {
+    fn replay_segment(&mut self, segment: u64, mut reader: RecordReader) -> Result<(), StorageError> {
+        self.end.segments.push_back(SegmentInfo { number: segment, bytes: 0 });
         let mut first = true;
         loop {
             match reader.next() {
                 Ok(None) => return Ok(()),
-                Ok(Some(record)) => self.record(segment, record, first)?,
-                Err(Unreadable::Damaged { sequence, why }) => {
-                    let damage = Unreadable::Damaged { sequence, why }.at(segment);
-                    return self.damaged(sequence, damage, &mut reader, segment);
+                Ok(Some(record)) => self.replay_record(segment, record, first)?,
+                Err(RecordReadError::Damaged { sequence, why }) => {
+                    let damage = RecordReadError::Damaged { sequence, why }.in_segment(segment);
+                    return self.handle_damaged_record(sequence, damage, &mut reader, segment);
                 }
-                Err(error) => return Err(error.at(segment)),
+                Err(error) => return Err(error.in_segment(segment)),
             }
             first = false;
         }
     }
 
     /// Tolerates a damaged record only if nothing follows it in its segment.
-    fn damaged(
+    fn handle_damaged_record(
         &mut self,
         sequence: u64,
         damage: StorageError,
@@ -109,7 +109,7 @@ impl Replay {
         segment: u64,
     ) -> Result<(), StorageError> {
         let in_turn = *self.expected.get_or_insert(sequence) == sequence;
-        if !in_turn || reader.goes_on_after(sequence).map_err(|error| error.at(segment))? {
+        if !in_turn || reader.has_record_after(sequence).map_err(|error| error.in_segment(segment))? {
             return Err(damage);
         }
         tracing::warn!(%damage, "the last record was cut short");
@@ -117,9 +117,9 @@ impl Replay {
         Ok(())
     }
 
-    fn record(&mut self, segment: u64, record: Record, first: bool) -> Result<(), StorageError> {
-        let Record { sequence, body, bytes } = record;
-        let refuse = |why: String| Unreadable::Damaged { sequence, why }.at(segment);
+    fn replay_record(&mut self, segment: u64, record: LogRecord, first: bool) -> Result<(), StorageError> {
+        let LogRecord { sequence, body, bytes } = record;
+        let refuse = |why: String| RecordReadError::Damaged { sequence, why }.in_segment(segment);
         if let Some(expected) = self.expected.filter(|expected| *expected != sequence) {
             // Damage at the end of the segment before was not the end of the log.
             return Err(self
@@ -128,43 +128,45 @@ impl Replay {
                 .unwrap_or_else(|| refuse(format!("record {expected} is missing"))));
         }
         self.damage = None;
-        let mut operations = Operations::new(body);
-        if first && !matches!(operations.next(), Some(Ok((_, Operation::Begin(named)))) if named == segment) {
+        let mut operations = OperationDecoder::new(body);
+        if first
+            && !matches!(operations.next(), Some(Ok((_, LogOperation::Begin(named)))) if named == segment)
+        {
             return Err(refuse("it does not begin the segment".into()));
         }
         for operation in operations {
             let (group, operation) = operation.map_err(|error| refuse(error.to_string()))?;
-            self.operation(segment, sequence, group, operation).map_err(refuse)?;
+            self.replay_operation(segment, sequence, group, operation).map_err(refuse)?;
         }
         self.expected = Some(sequence + 1);
-        self.based = true;
+        self.has_read_record = true;
         self.end.sequence = sequence;
         if let Some(last) = self.end.segments.back_mut() {
             last.bytes += bytes;
         }
         if self.fresh > self.tail_bytes_max / 16 {
             self.fresh = 0;
-            level_tails(self.groups.values(), self.tail_bytes_max);
+            trim_tail_caches(self.groups.values(), self.tail_bytes_max);
         }
         Ok(())
     }
 
-    fn operation(
+    fn replay_operation(
         &mut self,
         segment: u64,
         sequence: u64,
         group: GroupId,
-        operation: Operation,
+        operation: LogOperation,
     ) -> Result<(), String> {
-        let group = self.groups.entry(group).or_insert_with(|| Arc::new(Group::new(group)));
-        let mut state = group.state();
-        let State { view, durable, .. } = &mut *state;
-        let before = matches!(operation, Operation::Checkpoint(_)).then(|| durable.checkpoint.clone());
+        let group = self.groups.entry(group).or_insert_with(|| Arc::new(GroupStorage::new(group)));
+        let mut state = group.lock_state();
+        let GroupLogState { view, durable, .. } = &mut *state;
+        let before = matches!(operation, LogOperation::Checkpoint(_)).then(|| durable.checkpoint.clone());
         durable.apply(&operation, segment, sequence, &mut self.end.ledger);
-        if self.based && before.is_some_and(|before| before != durable.checkpoint) {
+        if self.has_read_record && before.is_some_and(|before| before != durable.checkpoint) {
             return Err(format!("checkpoint of {} contradicts the records before it", group.id));
         }
-        self.fresh += follow(view, operation);
+        self.fresh += apply_to_tail(view, operation);
         Ok(())
     }
 
@@ -185,7 +187,7 @@ impl Replay {
 
     fn check_groups(&self) -> Result<(), StorageError> {
         for group in self.groups.values() {
-            if let Some(why) = group.state().durable.gap() {
+            if let Some(why) = group.lock_state().durable.find_inconsistency() {
                 return Err(StorageError::Damaged { place: group.id.to_string(), why });
             }
         }
@@ -195,18 +197,23 @@ impl Replay {
     fn finish(
         self,
         disk: &Arc<dyn Disk>,
-        bin: &Arc<Bin>,
+        bin: &Arc<TableRemovalQueue>,
         tables: &[String],
-    ) -> Result<Recovered, StorageError> {
-        level_tails(self.groups.values(), self.tail_bytes_max);
+    ) -> Result<RecoveredStorage, StorageError> {
+        trim_tail_caches(self.groups.values(), self.tail_bytes_max);
         let (mut current, mut next_snapshot) = (BTreeSet::new(), 1);
         for group in self.groups.values() {
-            let mut state = group.state();
-            let State { view, durable, .. } = &mut *state;
-            show(view, durable);
+            let mut state = group.lock_state();
+            let GroupLogState { view, durable, .. } = &mut *state;
+            init_view_from_durable(view, durable);
             if let Some(manifest) = &durable.checkpoint.snapshot {
-                let owned =
-                    Tables::new(Arc::clone(disk), Arc::clone(bin), group.id, manifest.number, manifest.parts);
+                let owned = SnapshotTables::new(
+                    Arc::clone(disk),
+                    Arc::clone(bin),
+                    group.id,
+                    manifest.number,
+                    manifest.parts,
+                );
                 let snapshot = Snapshot::new(manifest.clone(), Arc::new(owned));
                 snapshot.check_tables(tables)?;
                 current.insert((group.id, manifest.number));
@@ -224,14 +231,14 @@ impl Replay {
                 disk.remove(name)?;
             }
         }
-        Ok(Recovered { groups: self.groups, next_snapshot, log: self.end })
+        Ok(RecoveredStorage { groups: self.groups, next_snapshot, log: self.end })
     }
 }
 
 /// Applies an operation to the tail. Returns the bytes of new entries.
-fn follow(view: &mut View, operation: Operation) -> usize {
+fn apply_to_tail(view: &mut ReplicaLogView, operation: LogOperation) -> usize {
     match operation {
-        Operation::Append(entries) => {
+        LogOperation::Append(entries) => {
             let before = view.tail.bytes();
             for entry in entries {
                 let index = entry.log_id.index();
@@ -244,16 +251,16 @@ fn follow(view: &mut View, operation: Operation) -> usize {
             }
             return view.tail.bytes().saturating_sub(before);
         }
-        Operation::Truncate(after) => view.tail.truncate(next_index(after.as_ref())),
-        Operation::Purge(upto) => view.tail.purge(upto.index() + 1),
-        Operation::Forget => view.tail.clear(),
+        LogOperation::Truncate(after) => view.tail.truncate(next_index(after.as_ref())),
+        LogOperation::Purge(upto) => view.tail.purge(upto.index() + 1),
+        LogOperation::Forget => view.tail.clear(),
         _ => {}
     }
     0
 }
 
 /// Initializes the replica's view from the durable state.
-fn show(view: &mut View, durable: &Durable) {
+fn init_view_from_durable(view: &mut ReplicaLogView, durable: &DurableLogState) {
     let checkpoint = &durable.checkpoint;
     view.vote = checkpoint.vote;
     view.purged = checkpoint.purged;

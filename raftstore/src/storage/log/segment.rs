@@ -1,7 +1,7 @@
 //! Segments: the tables that hold the log, `log-00000001` and so on, and how records are read from them.
 
-use super::index::Run;
-use super::record::{Operations, part_key, take_part};
+use super::index::EntryRun;
+use super::record::{OperationDecoder, decode_part, part_key};
 use crate::disk::{Disk, DiskError, Table};
 use crate::error::StorageError;
 use crate::locks::lock;
@@ -20,7 +20,7 @@ const READ_AHEAD_BYTES: usize = 256 << 10;
 const OPEN_MAX: usize = 2;
 
 /// A segment that no replica read for this long is closed.
-const IDLE_TIME: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn segment_name(number: u64) -> String {
     format!("log-{number:08}")
@@ -32,7 +32,7 @@ pub(crate) fn parse_segment_name(name: &str) -> Option<u64> {
 
 /// Why a record cannot be read.
 #[derive(Clone, Debug)]
-pub(crate) enum Unreadable {
+pub(crate) enum RecordReadError {
     Disk(DiskError),
     /// The record with this sequence is damaged.
     Damaged {
@@ -43,7 +43,7 @@ pub(crate) enum Unreadable {
 
 /// A complete record.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct LogRecord {
     pub(crate) sequence: u64,
     pub(crate) body: Bytes,
     /// What it takes in the table.
@@ -66,17 +66,17 @@ impl RecordReader {
     }
 
     /// The record that follows, `None` at the end.
-    pub(crate) fn next(&mut self) -> Result<Option<Record>, Unreadable> {
+    pub(crate) fn next(&mut self) -> Result<Option<LogRecord>, RecordReadError> {
         let Some((key, value)) = self.next_part()? else { return Ok(None) };
         let sequence = key >> 16;
-        let damaged = |why: String| Unreadable::Damaged { sequence, why };
+        let damaged = |why: String| RecordReadError::Damaged { sequence, why };
         let mut bytes = value.len() as u64;
-        let first = take_part(key, value).map_err(|error| damaged(error.to_string()))?;
+        let first = decode_part(key, value).map_err(|error| damaged(error.to_string()))?;
         if first.part != 0 {
             return Err(damaged(format!("it begins with part {}", first.part)));
         }
         if first.parts == 1 {
-            return Ok(Some(Record { sequence, body: first.body, bytes }));
+            return Ok(Some(LogRecord { sequence, body: first.body, bytes }));
         }
         let mut body = BytesMut::from(&first.body[..]);
         for number in 1..first.parts {
@@ -87,17 +87,17 @@ impl RecordReader {
                 return Err(missing());
             }
             bytes += value.len() as u64;
-            let part = take_part(key, value).map_err(|error| damaged(error.to_string()))?;
+            let part = decode_part(key, value).map_err(|error| damaged(error.to_string()))?;
             if part.parts != first.parts {
                 return Err(damaged(format!("part {number} belongs to another record")));
             }
             body.extend_from_slice(&part.body);
         }
-        Ok(Some(Record { sequence, body: body.freeze(), bytes }))
+        Ok(Some(LogRecord { sequence, body: body.freeze(), bytes }))
     }
 
     /// Whether a part of a later record than `sequence` is there.
-    pub(crate) fn goes_on_after(&mut self, sequence: u64) -> Result<bool, Unreadable> {
+    pub(crate) fn has_record_after(&mut self, sequence: u64) -> Result<bool, RecordReadError> {
         while let Some((key, _)) = self.next_part()? {
             if key >> 16 > sequence {
                 return Ok(true);
@@ -107,13 +107,14 @@ impl RecordReader {
     }
 
     /// One group's entries of a run.
-    pub(crate) fn entries(&mut self, group: GroupId, run: &Run) -> Result<Vec<Entry>, Unreadable> {
-        let damaged = |why: String| Unreadable::Damaged { sequence: run.sequence, why };
+    pub(crate) fn read_run(&mut self, group: GroupId, run: &EntryRun) -> Result<Vec<Entry>, RecordReadError> {
+        let damaged = |why: String| RecordReadError::Damaged { sequence: run.sequence, why };
         self.seek(part_key(run.sequence, 0));
         let record = self.next()?.filter(|record| record.sequence == run.sequence);
         let record = record.ok_or_else(|| damaged("it is missing".into()))?;
-        let mut entries =
-            Operations::new(record.body).entries_of(group).map_err(|error| damaged(error.to_string()))?;
+        let mut entries = OperationDecoder::new(record.body)
+            .entries_of(group)
+            .map_err(|error| damaged(error.to_string()))?;
         // A record may hold entries that it also truncates, but never two with the same term and index.
         entries.retain(|entry| {
             let (term, index) = (entry.log_id.committed_leader_id().term, entry.log_id.index());
@@ -140,9 +141,10 @@ impl RecordReader {
         }
     }
 
-    fn next_part(&mut self) -> Result<Option<(u64, Bytes)>, Unreadable> {
+    fn next_part(&mut self) -> Result<Option<(u64, Bytes)>, RecordReadError> {
         if self.ahead.is_empty() {
-            self.ahead.extend(self.table.scan(self.next_key, READ_AHEAD_BYTES).map_err(Unreadable::Disk)?);
+            self.ahead
+                .extend(self.table.scan(self.next_key, READ_AHEAD_BYTES).map_err(RecordReadError::Disk)?);
             if let Some((key, _)) = self.ahead.back() {
                 self.next_key = key + 1;
             }
@@ -151,9 +153,9 @@ impl RecordReader {
     }
 }
 
-impl Unreadable {
+impl RecordReadError {
     /// Converts to a storage error that names the segment.
-    pub(crate) fn at(self, segment: u64) -> StorageError {
+    pub(crate) fn in_segment(self, segment: u64) -> StorageError {
         match self {
             Self::Disk(error) => error.into(),
             Self::Damaged { sequence, why } => StorageError::Damaged {
@@ -166,7 +168,7 @@ impl Unreadable {
 
 /// The old segments that readers have open.
 #[derive(Debug)]
-pub(crate) struct OpenSegments {
+pub(crate) struct OpenSegmentCache {
     disk: Arc<dyn Disk>,
     /// In least recently used order.
     open: Mutex<VecDeque<OpenSegment>>,
@@ -179,26 +181,26 @@ struct OpenSegment {
     used: Instant,
 }
 
-impl OpenSegments {
+impl OpenSegmentCache {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
         Self { disk, open: Mutex::default() }
     }
 
     /// The entries of consecutive runs of one group. Blocks.
-    pub(crate) fn entries(&self, group: GroupId, runs: &[Run]) -> Result<Vec<Entry>, StorageError> {
+    pub(crate) fn read_runs(&self, group: GroupId, runs: &[EntryRun]) -> Result<Vec<Entry>, StorageError> {
         let mut entries = Vec::new();
         let mut reader: Option<(u64, RecordReader)> = None;
         for run in runs {
             let (_, reader) = match &mut reader {
                 Some(reader) if reader.0 == run.segment => reader,
-                reader => reader.insert((run.segment, RecordReader::new(self.table(run.segment)?))),
+                reader => reader.insert((run.segment, RecordReader::new(self.get_or_open(run.segment)?))),
             };
-            entries.append(&mut reader.entries(group, run).map_err(|error| error.at(run.segment))?);
+            entries.append(&mut reader.read_run(group, run).map_err(|error| error.in_segment(run.segment))?);
         }
         Ok(entries)
     }
 
-    fn table(&self, segment: u64) -> Result<Arc<dyn Table>, DiskError> {
+    fn get_or_open(&self, segment: u64) -> Result<Arc<dyn Table>, DiskError> {
         let used = Instant::now();
         let mut open = lock(&self.open);
         if let Some(at) = open.iter().position(|open| open.number == segment)
@@ -221,9 +223,9 @@ impl OpenSegments {
 
     /// Evicts the segments before `oldest` and those that have been idle for a while. Dropping them closes them, so the
     /// caller must drop them where it may block.
-    pub(crate) fn tidy(&self, oldest: u64) -> Vec<Arc<dyn Table>> {
+    pub(crate) fn evict_unused(&self, oldest: u64) -> Vec<Arc<dyn Table>> {
         let now = Instant::now();
-        let stale = |segment: &mut OpenSegment| segment.number < oldest || now - segment.used > IDLE_TIME;
+        let stale = |segment: &mut OpenSegment| segment.number < oldest || now - segment.used > IDLE_TIMEOUT;
         let mut open = lock(&self.open);
         let mut taken = Vec::new();
         while let Some(at) = open.iter_mut().position(stale)
@@ -240,7 +242,7 @@ impl OpenSegments {
     }
 }
 
-impl Drop for OpenSegments {
+impl Drop for OpenSegmentCache {
     /// A reader that went on after the log writer had ended may have opened segments again.
     fn drop(&mut self) {
         let open = std::mem::take(&mut *lock(&self.open));
@@ -251,7 +253,7 @@ impl Drop for OpenSegments {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{SimulatedDisk, Syncs};
+    use crate::disk::{SimulatedDisk, SyncFrequency};
 
     /// Segments that no reader needs are handed to the caller of `tidy`, which may drop them where that may block;
     /// the others stay open.
@@ -259,19 +261,19 @@ mod tests {
     async fn tidying_closes_nothing_itself() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         for segment in 1..=3 {
-            drop(disk.create(&segment_name(segment), Syncs::Often).unwrap());
+            drop(disk.create(&segment_name(segment), SyncFrequency::Often).unwrap());
         }
-        let open_segments = OpenSegments::new(Arc::clone(&disk));
-        let (first, second) = (open_segments.table(1).unwrap(), open_segments.table(2).unwrap());
-        assert!(open_segments.tidy(1).is_empty());
-        let taken = open_segments.tidy(2);
+        let open_segments = OpenSegmentCache::new(Arc::clone(&disk));
+        let (first, second) = (open_segments.get_or_open(1).unwrap(), open_segments.get_or_open(2).unwrap());
+        assert!(open_segments.evict_unused(1).is_empty());
+        let taken = open_segments.evict_unused(2);
         assert!(taken.len() == 1 && Arc::ptr_eq(&taken[0], &first));
-        assert!(Arc::ptr_eq(&open_segments.table(2).unwrap(), &second));
-        tokio::time::advance(IDLE_TIME).await;
-        let third = open_segments.table(3).unwrap();
+        assert!(Arc::ptr_eq(&open_segments.get_or_open(2).unwrap(), &second));
+        tokio::time::advance(IDLE_TIMEOUT).await;
+        let third = open_segments.get_or_open(3).unwrap();
         tokio::time::advance(Duration::from_millis(1)).await;
-        let taken = open_segments.tidy(2);
+        let taken = open_segments.evict_unused(2);
         assert!(taken.len() == 1 && Arc::ptr_eq(&taken[0], &second));
-        assert!(Arc::ptr_eq(&open_segments.table(3).unwrap(), &third));
+        assert!(Arc::ptr_eq(&open_segments.get_or_open(3).unwrap(), &third));
     }
 }

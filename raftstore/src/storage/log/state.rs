@@ -4,27 +4,27 @@
 //! The view is changed by the group's own calls, the durable side only by the log writer (and by recovery,
 //! before it starts), in the order of the records.
 
-use super::index::{Index, Ledger, Run, runs_of};
-use super::record::{Checkpoint, Operation, entry_bytes, next_index};
-use super::tail::{Tail, common_level};
+use super::index::{EntryLocationIndex, EntryRun, SegmentUsageTable, split_into_runs};
+use super::record::{GroupLogCheckpoint, LogOperation, entry_bytes, next_index};
+use super::tail::{LogTailCache, fair_size_limit};
 use crate::locks::lock;
-use crate::storage::snapshot_tables::{Snapshot, Stored};
+use crate::storage::snapshot_tables::{Snapshot, StoredSnapshot};
 use crate::types::{Entry, LogId, Vote};
 use proto::GroupId;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 /// One group's storage on this node.
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct GroupStorage {
     pub(crate) id: GroupId,
-    state: Mutex<State>,
+    lock_state: Mutex<GroupLogState>,
 }
 
 /// Both sides, under one lock, so that a reader sees them together.
 #[derive(Debug, Default)]
-pub(crate) struct State {
-    pub(crate) view: View,
-    pub(crate) durable: Durable,
+pub(crate) struct GroupLogState {
+    pub(crate) view: ReplicaLogView,
+    pub(crate) durable: DurableLogState,
     /// How often the group was erased since this process started. A write begun before an erasure must not reach the disk
     /// after it, or a dropped group would come back.
     pub(crate) times_forgotten: u64,
@@ -32,14 +32,14 @@ pub(crate) struct State {
 
 /// The log as the replica sees it.
 #[derive(Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct ReplicaLogView {
     /// The last vote that was saved; durable before it shows here.
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
     /// The last entry, or `purged` where there is none.
     pub(crate) last: Option<LogId>,
-    pub(crate) tail: Tail,
+    pub(crate) tail: LogTailCache,
     /// How often the log was truncated. Entries queued before a truncation may no longer be in it.
     pub(crate) truncations: u64,
     /// About what the entries take on disk, each once.
@@ -48,30 +48,30 @@ pub(crate) struct View {
 
 /// The log state that is synced to disk.
 #[derive(Debug, Default)]
-pub(crate) struct Durable {
-    pub(crate) checkpoint: Checkpoint,
-    pub(crate) index: Index,
+pub(crate) struct DurableLogState {
+    pub(crate) checkpoint: GroupLogCheckpoint,
+    pub(crate) index: EntryLocationIndex,
     /// The snapshot that the checkpoint names.
     pub(crate) snapshot: Option<Snapshot>,
     /// Earlier snapshots that a reader may still hold.
-    pub(crate) retired: Vec<Weak<Stored>>,
+    pub(crate) retired: Vec<Weak<StoredSnapshot>>,
 }
 
-impl Group {
+impl GroupStorage {
     pub(crate) fn new(id: GroupId) -> Self {
-        Self { id, state: Mutex::default() }
+        Self { id, lock_state: Mutex::default() }
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+    pub(crate) fn lock_state(&self) -> MutexGuard<'_, GroupLogState> {
+        lock(&self.lock_state)
     }
 }
 
-impl State {
+impl GroupLogState {
     /// Whether the group has no stored state and no writes in flight.
     pub(crate) fn is_empty(&self) -> bool {
         let Self { view, durable, .. } = self;
-        durable.checkpoint == Checkpoint::default() && view.last.is_none() && view.vote.is_none()
+        durable.checkpoint == GroupLogCheckpoint::default() && view.last.is_none() && view.vote.is_none()
     }
 
     /// The size of the last snapshot and the log after it.
@@ -104,7 +104,7 @@ impl State {
         let Self { view, durable, .. } = self;
         let end = next_index(after.as_ref());
         if next_index(view.last.as_ref()) > end {
-            view.log_bytes -= bytes_of(view, &durable.index, end, u64::MAX);
+            view.log_bytes -= range_bytes(view, &durable.index, end, u64::MAX);
             view.tail.truncate(end);
             view.last = after.max(view.purged);
             view.truncations += 1;
@@ -113,7 +113,7 @@ impl State {
 
     /// About what the view's entries after `index` take on disk.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
-        bytes_of(&self.view, &self.durable.index, index + 1, u64::MAX)
+        range_bytes(&self.view, &self.durable.index, index + 1, u64::MAX)
     }
 
     /// Forgets the view's entries up to `upto`.
@@ -123,7 +123,7 @@ impl State {
             return;
         }
         let start = upto.index() + 1;
-        view.log_bytes -= bytes_of(view, &durable.index, next_index(view.purged.as_ref()), start);
+        view.log_bytes -= range_bytes(view, &durable.index, next_index(view.purged.as_ref()), start);
         view.tail.purge(start);
         view.purged = Some(upto);
         if next_index(view.last.as_ref()) <= start {
@@ -134,14 +134,14 @@ impl State {
 }
 
 /// About what the view's entries from `start` up to `end` take; never more than all of them.
-fn bytes_of(view: &View, index: &Index, start: u64, end: u64) -> u64 {
-    let in_memory = view.tail.first().unwrap_or(next_index(view.last.as_ref()));
+fn range_bytes(view: &ReplicaLogView, index: &EntryLocationIndex, start: u64, end: u64) -> u64 {
+    let in_memory = view.tail.first_index().unwrap_or(next_index(view.last.as_ref()));
     let disk: u64 = index.range(start, end.min(in_memory).max(start)).map(|run| run.bytes).sum();
     let memory: u64 = view.tail.range(start.max(in_memory), end).map(|entry| entry_bytes(entry) as u64).sum();
     (disk + memory).min(view.log_bytes)
 }
 
-impl Durable {
+impl DurableLogState {
     /// Replaces the checkpoint's snapshot with another, or with none.
     pub(crate) fn replace_snapshot(&mut self, snapshot: Option<Snapshot>) {
         let old = std::mem::replace(&mut self.snapshot, snapshot);
@@ -150,12 +150,18 @@ impl Durable {
     }
 
     /// Applies an operation that a record in `segment` has made durable.
-    pub(crate) fn apply(&mut self, operation: &Operation, segment: u64, sequence: u64, ledger: &mut Ledger) {
+    pub(crate) fn apply(
+        &mut self,
+        operation: &LogOperation,
+        segment: u64,
+        sequence: u64,
+        ledger: &mut SegmentUsageTable,
+    ) {
         let Self { checkpoint, index, .. } = self;
         match operation {
-            Operation::Begin(_) => {}
-            Operation::Append(entries) => {
-                for run in runs_of(entries, segment, sequence) {
+            LogOperation::Begin(_) => {}
+            LogOperation::Append(entries) => {
+                for run in split_into_runs(entries, segment, sequence) {
                     index.append(run, ledger);
                 }
                 if let (None, Some(first)) = (checkpoint.last, entries.first()) {
@@ -163,43 +169,45 @@ impl Durable {
                 }
                 checkpoint.last = entries.last().map(|entry| entry.log_id).or(checkpoint.last);
             }
-            Operation::Vote(vote) => checkpoint.vote = Some(*vote),
-            Operation::Truncate(after) => {
+            LogOperation::Vote(vote) => checkpoint.vote = Some(*vote),
+            LogOperation::Truncate(after) => {
                 index.truncate(next_index(after.as_ref()), ledger);
                 if next_index(checkpoint.last.as_ref()) > next_index(after.as_ref()) {
                     checkpoint.last = (*after).max(checkpoint.purged);
                 }
             }
-            Operation::Purge(upto) => {
+            LogOperation::Purge(upto) => {
                 index.purge(upto.index() + 1, ledger);
                 checkpoint.purged = checkpoint.purged.max(Some(*upto));
-                checkpoint.end_with_purged();
+                checkpoint.clamp_last_to_purged();
                 checkpoint.first = checkpoint.first.max(upto.index() + 1);
             }
-            Operation::Commit(committed) => checkpoint.committed = *committed,
-            Operation::Snapshot(manifest) => checkpoint.snapshot = Some((**manifest).clone()),
-            Operation::Carry(entries) => {
-                runs_of(entries, segment, sequence).into_iter().for_each(|run| index.carry(run, ledger));
+            LogOperation::Commit(committed) => checkpoint.committed = *committed,
+            LogOperation::Snapshot(manifest) => checkpoint.snapshot = Some((**manifest).clone()),
+            LogOperation::Carry(entries) => {
+                split_into_runs(entries, segment, sequence)
+                    .into_iter()
+                    .for_each(|run| index.relocate(run, ledger));
             }
-            Operation::Checkpoint(whole) => {
+            LogOperation::Checkpoint(whole) => {
                 *checkpoint = (**whole).clone();
                 // Builds of level 2 and below took the entry of the latest term for the last one.
-                checkpoint.end_with_purged();
+                checkpoint.clamp_last_to_purged();
             }
-            Operation::Forget => {
+            LogOperation::Forget => {
                 index.truncate(0, ledger);
-                *checkpoint = Checkpoint::default();
+                *checkpoint = GroupLogCheckpoint::default();
             }
         }
     }
 
     /// Describes any gap or contradiction between the checkpoint and the entries found.
-    pub(crate) fn gap(&self) -> Option<String> {
+    pub(crate) fn find_inconsistency(&self) -> Option<String> {
         let Self { checkpoint, index, .. } = self;
-        if let Some((last, next)) = index.hole() {
+        if let Some((last, next)) = index.first_gap() {
             return Some(format!("entries {} to {} are missing", last + 1, next - 1));
         }
-        let last = index.last().map(|run: &Run| (run.term, run.last));
+        let last = index.last().map(|run: &EntryRun| (run.term, run.last));
         let known = checkpoint.last.map(|id| (id.committed_leader_id().term, id.index()));
         let purged = checkpoint.purged.map(|id| (id.committed_leader_id().term, id.index()));
         if last.or(purged) != known {
@@ -210,12 +218,12 @@ impl Durable {
         }
         let first = index.first().map(|run| run.first).filter(|first| *first != checkpoint.first);
         let first = first.map(|first| format!("the first entry should be {}, is {first}", checkpoint.first));
-        first.or_else(|| self.contradiction())
+        first.or_else(|| self.find_term_conflict())
     }
 
     /// Describes any log entry whose term differs from that in the commit mark or the snapshot. Committed entries are never
     /// replaced, and entries that conflict with a snapshot are truncated before it is installed.
-    fn contradiction(&self) -> Option<String> {
+    fn find_term_conflict(&self) -> Option<String> {
         let Self { checkpoint, index, .. } = self;
         let is_other = |(what, id): (&str, LogId)| {
             let (term, at) = (id.committed_leader_id().term, id.index());
@@ -234,16 +242,19 @@ impl Durable {
 /// Evicts entries if the groups' tails together exceed `bytes_max`, down to seven eighths of it so that evictions are spaced
 /// out. The largest tails shrink first, to a common level: a quiet group keeps its few entries beside a busy one. Returns
 /// the remaining bytes.
-pub(crate) fn level_tails<'a>(groups: impl Iterator<Item = &'a Arc<Group>>, bytes_max: usize) -> usize {
-    let mut tails: Vec<(usize, &Arc<Group>)> =
-        groups.map(|group| (group.state().view.tail.bytes(), group)).collect();
+pub(crate) fn trim_tail_caches<'a>(
+    groups: impl Iterator<Item = &'a Arc<GroupStorage>>,
+    bytes_max: usize,
+) -> usize {
+    let mut tails: Vec<(usize, &Arc<GroupStorage>)> =
+        groups.map(|group| (group.lock_state().view.tail.bytes(), group)).collect();
     let total: usize = tails.iter().map(|(bytes, _)| bytes).sum();
     if total <= bytes_max {
         return total;
     }
     tails.sort_by_key(|(bytes, group)| (*bytes, group.id));
-    let level = common_level(tails.iter().map(|(bytes, _)| *bytes), tails.len(), bytes_max / 8 * 7);
+    let level = fair_size_limit(tails.iter().map(|(bytes, _)| *bytes), tails.len(), bytes_max / 8 * 7);
     let above = tails.iter().filter(|(bytes, _)| *bytes > level);
-    let freed: usize = above.map(|(bytes, group)| group.state().view.tail.evict(bytes - level)).sum();
+    let freed: usize = above.map(|(bytes, group)| group.lock_state().view.tail.evict(bytes - level)).sum();
     total - freed
 }

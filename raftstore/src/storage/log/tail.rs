@@ -9,16 +9,16 @@ use std::collections::VecDeque;
 ///
 /// Invariant: every entry that may not be durable yet is here; such entries are never evicted.
 #[derive(Debug, Default)]
-pub(crate) struct Tail {
+pub(crate) struct LogTailCache {
     entries: VecDeque<Entry>,
     bytes: usize,
     /// Entries below this index are durable; may exceed the last one's.
     durable: u64,
 }
 
-impl Tail {
+impl LogTailCache {
     /// The index of the first entry here; `None` where there is none.
-    pub(crate) fn first(&self) -> Option<u64> {
+    pub(crate) fn first_index(&self) -> Option<u64> {
         self.entries.front().map(|entry| entry.log_id.index())
     }
 
@@ -44,7 +44,7 @@ impl Tail {
 
     /// The entries from `start` up to, not including, `end`, as far as they are here.
     pub(crate) fn range(&self, start: u64, end: u64) -> impl Iterator<Item = &Entry> {
-        let first = self.first().unwrap_or(0);
+        let first = self.first_index().unwrap_or(0);
         let place = |index: u64| usize::try_from(index.saturating_sub(first)).unwrap_or(usize::MAX);
         let from = place(start).min(self.entries.len());
         self.entries.range(from..place(end).clamp(from, self.entries.len()))
@@ -89,7 +89,7 @@ impl Tail {
 }
 
 /// The level to which rising `sizes` must be cut so that together they do not exceed `total`.
-pub(super) fn common_level(sizes: impl Iterator<Item = usize>, count: usize, total: usize) -> usize {
+pub(super) fn fair_size_limit(sizes: impl Iterator<Item = usize>, count: usize, total: usize) -> usize {
     let mut left = total;
     for (size, remaining) in sizes.zip((1..=count).rev()) {
         if size > left / remaining {
@@ -107,8 +107,8 @@ mod tests {
     /// Small tails stay whole; large ones are cut to one level, and the sum keeps to the bound.
     #[test]
     fn levels_are_fair() {
-        assert_eq!(common_level([1, 2, 100, 200].into_iter(), 4, 103), 50);
-        assert_eq!(common_level([1, 2, 3].into_iter(), 3, 6), usize::MAX);
-        assert_eq!(common_level([10, 10].into_iter(), 2, 5), 2);
+        assert_eq!(fair_size_limit([1, 2, 100, 200].into_iter(), 4, 103), 50);
+        assert_eq!(fair_size_limit([1, 2, 3].into_iter(), 3, 6), usize::MAX);
+        assert_eq!(fair_size_limit([10, 10].into_iter(), 2, 5), 2);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! It takes everything queued, writes it as one record, syncs once, and then notifies the callers. Between records it does
 //! maintenance: it trims the in-memory tails, and starts background tasks that let the segment's table catch up, preallocate
-//! the next segment's table and close the last one's, remove empty segments, compact old ones (see [`super::carry`]), remove
+//! the next segment's table and close the last one's, remove empty segments, compact old ones (see [`super::relocate_live_entries`]), remove
 //! old snapshots' tables, and sync the mark. The first error in any of them stops the writer. When disk space is low, it
 //! rotates to a new segment as soon as most of the current one is dead, so that this one can be removed.
 //!
@@ -13,19 +13,19 @@
 //! removed oldest first, so the remaining ones have no gap. Recovery treats a preallocated table that was never written as
 //! an empty segment. It is removed like any other, after those before it.
 
-use super::carry::carry;
-use super::queue::{Done, Item};
-use super::record::{Checkpoint, Operation, RecordWriter};
-use super::recovery::{LogEnd, Segment};
+use super::carry::relocate_live_entries;
+use super::queue::{QueuedWrite, WriteCompletion};
+use super::record::{GroupLogCheckpoint, LogOperation, RecordEncoder};
+use super::recovery::{LogWritePosition, SegmentInfo};
 use super::segment::segment_name;
-use super::state::{Group, level_tails};
-use crate::disk::{DiskError, Syncs, Table, offload};
+use super::state::{GroupStorage, trim_tail_caches};
+use crate::disk::{DiskError, SyncFrequency, Table, run_blocking_io};
 use crate::error::StorageError;
 use crate::locks::lock;
 use crate::mutation;
-use crate::pause::PauseWatch;
-use crate::storage::count;
-use crate::storage::shared::Shared;
+use crate::pause::PauseStopwatch;
+use crate::storage::increment;
+use crate::storage::shared::SharedStorage;
 use crate::types::LogId;
 use proto::GroupId;
 use std::collections::BTreeMap;
@@ -43,69 +43,69 @@ const MARK_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// The minimum interval between slow-sync warnings: on a permanently slow disk every sync is slow.
-const SLOW_SYNC_SAID: Duration = Duration::from_secs(1);
+const SLOW_SYNC_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The smallest segment that is rotated early: the next segment's table takes this much.
-const LEFT_BYTES_MIN: u64 = 4 << 20;
+const EARLY_ROTATION_BYTES_MIN: u64 = 4 << 20;
 
 /// Slow syncs since the last warning.
 #[derive(Debug, Default)]
-struct SlowSyncs {
+struct SlowSyncTracker {
     count: u64,
     longest: Duration,
-    said: Option<Instant>,
+    last_logged: Option<Instant>,
 }
 
-impl SlowSyncs {
+impl SlowSyncTracker {
     /// Records a sync that ended `now`. If a warning is due, returns the number of slow syncs and the longest duration.
-    fn note(&mut self, took: Duration, now: Instant) -> Option<(u64, Duration)> {
+    fn record_sync(&mut self, took: Duration, now: Instant) -> Option<(u64, Duration)> {
         if took < SLOW_SYNC {
             return None;
         }
         self.count += 1;
         self.longest = self.longest.max(took);
-        if self.said.is_some_and(|said| now - said < SLOW_SYNC_SAID) {
+        if self.last_logged.is_some_and(|said| now - said < SLOW_SYNC_LOG_INTERVAL) {
             return None;
         }
         let Self { count, longest, .. } =
-            std::mem::replace(self, Self { said: Some(now), ..Self::default() });
+            std::mem::replace(self, Self { last_logged: Some(now), ..Self::default() });
         Some((count, longest))
     }
 }
 
 /// See the [module](self).
-pub(crate) struct Writer {
-    shared: Arc<Shared>,
-    log: LogEnd,
+pub(crate) struct LogWriter {
+    shared: Arc<SharedStorage>,
+    log: LogWritePosition,
     /// The table of the last segment, once this writer has begun it. A segment of an earlier start is never
     /// written again.
     active: Option<Arc<dyn Table>>,
     /// The next segment's table, once preallocated: creating it takes several syncs.
     spare: Arc<Mutex<Option<Arc<dyn Table>>>>,
     /// Whether the next record begins another segment, though this one is not full.
-    leaves: bool,
+    rotates_early: bool,
     /// Bytes of entries written since the tails were last levelled.
     fresh: usize,
     mark_synced: Instant,
-    slow_syncs: SlowSyncs,
+    slow_syncs: SlowSyncTracker,
     /// Background tasks for work that should not block the log.
-    catching_up: Chore,
-    making_spare: Chore,
-    retiring: Chore,
-    emptying: Chore,
-    removing: Chore,
-    syncing_mark: Chore,
+    catching_up: BackgroundDiskTask,
+    making_spare: BackgroundDiskTask,
+    retiring: BackgroundDiskTask,
+    emptying: BackgroundDiskTask,
+    removing: BackgroundDiskTask,
+    syncing_mark: BackgroundDiskTask,
 }
 
 /// Background disk work; at most one task of each kind runs at a time.
 #[derive(Debug, Default)]
-struct Chore {
+struct BackgroundDiskTask {
     task: Option<JoinHandle<()>>,
     /// Cleared by the task before it wakes the writer.
     busy: Arc<AtomicBool>,
 }
 
-impl Chore {
+impl BackgroundDiskTask {
     fn is_idle(&self) -> bool {
         !self.busy.load(Ordering::Acquire)
     }
@@ -113,24 +113,24 @@ impl Chore {
     /// Starts work whose error stops the storage. Wakes the writer afterwards.
     fn start(
         &mut self,
-        shared: &Arc<Shared>,
+        shared: &Arc<SharedStorage>,
         work: impl Future<Output = Result<(), StorageError>> + Send + 'static,
     ) {
         let (shared, busy) = (Arc::clone(shared), Arc::clone(&self.busy));
         busy.store(true, Ordering::Release);
         self.task = Some(tokio::spawn(async move {
-            match offload(&shared.disk, work).await.map_err(StorageError::from).flatten() {
+            match run_blocking_io(&shared.disk, work).await.map_err(StorageError::from).flatten() {
                 // The storage is closing; the work is done another time.
                 Ok(()) | Err(StorageError::Closed) => {
                     busy.store(false, Ordering::Release);
-                    shared.queue.nudge();
+                    shared.queue.wake_writer();
                 }
                 Err(error) => shared.fail(error),
             }
         }));
     }
 
-    async fn end(&mut self) {
+    async fn join(&mut self) {
         // Work that the runtime's shutdown cancels is done after the next start.
         if let Some(work) = self.task.take()
             && let Err(error) = work.await
@@ -142,63 +142,63 @@ impl Chore {
 }
 
 /// Reports on drop that the writer has ended, however it ends.
-struct End {
-    shared: Arc<Shared>,
+struct WriterExitGuard {
+    shared: Arc<SharedStorage>,
     orderly: bool,
 }
 
-impl Drop for End {
+impl Drop for WriterExitGuard {
     fn drop(&mut self) {
         if !self.orderly {
             self.shared.fail(DiskError::Gone("the log writer was lost").into());
         }
         self.shared.open_segments.clear();
-        self.shared.end();
+        self.shared.mark_writer_ended();
     }
 }
 
-impl Writer {
-    pub(crate) fn new(shared: Arc<Shared>, log: LogEnd) -> Self {
+impl LogWriter {
+    pub(crate) fn new(shared: Arc<SharedStorage>, log: LogWritePosition) -> Self {
         let writer = Self {
             shared,
             log,
             active: None,
             spare: Arc::default(),
-            leaves: false,
+            rotates_early: false,
             fresh: 0,
             mark_synced: Instant::now(),
-            slow_syncs: SlowSyncs::default(),
-            catching_up: Chore::default(),
-            making_spare: Chore::default(),
-            retiring: Chore::default(),
-            emptying: Chore::default(),
-            removing: Chore::default(),
-            syncing_mark: Chore::default(),
+            slow_syncs: SlowSyncTracker::default(),
+            catching_up: BackgroundDiskTask::default(),
+            making_spare: BackgroundDiskTask::default(),
+            retiring: BackgroundDiskTask::default(),
+            emptying: BackgroundDiskTask::default(),
+            removing: BackgroundDiskTask::default(),
+            syncing_mark: BackgroundDiskTask::default(),
         };
-        writer.gauge();
+        writer.update_gauges();
         writer
     }
 
     /// Works until the queue is closed and empty, or until the first error.
     pub(crate) async fn run(mut self) {
-        let mut end = End { shared: Arc::clone(&self.shared), orderly: false };
-        let outcome = self.work().await;
+        let mut end = WriterExitGuard { shared: Arc::clone(&self.shared), orderly: false };
+        let outcome = self.write_until_closed().await;
         end.orderly = true;
         if let Err(error) = outcome {
             end.shared.fail(error);
         }
         // Release the ballast before closing the tables: closing a failed one may hang.
-        if end.shared.alive().is_err_and(|error| error.is_full()) {
-            end.shared.reserve.give_up();
+        if end.shared.check_not_failed().is_err_and(|error| error.is_full()) {
+            end.shared.reserve.release_ballast();
         }
         drop(self);
     }
 
-    async fn work(&mut self) -> Result<(), StorageError> {
-        while let Some(batch) = self.shared.queue.take(self.shared.config.record_bytes_max).await {
-            self.write(batch).await?;
-            self.leave_early().await?;
-            self.keep_house();
+    async fn write_until_closed(&mut self) -> Result<(), StorageError> {
+        while let Some(batch) = self.shared.queue.next_batch(self.shared.config.record_bytes_max).await {
+            self.write_batch(batch).await?;
+            self.rotate_if_space_is_low().await?;
+            self.run_maintenance();
         }
         let chores = [
             &mut self.catching_up,
@@ -209,9 +209,9 @@ impl Writer {
             &mut self.syncing_mark,
         ];
         for chore in chores {
-            chore.end().await;
+            chore.join().await;
         }
-        self.shared.alive()?;
+        self.shared.check_not_failed()?;
         if lock(&self.spare).take().is_some() {
             self.shared.disk.remove(&segment_name(self.next_segment()))?;
         }
@@ -222,48 +222,48 @@ impl Writer {
         Ok(())
     }
 
-    async fn write(&mut self, batch: Vec<Item>) -> Result<(), StorageError> {
-        let (items, overtaken) = self.admit(batch);
-        let written = match self.shared.alive() {
+    async fn write_batch(&mut self, batch: Vec<QueuedWrite>) -> Result<(), StorageError> {
+        let (items, overtaken) = self.filter_batch(batch);
+        let written = match self.shared.check_not_failed() {
             Ok(()) if items.is_empty() => Ok(()),
             Ok(()) => self.write_record(&items).await,
             // A background task or other disk work failed.
             stopped => stopped,
         };
         match &written {
-            Ok(()) => self.take_effect(items),
+            Ok(()) => self.apply_durable_writes(items),
             Err(error) => {
                 // Stop the storage before notifying the callers: none of them may find it still open.
                 self.shared.fail(error.clone());
-                items.into_iter().for_each(|item| item.done.tell(Err(error.clone())));
+                items.into_iter().for_each(|item| item.done.complete(Err(error.clone())));
             }
         }
-        overtaken.into_iter().for_each(|done| done.tell(written.clone()));
+        overtaken.into_iter().for_each(|done| done.complete(written.clone()));
         written
     }
 
     /// Starts a new segment if space is low and that frees much of it.
-    async fn leave_early(&mut self) -> Result<(), StorageError> {
+    async fn rotate_if_space_is_low(&mut self) -> Result<(), StorageError> {
         let Some(active) = self.log.segments.back().filter(|_| self.active.is_some()) else { return Ok(()) };
         let needed = self.log.ledger.usage(active.number).bytes;
-        if active.bytes < LEFT_BYTES_MIN.max(2 * needed) || !self.shared.reserve.is_low() {
+        if active.bytes < EARLY_ROTATION_BYTES_MIN.max(2 * needed) || !self.shared.reserve.is_low() {
             return Ok(());
         }
-        self.shared.alive()?;
-        self.leaves = true;
+        self.shared.check_not_failed()?;
+        self.rotates_early = true;
         self.write_record(&[]).await
     }
 
     /// The items of a batch that must still be written, carries first, because they describe the log before the batch. Also
     /// returns the completions of snapshots that newer ones have superseded.
-    fn admit(&self, batch: Vec<Item>) -> (Vec<Item>, Vec<Done>) {
+    fn filter_batch(&self, batch: Vec<QueuedWrite>) -> (Vec<QueuedWrite>, Vec<WriteCompletion>) {
         let mut newest: BTreeMap<GroupId, Option<LogId>> = BTreeMap::new();
         let (mut carries, mut others, mut overtaken) = (Vec::new(), Vec::new(), Vec::new());
         for mut item in batch {
             match &mut item.operation {
-                Operation::Carry(_) => carries.extend(still_standing(item)),
-                Operation::Snapshot(manifest) => {
-                    let current = || current_snapshot(&item.group);
+                LogOperation::Carry(_) => carries.extend(retain_live_entries(item)),
+                LogOperation::Snapshot(manifest) => {
+                    let current = || current_snapshot_log_id(&item.group);
                     let newest = newest.entry(item.group.id).or_insert_with(current);
                     if manifest.meta.last_log_id < *newest {
                         overtaken.push(item.done);
@@ -279,30 +279,30 @@ impl Writer {
         (carries, overtaken)
     }
 
-    async fn write_record(&mut self, items: &[Item]) -> Result<(), StorageError> {
-        let mut record = RecordWriter::default();
-        let table = self.table(&mut record).await?;
+    async fn write_record(&mut self, items: &[QueuedWrite]) -> Result<(), StorageError> {
+        let mut record = RecordEncoder::default();
+        let table = self.active_table(&mut record).await?;
         items.iter().for_each(|item| record.push(item.group.id, &item.operation));
         let sequence = self.log.sequence + 1;
         let mut bytes = 0;
         // A put may have to wait for earlier puts.
-        let (pauses, started) = (PauseWatch::start(), Instant::now());
+        let (pauses, started) = (PauseStopwatch::start(), Instant::now());
         for (key, part) in record.parts(sequence) {
-            self.shared.reserve.make_way(part.len() as u64);
+            self.shared.reserve.ensure_log_space(part.len() as u64);
             table.put(key, &part)?;
             bytes += part.len() as u64;
         }
-        mutation::sync(&table).await?;
+        mutation::sync_log_table(&table).await?;
         // A process that was suspended meanwhile says nothing about its disk.
         let (counters, took) = (&self.shared.counters, started.elapsed().saturating_sub(pauses.paused_for()));
-        counters.synced(took);
-        if let Some((count, longest)) = self.slow_syncs.note(took, Instant::now()) {
+        counters.record_sync(took);
+        if let Some((count, longest)) = self.slow_syncs.record_sync(took, Instant::now()) {
             let longest_ms = longest.as_millis();
             tracing::warn!(longest_ms, count, "disk is slow: syncs of the log take long");
         }
-        count(&counters.records, 1);
-        count(&counters.bytes_written, bytes);
-        self.shared.reserve.wrote(bytes);
+        increment(&counters.records, 1);
+        increment(&counters.bytes_written, bytes);
+        self.shared.reserve.record_written(bytes);
         self.log.sequence = sequence;
         if let Some(segment) = self.log.segments.back_mut() {
             segment.bytes += bytes;
@@ -312,32 +312,32 @@ impl Writer {
     }
 
     /// The table to write to. If it is new, adds the segment's first operations to the record.
-    async fn table(&mut self, record: &mut RecordWriter) -> Result<Arc<dyn Table>, StorageError> {
+    async fn active_table(&mut self, record: &mut RecordEncoder) -> Result<Arc<dyn Table>, StorageError> {
         if let (Some(table), Some(segment)) = (&self.active, self.log.segments.back())
             && segment.bytes < self.shared.config.segment_bytes
-            && !self.leaves
+            && !self.rotates_early
         {
             return Ok(Arc::clone(table));
         }
         if let Some(full) = self.active.take() {
-            self.retire(full).await;
+            self.close_full_segment(full).await;
         }
-        self.leaves = false;
+        self.rotates_early = false;
         let number = self.next_segment();
-        self.making_spare.end().await;
-        self.shared.alive()?;
+        self.making_spare.join().await;
+        self.shared.check_not_failed()?;
         let spare = lock(&self.spare).take();
         let table = match spare {
             Some(spare) => spare,
-            None => self.shared.disk.create(&segment_name(number), Syncs::Often)?,
+            None => self.shared.disk.create(&segment_name(number), SyncFrequency::Often)?,
         };
-        self.log.segments.push_back(Segment { number, bytes: 0 });
+        self.log.segments.push_back(SegmentInfo { number, bytes: 0 });
         self.active = Some(Arc::clone(&table));
-        record.push(GroupId(0), &Operation::Begin(number));
+        record.push(GroupId(0), &LogOperation::Begin(number));
         for group in self.shared.all_groups() {
-            let checkpoint = group.state().durable.checkpoint.clone();
-            if checkpoint != Checkpoint::default() {
-                record.push(group.id, &Operation::Checkpoint(Box::new(checkpoint)));
+            let checkpoint = group.lock_state().durable.checkpoint.clone();
+            if checkpoint != GroupLogCheckpoint::default() {
+                record.push(group.id, &LogOperation::Checkpoint(Box::new(checkpoint)));
             }
         }
         Ok(table)
@@ -348,8 +348,8 @@ impl Writer {
     }
 
     /// Closes a full segment's table, which flushes its journals to sled once no replica reads it, and syncs the mark.
-    async fn retire(&mut self, full: Arc<dyn Table>) {
-        self.retiring.end().await;
+    async fn close_full_segment(&mut self, full: Arc<dyn Table>) {
+        self.retiring.join().await;
         let disk = Arc::clone(&self.shared.disk);
         self.retiring.start(&self.shared, async move {
             drop(full);
@@ -358,19 +358,19 @@ impl Writer {
     }
 
     /// Starts the work on the active segment's table that a later sync would otherwise wait for.
-    fn catch_up(&mut self) {
+    fn start_table_catch_up(&mut self) {
         let Some(table) = self.active.as_ref().filter(|_| self.catching_up.is_idle()) else { return };
         if table.is_behind() {
             let (table, shared) = (Arc::clone(table), Arc::clone(&self.shared));
             self.catching_up.start(&self.shared, async move {
-                shared.reserve.make_way(0);
+                shared.reserve.ensure_log_space(0);
                 Ok(table.catch_up()?)
             });
         }
     }
 
     /// Preallocates the next segment's table while the active one fills.
-    fn make_spare(&mut self) {
+    fn preallocate_segment(&mut self) {
         let Some(active) = self.log.segments.back().filter(|_| self.active.is_some()) else { return };
         let half_full = active.bytes >= self.shared.config.segment_bytes / 2;
         if !half_full || !self.making_spare.is_idle() || lock(&self.spare).is_some() {
@@ -379,86 +379,87 @@ impl Writer {
         let (disk, spare) = (Arc::clone(&self.shared.disk), Arc::clone(&self.spare));
         let name = segment_name(self.next_segment());
         self.making_spare.start(&self.shared, async move {
-            *lock(&spare) = Some(disk.create(&name, Syncs::Often)?);
+            *lock(&spare) = Some(disk.create(&name, SyncFrequency::Often)?);
             Ok(())
         });
     }
 
     /// Applies a durable record's changes, then notifies the waiting callers.
-    fn take_effect(&mut self, items: Vec<Item>) {
+    fn apply_durable_writes(&mut self, items: Vec<QueuedWrite>) {
         let segment = self.log.segments.back().map_or(0, |segment| segment.number);
         let sequence = self.log.sequence;
         let counters = &self.shared.counters;
         for item in items {
-            let Item { group, operation, truncations, times_forgotten, bytes, done, snapshot, .. } = item;
-            let mut state = group.state();
+            let QueuedWrite { group, operation, truncations, times_forgotten, bytes, done, snapshot, .. } =
+                item;
+            let mut state = group.lock_state();
             state.durable.apply(&operation, segment, sequence, &mut self.log.ledger);
             match operation {
-                Operation::Append(entries) => {
+                LogOperation::Append(entries) => {
                     self.fresh += bytes;
-                    count(&counters.entries, entries.len() as u64);
+                    increment(&counters.entries, entries.len() as u64);
                     let last = entries.last().filter(|_| state.view.truncations == truncations);
                     if let Some(last) = last {
                         state.view.tail.set_durable(last.log_id.index() + 1);
                     }
                 }
-                Operation::Carry(_) => count(&counters.bytes_carried, bytes as u64),
+                LogOperation::Carry(_) => increment(&counters.bytes_carried, bytes as u64),
                 // A vote of an erased replica must not show in the group's next one.
-                Operation::Vote(vote) if state.times_forgotten == times_forgotten => {
+                LogOperation::Vote(vote) if state.times_forgotten == times_forgotten => {
                     state.view.vote = Some(vote);
                 }
-                Operation::Snapshot(_) => {
-                    snapshot.iter().for_each(|snapshot| snapshot.keep());
+                LogOperation::Snapshot(_) => {
+                    snapshot.iter().for_each(|snapshot| snapshot.keep_tables());
                     state.durable.replace_snapshot(snapshot.map(|snapshot| *snapshot));
                 }
-                Operation::Forget => state.durable.replace_snapshot(None),
+                LogOperation::Forget => state.durable.replace_snapshot(None),
                 _ => {}
             }
             drop(state);
-            done.tell(Ok(()));
+            done.complete(Ok(()));
         }
     }
 
-    fn keep_house(&mut self) {
+    fn run_maintenance(&mut self) {
         if self.fresh > self.shared.config.tail_bytes_max / 16 {
             self.fresh = 0;
             let groups = self.shared.all_groups();
-            let tails = level_tails(groups.iter(), self.shared.config.tail_bytes_max);
+            let tails = trim_tail_caches(groups.iter(), self.shared.config.tail_bytes_max);
             self.shared.counters.tail_bytes.store(tails as u64, Ordering::Relaxed);
         }
-        self.catch_up();
-        self.make_spare();
+        self.start_table_catch_up();
+        self.preallocate_segment();
         if self.active.is_some() {
-            self.remove_segments();
+            self.remove_empty_segments();
             self.close_idle_segments();
-            self.empty_oldest();
+            self.compact_oldest_segment();
         }
-        self.empty_bin();
+        self.remove_garbage_tables();
         if self.mark_synced.elapsed() >= MARK_SYNC_INTERVAL && self.syncing_mark.is_idle() {
             self.mark_synced = Instant::now();
             let disk = Arc::clone(&self.shared.disk);
             self.syncing_mark.start(&self.shared, async move { Ok(disk.sync_mark()?) });
         }
-        self.gauge();
+        self.update_gauges();
     }
 
     /// Discards the oldest segments while they are empty, but never the active one.
-    fn remove_segments(&mut self) {
+    fn remove_empty_segments(&mut self) {
         while self.log.segments.len() > 1
             && let Some(oldest) = self.log.segments.front().copied()
             && self.log.ledger.usage(oldest.number).runs == 0
         {
-            self.shared.bin.throw(std::iter::once(segment_name(oldest.number)));
+            self.shared.bin.schedule_removal(std::iter::once(segment_name(oldest.number)));
             self.log.segments.pop_front();
-            self.log.ledger.forget(oldest.number);
-            count(&self.shared.counters.segments_removed, 1);
+            self.log.ledger.remove_segment(oldest.number);
+            increment(&self.shared.counters.segments_removed, 1);
         }
     }
 
     /// Closes the segments that readers no longer need.
     fn close_idle_segments(&mut self) {
         let Some(oldest) = self.log.segments.front().filter(|_| self.retiring.is_idle()) else { return };
-        let closed = self.shared.open_segments.tidy(oldest.number);
+        let closed = self.shared.open_segments.evict_unused(oldest.number);
         if !closed.is_empty() {
             self.retiring.start(&self.shared, async move {
                 drop(closed);
@@ -468,27 +469,27 @@ impl Writer {
     }
 
     /// Compacts the oldest segment if the log is much larger than its live entries.
-    fn empty_oldest(&mut self) {
+    fn compact_oldest_segment(&mut self) {
         let total: u64 = self.log.segments.iter().map(|segment| segment.bytes).sum();
         let slack_bytes = if self.shared.reserve.is_low() { 0 } else { self.shared.config.slack_bytes };
         let bound = 2 * self.log.ledger.live_bytes() + slack_bytes;
         let Some(oldest) = self.log.segments.front().filter(|_| self.log.segments.len() > 1) else { return };
         if total > bound && self.emptying.is_idle() {
-            self.emptying.start(&self.shared, carry(Arc::clone(&self.shared), oldest.number));
+            self.emptying.start(&self.shared, relocate_live_entries(Arc::clone(&self.shared), oldest.number));
         }
     }
 
     /// Removes the discarded tables, in the order in which they were discarded.
-    fn empty_bin(&mut self) {
+    fn remove_garbage_tables(&mut self) {
         if !self.removing.is_idle() || self.shared.bin.is_empty() {
             return;
         }
-        let (disk, tables) = (Arc::clone(&self.shared.disk), self.shared.bin.empty());
+        let (disk, tables) = (Arc::clone(&self.shared.disk), self.shared.bin.take_all());
         let work = async move { Ok(tables.iter().try_for_each(|table| disk.remove(table))?) };
         self.removing.start(&self.shared, work);
     }
 
-    fn gauge(&self) {
+    fn update_gauges(&self) {
         let counters = &self.shared.counters;
         let bytes = self.log.segments.iter().map(|segment| segment.bytes).sum();
         counters.segments.store(self.log.segments.len() as u64, Ordering::Relaxed);
@@ -498,14 +499,16 @@ impl Writer {
     }
 }
 
-fn current_snapshot(group: &Group) -> Option<LogId> {
-    group.state().durable.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id)
+fn current_snapshot_log_id(group: &GroupStorage) -> Option<LogId> {
+    group.lock_state().durable.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id)
 }
 
 /// Keeps the entries of a carry that are still where they were when it was queued; `None` if none is.
-fn still_standing(mut item: Item) -> Option<Item> {
-    let (Operation::Carry(entries), Some(origin)) = (&mut item.operation, &item.origin) else { return None };
-    let standing = item.group.state().durable.index.standing(origin);
+fn retain_live_entries(mut item: QueuedWrite) -> Option<QueuedWrite> {
+    let (LogOperation::Carry(entries), Some(origin)) = (&mut item.operation, &item.origin) else {
+        return None;
+    };
+    let standing = item.group.lock_state().durable.index.live_parts(origin);
     entries.retain(|entry| standing.iter().any(|run| (run.first..=run.last).contains(&entry.log_id.index())));
     (!entries.is_empty()).then_some(item)
 }
@@ -516,10 +519,10 @@ mod tests {
 
     /// The first slow sync is logged at once, those within a second of it together with the next after that, and none twice.
     #[tokio::test(start_paused = true)]
-    async fn slow_syncs_are_spoken_of_once_a_second() {
+    async fn slow_syncs_are_logged_once_a_second() {
         let (start, ms) = (Instant::now(), Duration::from_millis);
-        let mut slow = SlowSyncs::default();
-        let mut note = |took: u64, at: u64| slow.note(ms(took), start + ms(at));
+        let mut slow = SlowSyncTracker::default();
+        let mut note = |took: u64, at: u64| slow.record_sync(ms(took), start + ms(at));
         assert_eq!(note(99, 0), None);
         assert_eq!(note(100, 100), Some((1, ms(100))));
         assert_eq!(note(300, 400), None);

@@ -19,13 +19,13 @@ const STREAM_BYTES_MAX: usize = VALUE_BYTES_MAX - HEADER;
 
 /// Uniquely identifies a snapshot value.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ValueId {
+pub(super) struct SnapshotValueId {
     pub(super) group: GroupId,
     pub(super) snapshot: u64,
     pub(super) value: u64,
 }
 
-impl ValueId {
+impl SnapshotValueId {
     fn crc(self, stream: &[u8]) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
         for number in [self.group.0, self.snapshot, self.value] {
@@ -42,7 +42,7 @@ impl ValueId {
     }
 }
 
-fn put_value(id: ValueId, stream: &[u8]) -> Vec<u8> {
+fn encode_value(id: SnapshotValueId, stream: &[u8]) -> Vec<u8> {
     let mut value = Vec::with_capacity(HEADER + stream.len());
     value.put_u8(VERSION);
     value.put_u32_le(id.crc(stream));
@@ -50,7 +50,7 @@ fn put_value(id: ValueId, stream: &[u8]) -> Vec<u8> {
     value
 }
 
-fn take_value(id: ValueId, mut value: Bytes) -> Result<Bytes, String> {
+fn decode_value(id: SnapshotValueId, mut value: Bytes) -> Result<Bytes, String> {
     let number = id.value;
     if value.len() < HEADER {
         return Err(format!("value {number} ends early"));
@@ -67,16 +67,16 @@ fn take_value(id: ValueId, mut value: Bytes) -> Result<Bytes, String> {
 
 /// Concatenates chunks and splits them into values.
 #[derive(Debug)]
-pub(super) struct Packer {
-    next: ValueId,
+pub(super) struct ChunkPacker {
+    next: SnapshotValueId,
     stream: BytesMut,
     pub(super) pieces: u64,
     pub(super) bytes: u64,
 }
 
-impl Packer {
+impl ChunkPacker {
     pub(super) fn new(group: GroupId, snapshot: u64) -> Self {
-        let next = ValueId { group, snapshot, value: 0 };
+        let next = SnapshotValueId { group, snapshot, value: 0 };
         Self { next, stream: BytesMut::new(), pieces: 0, bytes: 0 }
     }
 
@@ -89,38 +89,38 @@ impl Packer {
     }
 
     /// The bytes not yet split into values.
-    pub(super) fn waiting(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         self.stream.len()
     }
 
     /// Returns the full values; at the `end`, also the last partial one.
-    pub(super) fn cut(&mut self, end: bool) -> Vec<(u64, Vec<u8>)> {
+    pub(super) fn drain_values(&mut self, end: bool) -> Vec<(u64, Vec<u8>)> {
         let mut values = Vec::new();
         while self.stream.len() >= STREAM_BYTES_MAX || (end && !self.stream.is_empty()) {
             let stream = self.stream.split_to(self.stream.len().min(STREAM_BYTES_MAX));
             let id = self.next.next();
-            values.push((id.value, put_value(id, &stream)));
+            values.push((id.value, encode_value(id, &stream)));
         }
         values
     }
 
     /// How many values were produced.
-    pub(super) fn values(&self) -> u64 {
+    pub(super) fn value_count(&self) -> u64 {
         self.next.value
     }
 }
 
 /// Reassembles chunks from values.
 #[derive(Debug)]
-pub(super) struct Unpacker {
-    next: ValueId,
+pub(super) struct ChunkUnpacker {
+    next: SnapshotValueId,
     stream: BytesMut,
     whole: VecDeque<Bytes>,
 }
 
-impl Unpacker {
+impl ChunkUnpacker {
     pub(super) fn new(group: GroupId, snapshot: u64) -> Self {
-        let next = ValueId { group, snapshot, value: 0 };
+        let next = SnapshotValueId { group, snapshot, value: 0 };
         Self { next, stream: BytesMut::new(), whole: VecDeque::new() }
     }
 
@@ -129,7 +129,7 @@ impl Unpacker {
         if number != self.next.value {
             return Err(format!("value {} is missing", self.next.value));
         }
-        self.stream.extend_from_slice(&take_value(self.next.next(), value)?);
+        self.stream.extend_from_slice(&decode_value(self.next.next(), value)?);
         while let Some((length, rest)) = self.stream.split_first_chunk::<4>() {
             let length = u32::from_le_bytes(*length) as usize;
             if length > super::PIECE_BYTES_MAX {
@@ -150,7 +150,7 @@ impl Unpacker {
     }
 
     /// The number of the value that follows.
-    pub(super) fn wanted(&self) -> u64 {
+    pub(super) fn next_value_number(&self) -> u64 {
         self.next.value
     }
 
@@ -168,10 +168,10 @@ mod tests {
     /// The layout does not drift.
     #[test]
     fn golden_bytes() {
-        let mut packer = Packer::new(GroupId(1), 7);
+        let mut packer = ChunkPacker::new(GroupId(1), 7);
         packer.push(b"ab");
         packer.push(b"");
-        let values = packer.cut(true);
+        let values = packer.drain_values(true);
         let (number, value) = &values[0];
         assert_eq!((values.len(), *number), (1, 0));
         assert_eq!(value[0], VERSION);
@@ -187,14 +187,14 @@ mod tests {
         #[test]
         fn pieces_come_back(sizes in proptest::collection::vec(0usize..300_000, 0..6)) {
             let pieces: Vec<Vec<u8>> = sizes.iter().zip(1u8..).map(|(&size, byte)| vec![byte; size]).collect();
-            let (mut packer, mut unpacker) = (Packer::new(GroupId(1), 2), Unpacker::new(GroupId(1), 2));
+            let (mut packer, mut unpacker) = (ChunkPacker::new(GroupId(1), 2), ChunkUnpacker::new(GroupId(1), 2));
             let mut values = Vec::new();
             for piece in &pieces {
                 packer.push(piece);
-                values.extend(packer.cut(false));
+                values.extend(packer.drain_values(false));
             }
-            values.extend(packer.cut(true));
-            prop_assert_eq!(values.len() as u64, packer.values());
+            values.extend(packer.drain_values(true));
+            prop_assert_eq!(values.len() as u64, packer.value_count());
             let mut found = Vec::new();
             for (number, value) in values {
                 prop_assert!(value.len() <= VALUE_BYTES_MAX);
@@ -208,17 +208,17 @@ mod tests {
         /// A flipped bit, a value left out and a value of another snapshot are all refused.
         #[test]
         fn damage_is_refused(bit in 0usize..80, snapshot in 0u64..2, left_out in any::<bool>()) {
-            let mut packer = Packer::new(GroupId(1), 2);
+            let mut packer = ChunkPacker::new(GroupId(1), 2);
             packer.push(b"hello");
-            let (_, mut value) = packer.cut(true).remove(0);
+            let (_, mut value) = packer.drain_values(true).remove(0);
             if snapshot == 0 && !left_out {
                 let at = bit % (value.len() * 8);
                 value[at / 8] ^= 1 << (at % 8);
-                prop_assert!(Unpacker::new(GroupId(1), 2).push(0, value.into()).is_err());
+                prop_assert!(ChunkUnpacker::new(GroupId(1), 2).push(0, value.into()).is_err());
             } else if left_out {
-                prop_assert!(Unpacker::new(GroupId(1), 2).push(1, value.into()).is_err());
+                prop_assert!(ChunkUnpacker::new(GroupId(1), 2).push(1, value.into()).is_err());
             } else {
-                prop_assert!(Unpacker::new(GroupId(1), 2 + snapshot).push(0, value.into()).is_err());
+                prop_assert!(ChunkUnpacker::new(GroupId(1), 2 + snapshot).push(0, value.into()).is_err());
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Reads a snapshot's chunks in order.
 
 use super::Snapshot;
-use super::pieces::Unpacker;
-use crate::disk::{OpenTable, offload};
+use super::pieces::ChunkUnpacker;
+use crate::disk::{OpenTable, run_blocking_io};
 use crate::error::StorageError;
 use bytes::Bytes;
 
@@ -14,12 +14,12 @@ const READ_BYTES: usize = 1 << 20;
 pub(crate) struct SnapshotReader {
     snapshot: Snapshot,
     /// Taken while in use: a cancelled call leaves the reader unusable.
-    progress: Option<Progress>,
+    progress: Option<SnapshotReadCursor>,
 }
 
 #[derive(Debug)]
-struct Progress {
-    unpacker: Unpacker,
+struct SnapshotReadCursor {
+    unpacker: ChunkUnpacker,
     pieces: u64,
     part: u32,
     table: Option<OpenTable>,
@@ -28,8 +28,8 @@ struct Progress {
 impl Snapshot {
     /// Reads the chunks in order, from the first.
     pub(crate) fn read(&self) -> SnapshotReader {
-        let unpacker = Unpacker::new(self.tables().group, self.manifest().number);
-        let progress = Progress { unpacker, pieces: 0, part: 0, table: None };
+        let unpacker = ChunkUnpacker::new(self.tables().group, self.manifest().number);
+        let progress = SnapshotReadCursor { unpacker, pieces: 0, part: 0, table: None };
         SnapshotReader { snapshot: self.clone(), progress: Some(progress) }
     }
 }
@@ -47,7 +47,7 @@ impl SnapshotReader {
                 progress.pieces += 1;
                 break Some(piece);
             }
-            if progress.unpacker.wanted() == self.snapshot.manifest().values {
+            if progress.unpacker.next_value_number() == self.snapshot.manifest().values {
                 self.check_end(&progress)?;
                 break None;
             }
@@ -56,45 +56,53 @@ impl SnapshotReader {
                 progress.read(&snapshot)?;
                 Ok::<_, StorageError>(progress)
             };
-            progress =
-                offload(&self.snapshot.tables().disk, work).await.map_err(StorageError::from).flatten()?;
+            progress = run_blocking_io(&self.snapshot.tables().disk, work)
+                .await
+                .map_err(StorageError::from)
+                .flatten()?;
         };
         self.progress = Some(progress);
         Ok(piece)
     }
 
-    /// See [`Snapshot::withdrawn`].
+    /// See [`Snapshot::wait_for_withdrawal`].
     pub(crate) fn withdrawn(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.snapshot.withdrawn()
+        self.snapshot.wait_for_withdrawal()
     }
 
-    fn check_end(&self, progress: &Progress) -> Result<(), StorageError> {
+    fn check_end(&self, progress: &SnapshotReadCursor) -> Result<(), StorageError> {
         let wanted = self.snapshot.manifest().pieces;
         if progress.pieces == wanted && progress.unpacker.is_empty() {
             return Ok(());
         }
-        Err(damaged(&self.snapshot, format!("{} pieces of {wanted} are there", progress.pieces)))
+        Err(damaged_snapshot_error(
+            &self.snapshot,
+            format!("{} pieces of {wanted} are there", progress.pieces),
+        ))
     }
 }
 
-impl Progress {
+impl SnapshotReadCursor {
     /// Reads at least one value.
     fn read(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         let tables = snapshot.tables();
         loop {
             if self.part == snapshot.manifest().parts {
-                return Err(damaged(snapshot, format!("value {} is missing", self.unpacker.wanted())));
+                return Err(damaged_snapshot_error(
+                    snapshot,
+                    format!("value {} is missing", self.unpacker.next_value_number()),
+                ));
             }
             let table = match &self.table {
                 Some(table) => table,
                 None => self.table.insert(tables.open(self.part)?),
             };
-            let values = table.scan(self.unpacker.wanted(), READ_BYTES)?;
+            let values = table.scan(self.unpacker.next_value_number(), READ_BYTES)?;
             let ended = values.is_empty();
             for (number, value) in values {
-                self.unpacker.push(number, value).map_err(|why| damaged(snapshot, why))?;
+                self.unpacker.push(number, value).map_err(|why| damaged_snapshot_error(snapshot, why))?;
             }
-            let last = self.unpacker.wanted() == snapshot.manifest().values;
+            let last = self.unpacker.next_value_number() == snapshot.manifest().values;
             if (ended || last)
                 && let Some(table) = self.table.take()
             {
@@ -108,6 +116,6 @@ impl Progress {
     }
 }
 
-fn damaged(snapshot: &Snapshot, why: String) -> StorageError {
+fn damaged_snapshot_error(snapshot: &Snapshot, why: String) -> StorageError {
     StorageError::Snapshot { snapshot: format!("{:?}", snapshot.tables()), why }
 }

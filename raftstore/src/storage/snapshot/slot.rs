@@ -11,11 +11,11 @@ use tokio::sync::watch;
 
 /// One replica's slot; see the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotSlot(watch::Sender<Holders>);
+pub(crate) struct SnapshotSlot(watch::Sender<SlotHolders>);
 
 /// The slot's holders and waiters.
 #[derive(Debug, Default)]
-struct Holders {
+struct SlotHolders {
     copying: bool,
     /// Snapshots being received, in the order in which they began. The first holds the slot, the others wait for it.
     receiving: BTreeSet<u64>,
@@ -25,54 +25,54 @@ struct Holders {
     installing: u64,
 }
 
-impl Holders {
+impl SlotHolders {
     /// Whether an incoming snapshot preempts a copy.
-    fn comes_in(&self) -> bool {
+    fn has_incoming(&self) -> bool {
         !self.receiving.is_empty() || self.installing > 0
     }
 }
 
 impl SnapshotSlot {
     /// Waits until no snapshot is incoming and no other copy is in progress.
-    pub(crate) async fn copy(self: &Arc<Self>) -> CopySlot {
+    pub(crate) async fn acquire_for_build(self: &Arc<Self>) -> BuildSlotGuard {
         let mut holders = self.0.subscribe();
-        while !self.try_copy() {
+        while !self.try_acquire_for_build() {
             // `self` owns the sender.
             holders.changed().await.expect("the slot is there as long as a task waits for it");
         }
-        CopySlot(self.clone())
+        BuildSlotGuard(self.clone())
     }
 
-    fn try_copy(&self) -> bool {
+    fn try_acquire_for_build(&self) -> bool {
         self.0.send_if_modified(|holders| {
-            let free = !holders.copying && !holders.comes_in();
+            let free = !holders.copying && !holders.has_incoming();
             holders.copying |= free;
             free
         })
     }
 
     /// Preempts a copy and any earlier receive, and waits until they have ended.
-    pub(crate) async fn receive(self: &Arc<Self>) -> ReceiveSlot {
+    pub(crate) async fn acquire_for_receive(self: &Arc<Self>) -> ReceiveSlotGuard {
         let mut number = 0;
         self.0.send_modify(|holders| {
             holders.received += 1;
             number = holders.received;
             holders.receiving.insert(number);
         });
-        let slot = ReceiveSlot { slot: self.clone(), number };
-        self.reached(|holders| !holders.copying && holders.receiving.first() == Some(&number)).await;
+        let slot = ReceiveSlotGuard { slot: self.clone(), number };
+        self.wait_until(|holders| !holders.copying && holders.receiving.first() == Some(&number)).await;
         slot
     }
 
     /// Preempts a copy, and waits until it has ended.
-    pub(crate) async fn install(self: &Arc<Self>) -> InstallSlot {
+    pub(crate) async fn acquire_for_install(self: &Arc<Self>) -> InstallSlotGuard {
         self.0.send_modify(|holders| holders.installing += 1);
-        let slot = InstallSlot(self.clone());
-        self.reached(|holders| !holders.copying).await;
+        let slot = InstallSlotGuard(self.clone());
+        self.wait_until(|holders| !holders.copying).await;
         slot
     }
 
-    async fn reached(&self, condition: impl FnMut(&Holders) -> bool) {
+    async fn wait_until(&self, condition: impl FnMut(&SlotHolders) -> bool) {
         let mut holders = self.0.subscribe();
         drop(holders.wait_for(condition).await.expect("the slot is there as long as a task waits for it"));
     }
@@ -80,16 +80,16 @@ impl SnapshotSlot {
 
 /// Held while the machine is copied.
 #[derive(Debug)]
-pub(crate) struct CopySlot(Arc<SnapshotSlot>);
+pub(crate) struct BuildSlotGuard(Arc<SnapshotSlot>);
 
-impl CopySlot {
+impl BuildSlotGuard {
     /// Resolves once the copy is preempted.
-    pub(crate) async fn wanted(&self) {
-        self.0.reached(Holders::comes_in).await;
+    pub(crate) async fn wait_for_preemption(&self) {
+        self.0.wait_until(SlotHolders::has_incoming).await;
     }
 }
 
-impl Drop for CopySlot {
+impl Drop for BuildSlotGuard {
     fn drop(&mut self) {
         self.0.0.send_modify(|holders| holders.copying = false);
     }
@@ -97,19 +97,19 @@ impl Drop for CopySlot {
 
 /// Held while a snapshot's chunks are received, until it is installed.
 #[derive(Debug)]
-pub(crate) struct ReceiveSlot {
+pub(crate) struct ReceiveSlotGuard {
     slot: Arc<SnapshotSlot>,
     number: u64,
 }
 
-impl ReceiveSlot {
+impl ReceiveSlotGuard {
     /// Resolves once the leader sends another snapshot in the place of this one.
-    pub(crate) async fn wanted(&self) {
-        self.slot.reached(|holders| holders.receiving.last() > Some(&self.number)).await;
+    pub(crate) async fn wait_for_preemption(&self) {
+        self.slot.wait_until(|holders| holders.receiving.last() > Some(&self.number)).await;
     }
 }
 
-impl Drop for ReceiveSlot {
+impl Drop for ReceiveSlotGuard {
     fn drop(&mut self) {
         self.slot.0.send_modify(|holders| {
             holders.receiving.remove(&self.number);
@@ -119,9 +119,9 @@ impl Drop for ReceiveSlot {
 
 /// Held while a snapshot replaces the machine.
 #[derive(Debug)]
-pub(crate) struct InstallSlot(Arc<SnapshotSlot>);
+pub(crate) struct InstallSlotGuard(Arc<SnapshotSlot>);
 
-impl Drop for InstallSlot {
+impl Drop for InstallSlotGuard {
     fn drop(&mut self) {
         self.0.0.send_modify(|holders| holders.installing -= 1);
     }
@@ -142,20 +142,20 @@ mod tests {
     #[tokio::test]
     async fn a_copy_gives_way() {
         let slot = Arc::new(SnapshotSlot::default());
-        let copy = slot.copy().await;
-        assert!(waits(slot.copy()), "one copy at a time");
-        assert!(waits(copy.wanted()));
-        let mut receive = Box::pin(slot.receive());
+        let copy = slot.acquire_for_build().await;
+        assert!(waits(slot.acquire_for_build()), "one copy at a time");
+        assert!(waits(copy.wait_for_preemption()));
+        let mut receive = Box::pin(slot.acquire_for_receive());
         assert!(waits(&mut receive), "not before the copy is gone");
-        assert!(!waits(copy.wanted()));
+        assert!(!waits(copy.wait_for_preemption()));
         drop(copy);
         let received = receive.await;
-        assert!(waits(slot.copy()));
-        let installed = slot.install().await;
+        assert!(waits(slot.acquire_for_build()));
+        let installed = slot.acquire_for_install().await;
         drop(received);
-        assert!(waits(slot.copy()), "not before the machine is replaced");
+        assert!(waits(slot.acquire_for_build()), "not before the machine is replaced");
         drop(installed);
-        assert!(!waits(slot.copy()));
+        assert!(!waits(slot.acquire_for_build()));
     }
 
     /// Of two snapshots the one that begins later is received, once the other is gone. A receiver that gives
@@ -163,16 +163,16 @@ mod tests {
     #[tokio::test]
     async fn the_later_one_is_received() {
         let slot = Arc::new(SnapshotSlot::default());
-        let first = slot.receive().await;
-        assert!(waits(first.wanted()));
-        assert!(waits(slot.receive()), "and given up at once");
-        assert!(waits(first.wanted()));
-        let mut second = Box::pin(slot.receive());
-        assert!(waits(&mut second) && !waits(first.wanted()));
+        let first = slot.acquire_for_receive().await;
+        assert!(waits(first.wait_for_preemption()));
+        assert!(waits(slot.acquire_for_receive()), "and given up at once");
+        assert!(waits(first.wait_for_preemption()));
+        let mut second = Box::pin(slot.acquire_for_receive());
+        assert!(waits(&mut second) && !waits(first.wait_for_preemption()));
         drop(first);
         let second = second.await;
-        assert!(waits(second.wanted()));
+        assert!(waits(second.wait_for_preemption()));
         drop(second);
-        assert!(!waits(slot.copy()));
+        assert!(!waits(slot.acquire_for_build()));
     }
 }

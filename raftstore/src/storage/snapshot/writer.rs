@@ -1,44 +1,50 @@
 //! Writes a snapshot from its chunks.
 
-use super::pieces::Packer;
+use super::pieces::ChunkPacker;
 use super::{PIECE_BYTES_MAX, Snapshot, SnapshotStore};
-use crate::capacity::reserve::Loan;
-use crate::disk::{OpenTable, offload};
+use crate::capacity::reserve::SnapshotReservation;
+use crate::disk::{OpenTable, run_blocking_io};
 use crate::error::StorageError;
-use crate::storage::manifest::Manifest;
-use crate::storage::snapshot_tables::Tables;
+use crate::storage::manifest::SnapshotManifest;
+use crate::storage::snapshot_tables::SnapshotTables;
 use crate::types::SnapshotMeta;
 use std::sync::Arc;
 
 /// Chunks are buffered up to this size: 1 MiB for each trip to the disk's thread.
-const GATHER_BYTES: usize = 1 << 20;
+const BUFFER_BYTES: usize = 1 << 20;
 
 /// A snapshot being written. Memory is bounded by the buffer plus one chunk.
 #[derive(Debug)]
 pub(crate) struct SnapshotWriter {
     store: SnapshotStore,
-    tables: Arc<Tables>,
-    packer: Packer,
+    tables: Arc<SnapshotTables>,
+    packer: ChunkPacker,
     /// The part that takes the next value, and its size. Taken during a write: a cancelled call leaves the snapshot
     /// unusable.
-    part: Option<Part>,
-    loan: Arc<Loan>,
+    part: Option<OpenSnapshotPart>,
+    reservation: Arc<SnapshotReservation>,
 }
 
 #[derive(Debug, Default)]
-struct Part {
+struct OpenSnapshotPart {
     table: Option<OpenTable>,
     bytes: usize,
 }
 
 impl SnapshotWriter {
-    pub(super) fn new(store: SnapshotStore, loan: Loan) -> Self {
+    pub(super) fn new(store: SnapshotStore, loan: SnapshotReservation) -> Self {
         let (shared, group) = (&store.handle.shared, store.group.id);
         let number = shared.next_snapshot();
-        let tables = Tables::new(Arc::clone(&shared.disk), Arc::clone(&shared.bin), group, number, 0);
-        tables.doom(true);
-        let packer = Packer::new(group, number);
-        Self { store, tables: Arc::new(tables), packer, part: Some(Part::default()), loan: Arc::new(loan) }
+        let tables = SnapshotTables::new(Arc::clone(&shared.disk), Arc::clone(&shared.bin), group, number, 0);
+        tables.set_remove_on_drop(true);
+        let packer = ChunkPacker::new(group, number);
+        Self {
+            store,
+            tables: Arc::new(tables),
+            packer,
+            part: Some(OpenSnapshotPart::default()),
+            reservation: Arc::new(loan),
+        }
     }
 
     /// Adds a chunk of up to [`PIECE_BYTES_MAX`].
@@ -55,7 +61,7 @@ impl SnapshotWriter {
             )));
         }
         self.packer.push(piece);
-        if self.packer.waiting() < GATHER_BYTES { Ok(()) } else { self.write(false).await }
+        if self.packer.buffered_bytes() < BUFFER_BYTES { Ok(()) } else { self.flush(false).await }
     }
 
     /// Makes the snapshot durable, beside the current one. Until [`SnapshotStore::install`] makes it current,
@@ -66,12 +72,12 @@ impl SnapshotWriter {
     /// # Errors
     /// If the disk fails, the storage has stopped or the group was erased.
     pub(crate) async fn finish(mut self, meta: SnapshotMeta) -> Result<Snapshot, StorageError> {
-        self.write(true).await?;
-        let manifest = Manifest {
+        self.flush(true).await?;
+        let manifest = SnapshotManifest {
             number: self.tables.number,
             meta,
-            parts: self.tables.made(),
-            values: self.packer.values(),
+            parts: self.tables.part_count(),
+            values: self.packer.value_count(),
             pieces: self.packer.pieces,
             bytes: self.packer.bytes,
         };
@@ -79,17 +85,17 @@ impl SnapshotWriter {
     }
 
     /// Writes the buffered values; at the `end`, all of them, and syncs.
-    async fn write(&mut self, end: bool) -> Result<(), StorageError> {
-        self.store.alive()?;
+    async fn flush(&mut self, end: bool) -> Result<(), StorageError> {
+        self.store.check_writable()?;
         let shared = &self.store.handle.shared;
         let broken = || StorageError::Refused("an earlier piece of the snapshot was not written".into());
         let mut part = self.part.take().ok_or_else(broken)?;
-        let values = self.packer.cut(end);
+        let values = self.packer.drain_values(end);
         // The work owns the tables, so that they outlive it even if this call is cancelled.
         let (tables, part_bytes_max) = (Arc::clone(&self.tables), shared.config.snapshot_part_bytes);
-        let loan = Arc::clone(&self.loan);
+        let loan = Arc::clone(&self.reservation);
         let work = async move {
-            loan.spend(values.iter().map(|(_, value)| value.len() as u64).sum())?;
+            loan.ensure_space(values.iter().map(|(_, value)| value.len() as u64).sum())?;
             for (number, value) in values {
                 if part.bytes > 0 && part.bytes + value.len() > part_bytes_max {
                     part.close().await?;
@@ -106,7 +112,7 @@ impl SnapshotWriter {
             drop(tables);
             Ok::<_, StorageError>(part)
         };
-        let written = offload(&shared.disk, work).await.map_err(StorageError::from).flatten();
+        let written = run_blocking_io(&shared.disk, work).await.map_err(StorageError::from).flatten();
         // A disk that fails here will fail for the log too, so stop now, with the reason. A full disk affects only this
         // snapshot, whose tables hold nothing else.
         let fail = |error: &StorageError| {
@@ -119,11 +125,11 @@ impl SnapshotWriter {
     }
 }
 
-impl Part {
-    fn put(&mut self, tables: &Tables, number: u64, value: &[u8]) -> Result<(), StorageError> {
+impl OpenSnapshotPart {
+    fn put(&mut self, tables: &SnapshotTables, number: u64, value: &[u8]) -> Result<(), StorageError> {
         let table = match &self.table {
             Some(table) => table,
-            None => self.table.insert(tables.make()?),
+            None => self.table.insert(tables.create_part()?),
         };
         self.bytes += value.len();
         Ok(table.put(number, value)?)

@@ -13,13 +13,13 @@ type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Sna
 
 /// A machine that remembers only its last applied entry and membership.
 #[derive(Clone)]
-struct Follower {
+struct StubStateMachine {
     applied: Option<LogId>,
     membership: StoredMembership,
     snapshots: SnapshotStore,
 }
 
-impl Follower {
+impl StubStateMachine {
     async fn store(&self, meta: SnapshotMeta) -> Result<Snapshot, io::Error> {
         let mut writer = self.snapshots.create(0).await?;
         writer.append(b"state").await?;
@@ -29,7 +29,7 @@ impl Follower {
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Follower {
+impl RaftSnapshotBuilder<TypeConfig> for StubStateMachine {
     type SnapshotData = Snapshot;
 
     async fn build_snapshot(&mut self) -> Result<OpenraftSnapshot, io::Error> {
@@ -39,7 +39,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Follower {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Follower {
+impl RaftStateMachine<TypeConfig> for StubStateMachine {
     type SnapshotData = Snapshot;
     type SnapshotBuilder = Self;
 
@@ -78,33 +78,36 @@ impl RaftStateMachine<TypeConfig> for Follower {
     }
 }
 
-fn parts(storage: &Storage) -> (GroupLog, Follower) {
+fn parts(storage: &NodeStorage) -> (GroupLog, StubStateMachine) {
     let snapshots = storage.snapshots(G1);
-    (storage.log(G1), Follower { applied: None, membership: StoredMembership::default(), snapshots })
+    (storage.log(G1), StubStateMachine { applied: None, membership: StoredMembership::default(), snapshots })
 }
 
 fn suite_error(error: StorageError) -> openraft::StorageError<TypeConfig> {
     openraft::StorageError::read(ErrorSourceOf::<TypeConfig>::from_error(&error))
 }
 
-struct Simulated;
+struct SimulatedStoreBuilder;
 
-impl StoreBuilder<TypeConfig, GroupLog, Follower, Storage> for Simulated {
-    async fn build(&self) -> Result<(Storage, GroupLog, Follower), openraft::StorageError<TypeConfig>> {
-        let storage = open(&SimulatedDisk::new(), tiny()).await.map_err(suite_error)?;
+impl StoreBuilder<TypeConfig, GroupLog, StubStateMachine, NodeStorage> for SimulatedStoreBuilder {
+    async fn build(
+        &self,
+    ) -> Result<(NodeStorage, GroupLog, StubStateMachine), openraft::StorageError<TypeConfig>> {
+        let storage = open(&SimulatedDisk::new(), tiny_config()).await.map_err(suite_error)?;
         let (log, machine) = parts(&storage);
         Ok((storage, log, machine))
     }
 }
 
-struct Real;
+struct SledStoreBuilder;
 
-impl StoreBuilder<TypeConfig, GroupLog, Follower, (Storage, TempDir)> for Real {
+impl StoreBuilder<TypeConfig, GroupLog, StubStateMachine, (NodeStorage, TempDir)> for SledStoreBuilder {
     async fn build(
         &self,
-    ) -> Result<((Storage, TempDir), GroupLog, Follower), openraft::StorageError<TypeConfig>> {
+    ) -> Result<((NodeStorage, TempDir), GroupLog, StubStateMachine), openraft::StorageError<TypeConfig>>
+    {
         let folder = TempDir::new().unwrap();
-        let storage = open_real(&folder, tiny()).await.map_err(suite_error)?;
+        let storage = open_real(&folder, tiny_config()).await.map_err(suite_error)?;
         let (log, machine) = parts(&storage);
         Ok(((storage, folder), log, machine))
     }
@@ -113,11 +116,11 @@ impl StoreBuilder<TypeConfig, GroupLog, Follower, (Storage, TempDir)> for Real {
 /// openraft's storage suite passes on the simulated disk.
 #[test]
 fn openraft_suite_simulated() {
-    simulated(|_| async { Suite::test_all(Simulated).await.unwrap() });
+    run_on_simulated_disk(|_| async { Suite::test_all(SimulatedStoreBuilder).await.unwrap() });
 }
 
 /// openraft's storage suite passes on the real disk.
 #[test]
 fn openraft_suite_real() {
-    real(|_| async { Suite::test_all(Real).await.unwrap() });
+    run_on_real_disk(|_| async { Suite::test_all(SledStoreBuilder).await.unwrap() });
 }

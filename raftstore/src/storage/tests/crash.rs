@@ -1,12 +1,12 @@
 //! Crashes at every point: acknowledged writes survive, and the recovered state is consistent.
 
 use super::*;
-use crate::disk::Effect;
+use crate::disk::PowerLossEffect;
 use crate::types::SnapshotMeta;
 
 /// What was acknowledged to a group, and the most that it requested.
 #[derive(Clone, Debug, Default)]
-struct Promised {
+struct AcknowledgedState {
     vote: u64,
     /// Entries 0 up to this are there, or were purged.
     entries: u64,
@@ -18,8 +18,11 @@ struct Promised {
 
 /// Works through a script with two groups until it is done or the disk is dead. Every step is awaited, so what
 /// was promised is known exactly.
-async fn work(disk: &SimulatedDisk, promised: &mut [Promised; 2]) -> Result<(), StorageError> {
-    let storage = open(disk, tiny()).await?;
+async fn run_workload(
+    disk: &SimulatedDisk,
+    promised: &mut [AcknowledgedState; 2],
+) -> Result<(), StorageError> {
+    let storage = open(disk, tiny_config()).await?;
     let wrong = |error: io::Error| StorageError::Refused(error.to_string());
     for round in 0..12 {
         for (group, promised) in (1..).zip(promised.iter_mut()) {
@@ -45,9 +48,9 @@ async fn work(disk: &SimulatedDisk, promised: &mut [Promised; 2]) -> Result<(), 
 }
 
 async fn snapshot_and_purge(
-    storage: &Storage,
+    storage: &NodeStorage,
     log: &mut GroupLog,
-    promised: &mut Promised,
+    promised: &mut AcknowledgedState,
 ) -> Result<(), StorageError> {
     let snapshots = storage.snapshots(G2);
     let mut writer = snapshots.create(0).await?;
@@ -64,7 +67,7 @@ async fn snapshot_and_purge(
 }
 
 /// Checks what a storage holds against what was promised; returns the promises as they stand now.
-async fn check(storage: &Storage, group: u64, promised: &Promised) -> Promised {
+async fn check(storage: &NodeStorage, group: u64, promised: &AcknowledgedState) -> AcknowledgedState {
     let mut log = storage.log(GroupId(group));
     let state = log.get_log_state().await.unwrap();
     let purged = state.last_purged_log_id.map(|id| id.index());
@@ -72,7 +75,7 @@ async fn check(storage: &Storage, group: u64, promised: &Promised) -> Promised {
     assert!(promised.entries <= next && next <= promised.asked, "{next} entries of {promised:?}");
     assert!(purged <= promised.purge_asked, "{purged:?} purged of {promised:?}");
     let start = purged.map_or(0, |purged| purged + 1);
-    assert_eq!(all(&log).await, entries(1, start..next, 150));
+    assert_eq!(all_entries(&log).await, entries(1, start..next, 150));
     let term = log.read_vote().await.unwrap().map_or(0, |vote| vote.leader_id().term);
     assert!(promised.vote <= term && term <= promised.term_asked, "term {term} of {promised:?}");
     let committed = log.read_committed().await.unwrap().map_or(0, |id| id.index() + 1);
@@ -90,7 +93,7 @@ async fn check(storage: &Storage, group: u64, promised: &Promised) -> Promised {
         }
         assert_eq!(pieces, 3);
     }
-    Promised { vote: term, entries: next, asked: next, snapshot, ..promised.clone() }
+    AcknowledgedState { vote: term, entries: next, asked: next, snapshot, ..promised.clone() }
 }
 
 /// At every operation of the disk, lost or done but unanswered, and with whatever the crash leaves of what was
@@ -99,28 +102,29 @@ async fn check(storage: &Storage, group: u64, promised: &Promised) -> Promised {
 #[test]
 fn crashes_at_every_operation_lose_nothing_acknowledged() {
     let mut operations = 0;
-    simulated(|disk| {
+    run_on_simulated_disk(|disk| {
         let operations = &mut operations;
         async move {
-            work(&disk, &mut Default::default()).await.unwrap();
+            run_workload(&disk, &mut Default::default()).await.unwrap();
             *operations = disk.counters().operations;
         }
     });
     assert!(operations > 100, "{operations}");
     for at in 0..operations {
-        for effect in [Effect::Lost, Effect::Done] {
-            simulated(|disk| crash_twice(disk, at, effect));
+        for effect in [PowerLossEffect::Lost, PowerLossEffect::Done] {
+            run_on_simulated_disk(|disk| crash_twice(disk, at, effect));
         }
     }
 }
 
-async fn crash_twice(disk: SimulatedDisk, at: u64, effect: Effect) {
-    let mut promised: [Promised; 2] = Default::default();
+async fn crash_twice(disk: SimulatedDisk, at: u64, effect: PowerLossEffect) {
+    let mut promised: [AcknowledgedState; 2] = Default::default();
     disk.die_at(at, effect);
-    work(&disk, &mut promised).await.unwrap_err();
+    run_workload(&disk, &mut promised).await.unwrap_err();
     let mut disk = disk.crash(at);
     for again in 0..2 {
-        let storage = open(&disk, tiny()).await.unwrap_or_else(|error| panic!("at {at} {effect:?}: {error}"));
+        let storage =
+            open(&disk, tiny_config()).await.unwrap_or_else(|error| panic!("at {at} {effect:?}: {error}"));
         for (group, promised) in (1..).zip(promised.iter_mut()) {
             *promised = check(&storage, group, promised).await;
         }
@@ -142,7 +146,7 @@ async fn crash_twice(disk: SimulatedDisk, at: u64, effect: Effect) {
 fn a_torn_record_is_cut() {
     let mut cut = 0;
     for seed in 0..200 {
-        simulated(|disk| {
+        run_on_simulated_disk(|disk| {
             let cut = &mut cut;
             async move {
                 let storage = open(&disk, StorageConfig::default()).await.unwrap();
@@ -150,11 +154,11 @@ fn a_torn_record_is_cut() {
                 append_synced(&mut log, entries(1, 0..5, 100)).await;
                 // A record of several parts, of which the disk has some when the power goes.
                 let parts = 1 + seed % 4;
-                disk.die_at(parts, Effect::Done);
+                disk.die_at(parts, PowerLossEffect::Done);
                 drop(append(&mut log, entries(1, 5..9, 90_000)).await);
                 storage.close().await.unwrap_err();
                 let storage = open(&disk.crash(seed), StorageConfig::default()).await.unwrap();
-                let found = all(&storage.log(G1)).await;
+                let found = all_entries(&storage.log(G1)).await;
                 assert!(found.len() == 5 || found.len() == 9, "{} entries", found.len());
                 *cut += u64::from(found.len() == 5);
                 // What was cut does not come back, nor does it harm what is written in its place.
@@ -163,9 +167,10 @@ fn a_torn_record_is_cut() {
                     append_synced(&mut log, entries(2, 5..7, 90_000)).await;
                     storage.close().await.unwrap();
                     let again = storage.handle.shared.disk.clone();
-                    let storage = Storage::open(again, identity(), StorageConfig::default()).await.unwrap();
+                    let storage =
+                        NodeStorage::open(again, identity(), StorageConfig::default()).await.unwrap();
                     let want = [entries(1, 0..5, 100), entries(2, 5..7, 90_000)].concat();
-                    assert_eq!(all(&storage.log(G1)).await, want);
+                    assert_eq!(all_entries(&storage.log(G1)).await, want);
                 }
             }
         });

@@ -1,23 +1,23 @@
 //! A disk that fails stops the storage, with the reason; a log that lost something is not started.
 
 use super::*;
-use crate::disk::Fault;
+use crate::disk::DiskFault;
 
-async fn refused(disk: &SimulatedDisk) -> StorageError {
-    open(disk, tiny()).await.map(|_| ()).unwrap_err()
+async fn open_error(disk: &SimulatedDisk) -> StorageError {
+    open(disk, tiny_config()).await.map(|_| ()).unwrap_err()
 }
 
 /// The first failed write or sync stops the storage: waiting and later callers get the reason, the host is notified, and
 /// nothing more is written, though the disk would accept it.
 #[test]
-fn the_first_failure_is_the_last_act() {
-    for fault in [Fault::Failed, Fault::Full] {
+fn the_first_failure_stops_the_storage() {
+    for fault in [DiskFault::Failed, DiskFault::Full] {
         for on_sync in [true, false] {
-            simulated(|disk| async move {
-                let storage = open(&disk, tiny()).await.unwrap();
+            run_on_simulated_disk(|disk| async move {
+                let storage = open(&disk, tiny_config()).await.unwrap();
                 let mut log = storage.log(G1);
                 append_synced(&mut log, entries(1, 0..3, 10)).await;
-                let mut failure = storage.failure();
+                let mut failure = storage.watch_failure();
                 assert!(failure.borrow_and_update().is_none());
                 match on_sync {
                     true => disk.fail_sync(0, fault),
@@ -34,7 +34,7 @@ fn the_first_failure_is_the_last_act() {
                 failure.changed().await.unwrap();
                 let reason = failure.borrow().as_ref().map(ToString::to_string).unwrap();
                 assert!(
-                    reason.contains(if fault == Fault::Full { "storage" } else { "input/output" }),
+                    reason.contains(if fault == DiskFault::Full { "storage" } else { "input/output" }),
                     "{reason}"
                 );
                 let before = disk.counters();
@@ -45,8 +45,8 @@ fn the_first_failure_is_the_last_act() {
                 assert_eq!(storage.close().await.unwrap_err().to_string(), reason);
                 assert_eq!(disk.counters(), before);
                 // After a restart everything that was acknowledged is there.
-                let storage = open(&disk.crash(1), tiny()).await.unwrap();
-                assert_eq!(all(&storage.log(G1)).await[..3], entries(1, 0..3, 10));
+                let storage = open(&disk.crash(1), tiny_config()).await.unwrap();
+                assert_eq!(all_entries(&storage.log(G1)).await[..3], entries(1, 0..3, 10));
             });
         }
     }
@@ -54,11 +54,11 @@ fn the_first_failure_is_the_last_act() {
 
 /// A caller that waits for queue capacity when the storage fails gets the error too.
 #[test]
-fn callers_that_wait_for_room_are_told() {
-    simulated(|disk| async move {
-        let config = StorageConfig { queue_bytes_max: 1_000, ..tiny() };
+fn callers_waiting_for_capacity_get_the_error() {
+    run_on_simulated_disk(|disk| async move {
+        let config = StorageConfig { queue_bytes_max: 1_000, ..tiny_config() };
         let storage = open(&disk, config).await.unwrap();
-        disk.fail_sync(0, Fault::Failed);
+        disk.fail_sync(0, DiskFault::Failed);
         let mut log = storage.log(G1);
         let mut outcome = Ok(());
         for index in 0..10 {
@@ -72,8 +72,8 @@ fn callers_that_wait_for_room_are_told() {
 /// A flipped bit anywhere in what was acknowledged is found: the node does not start, or finds all there is.
 #[test]
 fn a_flipped_bit_is_found() {
-    simulated(|disk| async move {
-        let storage = open(&disk, StorageConfig { slack_bytes: 1 << 30, ..tiny() }).await.unwrap();
+    run_on_simulated_disk(|disk| async move {
+        let storage = open(&disk, StorageConfig { slack_bytes: 1 << 30, ..tiny_config() }).await.unwrap();
         let mut log = storage.log(G1);
         log.save_vote(&Vote::new(4, 1)).await.unwrap();
         for index in 0..40 {
@@ -84,20 +84,23 @@ fn a_flipped_bit_is_found() {
         for seed in 0..300 {
             let damaged = disk.duplicate();
             let (table, _) = damaged.flip_bit(seed).unwrap();
-            let error = refused(&damaged).await.to_string();
+            let error = open_error(&damaged).await.to_string();
             let named = error.contains(&table) || error.contains("acknowledged records are lost");
             assert!(named, "seed {seed}: {table}: {error}");
         }
         // Undamaged it starts: the refusals above were for the bits.
-        assert_eq!(all(&open(&disk.duplicate(), tiny()).await.unwrap().log(G1)).await.len(), 40);
+        assert_eq!(
+            all_entries(&open(&disk.duplicate(), tiny_config()).await.unwrap().log(G1)).await.len(),
+            40
+        );
     });
 }
 
 /// Lost segments are detected: the last by the mark, one in between by the gap, the first by its entries.
 #[test]
-fn a_lost_segment_is_missed() {
-    simulated(|disk| async move {
-        let storage = open(&disk, StorageConfig { slack_bytes: 1 << 30, ..tiny() }).await.unwrap();
+fn a_lost_segment_is_detected() {
+    run_on_simulated_disk(|disk| async move {
+        let storage = open(&disk, StorageConfig { slack_bytes: 1 << 30, ..tiny_config() }).await.unwrap();
         let mut log = storage.log(G1);
         for index in 0..40 {
             append_synced(&mut log, vec![entry(1, index, 300)]).await;
@@ -112,12 +115,12 @@ fn a_lost_segment_is_missed() {
         ] {
             let damaged = disk.duplicate();
             damaged.remove(lost.unwrap()).unwrap();
-            let error = refused(&damaged).await.to_string();
+            let error = open_error(&damaged).await.to_string();
             assert!(error.contains(want), "{lost:?}: {error}");
         }
         let damaged = disk.duplicate();
         segments.iter().for_each(|segment| damaged.remove(segment).unwrap());
-        let error = refused(&damaged).await.to_string();
+        let error = open_error(&damaged).await.to_string();
         assert!(error.contains("acknowledged records are lost"), "{error}");
     });
 }
@@ -125,8 +128,8 @@ fn a_lost_segment_is_missed() {
 /// Records that are read from disk while the node runs are checked again, and damage then stops the node.
 #[test]
 fn damage_found_while_reading_stops_the_node() {
-    simulated(|disk| async move {
-        let config = StorageConfig { tail_bytes_max: 0, segment_bytes: 1 << 20, ..tiny() };
+    run_on_simulated_disk(|disk| async move {
+        let config = StorageConfig { tail_bytes_max: 0, segment_bytes: 1 << 20, ..tiny_config() };
         let storage = open(&disk, config).await.unwrap();
         let mut log = storage.log(G1);
         append_synced(&mut log, entries(1, 0..40, 300)).await;
@@ -141,8 +144,8 @@ fn damage_found_while_reading_stops_the_node() {
 /// short only if it is the last; anything that follows it is proof that it was whole once.
 #[test]
 fn only_the_last_record_may_be_damaged() {
-    simulated(|disk| async move {
-        let config = StorageConfig { slack_bytes: 1 << 30, segment_bytes: 1 << 20, ..tiny() };
+    run_on_simulated_disk(|disk| async move {
+        let config = StorageConfig { slack_bytes: 1 << 30, segment_bytes: 1 << 20, ..tiny_config() };
         let storage = open(&disk, config).await.unwrap();
         let mut log = storage.log(G1);
         for index in 0..10 {
@@ -154,11 +157,11 @@ fn only_the_last_record_may_be_damaged() {
             let damaged = disk.duplicate();
             let (_, key) = damaged.flip_bit(seed).unwrap();
             damaged.write_mark(0).unwrap();
-            let opened = open(&damaged, tiny()).await;
+            let opened = open(&damaged, tiny_config()).await;
             if key >> 16 == 10 {
                 last += 1;
                 let log = opened.unwrap().log(G1);
-                assert_eq!(all(&log).await, entries(1, 0..9, 300));
+                assert_eq!(all_entries(&log).await, entries(1, 0..9, 300));
             } else {
                 let error = opened.map(|_| ()).unwrap_err().to_string();
                 assert!(error.contains(&format!("log-00000001 at record {}", key >> 16)), "{error}");

@@ -1,7 +1,7 @@
 //! The real disk.
 
 use super::*;
-use crate::disk::{DiskError, Syncs};
+use crate::disk::{DiskError, SyncFrequency};
 use crate::types::SnapshotMeta;
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -18,7 +18,7 @@ fn config() -> StorageConfig {
 }
 
 /// Closes and waits until nothing holds the directory any more.
-async fn close(storage: Storage) {
+async fn close(storage: NodeStorage) {
     storage.close().await.unwrap();
     let disk = Arc::downgrade(&storage.handle.shared.disk);
     drop(storage);
@@ -44,7 +44,7 @@ fn blobs(folder: &Path) -> Vec<PathBuf> {
 /// Several segments of real files: all is there after a restart, in memory and on disk, and read in pieces.
 #[test]
 fn everything_is_there_after_a_restart() {
-    real(|folder| async move {
+    run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
         let mut log = storage.log(G1);
         log.save_vote(&Vote::new(3, 1)).await.unwrap();
@@ -52,12 +52,12 @@ fn everything_is_there_after_a_restart() {
             append_synced(&mut log, entries(1, start..start + 20, 10_000)).await;
         }
         log.save_committed(Some(id(1, 17))).await.unwrap();
-        assert_eq!(all(&log).await, entries(1, 0..400, 10_000));
+        assert_eq!(all_entries(&log).await, entries(1, 0..400, 10_000));
         drop(log);
         close(storage).await;
         let storage = open_real(&folder, config()).await.unwrap();
         let mut log = storage.log(G1);
-        assert_eq!(all(&log).await, entries(1, 0..400, 10_000));
+        assert_eq!(all_entries(&log).await, entries(1, 0..400, 10_000));
         assert_eq!(log.limited_get_log_entries(5, 400).await.unwrap().first(), Some(&entry(1, 5, 10_000)));
         assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
         assert_eq!(log.read_committed().await.unwrap(), Some(id(1, 17)));
@@ -67,7 +67,7 @@ fn everything_is_there_after_a_restart() {
 /// Old segments and superseded snapshots leave the disk.
 #[test]
 fn space_comes_back() {
-    real(|folder| async move {
+    run_on_real_disk(|folder| async move {
         let config = StorageConfig { slack_bytes: 1 << 20, ..config() };
         let storage = open_real(&folder, config.clone()).await.unwrap();
         let (mut quiet, mut log) = (storage.log(G2), storage.log(G1));
@@ -80,19 +80,19 @@ fn space_comes_back() {
         // The quiet group's entries move on at their own pace; each write has the writer look again.
         let mut purged = full;
         for _ in 0..10_000 {
-            settle(&storage).await;
+            wait_until_durable(&storage).await;
             purged = storage.handle.shared.disk.bytes().unwrap();
             if purged < 3_500_000 {
                 break;
             }
         }
         assert!(full > 8_000_000 && purged < 3_500_000, "{purged} of {full}: {:?}", storage.stats());
-        assert_eq!(all(&quiet).await, entries(1, 0..10, 100));
+        assert_eq!(all_entries(&quiet).await, entries(1, 0..10, 100));
         drop((quiet, log));
         close(storage).await;
         let storage = open_real(&folder, config).await.unwrap();
-        assert_eq!(all(&storage.log(G2)).await, entries(1, 0..10, 100));
-        assert_eq!(all(&storage.log(G1)).await, entries(1, 791..800, 10_000));
+        assert_eq!(all_entries(&storage.log(G2)).await, entries(1, 0..10, 100));
+        assert_eq!(all_entries(&storage.log(G1)).await, entries(1, 791..800, 10_000));
     });
 }
 
@@ -102,7 +102,7 @@ fn nothing_becomes_a_blob() {
     let folder = TempDir::new().unwrap();
     let disk = SledDisk::open(folder.path()).unwrap();
     for (number, bytes) in [10, 1_000, 5_000, 20_000, 50_000, 96 << 10].into_iter().enumerate() {
-        let table = disk.create(&format!("t{number}"), Syncs::Seldom).unwrap();
+        let table = disk.create(&format!("t{number}"), SyncFrequency::Seldom).unwrap();
         for key in 0..(4_000_000 / (bytes as u64 + 1_000)) {
             table.put(key, &vec![key as u8; bytes]).unwrap();
         }
@@ -118,14 +118,14 @@ fn nothing_becomes_a_blob() {
     let scanned = table.scan(5, 50_000).unwrap();
     assert_eq!(scanned.iter().map(|(key, _)| *key).collect::<Vec<_>>(), vec![5, 6, 7]);
     assert!(matches!(table.put(0, &vec![0; (96 << 10) + 1]), Err(DiskError::TooLarge(_))));
-    assert!(matches!(disk.create("t3", Syncs::Seldom), Err(DiskError::Exists(_))));
+    assert!(matches!(disk.create("t3", SyncFrequency::Seldom), Err(DiskError::Exists(_))));
     assert!(matches!(disk.open("t9"), Err(DiskError::Missing(_))));
 }
 
 /// A directory in use is refused as such, also to the same process, and free once it is closed.
 #[test]
 fn a_directory_in_use_is_refused() {
-    real(|folder| async move {
+    run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
         let error = open_real(&folder, config()).await.map(|_| ()).unwrap_err();
         assert!(matches!(error, StorageError::Disk(DiskError::InUse(_))), "{error}");
@@ -139,7 +139,7 @@ fn a_directory_in_use_is_refused() {
 /// silently lost.
 #[test]
 fn flipped_bits_in_files_are_found() {
-    real(|folder| async move {
+    run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
         let mut log = storage.log(G1);
         for start in (0..200).step_by(10) {
@@ -174,7 +174,7 @@ fn flipped_bits_in_files_are_found() {
             }
         }
         assert!(refused >= 15, "{refused} of 20");
-        assert_eq!(all(&open_real(&folder, config()).await.unwrap().log(G1)).await.len(), 200);
+        assert_eq!(all_entries(&open_real(&folder, config()).await.unwrap().log(G1)).await.len(), 200);
     });
 }
 
@@ -183,7 +183,7 @@ fn flipped_bits_in_files_are_found() {
 /// short, and its mark says so all the same.
 #[test]
 fn flipped_bits_in_journals_are_found() {
-    real(|folder| async move {
+    run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
         let mut log = storage.log(G1);
         for start in 0..40 {
@@ -199,7 +199,7 @@ fn flipped_bits_in_journals_are_found() {
         let whole = TempDir::new().unwrap();
         copy(killed.path(), whole.path());
         let storage = open_real(&whole, config()).await.unwrap();
-        assert_eq!(all(&storage.log(G1)).await, entries(1, 0..40, 10_000));
+        assert_eq!(all_entries(&storage.log(G1)).await, entries(1, 0..40, 10_000));
         close(storage).await;
         let (mut refused, mut harmless) = (0, 0);
         for (journal, step) in
@@ -218,7 +218,7 @@ fn flipped_bits_in_journals_are_found() {
                 Ok(storage) => {
                     harmless += 1;
                     assert_eq!(
-                        all(&storage.log(G1)).await,
+                        all_entries(&storage.log(G1)).await,
                         entries(1, 0..40, 10_000),
                         "{journal}, step {step}"
                     );
@@ -255,7 +255,7 @@ fn copy(from: &Path, to: &Path) {
 /// A damaged mark is a refusal when both copies are bad, and no harm when one is.
 #[test]
 fn the_mark_has_two_copies() {
-    real(|folder| async move {
+    run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
         append_synced(&mut storage.log(G1), entries(1, 0..10, 10)).await;
         append_synced(&mut storage.log(G1), entries(1, 10..20, 10)).await;
@@ -276,7 +276,7 @@ fn a_creation_cut_short_is_undone() {
     let folder = tempfile::tempdir().unwrap();
     let whole = {
         let disk = SledDisk::open(folder.path()).unwrap();
-        disk.create("whole", Syncs::Seldom).unwrap().put(1, b"kept").unwrap();
+        disk.create("whole", SyncFrequency::Seldom).unwrap().put(1, b"kept").unwrap();
         let files = fs::read_dir(folder.path().join("tables/whole")).unwrap();
         files.map(|file| file.unwrap().file_name()).collect::<Vec<_>>()
     };
@@ -291,7 +291,7 @@ fn a_creation_cut_short_is_undone() {
         assert_eq!(disk.tables().unwrap(), ["whole"], "cut at {cut}");
         assert!(matches!(disk.open("cut"), Err(DiskError::Missing(_))), "cut at {cut}");
         disk.remove_leftovers().unwrap();
-        drop(disk.create("cut", Syncs::Seldom).unwrap());
+        drop(disk.create("cut", SyncFrequency::Seldom).unwrap());
         disk.remove("cut").unwrap();
     }
     let disk = SledDisk::open(folder.path()).unwrap();
@@ -304,7 +304,7 @@ fn a_creation_cut_short_is_undone() {
 fn an_opening_cut_short_is_survived() {
     let folder = TempDir::new().unwrap();
     let disk = SledDisk::open(folder.path()).unwrap();
-    let table = disk.create("t1", Syncs::Seldom).unwrap();
+    let table = disk.create("t1", SyncFrequency::Seldom).unwrap();
     table.put(1, b"kept").unwrap();
     let synced = futures_util::FutureExt::now_or_never(table.sync());
     assert!(matches!(synced, Some(Ok(()))));
@@ -331,7 +331,7 @@ fn an_opening_cut_short_is_survived() {
 #[test]
 fn a_removal_cut_short_is_finished() {
     let folder = TempDir::new().unwrap();
-    drop(SledDisk::open(folder.path()).unwrap().create("t1", Syncs::Seldom).unwrap());
+    drop(SledDisk::open(folder.path()).unwrap().create("t1", SyncFrequency::Seldom).unwrap());
     let tables = folder.path().join("tables");
     fs::rename(tables.join("t1"), tables.join("removed.t1")).unwrap();
     fs::remove_file(tables.join("removed.t1").join("db")).unwrap();
@@ -342,12 +342,12 @@ fn a_removal_cut_short_is_finished() {
 }
 
 /// Every file below a folder, and what stands in it; a folder stands for nothing.
-fn tree(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn read_directory_tree(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            let inside = tree(&path);
+            let inside = read_directory_tree(&path);
             found.extend(inside);
             found.insert(path, Vec::new());
         } else {
@@ -362,7 +362,7 @@ fn tree(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// leftovers and all: its owner may need them for a rescue. The owner's own start clears them away.
 #[test]
 fn a_foreign_directory_is_left_as_it_is() {
-    real(|folder| async move {
+    run_on_real_disk(|folder| async move {
         let storage = open_real(&folder, config()).await.unwrap();
         append_synced(&mut storage.log(G1), entries(1, 0..10, 10)).await;
         close(storage).await;
@@ -371,28 +371,28 @@ fn a_foreign_directory_is_left_as_it_is() {
             fs::create_dir(tables.join(leftover)).unwrap();
             fs::write(tables.join(leftover).join("db"), b"half").unwrap();
         }
-        let before = tree(folder.path());
+        let before = read_directory_tree(folder.path());
         let refused = async |identity| {
             let disk = SledDisk::open(folder.path()).unwrap();
-            let refused = Storage::open(Arc::new(disk), identity, config()).await;
+            let refused = NodeStorage::open(Arc::new(disk), identity, config()).await;
             refused.map(|_| ()).unwrap_err()
         };
         for (cluster, node) in [("test", 2), ("another", 1)] {
-            let error = refused(Identity { cluster: cluster.into(), node: NodeId(node) }).await;
+            let error = refused(NodeIdentity { cluster: cluster.into(), node: NodeId(node) }).await;
             assert!(matches!(error, StorageError::Foreign { .. }), "{error}");
-            assert_eq!(tree(folder.path()), before);
+            assert_eq!(read_directory_tree(folder.path()), before);
         }
         let cell = folder.path().join("cells/identity");
         let own = fs::read(&cell).unwrap();
         fs::write(&cell, [&[own[0] + 1], &own[1..]].concat()).unwrap();
-        let newer = tree(folder.path());
+        let newer = read_directory_tree(folder.path());
         let error = refused(identity()).await;
         assert!(matches!(error, StorageError::Version { .. }), "{error}");
-        assert_eq!(tree(folder.path()), newer);
+        assert_eq!(read_directory_tree(folder.path()), newer);
 
         fs::write(&cell, own).unwrap();
         let storage = open_real(&folder, config()).await.unwrap();
-        assert_eq!(all(&storage.log(G1)).await, entries(1, 0..10, 10));
+        assert_eq!(all_entries(&storage.log(G1)).await, entries(1, 0..10, 10));
         append_synced(&mut storage.log(G1), entries(1, 10..11, 10)).await;
         assert!(!tables.join("removed.log-00000009").exists());
     });
@@ -407,7 +407,7 @@ fn a_snapshot_that_is_given_up_blocks_no_worker() {
     let runtime = builder.enable_time().max_blocking_threads(1).build().unwrap();
     runtime.block_on(async {
         let disk = Arc::new(SledDisk::open(folder.path()).unwrap());
-        let storage = Storage::open(disk.clone(), identity(), config()).await.unwrap();
+        let storage = NodeStorage::open(disk.clone(), identity(), config()).await.unwrap();
         let snapshots = storage.snapshots(G1);
         let mut writer = snapshots.create(0).await.unwrap();
         for _ in 0..3 {
@@ -438,7 +438,7 @@ fn a_snapshot_that_is_given_up_blocks_no_worker() {
 /// Snapshots on real files: read by several at once, whole, and removed with the last reader.
 #[test]
 fn snapshots_on_files() {
-    real(|folder| async move {
+    run_on_real_disk(|folder| async move {
         let config = StorageConfig { snapshot_part_bytes: 1 << 20, ..config() };
         let storage = open_real(&folder, config).await.unwrap();
         let snapshots = storage.snapshots(G1);
@@ -470,13 +470,13 @@ fn snapshots_on_files() {
 /// process that is killed loses nothing, and neither does one that is killed again and again.
 #[test]
 fn a_killed_process_loses_nothing() {
-    real(|folder| async move {
+    run_on_real_disk(|folder| async move {
         let mut folder = folder;
         let mut running = Vec::new();
         for generation in 0..4u64 {
             let storage = open_real(&folder, config()).await.unwrap();
             let mut log = storage.log(G1);
-            assert_eq!(all(&log).await, entries(1, 0..generation * 150, 10_000));
+            assert_eq!(all_entries(&log).await, entries(1, 0..generation * 150, 10_000));
             log.save_vote(&Vote::new(generation, 1)).await.unwrap();
             for start in (generation * 150..(generation + 1) * 150).step_by(10) {
                 append_synced(&mut log, entries(1, start..start + 10, 10_000)).await;
@@ -487,7 +487,7 @@ fn a_killed_process_loses_nothing() {
             running.push(storage);
         }
         let storage = open_real(&folder, config()).await.unwrap();
-        assert_eq!(all(&storage.log(G1)).await.len(), 600);
+        assert_eq!(all_entries(&storage.log(G1)).await.len(), 600);
         assert_eq!(storage.log(G1).read_vote().await.unwrap(), Some(Vote::new(3, 1)));
     });
 }

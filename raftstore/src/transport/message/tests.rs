@@ -1,8 +1,8 @@
 //! Tests of the wire layouts and of hostile payloads.
 
 use super::*;
-use crate::codec::take_text;
-use crate::types::{CommittedLeaderId, Data, Membership, Payload, StoredMembership};
+use crate::codec::decode_string;
+use crate::types::{CommittedLeaderId, EntryData, Membership, Payload, StoredMembership};
 use proptest::prelude::*;
 
 fn id(term: u64, index: u64) -> LogId {
@@ -22,13 +22,13 @@ fn append() -> AppendEntriesRequest {
         leader_commit: Some(id(2, 5)),
         entries: vec![
             Entry { log_id: id(3, 7), payload: Payload::Blank },
-            Entry { log_id: id(3, 8), payload: Payload::Normal(Data(Bytes::from_static(b"abc"))) },
+            Entry { log_id: id(3, 8), payload: Payload::Normal(EntryData(Bytes::from_static(b"abc"))) },
         ],
     }
 }
 
 fn append_bytes(request: &AppendEntriesRequest) -> Bytes {
-    bytes(|into| put_append(into, 9, &AppendHead::of(request), &request.entries))
+    bytes(|into| encode_append(into, 9, &AppendHeader::from_request(request), &request.entries))
 }
 
 /// The layouts on the wire do not drift.
@@ -46,29 +46,33 @@ fn golden_bytes() {
     ];
     assert_eq!(&append_bytes(&one)[..], want);
 
-    let appended = bytes(|into| put_appended(into, 2, &Err(StreamAppendError::Conflict(id(1, 4)))));
+    let appended = bytes(|into| encode_append_reply(into, 2, &Err(StreamAppendError::Conflict(id(1, 4)))));
     assert_eq!(&appended[..], [2, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]);
 
     let mut vote = VoteRequest::new(Vote::new(2, 3), None);
     vote.leadership_transfer = true;
-    let vote = bytes(|into| put_vote_request(into, &vote));
+    let vote = bytes(|into| encode_vote_request(into, &vote));
     assert_eq!(&vote[..], [2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
 
-    let request = bytes(|into| put_request(into, 7, 258, &Bytes::from_static(b"b")));
+    let request = bytes(|into| encode_request(into, 7, 258, &Bytes::from_static(b"b")));
     assert_eq!(&request[..], [7, 2, 1, 0, 0, b'b']);
 }
 
 /// What is written is read back.
 #[test]
 fn everything_comes_back() {
-    let (sequence, read) = take_append(append_bytes(&append())).unwrap();
+    let (sequence, read) = decode_append(append_bytes(&append())).unwrap();
     assert_eq!(
-        (sequence, AppendHead::of(&read), read.entries),
-        (9, AppendHead::of(&append()), append().entries)
+        (sequence, AppendHeader::from_request(&read), read.entries),
+        (9, AppendHeader::from_request(&append()), append().entries)
     );
 
-    let beat = take_heartbeat(bytes(|into| put_heartbeat(into, &AppendHead::of(&append())))).unwrap();
-    assert_eq!((AppendHead::of(&beat), beat.entries.len()), (AppendHead::of(&append()), 0));
+    let beat = decode_heartbeat(bytes(|into| encode_heartbeat(into, &AppendHeader::from_request(&append()))))
+        .unwrap();
+    assert_eq!(
+        (AppendHeader::from_request(&beat), beat.entries.len()),
+        (AppendHeader::from_request(&append()), 0)
+    );
 
     let outcomes: [StreamAppendResult; 4] = [
         Ok(None),
@@ -77,15 +81,21 @@ fn everything_comes_back() {
         Err(StreamAppendError::HigherVote(Vote::new(5, 6))),
     ];
     for outcome in outcomes {
-        assert_eq!(take_outcome(bytes(|into| put_outcome(into, &outcome))), Ok(outcome.clone()));
-        assert_eq!(take_appended(bytes(|into| put_appended(into, 1, &outcome))), Ok((1, outcome)));
+        assert_eq!(
+            decode_append_result(bytes(|into| encode_append_result(into, &outcome))),
+            Ok(outcome.clone())
+        );
+        assert_eq!(
+            decode_append_reply(bytes(|into| encode_append_reply(into, 1, &outcome))),
+            Ok((1, outcome))
+        );
     }
 
     let response = VoteResponse::new(Vote::new(1, 2), Some(id(3, 4)), true);
-    assert_eq!(take_vote_response(bytes(|into| put_vote_response(into, &response))), Ok(response));
+    assert_eq!(decode_vote_response(bytes(|into| encode_vote_response(into, &response))), Ok(response));
 
     let transfer = TransferLeaderRequest::new(Vote::new_committed(1, 2), 3, Some(id(4, 5)));
-    assert_eq!(take_transfer(bytes(|into| put_transfer(into, &transfer))), Ok(transfer));
+    assert_eq!(decode_transfer_request(bytes(|into| encode_transfer_request(into, &transfer))), Ok(transfer));
 
     let answers: [TransferLeaderResponse; 3] = [
         Ok(()),
@@ -93,13 +103,16 @@ fn everything_comes_back() {
         Err(TransferLeaderError::LogNotFlushed { expected: Some(id(1, 2)), actual: None }),
     ];
     for answer in answers {
-        assert_eq!(take_transfer_response(bytes(|into| put_transfer_response(into, &answer))), Ok(answer));
+        assert_eq!(
+            decode_transfer_response(bytes(|into| encode_transfer_response(into, &answer))),
+            Ok(answer)
+        );
     }
 
     let meta = SnapshotMeta { last_log_id: Some(id(1, 2)), ..SnapshotMeta::default() };
     let leader = Vote::new_committed(1, 2);
-    let begin = bytes(|into| put_snapshot_begin(into, &leader, &meta));
-    assert_eq!(take_snapshot_begin(begin), Ok((leader, meta)));
+    let begin = bytes(|into| encode_snapshot_begin(into, &leader, &meta));
+    assert_eq!(decode_snapshot_begin(begin), Ok((leader, meta)));
 }
 
 /// What openraft would trust, and what no leader says, is refused: entries that leave a gap or whose terms fall, and a
@@ -109,7 +122,7 @@ fn logs_out_of_order_are_refused() {
     let refused = |change: fn(&mut AppendEntriesRequest)| {
         let mut request = append();
         change(&mut request);
-        take_append(append_bytes(&request)).unwrap_err().why
+        decode_append(append_bytes(&request)).unwrap_err().why
     };
     assert_eq!(refused(|append| append.entries[1].log_id = id(3, 9)), "entries are not consecutive");
     assert_eq!(refused(|append| append.entries[1].log_id = id(2, 8)), "the entries' terms fall");
@@ -118,10 +131,10 @@ fn logs_out_of_order_are_refused() {
     assert_eq!(refused(|append| append.entries[1].log_id = id(4, 8)), later);
     let candidate = "the leader was not elected";
     assert_eq!(refused(|append| append.vote = Vote::new(3, 1)), candidate);
-    let beat = AppendHead { vote: Vote::new(3, 1), ..AppendHead::of(&append()) };
-    assert_eq!(take_heartbeat(bytes(|into| put_heartbeat(into, &beat))).unwrap_err().why, candidate);
-    let beat = AppendHead { vote: Vote::new_committed(1, 1), ..AppendHead::of(&append()) };
-    assert_eq!(take_heartbeat(bytes(|into| put_heartbeat(into, &beat))).unwrap_err().why, later);
+    let beat = AppendHeader { vote: Vote::new(3, 1), ..AppendHeader::from_request(&append()) };
+    assert_eq!(decode_heartbeat(bytes(|into| encode_heartbeat(into, &beat))).unwrap_err().why, candidate);
+    let beat = AppendHeader { vote: Vote::new_committed(1, 1), ..AppendHeader::from_request(&append()) };
+    assert_eq!(decode_heartbeat(bytes(|into| encode_heartbeat(into, &beat))).unwrap_err().why, later);
 }
 
 /// So is a snapshot that its leader cannot have.
@@ -130,7 +143,7 @@ fn impossible_snapshots_are_refused() {
     let refused = |vote: Vote, members: LogId| {
         let last_membership = StoredMembership::new(Some(members), Membership::default());
         let meta = SnapshotMeta { last_log_id: Some(id(3, 7)), last_membership };
-        take_snapshot_begin(bytes(|into| put_snapshot_begin(into, &vote, &meta))).err().map(|e| e.why)
+        decode_snapshot_begin(bytes(|into| encode_snapshot_begin(into, &vote, &meta))).err().map(|e| e.why)
     };
     assert_eq!(refused(Vote::new_committed(3, 1), id(3, 7)), None);
     assert_eq!(refused(Vote::new(3, 1), id(3, 7)), Some("the leader was not elected"));
@@ -150,15 +163,15 @@ fn a_count_without_entries_costs_nothing() {
     payload[count_at..].fill(0xff);
     let payload = Bytes::from(payload);
     let mut is_refused = false;
-    let held = allocation_counter::measure(|| is_refused = take_append(payload.clone()).is_err()).bytes_max;
+    let held = allocation_counter::measure(|| is_refused = decode_append(payload.clone()).is_err()).bytes_max;
     assert!(is_refused && held <= 1_000, "{held} bytes were held for {}", payload.len());
 }
 
 /// A text that is too long is cut between characters.
 #[test]
 fn long_texts_are_cut() {
-    let mut read = bytes(|into| put_text(into, &"ü".repeat(1_000)));
-    assert_eq!(take_text(&mut read, "text").unwrap(), "ü".repeat(TEXT_BYTES_MAX / 2));
+    let mut read = bytes(|into| encode_truncated_text(into, &"ü".repeat(1_000)));
+    assert_eq!(decode_string(&mut read, "text").unwrap(), "ü".repeat(TEXT_BYTES_MAX / 2));
 }
 
 proptest! {
@@ -166,21 +179,21 @@ proptest! {
     #[test]
     fn arbitrary_bytes(payload in proptest::collection::vec(0u8..4, 0..120)) {
         let payload = Bytes::from(payload);
-        if let Ok((sequence, request)) = take_append(payload.clone()) {
-            let head = AppendHead::of(&request);
-            prop_assert_eq!(bytes(|into| put_append(into, sequence, &head, &request.entries)), payload.clone());
+        if let Ok((sequence, request)) = decode_append(payload.clone()) {
+            let head = AppendHeader::from_request(&request);
+            prop_assert_eq!(bytes(|into| encode_append(into, sequence, &head, &request.entries)), payload.clone());
         }
-        if let Ok(outcome) = take_outcome(payload.clone()) {
-            prop_assert_eq!(bytes(|into| put_outcome(into, &outcome)), payload.clone());
+        if let Ok(outcome) = decode_append_result(payload.clone()) {
+            prop_assert_eq!(bytes(|into| encode_append_result(into, &outcome)), payload.clone());
         }
-        if let Ok(request) = take_vote_request(payload.clone()) {
-            prop_assert_eq!(bytes(|into| put_vote_request(into, &request)), payload.clone());
+        if let Ok(request) = decode_vote_request(payload.clone()) {
+            prop_assert_eq!(bytes(|into| encode_vote_request(into, &request)), payload.clone());
         }
-        if let Ok(request) = take_transfer(payload.clone()) {
-            prop_assert_eq!(bytes(|into| put_transfer(into, &request)), payload.clone());
+        if let Ok(request) = decode_transfer_request(payload.clone()) {
+            prop_assert_eq!(bytes(|into| encode_transfer_request(into, &request)), payload.clone());
         }
-        if let Ok((vote, meta)) = take_snapshot_begin(payload.clone()) {
-            prop_assert_eq!(bytes(|into| put_snapshot_begin(into, &vote, &meta)), payload);
+        if let Ok((vote, meta)) = decode_snapshot_begin(payload.clone()) {
+            prop_assert_eq!(bytes(|into| encode_snapshot_begin(into, &vote, &meta)), payload);
         }
     }
 
@@ -188,6 +201,6 @@ proptest! {
     #[test]
     fn a_cut_append_is_refused(at in 0usize..1000) {
         let whole = append_bytes(&append());
-        prop_assert!(take_append(whole.slice(..at % whole.len())).is_err());
+        prop_assert!(decode_append(whole.slice(..at % whole.len())).is_err());
     }
 }

@@ -3,12 +3,17 @@
 use super::*;
 use crate::transport::CallError;
 
-async fn call(pair: &Pair, service: u8, body: &'static [u8], deadline: Duration) -> Result<Bytes, CallError> {
+async fn call(
+    pair: &TestNodePair,
+    service: u8,
+    body: &'static [u8],
+    deadline: Duration,
+) -> Result<Bytes, CallError> {
     pair.one.call(NodeId(2), &pair.address.peer, service, Bytes::from_static(body), deadline).await
 }
 
-async fn carried_out_at_the_same_time(world: World) {
-    let pair = Pair::start(world, TransportConfig::default(), FakeNode::default()).await;
+async fn assert_calls_run_concurrently(world: TestNetworks) {
+    let pair = TestNodePair::start(world, TransportConfig::default(), FakeNode::default()).await;
     let slow = call(&pair, 2, b"slow", 10 * SECOND);
     let fast = async {
         pair.node.calls.subscribe().wait_for(|calls| *calls == 1).await.unwrap();
@@ -22,19 +27,20 @@ async fn carried_out_at_the_same_time(world: World) {
 /// A slow call does not delay a fast one behind it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_do_not_wait_for_each_other_over_tcp() {
-    carried_out_at_the_same_time(World::tcp()).await;
+    assert_calls_run_concurrently(TestNetworks::tcp()).await;
 }
 
 /// The same in the simulation.
 #[tokio::test(start_paused = true)]
 async fn calls_do_not_wait_for_each_other_when_simulated() {
-    carried_out_at_the_same_time(World::simulated()).await;
+    assert_calls_run_concurrently(TestNetworks::simulated()).await;
 }
 
 /// Where no node listens, a call fails at once and certainly had no effect.
 #[tokio::test]
 async fn without_a_listener_nothing_happened() {
-    let pair = Pair::start(World::tcp(), TransportConfig::default(), FakeNode::default()).await;
+    let pair =
+        TestNodePair::start(TestNetworks::tcp(), TransportConfig::default(), FakeNode::default()).await;
     pair.server.shutdown().await;
     let error = call(&pair, 1, b"x", 60 * SECOND).await.unwrap_err();
     assert!(matches!(error, CallError::NotDelivered(_)), "{error:?}");
@@ -44,7 +50,7 @@ async fn without_a_listener_nothing_happened() {
 /// A call that was sent and not answered in time may have happened; one that never left did not.
 #[tokio::test(start_paused = true)]
 async fn out_of_time_depends_on_whether_it_was_sent() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     pair.world.network().partition(&["a"], &["b"]);
     let error = call(&pair, 1, b"x", SECOND / 2).await.unwrap_err();
     assert!(matches!(error, CallError::NotDelivered(_)), "{error:?}");
@@ -63,7 +69,7 @@ async fn out_of_time_depends_on_whether_it_was_sent() {
 /// A connection that breaks under a call that was sent leaves its outcome open.
 #[tokio::test(start_paused = true)]
 async fn a_break_leaves_the_outcome_open() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let broken = call(&pair, 2, b"x", 60 * SECOND);
     let breaks = async {
         pair.node.calls.subscribe().wait_for(|calls| *calls == 1).await.unwrap();
@@ -77,9 +83,9 @@ async fn a_break_leaves_the_outcome_open() {
 /// A refusal arrives with its reason and means that nothing happened.
 #[tokio::test(start_paused = true)]
 async fn refusals_arrive() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let error = call(&pair, 3, b"x", SECOND).await.unwrap_err();
-    assert_eq!(error, CallError::Refused(Refusal::Unsupported("service 3".into())));
+    assert_eq!(error, CallError::Refused(CallRejection::Unsupported("service 3".into())));
     assert!(!error.may_have_happened());
 }
 
@@ -87,7 +93,7 @@ async fn refusals_arrive() {
 #[tokio::test(start_paused = true)]
 async fn excess_is_refused_by_the_receiver() {
     let config = TransportConfig { calls_in_progress_max: 3, ..TransportConfig::default() };
-    let pair = Pair::start(World::simulated(), config, FakeNode::default()).await;
+    let pair = TestNodePair::start(TestNetworks::simulated(), config, FakeNode::default()).await;
     let calls = futures_util::future::join_all((0..5).map(|_| call(&pair, 2, b"x", 60 * SECOND)));
     let opened = async {
         until(|| pair.two.stats().request.frames_received == 5).await;
@@ -95,7 +101,7 @@ async fn excess_is_refused_by_the_receiver() {
     };
     let (results, ()) = tokio::join!(calls, opened);
     let refused =
-        results.iter().filter(|r| matches!(r, Err(CallError::Refused(Refusal::Overloaded(_))))).count();
+        results.iter().filter(|r| matches!(r, Err(CallError::Refused(CallRejection::Overloaded(_))))).count();
     assert_eq!((refused, results.iter().filter(|r| r.is_ok()).count()), (2, 3));
 }
 
@@ -104,7 +110,7 @@ async fn excess_is_refused_by_the_receiver() {
 async fn excess_is_refused_by_the_sender() {
     let config =
         TransportConfig { calls_max: 2, request_frame_bytes_max: 4_096, ..TransportConfig::default() };
-    let pair = Pair::start(World::simulated(), config, FakeNode::default()).await;
+    let pair = TestNodePair::start(TestNetworks::simulated(), config, FakeNode::default()).await;
     let calls = futures_util::future::join_all((0..3).map(|_| call(&pair, 2, b"x", SECOND)));
     let results = calls.await;
     assert!(matches!(&results[2], Err(CallError::NotDelivered(why)) if why.contains("too many calls")));
@@ -116,7 +122,7 @@ async fn excess_is_refused_by_the_sender() {
 /// Calls that are dropped leave nothing behind.
 #[tokio::test(start_paused = true)]
 async fn dropped_calls_are_forgotten() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     {
         let dropped = call(&pair, 2, b"x", 60 * SECOND);
         let seen = pair.node.calls.subscribe();

@@ -1,9 +1,9 @@
 //! Lanes: what one carries never delays another, and what waits leaves together.
 
 use super::*;
-use crate::network::Link;
+use crate::network::LinkConfig;
 use crate::transport::frame::{HEADER, Kind, encode};
-use crate::transport::handshake::{Hello, PROTOCOL};
+use crate::transport::handshake::{HelloMessage, PROTOCOL};
 use crate::transport::lane_kind::LaneKind;
 use openraft::errors::ReplicationClosed;
 use openraft::network::NetSnapshot;
@@ -14,13 +14,17 @@ use tokio::time::Instant;
 /// than the link's round trip and their own bytes.
 #[tokio::test(start_paused = true)]
 async fn bulk_delays_nothing_else() {
-    let pair = Pair::simulated().await;
-    let link =
-        Link { delay_min: 5 * MS, delay_max: 5 * MS, bytes_per_second: Some(10_000_000), ..Link::default() };
+    let pair = TestNodePair::simulated().await;
+    let link = LinkConfig {
+        delay_min: 5 * MS,
+        delay_max: 5 * MS,
+        bytes_per_second: Some(10_000_000),
+        ..LinkConfig::default()
+    };
     pair.world.network().set_default_link(link);
     let meta = SnapshotMeta::default();
     let withdrawn = watch::Sender::default();
-    let pieces = FakePieces { count: 100, bytes: 1_000_000, read: Arc::default(), withdrawn };
+    let pieces = FakeSnapshotChunks { count: 100, bytes: 1_000_000, read: Arc::default(), withdrawn };
     let snapshot = openraft::type_config::alias::SnapshotOf::<TypeConfig, _> { meta, snapshot: pieces };
     let mut bulk = pair.client(GROUP);
     let never = std::future::pending::<ReplicationClosed>();
@@ -29,12 +33,12 @@ async fn bulk_delays_nothing_else() {
     let beating = async {
         let mut heartbeats = pair.heartbeat_client(GROUP).await;
         let mut client = pair.client(GROUP);
-        beat(&mut heartbeats).await.unwrap().unwrap();
+        send_heartbeat(&mut heartbeats).await.unwrap().unwrap();
         until(|| pair.two.stats().bulk.frames_received > 5).await;
         let mut slowest = Duration::ZERO;
         for index in 1..=50 {
             let sent = Instant::now();
-            beat(&mut heartbeats).await.unwrap().unwrap();
+            send_heartbeat(&mut heartbeats).await.unwrap().unwrap();
             slowest = slowest.max(sent.elapsed());
             let input = futures_util::stream::iter([append(index, 1_000)]);
             let answers: Vec<_> =
@@ -54,14 +58,14 @@ async fn bulk_delays_nothing_else() {
 #[tokio::test(start_paused = true)]
 async fn heartbeats_leave_together() {
     let node = FakeNode { many: true, ..FakeNode::default() };
-    let pair = Pair::start(World::simulated(), TransportConfig::default(), node).await;
+    let pair = TestNodePair::start(TestNetworks::simulated(), TransportConfig::default(), node).await;
     let mut clients = Vec::new();
     for group in 0..64 {
         clients.push(pair.heartbeat_client(GroupId(group)).await);
     }
-    futures_util::future::join_all(clients.iter_mut().map(beat)).await;
+    futures_util::future::join_all(clients.iter_mut().map(send_heartbeat)).await;
     let before = (pair.one.stats().heartbeat, pair.two.stats().heartbeat);
-    let answers = futures_util::future::join_all(clients.iter_mut().map(beat)).await;
+    let answers = futures_util::future::join_all(clients.iter_mut().map(send_heartbeat)).await;
     assert!(answers.iter().all(|answer| matches!(answer, Ok(Ok(_)))));
     let after = (pair.one.stats().heartbeat, pair.two.stats().heartbeat);
     assert_eq!(after.0.frames_sent - before.0.frames_sent, 64);
@@ -73,12 +77,12 @@ async fn heartbeats_leave_together() {
 
 /// A node at another's address, and a node of another cluster, are not taken for the one that was meant.
 #[tokio::test(start_paused = true)]
-async fn strangers_are_not_believed() {
-    let pair = Pair::simulated().await;
-    let mistaken: Client<FakePieces> = pair.one.client(GROUP, NodeId(3), &pair.address);
+async fn wrong_nodes_are_not_mistaken_for_the_peer() {
+    let pair = TestNodePair::simulated().await;
+    let mistaken: RaftPeerClient<FakeSnapshotChunks> = pair.one.raft_client(GROUP, NodeId(3), &pair.address);
     let foreign =
         Transport::new(NodeId(1), "other".into(), pair.world.networks[0].clone(), TransportConfig::default());
-    let foreign: Client<FakePieces> = foreign.client(GROUP, NodeId(2), &pair.address);
+    let foreign: RaftPeerClient<FakeSnapshotChunks> = foreign.raft_client(GROUP, NodeId(2), &pair.address);
     for (mut client, why) in [(mistaken, "you look for n3, this is n2"), (foreign, "you are of \"other\"")] {
         let (feed, input) = feed();
         let mut answers = client.stream_append(input, RPCOption::new(SECOND)).await.unwrap();
@@ -90,7 +94,7 @@ async fn strangers_are_not_believed() {
     assert!(pair.node.replica.appended.borrow().is_empty());
 }
 
-async fn raw(pair: &Pair, bytes: &[u8]) -> Vec<u8> {
+async fn send_raw_bytes(pair: &TestNodePair, bytes: &[u8]) -> Vec<u8> {
     let mut stream = pair.world.networks[0].connect(&pair.address.peer).await.unwrap();
     stream.write_all(bytes).await.unwrap();
     let mut answer = Vec::new();
@@ -105,48 +109,48 @@ async fn raw(pair: &Pair, bytes: &[u8]) -> Vec<u8> {
 /// Bytes of no protocol, an old protocol, and a frame beyond the lane's bound end the connection; the node goes on.
 #[tokio::test(start_paused = true)]
 async fn hostile_connections_end() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let hello = |protocol| {
         let (from, to) = (NodeId(1), NodeId(2));
         let (cluster, at) = ("test".into(), String::new());
-        Hello { protocol, lane: LaneKind::Heartbeat, from, to, cluster, at }.encode()
+        HelloMessage { protocol, lane: LaneKind::Heartbeat, from, to, cluster, at }.encode()
     };
-    let refused = raw(&pair, b"SSH-2.0-client\r\n").await;
+    let refused = send_raw_bytes(&pair, b"SSH-2.0-client\r\n").await;
     assert_eq!(refused[9], Kind::Refused as u8);
-    assert!(raw(&pair, b"GET / HTTP/1.1\r\n\r\n").await.starts_with(b"HTTP/1.1 400 "));
-    let refused = raw(&pair, &hello(PROTOCOL + 1)).await;
+    assert!(send_raw_bytes(&pair, b"GET / HTTP/1.1\r\n\r\n").await.starts_with(b"HTTP/1.1 400 "));
+    let refused = send_raw_bytes(&pair, &hello(PROTOCOL + 1)).await;
     assert_eq!(refused[9], Kind::Refused as u8);
     assert!(String::from_utf8_lossy(&refused).contains("you speak 3, this node speaks 2"));
     let oversized = [&hello(PROTOCOL)[..], &(65_u32 << 10).to_le_bytes()].concat();
-    let welcomed = raw(&pair, &oversized).await;
+    let welcomed = send_raw_bytes(&pair, &oversized).await;
     assert_eq!((welcomed[9], welcomed.len()), (Kind::Welcome as u8, HEADER + 10));
     let nonsense = [hello(PROTOCOL), encode(Kind::Vote, GROUP, 1, 0, |into| into.push(9))].concat();
-    assert_eq!(raw(&pair, &nonsense).await[9], Kind::Welcome as u8);
-    beat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
+    assert_eq!(send_raw_bytes(&pair, &nonsense).await[9], Kind::Welcome as u8);
+    send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
 }
 
 /// A connection that says nothing is not kept, nor is an idle one.
 #[tokio::test(start_paused = true)]
 async fn idle_connections_end() {
-    let pair = Pair::simulated().await;
-    let silent = raw(&pair, b"").await;
+    let pair = TestNodePair::simulated().await;
+    let silent = send_raw_bytes(&pair, b"").await;
     assert_eq!(silent[9], Kind::Refused as u8);
     let mut heartbeats = pair.heartbeat_client(GROUP).await;
-    beat(&mut heartbeats).await.unwrap().unwrap();
+    send_heartbeat(&mut heartbeats).await.unwrap().unwrap();
     assert_eq!(pair.one.stats().heartbeat.connections_lost, 0);
     tokio::time::sleep(62 * SECOND).await;
     assert_eq!(pair.one.stats().heartbeat.connections_lost, 1);
-    beat(&mut heartbeats).await.unwrap().unwrap();
+    send_heartbeat(&mut heartbeats).await.unwrap().unwrap();
     assert_eq!(pair.one.stats().heartbeat.connects, 2);
 }
 
 /// An address that changes is followed: the node is reached at its new place.
 #[tokio::test(start_paused = true)]
 async fn a_new_address_is_followed() {
-    let mut pair = Pair::simulated().await;
-    beat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
+    let mut pair = TestNodePair::simulated().await;
+    send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
     pair.server.shutdown().await;
     pair.server = pair.two.serve("b:2", pair.node.clone()).await.unwrap();
     pair.address.peer = "b:2".into();
-    beat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
+    send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
 }

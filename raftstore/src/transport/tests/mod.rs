@@ -9,15 +9,15 @@ mod shutdown;
 mod snapshots;
 mod streams;
 
-use super::inbound::{Inbound, Refusal, Replica, SnapshotSink, Stopped};
+use super::inbound::{CallRejection, InboundHandler, RaftMessageHandler, ReplicaStopped, SnapshotSink};
 
-use super::raft_client::Client;
-use super::server::Server;
-use super::snapshot::{PieceReader, Pieces};
+use super::raft_client::RaftPeerClient;
+use super::server::TransportServer;
+use super::snapshot::{SnapshotChunkReader, SnapshotChunkSource};
 use super::{Transport, TransportConfig};
 use crate::network::{Network, SimulatedNetwork, TcpNetwork};
 use crate::types::{
-    Address, AppendEntriesRequest, CommittedLeaderId, Data, Entry, LogId, Payload, SnapshotMeta,
+    Address, AppendEntriesRequest, CommittedLeaderId, Entry, EntryData, LogId, Payload, SnapshotMeta,
     SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, TypeConfig, Vote,
     VoteRequest, VoteResponse,
 };
@@ -44,7 +44,7 @@ pub(super) fn id(index: u64) -> LogId {
 
 /// An append of one entry at `index` with so many bytes.
 pub(super) fn append(index: u64, bytes: usize) -> AppendEntriesRequest {
-    let payload = Payload::Normal(Data(Bytes::from(vec![7; bytes])));
+    let payload = Payload::Normal(EntryData(Bytes::from(vec![7; bytes])));
     AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
         prev_log_id: index.checked_sub(1).map(id),
@@ -117,17 +117,17 @@ impl FakeReplica {
 }
 
 /// The replica as the transport holds it.
-struct Handle(Arc<FakeReplica>);
+struct FakeReplicaHandle(Arc<FakeReplica>);
 
-impl Replica for Handle {
-    fn listens_to(&self, _peer: NodeId, _at: &str) -> bool {
+impl RaftMessageHandler for FakeReplicaHandle {
+    fn accepts_messages_from(&self, _peer: NodeId, _at: &str) -> bool {
         true
     }
 
     fn append(
         &self,
         request: AppendEntriesRequest,
-    ) -> BoxFuture<'static, Result<StreamAppendResult, Stopped>> {
+    ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStopped>> {
         self.0.heartbeats.fetch_add(1, Ordering::SeqCst);
         async move { Ok(Ok(request.prev_log_id)) }.boxed()
     }
@@ -135,7 +135,7 @@ impl Replica for Handle {
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest>,
-    ) -> BoxStream<'static, Result<StreamAppendResult, Stopped>> {
+    ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStopped>> {
         let replica = self.0.clone();
         // As openraft does, requests are taken in as they come, ahead of their answers.
         let (taken, answers) = mpsc::unbounded_channel();
@@ -159,7 +159,7 @@ impl Replica for Handle {
             let (replica, last): (Arc<FakeReplica>, Option<LogId>) = answers.recv().await?;
             pass(&replica.gate).await;
             if *replica.stopped.lock().unwrap() {
-                return Some((Err(Stopped("told so".into())), None));
+                return Some((Err(ReplicaStopped("told so".into())), None));
             }
             let conflict = *replica.conflict_at.lock().unwrap();
             match last.filter(|last| conflict == Some(last.index())) {
@@ -170,34 +170,34 @@ impl Replica for Handle {
         answers.boxed()
     }
 
-    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, Stopped>> {
+    fn vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>> {
         async move { Ok(VoteResponse::new(request.vote, request.last_log_id, true)) }.boxed()
     }
 
-    fn pre_vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, Stopped>> {
+    fn pre_vote(&self, request: VoteRequest) -> BoxFuture<'static, Result<VoteResponse, ReplicaStopped>> {
         async move { Ok(VoteResponse::new(request.vote, request.last_log_id, false)) }.boxed()
     }
 
     fn transfer_leader(
         &self,
         _request: TransferLeaderRequest,
-    ) -> BoxFuture<'static, Result<TransferLeaderResponse, Stopped>> {
+    ) -> BoxFuture<'static, Result<TransferLeaderResponse, ReplicaStopped>> {
         async move { Ok(Ok(())) }.boxed()
     }
 
     fn receive_snapshot(&self, _vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>> {
-        let sink = Sink { replica: self.0.clone(), pieces: Vec::new(), done: false };
+        let sink = FakeSnapshotSink { replica: self.0.clone(), pieces: Vec::new(), done: false };
         async move { Ok(Box::new(sink) as Box<dyn SnapshotSink>) }.boxed()
     }
 }
 
-struct Sink {
+struct FakeSnapshotSink {
     replica: Arc<FakeReplica>,
     pieces: Vec<Bytes>,
     done: bool,
 }
 
-impl SnapshotSink for Sink {
+impl SnapshotSink for FakeSnapshotSink {
     fn append(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
         async move {
             pass(&self.replica.pieces).await;
@@ -207,7 +207,7 @@ impl SnapshotSink for Sink {
         .boxed()
     }
 
-    fn given_up(&self) -> BoxFuture<'_, &'static str> {
+    fn wait_for_abort(&self) -> BoxFuture<'_, &'static str> {
         std::future::pending().boxed()
     }
 
@@ -228,7 +228,7 @@ impl SnapshotSink for Sink {
     }
 }
 
-impl Drop for Sink {
+impl Drop for FakeSnapshotSink {
     fn drop(&mut self) {
         if !self.done {
             self.replica.discarded.send_modify(|count| *count += 1);
@@ -255,13 +255,13 @@ impl Default for FakeNode {
     }
 }
 
-impl Inbound for FakeNode {
-    fn replica(&self, group: GroupId) -> Option<Arc<dyn Replica>> {
+impl InboundHandler for FakeNode {
+    fn replica(&self, group: GroupId) -> Option<Arc<dyn RaftMessageHandler>> {
         if let Some((_, replica)) = self.apart.as_ref().filter(|(apart, _)| *apart == group) {
-            return Some(Arc::new(Handle(replica.clone())));
+            return Some(Arc::new(FakeReplicaHandle(replica.clone())));
         }
         let hosted = group == GROUP || self.many && group.0 < 1_000;
-        hosted.then(|| Arc::new(Handle(self.replica.clone())) as Arc<dyn Replica>)
+        hosted.then(|| Arc::new(FakeReplicaHandle(self.replica.clone())) as Arc<dyn RaftMessageHandler>)
     }
 
     fn call(
@@ -270,7 +270,7 @@ impl Inbound for FakeNode {
         service: u8,
         body: Bytes,
         _deadline: Duration,
-    ) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         assert_eq!(from, NodeId(1));
         self.calls.send_modify(|calls| *calls += 1);
         let gate = self.call_gate.clone();
@@ -281,7 +281,7 @@ impl Inbound for FakeNode {
                     pass(&gate).await;
                     Ok(body)
                 }
-                _ => Err(Refusal::Unsupported(format!("service {service}"))),
+                _ => Err(CallRejection::Unsupported(format!("service {service}"))),
             }
         }
         .boxed()
@@ -289,13 +289,13 @@ impl Inbound for FakeNode {
 }
 
 /// Where two nodes, n1 and n2, live.
-pub(super) struct World {
+pub(super) struct TestNetworks {
     pub(super) networks: [Arc<dyn Network>; 2],
     pub(super) simulated: Option<SimulatedNetwork>,
     listen: &'static str,
 }
 
-impl World {
+impl TestNetworks {
     pub(super) fn tcp() -> Self {
         Self {
             networks: [Arc::new(TcpNetwork::default()), Arc::new(TcpNetwork::default())],
@@ -315,11 +315,11 @@ impl World {
 }
 
 /// n1's transport, and n2 that serves.
-pub(super) struct Pair {
-    pub(super) world: World,
+pub(super) struct TestNodePair {
+    pub(super) world: TestNetworks,
     pub(super) one: Arc<Transport>,
     pub(super) two: Arc<Transport>,
-    pub(super) server: Server,
+    pub(super) server: TransportServer,
     pub(super) node: Arc<FakeNode>,
     pub(super) address: Address,
 }
@@ -328,8 +328,8 @@ pub(super) fn transport(number: u64, network: &Arc<dyn Network>, config: &Transp
     Transport::new(NodeId(number), "test".into(), network.clone(), config.clone())
 }
 
-impl Pair {
-    pub(super) async fn start(world: World, config: TransportConfig, node: FakeNode) -> Self {
+impl TestNodePair {
+    pub(super) async fn start(world: TestNetworks, config: TransportConfig, node: FakeNode) -> Self {
         let one = transport(1, &world.networks[0], &config);
         let two = transport(2, &world.networks[1], &config);
         let node = Arc::new(node);
@@ -339,15 +339,15 @@ impl Pair {
     }
 
     pub(super) async fn simulated() -> Self {
-        Self::start(World::simulated(), TransportConfig::default(), FakeNode::default()).await
+        Self::start(TestNetworks::simulated(), TransportConfig::default(), FakeNode::default()).await
     }
 
-    pub(super) fn client(&self, group: GroupId) -> Client<FakePieces> {
-        self.one.client(group, NodeId(2), &self.address)
+    pub(super) fn client(&self, group: GroupId) -> RaftPeerClient<FakeSnapshotChunks> {
+        self.one.raft_client(group, NodeId(2), &self.address)
     }
 
-    pub(super) async fn heartbeat_client(&self, group: GroupId) -> Client<FakePieces> {
-        Client { heartbeats: true, ..self.client(group) }
+    pub(super) async fn heartbeat_client(&self, group: GroupId) -> RaftPeerClient<FakeSnapshotChunks> {
+        RaftPeerClient { heartbeats: true, ..self.client(group) }
     }
 
     /// Stops n2 and starts it again at the same address.
@@ -358,8 +358,8 @@ impl Pair {
 }
 
 /// Sends one heartbeat as openraft does.
-pub(super) async fn beat(
-    client: &mut Client<FakePieces>,
+pub(super) async fn send_heartbeat(
+    client: &mut RaftPeerClient<FakeSnapshotChunks>,
 ) -> Result<StreamAppendResult, RPCError<TypeConfig>> {
     let input = futures_util::stream::once(std::future::ready(heartbeat()));
     let mut answers = client.stream_append(input, RPCOption::new(SECOND)).await?;
@@ -369,19 +369,19 @@ pub(super) async fn beat(
 }
 
 /// A stream that is fed by hand.
-pub(super) struct Feed {
+pub(super) struct AppendRequestFeed {
     pub(super) requests: mpsc::UnboundedSender<AppendEntriesRequest>,
 }
 
-pub(super) fn feed() -> (Feed, BoxStream<'static, AppendEntriesRequest>) {
+pub(super) fn feed() -> (AppendRequestFeed, BoxStream<'static, AppendEntriesRequest>) {
     let (requests, receiver) = mpsc::unbounded_channel();
     let stream = futures_util::stream::unfold(receiver, |mut receiver| async move {
         receiver.recv().await.map(|request| (request, receiver))
     });
-    (Feed { requests }, stream.boxed())
+    (AppendRequestFeed { requests }, stream.boxed())
 }
 
-impl Feed {
+impl AppendRequestFeed {
     pub(super) fn send(&self, request: AppendEntriesRequest) {
         self.requests.send(request).unwrap();
     }
@@ -389,7 +389,7 @@ impl Feed {
 
 /// A snapshot of so many pieces of so many bytes.
 #[derive(Clone, Debug)]
-pub(super) struct FakePieces {
+pub(super) struct FakeSnapshotChunks {
     pub(super) count: usize,
     pub(super) bytes: usize,
     /// Pieces that were read.
@@ -397,13 +397,13 @@ pub(super) struct FakePieces {
     pub(super) withdrawn: watch::Sender<bool>,
 }
 
-impl Pieces for FakePieces {
-    fn pieces(&self) -> Box<dyn PieceReader> {
+impl SnapshotChunkSource for FakeSnapshotChunks {
+    fn chunk_reader(&self) -> Box<dyn SnapshotChunkReader> {
         Box::new(self.clone())
     }
 }
 
-impl PieceReader for FakePieces {
+impl SnapshotChunkReader for FakeSnapshotChunks {
     fn next(&mut self) -> BoxFuture<'_, io::Result<Option<Bytes>>> {
         let read = self.read.load(Ordering::SeqCst);
         if read == self.count {
@@ -413,7 +413,7 @@ impl PieceReader for FakePieces {
         std::future::ready(Ok(Some(Bytes::from(vec![read as u8; self.bytes])))).boxed()
     }
 
-    fn withdrawn(&self) -> BoxFuture<'static, ()> {
+    fn wait_for_withdrawal(&self) -> BoxFuture<'static, ()> {
         let mut withdrawn = self.withdrawn.subscribe();
         async move {
             if withdrawn.wait_for(|withdrawn| *withdrawn).await.is_err() {

@@ -1,20 +1,20 @@
 //! Tests of names that resolve to nothing, to several addresses, or to one that does not answer.
 
 use super::*;
-use crate::network::{Link, Listener, Stream};
-use crate::transport::GreetError;
+use crate::network::{LinkConfig, Listener, Stream};
+use crate::transport::HandshakeError;
 use std::collections::BTreeMap;
 use std::future::pending;
 use tokio::time::Instant;
 
 /// A network on which some names mean addresses, and all others wait for a name server that is dead.
 #[derive(Debug)]
-struct Named {
+struct StubDnsNetwork {
     network: Arc<dyn Network>,
     names: BTreeMap<&'static str, Vec<&'static str>>,
 }
 
-impl Network for Named {
+impl Network for StubDnsNetwork {
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
         let found = self.names.get(address).map(|found| found.iter().map(ToString::to_string).collect());
         async move {
@@ -36,12 +36,12 @@ impl Network for Named {
 }
 
 /// n2, which is at b:1, and n1, for whom these names mean something; whatever goes to c vanishes.
-async fn pair(names: &[(&'static str, &[&'static str])]) -> Pair {
-    let mut world = World::simulated();
+async fn pair(names: &[(&'static str, &[&'static str])]) -> TestNodePair {
+    let mut world = TestNetworks::simulated();
     world.network().partition(&["a"], &["c"]);
     let names = names.iter().map(|(name, found)| (*name, found.to_vec())).collect();
-    world.networks[0] = Arc::new(Named { network: world.networks[0].clone(), names });
-    Pair::start(world, TransportConfig::default(), FakeNode::default()).await
+    world.networks[0] = Arc::new(StubDnsNetwork { network: world.networks[0].clone(), names });
+    TestNodePair::start(world, TransportConfig::default(), FakeNode::default()).await
 }
 
 /// Whichever of a name's addresses its node is at, it is found there: beside one that swallows everything, one
@@ -56,9 +56,9 @@ async fn all_addresses_of_a_name_are_tried() {
     assert_eq!(answer, Ok(Bytes::from_static(b"x")));
     assert!(began.elapsed() < SECOND, "{:?}: it did not wait for the first to give up", began.elapsed());
     // The first address to answer is used; and where none does, the error says how far it came.
-    assert_eq!(pair.one.who_is("name:1").await, Ok(NodeId(3)));
-    let nobody = pair.one.who_is("hole:1").await;
-    let Err(GreetError::Unreached(why)) = nobody else { panic!("{nobody:?}") };
+    assert_eq!(pair.one.identify_peer("name:1").await, Ok(NodeId(3)));
+    let nobody = pair.one.identify_peer("hole:1").await;
+    let Err(HandshakeError::Unreached(why)) = nobody else { panic!("{nobody:?}") };
     assert!(why.contains("no connection within"), "{why}");
     server.shutdown().await;
 }
@@ -68,7 +68,7 @@ async fn all_addresses_of_a_name_are_tried() {
 #[tokio::test(start_paused = true)]
 async fn a_slow_node_is_greeted_twice() {
     let pair = pair(&[("name:1", &["b:1", "b:1"])]).await;
-    let link = Link { delay_min: 300 * MS, delay_max: 300 * MS, ..Link::default() };
+    let link = LinkConfig { delay_min: 300 * MS, delay_max: 300 * MS, ..LinkConfig::default() };
     pair.world.network().set_default_link(link);
     let answer = pair.one.call(NodeId(2), "name:1", 1, Bytes::from_static(b"x"), 5 * SECOND).await;
     assert_eq!(answer, Ok(Bytes::from_static(b"x")));

@@ -1,11 +1,11 @@
 //! Peers that go away and come back.
 
 use super::*;
-use crate::network::Link;
+use crate::network::LinkConfig;
 use tokio::time::Instant;
 
-async fn restarted(world: World) {
-    let mut pair = Pair::start(world, TransportConfig::default(), FakeNode::default()).await;
+async fn assert_replication_resumes(world: TestNetworks) {
+    let mut pair = TestNodePair::start(world, TransportConfig::default(), FakeNode::default()).await;
     let mut client = pair.client(GROUP);
     let (feed_one, input) = feed();
     let mut answers = client.stream_append(input, RPCOption::new(SECOND)).await.unwrap();
@@ -28,15 +28,15 @@ async fn restarted(world: World) {
 /// When a peer is back, what waits goes out with the next connection.
 #[tokio::test]
 async fn replication_resumes_over_tcp() {
-    restarted(World::tcp()).await;
+    assert_replication_resumes(TestNetworks::tcp()).await;
 }
 
 /// In the simulation it is seen that this takes no longer than the longest pause.
 #[tokio::test(start_paused = true)]
 async fn replication_resumes_when_simulated() {
-    restarted(World::simulated()).await;
+    assert_replication_resumes(TestNetworks::simulated()).await;
 
-    let mut pair = Pair::simulated().await;
+    let mut pair = TestNodePair::simulated().await;
     pair.server.shutdown().await;
     let mut client = pair.client(GROUP);
     let (feed, input) = feed();
@@ -52,7 +52,7 @@ async fn replication_resumes_when_simulated() {
 /// A peer that is gone costs a bounded number of attempts, and is `Unreachable` in the end.
 #[tokio::test(start_paused = true)]
 async fn a_dead_peer_costs_little() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     pair.server.shutdown().await;
     let mut client = pair.client(GROUP);
     let start = Instant::now();
@@ -78,7 +78,7 @@ async fn a_dead_peer_costs_little() {
 /// heals, whatever TCP would still wait for.
 #[tokio::test(start_paused = true)]
 async fn a_partition_is_noticed_and_its_end_too() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let mut client = pair.client(GROUP);
     let (feed_one, input) = feed();
     let mut answers = client.stream_append(input, RPCOption::new(SECOND)).await.unwrap();
@@ -104,24 +104,24 @@ async fn a_partition_is_noticed_and_its_end_too() {
 /// A peer that only reads, and whose answers vanish, is given up as well.
 #[tokio::test(start_paused = true)]
 async fn a_one_way_cut_is_noticed() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let mut heartbeats = pair.heartbeat_client(GROUP).await;
-    beat(&mut heartbeats).await.unwrap().unwrap();
+    send_heartbeat(&mut heartbeats).await.unwrap().unwrap();
     pair.world.network().cut("b", "a");
     for _ in 0..3 {
-        assert!(beat(&mut heartbeats).await.is_err());
+        assert!(send_heartbeat(&mut heartbeats).await.is_err());
     }
     pair.world.network().heal();
     until(|| pair.one.stats().heartbeat.connections_lost > 0).await;
-    beat(&mut heartbeats).await.unwrap().unwrap();
+    send_heartbeat(&mut heartbeats).await.unwrap().unwrap();
 }
 
 /// On a link so slow that its data takes longer than the silence timeout, the receiver's pongs keep the connection alive,
 /// and everything arrives.
 #[tokio::test(start_paused = true)]
 async fn a_slow_link_is_not_a_dead_one() {
-    let pair = Pair::simulated().await;
-    let link = Link { bytes_per_second: Some(100_000), ..Link::default() };
+    let pair = TestNodePair::simulated().await;
+    let link = LinkConfig { bytes_per_second: Some(100_000), ..LinkConfig::default() };
     pair.world.network().set_link("a", "b", link);
     let mut client = pair.client(GROUP);
     let input = futures_util::stream::iter((1..=2).map(|index| append(index, 900_000)));
@@ -137,8 +137,8 @@ async fn a_slow_link_is_not_a_dead_one() {
 async fn breaks_are_survived() {
     for seed in 0..20 {
         crate::seed(seed);
-        let pair = Pair::simulated().await;
-        let link = Link { delay_max: 26 * MS, reset_probability: 0.1, ..Link::default() };
+        let pair = TestNodePair::simulated().await;
+        let link = LinkConfig { delay_max: 26 * MS, reset_probability: 0.1, ..LinkConfig::default() };
         pair.world.network().set_default_link(link);
         let mut client = pair.client(GROUP);
         let mut matched = 0;

@@ -6,15 +6,15 @@ fn tasks() -> usize {
     tokio::runtime::Handle::current().metrics().num_alive_tasks()
 }
 
-async fn leaves_nothing(world: World) {
+async fn leaves_nothing(world: TestNetworks) {
     let before = tasks();
-    let pair = Pair::start(world, TransportConfig::default(), FakeNode::default()).await;
+    let pair = TestNodePair::start(world, TransportConfig::default(), FakeNode::default()).await;
     let mut client = pair.client(GROUP);
     let (feed, input) = feed();
     let mut answers = client.stream_append(input, RPCOption::new(SECOND)).await.unwrap();
     feed.send(append(1, 10));
     assert!(answers.next().await.unwrap().is_ok());
-    beat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
+    send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
     pair.one.call(NodeId(2), &pair.address.peer, 1, Bytes::new(), SECOND).await.unwrap();
     let hanging = pair.one.call(NodeId(2), &pair.address.peer, 2, Bytes::new(), 60 * SECOND);
     let stopping = async {
@@ -38,19 +38,20 @@ async fn leaves_nothing(world: World) {
 /// After the shutdown no task is left, whatever waited has failed, and the port is free.
 #[tokio::test]
 async fn shutdown_leaves_nothing_over_tcp() {
-    leaves_nothing(World::tcp()).await;
+    leaves_nothing(TestNetworks::tcp()).await;
 }
 
 /// The same in the simulation.
 #[tokio::test(start_paused = true)]
 async fn shutdown_leaves_nothing_when_simulated() {
-    leaves_nothing(World::simulated()).await;
+    leaves_nothing(TestNetworks::simulated()).await;
 }
 
 /// A listener on a taken port is a clear error.
 #[tokio::test]
 async fn a_taken_port_is_an_error() {
-    let pair = Pair::start(World::tcp(), TransportConfig::default(), FakeNode::default()).await;
+    let pair =
+        TestNodePair::start(TestNetworks::tcp(), TransportConfig::default(), FakeNode::default()).await;
     let error = pair.one.serve(&pair.address.peer, pair.node.clone()).await.err().unwrap();
     assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
 }

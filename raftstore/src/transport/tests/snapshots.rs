@@ -2,33 +2,38 @@
 
 use super::*;
 use crate::transport::frame::{Kind, encode};
-use crate::transport::handshake::{Hello, PROTOCOL};
+use crate::transport::handshake::{HelloMessage, PROTOCOL};
 use crate::transport::lane_kind::LaneKind;
-use crate::transport::message::put_snapshot_begin;
+use crate::transport::message::encode_snapshot_begin;
 use openraft::errors::{ReplicationClosed, StreamingError};
 use openraft::network::NetSnapshot;
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
-type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, FakePieces>;
+type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, FakeSnapshotChunks>;
 type Sent = Result<SnapshotResponse, StreamingError<TypeConfig>>;
 
 fn snapshot(count: usize, bytes: usize) -> OpenraftSnapshot {
     let meta = SnapshotMeta { last_log_id: Some(id(9)), ..SnapshotMeta::default() };
     OpenraftSnapshot {
         meta,
-        snapshot: FakePieces { count, bytes, read: Arc::default(), withdrawn: watch::Sender::default() },
+        snapshot: FakeSnapshotChunks {
+            count,
+            bytes,
+            read: Arc::default(),
+            withdrawn: watch::Sender::default(),
+        },
     }
 }
 
-async fn send(pair: &Pair, snapshot: OpenraftSnapshot) -> Sent {
+async fn send(pair: &TestNodePair, snapshot: OpenraftSnapshot) -> Sent {
     let never = std::future::pending::<ReplicationClosed>();
     let vote = Vote::new_committed(4, 1);
     pair.client(GROUP).full_snapshot(vote, snapshot, never, RPCOption::new(SECOND)).await
 }
 
-async fn whole(world: World) {
-    let pair = Pair::start(world, TransportConfig::default(), FakeNode::default()).await;
+async fn assert_snapshot_arrives(world: TestNetworks) {
+    let pair = TestNodePair::start(world, TransportConfig::default(), FakeNode::default()).await;
     assert_eq!(
         send(&pair, snapshot(20, 1_000_000)).await.unwrap(),
         SnapshotResponse::new(Vote::new_committed(4, 1))
@@ -43,19 +48,19 @@ async fn whole(world: World) {
 /// Pieces arrive whole and in order, and are installed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_arrives_over_tcp() {
-    whole(World::tcp()).await;
+    assert_snapshot_arrives(TestNetworks::tcp()).await;
 }
 
 /// The same in the simulation.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_arrives_when_simulated() {
-    whole(World::simulated()).await;
+    assert_snapshot_arrives(TestNetworks::simulated()).await;
 }
 
 /// An empty snapshot is installed too.
 #[tokio::test(start_paused = true)]
 async fn an_empty_snapshot_arrives() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     send(&pair, snapshot(0, 0)).await.unwrap();
     assert_eq!(pair.node.replica.installed.borrow()[0].len(), 0);
 }
@@ -63,7 +68,7 @@ async fn an_empty_snapshot_arrives() {
 /// A receiver that takes nothing stops the sender at the window; that it lives on keeps the transfer, too.
 #[tokio::test(start_paused = true)]
 async fn the_window_holds_the_sender() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     close_gate(&pair.node.replica.pieces);
     let slow = snapshot(100, 500_000);
     let read = slow.snapshot.read.clone();
@@ -82,7 +87,7 @@ async fn the_window_holds_the_sender() {
 /// Installing may take far longer than the silence timeout.
 #[tokio::test(start_paused = true)]
 async fn installing_takes_its_time() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     *pair.node.replica.install_time.lock().unwrap() = 90 * SECOND;
     send(&pair, snapshot(3, 10)).await.unwrap();
     assert_eq!(pair.one.stats().bulk.connects, 1);
@@ -91,7 +96,7 @@ async fn installing_takes_its_time() {
 /// A snapshot that waits for others on their way to the same peer gives way as soon as it is withdrawn.
 #[tokio::test(start_paused = true)]
 async fn a_waiting_snapshot_is_withdrawn() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     close_gate(&pair.node.replica.pieces);
     let busy = async { tokio::join!(send(&pair, snapshot(10, 1_000)), send(&pair, snapshot(10, 1_000))) };
     let waiting = snapshot(1, 10);
@@ -113,7 +118,7 @@ async fn a_waiting_snapshot_is_withdrawn() {
 /// A transfer that openraft cancels ends at once, and the receiver discards what it has.
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_transfer_leaves_nothing() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     close_gate(&pair.node.replica.pieces);
     let (cancel, cancelled) = tokio::sync::oneshot::channel::<()>();
     let cancelled = async move {
@@ -141,15 +146,15 @@ async fn a_cancelled_transfer_leaves_nothing() {
 /// drop the connection.
 #[tokio::test(start_paused = true)]
 async fn a_silent_sender_is_not_waited_for() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let (began, silence) = (Instant::now(), TransportConfig::default().progress_timeout());
     let hello = {
         let (from, to) = (NodeId(1), NodeId(2));
         let (cluster, at) = ("test".into(), String::new());
-        Hello { protocol: PROTOCOL, lane: LaneKind::Bulk, from, to, cluster, at }.encode()
+        HelloMessage { protocol: PROTOCOL, lane: LaneKind::Bulk, from, to, cluster, at }.encode()
     };
     let begins = encode(Kind::SnapshotBegin, GROUP, 1, 128, |into| {
-        put_snapshot_begin(into, &Vote::new_committed(4, 1), &SnapshotMeta::default());
+        encode_snapshot_begin(into, &Vote::new_committed(4, 1), &SnapshotMeta::default());
     });
     let mut stream = pair.world.networks[0].connect(&pair.address.peer).await.unwrap();
     stream.write_all(&[hello, begins].concat()).await.unwrap();
@@ -161,7 +166,7 @@ async fn a_silent_sender_is_not_waited_for() {
 /// A connection that breaks ends the transfer for a retry from the start, and the receiver discards what it has.
 #[tokio::test(start_paused = true)]
 async fn a_break_is_tried_again() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     close_gate(&pair.node.replica.pieces);
     let sending = send(&pair, snapshot(10, 1_000));
     let breaking = async {

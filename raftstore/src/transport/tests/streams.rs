@@ -1,17 +1,17 @@
 //! Append streams: order, windows, ends.
 
 use super::*;
-use crate::runtime::Moment;
-use crate::transport::batch::Batch;
+use crate::runtime::RaftInstant;
+use crate::transport::batch::FrameBatch;
 use crate::transport::frame::{Frame, Kind};
 use crate::transport::lane_kind::LaneKind;
-use crate::transport::queue::Queue;
+use crate::transport::queue::LaneQueue;
 use openraft::async_runtime::Instant as _;
 
 const OPTION_TTL: Duration = Duration::from_millis(100);
 
-async fn ordered_and_pipelined(world: World) {
-    let pair = Pair::start(world, TransportConfig::default(), FakeNode::default()).await;
+async fn ordered_and_pipelined(world: TestNetworks) {
+    let pair = TestNodePair::start(world, TransportConfig::default(), FakeNode::default()).await;
     close_gate(&pair.node.replica.gate);
     let mut client = pair.client(GROUP);
     let (feed, input) = feed();
@@ -36,13 +36,13 @@ async fn ordered_and_pipelined(world: World) {
 /// Requests leave before earlier ones are answered, arrive in order, and are answered in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_are_ordered_and_pipelined_over_tcp() {
-    ordered_and_pipelined(World::tcp()).await;
+    ordered_and_pipelined(TestNetworks::tcp()).await;
 }
 
 /// The same in the simulation.
 #[tokio::test(start_paused = true)]
 async fn appends_are_ordered_and_pipelined_when_simulated() {
-    ordered_and_pipelined(World::simulated()).await;
+    ordered_and_pipelined(TestNetworks::simulated()).await;
 }
 
 /// A stalled receiver stops the sender at the stream's window; what does not fit is not even read.
@@ -55,7 +55,7 @@ async fn a_stalled_receiver_stops_the_sender() {
         ..TransportConfig::default()
     };
     let node = FakeNode { many: true, ..FakeNode::default() };
-    let pair = Pair::start(World::simulated(), config, node).await;
+    let pair = TestNodePair::start(TestNetworks::simulated(), config, node).await;
     let replica = &pair.node.replica;
     close_gate(&replica.gate);
     let mut clients: Vec<_> = (1..=4).map(|group| pair.client(GroupId(group))).collect();
@@ -98,7 +98,7 @@ async fn stalled_groups_leave_room_for_others() {
     };
     let apart = Some((GROUP, Arc::default()));
     let node = FakeNode { many: true, apart, ..FakeNode::default() };
-    let pair = Pair::start(World::simulated(), config, node).await;
+    let pair = TestNodePair::start(TestNetworks::simulated(), config, node).await;
     close_gate(&pair.node.replica.gate);
     let mut clients: Vec<_> = (1..=4).map(|group| pair.client(GroupId(group))).collect();
     let mut streams = Vec::new();
@@ -123,7 +123,7 @@ async fn stalled_groups_leave_room_for_others() {
 /// An append larger than a frame should be travels in parts, each answered; openraft sees the matching index grow.
 #[tokio::test(start_paused = true)]
 async fn large_appends_are_cut() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let mut client = pair.client(GROUP);
     let entries = (1..=40).flat_map(|index| append(index, 100_000).entries).collect();
     let request = AppendEntriesRequest { entries, ..append(1, 0) };
@@ -143,7 +143,7 @@ fn notice(index: u64, committed: u64) -> AppendEntriesRequest {
 /// The commit index travels with the next entries if they come soon, alone if none do, and at once when the stream ends.
 #[tokio::test(start_paused = true)]
 async fn notices_travel_with_entries() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let replica = &pair.node.replica;
     let mut client = pair.client(GROUP);
     let (feed, input) = feed();
@@ -170,7 +170,7 @@ async fn notices_travel_with_entries() {
 /// for a reply to a notice, too.
 #[tokio::test(start_paused = true)]
 async fn requests_are_dated_back_to_the_oldest_unanswered() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let replica = pair.node.replica.clone();
     close_gate(&replica.gate);
     let mut client = pair.client(GROUP);
@@ -178,11 +178,11 @@ async fn requests_are_dated_back_to_the_oldest_unanswered() {
     let made = Arc::new(Mutex::new(Vec::new()));
     let dates = made.clone();
     let input = input.map(move |request| {
-        dates.lock().unwrap().push(Moment::now());
+        dates.lock().unwrap().push(RaftInstant::now());
         request
     });
     let mut answers = client.stream_append(input.boxed(), RPCOption::new(OPTION_TTL)).await.unwrap();
-    let began = Moment::now();
+    let began = RaftInstant::now();
     for request in [append(1, 10), append(2, 10), notice(2, 1)] {
         feed.send(request);
         assert!(tokio::time::timeout(10 * MS, answers.next()).await.is_err(), "nothing is answered");
@@ -193,7 +193,7 @@ async fn requests_are_dated_back_to_the_oldest_unanswered() {
         assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(index))));
     }
     feed.send(append(3, 10));
-    let now = Moment::now();
+    let now = RaftInstant::now();
     assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(3))));
     assert_eq!(made.lock().unwrap().last(), Some(&now));
 }
@@ -202,7 +202,7 @@ async fn requests_are_dated_back_to_the_oldest_unanswered() {
 /// same connection starts afresh.
 #[tokio::test(start_paused = true)]
 async fn a_conflict_ends_the_stream() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let replica = &pair.node.replica;
     *replica.conflict_at.lock().unwrap() = Some(2);
     let mut client = pair.client(GROUP);
@@ -222,8 +222,8 @@ async fn a_conflict_ends_the_stream() {
 
 /// Replies to an abandoned stream do not reach its replacement.
 #[tokio::test(start_paused = true)]
-async fn stale_answers_find_nobody() {
-    let pair = Pair::simulated().await;
+async fn stale_replies_are_dropped() {
+    let pair = TestNodePair::simulated().await;
     let replica = &pair.node.replica;
     close_gate(&replica.gate);
     let mut client = pair.client(GROUP);
@@ -249,7 +249,7 @@ async fn stale_answers_find_nobody() {
 /// A group that the peer does not have is `Unreachable`, with the reason, and so is one whose replica stopped.
 #[tokio::test(start_paused = true)]
 async fn unknown_groups_and_stopped_replicas_back_off() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     for (group, why) in [(GroupId(8), "n2 has no replica of g8"), (GROUP, "replica stopped: told so")] {
         *pair.node.replica.stopped.lock().unwrap() = true;
         let mut client = pair.client(group);
@@ -261,7 +261,7 @@ async fn unknown_groups_and_stopped_replicas_back_off() {
         assert!(answers.next().await.is_none());
     }
     let mut stranger = pair.heartbeat_client(GroupId(8)).await;
-    assert!(matches!(beat(&mut stranger).await, Err(RPCError::Unreachable(_))));
+    assert!(matches!(send_heartbeat(&mut stranger).await, Err(RPCError::Unreachable(_))));
 }
 
 /// What a stream still had to write when its receiver ended it is not written any more, and is taken for nothing else:
@@ -269,26 +269,26 @@ async fn unknown_groups_and_stopped_replicas_back_off() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_was_ended_leaves_nothing_in_its_lane() {
     let (config, kind) = (TransportConfig::default(), LaneKind::Entries);
-    let queue = Queue::new(kind, "n2 entries".into(), &config, Arc::default(), Arc::default());
+    let queue = LaneQueue::new(kind, "n2 entries".into(), &config, Arc::default(), Arc::default());
     let queue = Arc::new(queue);
-    let stream = queue.stream(GROUP).unwrap();
+    let stream = queue.open_stream(GROUP).unwrap();
     for _ in 0..3 {
         stream.send(Kind::Append, Bytes::from_static(b"waits"), None).unwrap();
     }
     let end = Frame { kind: Kind::End, group: GROUP, id: stream.id(), payload: Bytes::new() };
-    queue.deliver(end).unwrap();
-    queue.take(&mut Batch::new(1_000));
+    queue.deliver_reply(end).unwrap();
+    queue.fill_batch(&mut FrameBatch::new(1_000));
     for _ in 0..2 {
-        queue.control(Kind::Ping, GroupId(0), 0);
+        queue.send_control_frame(Kind::Ping, GroupId(0), 0);
         assert!(queue.has_frames(), "a ping still goes out");
-        queue.take(&mut Batch::new(1_000));
+        queue.fill_batch(&mut FrameBatch::new(1_000));
     }
 }
 
 /// A stalled replica on a live node ends the stream after the progress timeout and not before; the connection stays.
 #[tokio::test(start_paused = true)]
 async fn no_progress_ends_the_stream() {
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     close_gate(&pair.node.replica.gate);
     let mut client = pair.client(GROUP);
     let start = tokio::time::Instant::now();
@@ -307,7 +307,7 @@ async fn no_progress_ends_the_stream() {
 #[tokio::test(start_paused = true)]
 async fn votes_cross() {
     use openraft::network::{NetTransferLeader, NetVote};
-    let pair = Pair::simulated().await;
+    let pair = TestNodePair::simulated().await;
     let mut client = pair.client(GROUP);
     let request = VoteRequest::new(Vote::new(5, 1), Some(id(3)));
     let option = RPCOption::new(SECOND);

@@ -16,7 +16,7 @@ use client::{Client, Config};
 use futures_util::future::BoxFuture;
 use kvserver::NodeConfig;
 use proto::NodeId;
-use raftstore::{Address, Link, Network, SimulatedDisk, SimulatedNetwork};
+use raftstore::{Address, LinkConfig, Network, SimulatedDisk, SimulatedNetwork};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -70,7 +70,7 @@ impl SimulatedCluster {
         let mut rng = StdRng::seed_from_u64(seed_of(seed, Stream::Faults, 0));
         let (links, datagrams) = (SimulatedNetwork::new(), DatagramNetwork::default());
         let delay_max = Duration::from_micros(rng.random_range(100..=5_000));
-        links.set_default_link(Link { delay_min: delay_max / 4, delay_max, ..Link::default() });
+        links.set_default_link(LinkConfig { delay_min: delay_max / 4, delay_max, ..LinkConfig::default() });
         let (node_count, groups) = (machines.len() as u64, rng.random_range(1..=GROUPS_MAX));
         records.trace.note(format_args!("{groups} groups, links delay up to {delay_max:?}"));
         let mut starting = Vec::new();

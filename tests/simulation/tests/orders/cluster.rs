@@ -6,7 +6,7 @@ use hyper::Method;
 use kvserver::{Join, Node, NodeConfig};
 use proto::{NodeId, ShardId, shard_of};
 use raftstore::mutation::Mutation;
-use raftstore::{Address, Link, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use raftstore::{Address, LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use serde_json::Value;
 use simulated_http::{Http, Message, Reply};
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +92,7 @@ impl Cluster {
         raftstore::seed(7);
         let network = SimulatedNetwork::new();
         let (delay_min, delay_max) = shape.delays;
-        network.set_default_link(Link { delay_min, delay_max, ..Link::default() });
+        network.set_default_link(LinkConfig { delay_min, delay_max, ..LinkConfig::default() });
         let operator = Http::new(network.host("10.0.1.1"));
         let clock = SimulatedClock::starting_at(1_000_000);
         let disks = FOUNDERS.map(|node| (node, disk(shape.sync_delay))).into();
@@ -161,7 +161,7 @@ impl Cluster {
     }
 
     /// Sets the links between a node and its peers, in both directions.
-    pub fn set_links(&self, node: u64, link: Link) {
+    pub fn set_links(&self, node: u64, link: LinkConfig) {
         for peer in self.nodes.keys().filter(|peer| **peer != node) {
             let (here, there) = (format!("10.0.0.{node}"), format!("10.0.0.{peer}"));
             self.network.set_link(&here, &there, link);

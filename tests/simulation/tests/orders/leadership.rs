@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, ClusterShape, GroupMembers, PATIENCE};
 use futures_util::future::join_all;
 use hyper::Method;
-use raftstore::Link;
+use raftstore::LinkConfig;
 use serde_json::Value;
 use std::cell::Cell;
 use std::time::Duration;
@@ -60,11 +60,11 @@ async fn a_leader_with_a_slow_disk_steps_down() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_behind_a_slow_link_steps_down() {
     let cluster = settled_cluster().await;
-    cluster.set_links(1, Link { delay_min: SLOW, ..Link::default() });
+    cluster.set_links(1, LinkConfig { delay_min: SLOW, ..LinkConfig::default() });
     sleep(Duration::from_secs(20)).await;
     let successor = leader(&cluster).await.0;
     assert!(matches!(successor, Some(2 | 3)), "{successor:?}");
-    cluster.set_links(1, Link::default());
+    cluster.set_links(1, LinkConfig::default());
     assert_eq!(write_for(&cluster, 30).await, (successor, 0));
 }
 
@@ -100,13 +100,13 @@ async fn a_transfer_lasts_or_is_refused() {
     cluster.start_node(4).await;
     cluster.ready(4).await;
     is_refused(&cluster, 1, 4, 409, "n4 is not a voter of g1; its voters are n1, n2, n3").await;
-    cluster.set_links(3, Link { bytes_per_second: Some(50_000), ..Link::default() });
+    cluster.set_links(3, LinkConfig { bytes_per_second: Some(50_000), ..LinkConfig::default() });
     for _ in 0..20 {
         let value = std::str::from_utf8(&[b'x'; 10_000]).unwrap();
         assert!(cluster.exchange(2, Method::PUT, "/v1/kv/large", value).await.status.is_success());
     }
     is_refused(&cluster, 1, 3, 409, "n3 lags behind").await;
-    cluster.set_links(3, Link::default());
+    cluster.set_links(3, LinkConfig::default());
     cluster.disk(3).set_sync_delay(PATIENCE);
     write_for(&cluster, 2).await;
     is_refused(&cluster, 1, 3, 409, "n3 does not acknowledge heartbeats").await;
