@@ -54,7 +54,8 @@ use raftstore::{
     SystemClock, TcpNetwork, has_formed,
 };
 use shardctrler::{
-    CONTROLLER_SERVICE, ControllerHandle, ControllerMachine, SPACE_USAGE_SERVICE, Settings, Shape,
+    CONTROLLER_SERVICE, ControllerHandle, ControllerHandleConfig, ControllerMachine, InitialClusterLayout,
+    SPACE_USAGE_SERVICE,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -635,7 +636,7 @@ fn tell_addresses(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) 
 }
 
 /// The controller settings: this node's spec, its seeds and the bootstrap shape.
-fn settings(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) -> Settings {
+fn settings(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) -> ControllerHandleConfig {
     let own = config.address();
     let mut seeds = config.members.clone();
     for (node, peer) in known.iter().flat_map(|known| &known.peers) {
@@ -649,9 +650,9 @@ fn settings(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) -> Set
         weight: config.weight,
         incarnation: host.incarnation(),
     };
-    let birth = Shape { shards: config.shards, groups: config.groups, replicas: REPLICAS };
+    let birth = InitialClusterLayout { shards: config.shards, groups: config.groups, replicas: REPLICAS };
     let birth = known.is_none().then_some(birth);
-    Settings { seeds, named: known.map_or(Epoch(0), |known| known.named), spec, birth }
+    ControllerHandleConfig { seeds, named: known.map_or(Epoch(0), |known| known.named), spec, birth }
 }
 
 /// Serves RPCs from other nodes. The host owns it, so it holds weak references: a stopped node must release its disk.

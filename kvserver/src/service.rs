@@ -38,7 +38,7 @@ use proto::{
     ClusterMap, Code, Consistency, ControllerChange, ControllerReply, Epoch, Error, GroupId, Level, Limits,
     NodeId, ShardMap,
 };
-use shardctrler::{ExecuteError, Plan};
+use shardctrler::{ExecuteError, ShardMovePlan};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -102,7 +102,7 @@ pub trait Service: Send + Sync + 'static {
         expect: Option<Epoch>,
         change: ControllerChange,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<Plan, ExecuteError>>;
+    ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>>;
 
     /// Makes `node` the leader of `group` and returns its term; refused where the map is not at the epoch `expect`.
     ///

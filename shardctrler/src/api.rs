@@ -26,7 +26,7 @@ pub const SPACE_USAGE_SERVICE: u8 = 20;
 
 /// A request to the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Question {
+pub(crate) enum ControllerRpcRequest {
     /// Executes a command.
     Execute(ControllerCommand),
     /// Returns the map as soon as its epoch exceeds `above`.
@@ -39,7 +39,7 @@ pub(crate) enum Question {
     /// Which group served which shard at an epoch, or does now.
     History(Option<Epoch>),
     /// A node's heartbeat.
-    Alive(Sign),
+    Alive(NodeHeartbeat),
     /// Is the node a member of the group? For that group's leader.
     Member {
         /// The group.
@@ -65,7 +65,7 @@ pub(crate) enum Question {
 
 /// A node's build information.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Build {
+pub struct NodeBuildInfo {
     /// The release; empty if the build does not report it.
     pub version: String,
     /// The number of the highest [`Level`] that it reads, which this build may not know.
@@ -74,15 +74,15 @@ pub struct Build {
     pub level: u16,
 }
 
-impl Build {
+impl NodeBuildInfo {
     /// This node's build, with the cluster's level if known.
-    pub(crate) fn own(level: Option<Level>) -> Self {
+    pub(crate) fn current(level: Option<Level>) -> Self {
         let level = level.map_or(0, |level| level.0);
         Self { version: env!("CARGO_PKG_VERSION").to_owned(), latest: Level::LATEST.0, level }
     }
 
     /// A build that predates this request, with or without support for spaces. Neither can read a level raise.
-    pub(crate) fn earlier(knows_spaces: bool) -> Self {
+    pub(crate) fn legacy(knows_spaces: bool) -> Self {
         let level = if knows_spaces { Level::SPACES } else { Level::FIRST };
         Self { version: String::new(), latest: Level::FIRST.0, level: level.0 }
     }
@@ -90,7 +90,7 @@ impl Build {
 
 /// The moves that a command would cause.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Plan {
+pub struct ShardMovePlan {
     /// The epoch of the map used for planning. A command that expects this epoch causes exactly these moves.
     pub epoch: Epoch,
     /// The moves, by shard.
@@ -99,7 +99,7 @@ pub struct Plan {
 
 /// A node's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Sign {
+pub(crate) struct NodeHeartbeat {
     /// The sender.
     pub(crate) node: NodeId,
     /// The sender's incarnation.
@@ -110,7 +110,7 @@ pub(crate) struct Sign {
 
 /// A response from the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Word {
+pub(crate) enum ControllerRpcResponse {
     /// The command was executed or rejected.
     Executed(ControllerResult),
     /// The command may have been executed.
@@ -130,13 +130,13 @@ pub(crate) enum Word {
     /// Whether the node is a member, according to a leader that a quorum has just confirmed.
     Member(bool),
     /// The moves that the command would cause, or why it would be rejected.
-    Planned(Result<Plan, ControllerError>),
+    Planned(Result<ShardMovePlan, ControllerError>),
     /// Milliseconds since the node's last heartbeat; `None` if the leader has received none.
     Silent(Option<u64>),
     /// The map, with state that the first release does not know.
     ExtendedMap(Box<ClusterMap>, ControllerStateExtension),
     /// The node's build.
-    Build(Build),
+    Build(NodeBuildInfo),
 }
 
 #[cfg(test)]
@@ -151,34 +151,34 @@ mod tests {
     /// What goes over the wire does not drift.
     #[test]
     fn golden_messages() {
-        let execute = Question::Execute(ControllerCommand {
+        let execute = ControllerRpcRequest::Execute(ControllerCommand {
             expect: Some(Epoch(7)),
             change: ControllerChange::MovesPause,
         });
         let rebalance = ControllerCommand { expect: None, change: ControllerChange::ShardRebalance };
-        let sign = Sign {
+        let sign = NodeHeartbeat {
             node: NodeId(2),
             incarnation: Incarnation(3),
             groups: BTreeSet::from([GroupId(1), GroupId(4)]),
         };
         let questions = [
             (execute, vec![1, 0, 1, 7, 16]),
-            (Question::Follow { above: Epoch(5), wait_ms: 100 }, vec![1, 1, 5, 100]),
-            (Question::History(None), vec![1, 2, 0]),
-            (Question::Alive(sign), vec![1, 3, 2, 3, 2, 1, 4]),
-            (Question::Plan(rebalance), vec![1, 5, 0, 12]),
+            (ControllerRpcRequest::Follow { above: Epoch(5), wait_ms: 100 }, vec![1, 1, 5, 100]),
+            (ControllerRpcRequest::History(None), vec![1, 2, 0]),
+            (ControllerRpcRequest::Alive(sign), vec![1, 3, 2, 3, 2, 1, 4]),
+            (ControllerRpcRequest::Plan(rebalance), vec![1, 5, 0, 12]),
             (
-                Question::Silence { node: NodeId(4), incarnation: Incarnation(9), relay: true },
+                ControllerRpcRequest::Silence { node: NodeId(4), incarnation: Incarnation(9), relay: true },
                 vec![1, 6, 4, 9, 1],
             ),
-            (Question::Build, vec![1, 7]),
+            (ControllerRpcRequest::Build, vec![1, 7]),
         ];
         for (question, bytes) in questions {
             assert_eq!(proto::encode(&question), bytes, "{question:?}");
-            assert_eq!(proto::decode::<Question>(&bytes), Ok(question));
+            assert_eq!(proto::decode::<ControllerRpcRequest>(&bytes), Ok(question));
         }
         let planned = PlannedMove { shard: ShardId(7), from: GroupId(1), to: GroupId(2) };
-        let plan = Plan { epoch: Epoch(4), moves: vec![planned] };
+        let plan = ShardMovePlan { epoch: Epoch(4), moves: vec![planned] };
         let shard_map = ShardMap { epoch: Epoch(6), shards: 4, runs: vec![] };
         let settings = ClusterSettings {
             moves_paused: false,
@@ -191,20 +191,23 @@ mod tests {
         let map = ClusterMap { shard_map, settings, nodes, groups, moves, setbacks, groups_at_birth: 1 };
         let spaces = Spaces { last: SpaceId(9), live: BTreeMap::new() };
         let words = [
-            (Word::NotLeader(Some(NodeId(3))), vec![1, 2, 1, 3]),
-            (Word::Nothing, vec![1, 5]),
-            (Word::Heard, vec![1, 7]),
-            (Word::Planned(Ok(plan)), vec![1, 9, 0, 4, 1, 7, 1, 2]),
-            (Word::Silent(Some(7)), vec![1, 10, 1, 7]),
+            (ControllerRpcResponse::NotLeader(Some(NodeId(3))), vec![1, 2, 1, 3]),
+            (ControllerRpcResponse::Nothing, vec![1, 5]),
+            (ControllerRpcResponse::Heard, vec![1, 7]),
+            (ControllerRpcResponse::Planned(Ok(plan)), vec![1, 9, 0, 4, 1, 7, 1, 2]),
+            (ControllerRpcResponse::Silent(Some(7)), vec![1, 10, 1, 7]),
             (
-                Word::ExtendedMap(Box::new(map), ControllerStateExtension::implied(spaces)),
+                ControllerRpcResponse::ExtendedMap(Box::new(map), ControllerStateExtension::implied(spaces)),
                 vec![1, 11, 6, 4, 0, 0, 0, 0, 3, 1, 0, 0, 0, 0, 1, 1, 9, 0],
             ),
-            (Word::Build(Build { version: "1".into(), latest: 3, level: 2 }), vec![1, 12, 1, b'1', 3, 2]),
+            (
+                ControllerRpcResponse::Build(NodeBuildInfo { version: "1".into(), latest: 3, level: 2 }),
+                vec![1, 12, 1, b'1', 3, 2],
+            ),
         ];
         for (word, bytes) in words {
             assert_eq!(proto::encode(&word), bytes, "{word:?}");
-            assert_eq!(proto::decode::<Word>(&bytes), Ok(word));
+            assert_eq!(proto::decode::<ControllerRpcResponse>(&bytes), Ok(word));
         }
     }
 }

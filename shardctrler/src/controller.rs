@@ -22,23 +22,23 @@ pub(crate) mod tests;
 mod view;
 
 use bincode::{Decode, Encode};
-use history::History;
+use history::ShardMapHistory;
 use proto::{
     ControllerChange, ControllerCommand, ControllerError, ControllerReply, ControllerResult,
     ControllerStateExtension, Epoch, GroupId, GroupState, GroupsToAdd, Level, NodeId, NodeSpec, PlannedMove,
     ShardId,
 };
-use state::{Hint, State};
+use state::{ClusterState, GroupLeaderHint};
 use std::collections::BTreeMap;
 
 /// All that the controller knows. Equal on every replica that executed the same commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Controller {
-    state: State,
+    state: ClusterState,
     /// Each reported group's leader and the report's position. Outside the state, because leaders change without a new
     /// epoch.
-    hints: BTreeMap<GroupId, Hint>,
-    history: History,
+    hints: BTreeMap<GroupId, GroupLeaderHint>,
+    history: ShardMapHistory,
     /// Outside the state, because it must be the last part of a snapshot; see [`ControllerStateExtension`].
     extension: ControllerStateExtension,
 }
@@ -76,11 +76,11 @@ impl Controller {
         let (mut next, mut hints) = (self.state.clone(), self.hints.clone());
         let mut extension = self.extension.clone();
         next.epoch.0 += 1;
-        next.change(&command.change, &mut hints, &mut extension)?;
-        next.settle();
-        let added = self.state.added_in(&next);
+        next.apply_change(&command.change, &mut hints, &mut extension)?;
+        next.reconcile();
+        let added = self.state.groups_added_in(&next);
         self.hints = hints;
-        self.adopt(next, extension);
+        self.commit_state(next, extension);
         let epoch = self.state.epoch;
         match command.change {
             ControllerChange::GroupAdd { .. } => Ok(ControllerReply::GroupsAdded { epoch, groups: added }),
@@ -92,7 +92,7 @@ impl Controller {
     }
 
     /// Replaces the state with `next`, unless state and extension differ only in the epoch.
-    fn adopt(&mut self, mut next: State, extension: ControllerStateExtension) {
+    fn commit_state(&mut self, mut next: ClusterState, extension: ControllerStateExtension) {
         let epoch = std::mem::replace(&mut next.epoch, self.state.epoch);
         if next != self.state || extension != self.extension {
             next.epoch = epoch;
@@ -133,7 +133,7 @@ impl Controller {
         let mut planned = self.clone();
         planned.execute(command)?;
         let shards = self.state.shards.iter().zip(&planned.state.shards).enumerate();
-        let moves = shards.filter(|(_, (before, after))| after.is_due() && before.target != after.target);
+        let moves = shards.filter(|(_, (before, after))| after.needs_move() && before.target != after.target);
         let planned = moves.map(|(shard, (_, after))| PlannedMove {
             shard: ShardId(shard as u32),
             from: after.owner,
@@ -143,18 +143,18 @@ impl Controller {
     }
 }
 
-impl State {
-    fn change(
+impl ClusterState {
+    fn apply_change(
         &mut self,
         change: &ControllerChange,
-        hints: &mut BTreeMap<GroupId, Hint>,
+        hints: &mut BTreeMap<GroupId, GroupLeaderHint>,
         extension: &mut ControllerStateExtension,
     ) -> Result<(), ControllerError> {
         use ControllerChange as Change;
         match *change {
-            Change::Birth(ref birth) => self.be_born(birth),
+            Change::Birth(ref birth) => self.bootstrap(birth),
             Change::BirthAt { ref birth, level } => {
-                self.be_born(birth)?;
+                self.bootstrap(birth)?;
                 extension.level = extension.level.max(level);
                 Ok(())
             }
@@ -164,15 +164,15 @@ impl State {
             Change::NodeUndrain { node } => self.node_undrain(node),
             Change::NodeRemove { node } => self.node_remove(node),
             Change::NodeDead { node, incarnation, judged } => {
-                self.node_judged(node, incarnation, judged, true)
+                self.set_node_liveness(node, incarnation, judged, true)
             }
             Change::NodeAlive { node, incarnation, judged } => {
-                self.node_judged(node, incarnation, judged, false)
+                self.set_node_liveness(node, incarnation, judged, false)
             }
             Change::GroupAdd { ref groups, weight } => self.group_add(groups, weight),
             Change::GroupRemove { group } => self.group_remove(group),
-            Change::GroupGone { group } => self.group_gone(group, hints),
-            Change::GroupWeight { group, weight } => self.group_weight(group, weight),
+            Change::GroupGone { group } => self.delete_drained_group(group, hints),
+            Change::GroupWeight { group, weight } => self.set_group_weight(group, weight),
             Change::ShardMove { shard, to } => self.shard_move(shard, to),
             Change::ShardRebalance => {
                 self.place_replicas();
@@ -181,7 +181,7 @@ impl State {
             }
             Change::MoveCancel { shard } => self.move_cancel(shard),
             Change::MoveDone { shard, from, to, id } => {
-                self.move_done(shard, state::Arrival { from, to, id })
+                self.move_done(shard, state::CompletedMove { from, to, id })
             }
             Change::MoveAborted { shard, id, ref why } => self.move_aborted(shard, id, why),
             Change::MovesPause => {
@@ -193,18 +193,20 @@ impl State {
                 Ok(())
             }
             Change::MovesThrottle { copy_bytes_per_second, moves_max } => {
-                self.moves_throttle(copy_bytes_per_second, moves_max)
+                self.set_move_throttle(copy_bytes_per_second, moves_max)
             }
-            Change::DeadAfter { ms } => self.dead_after(ms),
-            Change::MembersReport(ref report) => self.members_report(report, hints),
+            Change::DeadAfter { ms } => self.set_dead_after(ms),
+            Change::MembersReport(ref report) => self.apply_members_report(report, hints),
             Change::SpaceAdd(ref space) => {
-                spaces::add(&mut extension.spaces, space)?;
+                spaces::add_space(&mut extension.spaces, space)?;
                 // No node of an earlier build has gone on.
                 extension.level = extension.level.max(Level::SPACES);
                 Ok(())
             }
-            Change::SpaceSet { space, ref change } => spaces::set(&mut extension.spaces, space, change),
-            Change::SpaceDrop { space } => spaces::drop(&mut extension.spaces, space),
+            Change::SpaceSet { space, ref change } => {
+                spaces::update_space(&mut extension.spaces, space, change)
+            }
+            Change::SpaceDrop { space } => spaces::drop_space(&mut extension.spaces, space),
             Change::Raise { level } => {
                 extension.level = extension.level.max(level);
                 Ok(())
@@ -213,7 +215,7 @@ impl State {
     }
 
     /// The groups that serve in `next` and did not here.
-    fn added_in(&self, next: &Self) -> Vec<GroupId> {
+    fn groups_added_in(&self, next: &Self) -> Vec<GroupId> {
         let serves = |state: &Self, group: &GroupId| {
             state.groups.get(group).is_some_and(|group| group.state == GroupState::Serving)
         };

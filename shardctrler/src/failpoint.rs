@@ -18,13 +18,13 @@ pub use enabled::*;
 
 /// Calls the hook when the leader `node` reaches `point` with a change.
 #[cfg(feature = "failpoints")]
-pub(crate) async fn reach(node: proto::NodeId, change: &proto::ControllerChange, point: Failpoint) {
+pub(crate) async fn hit_failpoint(node: proto::NodeId, change: &proto::ControllerChange, point: Failpoint) {
     enabled::hold(node, change, point).await;
 }
 
 /// Does nothing without the feature.
 #[cfg(not(feature = "failpoints"))]
-pub(crate) async fn reach(_: proto::NodeId, _: &proto::ControllerChange, _: Failpoint) {}
+pub(crate) async fn hit_failpoint(_: proto::NodeId, _: &proto::ControllerChange, _: Failpoint) {}
 
 #[cfg(feature = "failpoints")]
 mod enabled {

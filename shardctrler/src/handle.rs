@@ -1,4 +1,4 @@
-//! A node's handle on the controller. It [follows](follow) the map, sends commands to the [leader](ask) of group 0, answers
+//! A node's handle on the controller. It [follows](follow) the map, sends commands to the [leader](call_node) of group 0, answers
 //! other nodes, [sends heartbeats](life) and, while its replica leads, detects failed nodes.
 //!
 //! Relies on the controller's state machine to reject stale commands. Must never resend a command whose outcome is unknown;
@@ -11,10 +11,10 @@ mod life;
 #[cfg(test)]
 mod tests;
 
-pub use builds::{Builds, all_read};
+pub use builds::{NodeBuilds, check_all_support_level};
 
-use crate::api::{Plan, Question, Word};
-use crate::liveness::Liveness;
+use crate::api::{ControllerRpcRequest, ControllerRpcResponse, ShardMovePlan};
+use crate::liveness::NodeFailureDetector;
 use crate::machine::ControllerMachine;
 use bytes::Bytes;
 use follow::FOLLOW_TIME;
@@ -35,16 +35,16 @@ use tokio::time::Instant;
 const ATTEMPT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The pause before the handle asks another node.
-const ATTEMPT_PACE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The most attempts at a fenced command when concurrent changes keep raising the epoch.
 const ADMISSIONS_MAX: usize = 16;
 
 /// The interval of heartbeats and of the leader's failure checks: several per minimum failure timeout.
-const LIFE_PACE: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a replica may lack leader contact before the node fetches the map from other nodes.
-const TOUCH_TIME: Duration = Duration::from_secs(3);
+const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a command was not answered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,7 +61,7 @@ pub enum ExecuteError {
 }
 
 /// The configuration of a handle.
-pub struct Settings {
+pub struct ControllerHandleConfig {
     /// The configured peers through which this node finds the controller.
     pub seeds: BTreeMap<NodeId, Address>,
     /// The persisted epoch of a map that included this node; 0 if it never joined.
@@ -69,12 +69,12 @@ pub struct Settings {
     /// This node's description of itself.
     pub spec: NodeSpec,
     /// The layout to bootstrap the cluster with, if this node is an initial member.
-    pub birth: Option<Shape>,
+    pub birth: Option<InitialClusterLayout>,
 }
 
 /// A cluster's layout at bootstrap. Its nodes are the initial members of group 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub struct InitialClusterLayout {
     /// The number of shards; it never changes.
     pub shards: u32,
     /// How many groups of data.
@@ -88,8 +88,8 @@ pub struct ControllerHandle {
     host: Arc<Host>,
     /// This node's replica of group 0, while it has one.
     group: watch::Sender<Option<Group<ControllerMachine>>>,
-    settings: Settings,
-    standing: Mutex<Standing>,
+    settings: ControllerHandleConfig,
+    standing: Mutex<NodeMembershipStatus>,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// Those of `map`, or of a later one.
     spaces: watch::Sender<Arc<Spaces>>,
@@ -106,20 +106,20 @@ pub struct ControllerHandle {
     /// The first node to try if no leader is known. It rotates, so an unreachable node delays only some requests.
     turn: AtomicUsize,
     /// While this node's replica leads.
-    liveness: Mutex<Option<Liveness>>,
+    liveness: Mutex<Option<NodeFailureDetector>>,
 }
 
 /// This node's membership in the cluster.
 #[derive(Debug)]
-struct Standing {
+struct NodeMembershipStatus {
     /// The epoch of the latest map that included it.
     named: Epoch,
     /// Whether its membership is persisted on disk.
     is_remembered: bool,
     /// Why the controller last rejected its join or bootstrap.
-    refused: Option<String>,
+    join_rejection: Option<String>,
     /// When the controller's leader last acknowledged a heartbeat.
-    heard: Option<Instant>,
+    last_heartbeat_ack: Option<Instant>,
 }
 
 impl ControllerHandle {
@@ -127,13 +127,13 @@ impl ControllerHandle {
     pub fn start(
         host: Arc<Host>,
         group: Option<Group<ControllerMachine>>,
-        settings: Settings,
+        settings: ControllerHandleConfig,
     ) -> (Arc<Self>, JoinSet<()>) {
-        let standing = Mutex::new(Standing {
+        let standing = Mutex::new(NodeMembershipStatus {
             named: settings.named,
             is_remembered: settings.named > Epoch(0),
-            refused: None,
-            heard: None,
+            join_rejection: None,
+            last_heartbeat_ack: None,
         });
         let handle = Arc::new(Self {
             host,
@@ -151,11 +151,11 @@ impl ControllerHandle {
             liveness: Mutex::default(),
         });
         let mut tasks = JoinSet::new();
-        tasks.spawn(handle.clone().follow_replica());
-        tasks.spawn(handle.clone().follow_others());
-        tasks.spawn(handle.clone().find_level());
-        tasks.spawn(handle.clone().live());
-        tasks.spawn(handle.clone().lead());
+        tasks.spawn(handle.clone().sync_map_from_replica());
+        tasks.spawn(handle.clone().sync_map_from_peers());
+        tasks.spawn(handle.clone().discover_level());
+        tasks.spawn(handle.clone().run_heartbeat_loop());
+        tasks.spawn(handle.clone().run_leader_loop());
         (handle, tasks)
     }
 
@@ -187,18 +187,18 @@ impl ControllerHandle {
     /// Whether the latest map names this node, on its present disk.
     pub fn is_member_of_cluster(&self) -> bool {
         let map = self.map.borrow();
-        let own = map.as_ref().and_then(|map| self.view_in(map).map(|view| view.spec.incarnation));
+        let own = map.as_ref().and_then(|map| self.own_node_view(map).map(|view| view.spec.incarnation));
         own == Some(self.host.incarnation())
     }
 
     /// The epoch of the latest map that named this node; 0 where none did.
     pub fn named(&self) -> Epoch {
-        self.lock_standing().named
+        self.lock_membership().named
     }
 
     /// Records that this node's membership is persisted on disk.
     pub fn remembered(&self) {
-        self.lock_standing().is_remembered = true;
+        self.lock_membership().is_remembered = true;
     }
 
     /// Whether this node was removed: a later map omits it, or lists another disk under its id while no group has this disk
@@ -211,7 +211,7 @@ impl ControllerHandle {
         };
         let (node, own) = (self.host.node(), self.host.incarnation());
         let has_own = |members: &BTreeMap<NodeId, Incarnation>| members.get(&node) == Some(&own);
-        match self.view_in(map) {
+        match self.own_node_view(map) {
             Some(view) if view.spec.incarnation == own => false,
             Some(_) => !map.groups.iter().any(|group| has_own(&group.voters) || has_own(&group.learners)),
             None => true,
@@ -220,12 +220,14 @@ impl ControllerHandle {
 
     /// Why the controller is rejecting this node's join or bootstrap, if it is.
     pub fn refused(&self) -> Option<String> {
-        self.lock_standing().refused.clone()
+        self.lock_membership().join_rejection.clone()
     }
 
     /// Whether the controller's leader recently acknowledged a heartbeat.
     pub fn is_in_touch(&self) -> bool {
-        self.lock_standing().heard.is_some_and(|heard| heard.elapsed() < TOUCH_TIME)
+        self.lock_membership()
+            .last_heartbeat_ack
+            .is_some_and(|heard| heard.elapsed() < LEADER_CONTACT_TIMEOUT)
     }
 
     /// Executes a change on the controller.
@@ -238,9 +240,9 @@ impl ControllerHandle {
         change: ControllerChange,
         deadline: Duration,
     ) -> Result<ControllerReply, ExecuteError> {
-        let question = Question::Execute(ControllerCommand { expect, change });
-        match self.ask_leader(&question, deadline).await? {
-            Word::Executed(answer) => Ok(answer?),
+        let question = ControllerRpcRequest::Execute(ControllerCommand { expect, change });
+        match self.call_leader(&question, deadline).await? {
+            ControllerRpcResponse::Executed(answer) => Ok(answer?),
             other => Err(ExecuteError::Unknown(format!("unexpected response: {other:?}"))),
         }
     }
@@ -250,8 +252,8 @@ impl ControllerHandle {
     /// # Errors
     /// [`ExecuteError`].
     pub async fn history(&self, epoch: Option<Epoch>, deadline: Duration) -> Result<ShardMap, ExecuteError> {
-        match self.ask_leader(&Question::History(epoch), deadline).await? {
-            Word::History(map) => Ok(map?),
+        match self.call_leader(&ControllerRpcRequest::History(epoch), deadline).await? {
+            ControllerRpcResponse::History(map) => Ok(map?),
             other => Err(ExecuteError::Unknown(format!("unexpected response: {other:?}"))),
         }
     }
@@ -265,10 +267,10 @@ impl ControllerHandle {
         expect: Option<Epoch>,
         change: ControllerChange,
         deadline: Duration,
-    ) -> Result<Plan, ExecuteError> {
-        let question = Question::Plan(ControllerCommand { expect, change });
-        match self.ask_leader(&question, deadline).await? {
-            Word::Planned(plan) => Ok(plan?),
+    ) -> Result<ShardMovePlan, ExecuteError> {
+        let question = ControllerRpcRequest::Plan(ControllerCommand { expect, change });
+        match self.call_leader(&question, deadline).await? {
+            ControllerRpcResponse::Planned(plan) => Ok(plan?),
             other => Err(ExecuteError::Unknown(format!("unexpected response: {other:?}"))),
         }
     }
@@ -288,10 +290,10 @@ impl ControllerHandle {
         deadline: Duration,
     ) -> Option<bool> {
         let until = Instant::now() + deadline;
-        let others = self.others();
+        let others = self.peer_addresses();
         for (asked, address) in members.filter_map(|member| others.get_key_value(member)) {
-            if let Ok(Word::Member(is)) =
-                self.ask(*asked, address, &Question::Member { group, node }, until).await
+            if let Ok(ControllerRpcResponse::Member(is)) =
+                self.call_node(*asked, address, &ControllerRpcRequest::Member { group, node }, until).await
             {
                 return Some(is);
             }
@@ -315,37 +317,37 @@ impl ControllerHandle {
     {
         let question = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         let word = match question {
-            Question::Follow { above, wait_ms } => {
+            ControllerRpcRequest::Follow { above, wait_ms } => {
                 let wait = deadline.min(Duration::from_millis(u64::from(wait_ms))).min(FOLLOW_TIME);
-                self.later_map(above, Instant::now() + wait).await
+                self.poll_newer_map(above, Instant::now() + wait).await
             }
-            Question::Member { group, node } => match members(group).await {
-                Some(members) => Word::Member(members.contains(&node)),
-                None => Word::NotLeader(None),
+            ControllerRpcRequest::Member { group, node } => match members(group).await {
+                Some(members) => ControllerRpcResponse::Member(members.contains(&node)),
+                None => ControllerRpcResponse::NotLeader(None),
             },
-            Question::Silence { node, incarnation, relay: true } => {
-                let question = Question::Silence { node, incarnation, relay: false };
-                match self.ask_leader(&question, deadline).await {
+            ControllerRpcRequest::Silence { node, incarnation, relay: true } => {
+                let question = ControllerRpcRequest::Silence { node, incarnation, relay: false };
+                match self.call_leader(&question, deadline).await {
                     Ok(word) => word,
-                    Err(error) => Word::Busy(error.to_string()),
+                    Err(error) => ControllerRpcResponse::Busy(error.to_string()),
                 }
             }
-            Question::Build => Word::Build(self.own_build()),
-            question => self.answer(&question).await,
+            ControllerRpcRequest::Build => ControllerRpcResponse::Build(self.own_build()),
+            question => self.handle_as_leader(&question).await,
         };
         Ok(Bytes::from(proto::encode(&word)))
     }
 
-    fn lock_standing(&self) -> std::sync::MutexGuard<'_, Standing> {
+    fn lock_membership(&self) -> std::sync::MutexGuard<'_, NodeMembershipStatus> {
         self.standing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn view_in<'a>(&self, map: &'a ClusterMap) -> Option<&'a NodeView> {
+    fn own_node_view<'a>(&self, map: &'a ClusterMap) -> Option<&'a NodeView> {
         map.nodes.iter().find(|view| view.node == self.host.node())
     }
 }
 
 /// Whether a replica was lately known to be as fresh as a leader that a quorum confirmed.
-fn is_in_touch(group: &Group<ControllerMachine>) -> bool {
-    group.lag().is_some_and(|lag| lag < TOUCH_TIME)
+fn has_leader_contact(group: &Group<ControllerMachine>) -> bool {
+    group.lag().is_some_and(|lag| lag < LEADER_CONTACT_TIMEOUT)
 }

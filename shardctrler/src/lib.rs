@@ -104,10 +104,25 @@ mod membership;
 pub mod placement;
 mod seed;
 
-pub use api::{Build, CONTROLLER_SERVICE, Plan, SPACE_USAGE_SERVICE};
+pub use api::{CONTROLLER_SERVICE, NodeBuildInfo, SPACE_USAGE_SERVICE, ShardMovePlan};
 pub use controller::Controller;
-pub use handle::{Builds, ControllerHandle, ExecuteError, Settings, Shape, all_read};
-pub use liveness::spent;
+pub use handle::{
+    ControllerHandle, ControllerHandleConfig, ExecuteError, InitialClusterLayout, NodeBuilds,
+    check_all_support_level,
+};
+pub use liveness::drained_groups;
 pub use machine::ControllerMachine;
-pub use membership::{Disk, Members, MembershipStep, has_quorum, next_step};
-pub use seed::{SeedError, extended_map_of, has_leader, map_and_spaces_of, map_of, silence_of};
+pub use membership::{GroupMembership, MembershipStep, NodeDiskStatus, has_quorum, next_membership_step};
+pub use seed::{
+    SeedError, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age, fetch_map_and_spaces, has_leader,
+};
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    ControllerHandleConfig as Settings, GroupMembership as Members, InitialClusterLayout as Shape,
+    NodeBuildInfo as Build, NodeBuilds as Builds, NodeDiskStatus as Disk, ShardMovePlan as Plan,
+    check_all_support_level as all_read, drained_groups as spent, fetch_cluster_map as map_of,
+    fetch_extended_map as extended_map_of, fetch_heartbeat_age as silence_of,
+    fetch_map_and_spaces as map_and_spaces_of, next_membership_step as next_step,
+};

@@ -10,7 +10,7 @@ mod tests;
 
 use crate::controller::Controller;
 use bytes::Bytes;
-use picture::{Album, Pieces};
+use picture::{ActiveSnapshots, SnapshotAssembler};
 use proto::{ControllerCommand, ControllerResult};
 use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
 
@@ -18,8 +18,8 @@ use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId}
 #[derive(Debug, Default)]
 pub struct ControllerMachine {
     controller: Controller,
-    copies: Album,
-    loading: Pieces,
+    copies: ActiveSnapshots,
+    loading: SnapshotAssembler,
 }
 
 impl ControllerMachine {
@@ -36,7 +36,7 @@ impl ControllerMachine {
     fn execute(&mut self, command: &ControllerCommand) -> ControllerResult {
         let answer = self.controller.execute(command);
         if answer.is_ok() {
-            self.copies.outdate();
+            self.copies.invalidate();
         }
         answer
     }
@@ -63,7 +63,7 @@ impl Machine for ControllerMachine {
     }
 
     fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk {
-        self.copies.step(copy, &self.controller, bytes_max)
+        self.copies.next_chunk(copy, &self.controller, bytes_max)
     }
 
     fn copy_end(&mut self, copy: SnapshotCopyId) {
@@ -71,7 +71,7 @@ impl Machine for ControllerMachine {
     }
 
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {
-        if let Some(picture) = self.loading.add(piece).map_err(LoadError)? {
+        if let Some(picture) = self.loading.add_chunk(piece).map_err(LoadError)? {
             let controller: Controller =
                 proto::decode(&picture).map_err(|error| LoadError(error.to_string()))?;
             controller.check().map_err(LoadError)?;

@@ -46,7 +46,7 @@ pub enum MembershipStep {
 
 /// The members of a group, each with the disk that its replica is on, as last reported.
 #[derive(Clone, Copy, Debug)]
-pub struct Members<'a> {
+pub struct GroupMembership<'a> {
     /// Members with a vote.
     pub voters: &'a BTreeMap<NodeId, Incarnation>,
     /// Members without a vote.
@@ -57,7 +57,7 @@ pub struct Members<'a> {
 
 /// A node's current incarnation and liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Disk {
+pub struct NodeDiskStatus {
     /// The incarnation of its disk.
     pub incarnation: Incarnation,
     /// Whether it is not dead.
@@ -65,22 +65,22 @@ pub struct Disk {
 }
 
 /// Whether a quorum of `voters` is live, on the disks on which they voted.
-pub fn has_quorum(voters: &BTreeMap<NodeId, Incarnation>, disks: &BTreeMap<NodeId, Disk>) -> bool {
+pub fn has_quorum(voters: &BTreeMap<NodeId, Incarnation>, disks: &BTreeMap<NodeId, NodeDiskStatus>) -> bool {
     let live = voters.iter().filter(|(node, disk)| is_live(**node, **disk, disks));
     live.count() > voters.len() / 2
 }
 
-fn is_live(node: NodeId, incarnation: Incarnation, disks: &BTreeMap<NodeId, Disk>) -> bool {
-    disks.get(&node) == Some(&Disk { incarnation, live: true })
+fn is_live(node: NodeId, incarnation: Incarnation, disks: &BTreeMap<NodeId, NodeDiskStatus>) -> bool {
+    disks.get(&node) == Some(&NodeDiskStatus { incarnation, live: true })
 }
 
 /// The next step from `members` to `replicas`, given all nodes as they are now.
-pub fn next_step(
+pub fn next_membership_step(
     replicas: &BTreeMap<NodeId, Incarnation>,
-    members: &Members<'_>,
-    disks: &BTreeMap<NodeId, Disk>,
+    members: &GroupMembership<'_>,
+    disks: &BTreeMap<NodeId, NodeDiskStatus>,
 ) -> Option<MembershipStep> {
-    let Members { voters, learners, leader } = *members;
+    let GroupMembership { voters, learners, leader } = *members;
     if replicas.is_empty() || !has_quorum(voters, disks) {
         return None;
     }

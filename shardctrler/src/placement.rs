@@ -7,6 +7,13 @@ mod leaders;
 mod replicas;
 mod shards;
 
-pub use leaders::{Candidates, leaders};
-pub use replicas::{Site, place};
-pub use shards::{Held, assign, quotas};
+pub use leaders::{LeaderCandidates, balance_leaders};
+pub use replicas::{PlacementNode, place_group_replicas};
+pub use shards::{ShardPlacement, assign_shards, shard_quotas};
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    LeaderCandidates as Candidates, PlacementNode as Site, ShardPlacement as Held, assign_shards as assign,
+    balance_leaders as leaders, place_group_replicas as place, shard_quotas as quotas,
+};

@@ -3,14 +3,14 @@
 //!
 //! A seed is only an address, so the node first asks for the seed's id.
 
-use crate::api::{CONTROLLER_SERVICE, Question, Word};
+use crate::api::{CONTROLLER_SERVICE, ControllerRpcRequest, ControllerRpcResponse};
 use bytes::Bytes;
 use proto::{ClusterMap, ControllerStateExtension, Epoch, GroupId, Incarnation, NodeId, Spaces};
 use raftstore::{CallError, HandshakeError, HandshakeRejection, Host};
 use std::time::Duration;
 
 /// How long one answer may take.
-const ANSWER_TIME: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a seed query failed, classified by what the caller should do next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,31 +30,32 @@ pub enum SeedError {
 ///
 /// # Errors
 /// [`SeedError`].
-pub async fn map_of(host: &Host, address: &str) -> Result<ClusterMap, SeedError> {
-    extended_map_of(host, address).await.map(|(map, _)| map)
+pub async fn fetch_cluster_map(host: &Host, address: &str) -> Result<ClusterMap, SeedError> {
+    fetch_extended_map(host, address).await.map(|(map, _)| map)
 }
 
-/// As [`map_of`], with the spaces of the map.
+/// As [`fetch_cluster_map`], with the spaces of the map.
 ///
 /// # Errors
 /// [`SeedError`].
-pub async fn map_and_spaces_of(host: &Host, address: &str) -> Result<(ClusterMap, Spaces), SeedError> {
-    extended_map_of(host, address).await.map(|(map, extension)| (map, extension.spaces))
+pub async fn fetch_map_and_spaces(host: &Host, address: &str) -> Result<(ClusterMap, Spaces), SeedError> {
+    fetch_extended_map(host, address).await.map(|(map, extension)| (map, extension.spaces))
 }
 
-/// As [`map_of`], with the map's extension.
+/// As [`fetch_cluster_map`], with the map's extension.
 ///
 /// # Errors
 /// [`SeedError`].
-pub async fn extended_map_of(
+pub async fn fetch_extended_map(
     host: &Host,
     address: &str,
 ) -> Result<(ClusterMap, ControllerStateExtension), SeedError> {
-    let seed = host.who_is(address).await.map_err(|error| told(address, error))?;
+    let seed = host.who_is(address).await.map_err(|error| classify_handshake_error(address, error))?;
     host.locate(seed, address);
-    match ask(host, seed, address, &Question::Follow { above: Epoch(0), wait_ms: 0 }).await {
-        Ok(Word::Map(map)) => Ok((*map, ControllerStateExtension::default())),
-        Ok(Word::ExtendedMap(map, extension)) => Ok((*map, extension)),
+    match call_node(host, seed, address, &ControllerRpcRequest::Follow { above: Epoch(0), wait_ms: 0 }).await
+    {
+        Ok(ControllerRpcResponse::Map(map)) => Ok((*map, ControllerStateExtension::default())),
+        Ok(ControllerRpcResponse::ExtendedMap(map, extension)) => Ok((*map, extension)),
         Ok(_) => Err(SeedError::Unreached(format!("{seed} at {address} does not know the map yet"))),
         Err(error) => Err(SeedError::Unreached(format!("{seed} at {address}: {error}"))),
     }
@@ -62,10 +63,17 @@ pub async fn extended_map_of(
 
 /// The time since the controller's last heartbeat from `node` on `disk`; `None` if the current leader has had none, or no
 /// node on the map answered.
-pub async fn silence_of(host: &Host, map: &ClusterMap, node: NodeId, disk: Incarnation) -> Option<Duration> {
-    let question = Question::Silence { node, incarnation: disk, relay: true };
+pub async fn fetch_heartbeat_age(
+    host: &Host,
+    map: &ClusterMap,
+    node: NodeId,
+    disk: Incarnation,
+) -> Option<Duration> {
+    let question = ControllerRpcRequest::Silence { node, incarnation: disk, relay: true };
     for view in map.nodes.iter().filter(|view| view.node != host.node()) {
-        if let Ok(Word::Silent(ms)) = ask(host, view.node, &view.spec.peer, &question).await {
+        if let Ok(ControllerRpcResponse::Silent(ms)) =
+            call_node(host, view.node, &view.spec.peer, &question).await
+        {
             return ms.map(Duration::from_millis);
         }
     }
@@ -79,22 +87,29 @@ pub async fn has_leader(host: &Host, map: &ClusterMap, group: GroupId) -> bool {
     let is_asked = |of: &NodeId| *of != node && view.is_some_and(|view| view.voters.contains_key(of));
     for other in map.nodes.iter().filter(|other| is_asked(&other.node)) {
         // Only a leader says who the members are, and only once it is confirmed.
-        let answer = ask(host, other.node, &other.spec.peer, &Question::Member { group, node }).await;
-        if matches!(answer, Ok(Word::Member(_))) {
+        let answer =
+            call_node(host, other.node, &other.spec.peer, &ControllerRpcRequest::Member { group, node })
+                .await;
+        if matches!(answer, Ok(ControllerRpcResponse::Member(_))) {
             return true;
         }
     }
     false
 }
 
-async fn ask(host: &Host, node: NodeId, address: &str, question: &Question) -> Result<Word, CallError> {
+async fn call_node(
+    host: &Host,
+    node: NodeId,
+    address: &str,
+    question: &ControllerRpcRequest,
+) -> Result<ControllerRpcResponse, CallError> {
     let body = Bytes::from(proto::encode(question));
-    let answer = host.call(node, address, CONTROLLER_SERVICE, body, ANSWER_TIME).await?;
+    let answer = host.call(node, address, CONTROLLER_SERVICE, body, RESPONSE_TIMEOUT).await?;
     proto::decode(&answer).map_err(|error| CallError::MaybeDelivered(error.to_string()))
 }
 
 /// Classifies a failed handshake with the node at `address`.
-fn told(address: &str, error: HandshakeError) -> SeedError {
+fn classify_handshake_error(address: &str, error: HandshakeError) -> SeedError {
     let why = format!("{address}: {error}");
     match error {
         HandshakeError::Refused(HandshakeRejection::Protocol(_) | HandshakeRejection::Cluster(_))
@@ -114,7 +129,7 @@ mod tests {
     /// Only what asking again cannot change counts as a refusal.
     #[test]
     fn refusals_that_stay() {
-        let of = |error: HandshakeError| matches!(told("a:1", error), SeedError::Refused(why) if why.starts_with("a:1: "));
+        let of = |error: HandshakeError| matches!(classify_handshake_error("a:1", error), SeedError::Refused(why) if why.starts_with("a:1: "));
         let refused =
             |unwelcome: fn(String) -> HandshakeRejection| of(HandshakeError::Refused(unwelcome("no".into())));
         assert!(
@@ -122,7 +137,10 @@ mod tests {
                 && refused(HandshakeRejection::Cluster)
                 && of(HandshakeError::ForClients)
         );
-        let in_use = told("a:1", HandshakeError::Refused(HandshakeRejection::NumberInUse("no".into())));
+        let in_use = classify_handshake_error(
+            "a:1",
+            HandshakeError::Refused(HandshakeRejection::NumberInUse("no".into())),
+        );
         assert!(matches!(in_use, SeedError::NumberInUse(_)));
         for passes in [HandshakeRejection::Node, HandshakeRejection::Busy, HandshakeRejection::Malformed] {
             assert!(!refused(passes));

@@ -3,18 +3,22 @@
 
 use proptest::prelude::*;
 use proto::{GroupId, NodeId};
-use shardctrler::placement::{Candidates, Held, Site, assign, leaders, place, quotas};
+use shardctrler::placement::{
+    LeaderCandidates, PlacementNode, ShardPlacement, assign_shards, balance_leaders, place_group_replicas,
+    shard_quotas,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Shards as they lie after some history: targets among groups 0 to 6, of which some are gone.
-fn held() -> impl Strategy<Value = Vec<Held>> {
-    let shard =
-        (0..7_u64, 0..7_u64, 0..7_u64, any::<bool>()).prop_map(|(target, owner, origin, moving)| Held {
+fn held() -> impl Strategy<Value = Vec<ShardPlacement>> {
+    let shard = (0..7_u64, 0..7_u64, 0..7_u64, any::<bool>()).prop_map(|(target, owner, origin, moving)| {
+        ShardPlacement {
             target: GroupId(target),
             owner: GroupId(if moving { owner } else { target }),
             origin: GroupId(origin),
             moving: moving && owner != target,
-        });
+        }
+    });
     prop::collection::vec(shard, 0..60)
 }
 
@@ -30,7 +34,7 @@ fn counts(groups: impl IntoIterator<Item = GroupId>) -> BTreeMap<GroupId, usize>
 
 /// The fewest shards that must change their target so that no two groups differ by more than one: over every
 /// choice of the groups that have one more.
-fn fewest_moves(held: &[Held], groups: &[GroupId]) -> usize {
+fn fewest_moves(held: &[ShardPlacement], groups: &[GroupId]) -> usize {
     let targets = counts(held.iter().map(|held| held.target));
     let has = |group: &GroupId| targets.get(group).copied().unwrap_or(0);
     let (base, extra) = (held.len() / groups.len(), held.len() % groups.len());
@@ -47,7 +51,7 @@ proptest! {
     /// moves fewer.
     #[test]
     fn balanced_by_the_fewest_moves(held in held(), weights in weights(3..4)) {
-        let after = assign(&held, &weights);
+        let after = assign_shards(&held, &weights);
         let count = counts(after.iter().copied());
         let count_of = |group| count.get(group).copied().unwrap_or(0);
         let (least, most) = (weights.keys().map(count_of).min(), weights.keys().map(count_of).max());
@@ -62,10 +66,10 @@ proptest! {
     /// have too few: a group that gives takes nothing.
     #[test]
     fn weighted_and_nothing_between_bystanders(held in held(), weights in weights(1..9)) {
-        let after = assign(&held, &weights);
+        let after = assign_shards(&held, &weights);
         let before_count = counts(held.iter().map(|held| held.target));
         let count = counts(after.iter().copied());
-        let quotas = quotas(&held, &weights);
+        let quotas = shard_quotas(&held, &weights);
         for (group, &weight) in &weights {
             let has = count.get(group).copied().unwrap_or(0);
             prop_assert_eq!(has, quotas[group]);
@@ -79,8 +83,8 @@ proptest! {
             prop_assert_eq!((took, gave), (has.saturating_sub(had), had.saturating_sub(has)));
         }
         prop_assert!(after.iter().all(|group| weights.contains_key(group)));
-        let again = held.iter().zip(&after).map(|(held, &target)| Held { target, ..*held });
-        prop_assert_eq!(assign(&again.collect::<Vec<_>>(), &weights), after, "what is balanced stays");
+        let again = held.iter().zip(&after).map(|(held, &target)| ShardPlacement { target, ..*held });
+        prop_assert_eq!(assign_shards(&again.collect::<Vec<_>>(), &weights), after, "what is balanced stays");
     }
 
     /// A group that comes, goes or changes its weight gives or takes, and no other does both: no shard moves
@@ -88,14 +92,14 @@ proptest! {
     #[test]
     fn bystanders_exchange_nothing(held in held(), weights in weights(1..9), weight in 1..9_u32, one in 1..9_u64) {
         let one = GroupId(one);
-        let again = |targets: &[GroupId]| -> Vec<Held> {
-            held.iter().zip(targets).map(|(held, &target)| Held { target, ..*held }).collect()
+        let again = |targets: &[GroupId]| -> Vec<ShardPlacement> {
+            held.iter().zip(targets).map(|(held, &target)| ShardPlacement { target, ..*held }).collect()
         };
         let mut changed = weights.clone();
         changed.insert(one, weight);
         for (before, after) in [(&weights, &changed), (&changed, &weights)] {
-            let from = assign(&held, before);
-            let to = assign(&again(&from), after);
+            let from = assign_shards(&held, before);
+            let to = assign_shards(&again(&from), after);
             let mut moved = from.iter().zip(&to).filter(|(from, to)| from != to);
             prop_assert!(moved.all(|(&from, &to)| from == one || to == one), "{from:?} {to:?}");
         }
@@ -104,17 +108,17 @@ proptest! {
     /// A group that is added and removed again leaves every shard where it was, whatever the weights.
     #[test]
     fn what_is_undone_is_as_before(shards in 1..200_usize, weights in weights(1..4), weight in 1..4_u32) {
-        let fresh = Held { target: GroupId(0), owner: GroupId(0), origin: GroupId(0), moving: false };
-        let settled = |targets: &[GroupId], origins: &[GroupId]| -> Vec<Held> {
+        let fresh = ShardPlacement { target: GroupId(0), owner: GroupId(0), origin: GroupId(0), moving: false };
+        let settled = |targets: &[GroupId], origins: &[GroupId]| -> Vec<ShardPlacement> {
             let pairs = targets.iter().zip(origins);
-            pairs.map(|(&target, &origin)| Held { target, owner: target, origin, moving: false }).collect()
+            pairs.map(|(&target, &origin)| ShardPlacement { target, owner: target, origin, moving: false }).collect()
         };
-        let before = assign(&vec![fresh; shards], &weights);
+        let before = assign_shards(&vec![fresh; shards], &weights);
         let mut more = weights.clone();
         more.insert(GroupId(99), weight);
-        let with = assign(&settled(&before, &before), &more);
+        let with = assign_shards(&settled(&before, &before), &more);
         let origins: Vec<GroupId> = before.clone();
-        prop_assert_eq!(assign(&settled(&with, &origins), &weights), before);
+        prop_assert_eq!(assign_shards(&settled(&with, &origins), &weights), before);
     }
 }
 
@@ -123,12 +127,12 @@ proptest! {
 #[test]
 fn newcomers_move_nothing_between_others() {
     let mut weights: BTreeMap<GroupId, u32> = (1..).map(GroupId).zip([3, 2, 3, 1, 3]).collect();
-    let at = |target| Held { target, owner: target, origin: target, moving: false };
-    let five = assign(&[at(GroupId(0)); 6], &weights);
-    let held: Vec<Held> = five.iter().copied().map(at).collect();
+    let at = |target| ShardPlacement { target, owner: target, origin: target, moving: false };
+    let five = assign_shards(&[at(GroupId(0)); 6], &weights);
+    let held: Vec<ShardPlacement> = five.iter().copied().map(at).collect();
     for (weight, given) in [(1, 0), (2, 1)] {
         weights.insert(GroupId(99), weight);
-        let moved = held.iter().zip(assign(&held, &weights)).filter(|(held, to)| held.target != *to);
+        let moved = held.iter().zip(assign_shards(&held, &weights)).filter(|(held, to)| held.target != *to);
         assert_eq!(moved.map(|(_, to)| to).collect::<Vec<_>>(), vec![GroupId(99); given]);
     }
 }
@@ -137,15 +141,17 @@ fn newcomers_move_nothing_between_others() {
 #[test]
 fn sixty_four_of_256() {
     let weights = |groups: u64| (1..=groups).map(|group| (GroupId(group), 1)).collect::<BTreeMap<_, _>>();
-    let at = |target, origin| Held { target, owner: target, origin, moving: false };
+    let at = |target, origin| ShardPlacement { target, owner: target, origin, moving: false };
     let fresh = vec![at(GroupId(0), GroupId(0)); 256];
-    let three = assign(&fresh, &weights(3));
-    let four = assign(&three.iter().map(|&target| at(target, target)).collect::<Vec<_>>(), &weights(4));
+    let three = assign_shards(&fresh, &weights(3));
+    let four =
+        assign_shards(&three.iter().map(|&target| at(target, target)).collect::<Vec<_>>(), &weights(4));
     let moved: Vec<usize> = (0..256).filter(|&shard| three[shard] != four[shard]).collect();
     assert_eq!(moved.len(), 64);
     assert!(moved.iter().all(|&shard| four[shard] == GroupId(4)));
-    let held: Vec<Held> = four.iter().zip(&three).map(|(&target, &origin)| at(target, origin)).collect();
-    assert_eq!(assign(&held, &weights(3)), three);
+    let held: Vec<ShardPlacement> =
+        four.iter().zip(&three).map(|(&target, &origin)| at(target, origin)).collect();
+    assert_eq!(assign_shards(&held, &weights(3)), three);
 }
 
 /// A shard that has not started to move is sent elsewhere before one whose data would have to be copied, one
@@ -153,11 +159,16 @@ fn sixty_four_of_256() {
 #[test]
 fn cheap_shards_move_first() {
     let weights: BTreeMap<GroupId, u32> = [(GroupId(1), 1), (GroupId(2), 1)].into();
-    let held = |owner, moving| Held { target: GroupId(1), owner: GroupId(owner), origin: GroupId(1), moving };
+    let held = |owner, moving| ShardPlacement {
+        target: GroupId(1),
+        owner: GroupId(owner),
+        origin: GroupId(1),
+        moving,
+    };
     let all = [held(3, true), held(1, false), held(3, false), held(2, true)];
     let (one, two) = (GroupId(1), GroupId(2));
-    assert_eq!(assign(&all, &weights), [one, one, two, two]);
-    assert_eq!(assign(&all[..2], &weights), [one, two]);
+    assert_eq!(assign_shards(&all, &weights), [one, one, two, two]);
+    assert_eq!(assign_shards(&all[..2], &weights), [one, two]);
 }
 
 /// Nodes with zone, weight and fitness, and groups placed on them anyhow.
@@ -168,12 +179,12 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn sites(&self) -> BTreeMap<NodeId, Site<'_>> {
+    fn sites(&self) -> BTreeMap<NodeId, PlacementNode<'_>> {
         let site = |(zone, weight, fit): &(String, u32, bool)| (zone.clone(), *weight, *fit);
         assert!(self.nodes.values().all(|node| site(node).1 > 0));
         self.nodes
             .iter()
-            .map(|(&id, (zone, weight, fit))| (id, Site { zone, weight: *weight, fit: *fit }))
+            .map(|(&id, (zone, weight, fit))| (id, PlacementNode { zone, weight: *weight, fit: *fit }))
             .collect()
     }
 
@@ -182,7 +193,7 @@ impl Cluster {
     }
 
     fn place(&self) -> BTreeMap<GroupId, BTreeSet<NodeId>> {
-        place(&self.sites(), &self.groups, 3)
+        place_group_replicas(&self.sites(), &self.groups, 3)
     }
 
     /// Placed again and again, until nothing changes any more.
@@ -317,17 +328,17 @@ proptest! {
     }
 }
 
-fn candidates() -> impl Strategy<Value = BTreeMap<GroupId, Candidates>> {
+fn candidates() -> impl Strategy<Value = BTreeMap<GroupId, LeaderCandidates>> {
     let nodes = || prop::collection::btree_set((1..6_u64).prop_map(NodeId), 0..4);
     let group = (nodes(), prop::option::of((1..6_u64).prop_map(NodeId)));
     prop::collection::vec(group, 0..6).prop_map(|groups| {
-        let groups = groups.into_iter().map(|(nodes, current)| Candidates { current, nodes });
+        let groups = groups.into_iter().map(|(nodes, current)| LeaderCandidates { current, nodes });
         (1..).map(GroupId).zip(groups).collect()
     })
 }
 
 /// The most even that leaders can be: the least sum of squares over every choice.
-fn most_even(groups: &[&Candidates], loads: &mut BTreeMap<NodeId, usize>) -> usize {
+fn most_even(groups: &[&LeaderCandidates], loads: &mut BTreeMap<NodeId, usize>) -> usize {
     let Some((first, rest)) = groups.split_first() else {
         return loads.values().map(|load| load * load).sum();
     };
@@ -345,7 +356,7 @@ proptest! {
     /// is even stays as it is.
     #[test]
     fn leaders_are_as_even_as_can_be(groups in candidates()) {
-        let chosen = leaders(&groups);
+        let chosen = balance_leaders(&groups);
         for (group, candidates) in &groups {
             prop_assert_eq!(chosen.contains_key(group), !candidates.nodes.is_empty());
             prop_assert!(chosen.get(group).is_none_or(|node| candidates.nodes.contains(node)));
@@ -355,8 +366,8 @@ proptest! {
         let squares: usize = loads.values().map(|load| load * load).sum();
         prop_assert_eq!(squares, most_even(&groups.values().collect::<Vec<_>>(), &mut BTreeMap::new()));
         let again = groups.iter().map(|(&group, candidates)| {
-            (group, Candidates { current: chosen.get(&group).copied(), ..candidates.clone() })
+            (group, LeaderCandidates { current: chosen.get(&group).copied(), ..candidates.clone() })
         });
-        prop_assert_eq!(leaders(&again.collect()), chosen);
+        prop_assert_eq!(balance_leaders(&again.collect()), chosen);
     }
 }

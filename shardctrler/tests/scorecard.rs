@@ -70,7 +70,7 @@ fn finish(machine: &mut ControllerMachine) {
         apply(machine, None, ControllerChange::MoveDone { shard, from, to, id }).expect("the move ends");
     }
     let now = machine.controller().cluster_map().expect("it is born");
-    for group in shardctrler::spent(&now) {
+    for group in shardctrler::drained_groups(&now) {
         apply(machine, None, ControllerChange::GroupGone { group }).expect("the group goes");
     }
     assert!(map(machine, None).runs.iter().all(|run| run.owner == run.target));

@@ -26,7 +26,7 @@ use proto::{
     Level, Limits, NodeId, ShardMap, SpaceId, SpaceStatus,
 };
 use raftstore::{Address, DiskHeadroom, Host};
-use shardctrler::{ControllerHandle, ExecuteError, Plan};
+use shardctrler::{ControllerHandle, ExecuteError, ShardMovePlan};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -187,7 +187,7 @@ impl Service for Frontend {
         expect: Option<Epoch>,
         change: ControllerChange,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<Plan, ExecuteError>> {
+    ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>> {
         self.controller.plan(expect, change, left(deadline)).boxed()
     }
 
@@ -505,7 +505,7 @@ mod tests {
     use super::*;
     use crate::routing::router::tests::{Bench, Log, SOURCE};
     use proto::{BatchRequest, Consistency, Item, Operation, request};
-    use shardctrler::Settings;
+    use shardctrler::ControllerHandleConfig;
     use tokio::task::JoinSet;
 
     /// The front end of the map's second node, which is in service.
@@ -517,7 +517,7 @@ mod tests {
             limits: router.limits,
             ..NodeConfig::founder("test", router.host.node(), BTreeMap::new())
         };
-        let settings = Settings { seeds: BTreeMap::new(), named: Epoch(0), spec, birth: None };
+        let settings = ControllerHandleConfig { seeds: BTreeMap::new(), named: Epoch(0), spec, birth: None };
         let (controller, tasks) = ControllerHandle::start(router.host.clone(), None, settings);
         let voter_readiness = voter_readiness(router);
         voter_readiness.follow(&ClusterMap { groups: vec![], ..map.clone() });

@@ -2,7 +2,7 @@
 
 use super::frontend::{Frontend, LEARN_TIME_MAX};
 use proto::{ClusterMap, ControllerChange, ControllerError, Epoch, Error};
-use shardctrler::{Builds, ExecuteError, all_read};
+use shardctrler::{ExecuteError, NodeBuilds, check_all_support_level};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl Frontend {
     /// The map, and the builds that its nodes report.
-    pub(super) async fn builds(&self, deadline: Instant) -> Result<(Arc<ClusterMap>, Builds), Error> {
+    pub(super) async fn builds(&self, deadline: Instant) -> Result<(Arc<ClusterMap>, NodeBuilds), Error> {
         let map = self.router.routes.map()?;
         let time = deadline.saturating_duration_since(Instant::now()).min(ANSWER_TIME_MAX);
         let builds = self.controller.builds(&map, time).await;
@@ -36,7 +36,7 @@ impl Frontend {
             let (map, builds) =
                 self.builds(deadline).await.map_err(|error| ExecuteError::Unreached(error.message))?;
             let asked = asked_at(map.shard_map.epoch, expect)?;
-            all_read(&builds, *level)?;
+            check_all_support_level(&builds, *level)?;
             return Ok(Some(asked));
         }
         // Read the map before the level, which is known no later: without a map, a retry may soon succeed.

@@ -1,7 +1,7 @@
 //! A group leader's work for the controller: it changes the members one step at a time, reports them, and transfers
 //! leadership to the map's preferred node, unless that is slow or an operator chose this one.
 //!
-//! The controller group's leader does the same for that group. Relies on [`shardctrler::next_step`] to choose steps and on
+//! The controller group's leader does the same for that group. Relies on [`shardctrler::next_membership_step`] to choose steps and on
 //! raftstore to make them safe: a successor may repeat any step, and a step based on a stale map is rejected or harmless.
 //! Must never run two steps at once in one group.
 
@@ -12,7 +12,10 @@ use proto::{
     NodeState,
 };
 use raftstore::{Address, Group, GroupStatus, Machine, Member, MemberError, RaftRole};
-use shardctrler::{ControllerHandle, ControllerMachine, Disk, Members, MembershipStep, next_step};
+use shardctrler::{
+    ControllerHandle, ControllerMachine, GroupMembership, MembershipStep, NodeDiskStatus,
+    next_membership_step,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -325,7 +328,7 @@ fn duty(
     let view: &GroupView = view?;
     let disks = map.nodes.iter().map(|node| {
         let live = node.state != NodeState::Dead;
-        (node.node, Disk { incarnation: node.spec.incarnation, live })
+        (node.node, NodeDiskStatus { incarnation: node.spec.incarnation, live })
     });
     // A dropped replica is as lost as one on a lost disk: no disk on the map has it.
     let present = |members: BTreeMap<NodeId, Incarnation>| -> BTreeMap<NodeId, Incarnation> {
@@ -334,9 +337,9 @@ fn duty(
         members.into_iter().map(disk).collect()
     };
     let (voters, learners) = (present(voters), present(learners));
-    let members = Members { voters: &voters, learners: &learners, leader: Some(status.node) };
-    let is_spent = shardctrler::spent(map).any(|spent| spent == view.group);
-    let step = next_step(&view.replicas, &members, &disks.collect()).filter(|_| !is_spent);
+    let members = GroupMembership { voters: &voters, learners: &learners, leader: Some(status.node) };
+    let is_spent = shardctrler::drained_groups(map).any(|spent| spent == view.group);
+    let step = next_membership_step(&view.replicas, &members, &disks.collect()).filter(|_| !is_spent);
     if let Some(step) = step {
         return Some(Duty::Step(match step {
             MembershipStep::AddLearner { node, incarnation } => {

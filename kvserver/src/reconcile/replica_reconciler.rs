@@ -41,7 +41,7 @@ pub(crate) struct ReplicaReconciler {
 
 /// The data groups that the map wants or knows on this node's current disk.
 pub(crate) fn expected<'a>(map: &'a ClusterMap, host: &'a Host) -> impl Iterator<Item = GroupId> + 'a {
-    let spent: Vec<GroupId> = shardctrler::spent(map).collect();
+    let spent: Vec<GroupId> = shardctrler::drained_groups(map).collect();
     let here = map.groups.iter().filter(|view| is_here(view, host));
     here.map(|view| view.group).filter(move |group| *group != GroupId::CONTROLLER && !spent.contains(group))
 }
@@ -217,7 +217,7 @@ impl ReplicaReconciler {
         let view = map.groups.iter().find(|view| view.group == group);
         let ended = match view {
             // The group serves nothing and will not be wanted again.
-            Some(_) if shardctrler::spent(map).any(|spent| spent == group) => true,
+            Some(_) if shardctrler::drained_groups(map).any(|spent| spent == group) => true,
             Some(view) => {
                 let members = view.voters.keys().filter(|member| **member != node);
                 match self.controller.is_member(group, node, members, ASK_TIME).await {

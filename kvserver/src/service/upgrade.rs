@@ -3,7 +3,7 @@
 use proto::{ClusterMap, Level};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use shardctrler::{Builds, all_read};
+use shardctrler::{NodeBuilds, check_all_support_level};
 
 /// The progress of an upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -34,8 +34,9 @@ pub struct NodeBuildJson {
 }
 
 impl UpgradeJson {
-    pub(crate) fn of(map: &ClusterMap, level: Level, builds: &Builds) -> Self {
-        let hindrance = all_read(builds, Level::LATEST).err().filter(|_| level < Level::LATEST);
+    pub(crate) fn of(map: &ClusterMap, level: Level, builds: &NodeBuilds) -> Self {
+        let hindrance =
+            check_all_support_level(builds, Level::LATEST).err().filter(|_| level < Level::LATEST);
         let nodes = builds.iter().map(|(node, build)| NodeBuildJson {
             id: node.0,
             version: build

@@ -10,7 +10,7 @@ use crate::startup::cluster_shape::ClusterShape;
 use crate::startup::known_peers::KnownPeers;
 use proto::{ClusterMap, Epoch, NodeId, NodeState};
 use raftstore::{Address, Clock, Fatal, Host, HostConfig, Network, SimulatedDisk};
-use shardctrler::{ControllerHandle, SeedError, extended_map_of, map_of, silence_of};
+use shardctrler::{ControllerHandle, SeedError, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,7 +114,7 @@ async fn find(host: &Host, config: &NodeConfig, join: &Join) -> Result<ClusterMa
         let former = map.nodes.iter().find(|view| view.node == node && view.state != NodeState::Dead);
         let Some(former) = former else { return Ok(map) };
         let looked_for = began.elapsed();
-        let silence = silence_of(host, &map, node, former.spec.incarnation).await;
+        let silence = fetch_heartbeat_age(host, &map, node, former.spec.incarnation).await;
         if silence.is_some_and(|silence| silence + STRAGGLER_TIME < looked_for) {
             return Err(Hindrance::Other(format!(
                 "{node} is in use: the cluster hears of it at {}, on another disk. Choose another id ({}), or stop that \
@@ -142,7 +142,7 @@ async fn first_map(host: &Host, join: &Join) -> Result<ClusterMap, Hindrance> {
     loop {
         let mut unreached: BTreeMap<&str, String> = BTreeMap::new();
         for seed in join.others() {
-            match map_of(host, seed).await {
+            match fetch_cluster_map(host, seed).await {
                 Ok(map) => return Ok(map),
                 Err(SeedError::Refused(why)) => return Err(Hindrance::Other(why)),
                 Err(SeedError::NumberInUse(why)) => return Err(Hindrance::NumberInUse(why)),
@@ -172,7 +172,7 @@ async fn strange_seed<'a>(
 ) -> Option<Option<&'a str>> {
     let ours = controller.map().borrow().clone()?;
     for seed in join.others() {
-        let Ok(theirs) = map_of(host, seed).await else { continue };
+        let Ok(theirs) = fetch_cluster_map(host, seed).await else { continue };
         let disks = |map: &ClusterMap| -> BTreeSet<_> {
             map.nodes.iter().map(|view| (view.node, view.spec.incarnation)).collect()
         };
@@ -211,7 +211,7 @@ pub(crate) async fn seek(host: Arc<Host>, controller: Arc<ControllerHandle>, joi
             continue;
         }
         for seed in join.others() {
-            match extended_map_of(&host, seed).await {
+            match fetch_extended_map(&host, seed).await {
                 Ok((map, extension)) => controller.learn_extended(map, extension),
                 Err(error) if told.get(seed) == Some(&error) => {}
                 Err(error) => {

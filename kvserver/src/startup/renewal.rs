@@ -16,7 +16,7 @@ use super::known_peers::KnownPeers;
 use crate::replica::LocalReplicas;
 use proto::{Epoch, GroupId, NodeId};
 use raftstore::{Clock, Disk, Fatal, Host, HostConfig, Network, SimulatedDisk};
-use shardctrler::{ControllerHandle, has_leader, map_of};
+use shardctrler::{ControllerHandle, fetch_cluster_map, has_leader};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -65,7 +65,7 @@ async fn leaderless(host: &Host, known: &KnownPeers, mut groups: Vec<GroupId>) -
     let until = Instant::now() + CONFIRM_TIME;
     loop {
         for address in known.peers.values() {
-            let Ok(map) = map_of(host, address).await else { continue };
+            let Ok(map) = fetch_cluster_map(host, address).await else { continue };
             let mut left = Vec::new();
             for group in groups {
                 if !has_leader(host, &map, group).await {

@@ -15,7 +15,7 @@
 use super::disk_cell::Flag;
 use proto::{ClusterMap, GroupId, Incarnation, NodeId};
 use raftstore::Fatal;
-use shardctrler::{Disk, has_quorum};
+use shardctrler::{NodeDiskStatus, has_quorum};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -118,7 +118,7 @@ impl VoterReadiness {
 
     fn lacking(&self, map: &ClusterMap) -> Vec<Lack> {
         let disks = disks(map);
-        let spent: Vec<GroupId> = shardctrler::spent(map).collect();
+        let spent: Vec<GroupId> = shardctrler::drained_groups(map).collect();
         let groups = map.groups.iter().filter(|view| !spent.contains(&view.group));
         let lacking = groups.filter_map(|view| {
             let has_vote = view.voters.get(&self.node) == Some(&self.disk);
@@ -138,8 +138,8 @@ impl VoterReadiness {
 }
 
 /// Each node's disk. A temporarily dead node still has its disk.
-fn disks(map: &ClusterMap) -> BTreeMap<NodeId, Disk> {
-    let disk = |incarnation| Disk { incarnation, live: true };
+fn disks(map: &ClusterMap) -> BTreeMap<NodeId, NodeDiskStatus> {
+    let disk = |incarnation| NodeDiskStatus { incarnation, live: true };
     map.nodes.iter().map(|view| (view.node, disk(view.spec.incarnation))).collect()
 }
 

@@ -20,7 +20,7 @@ use proto::{
     GroupId, Level, Limits, NodeId, Revision, ShardMap, Version,
 };
 use raftstore::{Network, SimulatedNetwork};
-use shardctrler::{Controller, ExecuteError, Plan};
+use shardctrler::{Controller, ExecuteError, ShardMovePlan};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -152,10 +152,10 @@ impl Service for Node {
         expect: Option<Epoch>,
         change: ControllerChange,
         _deadline: Instant,
-    ) -> BoxFuture<'_, Result<Plan, ExecuteError>> {
+    ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>> {
         let plan = self.controller(move |controller| {
             let moves = controller.plan(&ControllerCommand { expect, change })?;
-            Ok(Plan { epoch: controller.epoch(), moves })
+            Ok(ShardMovePlan { epoch: controller.epoch(), moves })
         });
         async move { plan }.boxed()
     }

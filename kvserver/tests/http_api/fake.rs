@@ -14,7 +14,7 @@ use proto::{
     ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, GroupId, KeyExpiry,
     LeaseId, Level, Limits, NodeId, Revision, ShardMap, Space, Version, WritePrecondition,
 };
-use shardctrler::{Controller, ExecuteError, Plan};
+use shardctrler::{Controller, ExecuteError, ShardMovePlan};
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::{Condvar, Mutex};
@@ -435,10 +435,10 @@ impl Service for Fake {
         expect: Option<Epoch>,
         change: ControllerChange,
         _deadline: Instant,
-    ) -> BoxFuture<'_, Result<Plan, ExecuteError>> {
+    ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>> {
         let plan = move |controller: &mut Controller| {
             let moves = controller.plan(&ControllerCommand { expect, change })?;
-            Ok(Plan { epoch: controller.epoch(), moves })
+            Ok(ShardMovePlan { epoch: controller.epoch(), moves })
         };
         self.controller(plan).boxed()
     }

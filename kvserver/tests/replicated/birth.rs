@@ -14,7 +14,7 @@ use raftstore::{
     Address, CallRejection, Host, HostConfig, PeerServices, RaftConfig, SimulatedDisk, SimulatedNetwork,
     StorageConfig, SystemClock, TransportConfig,
 };
-use shardctrler::{ControllerHandle, ControllerMachine, Settings, Shape};
+use shardctrler::{ControllerHandle, ControllerHandleConfig, ControllerMachine, InitialClusterLayout};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -99,10 +99,10 @@ impl Midwife {
         let group = host.open_group(GroupId::CONTROLLER, ControllerMachine::new).await.unwrap();
         let Address { peer, http } = address(node);
         let spec = NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: host.incarnation() };
-        let birth = Shape { shards: SHARDS, groups: 1, replicas: members.len() as u32 };
+        let birth = InitialClusterLayout { shards: SHARDS, groups: 1, replicas: members.len() as u32 };
         let mut seeds = members.clone();
         seeds.remove(&NodeId(node));
-        let settings = Settings { seeds, named: Epoch(0), spec, birth: Some(birth) };
+        let settings = ControllerHandleConfig { seeds, named: Epoch(0), spec, birth: Some(birth) };
         let (handle, mut tasks) = ControllerHandle::start(host.clone(), Some(group.clone()), settings);
         host.set_services(Arc::new(Peers(handle.clone())));
         let (forming, members) = (host.clone(), members.clone());

@@ -7,7 +7,7 @@ mod memory;
 #[path = "../../../proto/tests/hostile/read_back.rs"]
 mod read_back;
 
-use super::{Build, Plan, Question, Sign, Word};
+use super::{ControllerRpcRequest, ControllerRpcResponse, NodeBuildInfo, NodeHeartbeat, ShardMovePlan};
 use crate::Controller;
 use damage::damaged;
 use memory::Bound;
@@ -41,35 +41,35 @@ fn samples() -> Vec<Vec<u8>> {
     let groups = BTreeSet::from([GroupId(1), GroupId(400)]);
     let rebalance = ControllerCommand { expect: Some(Epoch(1)), change: ControllerChange::ShardRebalance };
     let questions = [
-        Question::Execute(birth),
-        Question::Follow { above: Epoch(5), wait_ms: 100 },
-        Question::History(Some(Epoch(1))),
-        Question::Alive(Sign { node, incarnation, groups }),
-        Question::Member { group: GroupId(1), node },
-        Question::Plan(rebalance),
-        Question::Silence { node, incarnation, relay: true },
-        Question::Build,
+        ControllerRpcRequest::Execute(birth),
+        ControllerRpcRequest::Follow { above: Epoch(5), wait_ms: 100 },
+        ControllerRpcRequest::History(Some(Epoch(1))),
+        ControllerRpcRequest::Alive(NodeHeartbeat { node, incarnation, groups }),
+        ControllerRpcRequest::Member { group: GroupId(1), node },
+        ControllerRpcRequest::Plan(rebalance),
+        ControllerRpcRequest::Silence { node, incarnation, relay: true },
+        ControllerRpcRequest::Build,
     ];
     let moves = vec![PlannedMove { shard: ShardId(7), from: GroupId(1), to: GroupId(2) }; 3];
     let words = [
-        Word::Executed(Err(ControllerError::Stale { why: "why".into() })),
-        Word::Unknown("why".into()),
-        Word::NotLeader(Some(node)),
-        Word::Busy("why".into()),
-        Word::History(Ok(map.shard_map.clone())),
-        Word::Map(Box::new(map.clone())),
-        Word::ExtendedMap(Box::new(map), ControllerStateExtension::implied(spaces)),
-        Word::Build(Build::earlier(false)),
-        Word::Planned(Ok(Plan { epoch: Epoch(4), moves })),
-        Word::Silent(Some(7)),
+        ControllerRpcResponse::Executed(Err(ControllerError::Stale { why: "why".into() })),
+        ControllerRpcResponse::Unknown("why".into()),
+        ControllerRpcResponse::NotLeader(Some(node)),
+        ControllerRpcResponse::Busy("why".into()),
+        ControllerRpcResponse::History(Ok(map.shard_map.clone())),
+        ControllerRpcResponse::Map(Box::new(map.clone())),
+        ControllerRpcResponse::ExtendedMap(Box::new(map), ControllerStateExtension::implied(spaces)),
+        ControllerRpcResponse::Build(NodeBuildInfo::legacy(false)),
+        ControllerRpcResponse::Planned(Ok(ShardMovePlan { epoch: Epoch(4), moves })),
+        ControllerRpcResponse::Silent(Some(7)),
     ];
     questions.iter().map(proto::encode).chain(words.iter().map(proto::encode)).collect()
 }
 
 /// Reads `bytes` as either.
-fn read(bytes: &[u8]) {
-    read_back::<Question>(bytes, BOUND);
-    read_back::<Word>(bytes, BOUND);
+fn decode_as_both(bytes: &[u8]) {
+    read_back::<ControllerRpcRequest>(bytes, BOUND);
+    read_back::<ControllerRpcResponse>(bytes, BOUND);
 }
 
 proptest! {
@@ -79,7 +79,7 @@ proptest! {
     /// its bytes pay for.
     #[test]
     fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..100), damaged in damaged(samples())) {
-        read(&[&[proto::VERSION][..], &bytes].concat());
-        read(&damaged);
+        decode_as_both(&[&[proto::VERSION][..], &bytes].concat());
+        decode_as_both(&damaged);
     }
 }

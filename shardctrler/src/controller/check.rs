@@ -1,7 +1,7 @@
 //! State invariants, checked after loading a snapshot and after every command in tests.
 
 use super::Controller;
-use super::state::{Group, Move, Node, OWN, State};
+use super::state::{ActiveMove, CONTROLLER_GROUP_ID, ClusterState, GroupRecord, NodeRecord};
 use crate::bounds::{
     EPOCH_MAX, FORMER_MAX, GROUP_ID_MAX, GROUPS_MAX, MEMBERS_MAX, MOVES_MAX, NODES_MAX, REPLICAS_MAX,
     SHARDS_MAX, WHY_BYTES_MAX,
@@ -17,18 +17,20 @@ impl Controller {
         let epochs = self.state.epoch.0 <= EPOCH_MAX && self.history.oldest().0 <= EPOCH_MAX;
         require(epochs, || "epochs are out of range".into())?;
         self.state.check()?;
-        super::spaces::check(&self.extension.spaces)?;
+        super::spaces::check_spaces(&self.extension.spaces)?;
         for group in self.hints.keys() {
             require(self.state.groups.contains_key(group), || format!("{group} led, but is unknown"))?;
         }
         require(self.history.latest() == self.state.epoch, || {
             format!("history ends at {}, the map is at {}", self.history.latest(), self.state.epoch)
         })?;
-        require(self.history.is_within(self.state.shards.len()), || "history exceeds its bounds".into())
+        require(self.history.is_within_bounds(self.state.shards.len()), || {
+            "history exceeds its bounds".into()
+        })
     }
 }
 
-impl State {
+impl ClusterState {
     fn check(&self) -> Result<(), String> {
         let Some(birth) = &self.birth else {
             return require(*self == Self::default(), || "an unborn cluster has a state".into());
@@ -45,34 +47,34 @@ impl State {
         require(self.group_last.0 <= GROUP_ID_MAX, || format!("{} is out of range", self.group_last))?;
         self.nodes.iter().try_for_each(|(&id, node)| self.check_node(id, node))?;
         self.groups.iter().try_for_each(|(&id, group)| self.check_group(id, group))?;
-        require(self.targets_serve(), || "a shard's target does not serve".into())?;
+        require(self.all_targets_serving(), || "a shard's target does not serve".into())?;
         for (shard, id) in self.shards.iter().zip(0..) {
             let arrived = shard.arrived.is_none_or(|arrival| arrival.id <= self.epoch);
-            let owned = shard.owner != OWN && self.groups.contains_key(&shard.owner);
-            require(owned && shard.target != OWN && arrived, || {
+            let owned = shard.owner != CONTROLLER_GROUP_ID && self.groups.contains_key(&shard.owner);
+            require(owned && shard.target != CONTROLLER_GROUP_ID && arrived, || {
                 format!("{} has no owner, or arrives in time to come", ShardId(id))
             })?;
         }
         self.moves.iter().try_for_each(|(&id, moved)| self.check_move(id, moved))?;
-        require(self.sides_keep_to_their_bounds(), || "a group takes part in too many moves".into())?;
+        require(self.move_counts_within_limits(), || "a group takes part in too many moves".into())?;
         for (id, setback) in &self.setbacks {
-            let due = self.shards.get(id.0 as usize).is_some_and(|shard| shard.is_due());
+            let due = self.shards.get(id.0 as usize).is_some_and(|shard| shard.needs_move());
             require(due && setback.why.len() <= WHY_BYTES_MAX, || format!("{id} has a setback, not a move"))?;
         }
         Ok(())
     }
 
-    fn check_node(&self, id: NodeId, node: &Node) -> Result<(), String> {
+    fn check_node(&self, id: NodeId, node: &NodeRecord) -> Result<(), String> {
         let former = node.former.len() <= FORMER_MAX && !node.former.contains(&node.spec.incarnation);
         require(former && node.since <= self.epoch, || format!("{id} is older than itself"))?;
         self.check_spec(id, &node.spec)
             .or_else(|refusal| if node.dead { Ok(()) } else { Err(refusal.to_string()) })
     }
 
-    fn check_group(&self, id: GroupId, group: &Group) -> Result<(), String> {
+    fn check_group(&self, id: GroupId, group: &GroupRecord) -> Result<(), String> {
         let known = id <= self.group_last && group.weight > 0;
         require(known, || format!("{id} was never added"))?;
-        let stays = id != OWN || group.state == GroupState::Serving;
+        let stays = id != CONTROLLER_GROUP_ID || group.state == GroupState::Serving;
         require(stays, || format!("{id} leaves, though it is the controller's own"))?;
         let incarnations = group.replicas.iter().all(|(node, incarnation)| {
             self.nodes.get(node).is_some_and(|node| node.spec.incarnation == *incarnation)
@@ -85,7 +87,7 @@ impl State {
         require(preferred, || format!("the preferred leader of {id} is none of its replicas"))
     }
 
-    fn check_move(&self, id: ShardId, moved: &Move) -> Result<(), String> {
+    fn check_move(&self, id: ShardId, moved: &ActiveMove) -> Result<(), String> {
         let shard = self.shards.get(id.0 as usize).ok_or_else(|| format!("{id} moves, but is unknown"))?;
         let on_its_way = moved.state == MoveState::Cancelling || moved.to == shard.target;
         let known =

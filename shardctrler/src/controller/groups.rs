@@ -1,26 +1,26 @@
 //! Adds and removes groups, and balances shards over them.
 
-use super::birth::{invalid, within};
-use super::state::{Group, Hint, OWN, Shard, State};
+use super::birth::{check_in_range, invalid_error};
+use super::state::{CONTROLLER_GROUP_ID, ClusterState, GroupLeaderHint, GroupRecord, ShardRecord};
 use crate::bounds::{GROUP_ID_MAX, GROUP_IDS_AHEAD, GROUPS_MAX};
 use crate::placement;
 use proto::{ControllerError, GroupId, GroupState, GroupsToAdd, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
-impl Shard {
-    pub(super) fn born(group: GroupId) -> Self {
+impl ShardRecord {
+    pub(super) fn owned_by(group: GroupId) -> Self {
         Self { owner: group, target: group, origin: group, arrived: None }
     }
 }
 
-impl State {
+impl ClusterState {
     pub(super) fn group_add(&mut self, groups: &GroupsToAdd, weight: u32) -> Result<(), ControllerError> {
-        within("weight", u64::from(weight), u64::from(u32::MAX))?;
+        check_in_range("weight", u64::from(weight), u64::from(u32::MAX))?;
         let asked = match groups {
             GroupsToAdd::Count(count) => u64::from(*count),
             GroupsToAdd::Ids(ids) => ids.len() as u64,
         };
-        within("new groups", asked, GROUPS_MAX as u64)?;
+        check_in_range("new groups", asked, GROUPS_MAX as u64)?;
         let last = self.group_last.0;
         let ids = match groups {
             GroupsToAdd::Count(_) => (last + 1..=last + asked).map(GroupId).collect(),
@@ -30,7 +30,7 @@ impl State {
         for id in ids {
             match self.groups.get(&id) {
                 // Nodes delete the replicas of a drained group as soon as they learn of it.
-                Some(group) if group.state == GroupState::Leaving && !self.is_spent(id) => {
+                Some(group) if group.state == GroupState::Leaving && !self.is_group_drained(id) => {
                     returning.insert(id)
                 }
                 _ if id > self.group_last => new.insert(id),
@@ -43,7 +43,7 @@ impl State {
                 group.weight = weight;
             }
         }
-        self.found_groups(new.into_iter(), weight)?;
+        self.create_groups(new.into_iter(), weight)?;
         self.balance_shards();
         Ok(())
     }
@@ -54,31 +54,31 @@ impl State {
         let most = (last + GROUP_IDS_AHEAD).min(GROUP_ID_MAX);
         match ids.last().filter(|id| id.0 > most && self.birth.is_some()) {
             Some(id) => {
-                Err(invalid(format!("ids of new groups must be from {} to {most}: {}", last + 1, id.0)))
+                Err(invalid_error(format!("ids of new groups must be from {} to {most}: {}", last + 1, id.0)))
             }
             None => Ok(()),
         }
     }
 
     /// Makes groups that own nothing yet, and places their replicas.
-    pub(super) fn found_groups(
+    pub(super) fn create_groups(
         &mut self,
         ids: impl Iterator<Item = GroupId>,
         weight: u32,
     ) -> Result<(), ControllerError> {
         let ids: Vec<GroupId> = ids.collect();
         for &id in &ids {
-            within("group id", id.0, GROUP_ID_MAX)?;
-            self.groups.insert(id, Group::founded(weight));
+            check_in_range("group id", id.0, GROUP_ID_MAX)?;
+            self.groups.insert(id, GroupRecord::new(weight));
             self.group_last = self.group_last.max(id);
         }
-        within("groups", self.data_groups().count() as u64, GROUPS_MAX as u64)?;
+        check_in_range("groups", self.data_groups().count() as u64, GROUPS_MAX as u64)?;
         self.place_replicas();
         let has_place = |id| self.groups.get(id).is_some_and(|group| !group.replicas.is_empty());
         if !ids.iter().all(has_place) {
             return Err(ControllerError::NoPlace { needed: 1, live: 0 });
         }
-        self.place_beginners(&ids);
+        self.place_new_groups(&ids);
         for id in &ids {
             if let Some(group) = self.groups.get_mut(id) {
                 group.first = group.replicas.clone();
@@ -88,7 +88,7 @@ impl State {
     }
 
     pub(super) fn group_remove(&mut self, id: GroupId) -> Result<(), ControllerError> {
-        refuse_own(id)?;
+        reject_controller_group(id)?;
         let serving = self.data_groups().filter(|(_, group)| group.state == GroupState::Serving).count();
         let group = self.groups.get_mut(&id).ok_or(ControllerError::UnknownGroup { group: id })?;
         if group.state == GroupState::Leaving {
@@ -102,15 +102,15 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn group_gone(
+    pub(super) fn delete_drained_group(
         &mut self,
         id: GroupId,
-        hints: &mut BTreeMap<GroupId, Hint>,
+        hints: &mut BTreeMap<GroupId, GroupLeaderHint>,
     ) -> Result<(), ControllerError> {
         if !self.groups.contains_key(&id) {
             return Err(ControllerError::UnknownGroup { group: id });
         }
-        if !self.is_spent(id) {
+        if !self.is_group_drained(id) {
             return Err(ControllerError::GroupInUse { group: id });
         }
         self.groups.remove(&id);
@@ -119,16 +119,16 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn group_weight(&mut self, id: GroupId, weight: u32) -> Result<(), ControllerError> {
-        within("weight", u64::from(weight), u64::from(u32::MAX))?;
+    pub(super) fn set_group_weight(&mut self, id: GroupId, weight: u32) -> Result<(), ControllerError> {
+        check_in_range("weight", u64::from(weight), u64::from(u32::MAX))?;
         self.serving_group(id)?.weight = weight;
         self.balance_shards();
         Ok(())
     }
 
     /// The group of that id, if it serves.
-    pub(super) fn serving_group(&mut self, id: GroupId) -> Result<&mut Group, ControllerError> {
-        refuse_own(id)?;
+    pub(super) fn serving_group(&mut self, id: GroupId) -> Result<&mut GroupRecord, ControllerError> {
+        reject_controller_group(id)?;
         match self.groups.get_mut(&id) {
             Some(group) if group.state == GroupState::Serving => Ok(group),
             Some(_) => Err(ControllerError::GroupLeaving { group: id }),
@@ -140,16 +140,19 @@ impl State {
     pub(super) fn balance_shards(&mut self) {
         let serving = self.data_groups().filter(|(_, group)| group.state == GroupState::Serving);
         let weights = serving.map(|(&id, group)| (id, group.weight)).collect();
-        let held =
-            self.shards.iter().zip(0..).map(|(shard, id)| shard.held(self.moves.contains_key(&ShardId(id))));
-        let targets = placement::assign(&held.collect::<Vec<_>>(), &weights);
+        let held = self
+            .shards
+            .iter()
+            .zip(0..)
+            .map(|(shard, id)| shard.placement_info(self.moves.contains_key(&ShardId(id))));
+        let targets = placement::assign_shards(&held.collect::<Vec<_>>(), &weights);
         for (shard, target) in (0..).zip(targets) {
             self.retarget(ShardId(shard), target);
         }
     }
 
     /// The shard of that id.
-    pub(super) fn shard(&mut self, id: ShardId) -> Result<&mut Shard, ControllerError> {
+    pub(super) fn shard(&mut self, id: ShardId) -> Result<&mut ShardRecord, ControllerError> {
         self.shards.get_mut(id.0 as usize).ok_or(ControllerError::UnknownShard { shard: id })
     }
 
@@ -162,8 +165,8 @@ impl State {
     }
 }
 
-impl Group {
-    pub(super) fn founded(weight: u32) -> Self {
+impl GroupRecord {
+    pub(super) fn new(weight: u32) -> Self {
         Self {
             state: GroupState::Serving,
             weight,
@@ -176,9 +179,11 @@ impl Group {
 }
 
 /// Rejects a data group operation on the controller's own group.
-fn refuse_own(id: GroupId) -> Result<(), ControllerError> {
+fn reject_controller_group(id: GroupId) -> Result<(), ControllerError> {
     match id {
-        OWN => Err(invalid(format!("{id} is the controller's own: it serves no shards and never leaves"))),
+        CONTROLLER_GROUP_ID => {
+            Err(invalid_error(format!("{id} is the controller's own: it serves no shards and never leaves")))
+        }
         _ => Ok(()),
     }
 }

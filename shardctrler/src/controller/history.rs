@@ -4,7 +4,7 @@
 //! rebuilt by undoing epochs in turn. Bounded in epochs and ranges, see [`bounds`](crate::bounds): a move takes two ranges,
 //! so thousands of moves fit in at most 1.5 MiB.
 
-use super::state::Shard;
+use super::state::ShardRecord;
 use crate::bounds::{HISTORY_EPOCHS_MAX, HISTORY_RUN_BYTES_MAX, HISTORY_RUNS_MAX};
 use bincode::{Decode, Encode};
 use proto::{ControllerError, Epoch, GroupId, ShardId, ShardRange};
@@ -17,16 +17,16 @@ type Assignment = (GroupId, GroupId);
 
 /// An undo log of the shard map.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(super) struct History {
+pub(super) struct ShardMapHistory {
     /// The oldest retained epoch; 0 before bootstrap.
     oldest: Epoch,
     /// For each epoch after the oldest, in order: what was replaced at it.
     replaced: VecDeque<Vec<ShardRange>>,
 }
 
-impl History {
+impl ShardMapHistory {
     /// Records that `after` replaces `before` at `epoch`, which must follow the last recorded one.
-    pub(super) fn record(&mut self, epoch: Epoch, before: &[Shard], after: &[Shard]) {
+    pub(super) fn record(&mut self, epoch: Epoch, before: &[ShardRecord], after: &[ShardRecord]) {
         if before.is_empty() {
             self.oldest = epoch;
             return;
@@ -34,8 +34,8 @@ impl History {
         assert_eq!(epoch.0, self.latest().0 + 1, "every epoch is recorded, in order");
         let shards = (0..).map(ShardId).zip(before.iter().zip(after));
         let changed = shards.filter(|(_, (before, after))| assignment(before) != assignment(after));
-        self.replaced.push_back(join(changed.map(|(id, (before, _))| (id, assignment(before)))));
-        let mut runs = self.runs();
+        self.replaced.push_back(coalesce_ranges(changed.map(|(id, (before, _))| (id, assignment(before)))));
+        let mut runs = self.range_count();
         while self.replaced.len() > HISTORY_EPOCHS_MAX || runs > HISTORY_RUNS_MAX {
             runs -= self.replaced.pop_front().map_or(0, |replaced| replaced.len());
             self.oldest.0 += 1;
@@ -43,7 +43,11 @@ impl History {
     }
 
     /// The map at `epoch`, given what it is now.
-    pub(super) fn at(&self, epoch: Epoch, now: &[Shard]) -> Result<Vec<ShardRange>, ControllerError> {
+    pub(super) fn map_at(
+        &self,
+        epoch: Epoch,
+        now: &[ShardRecord],
+    ) -> Result<Vec<ShardRange>, ControllerError> {
         if epoch > self.latest() {
             return Err(ControllerError::EpochAhead { current: self.latest() });
         }
@@ -53,9 +57,9 @@ impl History {
         let mut assignments: Vec<Assignment> = now.iter().map(assignment).collect();
         let kept = (epoch.0 - self.oldest.0) as usize;
         for run in self.replaced.iter().skip(kept).rev().flatten() {
-            assignments[range(run)].fill((run.owner, run.target));
+            assignments[shard_indices(run)].fill((run.owner, run.target));
         }
-        Ok(join((0..).map(ShardId).zip(assignments)))
+        Ok(coalesce_ranges((0..).map(ShardId).zip(assignments)))
     }
 
     /// The oldest epoch that can be gone back to.
@@ -69,29 +73,29 @@ impl History {
     }
 
     /// Whether the history is within its bounds and every range lies below `shards`.
-    pub(super) fn is_within(&self, shards: usize) -> bool {
+    pub(super) fn is_within_bounds(&self, shards: usize) -> bool {
         let fits =
             |run: &ShardRange| run.first.0.checked_add(run.count).is_some_and(|end| end as usize <= shards);
         self.replaced.len() <= HISTORY_EPOCHS_MAX
-            && self.runs() <= HISTORY_RUNS_MAX
+            && self.range_count() <= HISTORY_RUNS_MAX
             && self.replaced.iter().flatten().all(fits)
     }
 
-    fn runs(&self) -> usize {
+    fn range_count(&self) -> usize {
         self.replaced.iter().map(Vec::len).sum()
     }
 }
 
-fn assignment(shard: &Shard) -> Assignment {
+fn assignment(shard: &ShardRecord) -> Assignment {
     (shard.owner, shard.target)
 }
 
-fn range(run: &ShardRange) -> std::ops::Range<usize> {
+fn shard_indices(run: &ShardRange) -> std::ops::Range<usize> {
     run.first.0 as usize..(run.first.0 + run.count) as usize
 }
 
 /// Merges adjacent shards with the same assignment into ranges. The shards must be in order.
-fn join(shards: impl Iterator<Item = (ShardId, Assignment)>) -> Vec<ShardRange> {
+fn coalesce_ranges(shards: impl Iterator<Item = (ShardId, Assignment)>) -> Vec<ShardRange> {
     let mut runs: Vec<ShardRange> = Vec::new();
     for (id, (owner, target)) in shards {
         match runs.last_mut() {
@@ -108,8 +112,11 @@ fn join(shards: impl Iterator<Item = (ShardId, Assignment)>) -> Vec<ShardRange> 
 mod tests {
     use super::*;
 
-    fn shards(targets: &[u64]) -> Vec<Shard> {
-        targets.iter().map(|&target| Shard { target: GroupId(target), ..Shard::born(GroupId(1)) }).collect()
+    fn shards(targets: &[u64]) -> Vec<ShardRecord> {
+        targets
+            .iter()
+            .map(|&target| ShardRecord { target: GroupId(target), ..ShardRecord::owned_by(GroupId(1)) })
+            .collect()
     }
 
     /// Beyond the bound of epochs the oldest are forgotten and say so; those that are left answer as they
@@ -117,7 +124,7 @@ mod tests {
     #[test]
     fn epochs_are_forgotten() {
         let map = |epoch: u64| shards(&[1, 1 + epoch % 3, 1, 1 + epoch % 2]);
-        let mut history = History::default();
+        let mut history = ShardMapHistory::default();
         history.record(Epoch(1), &[], &map(1));
         let last = HISTORY_EPOCHS_MAX as u64 + 10;
         for epoch in 2..=last {
@@ -125,14 +132,17 @@ mod tests {
         }
         let oldest = Epoch(last - HISTORY_EPOCHS_MAX as u64);
         for epoch in 0..oldest.0 {
-            assert_eq!(history.at(Epoch(epoch), &map(last)), Err(ControllerError::EpochForgotten { oldest }));
+            assert_eq!(
+                history.map_at(Epoch(epoch), &map(last)),
+                Err(ControllerError::EpochForgotten { oldest })
+            );
         }
         for epoch in [oldest.0, oldest.0 + 1, last - 1, last] {
-            let want = join((0..).map(ShardId).zip(map(epoch).iter().map(assignment)));
-            assert_eq!(history.at(Epoch(epoch), &map(last)), Ok(want));
+            let want = coalesce_ranges((0..).map(ShardId).zip(map(epoch).iter().map(assignment)));
+            assert_eq!(history.map_at(Epoch(epoch), &map(last)), Ok(want));
         }
         let ahead = Err(ControllerError::EpochAhead { current: Epoch(last) });
-        assert_eq!(history.at(Epoch(last + 1), &map(last)), ahead);
+        assert_eq!(history.map_at(Epoch(last + 1), &map(last)), ahead);
     }
 
     /// The history keeps to its bound of runs, whatever changes at once.
@@ -143,12 +153,12 @@ mod tests {
             let targets: Vec<u64> = (0..count as u64).map(|shard| 1 + (shard + first) % 2).collect();
             shards(&targets)
         };
-        let mut history = History::default();
+        let mut history = ShardMapHistory::default();
         history.record(Epoch(1), &[], &map(0));
         history.record(Epoch(2), &map(0), &map(1));
         assert_eq!(history.oldest, Epoch(1));
         history.record(Epoch(3), &map(1), &map(0));
-        assert_eq!((history.oldest, history.runs()), (Epoch(2), count));
-        assert!(history.is_within(count) && !history.is_within(count - 1));
+        assert_eq!((history.oldest, history.range_count()), (Epoch(2), count));
+        assert!(history.is_within_bounds(count) && !history.is_within_bounds(count - 1));
     }
 }

@@ -1,38 +1,40 @@
 //! What groups' leaders report of their members.
 
-use super::birth::{invalid, within};
-use super::nodes::stale;
-use super::state::{Group, Hint, Node, OWN, Replicas, Reported, State};
+use super::birth::{check_in_range, invalid_error};
+use super::nodes::stale_error;
+use super::state::{
+    CONTROLLER_GROUP_ID, ClusterState, GroupLeaderHint, GroupRecord, NodeRecord, Replicas, ReportedMembers,
+};
 use crate::bounds::MEMBERS_MAX;
 use crate::placement;
 use proto::{ControllerError, GroupId, MembersReport, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-impl State {
+impl ClusterState {
     /// Records a group's reported members, unless a newer report exists. A repeated report changes nothing.
-    pub(super) fn members_report(
+    pub(super) fn apply_members_report(
         &mut self,
         report: &MembersReport,
-        hints: &mut BTreeMap<GroupId, Hint>,
+        hints: &mut BTreeMap<GroupId, GroupLeaderHint>,
     ) -> Result<(), ControllerError> {
         let MembersReport { group: id, term, index, ref voters, ref learners, leader } = *report;
-        if id == OWN && !self.groups.contains_key(&OWN) {
-            self.found_own(voters, leader);
+        if id == CONTROLLER_GROUP_ID && !self.groups.contains_key(&CONTROLLER_GROUP_ID) {
+            self.register_controller_group(voters, leader);
         }
         let group = self.groups.get_mut(&id).ok_or(ControllerError::UnknownGroup { group: id })?;
-        within("voters", voters.len() as u64, MEMBERS_MAX as u64)?;
-        within("members", (voters.len() + learners.len()) as u64, MEMBERS_MAX as u64)?;
+        check_in_range("voters", voters.len() as u64, MEMBERS_MAX as u64)?;
+        check_in_range("members", (voters.len() + learners.len()) as u64, MEMBERS_MAX as u64)?;
         if let Some(both) = voters.keys().find(|node| learners.contains_key(node)) {
-            return Err(invalid(format!("{both} is reported as voter and as learner")));
+            return Err(invalid_error(format!("{both} is reported as voter and as learner")));
         }
-        let hint = Hint { term, index, leader };
-        let reported = Reported { voters: voters.clone(), learners: learners.clone() };
+        let hint = GroupLeaderHint { term, index, leader };
+        let reported = ReportedMembers { voters: voters.clone(), learners: learners.clone() };
         if let Some(known) = hints.get(&id) {
             if *known == hint && group.reported.as_ref() == Some(&reported) {
                 return Ok(());
             }
             if (known.term, known.index) >= (term, index) {
-                return stale(format!(
+                return stale_error(format!(
                     "{id} was seen at t{} i{} before t{term} i{index}",
                     known.term, known.index
                 ));
@@ -45,7 +47,7 @@ impl State {
 
     /// Registers the controller's own group. Its replicas stay on as many of its voters as the replication factor, the
     /// leader first. Bootstrap omits this group so that clusters that predate its placement behave the same.
-    fn found_own(&mut self, voters: &Replicas, leader: Option<NodeId>) {
+    fn register_controller_group(&mut self, voters: &Replicas, leader: Option<NodeId>) {
         let is_here = |(node, disk): &(&NodeId, &_)| {
             self.nodes.get(*node).is_some_and(|node| node.spec.incarnation == **disk)
         };
@@ -53,13 +55,18 @@ impl State {
         let Some(first) = leader.filter(|leader| here.contains(leader)).or(here.first().copied()) else {
             return;
         };
-        let sites = self.sites(Node::is_fit).into_iter().filter(|(node, _)| here.contains(node)).collect();
-        let start = BTreeMap::from([(OWN, BTreeSet::from([first]))]);
-        let placed = placement::place(&sites, &start, self.settings.replicas as usize);
+        let sites = self
+            .placement_nodes(NodeRecord::accepts_replicas)
+            .into_iter()
+            .filter(|(node, _)| here.contains(node))
+            .collect();
+        let start = BTreeMap::from([(CONTROLLER_GROUP_ID, BTreeSet::from([first]))]);
+        let placed = placement::place_group_replicas(&sites, &start, self.settings.replicas as usize);
         let chosen = placed.into_values().flatten();
         let replicas = chosen.filter_map(|node| Some((node, self.nodes.get(&node)?.spec.incarnation)));
-        let group = Group { first: voters.clone(), replicas: replicas.collect(), ..Group::founded(1) };
-        self.groups.insert(OWN, group);
-        self.place_own();
+        let group =
+            GroupRecord { first: voters.clone(), replicas: replicas.collect(), ..GroupRecord::new(1) };
+        self.groups.insert(CONTROLLER_GROUP_ID, group);
+        self.place_controller_group();
     }
 }

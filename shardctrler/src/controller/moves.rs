@@ -11,13 +11,13 @@
 //! A move that is being cancelled never resumes, because the destination may have begun to discard it. It ends when the
 //! destination reports, and another may start under a new id.
 
-use super::nodes::stale;
-use super::state::{Arrival, Move, Setback, State};
+use super::nodes::stale_error;
+use super::state::{ActiveMove, ClusterState, CompletedMove, MoveFailures};
 use crate::bounds::{MOVES_PER_SIDE_MAX, WHY_BYTES_MAX};
 use proto::{ControllerError, Epoch, GroupId, GroupState, MoveState, ShardId};
 use std::collections::BTreeMap;
 
-impl State {
+impl ClusterState {
     pub(super) fn shard_move(&mut self, id: ShardId, to: GroupId) -> Result<(), ControllerError> {
         let owner = self.shard(id)?.owner;
         self.serving_group(to)?;
@@ -33,7 +33,7 @@ impl State {
 
     pub(super) fn move_cancel(&mut self, id: ShardId) -> Result<(), ControllerError> {
         let shard = self.shard(id)?;
-        let (owner, due) = (shard.owner, shard.is_due());
+        let (owner, due) = (shard.owner, shard.needs_move());
         if !due && !self.moves.contains_key(&id) {
             return Err(ControllerError::ShardNotMoving { shard: id });
         }
@@ -42,16 +42,16 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn move_done(&mut self, id: ShardId, arrival: Arrival) -> Result<(), ControllerError> {
+    pub(super) fn move_done(&mut self, id: ShardId, arrival: CompletedMove) -> Result<(), ControllerError> {
         let moved = self.moves.get(&id).copied();
         let shard = self.shard(id)?;
         if shard.arrived == Some(arrival) {
             return Ok(());
         }
-        let Arrival { from, to, id: number } = arrival;
-        let is_it = |moved: &Move| (moved.from, moved.to, moved.id) == (from, to, number);
+        let CompletedMove { from, to, id: number } = arrival;
+        let is_it = |moved: &ActiveMove| (moved.from, moved.to, moved.id) == (from, to, number);
         if !moved.as_ref().is_some_and(is_it) {
-            return stale(format!("{id} is not moving from {from} to {to} since {number}"));
+            return stale_error(format!("{id} is not moving from {from} to {to} since {number}"));
         }
         shard.owner = to;
         shard.arrived = Some(arrival);
@@ -68,11 +68,11 @@ impl State {
     ) -> Result<(), ControllerError> {
         self.shard(id)?;
         let Some(moved) = self.moves.get(&id).filter(|moved| moved.id == number).copied() else {
-            return stale(format!("{id} is not moving since {number}"));
+            return stale_error(format!("{id} is not moving since {number}"));
         };
         self.moves.remove(&id);
         if moved.state == MoveState::Running {
-            let setback = self.setbacks.entry(id).or_insert(Setback { count: 0, why: String::new() });
+            let setback = self.setbacks.entry(id).or_insert(MoveFailures { count: 0, why: String::new() });
             setback.count = setback.count.saturating_add(1);
             setback.why = why[..why.floor_char_boundary(WHY_BYTES_MAX)].to_owned();
         }
@@ -80,39 +80,40 @@ impl State {
     }
 
     /// Runs after every change: cancels moves whose target changed, starts due moves and spreads leaders.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn reconcile(&mut self) {
         let shards = &self.shards;
         for (id, moved) in &mut self.moves {
             if shards.get(id.0 as usize).is_none_or(|shard| shard.target != moved.to) {
                 moved.state = MoveState::Cancelling;
             }
         }
-        self.setbacks.retain(|id, _| shards.get(id.0 as usize).is_some_and(|shard| shard.is_due()));
-        for (id, moved) in self.startable() {
+        self.setbacks.retain(|id, _| shards.get(id.0 as usize).is_some_and(|shard| shard.needs_move()));
+        for (id, moved) in self.startable_moves() {
             self.moves.insert(id, moved);
         }
-        self.prefer_leaders();
+        self.choose_preferred_leaders();
     }
 
     /// The due moves to start now, ordered by failure count and then shard, within the global and per-group limits.
-    pub(super) fn startable(&self) -> Vec<(ShardId, Move)> {
+    pub(super) fn startable_moves(&self) -> Vec<(ShardId, ActiveMove)> {
         if self.settings.moves_paused {
             return Vec::new();
         }
-        let mut sides = Sides::default();
+        let mut sides = MoveCountsByGroup::default();
         self.moves.values().for_each(|moved| sides.add(moved));
         let ids = (0..self.shards.len() as u32).map(ShardId);
-        let due = ids.zip(&self.shards).filter(|(id, shard)| shard.is_due() && !self.moves.contains_key(id));
+        let due =
+            ids.zip(&self.shards).filter(|(id, shard)| shard.needs_move() && !self.moves.contains_key(id));
         let mut due: Vec<_> = due.collect();
         due.sort_by_key(|(id, _)| (self.setbacks.get(id).map_or(0, |setback| setback.count), *id));
         let mut start = Vec::new();
         for (id, shard) in due {
             let moved =
-                Move { from: shard.owner, to: shard.target, id: self.epoch, state: MoveState::Running };
+                ActiveMove { from: shard.owner, to: shard.target, id: self.epoch, state: MoveState::Running };
             if self.moves.len() + start.len() >= self.settings.moves_max as usize {
                 break;
             }
-            if sides.have_room(&moved) {
+            if sides.has_capacity(&moved) {
                 sides.add(&moved);
                 start.push((id, moved));
             }
@@ -121,14 +122,14 @@ impl State {
     }
 
     /// Whether each side has at most as many moves as allowed.
-    pub(super) fn sides_keep_to_their_bounds(&self) -> bool {
-        let mut sides = Sides::default();
+    pub(super) fn move_counts_within_limits(&self) -> bool {
+        let mut sides = MoveCountsByGroup::default();
         self.moves.values().for_each(|moved| sides.add(moved));
-        sides.giving.values().chain(sides.taking.values()).all(|&moves| moves <= MOVES_PER_SIDE_MAX)
+        sides.outgoing.values().chain(sides.incoming.values()).all(|&moves| moves <= MOVES_PER_SIDE_MAX)
     }
 
     /// Whether every target is a group that serves.
-    pub(super) fn targets_serve(&self) -> bool {
+    pub(super) fn all_targets_serving(&self) -> bool {
         let serves =
             |id: &GroupId| self.groups.get(id).is_some_and(|group| group.state == GroupState::Serving);
         self.shards.iter().all(|shard| serves(&shard.target))
@@ -137,21 +138,21 @@ impl State {
 
 /// The number of outgoing and incoming moves of each group.
 #[derive(Debug, Default)]
-struct Sides {
-    giving: BTreeMap<GroupId, u32>,
-    taking: BTreeMap<GroupId, u32>,
+struct MoveCountsByGroup {
+    outgoing: BTreeMap<GroupId, u32>,
+    incoming: BTreeMap<GroupId, u32>,
 }
 
-impl Sides {
-    fn add(&mut self, moved: &Move) {
-        *self.giving.entry(moved.from).or_default() += 1;
-        *self.taking.entry(moved.to).or_default() += 1;
+impl MoveCountsByGroup {
+    fn add(&mut self, moved: &ActiveMove) {
+        *self.outgoing.entry(moved.from).or_default() += 1;
+        *self.incoming.entry(moved.to).or_default() += 1;
     }
 
-    fn have_room(&self, moved: &Move) -> bool {
+    fn has_capacity(&self, moved: &ActiveMove) -> bool {
         let room = |side: &BTreeMap<GroupId, u32>, group| {
             side.get(group).is_none_or(|&moves| moves < MOVES_PER_SIDE_MAX)
         };
-        room(&self.giving, &moved.from) && room(&self.taking, &moved.to)
+        room(&self.outgoing, &moved.from) && room(&self.incoming, &moved.to)
     }
 }

@@ -1,41 +1,41 @@
 //! Node membership: join, removal, drain, failure, recovery and disk loss.
 
-use super::birth::{invalid, within};
-use super::state::{Group, Node, OWN, State};
+use super::birth::{check_in_range, invalid_error};
+use super::state::{CONTROLLER_GROUP_ID, ClusterState, GroupRecord, NodeRecord};
 use crate::bounds::{FORMER_MAX, NODES_MAX};
 use crate::membership::has_quorum;
-use crate::placement::{self, Candidates, Site};
+use crate::placement::{self, LeaderCandidates, PlacementNode};
 use proto::{ControllerError, Epoch, GroupId, Incarnation, NodeId, NodeSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
-impl Node {
+impl NodeRecord {
     pub(super) fn new(spec: NodeSpec, since: Epoch) -> Self {
         Self { spec, draining: false, dead: false, since, former: Vec::new() }
     }
 
-    fn site(&self, fit: bool) -> Site<'_> {
-        Site { zone: &self.spec.zone, weight: self.spec.weight, fit }
+    fn placement_info(&self, fit: bool) -> PlacementNode<'_> {
+        PlacementNode { zone: &self.spec.zone, weight: self.spec.weight, fit }
     }
 }
 
-impl State {
+impl ClusterState {
     pub(super) fn node_join(&mut self, id: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
         self.check_spec(id, spec)?;
         let epoch = self.epoch;
         let Some(node) = self.nodes.get_mut(&id) else {
-            within("nodes", self.nodes.len() as u64 + 1, NODES_MAX as u64)?;
-            self.nodes.insert(id, Node::new(spec.clone(), epoch));
+            check_in_range("nodes", self.nodes.len() as u64 + 1, NODES_MAX as u64)?;
+            self.nodes.insert(id, NodeRecord::new(spec.clone(), epoch));
             self.place_replicas();
             return Ok(());
         };
         if node.former.contains(&spec.incarnation) {
-            return stale(format!("{id} has lost the disk {}", spec.incarnation));
+            return stale_error(format!("{id} has lost the disk {}", spec.incarnation));
         }
         let lost = node.spec.incarnation;
         let wiped = lost != spec.incarnation;
         if wiped && !node.dead {
             // The sender may be another process that was configured with a node id in use.
-            return Err(invalid(format!(
+            return Err(invalid_error(format!(
                 "{id} is in use, on the disk {lost}: another disk takes its place once it was silent for {} ms",
                 self.settings.dead_after_ms
             )));
@@ -51,7 +51,7 @@ impl State {
         }
         node.spec = spec.clone();
         if wiped {
-            self.void_replicas(id, spec.incarnation);
+            self.replace_lost_replicas(id, spec.incarnation);
         } else {
             self.place_replicas();
         }
@@ -60,7 +60,7 @@ impl State {
 
     /// Removes the replicas on a node's lost disk and places them again, possibly on the same node. A group with no
     /// alternative keeps the node under its new incarnation. The lost disk remains a member until the group removes it.
-    fn void_replicas(&mut self, id: NodeId, incarnation: Incarnation) {
+    fn replace_lost_replicas(&mut self, id: NodeId, incarnation: Incarnation) {
         let mut sizes = BTreeMap::new();
         for (&group_id, group) in &mut self.groups {
             if group.replicas.remove(&id).is_some() {
@@ -81,9 +81,9 @@ impl State {
             return Ok(());
         }
         node.draining = true;
-        let live = self.nodes.values().filter(|node| node.is_fit()).count();
+        let live = self.nodes.values().filter(|node| node.accepts_replicas()).count();
         let disks = self.disks();
-        for (&group_id, group) in self.groups.iter().filter(|(_, group)| group.concerns(id)) {
+        for (&group_id, group) in self.groups.iter().filter(|(_, group)| group.involves_node(id)) {
             let needed = group.replicas.len();
             if group.replicas.contains_key(&id) && live < needed {
                 return Err(ControllerError::NoPlace { needed: needed as u32, live: live as u32 });
@@ -109,7 +109,7 @@ impl State {
         if !self.nodes.contains_key(&id) {
             return Err(ControllerError::UnknownNode { node: id });
         }
-        let replicas = self.groups.values().filter(|group| group.concerns(id)).count() as u32;
+        let replicas = self.groups.values().filter(|group| group.involves_node(id)).count() as u32;
         if replicas > 0 {
             return Err(ControllerError::NodeInUse { node: id, replicas });
         }
@@ -119,7 +119,7 @@ impl State {
 
     /// Marks a node dead or alive. A verdict based on a map older than the node's last change is rejected: it is late, or
     /// comes from a superseded driver.
-    pub(super) fn node_judged(
+    pub(super) fn set_node_liveness(
         &mut self,
         id: NodeId,
         incarnation: Incarnation,
@@ -132,13 +132,13 @@ impl State {
             return Err(ControllerError::EpochAhead { current: before });
         }
         if node.spec.incarnation != incarnation {
-            return stale(format!("{id} is not on the disk {incarnation}"));
+            return stale_error(format!("{id} is not on the disk {incarnation}"));
         }
         if node.dead == dead {
             return Ok(());
         }
         if judged < node.since {
-            return stale(format!("{id} was judged at {judged}, it has changed at {}", node.since));
+            return stale_error(format!("{id} was judged at {judged}, it has changed at {}", node.since));
         }
         if !dead {
             // If the address was reassigned meanwhile, the node that answers there is the new one.
@@ -152,36 +152,43 @@ impl State {
 
     /// Recomputes the placement of every group's replicas.
     pub(super) fn place_replicas(&mut self) {
-        self.place(|id, _| id != OWN, Node::is_fit);
-        self.place_own();
+        self.place_groups(|id, _| id != CONTROLLER_GROUP_ID, NodeRecord::accepts_replicas);
+        self.place_controller_group();
     }
 
     /// Fills new groups with replicas on dead nodes if too few others exist. A group that starts with too few voters may
     /// depend on each of their disks, and one may already be lost.
-    pub(super) fn place_beginners(&mut self, ids: &[GroupId]) {
+    pub(super) fn place_new_groups(&mut self, ids: &[GroupId]) {
         let wanted = self.settings.replicas as usize;
-        self.place(
+        self.place_groups(
             |id, group| ids.contains(&id) && group.replicas.len() < wanted,
-            |node| node.dead && !node.draining || node.is_fit(),
+            |node| node.dead && !node.draining || node.accepts_replicas(),
         );
     }
 
     /// Places the controller's own replicas. The placement of other groups ignores them.
-    pub(super) fn place_own(&mut self) {
-        self.place(|id, _| id == OWN, Node::is_fit);
+    pub(super) fn place_controller_group(&mut self) {
+        self.place_groups(|id, _| id == CONTROLLER_GROUP_ID, NodeRecord::accepts_replicas);
     }
 
     /// The nodes as placement input; only those that are `fit` may get replicas.
-    pub(super) fn sites(&self, fit: impl Fn(&Node) -> bool) -> BTreeMap<NodeId, Site<'_>> {
-        self.nodes.iter().map(|(&id, node)| (id, node.site(fit(node)))).collect()
+    pub(super) fn placement_nodes(
+        &self,
+        fit: impl Fn(&NodeRecord) -> bool,
+    ) -> BTreeMap<NodeId, PlacementNode<'_>> {
+        self.nodes.iter().map(|(&id, node)| (id, node.placement_info(fit(node)))).collect()
     }
 
     /// Recomputes the placement of the selected groups' replicas.
-    fn place(&mut self, which: impl Fn(GroupId, &Group) -> bool, fit: impl Fn(&Node) -> bool) {
+    fn place_groups(
+        &mut self,
+        which: impl Fn(GroupId, &GroupRecord) -> bool,
+        fit: impl Fn(&NodeRecord) -> bool,
+    ) {
         let wanted = self.settings.replicas as usize;
         let groups = self.groups.iter().filter(|(id, group)| which(**id, group));
         let groups = groups.map(|(&id, group)| (id, group.replicas.keys().copied().collect()));
-        let placed = placement::place(&self.sites(fit), &groups.collect(), wanted);
+        let placed = placement::place_group_replicas(&self.placement_nodes(fit), &groups.collect(), wanted);
         let nodes = &self.nodes;
         for (id, replicas) in placed {
             if let Some(group) = self.groups.get_mut(&id) {
@@ -193,13 +200,13 @@ impl State {
 
     /// Chooses each data group's preferred leader: among its live voters that will stay, else its desired replicas, else
     /// those on draining nodes. The controller's group has none.
-    pub(super) fn prefer_leaders(&mut self) {
-        let candidates = |group: &Group| {
+    pub(super) fn choose_preferred_leaders(&mut self) {
+        let candidates = |group: &GroupRecord| {
             let (voters, _) = group.members();
             let replicas = || group.replicas.keys().copied();
             let votes =
                 |node: &NodeId| voters.get(node).is_some_and(|disk| group.replicas.get(node) == Some(disk));
-            let fit = |node: &NodeId| self.nodes.get(node).is_some_and(Node::is_fit);
+            let fit = |node: &NodeId| self.nodes.get(node).is_some_and(NodeRecord::accepts_replicas);
             let live = |node: &NodeId| self.nodes.get(node).is_some_and(|node| !node.dead);
             let choices: [BTreeSet<NodeId>; 3] = [
                 replicas().filter(|node| fit(node) && votes(node)).collect(),
@@ -210,15 +217,15 @@ impl State {
         };
         let groups = self.data_groups().map(|(&id, group)| {
             let nodes = candidates(group).unwrap_or_default();
-            (id, Candidates { current: group.preferred, nodes })
+            (id, LeaderCandidates { current: group.preferred, nodes })
         });
-        let leaders = placement::leaders(&groups.collect::<BTreeMap<GroupId, _>>());
+        let leaders = placement::balance_leaders(&groups.collect::<BTreeMap<GroupId, _>>());
         for (id, group) in &mut self.groups {
             group.preferred = leaders.get(id).copied();
         }
     }
 }
 
-pub(super) fn stale(why: String) -> Result<(), ControllerError> {
+pub(super) fn stale_error(why: String) -> Result<(), ControllerError> {
     Err(ControllerError::Stale { why })
 }

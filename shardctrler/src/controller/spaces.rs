@@ -2,7 +2,7 @@
 //! state machines, which free dropped spaces.
 
 use super::Controller;
-use super::birth::invalid;
+use super::birth::invalid_error;
 use crate::bounds::{SPACE_NAME_BYTES_MAX, SPACES_MAX};
 use proto::{ControllerError, DEFAULT_SPACE, Space, SpaceChange, SpaceId, Spaces, is_space_name};
 
@@ -13,33 +13,38 @@ impl Controller {
     }
 }
 
-pub(super) fn add(spaces: &mut Spaces, space: &Space) -> Result<(), ControllerError> {
-    check_name(&space.name).map_err(invalid)?;
+pub(super) fn add_space(spaces: &mut Spaces, space: &Space) -> Result<(), ControllerError> {
+    check_name(&space.name).map_err(invalid_error)?;
     if spaces.named(&space.name).is_some() {
         return Err(ControllerError::SpaceNameUsed { name: space.name.clone() });
     }
     if spaces.live.len() >= SPACES_MAX {
-        return Err(invalid(format!("there are as many spaces as there can be: {SPACES_MAX}")));
+        return Err(invalid_error(format!("there are as many spaces as there can be: {SPACES_MAX}")));
     }
-    let last = spaces.last.0.checked_add(1).ok_or_else(|| invalid("ids of spaces are used up".into()))?;
+    let last =
+        spaces.last.0.checked_add(1).ok_or_else(|| invalid_error("ids of spaces are used up".into()))?;
     spaces.last = SpaceId(last);
     spaces.live.insert(spaces.last, space.clone());
     Ok(())
 }
 
-pub(super) fn set(spaces: &mut Spaces, id: SpaceId, change: &SpaceChange) -> Result<(), ControllerError> {
+pub(super) fn update_space(
+    spaces: &mut Spaces,
+    id: SpaceId,
+    change: &SpaceChange,
+) -> Result<(), ControllerError> {
     let space = spaces.live.get_mut(&id).ok_or(ControllerError::UnknownSpace { space: id })?;
     change.apply(space);
     Ok(())
 }
 
-pub(super) fn drop(spaces: &mut Spaces, id: SpaceId) -> Result<(), ControllerError> {
+pub(super) fn drop_space(spaces: &mut Spaces, id: SpaceId) -> Result<(), ControllerError> {
     let dropped = spaces.live.remove(&id);
     dropped.map(|_| ()).ok_or(ControllerError::UnknownSpace { space: id })
 }
 
 /// Checks the list's invariants.
-pub(super) fn check(spaces: &Spaces) -> Result<(), String> {
+pub(super) fn check_spaces(spaces: &Spaces) -> Result<(), String> {
     if spaces.live.len() > SPACES_MAX {
         return Err(format!("{} spaces", spaces.live.len()));
     }

@@ -1,9 +1,9 @@
 //! The types of the controller's state.
 
 use crate::bounds::{COPY_BYTES_PER_SECOND_DEFAULT, DEAD_AFTER_DEFAULT_MS, MOVES_DEFAULT};
-use crate::liveness::is_spent;
-use crate::membership::Disk;
-use crate::placement::Held;
+use crate::liveness::is_drained_group;
+use crate::membership::NodeDiskStatus;
+use crate::placement::ShardPlacement;
 use bincode::{Decode, Encode};
 use proto::{
     BootstrapConfig, ClusterSettings, Epoch, GroupId, GroupState, Incarnation, MoveState, NodeId, NodeSpec,
@@ -13,25 +13,25 @@ use std::collections::BTreeMap;
 
 /// The controller's state, without the history and the groups' leaders.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct State {
+pub(super) struct ClusterState {
     /// The version of all this.
     pub(super) epoch: Epoch,
     /// `None` until bootstrap; everything else is empty until then.
     pub(super) birth: Option<BootstrapConfig>,
     pub(super) settings: ClusterSettings,
-    pub(super) nodes: BTreeMap<NodeId, Node>,
-    pub(super) groups: BTreeMap<GroupId, Group>,
+    pub(super) nodes: BTreeMap<NodeId, NodeRecord>,
+    pub(super) groups: BTreeMap<GroupId, GroupRecord>,
     /// The highest id that a group ever had; never goes back.
     pub(super) group_last: GroupId,
     /// One for each shard, by its id.
-    pub(super) shards: Vec<Shard>,
+    pub(super) shards: Vec<ShardRecord>,
     /// The moves that have started.
-    pub(super) moves: BTreeMap<ShardId, Move>,
+    pub(super) moves: BTreeMap<ShardId, ActiveMove>,
     /// Failed moves, only of shards that still need to move.
-    pub(super) setbacks: BTreeMap<ShardId, Setback>,
+    pub(super) setbacks: BTreeMap<ShardId, MoveFailures>,
 }
 
-impl Default for State {
+impl Default for ClusterState {
     fn default() -> Self {
         let settings = ClusterSettings {
             moves_paused: false,
@@ -55,7 +55,7 @@ impl Default for State {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Node {
+pub(super) struct NodeRecord {
     pub(super) spec: NodeSpec,
     pub(super) draining: bool,
     pub(super) dead: bool,
@@ -65,7 +65,7 @@ pub(super) struct Node {
     pub(super) former: Vec<Incarnation>,
 }
 
-impl Node {
+impl NodeRecord {
     /// Dead takes precedence over draining; a drain resumes when the node returns.
     pub(super) fn state(&self) -> NodeState {
         match self {
@@ -76,7 +76,7 @@ impl Node {
     }
 
     /// Whether it may be given replicas.
-    pub(super) fn is_fit(&self) -> bool {
+    pub(super) fn accepts_replicas(&self) -> bool {
         self.state() == NodeState::Up
     }
 }
@@ -85,7 +85,7 @@ impl Node {
 pub(super) type Replicas = BTreeMap<NodeId, Incarnation>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Group {
+pub(super) struct GroupRecord {
     pub(super) state: GroupState,
     /// From 1; counts only while the group serves.
     pub(super) weight: u32,
@@ -94,18 +94,18 @@ pub(super) struct Group {
     /// The nodes that should hold its replicas, each under its present incarnation; never empty.
     pub(super) replicas: Replicas,
     /// `None` until its leader has reported.
-    pub(super) reported: Option<Reported>,
+    pub(super) reported: Option<ReportedMembers>,
     /// The node that should lead.
     pub(super) preferred: Option<NodeId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Reported {
+pub(super) struct ReportedMembers {
     pub(super) voters: Replicas,
     pub(super) learners: Replicas,
 }
 
-impl Group {
+impl GroupRecord {
     /// Voters and learners, as far as the controller knows.
     pub(super) fn members(&self) -> (Replicas, Replicas) {
         match &self.reported {
@@ -115,14 +115,14 @@ impl Group {
     }
 
     /// Whether `node` is a member, or will be one.
-    pub(super) fn concerns(&self, node: NodeId) -> bool {
+    pub(super) fn involves_node(&self, node: NodeId) -> bool {
         let (voters, learners) = self.members();
         self.replicas.contains_key(&node) || voters.contains_key(&node) || learners.contains_key(&node)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Shard {
+pub(super) struct ShardRecord {
     /// Where it is served. Changes only when a move is done.
     pub(super) owner: GroupId,
     /// The group that will serve it: always one that serves.
@@ -130,22 +130,22 @@ pub(super) struct Shard {
     /// Its target before the present one.
     pub(super) origin: GroupId,
     /// The last completed move, to recognize a repeated report.
-    pub(super) arrived: Option<Arrival>,
+    pub(super) arrived: Option<CompletedMove>,
 }
 
-impl Shard {
+impl ShardRecord {
     /// Whether the shard's owner differs from its target.
-    pub(super) fn is_due(&self) -> bool {
+    pub(super) fn needs_move(&self) -> bool {
         self.owner != self.target
     }
 
-    pub(super) fn held(&self, moving: bool) -> Held {
-        Held { target: self.target, owner: self.owner, origin: self.origin, moving }
+    pub(super) fn placement_info(&self, moving: bool) -> ShardPlacement {
+        ShardPlacement { target: self.target, owner: self.owner, origin: self.origin, moving }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Arrival {
+pub(super) struct CompletedMove {
     pub(super) from: GroupId,
     pub(super) to: GroupId,
     pub(super) id: Epoch,
@@ -153,7 +153,7 @@ pub(super) struct Arrival {
 
 /// A move that has started. `from` is the shard's owner; `to` is its target while the move is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Move {
+pub(super) struct ActiveMove {
     pub(super) from: GroupId,
     pub(super) to: GroupId,
     /// The epoch at which it started: a shard starts at most one move at each.
@@ -162,14 +162,14 @@ pub(super) struct Move {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Setback {
+pub(super) struct MoveFailures {
     pub(super) count: u32,
     pub(super) why: String,
 }
 
 /// A group's leader according to the newest report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Hint {
+pub(super) struct GroupLeaderHint {
     pub(super) term: u64,
     pub(super) index: u64,
     pub(super) leader: Option<NodeId>,
@@ -177,25 +177,26 @@ pub(super) struct Hint {
 
 /// The controller's own group. It is placed by the same rules as the others but apart from them: it owns no
 /// shards, weighs next to nothing, and never leaves. It is known from its leader's first report on.
-pub(super) const OWN: GroupId = GroupId(0);
+pub(super) const CONTROLLER_GROUP_ID: GroupId = GroupId(0);
 
-impl State {
+impl ClusterState {
     /// The groups that hold data, or did.
-    pub(super) fn data_groups(&self) -> impl Iterator<Item = (&GroupId, &Group)> {
-        self.groups.iter().filter(|(id, _)| **id != OWN)
+    pub(super) fn data_groups(&self) -> impl Iterator<Item = (&GroupId, &GroupRecord)> {
+        self.groups.iter().filter(|(id, _)| **id != CONTROLLER_GROUP_ID)
     }
 
     /// The nodes as they are now.
-    pub(super) fn disks(&self) -> BTreeMap<NodeId, Disk> {
-        let disk = |node: &Node| Disk { incarnation: node.spec.incarnation, live: !node.dead };
+    pub(super) fn disks(&self) -> BTreeMap<NodeId, NodeDiskStatus> {
+        let disk =
+            |node: &NodeRecord| NodeDiskStatus { incarnation: node.spec.incarnation, live: !node.dead };
         self.nodes.iter().map(|(&id, node)| (id, disk(node))).collect()
     }
 
     /// Whether a group is leaving and has no shards or moves left.
-    pub(super) fn is_spent(&self, id: GroupId) -> bool {
+    pub(super) fn is_group_drained(&self, id: GroupId) -> bool {
         let state = self.groups.get(&id).map(|group| group.state);
         let shards = self.shards.iter().map(|shard| (shard.owner, shard.target));
         let moves = self.moves.values().map(|moved| (moved.from, moved.to));
-        is_spent(id, state, shards, moves)
+        is_drained_group(id, state, shards, moves)
     }
 }

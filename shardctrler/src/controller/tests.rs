@@ -10,7 +10,7 @@ mod random;
 mod spaces;
 
 use super::*;
-use crate::membership::{Members, MembershipStep, next_step};
+use crate::membership::{GroupMembership, MembershipStep, next_membership_step};
 use proto::{
     BootstrapConfig, GroupsToAdd, Incarnation, MembersReport, MoveState, MoveView, NodeId, NodeSpec,
     NodeState, ShardMap,
@@ -20,20 +20,20 @@ use std::collections::BTreeSet;
 impl Controller {
     /// The next membership step for a group.
     pub(crate) fn next_step(&self, group: GroupId) -> Option<MembershipStep> {
-        if self.state.is_spent(group) {
+        if self.state.is_group_drained(group) {
             return None;
         }
         let leader = self.hints.get(&group).and_then(|hint| hint.leader);
         let group = self.state.groups.get(&group)?;
         let (voters, learners) = group.members();
-        let members = Members { voters: &voters, learners: &learners, leader };
-        next_step(&group.replicas, &members, &self.state.disks())
+        let members = GroupMembership { voters: &voters, learners: &learners, leader };
+        next_membership_step(&group.replicas, &members, &self.state.disks())
     }
 
     /// The groups of which a driver would drop the replicas.
     pub(crate) fn spent_groups(&self) -> Vec<GroupId> {
-        let spent: Vec<GroupId> = crate::spent(&self.cluster_map().unwrap()).collect();
-        let own = self.state.groups.keys().copied().filter(|group| self.state.is_spent(*group));
+        let spent: Vec<GroupId> = crate::drained_groups(&self.cluster_map().unwrap()).collect();
+        let own = self.state.groups.keys().copied().filter(|group| self.state.is_group_drained(*group));
         assert_eq!(own.collect::<Vec<_>>(), spent, "the map says what the state does");
         spent
     }
@@ -41,26 +41,26 @@ impl Controller {
 
 /// A controller with all maps that it ever had.
 #[derive(Clone)]
-pub(crate) struct Rig {
+pub(crate) struct ControllerFixture {
     pub(crate) controller: Controller,
     recorded: BTreeMap<Epoch, ShardMap>,
 }
 
-impl Rig {
+impl ControllerFixture {
     /// A cluster of so many nodes and groups, with three replicas each and 256 shards.
-    pub(crate) fn born(nodes: u64, groups: u32) -> Self {
+    pub(crate) fn bootstrapped(nodes: u64, groups: u32) -> Self {
         let nodes = (1..=nodes).map(|node| (NodeId(node), spec(node, "", 1))).collect();
-        Self::of(BootstrapConfig { shards: 256, groups, replicas: 3, nodes })
+        Self::from_config(BootstrapConfig { shards: 256, groups, replicas: 3, nodes })
     }
 
-    pub(crate) fn of(birth: BootstrapConfig) -> Self {
+    pub(crate) fn from_config(birth: BootstrapConfig) -> Self {
         let mut rig = Self { controller: Controller::new(), recorded: BTreeMap::new() };
-        rig.tell(ControllerChange::Birth(birth)).unwrap();
+        rig.apply_change(ControllerChange::Birth(birth)).unwrap();
         assert_eq!(rig.controller.epoch(), Epoch(1));
         rig
     }
 
-    pub(crate) fn tell(&mut self, change: ControllerChange) -> ControllerResult {
+    pub(crate) fn apply_change(&mut self, change: ControllerChange) -> ControllerResult {
         self.command(&ControllerCommand { expect: None, change })
     }
 
@@ -87,8 +87,8 @@ impl Rig {
     fn check(&self) {
         self.controller.check().unwrap();
         let state = &self.controller.state;
-        assert_eq!(state.startable(), [], "whatever can start has started");
-        let judged = |moved: &&state::Move| moved.state == MoveState::Running;
+        assert_eq!(state.startable_moves(), [], "whatever can start has started");
+        let judged = |moved: &&state::ActiveMove| moved.state == MoveState::Running;
         assert!(state.moves.values().filter(judged).all(|moved| moved.id <= state.epoch));
     }
 
@@ -117,21 +117,21 @@ impl Rig {
         self.controller.state.shards.iter().map(|shard| shard.target).collect()
     }
 
-    pub(crate) fn finish(&mut self, moved: &MoveView) -> ControllerResult {
+    pub(crate) fn finish_move(&mut self, moved: &MoveView) -> ControllerResult {
         let MoveView { shard, from, to, id, .. } = *moved;
-        self.tell(ControllerChange::MoveDone { shard, from, to, id })
+        self.apply_change(ControllerChange::MoveDone { shard, from, to, id })
     }
 
     /// Completes all moves.
     pub(crate) fn finish_all(&mut self) {
         while let Some(moved) = self.moves().first() {
-            self.finish(moved).unwrap();
+            self.finish_move(moved).unwrap();
         }
     }
 
     pub(crate) fn add_groups(&mut self, count: u32) -> Vec<GroupId> {
         let change = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(count), weight: 1 };
-        match self.tell(change).unwrap() {
+        match self.apply_change(change).unwrap() {
             ControllerReply::GroupsAdded { groups, .. } => groups,
             other => panic!("groups are added: {other:?}"),
         }
@@ -154,11 +154,11 @@ impl Rig {
         for (id, disk) in report.voters.iter_mut().chain(&mut report.learners) {
             *disk = self.controller.state.nodes.get(id).map_or(*disk, |node| node.spec.incarnation);
         }
-        self.tell(ControllerChange::MembersReport(report))
+        self.apply_change(ControllerChange::MembersReport(report))
     }
 
     /// The members of a group after a step, reported as a driver would.
-    pub(crate) fn after(&self, id: GroupId, step: MembershipStep) -> MembersReport {
+    pub(crate) fn report_after_step(&self, id: GroupId, step: MembershipStep) -> MembersReport {
         let (mut voters, mut learners) = self.controller.state.groups[&id].members();
         match step {
             MembershipStep::AddLearner { node, incarnation } => {
@@ -177,10 +177,10 @@ impl Rig {
         MembersReport { group: id, term: 1, index, voters, learners, leader }
     }
 
-    pub(crate) fn judge(&mut self, node: u64, dead: bool) -> ControllerResult {
+    pub(crate) fn set_liveness(&mut self, node: u64, dead: bool) -> ControllerResult {
         let (node, judged) = (NodeId(node), self.controller.epoch());
         let incarnation = self.controller.state.nodes[&node].spec.incarnation;
-        self.tell(match dead {
+        self.apply_change(match dead {
             true => ControllerChange::NodeDead { node, incarnation, judged },
             false => ControllerChange::NodeAlive { node, incarnation, judged },
         })
@@ -206,7 +206,7 @@ pub(crate) fn spec(node: u64, zone: &str, weight: u32) -> NodeSpec {
 }
 
 /// The same node with another disk.
-pub(crate) fn wiped(node: u64, disk: u128) -> NodeSpec {
+pub(crate) fn wiped_node_spec(node: u64, disk: u128) -> NodeSpec {
     NodeSpec { incarnation: Incarnation(disk << 64), ..spec(node, "", 1) }
 }
 
@@ -233,19 +233,19 @@ fn a_cluster_is_born_once() {
     assert_eq!(unborn.shard_map(None), Err(ControllerError::Unborn));
     assert_eq!(unborn, Controller::new());
 
-    let mut rig = Rig::of(birth.clone());
-    rig.tell(ControllerChange::ShardRebalance).unwrap();
-    rig.tell(ControllerChange::Birth(birth.clone())).unwrap();
+    let mut rig = ControllerFixture::from_config(birth.clone());
+    rig.apply_change(ControllerChange::ShardRebalance).unwrap();
+    rig.apply_change(ControllerChange::Birth(birth.clone())).unwrap();
     assert_eq!(rig.controller.epoch(), Epoch(1));
     let other = BootstrapConfig { shards: 32, ..birth };
-    assert_eq!(rig.tell(ControllerChange::Birth(other)), Err(ControllerError::Born));
+    assert_eq!(rig.apply_change(ControllerChange::Birth(other)), Err(ControllerError::Born));
 }
 
 /// The initial map has contiguous ranges, as in clusters that predate the controller.
 #[test]
 fn shards_are_born_in_ranges() {
     for groups in [1, 2, 3, 7, 256] {
-        let rig = Rig::born(3, groups);
+        let rig = ControllerFixture::bootstrapped(3, groups);
         let runs = rig.controller.shard_map(None).unwrap().runs;
         assert_eq!(runs.len(), groups as usize);
         for run in runs {
@@ -293,7 +293,7 @@ fn impossible_births_are_refused() {
 /// A command that names an epoch is refused where the map has changed since, a retry of itself included.
 #[test]
 fn commands_are_fenced_by_epoch() {
-    let mut rig = Rig::born(3, 2);
+    let mut rig = ControllerFixture::bootstrapped(3, 2);
     let change = ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 1 };
     let add = ControllerCommand { expect: Some(Epoch(1)), change };
     assert_eq!(rig.command(&add).map(|reply| reply.epoch()), Ok(Epoch(2)));
@@ -307,7 +307,7 @@ fn commands_are_fenced_by_epoch() {
 /// Out-of-range settings are rejected; valid ones appear on the map.
 #[test]
 fn settings_keep_to_their_bounds() {
-    let mut rig = Rig::born(3, 2);
+    let mut rig = ControllerFixture::bootstrapped(3, 2);
     let throttle = |copy_bytes_per_second, moves_max| ControllerChange::MovesThrottle {
         copy_bytes_per_second,
         moves_max,
@@ -315,11 +315,11 @@ fn settings_keep_to_their_bounds() {
     let dead_after = |ms| ControllerChange::DeadAfter { ms };
     let throttles = [throttle(None, 0), throttle(Some(0), 1), throttle(None, 257)];
     for bad in throttles.into_iter().chain([0, 1, 4_999].map(dead_after)) {
-        assert!(matches!(rig.tell(bad.clone()), Err(ControllerError::Invalid { .. })), "{bad:?}");
+        assert!(matches!(rig.apply_change(bad.clone()), Err(ControllerError::Invalid { .. })), "{bad:?}");
     }
-    rig.tell(throttle(Some(9), 7)).unwrap();
-    rig.tell(dead_after(5_000)).unwrap();
-    rig.tell(ControllerChange::MovesPause).unwrap();
+    rig.apply_change(throttle(Some(9), 7)).unwrap();
+    rig.apply_change(dead_after(5_000)).unwrap();
+    rig.apply_change(ControllerChange::MovesPause).unwrap();
     let settings = rig.controller.cluster_map().unwrap().settings;
     let set =
         (settings.copy_bytes_per_second, settings.moves_max, settings.dead_after_ms, settings.moves_paused);

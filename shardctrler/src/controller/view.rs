@@ -15,7 +15,7 @@ impl Controller {
         }
         let epoch = epoch.unwrap_or(state.epoch);
         let shards = state.shards.len() as u32;
-        Ok(ShardMap { epoch, shards, runs: self.history.at(epoch, &state.shards)? })
+        Ok(ShardMap { epoch, shards, runs: self.history.map_at(epoch, &state.shards)? })
     }
 
     /// Everything that routers, replicas and operators follow, as it is now.

@@ -2,7 +2,7 @@
 //! the cluster's level if the map does not record it.
 
 use super::ControllerHandle;
-use crate::api::{Build, Question, SPACE_USAGE_SERVICE, Word};
+use crate::api::{ControllerRpcRequest, ControllerRpcResponse, NodeBuildInfo, SPACE_USAGE_SERVICE};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{ClusterMap, ControllerError, Level, NodeId, NodeSpec, NodeState, NodeView};
@@ -13,37 +13,37 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// How often other nodes are asked for the level, until this one has found out.
-const LEVEL_PACE: Duration = Duration::from_secs(2);
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a node that joins may take to say which build it runs.
 const NEWCOMER_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Each node's build, or why it did not answer.
-pub type Builds = BTreeMap<NodeId, Result<Build, String>>;
+pub type NodeBuilds = BTreeMap<NodeId, Result<NodeBuildInfo, String>>;
 
 impl ControllerHandle {
     /// Fetches the build of every node on the map. A build that predates the request is only assumed to read the first
     /// release's formats.
-    pub async fn builds(&self, map: &ClusterMap, deadline: Duration) -> Builds {
-        self.builds_of(map.nodes.iter().map(|view| (view.node, &*view.spec.peer)), deadline).await
+    pub async fn builds(&self, map: &ClusterMap, deadline: Duration) -> NodeBuilds {
+        self.fetch_builds(map.nodes.iter().map(|view| (view.node, &*view.spec.peer)), deadline).await
     }
 
     /// As [`builds`](Self::builds), of nodes that are reached at these addresses.
-    pub(super) async fn builds_of(
+    pub(super) async fn fetch_builds(
         &self,
         nodes: impl Iterator<Item = (NodeId, &str)>,
         deadline: Duration,
-    ) -> Builds {
+    ) -> NodeBuilds {
         let until = Instant::now() + deadline;
         let asked = nodes.map(|(node, peer)| async move {
             if node == self.host.node() {
                 return (node, Ok(self.own_build()));
             }
-            let build = match self.ask(node, peer, &Question::Build, until).await {
-                Ok(Word::Build(build)) => Ok(build),
+            let build = match self.call_node(node, peer, &ControllerRpcRequest::Build, until).await {
+                Ok(ControllerRpcResponse::Build(build)) => Ok(build),
                 Ok(other) => Err(format!("unexpected response: {other:?}")),
                 Err(CallError::Refused(CallRejection::Unsupported(_))) => {
-                    self.earlier_build(node, peer, until).await
+                    self.probe_legacy_build(node, peer, until).await
                 }
                 Err(error) => Err(error.to_string()),
             };
@@ -53,18 +53,23 @@ impl ControllerHandle {
     }
 
     /// This node's build.
-    pub(super) fn own_build(&self) -> Build {
+    pub(super) fn own_build(&self) -> NodeBuildInfo {
         let is_found = *self.is_level_found.borrow();
-        Build::own(is_found.then(|| *self.level.borrow()))
+        NodeBuildInfo::current(is_found.then(|| *self.level.borrow()))
     }
 
     /// Probes a build that predates levels: either it supports spaces, which puts its cluster at their level, or it is the
     /// first release.
-    async fn earlier_build(&self, node: NodeId, peer: &str, until: Instant) -> Result<Build, String> {
+    async fn probe_legacy_build(
+        &self,
+        node: NodeId,
+        peer: &str,
+        until: Instant,
+    ) -> Result<NodeBuildInfo, String> {
         let left = until.saturating_duration_since(Instant::now());
         match self.host.call(node, peer, SPACE_USAGE_SERVICE, Bytes::new(), left).await {
-            Ok(_) => Ok(Build::earlier(true)),
-            Err(CallError::Refused(CallRejection::Unsupported(_))) => Ok(Build::earlier(false)),
+            Ok(_) => Ok(NodeBuildInfo::legacy(true)),
+            Err(CallError::Refused(CallRejection::Unsupported(_))) => Ok(NodeBuildInfo::legacy(false)),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -72,7 +77,7 @@ impl ControllerHandle {
     /// Records that all nodes read `level`, according to the map.
     pub fn vouch(&self, level: Level) {
         if level > Level::FIRST {
-            self.note_level(level);
+            self.raise_known_level(level);
         }
     }
 
@@ -91,7 +96,7 @@ impl ControllerHandle {
         *self.level.borrow()
     }
 
-    fn note_level(&self, level: Level) {
+    fn raise_known_level(&self, level: Level) {
         self.level.send_if_modified(|known| {
             let rises = level > *known;
             *known = level.max(*known);
@@ -102,18 +107,18 @@ impl ControllerHandle {
 
     /// Discovers the cluster's level if the map shows the first level, as it also does for builds that stored none. Once the
     /// level is confirmed as the first, only the map raises it.
-    pub(super) async fn find_level(self: Arc<Self>) {
+    pub(super) async fn discover_level(self: Arc<Self>) {
         let (mut is_found, mut map) = (self.is_level_found.subscribe(), self.map.subscribe());
         loop {
             let known = map.wait_for(Option::is_some).await.ok().and_then(|map| map.clone());
             let Some(known) = known.filter(|_| !*is_found.borrow_and_update()) else { return };
-            let builds = self.builds(&known, LEVEL_PACE).await;
+            let builds = self.builds(&known, LEVEL_POLL_INTERVAL).await;
             let supposed = *self.supposed.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(level) = told_level(&known, &builds, supposed) {
-                self.note_level(level);
+            if let Some(level) = infer_cluster_level(&known, &builds, supposed) {
+                self.raise_known_level(level);
             }
             // A timeout is fine: the loop checks the current state.
-            drop(timeout(LEVEL_PACE, is_found.changed()).await);
+            drop(timeout(LEVEL_POLL_INTERVAL, is_found.changed()).await);
         }
     }
 
@@ -122,13 +127,17 @@ impl ControllerHandle {
     ///
     /// # Errors
     /// [`ControllerError::Invalid`], which every build understands.
-    pub(super) async fn check_newcomer(&self, node: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
+    pub(super) async fn check_joining_node_build(
+        &self,
+        node: NodeId,
+        spec: &NodeSpec,
+    ) -> Result<(), ControllerError> {
         let level = *self.level.borrow();
         if level == *self.agreed.lock().unwrap_or_else(PoisonError::into_inner) || spec.peer.is_empty() {
             return Ok(());
         }
-        let builds = self.builds_of(std::iter::once((node, &*spec.peer)), NEWCOMER_TIME_MAX).await;
-        let reads = |build: &Build| build.latest.max(build.level) >= level.0;
+        let builds = self.fetch_builds(std::iter::once((node, &*spec.peer)), NEWCOMER_TIME_MAX).await;
+        let reads = |build: &NodeBuildInfo| build.latest.max(build.level) >= level.0;
         match builds.values().flatten().all(reads) {
             true => Ok(()),
             false => {
@@ -145,7 +154,7 @@ impl ControllerHandle {
 ///
 /// # Errors
 /// Which of them has not said what it reads.
-pub(super) fn common_level(builds: &Builds) -> Result<Level, String> {
+pub(super) fn common_level(builds: &NodeBuilds) -> Result<Level, String> {
     if let Some((node, _)) = builds.iter().find(|(_, build)| build.is_err()) {
         return Err(format!("{node} has not said yet which build it runs"));
     }
@@ -159,12 +168,12 @@ pub(super) fn common_level(builds: &Builds) -> Result<Level, String> {
 /// A node that reports the first level wins, since the first release knows no other. Next comes a node that has confirmed a
 /// higher level. The rest are hints: a disk, or a build with spaces but no levels. These may be isolated cases, so they
 /// count only once all live nodes have answered.
-fn told_level(map: &ClusterMap, builds: &Builds, supposed: Level) -> Option<Level> {
+fn infer_cluster_level(map: &ClusterMap, builds: &NodeBuilds, supposed: Level) -> Option<Level> {
     let heard = || builds.values().flatten();
     if heard().any(|build| build.level == Level::FIRST.0) {
         return Some(Level::FIRST);
     }
-    let is_there = |build: &&Build| build.level >= Level::SPACES.0;
+    let is_there = |build: &&NodeBuildInfo| build.level >= Level::SPACES.0;
     let is_found = heard().filter(is_there).any(|build| build.latest >= Level::SPACES.0);
     let is_sign = supposed >= Level::SPACES || heard().any(|build| is_there(&build));
     let has_answered = |view: &NodeView| matches!(builds.get(&view.node), Some(Ok(_)));
@@ -176,8 +185,8 @@ fn told_level(map: &ClusterMap, builds: &Builds, supposed: Level) -> Option<Leve
 ///
 /// # Errors
 /// [`ControllerError::EarlierBuild`] names the nodes.
-pub fn all_read(builds: &Builds, level: Level) -> Result<(), ControllerError> {
-    let hindrance = |(node, build): (&NodeId, &Result<Build, String>)| match build {
+pub fn check_all_support_level(builds: &NodeBuilds, level: Level) -> Result<(), ControllerError> {
+    let hindrance = |(node, build): (&NodeId, &Result<NodeBuildInfo, String>)| match build {
         Ok(build) if build.latest >= level.0 => None,
         Ok(_) => Some(format!("{node} runs an earlier build")),
         Err(why) => Some(format!("{node} does not say which build it runs ({why}); start it, or remove it")),
@@ -198,28 +207,34 @@ mod tests {
     /// A level is raised only where each node has said that it reads it; a later build than this one does.
     #[test]
     fn every_node_counts() {
-        let later = Build { version: "9".into(), latest: Level::LATEST.0 + 7, level: 1 };
-        let mut builds = Builds::from([(NodeId(1), Ok(Build::own(None))), (NodeId(2), Ok(later))]);
-        assert_eq!(all_read(&builds, Level::LATEST), Ok(()));
-        builds.insert(NodeId(3), Ok(Build::earlier(true)));
+        let later = NodeBuildInfo { version: "9".into(), latest: Level::LATEST.0 + 7, level: 1 };
+        let mut builds =
+            NodeBuilds::from([(NodeId(1), Ok(NodeBuildInfo::current(None))), (NodeId(2), Ok(later))]);
+        assert_eq!(check_all_support_level(&builds, Level::LATEST), Ok(()));
+        builds.insert(NodeId(3), Ok(NodeBuildInfo::legacy(true)));
         builds.insert(NodeId(4), Err("no route".into()));
         let why = "n3 runs an earlier build; n4 does not say which build it runs (no route); start it, or remove it";
-        assert_eq!(all_read(&builds, Level::LATEST), Err(ControllerError::EarlierBuild { why: why.into() }));
+        assert_eq!(
+            check_all_support_level(&builds, Level::LATEST),
+            Err(ControllerError::EarlierBuild { why: why.into() })
+        );
         builds.remove(&NodeId(4));
-        assert_eq!(all_read(&builds, Level::FIRST), Ok(()));
+        assert_eq!(check_all_support_level(&builds, Level::FIRST), Ok(()));
     }
 
     /// A cluster begins at what all of its first nodes read, and not before each has said what that is.
     #[test]
     fn first_nodes_agree() {
-        let mut builds =
-            Builds::from([(NodeId(1), Ok(Build::own(None))), (NodeId(2), Err("no route".into()))]);
+        let mut builds = NodeBuilds::from([
+            (NodeId(1), Ok(NodeBuildInfo::current(None))),
+            (NodeId(2), Err("no route".into())),
+        ]);
         assert_eq!(common_level(&builds), Err("n2 has not said yet which build it runs".to_owned()));
-        let release = Build { latest: Level::SPACES.0, ..Build::own(None) };
+        let release = NodeBuildInfo { latest: Level::SPACES.0, ..NodeBuildInfo::current(None) };
         for (second, level) in [
-            (Build::own(None), Level::LATEST),
+            (NodeBuildInfo::current(None), Level::LATEST),
             (release, Level::SPACES),
-            (Build::earlier(true), Level::FIRST),
+            (NodeBuildInfo::legacy(true), Level::FIRST),
         ] {
             builds.insert(NodeId(2), Ok(second));
             assert_eq!(common_level(&builds), Ok(level));
@@ -229,7 +244,7 @@ mod tests {
     /// Hints from a disk or a build without levels count once all nodes have answered, and never against a node that reports
     /// the first level.
     #[test]
-    fn signs_give_way() {
+    fn level_hints_yield_to_reported_levels() {
         let spec = |id: u64| {
             let (peer, http, zone) = (format!("h{id}:1"), format!("h{id}:2"), String::new());
             (NodeId(id), NodeSpec { peer, http, zone, weight: 1, incarnation: Incarnation(id.into()) })
@@ -239,8 +254,8 @@ mod tests {
         let command = ControllerCommand { expect: None, change: ControllerChange::Birth(birth) };
         controller.execute(&command).unwrap();
         let mut map = controller.cluster_map().unwrap();
-        let own = |level| Ok(Build::own(level));
-        let (first, knows_spaces) = (Ok(Build::earlier(false)), Ok(Build::earlier(true)));
+        let own = |level| Ok(NodeBuildInfo::current(level));
+        let (first, knows_spaces) = (Ok(NodeBuildInfo::legacy(false)), Ok(NodeBuildInfo::legacy(true)));
         let silent = || Err("no route".to_owned());
         let (nothing, disk) = (Level::FIRST, Level::SPACES);
         for (supposed, others, level) in [
@@ -254,11 +269,12 @@ mod tests {
             (nothing, [knows_spaces, first], Some(Level::FIRST)),
             (nothing, [own(Some(Level::SPACES)), silent()], Some(Level::SPACES)),
         ] {
-            let builds: Builds = (1..).map(NodeId).zip([own(None)].into_iter().chain(others)).collect();
-            assert_eq!(told_level(&map, &builds, supposed), level, "{supposed}: {builds:?}");
+            let builds: NodeBuilds = (1..).map(NodeId).zip([own(None)].into_iter().chain(others)).collect();
+            assert_eq!(infer_cluster_level(&map, &builds, supposed), level, "{supposed}: {builds:?}");
         }
         map.nodes[2].state = NodeState::Dead;
-        let builds = Builds::from([(NodeId(1), own(None)), (NodeId(2), own(None)), (NodeId(3), silent())]);
-        assert_eq!(told_level(&map, &builds, disk), Some(Level::SPACES));
+        let builds =
+            NodeBuilds::from([(NodeId(1), own(None)), (NodeId(2), own(None)), (NodeId(3), silent())]);
+        assert_eq!(infer_cluster_level(&map, &builds, disk), Some(Level::SPACES));
     }
 }

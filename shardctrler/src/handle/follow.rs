@@ -2,8 +2,8 @@
 //!
 //! Owns the latest map that the node knows, which never goes back.
 
-use super::{ATTEMPT_TIME_MAX, ControllerHandle, LIFE_PACE, is_in_touch};
-use crate::api::{Question, Word};
+use super::{ATTEMPT_TIME_MAX, ControllerHandle, HEARTBEAT_INTERVAL, has_leader_contact};
+use crate::api::{ControllerRpcRequest, ControllerRpcResponse};
 use crate::machine::ControllerMachine;
 use proto::{ClusterMap, ControllerStateExtension, Epoch, NodeId, NodeView, Spaces};
 use raftstore::{CallError, Group};
@@ -33,14 +33,14 @@ impl ControllerHandle {
         ControllerStateExtension { level, spaces }: ControllerStateExtension,
     ) {
         let epoch = map.shard_map.epoch;
-        if self.view_in(&map).is_some_and(|view| view.spec.incarnation == self.host.incarnation()) {
-            let mut standing = self.lock_standing();
+        if self.own_node_view(&map).is_some_and(|view| view.spec.incarnation == self.host.incarnation()) {
+            let mut standing = self.lock_membership();
             standing.named = standing.named.max(epoch);
         }
         self.map.send_if_modified(|known| {
             let later = known.as_ref().is_none_or(|known| known.shard_map.epoch < epoch);
             if later {
-                self.locate(known.as_deref(), &map);
+                self.update_peer_addresses(known.as_deref(), &map);
                 // Before the map, so that a reader who sees the map sees these, too.
                 *self.agreed.lock().unwrap_or_else(PoisonError::into_inner) = level;
                 self.vouch(level);
@@ -52,7 +52,7 @@ impl ControllerHandle {
     }
 
     /// Passes new and changed peer addresses from the map to the transport.
-    fn locate(&self, before: Option<&ClusterMap>, map: &ClusterMap) {
+    fn update_peer_addresses(&self, before: Option<&ClusterMap>, map: &ClusterMap) {
         let was = |node: NodeId| before?.nodes.iter().find(|view| view.node == node);
         for NodeView { node, spec, .. } in &map.nodes {
             if *node != self.host.node() && was(*node).is_none_or(|was| was.spec.peer != spec.peer) {
@@ -63,22 +63,28 @@ impl ControllerHandle {
 
     /// Waits up to `time` for a map of `epoch` or later; returns whether one arrived.
     pub async fn learns_of(&self, epoch: Epoch, time: Duration) -> bool {
-        self.map_once(|known| known >= epoch, Instant::now() + time).await.is_some()
+        self.wait_for_map(|known| known >= epoch, Instant::now() + time).await.is_some()
     }
 
-    pub(super) async fn later_map(&self, above: Epoch, until: Instant) -> Word {
-        let later = self.map_once(|known| known > above, until).await;
-        let Some(map) = later.map(|map| Box::new(ClusterMap::clone(&map))) else { return Word::Nothing };
+    pub(super) async fn poll_newer_map(&self, above: Epoch, until: Instant) -> ControllerRpcResponse {
+        let later = self.wait_for_map(|known| known > above, until).await;
+        let Some(map) = later.map(|map| Box::new(ClusterMap::clone(&map))) else {
+            return ControllerRpcResponse::Nothing;
+        };
         let level = *self.agreed.lock().unwrap_or_else(PoisonError::into_inner);
         let extension = ControllerStateExtension { level, spaces: Spaces::clone(&self.spaces.borrow()) };
         match extension == ControllerStateExtension::default() {
-            true => Word::Map(map),
-            false => Word::ExtendedMap(map, extension),
+            true => ControllerRpcResponse::Map(map),
+            false => ControllerRpcResponse::ExtendedMap(map, extension),
         }
     }
 
     /// Waits for a map whose epoch satisfies `is_wanted`; `None` on timeout.
-    async fn map_once(&self, is_wanted: impl Fn(Epoch) -> bool, until: Instant) -> Option<Arc<ClusterMap>> {
+    async fn wait_for_map(
+        &self,
+        is_wanted: impl Fn(Epoch) -> bool,
+        until: Instant,
+    ) -> Option<Arc<ClusterMap>> {
         let mut map = self.map.subscribe();
         let wanted = map.wait_for(|map| map.as_ref().is_some_and(|map| is_wanted(map.shard_map.epoch)));
         timeout_at(until, wanted).await.ok()?.ok()?.clone()
@@ -89,7 +95,7 @@ impl ControllerHandle {
     }
 
     /// Every other node that may know the controller, and where it is reached.
-    pub(super) fn others(&self) -> BTreeMap<NodeId, String> {
+    pub(super) fn peer_addresses(&self) -> BTreeMap<NodeId, String> {
         let mut others: BTreeMap<NodeId, String> =
             self.settings.seeds.iter().map(|(&node, address)| (node, address.peer.clone())).collect();
         if let Some(map) = self.map.borrow().as_ref() {
@@ -105,7 +111,7 @@ impl ControllerHandle {
     }
 
     /// Keeps the map up to date from this node's replica, while it has one.
-    pub(super) async fn follow_replica(self: Arc<Self>) {
+    pub(super) async fn sync_map_from_replica(self: Arc<Self>) {
         let mut present = self.group.subscribe();
         loop {
             let group = present.borrow_and_update().clone();
@@ -114,7 +120,7 @@ impl ControllerHandle {
                 Some(group) => tokio::select! {
                     changed = present.changed() => changed,
                     // It has ended; another may be opened.
-                    () = self.follow_group(&group) => present.changed().await,
+                    () = self.sync_map_from_group(&group) => present.changed().await,
                 },
             };
             if changed.is_err() {
@@ -123,7 +129,7 @@ impl ControllerHandle {
         }
     }
 
-    async fn follow_group(&self, group: &Group<ControllerMachine>) {
+    async fn sync_map_from_group(&self, group: &Group<ControllerMachine>) {
         let mut applied = group.applied();
         loop {
             let known = self.epoch();
@@ -143,29 +149,31 @@ impl ControllerHandle {
 
     /// Syncs the map from other nodes while this node has no replica, or one without leader contact. A removed replica does
     /// not learn of its removal from its log.
-    pub(super) async fn follow_others(self: Arc<Self>) {
+    pub(super) async fn sync_map_from_peers(self: Arc<Self>) {
         let mut turn = 0;
         loop {
-            if self.group().is_some_and(|group| is_in_touch(&group)) {
-                sleep(LIFE_PACE).await;
+            if self.group().is_some_and(|group| has_leader_contact(&group)) {
+                sleep(HEARTBEAT_INTERVAL).await;
                 continue;
             }
-            let others: Vec<(NodeId, String)> = self.others().into_iter().collect();
+            let others: Vec<(NodeId, String)> = self.peer_addresses().into_iter().collect();
             let wait_ms = u32::try_from(FOLLOW_TIME.as_millis()).unwrap_or(u32::MAX);
-            let question = Question::Follow { above: self.epoch(), wait_ms };
+            let question = ControllerRpcRequest::Follow { above: self.epoch(), wait_ms };
             let until = Instant::now() + FOLLOW_TIME + ATTEMPT_TIME_MAX;
             let heard = match others.get(turn % others.len().max(1)) {
-                Some((node, address)) => self.ask(*node, address, &question, until).await,
+                Some((node, address)) => self.call_node(*node, address, &question, until).await,
                 None => Err(CallError::NotDelivered("no other node is known".to_owned())),
             };
             match heard {
-                Ok(Word::Map(map)) => self.learn(*map),
-                Ok(Word::ExtendedMap(map, extension)) => self.learn_extended(*map, extension),
+                Ok(ControllerRpcResponse::Map(map)) => self.learn(*map),
+                Ok(ControllerRpcResponse::ExtendedMap(map, extension)) => {
+                    self.learn_extended(*map, extension)
+                }
                 // Try the next node: this one may be following us, and then neither would advance.
-                Ok(Word::Nothing) => turn += 1,
+                Ok(ControllerRpcResponse::Nothing) => turn += 1,
                 Ok(_) | Err(_) => {
                     turn += 1;
-                    sleep(LIFE_PACE).await;
+                    sleep(HEARTBEAT_INTERVAL).await;
                 }
             }
         }

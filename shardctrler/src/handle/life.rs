@@ -1,16 +1,16 @@
 //! Node liveness: a node joins and sends heartbeats; the controller's leader bootstraps the cluster, receives heartbeats and
 //! detects failures.
 //!
-//! Uses [`Liveness`] as the failure detector. The leader must neither detect failures nor accept heartbeats while it cannot
+//! Uses [`NodeFailureDetector`] as the failure detector. The leader must neither detect failures nor accept heartbeats while it cannot
 //! reach a quorum.
 
 use super::builds::common_level;
 use super::{
-    ADMISSIONS_MAX, ATTEMPT_PACE, ATTEMPT_TIME_MAX, ControllerHandle, ExecuteError, LIFE_PACE, Shape,
-    is_in_touch,
+    ADMISSIONS_MAX, ATTEMPT_TIME_MAX, ControllerHandle, ExecuteError, HEARTBEAT_INTERVAL,
+    InitialClusterLayout, RETRY_DELAY, has_leader_contact,
 };
-use crate::api::{Question, Sign};
-use crate::liveness::Liveness;
+use crate::api::{ControllerRpcRequest, NodeHeartbeat};
+use crate::liveness::NodeFailureDetector;
 use proto::{
     BootstrapConfig, ClusterMap, ControllerChange, ControllerError, Epoch, GroupId, Level, NodeId, NodeSpec,
     NodeState,
@@ -22,29 +22,29 @@ use tokio::time::{Instant, sleep_until};
 
 impl ControllerHandle {
     /// Joins the cluster and sends heartbeats.
-    pub(super) async fn live(self: Arc<Self>) {
+    pub(super) async fn run_heartbeat_loop(self: Arc<Self>) {
         loop {
-            let next = Instant::now() + LIFE_PACE;
-            if let Some(epoch) = self.joins_at() {
+            let next = Instant::now() + HEARTBEAT_INTERVAL;
+            if let Some(epoch) = self.pending_join_epoch() {
                 self.join(epoch).await;
             }
             // A heartbeat shows the leader that the node will not rejoin once removed.
-            let is_member = self.lock_standing().is_remembered;
+            let is_member = self.lock_membership().is_remembered;
             if is_member {
-                self.give_sign().await;
+                self.send_heartbeat().await;
             }
             sleep_until(next).await;
         }
     }
 
-    async fn give_sign(&self) {
-        let sign = Sign {
+    async fn send_heartbeat(&self) {
+        let sign = NodeHeartbeat {
             node: self.host.node(),
             incarnation: self.host.incarnation(),
             groups: self.host.stored_groups().into_iter().filter(|group| *group != GroupId(0)).collect(),
         };
-        match self.ask_leader(&Question::Alive(sign), LIFE_PACE).await {
-            Ok(_) => self.lock_standing().heard = Some(Instant::now()),
+        match self.call_leader(&ControllerRpcRequest::Alive(sign), HEARTBEAT_INTERVAL).await {
+            Ok(_) => self.lock_membership().last_heartbeat_ack = Some(Instant::now()),
             Err(error) => tracing::debug!(%error, "no heartbeat was given to the controller"),
         }
     }
@@ -62,13 +62,13 @@ impl ControllerHandle {
                     if attempts.next().is_some() =>
                 {
                     self.learns_of(current, ATTEMPT_TIME_MAX).await;
-                    let Some(now) = self.joins_at() else { return };
+                    let Some(now) = self.pending_join_epoch() else { return };
                     epoch = now;
                 }
                 why => break why.map(|error| error.to_string()),
             }
         };
-        let is_news = self.note_refusal(why.as_deref());
+        let is_news = self.record_rejection(why.as_deref());
         match why {
             Some(why) if is_news => {
                 tracing::warn!(%node, %why, "node has not joined the cluster yet");
@@ -79,7 +79,7 @@ impl ControllerHandle {
                 return;
             }
         }
-        if let Some(spec) = self.without_address() {
+        if let Some(spec) = self.spec_releasing_address() {
             let change = ControllerChange::NodeJoin { node, spec };
             if let Err(error) = self.execute(Some(epoch), change, ATTEMPT_TIME_MAX).await {
                 tracing::debug!(%node, %error, "failed to release the node's old address");
@@ -88,8 +88,8 @@ impl ControllerHandle {
     }
 
     /// Records why the controller rejects this node; returns whether the reason changed.
-    fn note_refusal(&self, why: Option<&str>) -> bool {
-        let refused = &mut self.lock_standing().refused;
+    fn record_rejection(&self, why: Option<&str>) -> bool {
+        let refused = &mut self.lock_membership().join_rejection;
         let is_news = refused.as_deref() != why;
         *refused = why.map(str::to_owned);
         is_news
@@ -97,10 +97,10 @@ impl ControllerHandle {
 
     /// A spec that releases this node's old address, if the map still assigns its new one to another node. Without it, nodes
     /// that restarted at each other's addresses would deadlock.
-    fn without_address(&self) -> Option<NodeSpec> {
+    fn spec_releasing_address(&self) -> Option<NodeSpec> {
         let map = self.map.borrow();
         let map = map.as_ref()?;
-        let own = self.view_in(map).filter(|view| view.spec.incarnation == self.host.incarnation())?;
+        let own = self.own_node_view(map).filter(|view| view.spec.incarnation == self.host.incarnation())?;
         let peer = &self.settings.spec.peer;
         let mut others = map.nodes.iter().filter(|view| view.node != self.host.node());
         let is_taken = others.any(|view| view.spec.peer == *peer && view.state != NodeState::Dead);
@@ -110,10 +110,10 @@ impl ControllerHandle {
 
     /// The map's epoch, if the map omits this node or has an outdated spec. A removed node does not rejoin by itself, and
     /// maps from before the join are ignored.
-    fn joins_at(&self) -> Option<Epoch> {
+    fn pending_join_epoch(&self) -> Option<Epoch> {
         let map = self.map.borrow();
         let map = map.as_ref()?;
-        let joins = match self.view_in(map) {
+        let joins = match self.own_node_view(map) {
             Some(view) => view.spec != self.settings.spec,
             None => self.named() == Epoch(0),
         };
@@ -121,48 +121,48 @@ impl ControllerHandle {
     }
 
     /// While the local replica leads: bootstraps the cluster and detects failed nodes.
-    pub(super) async fn lead(self: Arc<Self>) {
+    pub(super) async fn run_leader_loop(self: Arc<Self>) {
         loop {
-            let next = Instant::now() + self.lead_pace();
+            let next = Instant::now() + self.leader_loop_interval();
             let map = self.map.borrow().clone();
             match map {
-                Some(map) => self.judge(&map).await,
-                None => self.bear().await,
+                Some(map) => self.detect_failures(&map).await,
+                None => self.bootstrap_cluster().await,
             }
             sleep_until(next).await;
         }
     }
 
-    fn lead_pace(&self) -> Duration {
+    fn leader_loop_interval(&self) -> Duration {
         let is_born = self.map.borrow().is_some();
-        if is_born { LIFE_PACE } else { ATTEMPT_PACE }
+        if is_born { HEARTBEAT_INTERVAL } else { RETRY_DELAY }
     }
 
     /// Bootstraps the cluster from the members of group 0 once each has reported its build. All have met by now, and an
     /// older build would stop at a bootstrap command that it cannot read.
-    async fn bear(&self) {
-        let group = self.group().filter(|group| group.leads() && is_in_touch(group));
+    async fn bootstrap_cluster(&self) {
+        let group = self.group().filter(|group| group.leads() && has_leader_contact(group));
         let (Some(shape), Some(group)) = (self.settings.birth, group) else { return };
         let status = group.status();
         let members = status.members.iter().map(|(node, address)| (*node, &*address.peer));
-        let builds = self.builds_of(members, ATTEMPT_TIME_MAX).await;
+        let builds = self.fetch_builds(members, ATTEMPT_TIME_MAX).await;
         let level = match common_level(&builds) {
             Ok(level) => level,
             Err(why) => {
-                if self.note_refusal(Some(&why)) {
+                if self.record_rejection(Some(&why)) {
                     tracing::info!(%why, "the cluster is not born yet");
                 }
                 return;
             }
         };
-        match self.execute(None, birth(shape, &status, level), ATTEMPT_TIME_MAX).await {
+        match self.execute(None, bootstrap_change(shape, &status, level), ATTEMPT_TIME_MAX).await {
             // If the cluster was bootstrapped differently, this node will see that map.
             Ok(_) | Err(ExecuteError::Refused(ControllerError::Born)) => {
-                self.note_refusal(None);
+                self.record_rejection(None);
             }
             Err(ExecuteError::Refused(why)) => {
                 let why = why.to_string();
-                if self.note_refusal(Some(&why)) {
+                if self.record_rejection(Some(&why)) {
                     tracing::error!(%why, "cannot bootstrap the cluster with this configuration");
                 }
             }
@@ -171,41 +171,45 @@ impl ControllerHandle {
     }
 
     /// Submits the liveness changes that are due.
-    async fn judge(&self, map: &ClusterMap) {
-        for change in self.verdicts(map) {
+    async fn detect_failures(&self, map: &ClusterMap) {
+        for change in self.liveness_changes(map) {
             // The previous change may have been slow, and this node may have lost leadership.
-            if self.verdicts(map).contains(&change) {
-                self.tell(change).await;
+            if self.liveness_changes(map).contains(&change) {
+                self.submit_change(change).await;
             }
         }
     }
 
     /// The liveness changes that are due. A leader without a quorum keeps its role, but may be long deposed or partitioned.
     /// It therefore resets the failure detector, and all timeouts restart once it has a quorum again.
-    fn verdicts(&self, map: &ClusterMap) -> Vec<ControllerChange> {
-        let judges = self.group().is_some_and(|group| group.leads() && is_in_touch(&group));
+    fn liveness_changes(&self, map: &ClusterMap) -> Vec<ControllerChange> {
+        let judges = self.group().is_some_and(|group| group.leads() && has_leader_contact(&group));
         let now = Instant::now();
         let mut liveness = self.lock_liveness();
         if !judges {
             *liveness = None;
             return Vec::new();
         }
-        liveness.get_or_insert_with(|| Liveness::new(now)).judge(now, map)
+        liveness.get_or_insert_with(|| NodeFailureDetector::new(now)).detect_changes(now, map)
     }
 
-    async fn tell(&self, change: ControllerChange) {
+    async fn submit_change(&self, change: ControllerChange) {
         if let Err(error) = self.execute(None, change.clone(), ATTEMPT_TIME_MAX).await {
             tracing::debug!(?change, %error, "failed to submit a change to the controller");
         }
     }
 
-    pub(super) fn lock_liveness(&self) -> std::sync::MutexGuard<'_, Option<Liveness>> {
+    pub(super) fn lock_liveness(&self) -> std::sync::MutexGuard<'_, Option<NodeFailureDetector>> {
         self.liveness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The command that bootstraps a cluster of group 0's members at `level`.
-fn birth(shape: Shape, status: &raftstore::GroupStatus, level: Level) -> ControllerChange {
+fn bootstrap_change(
+    shape: InitialClusterLayout,
+    status: &raftstore::GroupStatus,
+    level: Level,
+) -> ControllerChange {
     let spec = |(node, address): (&NodeId, &Address)| {
         let incarnation = status.incarnations.get(node).copied().unwrap_or_default();
         let (peer, http) = (address.peer.clone(), address.http.clone());

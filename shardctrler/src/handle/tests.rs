@@ -21,9 +21,9 @@ fn spec(node: u64) -> NodeSpec {
     NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: Incarnation(node.into()) }
 }
 
-struct Peers(Arc<ControllerHandle>);
+struct HandleServices(Arc<ControllerHandle>);
 
-impl PeerServices for Peers {
+impl PeerServices for HandleServices {
     fn call(
         &self,
         _from: NodeId,
@@ -37,7 +37,7 @@ impl PeerServices for Peers {
 }
 
 /// A node without a replica of group 0, which knows all others.
-async fn node(network: &SimulatedNetwork, node: u64) -> (Arc<ControllerHandle>, JoinSet<()>) {
+async fn start_node(network: &SimulatedNetwork, node: u64) -> (Arc<ControllerHandle>, JoinSet<()>) {
     let config = HostConfig {
         cluster: "test".into(),
         node: NodeId(node),
@@ -51,27 +51,27 @@ async fn node(network: &SimulatedNetwork, node: u64) -> (Arc<ControllerHandle>, 
     let host = Host::start(config, disk, network, clock).await.unwrap();
     let seeds = (1..=NODES).filter(|other| *other != node);
     let seeds = seeds.map(|other| (NodeId(other), address(other))).collect();
-    let settings = Settings { seeds, named: Epoch(0), spec: spec(node), birth: None };
+    let settings = ControllerHandleConfig { seeds, named: Epoch(0), spec: spec(node), birth: None };
     let (handle, tasks) = ControllerHandle::start(host.clone(), None, settings);
-    host.set_services(Arc::new(Peers(handle.clone())));
+    host.set_services(Arc::new(HandleServices(handle.clone())));
     (handle, tasks)
 }
 
 /// A node without a replica that is told that it leads goes on asking others.
 #[tokio::test(start_paused = true)]
 async fn a_node_is_not_talked_into_leading() {
-    let (handle, _tasks) = node(&SimulatedNetwork::new(), 1).await;
-    handle.note_leader(Some(NodeId(1)));
-    assert_eq!(handle.next_to_ask(0), Some((NodeId(2), address(2).peer)));
-    handle.note_leader(Some(NodeId(3)));
-    assert_eq!(handle.next_to_ask(0), Some((NodeId(3), address(3).peer)));
+    let (handle, _tasks) = start_node(&SimulatedNetwork::new(), 1).await;
+    handle.set_leader_hint(Some(NodeId(1)));
+    assert_eq!(handle.next_target(0), Some((NodeId(2), address(2).peer)));
+    handle.set_leader_hint(Some(NodeId(3)));
+    assert_eq!(handle.next_target(0), Some((NodeId(3), address(3).peer)));
 }
 
 /// A node whose number another disk has taken was removed, once no group has its own for a member: an earlier
 /// map, and one that still does, say nothing of the kind.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_was_replaced_knows() {
-    let (handle, _tasks) = node(&SimulatedNetwork::new(), 1).await;
+    let (handle, _tasks) = start_node(&SimulatedNetwork::new(), 1).await;
     let own = handle.host.incarnation();
     let mut controller = Controller::new();
     let own_spec = NodeSpec { incarnation: own, ..spec(1) };
@@ -101,11 +101,11 @@ async fn a_node_that_was_replaced_knows() {
 /// Two nodes that came to follow each other, because the one that knows was out of reach, hear of a later
 /// map all the same once it is back.
 #[tokio::test(start_paused = true)]
-async fn who_follows_in_a_circle_leaves_it() {
+async fn map_sync_escapes_a_follow_cycle() {
     let network = SimulatedNetwork::new();
     let mut nodes = Vec::new();
     for id in 1..=NODES {
-        nodes.push(node(&network, id).await);
+        nodes.push(start_node(&network, id).await);
     }
     network.partition(&["h1"], &["h2", "h3"]);
     sleep(FOLLOW_TIME * 3).await;

@@ -18,27 +18,27 @@ const VERSION: u8 = 1;
 const HEAD_BYTES: usize = 9;
 
 /// The most snapshot bytes in one chunk, whatever the caller requests; well below raftstore's limit.
-const PIECE_BYTES_MAX: usize = 1 << 20;
+const CHUNK_BYTES_MAX: usize = 1 << 20;
 
 /// The largest snapshot, so that a corrupt length cannot exhaust memory.
-const PICTURE_BYTES_MAX: usize = 64 << 20;
+const SNAPSHOT_BYTES_MAX: usize = 64 << 20;
 
 /// The copies in progress. The caller bounds their number.
 #[derive(Debug, Default)]
-pub(super) struct Album {
+pub(super) struct ActiveSnapshots {
     /// How many were ever begun; ids are never used again.
     begun: u64,
-    running: BTreeMap<SnapshotCopyId, Option<Picture>>,
+    running: BTreeMap<SnapshotCopyId, Option<ControllerSnapshot>>,
 }
 
 /// An encoded state, and how much of it was sent.
 #[derive(Debug)]
-struct Picture {
+struct ControllerSnapshot {
     bytes: Vec<u8>,
-    handed: usize,
+    bytes_sent: usize,
 }
 
-impl Album {
+impl ActiveSnapshots {
     pub(super) fn begin(&mut self) -> SnapshotCopyId {
         self.begun += 1;
         let id = SnapshotCopyId(self.begun);
@@ -51,48 +51,49 @@ impl Album {
     }
 
     /// Discards all snapshots because the state has changed.
-    pub(super) fn outdate(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.running.values_mut().for_each(|picture| *picture = None);
     }
 
     /// The next chunk of copy `id`, from the current state.
-    pub(super) fn step(
+    pub(super) fn next_chunk(
         &mut self,
         id: SnapshotCopyId,
         controller: &Controller,
         bytes_max: usize,
     ) -> SnapshotChunk {
         let picture = self.running.get_mut(&id).expect("only a running copy takes a step");
-        let picture = picture.get_or_insert_with(|| Picture { bytes: proto::encode(controller), handed: 0 });
-        picture.step(bytes_max)
+        let picture = picture
+            .get_or_insert_with(|| ControllerSnapshot { bytes: proto::encode(controller), bytes_sent: 0 });
+        picture.next_chunk(bytes_max)
     }
 }
 
-impl Picture {
-    fn step(&mut self, bytes_max: usize) -> SnapshotChunk {
-        assert!(self.bytes.len() <= PICTURE_BYTES_MAX, "the controller's bounds bound its picture");
-        let left = &self.bytes[self.handed..];
+impl ControllerSnapshot {
+    fn next_chunk(&mut self, bytes_max: usize) -> SnapshotChunk {
+        assert!(self.bytes.len() <= SNAPSHOT_BYTES_MAX, "the controller's bounds bound its picture");
+        let left = &self.bytes[self.bytes_sent..];
         if left.is_empty() {
             return SnapshotChunk::default();
         }
-        let length = left.len().min(bytes_max.saturating_sub(HEAD_BYTES).clamp(1, PIECE_BYTES_MAX));
-        let (offset, whole) = (self.handed as u32, self.bytes.len() as u32);
+        let length = left.len().min(bytes_max.saturating_sub(HEAD_BYTES).clamp(1, CHUNK_BYTES_MAX));
+        let (offset, whole) = (self.bytes_sent as u32, self.bytes.len() as u32);
         let piece = [&[VERSION][..], &offset.to_le_bytes(), &whole.to_le_bytes(), &left[..length]].concat();
-        self.handed += length;
-        SnapshotChunk { bytes: piece, remaining: (self.bytes.len() - self.handed) as u64 }
+        self.bytes_sent += length;
+        SnapshotChunk { bytes: piece, remaining: (self.bytes.len() - self.bytes_sent) as u64 }
     }
 }
 
 /// Reassembles a snapshot from its chunks.
 #[derive(Debug, Default)]
-pub(super) struct Pieces {
+pub(super) struct SnapshotAssembler {
     gathered: Vec<u8>,
     whole: usize,
 }
 
-impl Pieces {
+impl SnapshotAssembler {
     /// Adds a chunk; returns the snapshot once it is complete.
-    pub(super) fn add(&mut self, piece: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    pub(super) fn add_chunk(&mut self, piece: &[u8]) -> Result<Option<Vec<u8>>, String> {
         let Some((&[version, ref head @ ..], bytes)) = piece.split_first_chunk::<HEAD_BYTES>() else {
             return Err(format!("piece has {} bytes", piece.len()));
         };
@@ -114,7 +115,7 @@ impl Pieces {
             ));
         }
         let end = offset + bytes.len();
-        if bytes.is_empty() || end > whole || whole > PICTURE_BYTES_MAX {
+        if bytes.is_empty() || end > whole || whole > SNAPSHOT_BYTES_MAX {
             return Err(format!("piece with {} bytes at {offset} of {whole}", bytes.len()));
         }
         self.gathered.extend_from_slice(bytes);

@@ -15,20 +15,20 @@ fn apply(machine: &mut ControllerMachine, change: ControllerChange) -> Controlle
     proto::decode(&answer).expect("an answer is always well formed")
 }
 
-fn birth(shards: u32) -> ControllerChange {
+fn bootstrap_change(shards: u32) -> ControllerChange {
     let nodes = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect();
     ControllerChange::Birth(BootstrapConfig { shards, groups: 2, replicas: 3, nodes })
 }
 
 /// A machine whose state has something of everything.
-fn eventful() -> ControllerMachine {
+fn populated_machine() -> ControllerMachine {
     let mut machine = ControllerMachine::new();
     let abort = ControllerChange::MoveAborted { shard: ShardId(0), id: Epoch(4), why: "no".into() };
     let (lost, judged) = (Incarnation(3), Epoch(3));
     let dead = ControllerChange::NodeDead { node: node(3), incarnation: lost, judged };
     let wiped = NodeSpec { incarnation: Incarnation(1 << 64), zone: "z".into(), ..spec(3, "", 1) };
     let changes = [
-        birth(8),
+        bootstrap_change(8),
         ControllerChange::MembersReport(report(1, 2, 3, &[1, 2, 3], &[])),
         ControllerChange::GroupAdd { groups: GroupsToAdd::Count(1), weight: 2 },
         dead,
@@ -50,7 +50,7 @@ fn eventful() -> ControllerMachine {
 }
 
 /// The pieces of a copy that are left.
-fn rest_of(machine: &mut ControllerMachine, copy: SnapshotCopyId, bytes_max: usize) -> Vec<Vec<u8>> {
+fn remaining_chunks(machine: &mut ControllerMachine, copy: SnapshotCopyId, bytes_max: usize) -> Vec<Vec<u8>> {
     let mut pieces = Vec::new();
     loop {
         let step = machine.copy_next(copy, bytes_max);
@@ -61,21 +61,21 @@ fn rest_of(machine: &mut ControllerMachine, copy: SnapshotCopyId, bytes_max: usi
     }
 }
 
-fn pieces(machine: &mut ControllerMachine, bytes_max: usize) -> Vec<Vec<u8>> {
+fn snapshot_chunks(machine: &mut ControllerMachine, bytes_max: usize) -> Vec<Vec<u8>> {
     let copy = machine.copy_begin();
-    let pieces = rest_of(machine, copy, bytes_max);
+    let pieces = remaining_chunks(machine, copy, bytes_max);
     machine.copy_end(copy);
     pieces
 }
 
-fn loaded(pieces: &[Vec<u8>]) -> ControllerMachine {
+fn load_machine(pieces: &[Vec<u8>]) -> ControllerMachine {
     let mut machine = ControllerMachine::new();
     pieces.iter().for_each(|piece| machine.load(piece).unwrap());
     machine
 }
 
 /// What this build cannot read stops the machine, by a panic that says so.
-fn stops(machine: &mut ControllerMachine, bytes: &[u8]) -> bool {
+fn panics_on_apply(machine: &mut ControllerMachine, bytes: &[u8]) -> bool {
     let applied = || machine.apply(ApplyContext { index: 2, time_ms: 2 }, bytes);
     let panic = match catch_unwind(AssertUnwindSafe(applied)) {
         Ok(answer) => {
@@ -94,10 +94,10 @@ fn stops(machine: &mut ControllerMachine, bytes: &[u8]) -> bool {
 #[test]
 fn bytes_in_and_out() {
     let mut machine = ControllerMachine::new();
-    assert_eq!(apply(&mut machine, birth(8)), Ok(ControllerReply::Done { epoch: Epoch(1) }));
+    assert_eq!(apply(&mut machine, bootstrap_change(8)), Ok(ControllerReply::Done { epoch: Epoch(1) }));
     let before = machine.controller.clone();
     for bytes in [&b""[..], b"\x02", b"\x01\x00\xff", b"\x01\x00\x0b\x00"] {
-        assert!(stops(&mut machine, bytes), "{bytes:?}");
+        assert!(panics_on_apply(&mut machine, bytes), "{bytes:?}");
     }
     assert_eq!(machine.controller, before);
     assert_eq!(machine.time_ms(), 0);
@@ -107,18 +107,18 @@ fn bytes_in_and_out() {
 /// what was said that it would, and the piece's head.
 #[test]
 fn a_copy_is_equal() {
-    let mut machine = eventful();
+    let mut machine = populated_machine();
     for bytes_max in [1, 10, 100, 1000, usize::MAX] {
-        let pieces = pieces(&mut machine, bytes_max);
+        let pieces = snapshot_chunks(&mut machine, bytes_max);
         assert!(pieces.iter().all(|piece| piece.len() <= bytes_max.max(10)));
-        let copy = loaded(&pieces);
+        let copy = load_machine(&pieces);
         assert_eq!(copy.controller, machine.controller);
         for epoch in 0..=machine.controller.epoch().0 + 1 {
             let ask = |machine: &ControllerMachine| machine.controller.shard_map(Some(Epoch(epoch)));
             assert_eq!(ask(&copy), ask(&machine));
         }
     }
-    let [whole] = &pieces(&mut machine, usize::MAX)[..] else { panic!("the state is small") };
+    let [whole] = &snapshot_chunks(&mut machine, usize::MAX)[..] else { panic!("the state is small") };
     assert_eq!(whole.len() as u64, machine.copy_bytes() + 9);
 }
 
@@ -126,26 +126,26 @@ fn a_copy_is_equal() {
 /// not disturb each other, and one that has ended goes on when the state changes.
 #[test]
 fn a_copy_catches_up() {
-    let mut machine = eventful();
+    let mut machine = populated_machine();
     let (copy, other) = (machine.copy_begin(), machine.copy_begin());
     let mut handed = vec![machine.copy_next(copy, 50).bytes, machine.copy_next(copy, 50).bytes];
-    let untouched = rest_of(&mut machine, other, 70);
-    assert_eq!(loaded(&untouched).controller, machine.controller);
+    let untouched = remaining_chunks(&mut machine, other, 70);
+    assert_eq!(load_machine(&untouched).controller, machine.controller);
     apply(&mut machine, ControllerChange::DeadAfter { ms: 9_000 }).unwrap();
     assert!(apply(&mut machine, ControllerChange::DeadAfter { ms: 0 }).is_err());
-    handed.extend(rest_of(&mut machine, copy, 60));
-    assert_eq!(loaded(&handed).controller, machine.controller);
+    handed.extend(remaining_chunks(&mut machine, copy, 60));
+    assert_eq!(load_machine(&handed).controller, machine.controller);
     assert_eq!(machine.copy_next(copy, 60), SnapshotChunk::default());
     apply(&mut machine, ControllerChange::MovesPause).unwrap();
-    handed.extend(rest_of(&mut machine, copy, 60));
-    assert_eq!(loaded(&handed).controller, machine.controller);
+    handed.extend(remaining_chunks(&mut machine, copy, 60));
+    assert_eq!(load_machine(&handed).controller, machine.controller);
 }
 
 /// Pieces that are damaged, lost, swapped or of another format are refused, and so are states that cannot be.
 #[test]
 fn impossible_pieces_are_refused() {
-    let mut machine = eventful();
-    let pieces = pieces(&mut machine, 60);
+    let mut machine = populated_machine();
+    let pieces = snapshot_chunks(&mut machine, 60);
     let refused = |pieces: &[&[u8]]| {
         let mut machine = ControllerMachine::new();
         pieces.iter().any(|piece| machine.load(piece).is_err())
@@ -220,7 +220,7 @@ fn golden_copy() {
     let picture = proto::encode(&machine.controller);
     assert_eq!(picture, golden.concat());
     let head = [&[1, 0, 0, 0, 0][..], &(picture.len() as u32).to_le_bytes()].concat();
-    assert_eq!(pieces(&mut machine, usize::MAX), [[head, picture].concat()]);
+    assert_eq!(snapshot_chunks(&mut machine, usize::MAX), [[head, picture].concat()]);
 }
 
 /// Bytes replaced here and there.
@@ -238,7 +238,7 @@ proptest! {
     fn damaged_copies_do_no_harm(
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
-        let mut machine = eventful();
+        let mut machine = populated_machine();
         let picture = damaged(proto::encode(&machine.controller), &changes);
         let whole = (picture.len() as u32).to_le_bytes();
         if machine.load(&[&[1, 0, 0, 0, 0][..], &whole, &picture].concat()).is_ok() {
@@ -253,10 +253,10 @@ proptest! {
     /// Any bytes that are a command are answered, and the machine stops at all others.
     #[test]
     fn any_bytes_are_answered(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
-        let mut machine = eventful();
+        let mut machine = populated_machine();
         let bytes = [&[1, 0][..], &bytes].concat();
         let is_command = proto::decode::<ControllerCommand>(&bytes).is_ok();
-        prop_assert_eq!(stops(&mut machine, &bytes), !is_command);
+        prop_assert_eq!(panics_on_apply(&mut machine, &bytes), !is_command);
         machine.controller.check().unwrap();
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The nodes that may lead a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Candidates {
+pub struct LeaderCandidates {
     /// The current preferred leader.
     pub current: Option<NodeId>,
     /// The eligible nodes.
@@ -20,7 +20,7 @@ pub struct Candidates {
 }
 
 /// The node that should lead each group; none for a group without candidates.
-pub fn leaders(groups: &BTreeMap<GroupId, Candidates>) -> BTreeMap<GroupId, NodeId> {
+pub fn balance_leaders(groups: &BTreeMap<GroupId, LeaderCandidates>) -> BTreeMap<GroupId, NodeId> {
     let mut loads: BTreeMap<NodeId, usize> = BTreeMap::new();
     for node in groups.values().flat_map(|group| &group.nodes) {
         loads.entry(*node).or_default();
@@ -39,7 +39,7 @@ pub fn leaders(groups: &BTreeMap<GroupId, Candidates>) -> BTreeMap<GroupId, Node
             *loads.entry(least).or_default() += 1;
         }
     }
-    while let Some(chain) = chain(groups, &leaders, &loads) {
+    while let Some(chain) = find_transfer_chain(groups, &leaders, &loads) {
         for (group, to) in chain {
             if let Some(from) = leaders.insert(group, to) {
                 loads.entry(from).and_modify(|load| *load -= 1);
@@ -52,8 +52,8 @@ pub fn leaders(groups: &BTreeMap<GroupId, Candidates>) -> BTreeMap<GroupId, Node
 
 /// Groups and their new leaders, by which the first node of the chain leads one group fewer, the last one
 /// more, and those between as many as before.
-fn chain(
-    groups: &BTreeMap<GroupId, Candidates>,
+fn find_transfer_chain(
+    groups: &BTreeMap<GroupId, LeaderCandidates>,
     leaders: &BTreeMap<GroupId, NodeId>,
     loads: &BTreeMap<NodeId, usize>,
 ) -> Option<Vec<(GroupId, NodeId)>> {
@@ -71,7 +71,7 @@ fn chain(
         let mut queue = VecDeque::from([start]);
         while let Some(node) = queue.pop_front() {
             if loads.get(&node).is_some_and(|other| other + 2 <= load) {
-                return Some(back(&reached, node));
+                return Some(trace_back_chain(&reached, node));
             }
             for group in led.get(&node).into_iter().flatten() {
                 for next in groups.get(group).into_iter().flat_map(|group| &group.nodes) {
@@ -87,7 +87,10 @@ fn chain(
 }
 
 /// The chain that ends at `node`, in any order: each step stands for itself.
-fn back(reached: &BTreeMap<NodeId, Option<(NodeId, GroupId)>>, mut node: NodeId) -> Vec<(GroupId, NodeId)> {
+fn trace_back_chain(
+    reached: &BTreeMap<NodeId, Option<(NodeId, GroupId)>>,
+    mut node: NodeId,
+) -> Vec<(GroupId, NodeId)> {
     let mut chain = Vec::new();
     while let Some(Some((from, group))) = reached.get(&node) {
         chain.push((*group, node));

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 /// A shard as it is placed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct ShardPlacement {
     /// The group that will serve it.
     pub target: GroupId,
     /// Where it is served.
@@ -28,15 +28,21 @@ pub struct Held {
 }
 
 /// How many shards each of the groups should have, given how many of `held` it has; `weights` are from 1.
-pub fn quotas(held: &[Held], weights: &BTreeMap<GroupId, u32>) -> BTreeMap<GroupId, usize> {
-    let targets = counts(held.iter().map(|held| held.target));
+pub fn shard_quotas(held: &[ShardPlacement], weights: &BTreeMap<GroupId, u32>) -> BTreeMap<GroupId, usize> {
+    let targets = count_by_group(held.iter().map(|held| held.target));
     let homeless = held.iter().filter(|held| !weights.contains_key(&held.target));
-    let origins = counts(homeless.map(|held| held.origin));
+    let origins = count_by_group(homeless.map(|held| held.origin));
     let claims = weights.iter().map(|(group, &weight)| {
-        let held = count(&targets, group);
-        Claim { group: *group, weight, dealt: 0, held, claimed: held + count(&origins, group) }
+        let held = group_count(&targets, group);
+        GroupQuotaPriority {
+            group: *group,
+            weight,
+            dealt: 0,
+            held,
+            claimed: held + group_count(&origins, group),
+        }
     });
-    let mut claims: BinaryHeap<Claim> = claims.collect();
+    let mut claims: BinaryHeap<GroupQuotaPriority> = claims.collect();
     for _ in held {
         let Some(mut best) = claims.peek_mut() else { break };
         best.dealt += 1;
@@ -46,7 +52,7 @@ pub fn quotas(held: &[Held], weights: &BTreeMap<GroupId, u32>) -> BTreeMap<Group
 
 /// A group's priority for the next shard; the greatest gets it.
 #[derive(Debug, PartialEq, Eq)]
-struct Claim {
+struct GroupQuotaPriority {
     group: GroupId,
     weight: u32,
     /// What it was dealt so far.
@@ -57,7 +63,7 @@ struct Claim {
     claimed: usize,
 }
 
-impl Ord for Claim {
+impl Ord for GroupQuotaPriority {
     fn cmp(&self, other: &Self) -> Ordering {
         // By weight / (2 · dealt + 1); among equals the group that has the shard already, then the one that
         // had it.
@@ -67,22 +73,23 @@ impl Ord for Claim {
     }
 }
 
-impl PartialOrd for Claim {
+impl PartialOrd for GroupQuotaPriority {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 /// The target group of each shard, in the order of `held`. Empty `weights` leave everything where it is.
-pub fn assign(held: &[Held], weights: &BTreeMap<GroupId, u32>) -> Vec<GroupId> {
+pub fn assign_shards(held: &[ShardPlacement], weights: &BTreeMap<GroupId, u32>) -> Vec<GroupId> {
     let mut targets: Vec<GroupId> = held.iter().map(|held| held.target).collect();
-    let quotas = quotas(held, weights);
+    let quotas = shard_quotas(held, weights);
     if quotas.is_empty() {
         return targets;
     }
-    let counts = counts(targets.iter().copied());
-    let room = quotas.iter().map(|(&group, &quota)| (group, quota.saturating_sub(count(&counts, &group))));
-    let mut room = Room(room.filter(|(_, more)| *more > 0).collect());
+    let counts = count_by_group(targets.iter().copied());
+    let room =
+        quotas.iter().map(|(&group, &quota)| (group, quota.saturating_sub(group_count(&counts, &group))));
+    let mut room = GroupFreeSlots(room.filter(|(_, more)| *more > 0).collect());
 
     let mut movers = Vec::new();
     let mut kept: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
@@ -95,32 +102,33 @@ pub fn assign(held: &[Held], weights: &BTreeMap<GroupId, u32>) -> Vec<GroupId> {
     for (group, mut kept) in kept {
         let quota = quotas.get(&group).copied().unwrap_or(0);
         let surplus = kept.len().saturating_sub(quota);
-        kept.sort_by_key(|&shard| cost(&held[shard], &room));
+        kept.sort_by_key(|&shard| reassignment_cost(&held[shard], &room));
         movers.extend(&kept[..surplus]);
     }
     movers.sort_unstable();
 
     // A shard that can go where its data is goes there, then one that can go back to its earlier target.
-    movers.retain(|&shard| !room.admit(held[shard].owner, &mut targets[shard]));
-    movers.retain(|&shard| !room.admit(held[shard].origin, &mut targets[shard]));
+    movers.retain(|&shard| !room.try_assign(held[shard].owner, &mut targets[shard]));
+    movers.retain(|&shard| !room.try_assign(held[shard].origin, &mut targets[shard]));
     for shard in movers {
-        let widest =
-            room.widest().expect("quotas sum up to all shards, so there is room for each that moves");
-        room.admit(widest, &mut targets[shard]);
+        let widest = room
+            .most_free_group()
+            .expect("quotas sum up to all shards, so there is room for each that moves");
+        room.try_assign(widest, &mut targets[shard]);
     }
     targets
 }
 
 /// How many more shards each group should get; at least 1.
-struct Room(BTreeMap<GroupId, usize>);
+struct GroupFreeSlots(BTreeMap<GroupId, usize>);
 
-impl Room {
-    fn has(&self, group: GroupId) -> bool {
+impl GroupFreeSlots {
+    fn has_free_slot(&self, group: GroupId) -> bool {
         self.0.contains_key(&group)
     }
 
     /// Assigns a shard to `group` if it has a free slot.
-    fn admit(&mut self, group: GroupId, target: &mut GroupId) -> bool {
+    fn try_assign(&mut self, group: GroupId, target: &mut GroupId) -> bool {
         let Some(left) = self.0.get_mut(&group) else { return false };
         *target = group;
         *left -= 1;
@@ -131,32 +139,32 @@ impl Room {
     }
 
     /// The group with the most free slots.
-    fn widest(&self) -> Option<GroupId> {
+    fn most_free_group(&self) -> Option<GroupId> {
         self.0.iter().max_by_key(|(group, room)| (**room, Reverse(**group))).map(|(&group, _)| group)
     }
 }
 
-fn counts(groups: impl Iterator<Item = GroupId>) -> BTreeMap<GroupId, usize> {
+fn count_by_group(groups: impl Iterator<Item = GroupId>) -> BTreeMap<GroupId, usize> {
     let mut counts = BTreeMap::new();
     groups.for_each(|group| *counts.entry(group).or_default() += 1);
     counts
 }
 
-fn count(counts: &BTreeMap<GroupId, usize>, group: &GroupId) -> usize {
+fn group_count(counts: &BTreeMap<GroupId, usize>, group: &GroupId) -> usize {
     counts.get(group).copied().unwrap_or(0)
 }
 
 /// The cost of changing a shard's target. It is lowest if its owner has a free slot or the copy is still to come, higher if
 /// it needs a new copy, and highest if a copy in progress would be lost.
-fn cost(held: &Held, room: &Room) -> u8 {
+fn reassignment_cost(held: &ShardPlacement, room: &GroupFreeSlots) -> u8 {
     let due = held.owner != held.target;
-    if due && room.has(held.owner) {
+    if due && room.has_free_slot(held.owner) {
         0
     } else if held.moving {
         4
     } else if due {
         1
-    } else if room.has(held.origin) {
+    } else if room.has_free_slot(held.origin) {
         2
     } else {
         3

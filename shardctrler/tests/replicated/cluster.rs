@@ -10,8 +10,8 @@ use raftstore::{
     SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
 };
 use shardctrler::{
-    CONTROLLER_SERVICE, ControllerHandle, ControllerMachine, ExecuteError, SPACE_USAGE_SERVICE, Settings,
-    Shape,
+    CONTROLLER_SERVICE, ControllerHandle, ControllerHandleConfig, ControllerMachine, ExecuteError,
+    InitialClusterLayout, SPACE_USAGE_SERVICE,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -183,9 +183,9 @@ impl Cluster {
         let spec = NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: host.incarnation() };
         let mut seeds = addresses(NODES);
         seeds.remove(&NodeId(node));
-        let shape = Shape { shards: SHARDS, groups: self.groups, replicas: 3 };
+        let shape = InitialClusterLayout { shards: SHARDS, groups: self.groups, replicas: 3 };
         let birth = group.is_some().then_some(shape);
-        let settings = Settings { seeds, named: Epoch(0), spec, birth };
+        let settings = ControllerHandleConfig { seeds, named: Epoch(0), spec, birth };
         let (handle, mut tasks) = ControllerHandle::start(host.clone(), group.clone(), settings);
         let named = handle.clone();
         tasks.spawn(async move {
@@ -362,7 +362,7 @@ impl Cluster {
     pub async fn settle(&self, node: u64) -> Arc<ClusterMap> {
         loop {
             let map = self.map().await;
-            let spent: Vec<GroupId> = shardctrler::spent(&map).collect();
+            let spent: Vec<GroupId> = shardctrler::drained_groups(&map).collect();
             if map.moves.is_empty() && spent.is_empty() {
                 assert!(map.shard_map.runs.iter().all(|run| run.owner == run.target));
                 return map;

@@ -6,7 +6,7 @@ use raftstore::{
     HostConfig, PowerLossEffect, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig, SystemClock,
     TransportConfig,
 };
-use shardctrler::{Settings, Shape};
+use shardctrler::{ControllerHandleConfig, InitialClusterLayout};
 use tokio::time::timeout;
 
 const SHARDS: u32 = 4;
@@ -45,8 +45,8 @@ impl Bench {
         own.bootstrap(&members).await.unwrap();
         let Address { peer, http } = address;
         let spec = NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: host.incarnation() };
-        let birth = Some(Shape { shards: SHARDS, groups: 1, replicas: 3 });
-        let settings = Settings { seeds: BTreeMap::new(), named: Epoch(0), spec, birth };
+        let birth = Some(InitialClusterLayout { shards: SHARDS, groups: 1, replicas: 3 });
+        let settings = ControllerHandleConfig { seeds: BTreeMap::new(), named: Epoch(0), spec, birth };
         let (controller, tasks) = ControllerHandle::start(host.clone(), Some(own), settings);
         let mut map = controller.map();
         let born = timeout(PATIENCE, map.wait_for(Option::is_some)).await.unwrap().unwrap().clone();

@@ -14,15 +14,15 @@ fn remove(id: u64) -> ControllerChange {
     ControllerChange::NodeRemove { node: node(id) }
 }
 
-fn states(rig: &Rig) -> Vec<NodeState> {
+fn states(rig: &ControllerFixture) -> Vec<NodeState> {
     rig.controller.cluster_map().unwrap().nodes.iter().map(|node| node.state).collect()
 }
 
 /// Takes all steps that a driver would, as if every one succeeded at once; voters and learners at the end.
-fn settle_members(rig: &mut Rig, group: u64) -> (Vec<u64>, Vec<u64>) {
+fn settle_members(rig: &mut ControllerFixture, group: u64) -> (Vec<u64>, Vec<u64>) {
     while let Some(step) = rig.controller.next_step(GroupId(group)) {
-        let report = rig.after(GroupId(group), step);
-        rig.tell(ControllerChange::MembersReport(report)).unwrap();
+        let report = rig.report_after_step(GroupId(group), step);
+        rig.apply_change(ControllerChange::MembersReport(report)).unwrap();
     }
     let (voters, learners) = rig.controller.state.groups[&GroupId(group)].members();
     let ids = |members: BTreeMap<NodeId, Incarnation>| members.into_keys().map(|node| node.0).collect();
@@ -33,98 +33,102 @@ fn settle_members(rig: &mut Rig, group: u64) -> (Vec<u64>, Vec<u64>) {
 /// spec.
 #[test]
 fn a_node_joins() {
-    let mut rig = Rig::born(3, 4);
+    let mut rig = ControllerFixture::bootstrapped(3, 4);
     let before = rig.controller.state.groups.clone();
-    rig.tell(join(4, spec(4, "", 1))).unwrap();
+    rig.apply_change(join(4, spec(4, "", 1))).unwrap();
     let after = &rig.controller.state.groups;
     let lost = |id| before[id].replicas.keys().filter(|node| !after[id].replicas.contains_key(node)).count();
     assert!(before.keys().all(|id| lost(id) <= 1));
     let held = |id| after.values().filter(|group| group.replicas.contains_key(&node(id))).count();
     assert_eq!([1, 2, 3, 4].map(held), [3, 3, 3, 3]);
     let epoch = rig.controller.epoch();
-    rig.tell(join(4, spec(4, "", 1))).unwrap();
+    rig.apply_change(join(4, spec(4, "", 1))).unwrap();
     assert_eq!(rig.controller.epoch(), epoch, "the same again is no change");
-    rig.tell(join(4, NodeSpec { http: "elsewhere:1".into(), ..spec(4, "", 1) })).unwrap();
+    rig.apply_change(join(4, NodeSpec { http: "elsewhere:1".into(), ..spec(4, "", 1) })).unwrap();
     assert_eq!(rig.controller.cluster_map().unwrap().nodes[3].spec.http, "elsewhere:1");
     assert_eq!(rig.controller.epoch(), Epoch(epoch.0 + 1));
-    assert!(matches!(rig.tell(join(5, spec(4, "", 1))), Err(ControllerError::Invalid { .. })));
+    assert!(matches!(rig.apply_change(join(5, spec(4, "", 1))), Err(ControllerError::Invalid { .. })));
 }
 
 /// A new node with a live node's HTTP address is rejected before the proposal; the command itself is unchanged, because old
 /// logs contain such joins. A registered node may share an address, and a dead node's is free.
 #[test]
 fn an_http_address_is_one_nodes() {
-    let mut rig = Rig::born(3, 1);
+    let mut rig = ControllerFixture::bootstrapped(3, 1);
     let at = |id: u64, of: u64| NodeSpec { http: spec(of, "", 1).http, ..spec(id, "", 1) };
-    let check = |rig: &Rig, id: u64, spec: &NodeSpec| rig.controller.check_http(node(id), spec);
+    let check = |rig: &ControllerFixture, id: u64, spec: &NodeSpec| rig.controller.check_http(node(id), spec);
     let taken = Err(ControllerError::Invalid { why: "http address n2:7101 is that of n2".into() });
     assert_eq!(check(&rig, 4, &at(4, 2)), taken);
     assert_eq!(check(&rig, 4, &spec(4, "", 1)), Ok(()));
     assert_eq!(check(&rig, 3, &at(3, 2)), Ok(()), "it is known by its disk");
-    assert_eq!(check(&rig, 3, &NodeSpec { http: at(3, 2).http, ..wiped(3, 1) }), taken, "by its disk alone");
-    rig.judge(2, true).unwrap();
+    assert_eq!(
+        check(&rig, 3, &NodeSpec { http: at(3, 2).http, ..wiped_node_spec(3, 1) }),
+        taken,
+        "by its disk alone"
+    );
+    rig.set_liveness(2, true).unwrap();
     assert_eq!(check(&rig, 4, &at(4, 2)), Ok(()));
-    rig.judge(2, false).unwrap();
-    rig.tell(join(4, at(4, 2))).unwrap();
+    rig.set_liveness(2, false).unwrap();
+    rig.apply_change(join(4, at(4, 2))).unwrap();
 }
 
 /// Nodes that restarted at each other's addresses get them once each has released its own. No other node may lack an address
 /// or take one in use.
 #[test]
 fn nodes_change_places() {
-    let mut rig = Rig::born(3, 1);
+    let mut rig = ControllerFixture::bootstrapped(3, 1);
     let at = |id: u64, of: u64| NodeSpec { peer: spec(of, "", 1).peer, ..spec(id, "", 1) };
     let nowhere = |id: u64| NodeSpec { peer: String::new(), ..spec(id, "", 1) };
     for (id, of) in [(1, 2), (2, 3)] {
-        assert!(matches!(rig.tell(join(id, at(id, of))), Err(ControllerError::Invalid { .. })));
-        rig.tell(join(id, nowhere(id))).unwrap();
+        assert!(matches!(rig.apply_change(join(id, at(id, of))), Err(ControllerError::Invalid { .. })));
+        rig.apply_change(join(id, nowhere(id))).unwrap();
     }
     for (id, of) in [(3, 1), (1, 2), (2, 3)] {
-        rig.tell(join(id, at(id, of))).unwrap();
+        rig.apply_change(join(id, at(id, of))).unwrap();
     }
     let map = rig.controller.cluster_map().unwrap();
     let peers: Vec<String> = map.nodes.into_iter().map(|view| view.spec.peer).collect();
     assert_eq!(peers, [2, 3, 1].map(|of| spec(of, "", 1).peer));
-    assert!(matches!(rig.tell(join(4, nowhere(4))), Err(ControllerError::Invalid { .. })));
-    rig.judge(3, true).unwrap();
+    assert!(matches!(rig.apply_change(join(4, nowhere(4))), Err(ControllerError::Invalid { .. })));
+    rig.set_liveness(3, true).unwrap();
     let wiped = NodeSpec { incarnation: Incarnation(33), ..nowhere(3) };
-    assert!(matches!(rig.tell(join(3, wiped)), Err(ControllerError::Invalid { .. })));
+    assert!(matches!(rig.apply_change(join(3, wiped)), Err(ControllerError::Invalid { .. })));
 }
 
 /// A dead node's replicas move elsewhere if possible and stay otherwise. A verdict about another disk, or from an outdated
 /// map, is rejected.
 #[test]
 fn a_node_dies_and_returns() {
-    let mut rig = Rig::born(4, 1);
+    let mut rig = ControllerFixture::bootstrapped(4, 1);
     assert_eq!(rig.replicas(1), BTreeSet::from([1, 2, 3]));
     let judged = rig.controller.epoch();
-    rig.judge(2, true).unwrap();
+    rig.set_liveness(2, true).unwrap();
     assert_eq!(states(&rig)[1], NodeState::Dead);
     assert_eq!(rig.replicas(1), BTreeSet::from([1, 3, 4]));
-    rig.judge(3, true).unwrap();
+    rig.set_liveness(3, true).unwrap();
     assert_eq!(rig.replicas(1), BTreeSet::from([1, 3, 4]), "there is no other place");
     let epoch = rig.controller.epoch();
-    rig.judge(3, true).unwrap();
+    rig.set_liveness(3, true).unwrap();
     assert_eq!(rig.controller.epoch(), epoch, "it is dead already");
 
     let incarnation = Incarnation(2);
     let late = ControllerChange::NodeAlive { node: node(2), incarnation, judged };
-    assert!(matches!(rig.tell(late), Err(ControllerError::Stale { .. })));
+    assert!(matches!(rig.apply_change(late), Err(ControllerError::Stale { .. })));
     let other_disk =
         ControllerChange::NodeAlive { node: node(2), incarnation: Incarnation(7), judged: epoch };
-    assert!(matches!(rig.tell(other_disk), Err(ControllerError::Stale { .. })));
+    assert!(matches!(rig.apply_change(other_disk), Err(ControllerError::Stale { .. })));
     let ahead = ControllerChange::NodeAlive { node: node(2), incarnation, judged: Epoch(epoch.0 + 1) };
-    assert_eq!(rig.tell(ahead), Err(ControllerError::EpochAhead { current: epoch }));
+    assert_eq!(rig.apply_change(ahead), Err(ControllerError::EpochAhead { current: epoch }));
     let unknown = ControllerChange::NodeAlive { node: node(9), incarnation, judged: epoch };
-    assert_eq!(rig.tell(unknown), Err(ControllerError::UnknownNode { node: node(9) }));
+    assert_eq!(rig.apply_change(unknown), Err(ControllerError::UnknownNode { node: node(9) }));
 
-    rig.judge(2, false).unwrap();
+    rig.set_liveness(2, false).unwrap();
     assert_eq!(
         rig.replicas(1),
         BTreeSet::from([1, 2, 4]),
         "it takes the place of the one that is still dead"
     );
-    rig.tell(join(3, spec(3, "", 1))).unwrap();
+    rig.apply_change(join(3, spec(3, "", 1))).unwrap();
     assert_eq!(states(&rig), [NodeState::Up; 4]);
 }
 
@@ -132,16 +136,16 @@ fn a_node_dies_and_returns() {
 /// node is available.
 #[test]
 fn groups_begin_whole() {
-    let mut rig = Rig::born(3, 1);
-    rig.judge(3, true).unwrap();
+    let mut rig = ControllerFixture::bootstrapped(3, 1);
+    rig.set_liveness(3, true).unwrap();
     rig.add_groups(1);
     assert_eq!(rig.replicas(2), BTreeSet::from([1, 2, 3]));
-    rig.tell(join(4, spec(4, "", 1))).unwrap();
+    rig.apply_change(join(4, spec(4, "", 1))).unwrap();
     assert_eq!(rig.replicas(2), BTreeSet::from([1, 2, 4]));
     rig.add_groups(1);
     assert_eq!(rig.replicas(3), BTreeSet::from([1, 2, 4]));
-    rig.tell(ControllerChange::NodeDrain { node: node(3) }).unwrap();
-    rig.judge(4, true).unwrap();
+    rig.apply_change(ControllerChange::NodeDrain { node: node(3) }).unwrap();
+    rig.set_liveness(4, true).unwrap();
     rig.add_groups(1);
     assert_eq!(rig.replicas(4), BTreeSet::from([1, 2, 4]), "n3 drains");
 }
@@ -150,45 +154,45 @@ fn groups_begin_whole() {
 /// no group counts it among its members.
 #[test]
 fn a_node_drains_and_is_removed() {
-    let mut rig = Rig::born(4, 3);
-    rig.tell(drain(1)).unwrap();
+    let mut rig = ControllerFixture::bootstrapped(4, 3);
+    rig.apply_change(drain(1)).unwrap();
     let epoch = rig.controller.epoch();
-    rig.tell(drain(1)).unwrap();
+    rig.apply_change(drain(1)).unwrap();
     assert_eq!(rig.controller.epoch(), epoch, "it drains already");
     assert!((1..=3).all(|group| !rig.replicas(group).contains(&1)));
-    rig.judge(1, true).unwrap();
-    rig.judge(1, false).unwrap();
+    rig.set_liveness(1, true).unwrap();
+    rig.set_liveness(1, false).unwrap();
     assert_eq!(states(&rig)[0], NodeState::Draining);
-    assert!(matches!(rig.tell(remove(1)), Err(ControllerError::NodeInUse { .. })));
+    assert!(matches!(rig.apply_change(remove(1)), Err(ControllerError::NodeInUse { .. })));
     for group in 1..=3 {
         assert_eq!(settle_members(&mut rig, group), (vec![2, 3, 4], vec![]));
     }
-    rig.tell(remove(1)).unwrap();
-    assert_eq!(rig.tell(remove(1)), Err(ControllerError::UnknownNode { node: node(1) }));
-    assert_eq!(rig.tell(remove(2)), Err(ControllerError::NodeInUse { node: node(2), replicas: 3 }));
+    rig.apply_change(remove(1)).unwrap();
+    assert_eq!(rig.apply_change(remove(1)), Err(ControllerError::UnknownNode { node: node(1) }));
+    assert_eq!(rig.apply_change(remove(2)), Err(ControllerError::NodeInUse { node: node(2), replicas: 3 }));
 }
 
 /// A drain is refused where the replicas would have no place to go, and where a group could not change its
 /// members; taken back, the node takes replicas again.
 #[test]
 fn refused_drains() {
-    let mut rig = Rig::born(3, 1);
-    assert_eq!(rig.tell(drain(1)), Err(ControllerError::NoPlace { needed: 3, live: 2 }));
-    assert_eq!(rig.tell(drain(9)), Err(ControllerError::UnknownNode { node: node(9) }));
+    let mut rig = ControllerFixture::bootstrapped(3, 1);
+    assert_eq!(rig.apply_change(drain(1)), Err(ControllerError::NoPlace { needed: 3, live: 2 }));
+    assert_eq!(rig.apply_change(drain(9)), Err(ControllerError::UnknownNode { node: node(9) }));
     for id in 4..=6 {
-        rig.tell(join(id, spec(id, "", 1))).unwrap();
+        rig.apply_change(join(id, spec(id, "", 1))).unwrap();
     }
-    rig.judge(1, true).unwrap();
-    rig.judge(2, true).unwrap();
-    assert_eq!(rig.tell(drain(3)), Err(ControllerError::NoQuorum { group: GroupId(1) }));
-    rig.judge(1, false).unwrap();
-    rig.tell(drain(3)).unwrap();
+    rig.set_liveness(1, true).unwrap();
+    rig.set_liveness(2, true).unwrap();
+    assert_eq!(rig.apply_change(drain(3)), Err(ControllerError::NoQuorum { group: GroupId(1) }));
+    rig.set_liveness(1, false).unwrap();
+    rig.apply_change(drain(3)).unwrap();
     assert!(!rig.replicas(1).contains(&3));
     for id in [4, 5] {
-        rig.judge(id, true).unwrap();
+        rig.set_liveness(id, true).unwrap();
     }
     assert_eq!(rig.replicas(1).len(), 3);
-    rig.tell(ControllerChange::NodeUndrain { node: node(3) }).unwrap();
+    rig.apply_change(ControllerChange::NodeUndrain { node: node(3) }).unwrap();
     assert!(rig.replicas(1).contains(&3));
 }
 
@@ -196,17 +200,17 @@ fn refused_drains() {
 /// a replacement.
 #[test]
 fn a_number_in_use_is_not_taken_over() {
-    let mut rig = Rig::born(4, 1);
+    let mut rig = ControllerFixture::bootstrapped(4, 1);
     let epoch = rig.controller.epoch();
-    let refused = rig.tell(join(4, wiped(4, 1))).unwrap_err();
+    let refused = rig.apply_change(join(4, wiped_node_spec(4, 1))).unwrap_err();
     assert!(
         matches!(&refused, ControllerError::Invalid { why } if why.contains("n4 is in use")),
         "{refused}"
     );
     assert_eq!(rig.controller.epoch(), epoch);
-    rig.judge(4, true).unwrap();
-    rig.tell(join(4, wiped(4, 1))).unwrap();
-    let late = rig.tell(join(4, spec(4, "", 1)));
+    rig.set_liveness(4, true).unwrap();
+    rig.apply_change(join(4, wiped_node_spec(4, 1))).unwrap();
+    let late = rig.apply_change(join(4, spec(4, "", 1)));
     assert!(matches!(late, Err(ControllerError::Invalid { .. } | ControllerError::Stale { .. })), "{late:?}");
 }
 
@@ -214,17 +218,17 @@ fn a_number_in_use_is_not_taken_over() {
 /// message from the lost disk is refused.
 #[test]
 fn a_wiped_node_begins_again() {
-    let mut rig = Rig::born(3, 1);
+    let mut rig = ControllerFixture::bootstrapped(3, 1);
     rig.report(1, 5, &[1, 2, 3], &[]).unwrap();
-    rig.judge(3, true).unwrap();
-    rig.tell(join(3, wiped(3, 1))).unwrap();
-    let incarnation = wiped(3, 1).incarnation;
+    rig.set_liveness(3, true).unwrap();
+    rig.apply_change(join(3, wiped_node_spec(3, 1))).unwrap();
+    let incarnation = wiped_node_spec(3, 1).incarnation;
     assert_eq!(rig.controller.state.groups[&GroupId(1)].replicas[&node(3)], incarnation);
     assert_eq!(rig.controller.state.groups[&GroupId(1)].first[&node(3)], Incarnation(3), "it never began so");
-    assert!(matches!(rig.tell(join(3, spec(3, "", 1))), Err(ControllerError::Stale { .. })));
-    let step = |rig: &Rig| rig.controller.next_step(GroupId(1));
+    assert!(matches!(rig.apply_change(join(3, spec(3, "", 1))), Err(ControllerError::Stale { .. })));
+    let step = |rig: &ControllerFixture| rig.controller.next_step(GroupId(1));
     assert_eq!(step(&rig), Some(MembershipStep::RemoveVoter { node: node(3) }));
-    rig.tell(ControllerChange::MembersReport(report(1, 1, 6, &[1, 2, 3], &[]))).unwrap();
+    rig.apply_change(ControllerChange::MembersReport(report(1, 1, 6, &[1, 2, 3], &[]))).unwrap();
     assert_eq!(step(&rig), Some(MembershipStep::RemoveVoter { node: node(3) }), "that is the lost disk");
     rig.report(1, 7, &[1, 2], &[]).unwrap();
     assert_eq!(step(&rig), Some(MembershipStep::AddLearner { node: node(3), incarnation }));
@@ -238,13 +242,13 @@ fn a_wiped_node_begins_again() {
 /// seen as a member.
 #[test]
 fn a_node_wiped_on_its_way_in_begins_again() {
-    let mut rig = Rig::born(4, 1);
-    rig.judge(3, true).unwrap();
+    let mut rig = ControllerFixture::bootstrapped(4, 1);
+    rig.set_liveness(3, true).unwrap();
     assert_eq!(rig.replicas(1), BTreeSet::from([1, 2, 4]));
-    rig.judge(4, true).unwrap();
-    rig.tell(join(4, wiped(4, 1))).unwrap();
-    rig.tell(ControllerChange::MembersReport(report(1, 1, 6, &[1, 2, 3], &[4]))).unwrap();
-    let step = |rig: &Rig| rig.controller.next_step(GroupId(1));
+    rig.set_liveness(4, true).unwrap();
+    rig.apply_change(join(4, wiped_node_spec(4, 1))).unwrap();
+    rig.apply_change(ControllerChange::MembersReport(report(1, 1, 6, &[1, 2, 3], &[4]))).unwrap();
+    let step = |rig: &ControllerFixture| rig.controller.next_step(GroupId(1));
     assert_eq!(step(&rig), Some(MembershipStep::RemoveLearner { node: node(4) }));
     assert_eq!(settle_members(&mut rig, 1), (vec![1, 2, 4], vec![]));
 }
@@ -253,44 +257,50 @@ fn a_node_wiped_on_its_way_in_begins_again() {
 /// drains.
 #[test]
 fn a_wiped_node_may_be_the_only_place() {
-    let mut rig = Rig::born(4, 1);
-    rig.tell(drain(1)).unwrap();
-    rig.judge(4, true).unwrap();
-    rig.tell(ControllerChange::NodeUndrain { node: node(1) }).unwrap();
-    rig.tell(join(5, spec(5, "", 1))).unwrap();
-    rig.tell(drain(1)).unwrap();
+    let mut rig = ControllerFixture::bootstrapped(4, 1);
+    rig.apply_change(drain(1)).unwrap();
+    rig.set_liveness(4, true).unwrap();
+    rig.apply_change(ControllerChange::NodeUndrain { node: node(1) }).unwrap();
+    rig.apply_change(join(5, spec(5, "", 1))).unwrap();
+    rig.apply_change(drain(1)).unwrap();
     for id in [2, 5, 1, 3] {
-        rig.judge(id, true).unwrap();
+        rig.set_liveness(id, true).unwrap();
     }
-    rig.tell(join(1, wiped(1, 1))).unwrap();
-    rig.tell(join(3, wiped(3, 1))).unwrap();
+    rig.apply_change(join(1, wiped_node_spec(1, 1))).unwrap();
+    rig.apply_change(join(3, wiped_node_spec(3, 1))).unwrap();
     assert_eq!(rig.replicas(1).len(), 3);
 }
 
 /// The same node may lose any number of disks; the last few are remembered.
 #[test]
 fn lost_disks_are_remembered() {
-    let mut rig = Rig::born(3, 1);
+    let mut rig = ControllerFixture::bootstrapped(3, 1);
     let last = 2 * crate::bounds::FORMER_MAX as u128;
     for disk in 1..=last {
-        rig.judge(3, true).unwrap();
-        rig.tell(join(3, wiped(3, disk))).unwrap();
+        rig.set_liveness(3, true).unwrap();
+        rig.apply_change(join(3, wiped_node_spec(3, disk))).unwrap();
     }
     for disk in last - crate::bounds::FORMER_MAX as u128..last {
-        assert!(matches!(rig.tell(join(3, wiped(3, disk))), Err(ControllerError::Stale { .. })));
+        assert!(matches!(
+            rig.apply_change(join(3, wiped_node_spec(3, disk))),
+            Err(ControllerError::Stale { .. })
+        ));
     }
 }
 
 /// A node's address may be taken over when it is dead, so that its successor can join before it is replaced.
 #[test]
 fn a_dead_nodes_address_is_free() {
-    let mut rig = Rig::born(3, 1);
+    let mut rig = ControllerFixture::bootstrapped(3, 1);
     let heir = NodeSpec { incarnation: Incarnation(44), ..spec(3, "", 1) };
-    assert!(matches!(rig.tell(join(4, heir.clone())), Err(ControllerError::Invalid { .. })));
-    rig.judge(3, true).unwrap();
-    rig.tell(join(4, heir)).unwrap();
+    assert!(matches!(rig.apply_change(join(4, heir.clone())), Err(ControllerError::Invalid { .. })));
+    rig.set_liveness(3, true).unwrap();
+    rig.apply_change(join(4, heir)).unwrap();
     assert_eq!(rig.replicas(1), BTreeSet::from([1, 2, 4]));
     assert_eq!(settle_members(&mut rig, 1), (vec![1, 2, 4], vec![]));
-    assert!(matches!(rig.judge(3, false), Err(ControllerError::Invalid { .. })), "its address is another's");
-    rig.tell(remove(3)).unwrap();
+    assert!(
+        matches!(rig.set_liveness(3, false), Err(ControllerError::Invalid { .. })),
+        "its address is another's"
+    );
+    rig.apply_change(remove(3)).unwrap();
 }

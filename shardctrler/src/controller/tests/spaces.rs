@@ -19,15 +19,15 @@ fn added(answer: ControllerResult) -> u32 {
 /// space.
 #[test]
 fn a_space_comes_and_goes() {
-    let mut rig = Rig::born(3, 3);
-    assert_eq!((added(rig.tell(add("billing"))), added(rig.tell(add("chat")))), (1, 2));
+    let mut rig = ControllerFixture::bootstrapped(3, 3);
+    assert_eq!((added(rig.apply_change(add("billing"))), added(rig.apply_change(add("chat")))), (1, 2));
     let used = Err(ControllerError::SpaceNameUsed { name: "billing".into() });
-    assert_eq!(rig.tell(add("billing")), used);
+    assert_eq!(rig.apply_change(add("billing")), used);
     let drop = ControllerChange::SpaceDrop { space: SpaceId(1) };
-    rig.tell(drop.clone()).unwrap();
-    assert_eq!(rig.tell(drop), Err(ControllerError::UnknownSpace { space: SpaceId(1) }));
+    rig.apply_change(drop.clone()).unwrap();
+    assert_eq!(rig.apply_change(drop), Err(ControllerError::UnknownSpace { space: SpaceId(1) }));
     assert_eq!(rig.controller.spaces().standing(SpaceId(1)), SpaceStatus::Dropped);
-    assert_eq!(added(rig.tell(add("billing"))), 3);
+    assert_eq!(added(rig.apply_change(add("billing"))), 3);
     let names: Vec<_> = rig.controller.spaces().live.iter().map(|(id, space)| (id.0, &*space.name)).collect();
     assert_eq!(names, [(2, "chat"), (3, "billing")]);
     rig.check_history();
@@ -36,9 +36,10 @@ fn a_space_comes_and_goes() {
 /// An update keeps omitted fields, can remove a limit, and is idempotent.
 #[test]
 fn a_space_is_set() {
-    let mut rig = Rig::born(3, 3);
-    rig.tell(add("billing")).unwrap();
-    let mut set = |space, change| rig.tell(ControllerChange::SpaceSet { space: SpaceId(space), change });
+    let mut rig = ControllerFixture::bootstrapped(3, 3);
+    rig.apply_change(add("billing")).unwrap();
+    let mut set =
+        |space, change| rig.apply_change(ControllerChange::SpaceSet { space: SpaceId(space), change });
     let few = SpaceChange { keys_max: Some(Some(7)), bytes_max: Some(Some(8)), ..SpaceChange::default() };
     let epoch = set(1, few).unwrap().epoch();
     assert_eq!(set(1, few).unwrap().epoch(), epoch);
@@ -53,29 +54,29 @@ fn a_space_is_set() {
 /// Names are plain words, and there are only so many spaces.
 #[test]
 fn names_and_numbers_are_bounded() {
-    let mut rig = Rig::born(3, 3);
+    let mut rig = ControllerFixture::bootstrapped(3, 3);
     let long = "a".repeat(65);
     for bad in ["", "default", "Billing", "a b", "a/b", "-a", ".", "\u{e4}", &long] {
-        let refused = rig.tell(add(bad));
+        let refused = rig.apply_change(add(bad));
         assert!(matches!(refused, Err(ControllerError::Invalid { .. })), "{bad:?}: {refused:?}");
     }
     for good in ["a", "7", "a-b_c.d", &long[..64]] {
-        rig.tell(add(good)).unwrap();
+        rig.apply_change(add(good)).unwrap();
     }
     for number in 4..crate::bounds::SPACES_MAX {
         rig.controller
             .execute(&ControllerCommand { expect: None, change: add(&format!("s{number}")) })
             .unwrap();
     }
-    assert!(matches!(rig.tell(add("more")), Err(ControllerError::Invalid { .. })));
+    assert!(matches!(rig.apply_change(add("more")), Err(ControllerError::Invalid { .. })));
 }
 
 /// A controller without spaces keeps the old encoding, and one with spaces round-trips.
 #[test]
-fn pictures_hold_the_spaces() {
-    let mut rig = Rig::born(3, 3);
+fn snapshots_include_spaces() {
+    let mut rig = ControllerFixture::bootstrapped(3, 3);
     let before = proto::encode(&rig.controller);
-    rig.tell(add("billing")).unwrap();
+    rig.apply_change(add("billing")).unwrap();
     let after = proto::encode(&rig.controller);
     assert_eq!(
         proto::decode::<Controller>(&before).map(|controller| controller.extension),
@@ -87,17 +88,17 @@ fn pictures_hold_the_spaces() {
 /// The level starts at its bootstrap value and only rises. Creating a space raises it to the level of spaces.
 #[test]
 fn levels_rise() {
-    let mut rig = Rig::born(3, 3);
+    let mut rig = ControllerFixture::bootstrapped(3, 3);
     assert_eq!(rig.controller.level(), Level::FIRST);
     let epoch = rig.controller.epoch();
-    assert_eq!(rig.tell(ControllerChange::Raise { level: Level::FIRST }).unwrap().epoch(), epoch);
+    assert_eq!(rig.apply_change(ControllerChange::Raise { level: Level::FIRST }).unwrap().epoch(), epoch);
     let mut with_spaces = rig.clone();
-    with_spaces.tell(add("billing")).unwrap();
+    with_spaces.apply_change(add("billing")).unwrap();
     assert_eq!(with_spaces.controller.level(), Level::SPACES);
-    let raised = rig.tell(ControllerChange::Raise { level: Level::SPACES }).unwrap();
+    let raised = rig.apply_change(ControllerChange::Raise { level: Level::SPACES }).unwrap();
     assert_eq!((raised.epoch().0, rig.controller.level()), (epoch.0 + 1, Level::SPACES));
     for rig in [&mut rig, &mut with_spaces] {
-        rig.tell(ControllerChange::Raise { level: Level::FIRST }).unwrap();
+        rig.apply_change(ControllerChange::Raise { level: Level::FIRST }).unwrap();
         let copy: Controller = proto::decode(&proto::encode(&rig.controller)).unwrap();
         assert_eq!(copy.level(), Level::SPACES);
     }
