@@ -32,7 +32,7 @@ pub(crate) use unit::{LoadedConfig, Unit};
 
 use crate::logging;
 use audit::Audit;
-use kvserver::{Join, NodeConfig, http};
+use kvserver::{JoinConfig, NodeConfig, http};
 use proto::{Limits, NodeId, SHARDS_DEFAULT, SHARDS_MAX};
 use raftstore::{Address, RaftConfig, StorageConfig, TransportConfig};
 use service_cli::Failure;
@@ -272,7 +272,7 @@ impl From<&Config> for NodeConfig {
         let node = NodeId(config.node);
         let mut members = config.members.0.clone();
         let seeds = config.join.clone();
-        let join = (!seeds.is_empty()).then(|| Join { seeds, address: config.advertised() });
+        let join = (!seeds.is_empty()).then(|| JoinConfig { seeds, address: config.advertised() });
         if members.is_empty() && join.is_none() {
             members.insert(node, config.advertised());
         }

@@ -9,8 +9,8 @@ use crate::services::{self, Surroundings};
 use crate::waiting;
 use access::Authenticator;
 use futures_util::FutureExt;
-use kvserver::service::{MetricKind, MoreMetrics};
-use kvserver::{Node, NodeConfig, Parts, StartError};
+use kvserver::service::{ExtraMetricsHook, MetricKind};
+use kvserver::{Node, NodeConfig, NodeDependencies, StartError};
 use proto::{Level, NodeId};
 use raftstore::{Fatal, SledDisk};
 use rustix::fs::Mode;
@@ -122,7 +122,7 @@ impl Running {
 /// Starts a node from `parts` with its services. `advice` goes into the error if an address is in use.
 pub(crate) async fn start(
     config: NodeConfig,
-    parts: Parts,
+    parts: NodeDependencies,
     surroundings: Surroundings,
     advice: &str,
 ) -> Result<Running, Failure> {
@@ -139,14 +139,19 @@ pub(crate) async fn start(
     tracing::info!(%node, cluster, data = %data.display(), clients = http_listen, nodes = peer_listen, "node starts");
     let peer_check = PeerCheck { config: config.clone(), network: parts.network.clone() };
     let measured_tls = tls.clone();
-    let metrics: MoreMetrics = Box::new(move |into| {
+    let metrics: ExtraMetricsHook = Box::new(move |into| {
         secured::metrics(&measured_tls, into);
         let help = "By how much the node's clock is at least ahead of most nodes', in seconds; negative if it is behind.";
         into.single("flotilla_clock_skew_seconds", MetricKind::Gauge, help, clock_skew.ms() as f64 / 1e3);
     });
     let clients = Arc::new(ApiNetwork(parts.clients));
-    let parts =
-        Parts { authenticator: authenticator.clone(), metrics: Some(metrics), tracer, clients, ..parts };
+    let parts = NodeDependencies {
+        authenticator: authenticator.clone(),
+        metrics: Some(metrics),
+        tracer,
+        clients,
+        ..parts
+    };
     let readiness = Arc::new(Readiness::new());
     let checked = readiness.clone();
     let hooks = hooks.with_readiness(Arc::new(move |replicas| checked.check(replicas)));
@@ -214,10 +219,10 @@ pub(crate) async fn until_stopped(
     let why = format!("{id} had to stop: {failure}");
     // A failed node may never release its files: only a new process is sure to find the directory free.
     Err(match failure {
-        kvserver::Failure::Full(_) => Failure::Full(why),
-        kvserver::Failure::Outdated(_) => Failure::Outdated(why),
-        kvserver::Failure::Other(_) if is_permanent => Failure::Permanent(why),
-        kvserver::Failure::Other(_) => Failure::Failed(why),
+        kvserver::NodeFailure::Full(_) => Failure::Full(why),
+        kvserver::NodeFailure::Outdated(_) => Failure::Outdated(why),
+        kvserver::NodeFailure::Other(_) if is_permanent => Failure::Permanent(why),
+        kvserver::NodeFailure::Other(_) => Failure::Failed(why),
     })
 }
 

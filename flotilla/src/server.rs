@@ -13,7 +13,7 @@ use crate::status::survey::HttpReader;
 use crate::supervisor::Supervisor;
 use access::{AuditedSpaces, Authenticator, Mode, NODE_PREFIX, Token};
 use cluster_health::NodeReader;
-use kvserver::{NodeConfig, Parts, fresh_token};
+use kvserver::{NodeConfig, NodeDependencies, fresh_token};
 use proto::NodeId;
 use raftstore::{SledDisk, TcpNetwork};
 use service_cli::signals::Signals;
@@ -174,7 +174,7 @@ async fn serve_once(
     let secured = |audience| Arc::new(Secured { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
     let (network, clients) = (secured(Audience::Nodes), secured(Audience::Clients));
     let peer_check = PeerCheck { config: node_config.clone(), network: network.clone() };
-    let parts = Parts { first_token, network, clients, ..Parts::default() };
+    let parts = NodeDependencies { first_token, network, clients, ..NodeDependencies::default() };
     let traces = config.traces.destination().map_err(|what| Failure::Usage(format!("traces.{what}")))?;
     let surroundings = Surroundings { settings, custom_settings, log, playground: None, access, tls, traces };
     let node = tokio::select! {

@@ -62,7 +62,7 @@ pub(crate) fn mount(
     let http_config = config.http.clone();
     let (tell, told) = oneshot::channel();
     let mount = move |service: Arc<dyn kvserver::Service>| {
-        let guard = Arc::new(kvserver::Guard::new(&http_config, service.clone()));
+        let guard = Arc::new(kvserver::OriginGuard::new(&http_config, service.clone()));
         let (local, remote) = ((service.clone(), tracer.clone()), (Arc::new(http.clone()) as _, client));
         let [client, founder] = InProcessTransport::clients(node, local, remote, http_config.connections_max);
         let context = NodeContext { node, client, founder, log, playground, http: http.clone(), access, tls };
@@ -100,7 +100,7 @@ fn own_addresses(config: &NodeConfig) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvserver::Join;
+    use kvserver::JoinConfig;
     use proto::NodeId;
     use raftstore::Address;
 
@@ -114,7 +114,7 @@ mod tests {
             ..NodeConfig::founder("a", NodeId(1), members)
         };
         assert_eq!(own_addresses(&first), ["db1:7101", "0.0.0.0:7101"]);
-        let join = Some(Join { seeds: vec!["db2:7201".to_owned()], address: address("db3:7101") });
+        let join = Some(JoinConfig { seeds: vec!["db2:7201".to_owned()], address: address("db3:7101") });
         let later = NodeConfig { node: NodeId(3), members: BTreeMap::new(), join, ..first };
         assert_eq!(own_addresses(&later), ["db3:7101", "0.0.0.0:7101"]);
     }

@@ -6,7 +6,7 @@ use crate::whole_file::{SECRET, WholeFile};
 use access::{Grant, Keys, NODE_PREFIX, TokenRole, is_token_name};
 use clap::Subcommand;
 use kvserver::fresh_token;
-use kvserver::service::{AuditJson, DeedJson, MadeTokenJson, TokenJson, TokensJson};
+use kvserver::service::{AuditEntryJson, AuditJson, IssuedTokenJson, TokenJson, TokensJson};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{millis, parse_time};
@@ -153,10 +153,10 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
 /// stored.
 async fn make(admin: &AdminArgs, asking: Asking, goal: Goal) -> Result<(), Failure> {
     let Some(file) = goal.to else {
-        return admin::ask(admin, asking, |made: &MadeTokenJson| format!("{}\n", made.token)).await;
+        return admin::ask(admin, asking, |made: &IssuedTokenJson| format!("{}\n", made.token)).await;
     };
     let place = WholeFile::beside(&file, SECRET).map_err(|error| unwritten(&file, &error))?;
-    let MadeTokenJson { token, about } = admin::fetch(admin, asking).await?;
+    let IssuedTokenJson { token, about } = admin::fetch(admin, asking).await?;
     let token = format!("{token}\n");
     if let Err(error) = place.put(&token) {
         // The cluster reveals it only once.
@@ -202,8 +202,8 @@ fn role_of(token: &TokenJson) -> TokenRole {
     Grant { role: token.role, keys, services: token.services.clone() }.token_role()
 }
 
-fn deeds(deeds: &[DeedJson]) -> String {
-    let row = |deed: &DeedJson| {
+fn deeds(deeds: &[AuditEntryJson]) -> String {
+    let row = |deed: &AuditEntryJson| {
         vec![time(deed.at_ms), deed.who.clone(), deed.status.to_string(), deed.what.clone()]
     };
     terminal::table(&["WHEN", "WHO", "STATUS", "WHAT"], deeds.iter().map(row))

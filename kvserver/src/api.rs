@@ -38,18 +38,18 @@ mod upgrade;
 mod watch;
 
 use crate::http::route::Route;
-use spaces::in_every_space;
+use spaces::with_space_routes;
 
 /// The node's own routes. A lookup tries them in this order, so the busiest come first.
 pub(crate) fn routes() -> Vec<Route> {
     let resources = [
-        in_every_space(keys::routes()),
-        in_every_space(batch::routes()),
-        in_every_space(listing::routes()),
-        in_every_space(transactions::routes()),
-        in_every_space(sequences::routes()),
-        in_every_space(watch::routes()),
-        in_every_space(last_change::routes()),
+        with_space_routes(keys::routes()),
+        with_space_routes(batch::routes()),
+        with_space_routes(listing::routes()),
+        with_space_routes(transactions::routes()),
+        with_space_routes(sequences::routes()),
+        with_space_routes(watch::routes()),
+        with_space_routes(last_change::routes()),
         leases::routes(),
         spaces::routes(),
         cluster::routes(),

@@ -5,7 +5,7 @@
 //! ```
 //! The node that authenticates a request sets its author. A caller cannot supply one.
 
-use crate::machine::{Author, read_step};
+use crate::machine::{WriteAuthor, decode_transaction_step};
 use crate::request::space_name;
 use access::{Authenticator, Caller};
 use proto::{Item, Operation, SpaceId, Spaces, TransactionStep};
@@ -13,19 +13,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 tokio::task_local! {
-    static WRITER: Option<Writer>;
+    static WRITER: Option<WriterIdentity>;
 }
 
 /// The identity on whose behalf the current task writes.
 #[derive(Clone, Debug)]
-pub(crate) enum Writer {
+pub(crate) enum WriterIdentity {
     /// The caller of an HTTP request.
     Caller(Caller),
     /// A service in this process, under this token name.
     Service(Arc<str>),
 }
 
-impl Writer {
+impl WriterIdentity {
     pub(crate) fn current() -> Option<Self> {
         WRITER.try_with(Clone::clone).ok().flatten()
     }
@@ -49,7 +49,7 @@ pub(crate) fn author_of(
     (audited, list): (&[String], &Spaces),
     authenticator: &Authenticator,
     local_ms: impl FnOnce() -> u64,
-) -> Option<Author> {
+) -> Option<WriteAuthor> {
     let mut spaces = BTreeSet::new();
     let mut add = |space: SpaceId| {
         let name = space_name(list, space);
@@ -58,7 +58,7 @@ pub(crate) fn author_of(
         }
     };
     for operation in items.iter().map(|item| &item.operation).filter(|operation| has_author(operation)) {
-        match read_step(operation) {
+        match decode_transaction_step(operation) {
             Ok(Some(step)) => changed_spaces(&step).for_each(&mut add),
             Ok(None) => add(space),
             // The replica refuses it.
@@ -68,8 +68,8 @@ pub(crate) fn author_of(
     if spaces.is_empty() {
         return None;
     }
-    let token = Writer::current()?.name().to_owned();
-    Some(Author {
+    let token = WriterIdentity::current()?.name().to_owned();
+    Some(WriteAuthor {
         token,
         at_ms: authenticator.corrected_time_ms(local_ms()),
         spaces: spaces.into_iter().collect(),

@@ -6,7 +6,7 @@
 use crate::encoded::ANSWER_OVERHEAD;
 use crate::http;
 use crate::machine::bounds::{KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
-use crate::request::FRAME_ROOM;
+use crate::request::FRAME_RESERVED_BYTES;
 use proto::{Limits, NodeId, ShardId, ShardSet};
 use raftstore::{Address, RaftConfig, StorageConfig, TransportConfig};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ const FRAME_OVERHEAD: usize = 64 << 10;
 
 /// The largest indivisible chunk of a copy, in bytes. It uses the format's limits, because configured limits may have been
 /// higher once.
-const PIECE_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
+const CHUNK_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
 // The machine's format stores whatever the limits let in.
 const _: () = assert!(Limits::CEILING.key_bytes_max <= KEY_BYTES_MAX);
@@ -46,7 +46,7 @@ pub struct NodeConfig {
     /// The initial members and their addresses, including this node; empty if the node joins a running cluster.
     pub members: BTreeMap<NodeId, Address>,
     /// The running cluster to join; `None` for an initial member.
-    pub join: Option<Join>,
+    pub join: Option<JoinConfig>,
     /// This node's failure domain, such as a rack or a building; empty if unset.
     pub zone: String,
     /// This node's capacity relative to other nodes; at least 1.
@@ -71,7 +71,7 @@ pub struct NodeConfig {
 
 /// How to join a running cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Join {
+pub struct JoinConfig {
     /// Peer addresses of any of the cluster's nodes, `host:port`; may include this node's own. They are tried until one
     /// responds. A node that has joined before uses the seeds only if it cannot reach the peers that it remembers.
     pub seeds: Vec<String>,
@@ -79,9 +79,9 @@ pub struct Join {
     pub address: Address,
 }
 
-impl Join {
+impl JoinConfig {
     /// The seeds except this node, so that all nodes can share one list.
-    pub(crate) fn others(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn other_seeds(&self) -> impl Iterator<Item = &str> {
         self.seeds.iter().map(String::as_str).filter(|seed| *seed != self.address.peer)
     }
 }
@@ -144,7 +144,7 @@ impl NodeConfig {
             Some(_) if !self.members.is_empty() => {
                 return Err("join must be left out where members are given, and the other way round".into());
             }
-            Some(join) if join.others().next().is_none() => {
+            Some(join) if join.other_seeds().next().is_none() => {
                 return Err("join must name another node to ask".into());
             }
             None if !self.members.contains_key(&self.node) => {
@@ -211,7 +211,7 @@ impl NodeConfig {
                 "frame_bytes_max must hold an entry of command_bytes_max or entry_bytes_max, {entry}, not {frame}"
             ));
         }
-        let piece = PIECE_BYTES_MAX + FRAME_OVERHEAD;
+        let piece = CHUNK_BYTES_MAX + FRAME_OVERHEAD;
         if piece > frame {
             return Err(format!(
                 "frame_bytes_max must hold a key and a value of any size, however old, {piece}, not {frame}"
@@ -219,7 +219,7 @@ impl NodeConfig {
         }
         let share = ShardSet::from_iter([ShardId(self.shards - 1)]).encoded_bytes_max();
         let item = self.limits.key_bytes_max + self.limits.value_bytes_max + 2 * ANSWER_OVERHEAD + share;
-        let (least, frame) = (item + FRAME_ROOM, self.transport.request_frame_bytes_max);
+        let (least, frame) = (item + FRAME_RESERVED_BYTES, self.transport.request_frame_bytes_max);
         if least > frame {
             return Err(format!(
                 "request_frame_bytes_max must hold a key and a value of their largest sizes, {least}, not {frame}"
@@ -230,7 +230,7 @@ impl NodeConfig {
 
     /// The bytes of a peer message available for keys and values.
     pub(crate) fn payload_bytes_max(&self) -> usize {
-        self.transport.request_frame_bytes_max - FRAME_ROOM
+        self.transport.request_frame_bytes_max - FRAME_RESERVED_BYTES
     }
 }
 
@@ -245,9 +245,9 @@ mod tests {
         NodeConfig::founder("test", NodeId(1), BTreeMap::from([(NodeId(1), address)]))
     }
 
-    fn join(seeds: &[&str]) -> Option<Join> {
+    fn join(seeds: &[&str]) -> Option<JoinConfig> {
         let seeds = seeds.iter().map(|seed| (*seed).to_owned()).collect();
-        Some(Join { seeds, address: Address::default() })
+        Some(JoinConfig { seeds, address: Address::default() })
     }
 
     /// The defaults are consistent, and each invalid setting is rejected with the field's name, however extreme its value.

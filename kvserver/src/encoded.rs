@@ -14,17 +14,17 @@ pub(crate) const ANSWER_OVERHEAD: usize = 40;
 
 /// One answer, without the version that stands in front of a whole message. Clones share its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Encoded(Bytes);
+pub(crate) struct EncodedReply(Bytes);
 
-impl Encoded {
+impl EncodedReply {
     /// The encoding of `answer`.
-    pub(crate) fn of(answer: &OperationResult<'_>) -> Self {
+    pub(crate) fn encode(answer: &OperationResult<'_>) -> Self {
         Self::from_message(Bytes::from(proto::encode(answer)))
     }
 
     /// Encodes an error.
-    pub(crate) fn refused(error: Error) -> Self {
-        Self::of(&Err(error))
+    pub(crate) fn from_error(error: Error) -> Self {
+        Self::encode(&Err(error))
     }
 
     /// Wraps a whole message, as state machines produce it.
@@ -39,13 +39,13 @@ impl Encoded {
         self.0.len()
     }
 
-    /// The bytes from which [`answer`](Self::answer) borrows.
+    /// The bytes from which [`decode`](Self::decode) borrows.
     pub(crate) fn bytes(&self) -> &Bytes {
         &self.0
     }
 
     /// Decodes the reply.
-    pub(crate) fn answer(&self) -> OperationResult<'_> {
+    pub(crate) fn decode(&self) -> OperationResult<'_> {
         match proto::decode_part(&self.0) {
             Ok((answer, used)) if used == self.0.len() => answer,
             // `from_message` and `split` are the only ways in: the first takes what a machine encoded, the second
@@ -55,17 +55,17 @@ impl Encoded {
     }
 
     /// The error, if it is one. A successful reply is not decoded.
-    pub(crate) fn refusal(&self) -> Option<Error> {
+    pub(crate) fn error(&self) -> Option<Error> {
         const REFUSED: u8 = 1;
-        if self.0.first() == Some(&REFUSED) { self.answer().err() } else { None }
+        if self.0.first() == Some(&REFUSED) { self.decode().err() } else { None }
     }
 }
 
 /// The bytes of a [`BatchReply`](proto::BatchReply) with these answers.
-pub(crate) fn join(answers: &[Encoded], lag: Duration) -> Bytes {
+pub(crate) fn join_replies(answers: &[EncodedReply], lag: Duration) -> Bytes {
     let lag = proto::encode(&u64::try_from(lag.as_millis()).unwrap_or(u64::MAX));
     let mut reply = proto::encode(&(answers.len() as u64));
-    reply.reserve_exact(answers.iter().map(Encoded::len).sum::<usize>() + lag.len());
+    reply.reserve_exact(answers.iter().map(EncodedReply::len).sum::<usize>() + lag.len());
     answers.iter().for_each(|answer| reply.extend_from_slice(&answer.0));
     reply.extend_from_slice(&lag[1..]);
     Bytes::from(reply)
@@ -73,7 +73,7 @@ pub(crate) fn join(answers: &[Encoded], lag: Duration) -> Bytes {
 
 /// The answers of a [`BatchReply`](proto::BatchReply) and its lag; `None` where the bytes are not one with
 /// `count` answers. The answers share its memory.
-pub(crate) fn split(reply: &Bytes, count: usize) -> Option<(Vec<Encoded>, Duration)> {
+pub(crate) fn split_replies(reply: &Bytes, count: usize) -> Option<(Vec<EncodedReply>, Duration)> {
     let (&version, mut rest) = reply.split_first()?;
     let (answers, used) = proto::decode_part::<u64>(rest).ok()?;
     if version != VERSION || usize::try_from(answers) != Ok(count) {
@@ -83,7 +83,7 @@ pub(crate) fn split(reply: &Bytes, count: usize) -> Option<(Vec<Encoded>, Durati
     let mut encoded = Vec::with_capacity(count);
     for _ in 0..count {
         let (_, used) = proto::decode_part::<OperationResult<'_>>(rest).ok()?;
-        encoded.push(Encoded(reply.slice_ref(&rest[..used])));
+        encoded.push(EncodedReply(reply.slice_ref(&rest[..used])));
         rest = &rest[used..];
     }
     let (lag_ms, used) = proto::decode_part(rest).ok()?;
@@ -107,8 +107,8 @@ mod tests {
         ]
     }
 
-    fn encoded(answers: &[OperationResult<'_>]) -> Vec<Encoded> {
-        answers.iter().map(Encoded::of).collect()
+    fn encoded(answers: &[OperationResult<'_>]) -> Vec<EncodedReply> {
+        answers.iter().map(EncodedReply::encode).collect()
     }
 
     /// Joined answers are the very bytes of a reply, however many there are, and come apart again.
@@ -118,10 +118,10 @@ mod tests {
             let answers: Vec<OperationResult<'static>> = answers().into_iter().cycle().take(count).collect();
             for lag_ms in [0, 7, 300, 1 << 40] {
                 let lag = Duration::from_millis(lag_ms);
-                let reply = join(&encoded(&answers), lag);
+                let reply = join_replies(&encoded(&answers), lag);
                 let whole = BatchReply { answers: answers.clone(), lag_ms };
                 assert_eq!(reply, proto::encode(&whole), "{count} answers");
-                assert_eq!(split(&reply, count), Some((encoded(&answers), lag)));
+                assert_eq!(split_replies(&reply, count), Some((encoded(&answers), lag)));
             }
         }
     }
@@ -130,9 +130,12 @@ mod tests {
     #[test]
     fn answers_come_back() {
         for answer in answers() {
-            assert_eq!(Encoded::of(&answer).answer(), answer);
-            assert_eq!(Encoded::of(&answer).refusal(), answer.clone().err());
-            assert_eq!(Encoded::from_message(Bytes::from(proto::encode(&answer))), Encoded::of(&answer));
+            assert_eq!(EncodedReply::encode(&answer).decode(), answer);
+            assert_eq!(EncodedReply::encode(&answer).error(), answer.clone().err());
+            assert_eq!(
+                EncodedReply::from_message(Bytes::from(proto::encode(&answer))),
+                EncodedReply::encode(&answer)
+            );
         }
     }
 
@@ -140,14 +143,14 @@ mod tests {
     /// prolonged or of another version.
     #[test]
     fn a_reply_answers_every_item() {
-        let reply = join(&encoded(&answers()), Duration::ZERO);
-        assert_eq!(split(&reply, 4), None);
-        assert_eq!(split(&reply, 6), None);
+        let reply = join_replies(&encoded(&answers()), Duration::ZERO);
+        assert_eq!(split_replies(&reply, 4), None);
+        assert_eq!(split_replies(&reply, 6), None);
         for length in 0..reply.len() {
-            assert_eq!(split(&reply.slice(..length), 5), None, "{length} bytes");
+            assert_eq!(split_replies(&reply.slice(..length), 5), None, "{length} bytes");
         }
-        assert_eq!(split(&[&reply[..], b"x"].concat().into(), 5), None);
-        assert_eq!(split(&[&[2], &reply[1..]].concat().into(), 5), None);
+        assert_eq!(split_replies(&[&reply[..], b"x"].concat().into(), 5), None);
+        assert_eq!(split_replies(&[&[2], &reply[1..]].concat().into(), 5), None);
     }
 
     proptest! {
@@ -155,9 +158,9 @@ mod tests {
         #[test]
         fn any_bytes(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), count in 0usize..4) {
             if let Some(first) = bytes.first_mut() { *first = VERSION; }
-            if let Some((answers, _)) = split(&Bytes::from(bytes), count) {
+            if let Some((answers, _)) = split_replies(&Bytes::from(bytes), count) {
                 prop_assert_eq!(answers.len(), count);
-                answers.iter().for_each(|answer| drop(answer.answer()));
+                answers.iter().for_each(|answer| drop(answer.decode()));
             }
         }
     }

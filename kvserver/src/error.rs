@@ -37,7 +37,7 @@ impl StartError {
 
 /// Why a node must stop, split by what its owner does next. Each variant holds a readable reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum NodeFailure {
     /// The disk was full. The node can restart at once, using its reserved space.
     #[error("{0}")]
     Full(String),

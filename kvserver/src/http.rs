@@ -47,5 +47,9 @@ pub(crate) mod traffic;
 
 pub use config::{Config, ConfigError};
 pub(crate) use config::{TIMEOUT_MAX, json_bytes_max};
-pub use guard::Guard;
-pub use server::{Beside, BindError, Drained, Server, WAITING_MAX};
+pub use guard::OriginGuard;
+pub use server::{BindError, DrainOutcome, Server, ServerExtensions, WAITING_MAX};
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{DrainOutcome as Drained, OriginGuard as Guard, ServerExtensions as Beside};

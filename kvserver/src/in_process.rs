@@ -1,10 +1,10 @@
 //! The entry for the services in a node's own process. They pass a [`Request`] as it is: no HTTP, URL or JSON.
 
-use crate::audit::Writer;
+use crate::audit::WriterIdentity;
 use crate::http::keep_alive::KeepAliveTimer;
 use crate::permission::check_service;
 use crate::refusal::check_bounds;
-use crate::service::{Service, WATCH_BEGIN_TIME, first_changes};
+use crate::service::{Service, WATCH_BEGIN_TIME, wait_for_changes};
 use crate::stages::traced;
 use futures_util::future::FutureExt;
 use proto::Error;
@@ -42,12 +42,14 @@ pub fn send_from_service<'a>(
     let reply = match (checked, long_poll) {
         (Err(error), _) => ready(Err(error)).boxed(),
         (Ok(()), None) => node.send(request),
-        (Ok(()), Some((wait, is_behind))) => poll(node, request, wait, is_behind, on_keep_alive).boxed(),
+        (Ok(()), Some((wait, is_behind))) => {
+            long_poll_watch(node, request, wait, is_behind, on_keep_alive).boxed()
+        }
     };
-    Writer::scope(Some(Writer::Service(writer)), traced(span, reply))
+    WriterIdentity::scope(Some(WriterIdentity::Service(writer)), traced(span, reply))
 }
 
-async fn poll(
+async fn long_poll_watch(
     node: &dyn Service,
     request: Request<'_>,
     wait: Duration,
@@ -58,7 +60,7 @@ async fn poll(
     let deadline = request.deadline.min((began + WATCH_BEGIN_TIME).into_std());
     let watch: Box<dyn Watch> = node.send(Request { deadline, ..request }).await?.try_into()?;
     let mut timer = KeepAliveTimer::new(watch.freshness_check(), began);
-    let mut changes = pin!(first_changes(watch, began, wait, is_behind));
+    let mut changes = pin!(wait_for_changes(watch, began, wait, is_behind));
     loop {
         tokio::select! {
             biased;

@@ -51,31 +51,31 @@ mod tests;
 mod transactions;
 mod usage;
 
-pub(crate) use author::{Author, encode_authored};
-pub use backup::{BackupRecord, KeyStay, backup_records};
+pub(crate) use author::{WriteAuthor, encode_authored};
+pub use backup::{BackupRecord, KeyExpiry, backup_records};
 pub(crate) use contention::LockKey;
 pub use copy::EXPORT_BYTES_MAX;
-pub use events::{Change, Event};
-pub use held::Held;
-pub(crate) use keys::holds;
-pub(crate) use leases::{attached_in, attached_to};
-pub use lifecycle::Garbage;
-pub(crate) use piece::check as check_piece;
+pub use events::{KeyEventKind, ShardEvent};
+pub use held::CopyResumePoint;
+pub(crate) use keys::meets_condition;
+pub(crate) use leases::{attached_keys_prefix, parse_attached_key};
+pub use lifecycle::DroppedData;
+pub(crate) use piece::validate_chunk as check_piece;
 pub(crate) use ranges::KeyRange;
 pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
 pub use scan::ScanRange;
 pub use shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused, ShardCopyStep};
-pub use transactions::Errand;
-use transactions::step_in;
-pub use usage::{SpaceUsage, Usage};
+pub use transactions::RecoveryTask;
+use transactions::transaction_step;
+pub use usage::{SpaceUsage, StoreUsage};
 
 use bounds::{HISTORY_BYTES_MAX, SHARDS_MAX};
 use bytes::Bytes;
-use copy::{Copies, Now, Part};
-use exactly_once::SessionBounds;
-use idleness::Idleness;
-use keys::Entry;
-use outcome::Outcome;
+use copy::{CopyTracker, MachineMetadata, ShardSection};
+use exactly_once::SessionLimits;
+use idleness::ShardIdleIndex;
+use keys::VersionedValue;
+use outcome::WriteOutcome;
 use proto::{
     Code, Command, Error, KnownSpaces, MoveCommand, MoveStep, Operation, OperationResult, Record, Reply,
     Revision, SessionStamp, ShardId, ShardLifecycleResult, ShardSet, ShardState, ShardTransactionStatus,
@@ -88,9 +88,16 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    CopyResumePoint as Held, DroppedData as Garbage, KeyEventKind as Change, KeyExpiry as KeyStay,
+    RecoveryTask as Errand, ShardEvent as Event, ShardSummary as ShardView, StoreUsage as Usage,
+};
+
 /// A summary of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardView {
+pub struct ShardSummary {
     /// The shard.
     pub shard: ShardId,
     /// Its lifecycle state in this group.
@@ -98,7 +105,7 @@ pub struct ShardView {
     /// Its change counter.
     pub revision: Revision,
     /// Its size.
-    pub usage: Usage,
+    pub usage: StoreUsage,
 }
 
 /// The state of one group, in memory.
@@ -115,21 +122,21 @@ pub struct KvMachine {
     /// The spaces that the group knows.
     spaces: KnownSpaces,
     /// The sum over `shards`.
-    total: Usage,
+    total: StoreUsage,
     /// Derived from the sessions.
-    idleness: Idleness,
-    bounds: SessionBounds,
-    copies: Copies,
+    idleness: ShardIdleIndex,
+    bounds: SessionLimits,
+    copies: CopyTracker,
     /// The most key bytes in a shard's history; not replicated.
     history_bytes_max: usize,
     /// Dropped data that waits to be freed; not replicated.
-    garbage: Mutex<Garbage>,
+    garbage: Mutex<DroppedData>,
     /// The buffer for encoding replies; not replicated.
     answer: Vec<u8>,
 }
 
 /// The result of applying a command.
-enum Applied {
+enum ApplyResult {
     Write(OperationResult<'static>),
     Lifecycle(ShardLifecycleResult),
 }
@@ -143,24 +150,24 @@ impl Default for KvMachine {
 impl KvMachine {
     /// Creates an empty machine.
     pub fn new() -> Self {
-        Self::with_bounds(SessionBounds::FORMAT)
+        Self::with_bounds(SessionLimits::FORMAT)
     }
 
     /// Creates an empty machine whose watch history keeps at most `history_bytes_max` key bytes per shard beyond the
     /// replicated events.
-    pub(crate) fn remembering(history_bytes_max: usize) -> Self {
+    pub(crate) fn with_history_limit(history_bytes_max: usize) -> Self {
         Self { history_bytes_max, ..Self::new() }
     }
 
-    fn with_bounds(bounds: SessionBounds) -> Self {
+    fn with_bounds(bounds: SessionLimits) -> Self {
         Self {
             time_ms: 0,
             shards: BTreeMap::new(),
             spaces: KnownSpaces::default(),
-            total: Usage::default(),
-            idleness: Idleness::default(),
+            total: StoreUsage::default(),
+            idleness: ShardIdleIndex::default(),
             bounds,
-            copies: Copies::default(),
+            copies: CopyTracker::default(),
             history_bytes_max: HISTORY_BYTES_MAX,
             garbage: Mutex::default(),
             answer: Vec::new(),
@@ -168,7 +175,7 @@ impl KvMachine {
     }
 
     /// The machine's total size, from running counters.
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> StoreUsage {
         self.total
     }
 
@@ -179,7 +186,7 @@ impl KvMachine {
 
     /// Looks up a key of a space; `None` if it is absent or its shard is not served here.
     pub fn get_in<'a>(&'a self, shard: ShardId, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
-        self.served(shard).ok()?.record(space, key)
+        self.served_shard(shard).ok()?.record(space, key)
     }
 
     /// One page of the keys of `default` over all shards that are served here, in byte order, as a
@@ -191,14 +198,14 @@ impl KvMachine {
     fn scan_in(&self, space: SpaceId, range: &ScanRange<'_>) -> Reply<'_> {
         let is_served = |shard: &Shard| matches!(shard.state, ShardState::Serving { .. });
         let served = || self.shards.iter().filter(|(_, shard)| is_served(shard));
-        let (records, more) = scan::page(served().filter_map(|(_, shard)| shard.keys(space)), range);
+        let (records, more) = scan::scan_page(served().filter_map(|(_, shard)| shard.keys(space)), range);
         Reply::Share { shards: served().map(|(id, _)| *id).collect::<ShardSet>(), records, more }
     }
 
     /// Whether the session has a cached reply for `stamp`. A retry of that write gets the same reply and changes nothing.
     pub fn has_answered(&self, shard: ShardId, stamp: &SessionStamp) -> bool {
         let session = self.shards.get(&shard).and_then(|shard| shard.sessions.get(&stamp.client));
-        session.is_some_and(|session| session.answer(stamp.sequence).is_some())
+        session.is_some_and(|session| session.cached_outcome(stamp.sequence).is_some())
     }
 
     /// Answers a read in `default`; see [`query_in`](Self::query_in).
@@ -217,13 +224,13 @@ impl KvMachine {
     /// If `shards` is 0.
     pub fn query_in(&self, space: SpaceId, operation: &Operation<'_>, shards: u32) -> OperationResult<'_> {
         if space != SpaceId::DEFAULT {
-            self.show(space)?;
+            self.check_space_readable(space)?;
         }
         match *operation {
             Operation::Get { key } => {
-                let shard = self.readable(proto::shard_of(key, shards))?;
+                let shard = self.readable_shard(proto::shard_of(key, shards))?;
                 match shard.keys(space).and_then(|keys| keys.get(key)) {
-                    Some(Entry { value, version, modified, .. }) => {
+                    Some(VersionedValue { value, version, modified, .. }) => {
                         Ok(Reply::Value { value, version: *version, revision: *modified })
                     }
                     None => Err(Error::new(Code::NotFound, "key does not exist")),
@@ -234,7 +241,8 @@ impl KvMachine {
                 let range = ScanRange { prefix, after, start, limit, bytes_max };
                 match proto::shard_of_prefix(prefix, shards) {
                     Some(shard) => {
-                        let (records, more) = scan::page(self.served(shard)?.keys(space).into_iter(), &range);
+                        let (records, more) =
+                            scan::scan_page(self.served_shard(shard)?.keys(space).into_iter(), &range);
                         Ok(Reply::Page { records, more })
                     }
                     None => Ok(self.scan_in(space, &range)),
@@ -246,10 +254,11 @@ impl KvMachine {
                         "keys are listed backwards in one shard: its name in braces must stand in the prefix";
                     return Err(Error::new(Code::BadRequest, why));
                 };
-                let keys = self.served(shard)?.keys(space);
+                let keys = self.served_shard(shard)?.keys(space);
                 let (limit, bytes_max) = (limit as usize, bytes_max as usize);
-                let (records, more) = keys
-                    .map_or_else(Default::default, |keys| scan::last(keys, prefix, before, limit, bytes_max));
+                let (records, more) = keys.map_or_else(Default::default, |keys| {
+                    scan::scan_page_reverse(keys, prefix, before, limit, bytes_max)
+                });
                 Ok(Reply::Page { records, more })
             }
             _ => Err(Error::new(Code::BadRequest, "a write goes through the log")),
@@ -264,14 +273,14 @@ impl KvMachine {
         &self,
         shard: ShardId,
         revision: Revision,
-    ) -> Option<impl Iterator<Item = Event<'_>> + '_> {
+    ) -> Option<impl Iterator<Item = ShardEvent<'_>> + '_> {
         let events = self.shards.get(&shard).map(|shard| &shard.events);
         let known = events.is_none_or(|events| events.floor() <= revision);
-        known.then(|| events.into_iter().flat_map(move |events| events.after(revision)))
+        known.then(|| events.into_iter().flat_map(move |events| events.events_after(revision)))
     }
 
     /// The revision of a shard that is serving or frozen here, or else the shard's state.
-    pub(crate) fn told_revision(&self, shard: ShardId) -> Result<Revision, ShardState> {
+    pub(crate) fn watchable_revision(&self, shard: ShardId) -> Result<Revision, ShardState> {
         match self.shards.get(&shard) {
             Some(Shard { state: ShardState::Serving { .. } | ShardState::Frozen { .. }, events, .. }) => {
                 Ok(events.revision())
@@ -282,7 +291,7 @@ impl KvMachine {
     }
 
     /// A key's current record in a shard that is serving or frozen here.
-    pub(crate) fn told_record<'a>(
+    pub(crate) fn watchable_record<'a>(
         &'a self,
         shard: ShardId,
         space: SpaceId,
@@ -296,7 +305,7 @@ impl KvMachine {
         &self,
         shard: ShardId,
         revision: Revision,
-    ) -> Option<impl Iterator<Item = Event<'_>> + '_> {
+    ) -> Option<impl Iterator<Item = ShardEvent<'_>> + '_> {
         self.shards.get(&shard)?.events.history_after(revision)
     }
 
@@ -310,42 +319,42 @@ impl KvMachine {
         if write.shard.0 >= SHARDS_MAX {
             return Err(Error::new(Code::BadRequest, format!("shard is out of range: {}", write.shard)));
         }
-        let holds_any = self.served(write.shard)?.derived.locks.count() > 0;
+        let holds_any = self.served_shard(write.shard)?.derived.locks.count() > 0;
         if space != SpaceId::DEFAULT {
-            self.admit(space)?;
+            self.check_space_writable(space)?;
         }
-        let step = step_in(&write.operation);
+        let step = transaction_step(&write.operation);
         if holds_any || write.operation.is_internal() {
-            self.admit_beside_transactions(space, write, step.as_ref())?;
+            self.check_lock_conflicts(space, write, step.as_ref())?;
         }
         let stamp = write.stamp.as_ref().filter(|_| !is_on(Mutation::SkipSessionTable));
         let mut elsewhere = step.as_ref().map_or(&[][..], TransactionStep::parts_elsewhere);
         if !elsewhere.is_empty() && stamp.is_some_and(|stamp| self.has_answered(write.shard, stamp)) {
             elsewhere = &[];
         }
-        let refused = self.refusal_elsewhere(elsewhere);
+        let refused = self.check_other_parts(elsewhere);
         let answer = match stamp {
             Some(stamp) => self.execute_once(write.shard, stamp, space, &write.operation, refused),
             None => match refused {
-                Some(refused) => refused.answer(),
+                Some(refused) => refused.to_reply(),
                 None => self.execute_unstamped(write.shard, space, &write.operation),
             },
         };
         if matches!(answer, Ok(Reply::Transaction { standing: ShardTransactionStatus::Committed, .. })) {
-            self.carry_out_elsewhere(elsewhere);
+            self.apply_other_parts(elsewhere);
         }
         answer
     }
 
     /// Like [`execute`](Self::execute), and records `author`, if any, for each changed key.
-    fn execute_by(
+    fn execute_with_author(
         &mut self,
-        author: Option<Author>,
+        author: Option<WriteAuthor>,
         space: SpaceId,
         write: &Write<'_>,
     ) -> OperationResult<'static> {
         let Some(author) = author else { return self.execute(space, write) };
-        let step = step_in(&write.operation);
+        let step = transaction_step(&write.operation);
         let elsewhere = step.iter().flat_map(TransactionStep::parts_elsewhere).map(|(id, _)| *id);
         let shards: Vec<ShardId> = elsewhere.chain([write.shard]).collect();
         self.set_author(&shards, Some(&author));
@@ -354,7 +363,7 @@ impl KvMachine {
         answer
     }
 
-    fn set_author(&mut self, shards: &[ShardId], author: Option<&Author>) {
+    fn set_author(&mut self, shards: &[ShardId], author: Option<&WriteAuthor>) {
         for id in shards {
             if let Some(shard) = self.shards.get_mut(id) {
                 shard.author = author.cloned().map(Box::new);
@@ -362,17 +371,21 @@ impl KvMachine {
         }
     }
 
-    fn carry_out_command(&mut self, at: ApplyContext, command: &[u8]) -> Applied {
+    fn apply_command(&mut self, at: ApplyContext, command: &[u8]) -> ApplyResult {
         let (author, command) =
-            read(command).unwrap_or_else(|why| raftstore::panic_unreadable_command(at, &why));
+            decode_command(command).unwrap_or_else(|why| raftstore::panic_unreadable_command(at, &why));
         self.time_ms = self.time_ms.max(at.time_ms);
         self.expire_sessions();
         match command {
-            Command::Write(write) => Applied::Write(self.execute_by(author, SpaceId::DEFAULT, &write)),
-            Command::WriteIn { space, write } => Applied::Write(self.execute_by(author, space, &write)),
-            Command::Own { shards, epoch } => Applied::Lifecycle(self.own(&shards, epoch)),
-            Command::Move(command) => Applied::Lifecycle(self.step(at.index, &command)),
-            Command::Spaces(known) => Applied::Lifecycle(self.learn_spaces(&known)),
+            Command::Write(write) => {
+                ApplyResult::Write(self.execute_with_author(author, SpaceId::DEFAULT, &write))
+            }
+            Command::WriteIn { space, write } => {
+                ApplyResult::Write(self.execute_with_author(author, space, &write))
+            }
+            Command::Own { shards, epoch } => ApplyResult::Lifecycle(self.bootstrap_shards(&shards, epoch)),
+            Command::Move(command) => ApplyResult::Lifecycle(self.apply_move_step(at.index, &command)),
+            Command::Spaces(known) => ApplyResult::Lifecycle(self.apply_space_list(&known)),
         }
     }
 
@@ -384,59 +397,68 @@ impl KvMachine {
         operation: &Operation<'_>,
     ) -> OperationResult<'static> {
         let now_ms = self.time_ms;
-        self.change(id, |shard, copies| carry_out(id, shard, space, operation, (now_ms, copies))).answer()
+        self.update_shard(id, |shard, copies| {
+            execute_operation(id, shard, space, operation, (now_ms, copies))
+        })
+        .to_reply()
     }
 
     /// Runs `change` on shard `id`, which must exist, and updates the totals and indexes.
-    fn change<T>(&mut self, id: ShardId, change: impl FnOnce(&mut Shard, &mut Copies) -> T) -> T {
+    fn update_shard<T>(&mut self, id: ShardId, change: impl FnOnce(&mut Shard, &mut CopyTracker) -> T) -> T {
         let shard = self.shards.get_mut(&id).expect("only shards that are known are changed");
-        let (usage, idlest) = (shard.usage, shard.idlest());
+        let (usage, idlest) = (shard.usage, shard.oldest_activity());
         let changed = change(shard, &mut self.copies);
-        shard.events.hold_history_to(self.history_bytes_max);
-        self.total.exchange(usage, shard.usage);
-        self.idleness.exchange(id, idlest, shard.idlest());
+        shard.events.trim_history(self.history_bytes_max);
+        self.total.apply_delta(usage, shard.usage);
+        self.idleness.update_shard(id, idlest, shard.oldest_activity());
         changed
     }
 }
 
 /// Executes a write in its shard and marks the changes in the running copies.
-fn carry_out(
+fn execute_operation(
     id: ShardId,
     shard: &mut Shard,
     space: SpaceId,
     operation: &Operation<'_>,
-    (now_ms, copies): (u64, &mut Copies),
-) -> Outcome {
+    (now_ms, copies): (u64, &mut CopyTracker),
+) -> WriteOutcome {
     match *operation {
-        Operation::Transact { step, .. } => return transactions::transact(id, shard, step, (now_ms, copies)),
+        Operation::Transact { step, .. } => {
+            return transactions::apply_transaction_step(id, shard, step, (now_ms, copies));
+        }
         Operation::Conclude { transaction, word, .. } => {
             let transaction = TransactionId(u128::from_le_bytes(transaction));
-            return transactions::conclude(id, shard, (transaction, word), (now_ms, copies));
+            return transactions::resolve_transaction(id, shard, (transaction, word), (now_ms, copies));
         }
-        Operation::Lease { word, .. } => return leases::answer(id, shard, word, (now_ms, copies)),
-        Operation::Expire { .. } => return leases::expire(id, shard, (now_ms, copies)),
+        Operation::Lease { word, .. } => {
+            return leases::execute_lease_operation(id, shard, word, (now_ms, copies));
+        }
+        Operation::Expire { .. } => return leases::expire_due(id, shard, (now_ms, copies)),
         _ => {}
     }
     let outcome = shard.write(space, operation);
-    if let (Some((existed, exists)), Some(key)) = (outcome.presence(), operation.key()) {
-        copies.mark(id, &Part::Key(space, Cow::Borrowed(key)), existed, exists);
-        copies.mark(id, &Part::Tail, true, true);
+    if let (Some((existed, exists)), Some(key)) = (outcome.existence_change(), operation.key()) {
+        copies.mark_changed(id, &ShardSection::Key(space, Cow::Borrowed(key)), existed, exists);
+        copies.mark_changed(id, &ShardSection::Tail, true, true);
         audit::record_change(id, shard, (space, key), outcome, copies);
-        if shard.derived.has_bonds() && !matches!(operation, Operation::Append { .. }) {
-            leases::unbind(id, shard, (space, key), copies);
+        if shard.derived.has_expiring_keys() && !matches!(operation, Operation::Append { .. }) {
+            leases::clear_key_expiry(id, shard, (space, key), copies);
         }
     }
     outcome
 }
 
 /// Decodes a command and checks that this build can read its payload: a copy chunk or a transaction step.
-fn read(command: &[u8]) -> Result<(Option<Author>, Command<'_>), String> {
+fn decode_command(command: &[u8]) -> Result<(Option<WriteAuthor>, Command<'_>), String> {
     let (author, command) = author::decode_entry(command).map_err(|error| error.to_string())?;
     match &command {
         Command::Move(MoveCommand { step: MoveStep::ImportPiece { bytes, .. }, .. }) => {
             piece::check_version(bytes)?;
         }
-        Command::Write(write) | Command::WriteIn { write, .. } => drop(read_step(&write.operation)?),
+        Command::Write(write) | Command::WriteIn { write, .. } => {
+            drop(decode_transaction_step(&write.operation)?)
+        }
         _ => {}
     }
     Ok((author, command))
@@ -447,7 +469,9 @@ fn read(command: &[u8]) -> Result<(Option<Author>, Command<'_>), String> {
 ///
 /// # Errors
 /// The reason why this build cannot decode the step.
-pub(crate) fn read_step<'a>(operation: &Operation<'a>) -> Result<Option<TransactionStep<'a>>, String> {
+pub(crate) fn decode_transaction_step<'a>(
+    operation: &Operation<'a>,
+) -> Result<Option<TransactionStep<'a>>, String> {
     match operation {
         Operation::Transact { step, .. } => proto::decode(step).map(Some).map_err(|error| error.to_string()),
         _ => Ok(None),
@@ -456,17 +480,17 @@ pub(crate) fn read_step<'a>(operation: &Operation<'a>) -> Result<Option<Transact
 
 impl Machine for KvMachine {
     fn apply(&mut self, at: ApplyContext, command: &[u8]) -> Bytes {
-        let result = self.carry_out_command(at, command);
+        let result = self.apply_command(at, command);
         self.answer.clear();
         match result {
-            Applied::Write(answer) => proto::encode_into(&answer, &mut self.answer),
-            Applied::Lifecycle(answer) => proto::encode_into(&answer, &mut self.answer),
+            ApplyResult::Write(answer) => proto::encode_into(&answer, &mut self.answer),
+            ApplyResult::Lifecycle(answer) => proto::encode_into(&answer, &mut self.answer),
         }
         Bytes::copy_from_slice(&self.answer)
     }
 
     fn apply_unanswered(&mut self, at: ApplyContext, command: &[u8]) {
-        self.carry_out_command(at, command);
+        self.apply_command(at, command);
     }
 
     fn time_ms(&self) -> u64 {
@@ -474,7 +498,7 @@ impl Machine for KvMachine {
     }
 
     fn time_command(&self) -> Option<Bytes> {
-        let is_timed = self.shards.values().any(|shard| shard.derived.awaits_time());
+        let is_timed = self.shards.values().any(|shard| shard.derived.has_timers());
         is_timed.then(|| {
             let nothing = Command::Own { shards: ShardSet::default(), epoch: proto::Epoch(0) };
             Bytes::from(proto::encode(&nothing))
@@ -486,19 +510,19 @@ impl Machine for KvMachine {
     }
 
     fn copy_begin(&mut self) -> SnapshotCopyId {
-        self.copies.begin()
+        self.copies.begin_copy()
     }
 
     fn copy_next(&mut self, copy: SnapshotCopyId, bytes_max: usize) -> SnapshotChunk {
-        let now = Now { time_ms: self.time_ms, spaces: &self.spaces };
-        self.copies.step(copy, now, &self.shards, bytes_max)
+        let now = MachineMetadata { time_ms: self.time_ms, spaces: &self.spaces };
+        self.copies.next_chunk(copy, now, &self.shards, bytes_max)
     }
 
     fn copy_end(&mut self, copy: SnapshotCopyId) {
-        self.copies.end(copy);
+        self.copies.end_copy(copy);
     }
 
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {
-        self.load_piece(piece).map_err(LoadError)
+        self.load_chunk(piece).map_err(LoadError)
     }
 }

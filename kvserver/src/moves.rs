@@ -25,10 +25,10 @@ mod source_link;
 #[cfg(feature = "watch")]
 pub mod watch;
 
-pub(crate) use destination::Moves;
+pub(crate) use destination::MoveSupervisor;
 pub(crate) use message::MOVE_SERVICE;
-pub(crate) use progress::{EndedMove, MoveProgress, Progress};
-pub(crate) use source::Source;
+pub(crate) use progress::{EndedMove, MoveProgress, MoveTracker};
+pub(crate) use source::MoveSource;
 
 use crate::replica::Replica;
 use bytes::Bytes;
@@ -37,13 +37,16 @@ use proto::{Command, GroupId, MoveCommand, ShardLifecycleResult};
 use raftstore::ProposeError;
 
 /// Proposes a move step in a replica's group.
-async fn take(replica: &Replica, step: MoveCommand<'_>) -> Result<ShardLifecycleResult, ProposeError> {
+async fn propose_step(
+    replica: &Replica,
+    step: MoveCommand<'_>,
+) -> Result<ShardLifecycleResult, ProposeError> {
     let answer = replica.group.propose(Bytes::from(proto::encode(&Command::Move(step)))).await?;
     decode_answer(replica.group.id(), &answer)
 }
 
 /// Proposes several steps, in one log entry if they fit; returns their replies in any order.
-async fn take_all(
+async fn propose_steps(
     replica: &Replica,
     steps: impl Iterator<Item = MoveCommand<'_>>,
 ) -> Vec<Result<ShardLifecycleResult, ProposeError>> {

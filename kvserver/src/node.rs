@@ -11,42 +11,42 @@ mod telemetry;
 mod upgrade;
 
 use crate::config::NodeConfig;
-use crate::error::{Failure, StartError};
-use crate::http::{self, Beside};
+use crate::error::{NodeFailure, StartError};
+use crate::http::{self, ServerExtensions};
 use crate::leadership::transfer::Leadership;
 use crate::leadership::{LEADERSHIP_SERVICE, monitor};
-use crate::moves::{MOVE_SERVICE, Moves, Progress, Source};
-use crate::reconcile::idle_node::IdleNode;
+use crate::moves::{MOVE_SERVICE, MoveSource, MoveSupervisor, MoveTracker};
+use crate::reconcile::idle_node::IdleNodeMonitor;
 use crate::reconcile::membership_driver::MembershipDriver;
-use crate::reconcile::replica_reconciler::{ReplicaReconciler, expected};
-use crate::reconcile::space_driver::SpaceDriver;
-use crate::replica::{BACKUP_SERVICE, Bounds, LocalReplicas};
+use crate::reconcile::replica_reconciler::{ReplicaReconciler, expected_groups};
+use crate::reconcile::space_driver::SpaceListPropagator;
+use crate::replica::{BACKUP_SERVICE, LocalReplicas, ReplicaLimits};
 use crate::routing::router::{
-    AUTHORED_BATCH_SERVICE, BATCH_SERVICE, Router, SPACE_BATCH_SERVICE, TRACED_SERVICE, Traceless,
+    AUTHORED_BATCH_SERVICE, BATCH_SERVICE, NodesWithoutTracing, Router, SPACE_BATCH_SERVICE, TRACED_SERVICE,
 };
-use crate::routing::routes::Routes;
+use crate::routing::routes::RoutingTable;
 use crate::routing::shard_traffic::ShardTraffic;
-use crate::routing::spaces::{SpaceDirectory, led_here};
-use crate::service::{MoreMetrics, Service};
+use crate::routing::spaces::{SpaceDirectory, local_space_reports};
+use crate::service::{ExtraMetricsHook, Service};
 use crate::stages::SlowLog;
 use crate::startup::cluster_shape::{self, ClusterShape};
 use crate::startup::known_peers::KnownPeers;
 use crate::startup::member_list::{self, MEMBER_LIST_SERVICE};
-use crate::startup::renewal::{self, Renewal};
+use crate::startup::renewal::{self, StaleDiskMonitor};
 use crate::startup::voter_readiness::VoterReadiness;
 use crate::startup::{formation, joining, level};
-use crate::tokens::{Follower, Store};
-use crate::transactions::Shards;
-use crate::transactions::driver::TransactionDriver;
+use crate::tokens::{TokenStore, TokenSyncTask};
+use crate::transactions::ShardClient;
+use crate::transactions::driver::TransactionRecoveryDriver;
 use crate::watching;
-use crate::watching::hub::{NARROW_WATCH_SERVICE, WATCH_SERVICE};
+use crate::watching::hub::{FILTERED_WATCH_SERVICE, WATCH_SERVICE};
 use access::{Authenticator, Mode, Token};
 use bytes::Bytes;
-use frontend::Frontend;
+use frontend::NodeService;
 pub use frontend::ReadinessHook;
 use futures_util::future::{BoxFuture, FutureExt};
 use http_routes::ServiceRoute;
-use memory::Memory;
+use memory::MemoryMonitor;
 pub use memory::memory_bound;
 use proto::{Epoch, GroupId, Level, NodeId, NodeSpec};
 use raftstore::{
@@ -75,13 +75,13 @@ const REPLICAS: u32 = 3;
 
 /// How many election timeouts a replica may lose contact with its leader, or a leader with its quorum, before it is no
 /// longer ready and stops notifying watchers.
-const TOUCH_ELECTIONS: u32 = 2;
+const CONTACT_ELECTION_TIMEOUTS: u32 = 2;
 
 /// How often a starting node checks whether its replicas are open.
-const READY_PACE: Duration = Duration::from_millis(20);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Builds extra routes for a node, given the node's service.
-pub type Mount = Box<dyn FnOnce(Arc<dyn Service>) -> axum::Router + Send>;
+pub type RouterFactory = Box<dyn FnOnce(Arc<dyn Service>) -> axum::Router + Send>;
 
 /// What the services that run in a node's process add to its HTTP port.
 pub struct ServiceHooks {
@@ -103,7 +103,7 @@ impl ServiceHooks {
 }
 
 /// A node's dependencies and extra routes. The defaults use this machine and add no routes.
-pub struct Parts {
+pub struct NodeDependencies {
     /// Where its data lives; `None` for the directory that its configuration names.
     pub disk: Option<Arc<dyn Disk>>,
     /// The network between nodes.
@@ -114,18 +114,18 @@ pub struct Parts {
     pub clock: Arc<dyn Clock>,
     /// Builds a router that is served on the client address; the node's own paths take precedence. Its requests pass the
     /// same host and origin checks, limits, request ids and metrics. Its responses may be streams or protocol upgrades.
-    pub mount: Option<Mount>,
+    pub mount: Option<RouterFactory>,
     /// Identifies callers; by default no token is required.
     pub authenticator: Arc<Authenticator>,
     /// The bootstrap admin token, which the cluster imports once.
     pub first_token: Option<Token>,
     /// Extra metrics for the node's page.
-    pub metrics: Option<MoreMetrics>,
+    pub metrics: Option<ExtraMetricsHook>,
     /// Decides which requests are traced; by default none.
     pub tracer: Tracer,
 }
 
-impl Default for Parts {
+impl Default for NodeDependencies {
     fn default() -> Self {
         let network = Arc::new(TcpNetwork::default());
         let clock = Arc::new(SystemClock);
@@ -150,7 +150,7 @@ impl Default for Parts {
 /// test that starts a node.
 pub struct Node {
     router: Arc<Router>,
-    frontend: Arc<Frontend>,
+    frontend: Arc<NodeService>,
     /// The other nodes' peer addresses as the disk remembered them at the start; `None` if it knew no cluster.
     remembered_peers: Option<BTreeMap<NodeId, String>>,
     server: http::Server,
@@ -167,15 +167,18 @@ impl Node {
     /// # Errors
     /// [`StartError`]; nothing is left running.
     pub fn start(config: NodeConfig) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_from(config, Parts::default())
+        Self::start_from(config, NodeDependencies::default())
     }
 
-    /// Starts a node as [`start`](Self::start) does, and serves the router that `mount` makes; see [`Parts::mount`].
+    /// Starts a node as [`start`](Self::start) does, and serves the router that `mount` makes; see [`NodeDependencies::mount`].
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.
-    pub fn start_with(config: NodeConfig, mount: Mount) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_from(config, Parts { mount: Some(mount), ..Parts::default() })
+    pub fn start_with(
+        config: NodeConfig,
+        mount: RouterFactory,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::start_from(config, NodeDependencies { mount: Some(mount), ..NodeDependencies::default() })
     }
 
     /// Starts a node on the given disk, network of nodes and clock; clients reach it on this machine's network.
@@ -188,7 +191,10 @@ impl Node {
         network: Arc<dyn Network>,
         clock: Arc<dyn Clock>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_from(config, Parts { disk: Some(disk), network, clock, ..Parts::default() })
+        Self::start_from(
+            config,
+            NodeDependencies { disk: Some(disk), network, clock, ..NodeDependencies::default() },
+        )
     }
 
     /// Starts a node on the given disk, network of nodes, network of clients and clock.
@@ -202,14 +208,20 @@ impl Node {
         clients: Arc<dyn Network>,
         clock: Arc<dyn Clock>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Self::start_from(config, Parts { disk: Some(disk), network, clients, clock, ..Parts::default() })
+        Self::start_from(
+            config,
+            NodeDependencies { disk: Some(disk), network, clients, clock, ..NodeDependencies::default() },
+        )
     }
 
     /// Starts a node from its parts. It answers at once, and serves keys as soon as its groups have leaders.
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.
-    pub fn start_from(config: NodeConfig, parts: Parts) -> BoxFuture<'static, Result<Self, StartError>> {
+    pub fn start_from(
+        config: NodeConfig,
+        parts: NodeDependencies,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
         Self::start_with_services(config, parts, ServiceHooks::new(|_| Vec::new()))
     }
 
@@ -219,27 +231,27 @@ impl Node {
     /// [`StartError`]; nothing is left running.
     pub fn start_with_services(
         config: NodeConfig,
-        parts: Parts,
+        parts: NodeDependencies,
         hooks: ServiceHooks,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             if let Some(disk) = parts.disk.clone() {
-                return Self::begin(config, disk, parts, hooks).await;
+                return Self::start_on_disk(config, disk, parts, hooks).await;
             }
             // With its own data directory, the node also enforces its memory limit.
-            let memory = Memory::of_process(config.memory_bytes_max);
+            let memory = MemoryMonitor::for_process(config.memory_bytes_max);
             let disk = Arc::new(SledDisk::open(&config.data).map_err(Fatal::from)?);
-            let mut node = Self::begin(memory.fit(config), disk, parts, hooks).await?;
+            let mut node = Self::start_on_disk(memory.fit_config(config), disk, parts, hooks).await?;
             let (intake, replicas) = (node.router.host.intake().clone(), node.router.replicas.clone());
-            node.tasks.spawn(memory.watch(intake, move || replicas.data_bytes()));
+            node.tasks.spawn(memory.run(intake, move || replicas.data_bytes()));
             Ok(node)
         })
     }
 
-    async fn begin(
+    async fn start_on_disk(
         config: NodeConfig,
         disk: Arc<dyn Disk>,
-        parts: Parts,
+        parts: NodeDependencies,
         hooks: ServiceHooks,
     ) -> Result<Self, StartError> {
         let (network, clock) = (parts.network.clone(), parts.clock.clone());
@@ -252,11 +264,11 @@ impl Node {
             storage: config.storage.clone(),
             transport: config.transport.clone(),
         };
-        let vouched = level::vouched(&disk).await?;
-        renewal::reconsider(&disk, &host_config, &network, &clock).await?;
-        let is_renewed = renewal::carry_out(&disk, config.node).await?;
-        let (born, known) = recall_cluster(&config, &host_config, &disk, &network, &clock).await?;
-        let recalled = Recalled { born, known, is_renewed, vouched };
+        let vouched = level::implied_level(&disk).await?;
+        renewal::recheck_pending_wipe(&disk, &host_config, &network, &clock).await?;
+        let is_renewed = renewal::wipe_if_pending(&disk, config.node).await?;
+        let (born, known) = load_cluster_state(&config, &host_config, &disk, &network, &clock).await?;
+        let recalled = RecoveredClusterState { shape: born, known, is_renewed, vouched };
         let host = Host::start(host_config, disk.clone(), network, clock).await?;
         match Self::assemble(&config, recalled, &host, &disk, parts, hooks).await {
             Ok(node) => Ok(node),
@@ -271,21 +283,30 @@ impl Node {
 
     async fn assemble(
         config: &NodeConfig,
-        recalled: Recalled,
+        recalled: RecoveredClusterState,
         host: &Arc<Host>,
         disk: &Arc<dyn Disk>,
-        parts: Parts,
+        parts: NodeDependencies,
         hooks: ServiceHooks,
     ) -> Result<Self, StartError> {
-        let Parts { clients, clock, mount, authenticator, first_token: first, metrics, tracer, .. } = parts;
-        let Recalled { born, known, is_renewed, vouched } = recalled;
-        cluster_shape::remember(disk, born).await?;
+        let NodeDependencies {
+            clients,
+            clock,
+            mount,
+            authenticator,
+            first_token: first,
+            metrics,
+            tracer,
+            ..
+        } = parts;
+        let RecoveredClusterState { shape: born, known, is_renewed, vouched } = recalled;
+        cluster_shape::check_or_store_shape(disk, born).await?;
         if let Some(known) = &known {
             known.save(disk).await?;
         }
-        tell_addresses(config, host, known.as_ref());
+        register_addresses(config, host, known.as_ref());
         let is_first = known.is_none();
-        let bounds = Bounds {
+        let bounds = ReplicaLimits {
             shards: born.shards,
             value_bytes_max: config.limits.value_bytes_max,
             answer_bytes_max: config.payload_bytes_max(),
@@ -299,33 +320,33 @@ impl Node {
             }
             false => None,
         };
-        let settings = settings(config, host, known.as_ref());
+        let settings = controller_settings(config, host, known.as_ref());
         let (controller, mut tasks) = ControllerHandle::start(host.clone(), group.clone(), settings);
         controller.suppose(vouched);
-        tasks.spawn(level::keep(disk.clone(), controller.clone().found_level()));
+        tasks.spawn(level::persist_level(disk.clone(), controller.clone().found_level()));
         let replicas = Arc::new(LocalReplicas::default());
-        let source = Arc::new(Source::new(replicas.clone()));
+        let source = Arc::new(MoveSource::new(replicas.clone()));
         let router = Arc::new(Router {
             host: host.clone(),
             replicas: replicas.clone(),
-            routes: Routes::new(controller.map()),
+            routes: RoutingTable::new(controller.map()),
             spaces: SpaceDirectory::new(controller.spaces()),
             level: controller.level(),
             shards: born.shards,
             traffic: ShardTraffic::new(born.shards),
             slow_log: SlowLog::new(Duration::from_millis(config.http.slow_ms)),
             tracer: tracer.clone(),
-            traceless: Traceless::default(),
+            traceless: NodesWithoutTracing::default(),
             authenticator: authenticator.clone(),
             limits: config.limits,
             payload_bytes_max: config.payload_bytes_max(),
-            touch_max: Duration::from_millis(config.raft.election_timeout_ms_max) * TOUCH_ELECTIONS,
+            touch_max: Duration::from_millis(config.raft.election_timeout_ms_max) * CONTACT_ELECTION_TIMEOUTS,
             stopping: AtomicBool::new(false),
         });
         let leadership = Leadership::new(host.clone(), controller.clone(), replicas.clone());
         let (served, asked) = (Arc::downgrade(&router), Arc::downgrade(&controller));
         let first_members = config.members.keys().copied().filter(|_| is_first).collect();
-        let peers = Peers {
+        let peers = PeerRpcHandler {
             router: served,
             controller: asked,
             source: source.clone(),
@@ -336,11 +357,11 @@ impl Node {
         let is_new = known.as_ref().is_none_or(|known| known.named == Epoch(0));
         let voter_readiness = VoterReadiness::load(disk, host.node(), host.incarnation(), is_new).await?;
         let voter_readiness = Arc::new(voter_readiness);
-        let frontend = Arc::new(Frontend {
+        let frontend = Arc::new(NodeService {
             is_renewed,
             more_metrics: metrics,
             readiness_hook: hooks.readiness,
-            ..Frontend::new(
+            ..NodeService::new(
                 config,
                 router.clone(),
                 controller.clone(),
@@ -350,25 +371,28 @@ impl Node {
         });
         let (address, http) = (&config.http_listen, config.http.clone());
         let mounted = mount.map(|mount| mount(frontend.clone()));
-        let store =
-            Store { service: frontend.clone(), clock: clock.clone(), authenticator: authenticator.clone() };
-        let beside = Beside { mounted, authenticator: authenticator.clone(), clock, tracer };
+        let store = TokenStore {
+            service: frontend.clone(),
+            clock: clock.clone(),
+            authenticator: authenticator.clone(),
+        };
+        let beside = ServerExtensions { mounted, authenticator: authenticator.clone(), clock, tracer };
         let beside = (beside, (hooks.routes)(frontend.clone()));
         let server =
             http::Server::bind_with_services(&*clients, address, http, frontend.clone(), beside).await?;
         if authenticator.mode() != Mode::Off {
             let controller = controller.clone();
-            tasks.spawn(Follower { store, authenticator, first, controller }.run());
+            tasks.spawn(TokenSyncTask { store, authenticator, first, controller }.run());
         }
         if let Some(group) = group.filter(|_| is_first) {
             let members = config.members.clone();
-            tasks.spawn(formation::form(host.clone(), controller.clone(), group, members));
+            tasks.spawn(formation::form_cluster(host.clone(), controller.clone(), group, members));
         }
         if let Some(join) = &config.join {
-            tasks.spawn(joining::seek(host.clone(), controller.clone(), join.clone()));
+            tasks.spawn(joining::poll_seeds(host.clone(), controller.clone(), join.clone()));
         }
         let (host, controller) = (host.clone(), controller.clone());
-        let moves = Moves {
+        let moves = MoveSupervisor {
             host: host.clone(),
             controller: controller.clone(),
             replicas: replicas.clone(),
@@ -376,11 +400,11 @@ impl Node {
             progress: frontend.moves.clone(),
         };
         tasks.spawn(moves.run());
-        tasks.spawn(router.clone().follow_spaces());
+        tasks.spawn(router.clone().poll_space_usage());
         tasks.spawn(frontend.hub.clone().run());
-        tasks.spawn(TransactionDriver { shards: Shards::new(router.clone()) }.run());
-        tasks.spawn(SpaceDriver { spaces: controller.spaces(), replicas: replicas.clone() }.run());
-        let renewal = Renewal {
+        tasks.spawn(TransactionRecoveryDriver { shards: ShardClient::new(router.clone()) }.run());
+        tasks.spawn(SpaceListPropagator { spaces: controller.spaces(), replicas: replicas.clone() }.run());
+        let renewal = StaleDiskMonitor {
             host: host.clone(),
             controller: controller.clone(),
             replicas: replicas.clone(),
@@ -388,7 +412,7 @@ impl Node {
         };
         tasks.spawn(renewal.run());
         let spread_groups = Arc::new(AtomicBool::new(false));
-        let idle_node = IdleNode {
+        let idle_node = IdleNodeMonitor {
             node: config.node,
             controller: controller.clone(),
             is_newcomer: is_new && config.join.is_some(),
@@ -406,8 +430,8 @@ impl Node {
             replicas,
             voter_readiness,
             bounds,
-            born,
-            known,
+            initial_shape: born,
+            known_peers: known,
             disk: disk.clone(),
         };
         tasks.spawn(reconciler.run());
@@ -435,8 +459,11 @@ impl Node {
 
     /// This node's replicas, for tests.
     #[cfg(feature = "watch")]
-    pub fn watch(&self) -> crate::moves::watch::Watch {
-        crate::moves::watch::Watch::new(self.router.replicas.clone(), self.frontend.controller.clone())
+    pub fn watch(&self) -> crate::moves::watch::ReplicaInspector {
+        crate::moves::watch::ReplicaInspector::new(
+            self.router.replicas.clone(),
+            self.frontend.controller.clone(),
+        )
     }
 
     /// Stops this node's latency probes, for simulations whose seeds depend on every message.
@@ -462,7 +489,7 @@ impl Node {
     }
 
     /// The moves that this node drives.
-    pub fn moves(&self) -> &Progress {
+    pub fn moves(&self) -> &MoveTracker {
         &self.frontend.moves
     }
 
@@ -473,10 +500,10 @@ impl Node {
     /// # Errors
     /// A readable description of what is missing after `deadline`.
     pub fn ready(&self, deadline: Duration) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(self.until_ready(deadline))
+        Box::pin(self.wait_until_ready(deadline))
     }
 
-    async fn until_ready(&self, deadline: Duration) -> Result<(), String> {
+    async fn wait_until_ready(&self, deadline: Duration) -> Result<(), String> {
         let until = Instant::now() + deadline;
         let mut missing = "the node has not heard of the cluster's map yet".to_owned();
         loop {
@@ -485,16 +512,16 @@ impl Node {
                     missing = format!("the node has not joined the cluster yet: {why}");
                 }
             } else if let Ok(map) = self.router.routes.map() {
-                let open: Vec<_> = expected(&map, &self.router.host)
+                let open: Vec<_> = expected_groups(&map, &self.router.host)
                     .map(|group| (group, self.router.replicas.get(group)))
                     .collect();
                 match open.iter().find(|(_, replica)| replica.is_none()) {
                     Some((group, _)) => missing = format!("replica of {group} is not open yet"),
                     None => {
                         for replica in open.into_iter().filter_map(|(_, replica)| replica) {
-                            replica.ready(until.saturating_duration_since(Instant::now())).await?;
+                            replica.wait_until_ready(until.saturating_duration_since(Instant::now())).await?;
                         }
-                        let lacking = self.frontend.voter_readiness.missing(&map);
+                        let lacking = self.frontend.voter_readiness.describe_shortfalls(&map);
                         if lacking.is_empty() {
                             return Ok(());
                         }
@@ -505,7 +532,7 @@ impl Node {
             if Instant::now() >= until {
                 return Err(missing);
             }
-            tokio::time::sleep(READY_PACE).await;
+            tokio::time::sleep(READY_POLL_INTERVAL).await;
         }
     }
 
@@ -530,14 +557,14 @@ impl Node {
     }
 
     /// Resolves once the node must stop, with what its owner may do about it.
-    pub fn failure(&self) -> BoxFuture<'_, Failure> {
+    pub fn failure(&self) -> BoxFuture<'_, NodeFailure> {
         Box::pin(async {
             let fatal = self.router.host.failed().await;
             match fatal {
                 // A group may be the first to report that the log's disk is full.
-                _ if self.has_run_full() => Failure::Full(fatal.to_string()),
-                Fatal::Outdated { .. } => Failure::Outdated(fatal.to_string()),
-                _ => Failure::Other(fatal.to_string()),
+                _ if self.has_run_full() => NodeFailure::Full(fatal.to_string()),
+                Fatal::Outdated { .. } => NodeFailure::Outdated(fatal.to_string()),
+                _ => NodeFailure::Other(fatal.to_string()),
             }
         })
     }
@@ -582,9 +609,9 @@ impl Node {
 }
 
 /// What a node knows of its cluster before it starts.
-struct Recalled {
+struct RecoveredClusterState {
     /// The shape that the cluster was bootstrapped with.
-    born: ClusterShape,
+    shape: ClusterShape,
     /// The known peers; `None` for an initial member that has not seen the bootstrap yet.
     known: Option<KnownPeers>,
     /// Whether the disk was emptied because it was restored from an older copy.
@@ -594,14 +621,14 @@ struct Recalled {
 }
 
 /// The cluster's shape and peers, from the disk, the configuration or the seeds. Nothing is written.
-async fn recall_cluster(
+async fn load_cluster_state(
     config: &NodeConfig,
     host_config: &HostConfig,
     disk: &Arc<dyn Disk>,
     network: &Arc<dyn Network>,
     clock: &Arc<dyn Clock>,
 ) -> Result<(ClusterShape, Option<KnownPeers>), StartError> {
-    let (born, known) = (cluster_shape::recall(disk).await?, KnownPeers::load(disk).await?);
+    let (born, known) = (cluster_shape::load_shape(disk).await?, KnownPeers::load(disk).await?);
     let has_formed = has_formed(disk).await?;
     match (born, known, &config.join) {
         // It has joined before, or was an initial member, so the disk overrides the configuration.
@@ -613,8 +640,9 @@ async fn recall_cluster(
         }
         (_, _, Some(join)) => {
             let (network, clock) = (network.clone(), clock.clone());
-            let introduction = joining::introduce(config, join, host_config.clone(), network, clock).await?;
-            Ok((introduction.born, Some(introduction.known)))
+            let introduction =
+                joining::discover_cluster(config, join, host_config.clone(), network, clock).await?;
+            Ok((introduction.shape, Some(introduction.peers)))
         }
         (Some(born), None, None) if born.groups == 0 => {
             let why = "join must name a node to ask: this one had not met its cluster when it stopped";
@@ -626,7 +654,7 @@ async fn recall_cluster(
 
 /// Registers addresses before any lookup: this node's own, the peers' configured ones (which help if all nodes moved), and
 /// their last known ones, which are tried first.
-fn tell_addresses(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) {
+fn register_addresses(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) {
     host.advertise(&config.address().peer);
     let configured = config.members.iter().map(|(node, address)| (node, &address.peer));
     let known = known.iter().flat_map(|known| &known.peers);
@@ -636,7 +664,11 @@ fn tell_addresses(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) 
 }
 
 /// The controller settings: this node's spec, its seeds and the bootstrap shape.
-fn settings(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) -> ControllerHandleConfig {
+fn controller_settings(
+    config: &NodeConfig,
+    host: &Host,
+    known: Option<&KnownPeers>,
+) -> ControllerHandleConfig {
     let own = config.address();
     let mut seeds = config.members.clone();
     for (node, peer) in known.iter().flat_map(|known| &known.peers) {
@@ -656,17 +688,17 @@ fn settings(config: &NodeConfig, host: &Host, known: Option<&KnownPeers>) -> Con
 }
 
 /// Serves RPCs from other nodes. The host owns it, so it holds weak references: a stopped node must release its disk.
-struct Peers {
+struct PeerRpcHandler {
     router: Weak<Router>,
     controller: Weak<ControllerHandle>,
-    source: Arc<Source>,
+    source: Arc<MoveSource>,
     leadership: Weak<Leadership>,
     /// The ids in `members`, on a first member that knew no cluster at its start.
     first_members: Vec<NodeId>,
 }
 
 /// The quorum-confirmed members of a group that this node leads.
-async fn members_of(
+async fn confirmed_group_members(
     replicas: &LocalReplicas,
     controller: &ControllerHandle,
     group: GroupId,
@@ -677,7 +709,7 @@ async fn members_of(
     }
 }
 
-impl PeerServices for Peers {
+impl PeerServices for PeerRpcHandler {
     fn call(
         &self,
         from: NodeId,
@@ -692,24 +724,26 @@ impl PeerServices for Peers {
         };
         if service == MEMBER_LIST_SERVICE {
             let members = if router.routes.map().is_ok() { Vec::new() } else { self.first_members.clone() };
-            return std::future::ready(Ok(member_list::reply(members))).boxed();
+            return std::future::ready(Ok(member_list::encode_member_list(members))).boxed();
         }
         let source = self.source.clone();
         async move {
             match service {
                 BATCH_SERVICE | SPACE_BATCH_SERVICE | AUTHORED_BATCH_SERVICE | TRACED_SERVICE => {
-                    router.serve(service, &body, deadline).await
+                    router.serve_forwarded_batch(service, &body, deadline).await
                 }
-                SPACE_USAGE_SERVICE => Ok(Bytes::from(proto::encode(&led_here(&router.replicas)))),
+                SPACE_USAGE_SERVICE => Ok(Bytes::from(proto::encode(&local_space_reports(&router.replicas)))),
                 CONTROLLER_SERVICE => {
-                    let members = |group| members_of(&router.replicas, &controller, group);
+                    let members = |group| confirmed_group_members(&router.replicas, &controller, group);
                     controller.serve(&body, deadline, members).await
                 }
                 LEADERSHIP_SERVICE => leadership.serve(from, &body, deadline).await,
                 MOVE_SERVICE => source.serve(&body).await,
-                WATCH_SERVICE => watching::hub::serve(&router, &body, deadline).await,
-                NARROW_WATCH_SERVICE => watching::hub::serve_narrow(&router, &body, deadline).await,
-                BACKUP_SERVICE => router.replicas.answer_backup(&body).await,
+                WATCH_SERVICE => watching::hub::serve_watch_poll(&router, &body, deadline).await,
+                FILTERED_WATCH_SERVICE => {
+                    watching::hub::serve_filtered_watch_poll(&router, &body, deadline).await
+                }
+                BACKUP_SERVICE => router.replicas.handle_backup_request(&body).await,
                 _ => Err(CallRejection::Unsupported(format!("service {service} is unknown"))),
             }
         }
@@ -734,7 +768,7 @@ mod tests {
         // As whoever saves a cell does.
         node.router.host.fail(Fatal::Full("no space left".into()));
         let failure = node.failure().await;
-        assert!(matches!(&failure, Failure::Full(why) if why.contains("no space left")), "{failure:?}");
+        assert!(matches!(&failure, NodeFailure::Full(why) if why.contains("no space left")), "{failure:?}");
         assert!(node.has_run_full());
         node.shutdown(Duration::ZERO).await.unwrap();
     }

@@ -5,7 +5,7 @@
 //! the keys of a request may be in its body.
 
 use crate::service::Service;
-use crate::tokens::Leases;
+use crate::tokens::LeaseOwnerKeys;
 use access::{Authenticator, Caller, Mode, SPACE, What, Witness, is_protected_space};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -25,15 +25,15 @@ const AUDITED_KEYS_MAX: usize = 10;
 
 /// The node's service, restricted to what one caller may do.
 #[derive(Clone, Copy)]
-pub(crate) struct Permitted<'a> {
+pub(crate) struct AuthorizedService<'a> {
     pub(crate) service: &'a dyn Service,
     pub(crate) caller: &'a Caller,
     pub(crate) authenticator: &'a Authenticator,
-    pub(crate) leases: &'a Leases,
+    pub(crate) leases: &'a LeaseOwnerKeys,
 }
 
 /// The deadline and the request id for the node's own lookups on behalf of a request.
-type Lookup = (Instant, u128);
+type LookupContext = (Instant, u128);
 
 /// What the token alone does not settle, because it takes reads or writes in the cluster.
 #[derive(Default)]
@@ -51,7 +51,7 @@ struct DeferredChecks {
     /// Whether the request grants a lease, whose owner the node must record.
     grants_lease: bool,
     /// A batch has its own deadline and request id.
-    lookup: Option<Lookup>,
+    lookup: Option<LookupContext>,
 }
 
 impl DeferredChecks {
@@ -87,18 +87,18 @@ pub(crate) fn check_service(request: &Request<'_>) -> Result<(), Error> {
         RequiredPermission::Batch(_)
         | RequiredPermission::NewLease { .. }
         | RequiredPermission::Lease(..) => Ok(()),
-        RequiredPermission::Backup | RequiredPermission::Internal => Err(only_for_nodes()),
+        RequiredPermission::Backup | RequiredPermission::Internal => Err(node_only_error()),
     })
 }
 
-impl<'a> Permitted<'a> {
+impl<'a> AuthorizedService<'a> {
     /// Sends `request` to the node. What the token alone forbids is refused at once.
     pub(crate) fn send(self, request: Request<'a>) -> Result<BoxFuture<'a, Result<Reply, Error>>, Error> {
         let mut deferred = DeferredChecks::default();
         request.for_each_permission(|need| self.check(request.space, need, &mut deferred))?;
         Ok(match deferred.leases.is_empty() && deferred.writes.is_empty() && !deferred.grants_lease {
             true => self.service.send(request),
-            false => Box::pin(self.send_after(deferred, request)),
+            false => Box::pin(self.check_deferred_and_send(deferred, request)),
         })
     }
 
@@ -145,12 +145,16 @@ impl<'a> Permitted<'a> {
                 self.caller.may(right_for(claim), What::Anything)
             }
             RequiredPermission::Backup => self.caller.may_back_up(),
-            RequiredPermission::Internal => Err(only_for_nodes()),
+            RequiredPermission::Internal => Err(node_only_error()),
         }
     }
 
     /// Runs the deferred checks, sends `request`, and records it in the audit log if it touches a protected space.
-    async fn send_after(self, deferred: DeferredChecks, request: Request<'a>) -> Result<Reply, Error> {
+    async fn check_deferred_and_send(
+        self,
+        deferred: DeferredChecks,
+        request: Request<'a>,
+    ) -> Result<Reply, Error> {
         let lookup = deferred.lookup.unwrap_or((request.deadline.into(), request.request_id));
         let mut entry = deferred.audit_entry().filter(|_| self.is_audited());
         for &(lease, claim) in &deferred.leases {
@@ -165,7 +169,7 @@ impl<'a> Permitted<'a> {
                 self.authenticator.check_maker(self.caller)?;
             }
             for &lease in &deferred.protected_leases {
-                self.set_owner(lease, Leases::PROTECTED, lookup).await?;
+                self.set_lease_owner(lease, LeaseOwnerKeys::PROTECTED, lookup).await?;
             }
         }
         let witness = entry.map(|entry| Witness::new(self.authenticator, self.caller, entry));
@@ -178,7 +182,7 @@ impl<'a> Permitted<'a> {
             && !self.caller.may_write_all_keys()
         {
             // If this fails the caller never learns of the lease, and it expires.
-            self.set_owner(view.lease, &holder.token, lookup).await?;
+            self.set_lease_owner(view.lease, &holder.token, lookup).await?;
         }
         reply
     }
@@ -190,32 +194,37 @@ impl<'a> Permitted<'a> {
     }
 
     /// Whether the lease is marked as protected. `check_lease` has refused such a lease to tokens for some keys.
-    async fn is_protected_lease(&self, lease: LeaseId, lookup: Lookup) -> Result<bool, Error> {
+    async fn is_protected_lease(&self, lease: LeaseId, lookup: LookupContext) -> Result<bool, Error> {
         if !self.is_audited() || !self.caller.may_write_all_keys() {
             return Ok(false);
         }
-        match self.owner(lease, lookup).await {
+        match self.lease_owner(lease, lookup).await {
             // No node has created the space of tokens yet, so no lease is marked.
             Err(error) if error.code == Code::UnknownSpace => Ok(false),
-            owner => Ok(owner?.as_deref() == Some(Leases::PROTECTED.as_bytes())),
+            owner => Ok(owner?.as_deref() == Some(LeaseOwnerKeys::PROTECTED.as_bytes())),
         }
     }
 
     /// A token for some keys may use the leases that it was granted, and those whose keys it may all change.
-    async fn check_lease(&self, lease: LeaseId, claim: LeaseAccess, lookup: Lookup) -> Result<(), Error> {
+    async fn check_lease(
+        &self,
+        lease: LeaseId,
+        claim: LeaseAccess,
+        lookup: LookupContext,
+    ) -> Result<(), Error> {
         let needs = right_for(claim);
         let Caller::Holder(holder) = self.caller else { return Ok(()) };
         if self.caller.may(needs, What::AllKeys).is_ok() {
             return Ok(());
         }
-        let owner = self.owner(lease, lookup).await?;
+        let owner = self.lease_owner(lease, lookup).await?;
         if owner.as_deref() == Some(holder.token.as_bytes()) {
             return Ok(());
         }
         // One more than the limit, and the owner's note.
         let list = Operation::LeaseKeys { lease, limit: LEASE_KEYS_MAX + 2 };
-        let mut keys: Vec<QualifiedKey<String>> = self.service.call(own_request(list, lookup)).await?;
-        keys.retain(|place| !Leases::is_note(place));
+        let mut keys: Vec<QualifiedKey<String>> = self.service.call(internal_request(list, lookup)).await?;
+        keys.retain(|place| !LeaseOwnerKeys::is_owner_record(place));
         let may = |place: &QualifiedKey<String>| self.caller.may(needs, What::Key(&place.space, &place.key));
         let mays = keys.len() <= LEASE_KEYS_MAX as usize && keys.iter().all(|place| may(place).is_ok());
         if is_open_to_others(claim, owner.is_some(), (!keys.is_empty()).then_some(mays)) {
@@ -223,7 +232,7 @@ impl<'a> Permitted<'a> {
         }
         if keys.is_empty() {
             // A lease that has ended is `not_found`.
-            self.service.send(own_request(Operation::Lease(LeaseRequest::Look(lease)), lookup)).await?;
+            self.service.send(internal_request(Operation::Lease(LeaseRequest::Look(lease)), lookup)).await?;
         }
         let why = format!(
             "the token {} was not granted the lease {lease}, and does not cover all keys attached to it",
@@ -233,8 +242,12 @@ impl<'a> Permitted<'a> {
     }
 
     /// The name of the token that owns a lease, if one was recorded.
-    async fn owner(&self, lease: LeaseId, (deadline, request_id): Lookup) -> Result<Option<Bytes>, Error> {
-        let get = item::Operation::Get { key: self.leases.key(lease) };
+    async fn lease_owner(
+        &self,
+        lease: LeaseId,
+        (deadline, request_id): LookupContext,
+    ) -> Result<Option<Bytes>, Error> {
+        let get = item::Operation::Get { key: self.leases.owner_key(lease) };
         match self.service.execute(SPACE, get, deadline, request_id).await {
             Ok(item::Reply::Value { value, .. }) => Ok(Some(value)),
             Err(error) if error.code != Code::NotFound => Err(error),
@@ -242,15 +255,15 @@ impl<'a> Permitted<'a> {
         }
     }
 
-    async fn set_owner(&self, lease: LeaseId, token: &str, lookup: Lookup) -> Result<(), Error> {
-        let (key, value) = (self.leases.key(lease), Bytes::copy_from_slice(token.as_bytes()));
+    async fn set_lease_owner(&self, lease: LeaseId, token: &str, lookup: LookupContext) -> Result<(), Error> {
+        let (key, value) = (self.leases.owner_key(lease), Bytes::copy_from_slice(token.as_bytes()));
         let write = item::Operation::Put { key, value, expect: WritePrecondition::Any };
         let terms = WriteLeaseOptions { demands: None, stay: KeyExpiry::WithLease(lease) };
-        self.service.send(own_request(Operation::LeasedWrite { write, terms }, lookup)).await.map(drop)
+        self.service.send(internal_request(Operation::LeasedWrite { write, terms }, lookup)).await.map(drop)
     }
 }
 
-fn own_request(operation: Operation, (deadline, request_id): Lookup) -> Request<'static> {
+fn internal_request(operation: Operation, (deadline, request_id): LookupContext) -> Request<'static> {
     Request::new(SPACE, deadline, request_id, operation)
 }
 
@@ -258,7 +271,7 @@ fn right_for(claim: LeaseAccess) -> Right {
     if claim == LeaseAccess::Read { Right::Read } else { Right::Write }
 }
 
-fn only_for_nodes() -> Error {
+fn node_only_error() -> Error {
     Error::new(Code::Forbidden, "only the node itself sends this request")
 }
 

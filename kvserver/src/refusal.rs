@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// Rejects an operation that exceeds a size limit. Configured limits apply only to writes that add data, because keys
 /// written under a higher limit must stay readable and deletable. The state machine's format limits all operations.
-pub(crate) fn within(limits: &Limits, operation: &Operation<'_>) -> Result<(), Error> {
+pub(crate) fn check_size_limits(limits: &Limits, operation: &Operation<'_>) -> Result<(), Error> {
     let too_large = |code: Code, what: &str, length: usize, most: usize| {
         Err(Error::new(code, format!("{what} is {length} bytes long, limit is {most}")))
     };
@@ -50,7 +50,7 @@ pub(crate) fn within(limits: &Limits, operation: &Operation<'_>) -> Result<(), E
     }
 }
 
-/// Refuses arguments that are out of range in any cluster. The sizes of what is written are checked by [`within`].
+/// Refuses arguments that are out of range in any cluster. The sizes of what is written are checked by [`check_size_limits`].
 pub(crate) fn check_bounds(operation: &request::Operation) -> Result<(), Error> {
     let in_range = |name: &str, number: u64, most: u64| match (1..=most).contains(&number) {
         true => Ok(()),
@@ -99,10 +99,10 @@ pub(crate) fn too_stale(group: GroupId, lag: Duration) -> Error {
 }
 
 /// The group's leader did not answer an item that was sent to it.
-pub(crate) fn unanswered(leader: NodeId, item: &Item<'_>, error: &CallError) -> Error {
+pub(crate) fn from_call_error(leader: NodeId, item: &Item<'_>, error: &CallError) -> Error {
     match error {
         CallError::Refused(CallRejection::Overloaded(why)) => Error::new(Code::Overloaded, why.clone()),
-        CallError::MaybeDelivered(_) => lost(item, format!("leader {leader}: {error}")),
+        CallError::MaybeDelivered(_) => lost_reply_error(item, format!("leader {leader}: {error}")),
         CallError::Refused(_) | CallError::NotDelivered(_) => {
             Error::new(Code::Unavailable, format!("leader {leader}: {error}"))
         }
@@ -110,7 +110,7 @@ pub(crate) fn unanswered(leader: NodeId, item: &Item<'_>, error: &CallError) -> 
 }
 
 /// The error for an item that was sent and whose result is unknown.
-pub(crate) fn lost(item: &Item<'_>, why: String) -> Error {
+pub(crate) fn lost_reply_error(item: &Item<'_>, why: String) -> Error {
     match item.operation.is_read() {
         true => Error::new(Code::Unavailable, why),
         false => Error::unknown(Code::Unavailable, why),
@@ -118,7 +118,7 @@ pub(crate) fn lost(item: &Item<'_>, why: String) -> Error {
 }
 
 /// A read could not be confirmed.
-pub(crate) fn unread(error: ReadError) -> Error {
+pub(crate) fn from_read_error(error: ReadError) -> Error {
     match error {
         ReadError::NotLeader { group, leader } => not_leader(group, leader),
         ReadError::NoQuorum(_) => Error::new(Code::NoLeader, error.to_string()),
@@ -128,7 +128,7 @@ pub(crate) fn unread(error: ReadError) -> Error {
 }
 
 /// A write was not answered by the machine.
-pub(crate) fn unwritten(error: ProposeError) -> Error {
+pub(crate) fn from_propose_error(error: ProposeError) -> Error {
     match error {
         ProposeError::NotLeader { group, leader } => not_leader(group, leader),
         ProposeError::Overloaded(_) => Error::new(Code::Overloaded, error.to_string()),
@@ -152,7 +152,8 @@ mod tests {
     fn sizes_are_held_to_the_limits() {
         let limits = Limits { key_bytes_max: 3, value_bytes_max: 2, batch_bytes_max: 9 };
         let put = |key, value| Operation::Put { key, value, expect: WritePrecondition::Any };
-        let code = |operation: Operation<'_>| within(&limits, &operation).map_err(|error| error.code);
+        let code =
+            |operation: Operation<'_>| check_size_limits(&limits, &operation).map_err(|error| error.code);
         assert_eq!(code(put(b"abc", b"vv")), Ok(()));
         assert_eq!(code(put(b"abcd", b"")), Err(Code::KeyTooLarge));
         assert_eq!(code(put(b"abc", b"vvv")), Err(Code::ValueTooLarge));
@@ -179,7 +180,7 @@ mod tests {
             Item { stamp: None, operation: Operation::Delete { key: b"k", expect: WritePrecondition::Any } };
         let read = Item { stamp: None, operation: Operation::Get { key: b"k" } };
         let maybe = CallError::MaybeDelivered("cut".into());
-        let outcome = |item, error: &CallError| unanswered(NodeId(2), item, error).outcome;
+        let outcome = |item, error: &CallError| from_call_error(NodeId(2), item, error).outcome;
         assert_eq!(outcome(&write, &maybe), FailureOutcome::Unknown);
         assert_eq!(outcome(&read, &maybe), FailureOutcome::None);
         for error in [
@@ -191,8 +192,11 @@ mod tests {
         }
         let group = GroupId(1);
         let unknown = ProposeError::Unknown { group, why: "leadership changed" };
-        assert_eq!(unwritten(unknown).outcome, FailureOutcome::Unknown);
-        assert_eq!(unwritten(ProposeError::Overloaded(group)).outcome, FailureOutcome::None);
-        assert_eq!(unwritten(ProposeError::NotLeader { group, leader: None }).outcome, FailureOutcome::None);
+        assert_eq!(from_propose_error(unknown).outcome, FailureOutcome::Unknown);
+        assert_eq!(from_propose_error(ProposeError::Overloaded(group)).outcome, FailureOutcome::None);
+        assert_eq!(
+            from_propose_error(ProposeError::NotLeader { group, leader: None }).outcome,
+            FailureOutcome::None
+        );
     }
 }

@@ -15,17 +15,17 @@ pub(crate) use backup::BACKUP_SERVICE;
 pub(crate) use local::LocalReplicas;
 
 use crate::audit::has_author;
-use crate::encoded::{ANSWER_OVERHEAD, Encoded};
-use crate::machine::{KvMachine, LockKey, encode_authored, read_step};
-use crate::refusal::{too_stale, unread, unwritten};
-use crate::request::{ReadAfterWrite, RequestOptions, Routed};
-use crate::stages::{self, Stage};
-use appends::Appends;
-use backup::Copies;
+use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
+use crate::machine::{KvMachine, LockKey, decode_transaction_step, encode_authored};
+use crate::refusal::{from_propose_error, from_read_error, too_stale};
+use crate::request::{ReadAfterWrite, RequestOptions, RoutedReplies};
+use crate::stages::{self, RequestStage};
+use appends::ValueSizeLimiter;
+use backup::BackupCopies;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
-use gate::Gate;
+use gate::WritePauseGate;
 use proto::{
     Code, Command, Consistency, Epoch, Error, Item, LeaseCommand, Operation, OperationResult, Record, Reply,
     ShardId, ShardSet, ShardState, SpaceId, TransactionId, TransactionStep, Write,
@@ -41,11 +41,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use waiting_writers::{WaitingWriters, WriterId};
 
 /// The epoch of a cluster's first map.
-const BIRTH: Epoch = Epoch(1);
+const INITIAL_EPOCH: Epoch = Epoch(1);
 
 /// The limits on one replica's replies and history.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
+pub(crate) struct ReplicaLimits {
     /// The cluster's shard count.
     pub(crate) shards: u32,
     /// The longest value that a write may leave.
@@ -58,27 +58,28 @@ pub(crate) struct Bounds {
 }
 
 /// How often a replica checks whether its group has its initial shards.
-const BIRTH_PACE: Duration = Duration::from_millis(20);
+const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A group's replica on this node.
 pub(crate) struct Replica {
     pub(crate) group: Group<KvMachine>,
     /// The group's initial shards.
-    born: ShardSet,
-    bounds: Bounds,
-    appends: Appends,
-    gate: Gate,
+    initial_shards: ShardSet,
+    bounds: ReplicaLimits,
+    appends: ValueSizeLimiter,
+    gate: WritePauseGate,
     waiting: WaitingWriters,
-    copies: Copies,
+    copies: BackupCopies,
     stalls: StallDetector,
 }
 
 impl Replica {
-    pub(crate) fn new(group: Group<KvMachine>, born: ShardSet, bounds: Bounds) -> Self {
-        let (appends, gate, copies) = (Appends::default(), Gate::default(), Copies::default());
+    pub(crate) fn new(group: Group<KvMachine>, born: ShardSet, bounds: ReplicaLimits) -> Self {
+        let (appends, gate, copies) =
+            (ValueSizeLimiter::default(), WritePauseGate::default(), BackupCopies::default());
         Self {
             group,
-            born,
+            initial_shards: born,
             bounds,
             appends,
             gate,
@@ -90,10 +91,10 @@ impl Replica {
 
     /// Bootstraps the group's initial shards. The leader proposes the idempotent command as often as necessary. Returns when
     /// this replica knows the shards or stops.
-    pub(crate) async fn give_birth(&self) {
-        let command = Command::Own { shards: self.born.clone(), epoch: BIRTH };
+    pub(crate) async fn bootstrap_shards(&self) {
+        let command = Command::Own { shards: self.initial_shards.clone(), epoch: INITIAL_EPOCH };
         let command = Bytes::from(proto::encode(&command));
-        while !self.is_born() && self.group.status().role != RaftRole::Stopped {
+        while !self.is_bootstrapped() && self.group.status().role != RaftRole::Stopped {
             // Before recovery, this replica may just not know that they were bootstrapped long ago.
             if self.group.has_recovered() {
                 match self.group.propose(command.clone()).await {
@@ -103,31 +104,32 @@ impl Replica {
                     }
                 }
             }
-            tokio::time::sleep(BIRTH_PACE).await;
+            tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
         }
     }
 
     /// Whether this replica knows all of the group's initial shards.
-    fn is_born(&self) -> bool {
+    fn is_bootstrapped(&self) -> bool {
         let is_known = |machine: &KvMachine, shard| machine.lifecycle(shard) != ShardState::Absent;
-        self.group.read_stale(|machine| self.born.iter().all(|shard| is_known(machine, shard)))
+        self.group.read_stale(|machine| self.initial_shards.iter().all(|shard| is_known(machine, shard)))
     }
 
     /// Waits for a leader, for recovery, and for the initial shards.
     ///
     /// # Errors
     /// What is missing after `deadline`.
-    pub(crate) async fn ready(&self, deadline: Duration) -> Result<(), String> {
+    pub(crate) async fn wait_until_ready(&self, deadline: Duration) -> Result<(), String> {
         let until = Instant::now() + deadline;
-        let leaderless =
-            |error: ReadError| if self.waits() { waiting(&self.group) } else { error.to_string() };
+        let leaderless = |error: ReadError| {
+            if self.is_awaiting_membership() { not_a_member_message(&self.group) } else { error.to_string() }
+        };
         self.group.wait_for_leader(deadline).await.map_err(leaderless)?;
         let left = until.saturating_duration_since(Instant::now());
         let missing = |_| format!("replica of {} has not recovered", self.group.id());
         self.group.wait_for_recovery(left).await.map_err(missing)?;
         let born = async {
-            while !self.is_born() {
-                tokio::time::sleep(BIRTH_PACE).await;
+            while !self.is_bootstrapped() {
+                tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
             }
         };
         timeout_at(until, born).await.map_err(|_| format!("{} has no shards yet", self.group.id()))
@@ -135,32 +137,36 @@ impl Replica {
 
     /// Whether the replica waits to be added to its group. It does not even know the leader, and its node routes as if it
     /// had no replica.
-    pub(crate) fn waits(&self) -> bool {
-        waits(&self.group)
+    pub(crate) fn is_awaiting_membership(&self) -> bool {
+        is_awaiting_membership(&self.group)
     }
 
     /// Whether the replica is a voter, as far as it knows. Otherwise it waits to be added or is catching up, and the group
     /// does not depend on it.
-    pub(crate) fn has_vote(&self) -> bool {
+    pub(crate) fn is_voter(&self) -> bool {
         let status = self.group.status();
         status.voters.contains(&status.node)
     }
 
-    /// Why this replica cannot serve, if it cannot; see [`missing`].
-    pub(crate) fn missing(&self, touch_max: Duration) -> Option<String> {
-        let unborn = || (!self.is_born()).then(|| format!("{} has no shards yet", self.group.id()));
-        missing(&self.group, touch_max).or_else(unborn)
+    /// Why this replica cannot serve, if it cannot; see [`unready_reason`].
+    pub(crate) fn unready_reason(&self, touch_max: Duration) -> Option<String> {
+        let unborn = || (!self.is_bootstrapped()).then(|| format!("{} has no shards yet", self.group.id()));
+        unready_reason(&self.group, touch_max).or_else(unborn)
     }
 
     /// Executes all items, reads and writes concurrently.
-    pub(crate) async fn answer(&self, items: &[&Item<'_>], terms: RequestOptions<'_>) -> Routed {
+    pub(crate) async fn execute_batch(
+        &self,
+        items: &[&Item<'_>],
+        terms: RequestOptions<'_>,
+    ) -> RoutedReplies {
         if items.is_empty() {
-            return Routed { answers: Vec::new(), lag: Duration::ZERO };
+            return RoutedReplies { answers: Vec::new(), lag: Duration::ZERO };
         }
         let is_read = |item: &&Item<'_>| item.operation.is_read();
         if items.iter().all(is_read) {
             let (answers, lag) = self.read(items.iter().map(|item| &item.operation), terms).await;
-            return Routed { answers, lag };
+            return RoutedReplies { answers, lag };
         }
         let (reads, writes): (Vec<usize>, Vec<usize>) = (0..items.len()).partition(|&at| is_read(&items[at]));
         let reading = async {
@@ -171,10 +177,10 @@ impl Replica {
         };
         let writing = self.write(writes.iter().map(|&at| items[at]), terms);
         let ((read, lag), written) = tokio::join!(reading, writing);
-        let mut answers = vec![Encoded::default(); items.len()];
+        let mut answers = vec![EncodedReply::default(); items.len()];
         reads.into_iter().zip(read).for_each(|(at, answer)| answers[at] = answer);
         writes.into_iter().zip(written).for_each(|(at, answer)| answers[at] = answer);
-        Routed { answers, lag }
+        RoutedReplies { answers, lag }
     }
 
     /// Executes reads under one leadership confirmation; for stale reads, also returns the replica's lag. Waits for prepared
@@ -183,51 +189,52 @@ impl Replica {
         &self,
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
         terms: RequestOptions<'_>,
-    ) -> (Vec<Encoded>, Duration) {
+    ) -> (Vec<EncodedReply>, Duration) {
         let count = operations.len();
         let (bounds, travels) = (self.bounds, !terms.forward);
         let of = operations.clone();
-        let answer = move |machine: &KvMachine| answers_of(machine, terms.space, of.clone(), bounds, travels);
+        let answer =
+            move |machine: &KvMachine| execute_reads(machine, terms.space, of.clone(), bounds, travels);
         if let Consistency::Stale { lag_ms_max } = terms.consistency {
             if let Some(after) = terms.after {
                 return Box::pin(self.read_after_writes(operations, after, terms, answer)).await;
             }
-            return match self.may_show(lag_ms_max) {
+            return match self.check_stale_read(lag_ms_max) {
                 Ok(lag) => (self.group.read_stale(answer), lag),
-                Err((error, lag)) => (vec![Encoded::refused(error); count], lag),
+                Err((error, lag)) => (vec![EncodedReply::from_error(error); count], lag),
             };
         }
         let again = answer.clone();
         let first = move |machine: &KvMachine| match machine.usage().held {
             0 => Ok(answer(machine)),
-            _ => match holders_of(machine, terms.space, operations, bounds.shards) {
+            _ => match blocking_transactions(machine, terms.space, operations, bounds.shards) {
                 holders if holders.is_empty() => Ok(answer(machine)),
                 holders => Err(holders),
             },
         };
-        let answers = match self.confirmed(terms, first).await {
+        let answers = match self.read_confirmed(terms, first).await {
             Ok(Ok(answers)) => Ok(answers),
             Ok(Err(holders)) => Box::pin(self.read_unlocked(&holders, terms, again)).await,
             Err(error) => Err(error),
         };
-        (answers.unwrap_or_else(|error| vec![Encoded::refused(error); count]), Duration::ZERO)
+        (answers.unwrap_or_else(|error| vec![EncodedReply::from_error(error); count]), Duration::ZERO)
     }
 
     /// Runs `look` on the machine once it is confirmed to be current.
-    async fn confirmed<T: Send>(
+    async fn read_confirmed<T: Send>(
         &self,
         terms: RequestOptions<'_>,
         look: impl FnOnce(&KvMachine) -> T + Send,
     ) -> Result<T, Error> {
         let read: BoxFuture<'_, Result<T, ReadError>> = match terms.consistency {
-            Consistency::Follower => self.group.read_following(terms.left(), look).boxed(),
+            Consistency::Follower => self.group.read_following(terms.time_left(), look).boxed(),
             Consistency::Linearizable | Consistency::Stale { .. } => self.group.read(look).boxed(),
         };
         let began = Instant::now();
-        let read = timeout(terms.left(), read).await;
-        stages::note(Stage::Confirmation, began.elapsed());
+        let read = timeout(terms.time_left(), read).await;
+        stages::record_stage(RequestStage::Confirmation, began.elapsed());
         match read {
-            Ok(read) => read.map_err(unread),
+            Ok(read) => read.map_err(from_read_error),
             Err(_) => Err(Error::new(Code::Timeout, "read was not confirmed in time")),
         }
     }
@@ -245,7 +252,7 @@ impl Replica {
         if !self.wait_until(terms.deadline, is_unlocked).await {
             return Err(Error::new(Code::Contended, "a pending transaction has locked a key for too long"));
         }
-        self.confirmed(terms, look).await
+        self.read_confirmed(terms, look).await
     }
 
     /// Waits until `condition` holds for the local machine; `false` at `deadline`, or if the replica stops.
@@ -272,8 +279,8 @@ impl Replica {
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
         after: &ReadAfterWrite,
         terms: RequestOptions<'_>,
-        answer: impl Fn(&KvMachine) -> Vec<Encoded> + Send,
-    ) -> (Vec<Encoded>, Duration) {
+        answer: impl Fn(&KvMachine) -> Vec<EncodedReply> + Send,
+    ) -> (Vec<EncodedReply>, Duration) {
         let Consistency::Stale { lag_ms_max } = terms.consistency else {
             unreachable!("only stale reads carry required revisions")
         };
@@ -286,15 +293,16 @@ impl Replica {
         loop {
             applied.borrow_and_update();
             let mut look = |machine: &KvMachine| {
-                if !concerned.iter().all(|shard| has_come_to(machine, *shard, after)) {
+                if !concerned.iter().all(|shard| has_reached_revision(machine, *shard, after)) {
                     return None;
                 }
-                let holders = holders
-                    .get_or_insert_with(|| holders_of(machine, terms.space, operations.clone(), shards));
+                let holders = holders.get_or_insert_with(|| {
+                    blocking_transactions(machine, terms.space, operations.clone(), shards)
+                });
                 let is_held = holders.iter().any(|(shard, of)| machine.is_prepared(*shard, *of));
                 (!is_held || is_on(Mutation::ReadBesideTransactions)).then(|| answer(machine))
             };
-            let refused = match self.may_show(lag_ms_max) {
+            let refused = match self.check_stale_read(lag_ms_max) {
                 Ok(lag) => match self.group.read_stale(&mut look) {
                     Some(answers) => return (answers, lag),
                     None => Error::new(Code::TooStale, "this replica has not come to what the read must see"),
@@ -303,13 +311,13 @@ impl Replica {
                 Err((error, _)) => Error { code: Code::TooStale, ..error },
             };
             if !matches!(timeout_at(after.until.min(terms.deadline), applied.changed()).await, Ok(Ok(()))) {
-                return (vec![Encoded::refused(refused); operations.len()], Duration::ZERO);
+                return (vec![EncodedReply::from_error(refused); operations.len()], Duration::ZERO);
             }
         }
     }
 
     /// Checks that a stale read is allowed, and returns the replica's lag.
-    fn may_show(&self, lag_ms_max: Option<u64>) -> Result<Duration, (Error, Duration)> {
+    fn check_stale_read(&self, lag_ms_max: Option<u64>) -> Result<Duration, (Error, Duration)> {
         let group = self.group.id();
         let unavailable = |why: String| Err((Error::new(Code::Unavailable, why), Duration::ZERO));
         if !self.group.has_recovered() {
@@ -331,21 +339,21 @@ impl Replica {
         &self,
         items: impl ExactSizeIterator<Item = &'a Item<'a>> + Clone,
         terms: RequestOptions<'_>,
-    ) -> Vec<Encoded> {
-        if items.len() > 0 && terms.left().is_zero() {
+    ) -> Vec<EncodedReply> {
+        if items.len() > 0 && terms.time_left().is_zero() {
             let late = Error::new(Code::Timeout, "deadline passed before the write was proposed");
-            return vec![Encoded::refused(late); items.len()];
+            return vec![EncodedReply::from_error(late); items.len()];
         }
-        let _way = match self.gate.pass(items.clone(), terms.deadline).await {
+        let _way = match self.gate.admit_writes(items.clone(), terms.deadline).await {
             Ok(way) => way,
-            Err(error) => return vec![Encoded::refused(error); items.len()],
+            Err(error) => return vec![EncodedReply::from_error(error); items.len()],
         };
         let began = Instant::now();
-        let room = self.room_for(items.clone(), terms).await;
-        stages::note(Stage::Room, began.elapsed());
+        let room = self.reserve_capacity(items.clone(), terms).await;
+        stages::record_stage(RequestStage::Room, began.elapsed());
         // The leader knows at once what the log would report only after a sync.
         let holds_any = self.group.leads() && self.group.read_stale(|machine| machine.usage().held > 0);
-        let mut answers: Vec<Option<Encoded>> = vec![None; items.len()];
+        let mut answers: Vec<Option<EncodedReply>> = vec![None; items.len()];
         let mut under_way = Vec::with_capacity(items.len());
         let (mut commands, mut ends) = (Vec::new(), Vec::with_capacity(items.len()));
         for (at, item) in items.enumerate() {
@@ -353,23 +361,23 @@ impl Replica {
             let shard = proto::shard_of(key, self.bounds.shards);
             if let Err(error) = &room
                 && item.operation.adds_data()
-                && !self.has_answered(shard, item)
+                && !self.has_cached_reply(shard, item)
             {
-                answers[at] = Some(Encoded::refused(error.clone()));
+                answers[at] = Some(EncodedReply::from_error(error.clone()));
                 continue;
             }
-            let step = match read_step(&item.operation) {
+            let step = match decode_transaction_step(&item.operation) {
                 Ok(step) => step,
                 Err(why) => {
-                    answers[at] = Some(Encoded::refused(Error::new(Code::BadRequest, why)));
+                    answers[at] = Some(EncodedReply::from_error(Error::new(Code::BadRequest, why)));
                     continue;
                 }
             };
             let write = Write { shard, stamp: item.stamp, operation: item.operation.clone() };
             if (holds_any || step.is_some())
-                && let Err(error) = self.admit_beside_transactions(&write, step.as_ref(), terms)
+                && let Err(error) = self.check_lock_conflicts(&write, step.as_ref(), terms)
             {
-                answers[at] = Some(Encoded::refused(error));
+                answers[at] = Some(EncodedReply::from_error(error));
                 continue;
             }
             let hold = match self.appends.admit(
@@ -380,7 +388,7 @@ impl Replica {
             ) {
                 Ok(hold) => hold,
                 Err(error) => {
-                    answers[at] = Some(Encoded::refused(error));
+                    answers[at] = Some(EncodedReply::from_error(error));
                     continue;
                 }
             };
@@ -398,31 +406,32 @@ impl Replica {
         let mut commands = Bytes::from(commands);
         let mut began = 0;
         let commands = ends.into_iter().map(|end| commands.split_to(end - mem::replace(&mut began, end)));
-        let mut proposed = pin!(self.group.propose_all(commands, note_write));
+        let mut proposed = pin!(self.group.propose_all(commands, record_write_latency));
         let all = async {
             while let Some((place, answer)) = proposed.next().await {
                 let (at, hold, item) = &mut under_way[place];
                 drop(hold.take());
                 let answer = match answer {
-                    Ok(message) => Encoded::from_message(message),
-                    Err(error) => Encoded::refused(unwritten(error)),
+                    Ok(message) => EncodedReply::from_message(message),
+                    Err(error) => EncodedReply::from_error(from_propose_error(error)),
                 };
-                let refusal = answer.refusal();
+                let refusal = answer.error();
                 if refusal.is_some() || self.waiting.any() {
-                    self.note_turn(item, refusal, terms);
+                    self.update_wait_queue(item, refusal, terms);
                 }
                 answers[*at] = Some(answer);
             }
         };
-        if !self.stalls.wait_for(&self.group, all, terms.deadline).await {
+        if !self.stalls.wait_for_proposals(&self.group, all, terms.deadline).await {
             tracing::debug!(group = %self.group.id(), "writes were not confirmed in time");
         }
-        let late = || Encoded::refused(Error::unknown(Code::Timeout, "write was not confirmed in time"));
+        let late =
+            || EncodedReply::from_error(Error::unknown(Code::Timeout, "write was not confirmed in time"));
         answers.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
     }
 
     /// Reserves capacity for the new data in `items`, if any, until they are answered.
-    async fn room_for<'a>(
+    async fn reserve_capacity<'a>(
         &self,
         items: impl Iterator<Item = &'a Item<'a>>,
         terms: RequestOptions<'_>,
@@ -432,12 +441,12 @@ impl Replica {
         if bytes == 0 {
             return Ok(None);
         }
-        self.group.admit(bytes as u64, terms.deadline).await.map(Some).map_err(unwritten)
+        self.group.admit(bytes as u64, terms.deadline).await.map(Some).map_err(from_propose_error)
     }
 
     /// Rejects a write to a locked key, and a transaction that would lock a key that has expired or for which a writer
     /// waits.
-    fn admit_beside_transactions(
+    fn check_lock_conflicts(
         &self,
         write: &Write<'_>,
         step: Option<&TransactionStep<'_>>,
@@ -445,12 +454,12 @@ impl Replica {
     ) -> Result<(), Error> {
         let releases = matches!(write.operation, Operation::Lease { word: LeaseCommand::Release(_), .. });
         let (admitted, locked) = self.group.read_stale(|machine| {
-            let admitted = machine.admit_beside_transactions(terms.space, write, step);
+            let admitted = machine.check_lock_conflicts(terms.space, write, step);
             let waits = releases || admitted.as_ref().is_err_and(is_contended);
-            (admitted, if waits { machine.contested(terms.space, write, step) } else { Vec::new() })
+            (admitted, if waits { machine.contended_keys(terms.space, write, step) } else { Vec::new() })
         });
         let writer = WriterId::new(&write.operation, write.stamp.as_ref(), terms.request_id);
-        self.waiting.wait(writer, locked);
+        self.waiting.enqueue(writer, locked);
         if let Err(error) = admitted {
             // Any other error is left to the state machine.
             return if is_contended(&error) { Err(error) } else { Ok(()) };
@@ -461,7 +470,7 @@ impl Replica {
         };
         let now_ms = self.group.time_ms();
         let refused = |why| Err(Error::new(Code::Contended, why));
-        if self.waiting.any() && self.waiting.go_first(writer, LockKey::of_part(write.shard, part)) {
+        if self.waiting.any() && self.waiting.must_yield(writer, LockKey::locked_by_part(write.shard, part)) {
             return refused("a writer waits for a key that the transaction needs");
         }
         if self.group.read_stale(|machine| machine.relies_on_expired(write.shard, part, now_ms)) {
@@ -471,21 +480,24 @@ impl Replica {
     }
 
     /// Updates the wait queue with whether a proposed write got the keys that it needs exclusively.
-    fn note_turn(&self, item: &Item<'_>, refusal: Option<Error>, terms: RequestOptions<'_>) {
-        let (Some(key), Ok(step)) = (item.operation.key(), read_step(&item.operation)) else { return };
+    fn update_wait_queue(&self, item: &Item<'_>, refusal: Option<Error>, terms: RequestOptions<'_>) {
+        let (Some(key), Ok(step)) = (item.operation.key(), decode_transaction_step(&item.operation)) else {
+            return;
+        };
         let shard = proto::shard_of(key, self.bounds.shards);
         let write = Write { shard, stamp: item.stamp, operation: item.operation.clone() };
         let writer = WriterId::new(&write.operation, write.stamp.as_ref(), terms.request_id);
         if refusal.as_ref().is_some_and(is_contended) {
-            let contested = |machine: &KvMachine| machine.contested(terms.space, &write, step.as_ref());
-            self.waiting.wait(writer, self.group.read_stale(contested));
+            let contested = |machine: &KvMachine| machine.contended_keys(terms.space, &write, step.as_ref());
+            self.waiting.enqueue(writer, self.group.read_stale(contested));
         } else if self.waiting.any() {
-            self.waiting.leave(writer, &LockKey::exclusive_of(terms.space, &write, step.as_ref()));
+            self.waiting
+                .stop_waiting_for(writer, &LockKey::exclusive_keys(terms.space, &write, step.as_ref()));
         }
     }
 
     /// Whether a write was already executed, so that a retry adds nothing and gets the same reply.
-    fn has_answered(&self, shard: ShardId, item: &Item<'_>) -> bool {
+    fn has_cached_reply(&self, shard: ShardId, item: &Item<'_>) -> bool {
         let answered = |stamp| self.group.read_stale(|machine| machine.has_answered(shard, stamp));
         item.stamp.as_ref().is_some_and(answered)
     }
@@ -496,16 +508,16 @@ fn is_contended(error: &Error) -> bool {
 }
 
 /// Records a write's queue, commit and apply times.
-fn note_write(took: ProposalTimings) {
-    stages::note_in_turn([
-        (Stage::Queue, took.waiting),
-        (Stage::Commit, took.committing),
-        (Stage::Apply, took.applying),
+fn record_write_latency(took: ProposalTimings) {
+    stages::record_stages([
+        (RequestStage::Queue, took.waiting),
+        (RequestStage::Commit, took.committing),
+        (RequestStage::Apply, took.applying),
     ]);
 }
 
 /// Whether a replica waits to be added to its group.
-fn waits<M: Machine>(group: &Group<M>) -> bool {
+fn is_awaiting_membership<M: Machine>(group: &Group<M>) -> bool {
     if group.leader().is_some() {
         return false;
     }
@@ -513,17 +525,17 @@ fn waits<M: Machine>(group: &Group<M>) -> bool {
     !status.members.contains_key(&status.node)
 }
 
-fn waiting<M: Machine>(group: &Group<M>) -> String {
+fn not_a_member_message<M: Machine>(group: &Group<M>) -> String {
     format!("replica of {} is not a member yet", group.id())
 }
 
 /// Why a replica of any group is not current, if it is not. `touch_max` is the longest time without contact with a leader
 /// or, as leader, with a quorum; in both cases a replica keeps believing in its last known leader.
-pub(crate) fn missing<M: Machine>(of: &Group<M>, touch_max: Duration) -> Option<String> {
+pub(crate) fn unready_reason<M: Machine>(of: &Group<M>, touch_max: Duration) -> Option<String> {
     let group = of.id();
     let lag = of.lag().map(|lag| (lag, lag.as_millis()));
     match (of.leader(), of.has_recovered(), lag) {
-        (None, ..) if waits(of) => Some(waiting(of)),
+        (None, ..) if is_awaiting_membership(of) => Some(not_a_member_message(of)),
         (None, ..) => Some(format!("{group} has no leader")),
         (_, false, _) => Some(format!("replica of {group} has not recovered")),
         (_, _, None) => Some(format!("{group} has a leader that was not confirmed yet")),
@@ -536,14 +548,14 @@ pub(crate) fn missing<M: Machine>(of: &Group<M>, touch_max: Duration) -> Option<
 
 /// Whether a shard has reached the revision that a read requires. For an unserved shard it is true, and the machine
 /// redirects.
-fn has_come_to(machine: &KvMachine, shard: ShardId, after: &ReadAfterWrite) -> bool {
+fn has_reached_revision(machine: &KvMachine, shard: ShardId, after: &ReadAfterWrite) -> bool {
     let wanted = after.revisions.get(&shard).copied().unwrap_or_default();
     let is_served = matches!(machine.lifecycle(shard), ShardState::Serving { .. });
-    !is_served || machine.told_revision(shard).is_ok_and(|revision| revision >= wanted)
+    !is_served || machine.watchable_revision(shard).is_ok_and(|revision| revision >= wanted)
 }
 
 /// The prepared transactions that may change the result of any of the reads.
-fn holders_of<'a>(
+fn blocking_transactions<'a>(
     machine: &KvMachine,
     space: SpaceId,
     operations: impl Iterator<Item = &'a Operation<'a>>,
@@ -553,23 +565,23 @@ fn holders_of<'a>(
 }
 
 /// Encodes the machine's replies while they fit. The rest are not even encoded, because the machine is locked meanwhile.
-fn answers_of<'a>(
+fn execute_reads<'a>(
     machine: &KvMachine,
     space: SpaceId,
     operations: impl Iterator<Item = &'a Operation<'a>>,
-    bounds: Bounds,
+    bounds: ReplicaLimits,
     travels: bool,
-) -> Vec<Encoded> {
+) -> Vec<EncodedReply> {
     let mut left = bounds.answer_bytes_max;
     operations
         .map(|operation| {
             let answer = machine.query_in(space, operation, bounds.shards);
-            match room(encoded_bytes_max(&answer), left, bounds.answer_bytes_max, travels) {
+            match charge_reply_budget(encoded_bytes_max(&answer), left, bounds.answer_bytes_max, travels) {
                 Ok(rest) => {
                     left = rest;
-                    Encoded::of(&answer)
+                    EncodedReply::encode(&answer)
                 }
-                Err(error) => Encoded::refused(error),
+                Err(error) => EncodedReply::from_error(error),
             }
         })
         .collect()
@@ -577,7 +589,7 @@ fn answers_of<'a>(
 
 /// Charges a reply of `bytes` to the budget `left`. One larger than `most` uses the whole budget locally, and cannot go to
 /// another node.
-fn room(bytes: usize, left: usize, most: usize, travels: bool) -> Result<usize, Error> {
+fn charge_reply_budget(bytes: usize, left: usize, most: usize, travels: bool) -> Result<usize, Error> {
     match left.checked_sub(bytes) {
         Some(rest) => Ok(rest),
         None if bytes > most && travels => {
@@ -639,7 +651,7 @@ mod tests {
             Err(Error::new(code, "m".repeat(300))),
         ];
         for answer in answers {
-            let (bytes, most) = (Encoded::of(&answer).len(), encoded_bytes_max(&answer));
+            let (bytes, most) = (EncodedReply::encode(&answer).len(), encoded_bytes_max(&answer));
             assert!(bytes <= most, "{bytes} bytes, not {most}");
         }
     }
@@ -647,9 +659,10 @@ mod tests {
     /// A reply that does not fit now may fit on retry. One that fits no message is served locally if it comes first, and is
     /// too large for other nodes.
     #[test]
-    fn answers_keep_to_their_room() {
+    fn replies_respect_their_budget() {
         for travels in [false, true] {
-            let code = |bytes, left| room(bytes, left, 10, travels).map_err(|error| error.code);
+            let code =
+                |bytes, left| charge_reply_budget(bytes, left, 10, travels).map_err(|error| error.code);
             assert_eq!(code(4, 10), Ok(6));
             assert_eq!(code(10, 10), Ok(0));
             assert_eq!(code(4, 3), Err(Code::Overloaded));

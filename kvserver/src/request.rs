@@ -1,7 +1,7 @@
 //! The options and results of a batch on its way to a replica.
 
-use crate::encoded::Encoded;
-use crate::machine::Author;
+use crate::encoded::EncodedReply;
+use crate::machine::WriteAuthor;
 use proto::{Consistency, DEFAULT_SPACE, Error, Item, Revision, ShardId, SpaceId, Spaces, WriteToken};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 pub(crate) const ITEMS_MAX: usize = 2_048;
 
 /// The bytes that a peer message reserves beyond keys and values: 512 per item, for its stamp and counters or its error.
-pub(crate) const FRAME_ROOM: usize = ITEMS_MAX * 512;
+pub(crate) const FRAME_RESERVED_BYTES: usize = ITEMS_MAX * 512;
 
 /// How long a read waits for a replica that lacks the writes that it must see.
 const READ_AFTER_TIME: Duration = Duration::from_millis(100);
@@ -43,7 +43,7 @@ pub(crate) struct ReadAfterWrite {
 
 impl ReadAfterWrite {
     /// `None` without tokens.
-    pub(crate) fn of(tokens: &[WriteToken]) -> Option<Self> {
+    pub(crate) fn from_tokens(tokens: &[WriteToken]) -> Option<Self> {
         let mut revisions = BTreeMap::new();
         for WriteToken { shard, revision } in tokens {
             let highest = revisions.entry(*shard).or_insert(*revision);
@@ -55,17 +55,17 @@ impl ReadAfterWrite {
 
 /// The replies to a routed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Routed {
+pub(crate) struct RoutedReplies {
     /// One for each item.
-    pub(crate) answers: Vec<Encoded>,
+    pub(crate) answers: Vec<EncodedReply>,
     /// The largest lag of a replica that answered a stale read.
     pub(crate) lag: Duration,
 }
 
-impl Routed {
-    pub(crate) fn refused<'a>(items: &[&Item<'a>], error: impl Fn(&Item<'a>) -> Error) -> Self {
+impl RoutedReplies {
+    pub(crate) fn from_errors<'a>(items: &[&Item<'a>], error: impl Fn(&Item<'a>) -> Error) -> Self {
         Self {
-            answers: items.iter().map(|item| Encoded::refused(error(item))).collect(),
+            answers: items.iter().map(|item| EncodedReply::from_error(error(item))).collect(),
             lag: Duration::ZERO,
         }
     }
@@ -84,7 +84,7 @@ pub(crate) struct RequestOptions<'a> {
     /// The writes that stale reads must see.
     pub(crate) after: Option<&'a ReadAfterWrite>,
     /// Who sent the writes, where they change an audited space. The router sets it.
-    pub(crate) author: Option<&'a Author>,
+    pub(crate) author: Option<&'a WriteAuthor>,
 }
 
 impl RequestOptions<'_> {
@@ -102,7 +102,7 @@ impl RequestOptions<'_> {
         }
     }
 
-    pub(crate) fn left(&self) -> Duration {
+    pub(crate) fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 }

@@ -13,12 +13,12 @@ mod transaction;
 mod upgrade;
 mod watch;
 
-pub use backup::{BACKUP_PIECE_BYTES_MAX, BackupAsk, BackupQuestion, BackupWord, HOLD_MS_MAX};
+pub use backup::{BACKUP_PIECE_BYTES_MAX, BackupOperation, BackupReply, HOLD_MS_MAX, ReplicaBackupRequest};
 pub use cluster_health::map::*;
 pub use cluster_health::status::*;
 pub use last_change::LastChangeJson;
 pub use leadership::{LeaderJson, TransferError};
-pub use metrics::{MetricKind, MetricsText, MoreMetrics};
+pub use metrics::{ExtraMetricsHook, MetricKind, MetricsText};
 pub use proto::request::item::{Answer, Operation, Record, Reply};
 pub use proto::request::{
     BatchResults, EncodedBatchReply, FreshnessCheck, IdempotencyKey, KeyAction, KeyChange, KeyCondition,
@@ -26,11 +26,11 @@ pub use proto::request::{
     TransactionResult, Watch, WatchNotification, WatchTarget, WriteLeaseOptions,
 };
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
-pub use tokens::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
+pub use tokens::{AuditEntryJson, AuditJson, IssuedTokenJson, NewTokenJson, TokenJson, TokensJson};
 pub use transaction::{BULK_ACTIONS_MAX, BULK_BYTES_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 pub use upgrade::{NodeBuildJson, UpgradeJson};
-pub use watch::Wanted;
-pub(crate) use watch::{WATCH_BEGIN_TIME, first_changes};
+pub use watch::WatchOptions;
+pub(crate) use watch::{WATCH_BEGIN_TIME, wait_for_changes};
 
 use futures_util::future::BoxFuture;
 use proto::request::{self, OperationBatch, Request};
@@ -46,10 +46,12 @@ use tokio::time::Instant;
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
 pub use self::{
-    BatchResults as Answers, EncodedBatchReply as BatchAnswer, KeyCondition as KeyTest,
-    KeyReadResult as KeyFound, LeaseRequest as LeaseAsk, QualifiedKey as KeyPlace,
+    AuditEntryJson as DeedJson, BackupOperation as BackupAsk, BackupReply as BackupWord, BatchCall as Call,
+    BatchResults as Answers, EncodedBatchReply as BatchAnswer, ExtraMetricsHook as MoreMetrics,
+    IssuedTokenJson as MadeTokenJson, KeyCondition as KeyTest, KeyReadResult as KeyFound,
+    LeaseRequest as LeaseAsk, QualifiedKey as KeyPlace, ReplicaBackupRequest as BackupQuestion,
     SequencedKey as KeyNumbered, TransactionResult as Transacted, WatchNotification as Told,
-    WatchTarget as Watched, WriteLeaseOptions as LeaseTerms,
+    WatchOptions as Wanted, WatchTarget as Watched, WriteLeaseOptions as LeaseTerms,
 };
 
 /// The node, as its front end sees it.
@@ -185,7 +187,7 @@ impl dyn Service {
 
 /// [`OperationBatch`] with their deadline and request id, as the node stamps and retries them.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub struct BatchCall {
     /// Independent operations, executed in any order, each with its own reply. Never empty; a scan is always alone.
     pub operations: Vec<Operation>,
     /// For the reads among them.
@@ -201,7 +203,7 @@ pub struct Call {
     pub answer_bytes_max: usize,
 }
 
-impl Call {
+impl BatchCall {
     /// Linearizable operations without an idempotency key or a limit on their answers.
     pub(crate) fn new(operations: Vec<Operation>, deadline: Instant, request_id: u128) -> Self {
         let (consistency, answer_bytes_max) = (Consistency::Linearizable, usize::MAX);

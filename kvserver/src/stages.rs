@@ -21,7 +21,7 @@ const TRACED_MIN: Duration = Duration::from_micros(10);
 
 /// A stage of a request, in the order in which they come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum RequestStage {
     /// Receiving the body.
     Body,
     /// Waiting for another node, which logs its own stages under the same request id.
@@ -38,40 +38,41 @@ pub(crate) enum Stage {
     Apply,
 }
 
-const STAGES: [(Stage, &str); 7] = [
-    (Stage::Body, "body"),
-    (Stage::OtherNode, "other node"),
-    (Stage::Confirmation, "confirmation"),
-    (Stage::Room, "room"),
-    (Stage::Queue, "queue"),
-    (Stage::Commit, "commit"),
-    (Stage::Apply, "apply"),
+const STAGES: [(RequestStage, &str); 7] = [
+    (RequestStage::Body, "body"),
+    (RequestStage::OtherNode, "other node"),
+    (RequestStage::Confirmation, "confirmation"),
+    (RequestStage::Room, "room"),
+    (RequestStage::Queue, "queue"),
+    (RequestStage::Commit, "commit"),
+    (RequestStage::Apply, "apply"),
 ];
 
 tokio::task_local! {
-    static NOTED: Stages;
+    static CURRENT_TIMINGS: StageTimings;
 }
 
 /// How long each stage took, in the order of [`STAGES`]. Where the request is traced, its span ends with this.
-pub(crate) struct Stages {
+pub(crate) struct StageTimings {
     took: [Cell<Duration>; STAGES.len()],
     /// The time spent idle, as in a long poll.
     idle: Cell<Duration>,
-    traced: Option<Box<Traced>>,
+    traced: Option<Box<StageTrace>>,
 }
 
 /// A request's span, and when each of its stages ended.
-struct Traced {
+struct StageTrace {
     span: Span,
     ended: [Cell<Option<Instant>>; STAGES.len()],
 }
 
-impl Stages {
+impl StageTimings {
     /// Runs `work` and returns its stage times. With a `span`, they are also exported.
-    pub(crate) async fn of<T>(span: Option<Span>, work: impl Future<Output = T>) -> (T, Self) {
-        let traced = span.map(|span| Box::new(Traced { span, ended: array::from_fn(|_| Cell::default()) }));
+    pub(crate) async fn measure<T>(span: Option<Span>, work: impl Future<Output = T>) -> (T, Self) {
+        let traced =
+            span.map(|span| Box::new(StageTrace { span, ended: array::from_fn(|_| Cell::default()) }));
         let none = Self { took: array::from_fn(|_| Cell::default()), idle: Cell::default(), traced };
-        let mut timed = pin!(NOTED.scope(none, work));
+        let mut timed = pin!(CURRENT_TIMINGS.scope(none, work));
         let done = timed.as_mut().await;
         (done, timed.take_value().expect("what was noted is taken once"))
     }
@@ -82,12 +83,12 @@ impl Stages {
     }
 
     /// The part of `took` that was not idle. Waiting for changes does not make a request slow.
-    pub(crate) fn work_in(&self, took: Duration) -> Duration {
+    pub(crate) fn busy_time(&self, took: Duration) -> Duration {
         took.saturating_sub(self.idle.get())
     }
 
     /// Records consecutive stages that end now.
-    fn note(&self, stages: &[(Stage, Duration)]) {
+    fn record(&self, stages: &[(RequestStage, Duration)]) {
         let mut ended = self.traced.as_ref().map(|_| Instant::now());
         for (stage, took) in stages.iter().rev() {
             let place = STAGES.iter().position(|(known, _)| known == stage).expect("every stage is listed");
@@ -101,15 +102,15 @@ impl Stages {
 }
 
 /// Exports the stages before the request's span ends.
-impl Drop for Stages {
+impl Drop for StageTimings {
     fn drop(&mut self) {
-        let Some(Traced { span, ended }) = self.traced.as_deref() else { return };
+        let Some(StageTrace { span, ended }) = self.traced.as_deref() else { return };
         for (((stage, name), took), ended) in STAGES.iter().zip(&self.took).zip(ended) {
             let (took, began) = (took.get(), ended.get().and_then(|ended| ended.checked_sub(took.get())));
             // What another node does has a span of its own.
             if let Some((began, ended)) = began.zip(ended.get())
                 && took >= TRACED_MIN
-                && *stage != Stage::OtherNode
+                && *stage != RequestStage::OtherNode
             {
                 span.tell(name, began, ended);
             }
@@ -118,7 +119,7 @@ impl Drop for Stages {
 }
 
 /// The stages that took a millisecond or more, or a dash.
-impl fmt::Display for Stages {
+impl fmt::Display for StageTimings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut between = "";
         for ((_, name), took) in STAGES.iter().zip(&self.took) {
@@ -133,60 +134,60 @@ impl fmt::Display for Stages {
 }
 
 /// Records a stage of the current request that ends now.
-pub(crate) fn note(stage: Stage, took: Duration) {
-    note_in_turn([(stage, took)]);
+pub(crate) fn record_stage(stage: RequestStage, took: Duration) {
+    record_stages([(stage, took)]);
 }
 
 /// Records consecutive stages of the current request that end now.
-pub(crate) fn note_in_turn<const COUNT: usize>(stages: [(Stage, Duration); COUNT]) {
+pub(crate) fn record_stages<const COUNT: usize>(stages: [(RequestStage, Duration); COUNT]) {
     // An error means that no request is being measured.
-    NOTED.try_with(|noted| noted.note(&stages)).unwrap_or_default();
+    CURRENT_TIMINGS.try_with(|noted| noted.record(&stages)).unwrap_or_default();
 }
 
 /// While this guard lives, the current request counts as idle, not as slow.
-pub(crate) struct Idle {
+pub(crate) struct IdleTimeGuard {
     began: Instant,
 }
 
-impl Idle {
+impl IdleTimeGuard {
     pub(crate) fn begin() -> Self {
         Self { began: Instant::now() }
     }
 }
 
 /// Also runs if the wait is cancelled.
-impl Drop for Idle {
+impl Drop for IdleTimeGuard {
     fn drop(&mut self) {
-        note_idle(self.began.elapsed());
+        record_idle(self.began.elapsed());
     }
 }
 
-/// Records [idle](Idle) time for the current request.
-pub(crate) fn note_idle(time: Duration) {
+/// Records [idle](IdleTimeGuard) time for the current request.
+pub(crate) fn record_idle(time: Duration) {
     // An error means that no request is being measured.
-    NOTED.try_with(|noted| noted.idle.set(noted.idle.get() + time)).unwrap_or_default();
+    CURRENT_TIMINGS.try_with(|noted| noted.idle.set(noted.idle.get() + time)).unwrap_or_default();
 }
 
 /// The context of the current request's span, if it is traced.
 pub(crate) fn trace_context() -> Option<traces::TraceContext> {
-    NOTED.try_with(|noted| Some(noted.traced.as_ref()?.span.context())).ok().flatten()
+    CURRENT_TIMINGS.try_with(|noted| Some(noted.traced.as_ref()?.span.context())).ok().flatten()
 }
 
 /// Begins a span for the current request's call to a group's leader, if the request is traced.
-pub(crate) fn ask_other_node(group: GroupId, leader: NodeId) -> Option<Span> {
-    let ask = |noted: &Stages| {
+pub(crate) fn begin_forward_span(group: GroupId, leader: NodeId) -> Option<Span> {
+    let ask = |noted: &StageTimings| {
         let mut span = noted.traced.as_ref()?.span.child("other node", Kind::Client);
         span.set("flotilla.group", group.0);
         span.set("flotilla.node", leader.0);
         Some(span)
     };
-    NOTED.try_with(ask).ok().flatten()
+    CURRENT_TIMINGS.try_with(ask).ok().flatten()
 }
 
 /// Runs a service's request to its node, recording the node's stages below `span`, if any.
 pub async fn traced<T>(span: Option<Span>, work: impl Future<Output = T>) -> T {
     match span {
-        Some(_) => Box::pin(Stages::of(span, work)).await.0,
+        Some(_) => Box::pin(StageTimings::measure(span, work)).await.0,
         None => work.await,
     }
 }
@@ -195,38 +196,38 @@ pub async fn traced<T>(span: Option<Span>, work: impl Future<Output = T>) -> T {
 #[derive(Debug)]
 pub(crate) struct SlowLog {
     /// The threshold for a slow request; zero disables the log.
-    from: Duration,
-    second: Mutex<Second>,
+    threshold: Duration,
+    second: Mutex<SlowLogWindow>,
 }
 
 /// The lines logged and suppressed in the current second.
 #[derive(Debug, Default)]
-struct Second {
+struct SlowLogWindow {
     began: Option<Instant>,
-    said: u32,
-    unsaid: u32,
+    logged: u32,
+    suppressed: u32,
 }
 
 impl SlowLog {
     pub(crate) fn new(from: Duration) -> Self {
-        Self { from, second: Mutex::default() }
+        Self { threshold: from, second: Mutex::default() }
     }
 
     /// `Some` if a request that took this long should be logged, with the number suppressed since the last line.
-    pub(crate) fn names(&self, took: Duration) -> Option<u32> {
-        if self.from.is_zero() || took < self.from {
+    pub(crate) fn should_log(&self, took: Duration) -> Option<u32> {
+        if self.threshold.is_zero() || took < self.threshold {
             return None;
         }
         let (mut second, now) = (self.second.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
         if second.began.is_none_or(|began| now - began >= Duration::from_secs(1)) {
-            *second = Second { began: Some(now), said: 0, unsaid: second.unsaid };
+            *second = SlowLogWindow { began: Some(now), logged: 0, suppressed: second.suppressed };
         }
-        if second.said == LINES_MAX {
-            second.unsaid += 1;
+        if second.logged == LINES_MAX {
+            second.suppressed += 1;
             return None;
         }
-        second.said += 1;
-        Some(std::mem::take(&mut second.unsaid))
+        second.logged += 1;
+        Some(std::mem::take(&mut second.suppressed))
     }
 }
 
@@ -237,26 +238,28 @@ mod tests {
     /// Stages recorded during a request are returned with it, the longest of several; records outside a request are
     /// discarded.
     #[tokio::test]
-    async fn stages_are_told() {
+    async fn stages_are_recorded() {
         let ms = Duration::from_millis;
-        note(Stage::Body, ms(9));
+        record_stage(RequestStage::Body, ms(9));
         let work = async {
-            tokio::join!(async { note(Stage::Commit, ms(20)) }, async { note(Stage::Commit, ms(30)) });
-            note(Stage::Queue, Duration::from_micros(999));
-            note(Stage::OtherNode, ms(4));
+            tokio::join!(async { record_stage(RequestStage::Commit, ms(20)) }, async {
+                record_stage(RequestStage::Commit, ms(30))
+            });
+            record_stage(RequestStage::Queue, Duration::from_micros(999));
+            record_stage(RequestStage::OtherNode, ms(4));
             7
         };
-        let (done, stages) = Stages::of(None, work).await;
+        let (done, stages) = StageTimings::measure(None, work).await;
         assert_eq!((done, stages.to_string().as_str()), (7, "other node 4 ms, commit 30 ms"));
-        assert_eq!(Stages::of(None, async {}).await.1.to_string(), "-");
+        assert_eq!(StageTimings::measure(None, async {}).await.1.to_string(), "-");
     }
 
     /// Waiting for changes does not count as work, whether it completes or is cancelled.
     #[tokio::test(start_paused = true)]
-    async fn waiting_for_news_is_not_slow() {
+    async fn waiting_for_changes_is_not_slow() {
         let (began, ms) = (Instant::now(), Duration::from_millis);
         let waits = async |time| {
-            let _idle = Idle::begin();
+            let _idle = IdleTimeGuard::begin();
             tokio::time::sleep(time).await;
         };
         let work = async {
@@ -264,8 +267,8 @@ mod tests {
             waits(ms(2_000)).await;
             assert!(tokio::time::timeout(ms(5_000), waits(ms(9_000))).await.is_err());
         };
-        let stages = Stages::of(None, work).await.1;
-        let worked = stages.work_in(began.elapsed());
+        let stages = StageTimings::measure(None, work).await.1;
+        let worked = stages.busy_time(began.elapsed());
         assert!(worked >= ms(30) && worked < ms(100), "{worked:?}");
     }
 
@@ -279,16 +282,20 @@ mod tests {
         };
         let span = tracer.begin("request", Kind::Server);
         let work = async {
-            note(Stage::Room, us(9));
+            record_stage(RequestStage::Room, us(9));
             tokio::time::advance(us(1_000)).await;
-            note_in_turn([(Stage::Queue, us(100)), (Stage::Commit, us(600)), (Stage::Apply, us(50))]);
-            note_in_turn([(Stage::Commit, us(500))]);
-            let other = ask_other_node(GroupId(3), NodeId(2)).expect("it is traced");
-            note(Stage::OtherNode, us(700));
+            record_stages([
+                (RequestStage::Queue, us(100)),
+                (RequestStage::Commit, us(600)),
+                (RequestStage::Apply, us(50)),
+            ]);
+            record_stages([(RequestStage::Commit, us(500))]);
+            let other = begin_forward_span(GroupId(3), NodeId(2)).expect("it is traced");
+            record_stage(RequestStage::OtherNode, us(700));
             drop(other);
             std::future::pending::<()>().await;
         };
-        assert!(tokio::time::timeout(us(5_000), Stages::of(span, work)).await.is_err());
+        assert!(tokio::time::timeout(us(5_000), StageTimings::measure(span, work)).await.is_err());
         let told = ended.ready(9);
         let request = told.last().expect("the request has ended").span;
         let start = told[4].began_ns;
@@ -304,7 +311,7 @@ mod tests {
             ("request", None, 0),
         ];
         assert_eq!(told.collect::<Vec<_>>(), expected.map(|(name, below, us)| (name.to_owned(), below, us)));
-        assert!(ask_other_node(GroupId(3), NodeId(2)).is_none());
+        assert!(begin_forward_span(GroupId(3), NodeId(2)).is_none());
     }
 
     /// Lines per second are bounded, and the next line reports how many were suppressed.
@@ -312,14 +319,17 @@ mod tests {
     async fn lines_are_bounded() {
         let log = SlowLog::new(Duration::from_millis(5));
         assert_eq!(
-            (log.names(Duration::from_millis(4)), SlowLog::new(Duration::ZERO).names(Duration::MAX)),
+            (
+                log.should_log(Duration::from_millis(4)),
+                SlowLog::new(Duration::ZERO).should_log(Duration::MAX)
+            ),
             (None, None)
         );
-        let named = (0..LINES_MAX + 3).filter_map(|_| log.names(Duration::from_secs(1)));
+        let named = (0..LINES_MAX + 3).filter_map(|_| log.should_log(Duration::from_secs(1)));
         assert_eq!(named.collect::<Vec<_>>(), vec![0; LINES_MAX as usize]);
         tokio::time::advance(Duration::from_secs(1)).await;
         assert_eq!(
-            (log.names(Duration::from_secs(1)), log.names(Duration::from_secs(1))),
+            (log.should_log(Duration::from_secs(1)), log.should_log(Duration::from_secs(1))),
             (Some(3), Some(0))
         );
     }

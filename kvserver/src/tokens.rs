@@ -13,8 +13,8 @@ mod follower;
 mod leases;
 mod store;
 
-pub(crate) use follower::Follower;
-pub(crate) use leases::Leases;
-pub(crate) use store::{Made, Noted, Store};
-pub(crate) use store::{NAME_USED, NOBODY};
+pub(crate) use follower::TokenSyncTask;
+pub(crate) use leases::LeaseOwnerKeys;
+pub(crate) use store::{IssuedToken, StoredAuditEntry, TokenStore};
+pub(crate) use store::{NAME_USED, NO_SUCH_TOKEN};
 pub use store::{fresh_token, is_node_token};

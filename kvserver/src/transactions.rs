@@ -9,7 +9,7 @@
 //!
 //! Reads take no locks: each write names the versions that it relies on, and a shard rejects it if they have changed. A key
 //! that another transaction has locked is rejected at once and retried later, so no transaction waits while holding locks
-//! and there are no deadlocks. The last shard's decision is final; its [`machine`](crate::machine) stores it until all
+//! and there are no deadlocks. The last shard's decision is final; its [`machine_limit`](crate::machine) stores it until all
 //! others have learned it.
 
 mod backoff;
@@ -24,12 +24,12 @@ mod snapshot;
 
 use crate::http::TIMEOUT_MAX;
 use crate::machine::bounds::SESSION_IDLE_MIN_MS;
-use crate::moves::failpoint::{Failpoint, reach};
-use crate::request::{RequestOptions, Routed};
-use crate::routing::router::{Route, Router};
-use crate::routing::settlement::settle;
-use crate::routing::stamps::Stamps;
-use crate::service::{Answer, Call, Operation, Reply};
+use crate::moves::failpoint::{Failpoint, hit_failpoint};
+use crate::request::{RequestOptions, RoutedReplies};
+use crate::routing::router::{BatchRouter, Router};
+use crate::routing::settlement::execute_with_retries;
+use crate::routing::stamps::StampAllocator;
+use crate::service::{Answer, BatchCall, Operation, Reply};
 use bytes::Bytes;
 use proto::{
     Code, Error, GroupId, Item, Revision, ShardId, ShardTransactionStatus, SpaceId, TransactionId,
@@ -42,7 +42,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long the coordinator tries to notify shards of a decision before it leaves that to their leaders.
-const CONCLUDE_TIME: Duration = Duration::from_secs(2);
+const CONCLUDE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The greatest wall-clock age at which a transaction may be sent to the deciding shard for commit; no request takes longer.
 const AGE_MAX: Duration = TIMEOUT_MAX;
@@ -54,16 +54,16 @@ const _: () = assert!(
 
 /// An internal client for sending operations to shards, with its own sessions.
 #[derive(Clone)]
-pub(crate) struct Shards {
+pub(crate) struct ShardClient {
     router: Arc<Router>,
-    stamps: Stamps,
+    stamps: StampAllocator,
     /// One key of each shard, because operations are routed by key.
     keys: Arc<OnceLock<Vec<Bytes>>>,
 }
 
-impl Shards {
+impl ShardClient {
     pub(crate) fn new(router: Arc<Router>) -> Self {
-        Self { router, stamps: Stamps::default(), keys: Arc::default() }
+        Self { router, stamps: StampAllocator::default(), keys: Arc::default() }
     }
 
     /// A key of a shard, whether or not it exists.
@@ -79,7 +79,7 @@ impl Shards {
     }
 
     /// Whether one group serves them all, as far as this node knows.
-    fn are_together(&self, mut shards: impl Iterator<Item = ShardId>) -> bool {
+    fn are_in_one_group(&self, mut shards: impl Iterator<Item = ShardId>) -> bool {
         let Ok(map) = self.router.routes.map() else { return false };
         let mut home = |shard| self.router.routes.group_of(&map, shard);
         let first = shards.next().and_then(&mut home);
@@ -87,22 +87,27 @@ impl Shards {
     }
 
     /// Sends operations to their shards, with retries until the deadline.
-    async fn ask(&self, operations: Vec<Operation>, deadline: Instant, request_id: u128) -> Vec<Answer> {
-        self.ask_in(SpaceId::DEFAULT, &Call::new(operations, deadline, request_id)).await
+    async fn execute_all(
+        &self,
+        operations: Vec<Operation>,
+        deadline: Instant,
+        request_id: u128,
+    ) -> Vec<Answer> {
+        self.execute_in_space(SpaceId::DEFAULT, &BatchCall::new(operations, deadline, request_id)).await
     }
 
-    async fn ask_in(&self, space: SpaceId, call: &Call) -> Vec<Answer> {
-        settle(&*self.router, &self.stamps, self.router.shards, space, call, None).await.0
+    async fn execute_in_space(&self, space: SpaceId, call: &BatchCall) -> Vec<Answer> {
+        execute_with_retries(&*self.router, &self.stamps, self.router.shards, space, call, None).await.0
     }
 
     /// Sends one operation.
-    async fn ask_one(&self, operation: Operation, deadline: Instant, request_id: u128) -> Answer {
-        let answers = self.ask(vec![operation], deadline, request_id).await;
+    async fn execute_one(&self, operation: Operation, deadline: Instant, request_id: u128) -> Answer {
+        let answers = self.execute_all(vec![operation], deadline, request_id).await;
         answers.into_iter().next().expect("there is an answer for each question")
     }
 
     /// Asks the deciding shard to commit a transaction that this node began at wall-clock time `began_ms`.
-    async fn ask_to_commit(
+    async fn send_commit(
         &self,
         commit: Operation,
         began_ms: u64,
@@ -110,14 +115,15 @@ impl Shards {
         request_id: u128,
     ) -> Answer {
         let route = AgeLimitedRouter { router: &self.router, began_ms };
-        let call = Call::new(vec![commit], deadline, request_id);
+        let call = BatchCall::new(vec![commit], deadline, request_id);
         let (answers, _) =
-            settle(&route, &self.stamps, self.router.shards, SpaceId::DEFAULT, &call, None).await;
+            execute_with_retries(&route, &self.stamps, self.router.shards, SpaceId::DEFAULT, &call, None)
+                .await;
         answers.into_iter().next().expect("there is an answer for each question")
     }
 
     /// Sends a decision message for a transaction to shards; returns its status in each.
-    async fn say(
+    async fn send_decision_message(
         &self,
         transaction: TransactionId,
         word: TransactionMessage,
@@ -127,25 +133,30 @@ impl Shards {
             return Vec::new();
         }
         let say = |shard: &ShardId| Operation::Conclude { key: self.key_of(*shard), transaction, word };
-        let until = Instant::now() + CONCLUDE_TIME;
-        let answers = self.ask(shards.iter().map(say).collect(), until, transaction.0).await;
-        answers.into_iter().map(|answer| Ok(standing(answer)?.0)).collect()
+        let until = Instant::now() + CONCLUDE_TIMEOUT;
+        let answers = self.execute_all(shards.iter().map(say).collect(), until, transaction.0).await;
+        answers.into_iter().map(|answer| Ok(transaction_status(answer)?.0)).collect()
     }
 
     /// Sends the decision to all prepared shards and then, after a commit, lets the deciding shard delete its record.
     /// Failures are left to the shards' leaders. Returns the prepared shards that did not answer.
-    async fn conclude(
+    async fn finish_transaction(
         &self,
         transaction: TransactionId,
         others: &[ShardId],
         decider: Option<ShardId>,
     ) -> Vec<ShardId> {
-        let finished =
-            self.say(transaction, TransactionMessage::Finish { committed: decider.is_some() }, others).await;
+        let finished = self
+            .send_decision_message(
+                transaction,
+                TransactionMessage::Finish { committed: decider.is_some() },
+                others,
+            )
+            .await;
         let forgotten = match decider {
             Some(decider) if finished.iter().all(Result::is_ok) => {
-                reach(self.router.host.node(), decider, Failpoint::TransactionTold).await;
-                self.say(transaction, TransactionMessage::Forget, &[decider]).await
+                hit_failpoint(self.router.host.node(), decider, Failpoint::TransactionTold).await;
+                self.send_decision_message(transaction, TransactionMessage::Forget, &[decider]).await
             }
             _ => Vec::new(),
         };
@@ -166,26 +177,26 @@ struct AgeLimitedRouter<'a> {
     began_ms: u64,
 }
 
-impl Route for AgeLimitedRouter<'_> {
-    async fn route(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> Routed {
+impl BatchRouter for AgeLimitedRouter<'_> {
+    async fn route(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> RoutedReplies {
         let age_ms = self.router.host.clock_ms().saturating_sub(self.began_ms);
         if u128::from(age_ms) > AGE_MAX.as_millis() {
             let items: Vec<&Item<'_>> = items.iter().collect();
             let why = format!("the transaction began {age_ms} ms ago, and was called off");
-            return Routed::refused(&items, |_| Error::new(Code::Contended, why.clone()));
+            return RoutedReplies::from_errors(&items, |_| Error::new(Code::Contended, why.clone()));
         }
         self.router.route(items, terms).await
     }
 }
 
 /// The transaction's status in the replying shard, and the shard's revision.
-fn standing(answer: Answer) -> Result<(ShardTransactionStatus, Revision), Error> {
+fn transaction_status(answer: Answer) -> Result<(ShardTransactionStatus, Revision), Error> {
     match answer? {
         Reply::Transaction { standing, revision } => Ok((standing, revision)),
         other => unreachable!("a step of a transaction is answered with how it stands, not {other:?}"),
     }
 }
 
-fn draw() -> TransactionId {
+fn random_transaction_id() -> TransactionId {
     TransactionId(u128::from(random().next_u64()) << 64 | u128::from(random().next_u64()))
 }

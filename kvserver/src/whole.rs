@@ -6,11 +6,11 @@ use std::marker::PhantomData;
 
 /// An integer parsed from JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Whole<T>(pub(crate) T);
+pub(crate) struct JsonInteger<T>(pub(crate) T);
 
 /// For a member that must be there.
 pub(crate) fn whole<'de, D: Deserializer<'de>, T: TryFrom<u64>>(deserializer: D) -> Result<T, D::Error> {
-    Whole::deserialize(deserializer).map(|Whole(number)| number)
+    JsonInteger::deserialize(deserializer).map(|JsonInteger(number)| number)
 }
 
 /// For a member that may be null, or with serde's `default` not there.
@@ -18,7 +18,7 @@ pub(crate) fn whole_or_null<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     let given = Option::deserialize(deserializer)?;
-    Ok(given.map(|Whole(number)| number))
+    Ok(given.map(|JsonInteger(number)| number))
 }
 
 /// For a field whose null differs from being omitted.
@@ -28,16 +28,16 @@ pub(crate) fn whole_or_told_null<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     whole_or_null(deserializer).map(Some)
 }
 
-impl<'de, T: TryFrom<u64>> Deserialize<'de> for Whole<T> {
+impl<'de, T: TryFrom<u64>> Deserialize<'de> for JsonInteger<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_u64(WholeVisitor(PhantomData))
+        deserializer.deserialize_u64(JsonIntegerVisitor(PhantomData))
     }
 }
 
-struct WholeVisitor<T>(PhantomData<T>);
+struct JsonIntegerVisitor<T>(PhantomData<T>);
 
-impl<T: TryFrom<u64>> Visitor<'_> for WholeVisitor<T> {
-    type Value = Whole<T>;
+impl<T: TryFrom<u64>> Visitor<'_> for JsonIntegerVisitor<T> {
+    type Value = JsonInteger<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a whole number in its range")
@@ -45,7 +45,7 @@ impl<T: TryFrom<u64>> Visitor<'_> for WholeVisitor<T> {
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<Self::Value, E> {
         let taken = T::try_from(number);
-        taken.map(Whole).map_err(|_| E::invalid_value(Unexpected::Unsigned(number), &self))
+        taken.map(JsonInteger).map_err(|_| E::invalid_value(Unexpected::Unsigned(number), &self))
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Self::Value, E> {
@@ -63,13 +63,14 @@ mod tests {
 
     #[test]
     fn whole_numbers_may_have_a_point() {
-        let read = |text| serde_json::from_str::<Whole<u32>>(text).ok().map(|Whole(number)| number);
+        let read =
+            |text| serde_json::from_str::<JsonInteger<u32>>(text).ok().map(|JsonInteger(number)| number);
         for (text, number) in [("7", 7), ("7.0", 7), ("7e2", 700), ("-0.0", 0), ("4294967295.0", u32::MAX)] {
             assert_eq!(read(text), Some(number), "{text}");
         }
         for text in ["7.5", "-7", "-7.0", "4294967296", "4294967296.0", "1e30", "\"7\"", "null", "true"] {
             assert_eq!(read(text), None, "{text}");
         }
-        assert!(serde_json::from_str::<Whole<u64>>("18446744073709551616.0").is_err(), "2^64");
+        assert!(serde_json::from_str::<JsonInteger<u64>>("18446744073709551616.0").is_err(), "2^64");
     }
 }

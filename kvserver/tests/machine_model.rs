@@ -7,7 +7,7 @@ mod machine_rig;
 mod space_rig;
 
 use kvserver::machine::bounds::{EXPIRED_PER_COMMAND_MAX, SESSION_TTL_MS, WINDOW};
-use kvserver::machine::{KvMachine, Usage};
+use kvserver::machine::{KvMachine, StoreUsage};
 use machine_rig::owning;
 use proptest::prelude::*;
 use proto::{
@@ -217,8 +217,8 @@ impl Model {
         answer(&Ok(Reply::Written { version, revision: Revision(revision), length }))
     }
 
-    fn usage(&self) -> Usage {
-        Usage {
+    fn usage(&self) -> StoreUsage {
+        StoreUsage {
             keys: self.data.len() as u64,
             bytes: self.data.iter().map(|((.., key), (value, ..))| (key.len() + value.len()) as u64).sum(),
             sessions: self.sessions.len() as u64,

@@ -560,7 +560,7 @@ impl World {
             }
             let events = |machine: &KvMachine| -> Option<Vec<_>> {
                 let events = machine.events_after(shard, Revision(0))?;
-                let told = |event: kvserver::machine::Event<'_>| {
+                let told = |event: kvserver::machine::ShardEvent<'_>| {
                     (event.revision, event.change, event.space, event.key.to_vec())
                 };
                 Some(events.map(told).collect())

@@ -16,7 +16,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use indicatif::ProgressBar;
-use kvserver::service::{BackupAsk, BackupWord, SpaceJson};
+use kvserver::service::{BackupOperation, BackupReply, SpaceJson};
 use proto::{Epoch, GroupId, KnownSpaces, NodeId, ShardId, ShardState};
 use raftstore::{Clock, SystemClock};
 use service_cli::Failure;
@@ -153,13 +153,13 @@ impl Copying<'_> {
 
     /// Pauses a group's writes and returns the node that did so, which is the leader.
     async fn hold(&self, (group, nodes): &PossibleLeaders, hold: u64) -> Result<NodeId, Setback> {
-        let word = BackupAsk::Hold { hold, time_ms: HOLD_MS };
+        let word = BackupOperation::Hold { hold, time_ms: HOLD_MS };
         let asked =
             nodes.iter().map(|&node| async move { (node, ask(self.client, (node, *group), word).await) });
         let (mut asked, mut why) = (asked.collect::<FuturesUnordered<_>>(), leaderless(*group));
         while let Some((node, held)) = asked.next().await {
             why = match held {
-                Ok(BackupWord::Held) => return Ok(node),
+                Ok(BackupReply::Held) => return Ok(node),
                 Ok(other) => refused(*group, &other),
                 Err(setback) => setback,
             };
@@ -203,10 +203,10 @@ impl Copying<'_> {
             Some(setback) => Err(setback),
             None => join_all(groups.iter_mut().map(GroupCopy::finish)).await.into_iter().collect(),
         };
-        let release = |leader: &_| ask(self.client, *leader, BackupAsk::Release(hold));
+        let release = |leader: &_| ask(self.client, *leader, BackupOperation::Release(hold));
         let released = join_all(leaders.iter().map(release)).await;
         finished?;
-        let was_still = |word| matches!(word, Ok(BackupWord::Released { was_still: true }));
+        let was_still = |word| matches!(word, Ok(BackupReply::Released { was_still: true }));
         if !released.into_iter().all(was_still) || leaders.len() != groups.len() {
             return Err(Setback::Passing("not all groups paused writes for long enough".to_owned()));
         }

@@ -6,8 +6,8 @@ use super::setback::Setback;
 use super::spool::Spool;
 use bytes::Bytes;
 use client::Client;
-use kvserver::machine::{BackupRecord, KeyStay, backup_records};
-use kvserver::service::{BackupAsk, BackupQuestion, BackupWord};
+use kvserver::machine::{BackupRecord, KeyExpiry, backup_records};
+use kvserver::service::{BackupOperation, BackupReply, ReplicaBackupRequest};
 use proto::{GroupId, KnownSpaces, LeaseId, NodeId, ShardCopyId, ShardId, ShardState};
 use service_cli::Failure;
 use std::collections::BTreeMap;
@@ -90,8 +90,8 @@ impl Told {
                 }
                 BackupRecord::Stay { shard, space, key, stay } => {
                     let going = stay.map(|stay| match stay {
-                        KeyStay::Lease(lease) => Going::WithLease(lease),
-                        KeyStay::Until(until_ms) => Going::At(until_ms),
+                        KeyExpiry::Lease(lease) => Going::WithLease(lease),
+                        KeyExpiry::Until(until_ms) => Going::At(until_ms),
                     });
                     self.stays.add(place(Kind::Key, shard, space, key), going)?;
                 }
@@ -117,15 +117,15 @@ struct Answers {
 }
 
 impl Answers {
-    fn note(&mut self, answer: Option<&BackupWord>, is_exact: bool) {
+    fn note(&mut self, answer: Option<&BackupReply>, is_exact: bool) {
         match answer {
-            Some(BackupWord::Piece { .. }) => {
+            Some(BackupReply::Piece { .. }) => {
                 self.silent = 0;
                 if is_exact {
                     self.unconfirmed = 0;
                 }
             }
-            Some(BackupWord::Refused(_)) if is_exact => self.unconfirmed += 1,
+            Some(BackupReply::Refused(_)) if is_exact => self.unconfirmed += 1,
             Some(_) => self.has_ended = true,
             None => self.silent += 1,
         }
@@ -159,9 +159,9 @@ pub(crate) struct GroupCopy {
 pub(super) async fn ask(
     client: &Client,
     (node, group): (NodeId, GroupId),
-    ask: BackupAsk,
-) -> Result<BackupWord, Setback> {
-    let question = Bytes::from(proto::encode(&BackupQuestion { node, group, ask }));
+    ask: BackupOperation,
+) -> Result<BackupReply, Setback> {
+    let question = Bytes::from(proto::encode(&ReplicaBackupRequest { node, group, ask }));
     let answer = client.post(PATH, question).await.map_err(|error| match error {
         client::Error::NotFound => {
             Failure::Failed("the nodes run a build that makes no backups".into()).into()
@@ -183,8 +183,8 @@ impl GroupCopy {
         folder: &Path,
     ) -> Result<Self, Setback> {
         let copy = ShardCopyId(random());
-        match ask(client, (node, group), BackupAsk::Begin(copy)).await? {
-            BackupWord::Begun { bytes } => Ok(Self {
+        match ask(client, (node, group), BackupOperation::Begin(copy)).await? {
+            BackupReply::Begun { bytes } => Ok(Self {
                 client: client.clone(),
                 group,
                 node,
@@ -206,12 +206,12 @@ impl GroupCopy {
 
     /// Fetches the next chunk and returns its size. An exact chunk reflects all previously acknowledged writes.
     async fn take_next(&mut self, bytes_max: u32, is_exact: bool) -> Result<usize, Setback> {
-        let next = BackupAsk::Next { copy: self.copy, number: self.number, bytes_max, is_exact };
+        let next = BackupOperation::Next { copy: self.copy, number: self.number, bytes_max, is_exact };
         self.asked = Instant::now();
         let answer = ask(&self.client, (self.node, self.group), next).await;
         self.answers.note(answer.as_ref().ok(), is_exact);
         match answer? {
-            BackupWord::Piece { bytes, remaining } => {
+            BackupReply::Piece { bytes, remaining } => {
                 self.told.take(&bytes)?;
                 self.number += 1;
                 self.remaining = remaining;
@@ -236,7 +236,8 @@ impl GroupCopy {
 
     /// Tells the replica to drop the copy. If the request is lost, the copy times out.
     pub(super) async fn end(&self) {
-        if let Err(error) = ask(&self.client, (self.node, self.group), BackupAsk::End(self.copy)).await {
+        if let Err(error) = ask(&self.client, (self.node, self.group), BackupOperation::End(self.copy)).await
+        {
             tracing::debug!(group = %self.group, ?error, "cannot release the copy; it will time out");
         }
     }
@@ -256,10 +257,10 @@ impl Piecewise for GroupCopy {
     }
 }
 
-pub(super) fn refused(group: GroupId, word: &BackupWord) -> Setback {
+pub(super) fn refused(group: GroupId, word: &BackupReply) -> Setback {
     Setback::Passing(match word {
-        BackupWord::Refused(why) => why.clone(),
-        BackupWord::Ended => {
+        BackupReply::Refused(why) => why.clone(),
+        BackupReply::Ended => {
             format!("the replica of {group} was replaced, or has not been asked for a minute")
         }
         _ => format!("{group} sent an unexpected reply"),
@@ -279,9 +280,9 @@ mod tests {
     /// partitioned.
     #[test]
     fn copies_leave_replicas_that_are_cut_off() {
-        let piece = || Some(BackupWord::Piece { bytes: vec![], remaining: 1 });
-        let refused = || Some(BackupWord::Refused("no leader".into()));
-        let is_lost = |answers: &[(Option<BackupWord>, bool)]| {
+        let piece = || Some(BackupReply::Piece { bytes: vec![], remaining: 1 });
+        let refused = || Some(BackupReply::Refused("no leader".into()));
+        let is_lost = |answers: &[(Option<BackupReply>, bool)]| {
             let mut all = Answers::default();
             answers.iter().for_each(|(answer, is_exact)| all.note(answer.as_ref(), *is_exact));
             all.is_lost()
@@ -291,6 +292,6 @@ mod tests {
         assert!(is_lost(&[silence.clone(), silence.clone(), silence]));
         assert!(!is_lost(&[cut_off.clone(), cut_off.clone(), (piece(), true), cut_off.clone()]));
         assert!(is_lost(&[cut_off.clone(), (piece(), false), cut_off.clone(), (piece(), false), cut_off]));
-        assert!(is_lost(&[(Some(BackupWord::Ended), true)]) && is_lost(&[(refused(), false)]));
+        assert!(is_lost(&[(Some(BackupReply::Ended), true)]) && is_lost(&[(refused(), false)]));
     }
 }

@@ -12,7 +12,7 @@ use super::fleet::{Order, Seat};
 use super::switch::{Position, SwitchedNetwork};
 use crate::running::{self, Running};
 use crate::services::Surroundings;
-use kvserver::{NodeConfig, Parts};
+use kvserver::{NodeConfig, NodeDependencies};
 use raftstore::{DiskError, SledDisk, TcpNetwork};
 use service_cli::Failure;
 use service_host::{Action, NodeState};
@@ -60,10 +60,10 @@ impl Driver {
     pub(super) async fn start(&self) -> Result<Running, Failure> {
         self.peers.turn(Position::Open);
         self.clients.turn(Position::Open);
-        let parts = Parts {
+        let parts = NodeDependencies {
             network: Arc::new(self.peers.clone()),
             clients: Arc::new(self.clients.clone()),
-            ..Parts::default()
+            ..NodeDependencies::default()
         };
         running::start(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE).await
     }
@@ -76,8 +76,8 @@ impl Driver {
             ready = node.ready(READY_DEADLINE) => ready
                 .map_err(|missing| Failure::Failed(format!("{id} is not ready after {READY_DEADLINE:?}: {missing}"))),
             failure = node.failure() => match failure {
-                kvserver::Failure::Outdated(_) => Ok(()),
-                kvserver::Failure::Full(why) | kvserver::Failure::Other(why) => Err(Failure::Failed(format!("{id} had to stop: {why}"))),
+                kvserver::NodeFailure::Outdated(_) => Ok(()),
+                kvserver::NodeFailure::Full(why) | kvserver::NodeFailure::Other(why) => Err(Failure::Failed(format!("{id} had to stop: {why}"))),
             },
         }
     }

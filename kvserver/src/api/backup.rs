@@ -1,7 +1,7 @@
 //! `POST /v1/backup`: the requests that `flotilla backup` sends to replicas.
 
 use crate::api::batch::{BINARY_TYPE, is_binary};
-use crate::api::refusals::{MAP_CONFLICT, OF_WORK};
+use crate::api::refusals::{GROUP_ERRORS, MAP_CONFLICT};
 use crate::http::context::RequestContext;
 use crate::http::problem;
 use crate::http::response::Response;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 pub(super) fn routes() -> Vec<Route> {
     // The handler checks more. `Cluster(Right::Admin)` would put every chunk into the audit log.
     vec![
-        Route::new(POST, "/v1/backup", Anything(Right::Read), limited(back_up)).doc(
+        Route::new(POST, "/v1/backup", Anything(Right::Read), limited(handle_backup)).doc(
             RouteDoc::new("backUp", "Send a backup request to a replica")
                 .details(
                     "For `flotilla backup` of the same build, in messages of its own. It needs the role \
@@ -31,39 +31,39 @@ pub(super) fn routes() -> Vec<Route> {
                     ResponseDoc::new(200, "The replica's reply.").content(Content::BYTES),
                     MAP_CONFLICT,
                 ])
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
     ]
 }
 
 /// The maximum request size.
-const QUESTION_BYTES_MAX: usize = 1 << 10;
+const REQUEST_BYTES_MAX: usize = 1 << 10;
 
 /// How long a replica may take to answer.
-const TIME: Duration = Duration::from_secs(5);
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Rejects the request if the cluster's level is too low, so that callers do not wait for an operator to raise it. A node
 /// without a map may not know the level yet.
-fn admit(service: &dyn Service) -> Result<(), Problem> {
+fn check_cluster_level(service: &dyn Service) -> Result<(), Problem> {
     let (level, needed) = (service.level(), Level::SPACES);
     match level < needed && service.cluster_map().is_ok() {
-        true => Err(problem::of_controller(&ControllerError::LevelTooLow { level, needed })),
+        true => Err(problem::from_controller_error(&ControllerError::LevelTooLow { level, needed })),
         false => Ok(()),
     }
 }
 
-async fn back_up(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn handle_backup(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.caller.may_back_up()?;
     context.query()?;
-    admit(&*context.server.service)?;
+    check_cluster_level(&*context.server.service)?;
     let content_type = match context.head.headers.get(CONTENT_TYPE) {
         Some(given) if given == Content::BYTES.media_type() => Content::BYTES.media_type(),
         _ if is_binary(&context.head.headers)? => BINARY_TYPE,
         _ => return Err(Problem::unsupported_media_type(format!("content-type must be {BINARY_TYPE}"))),
     };
-    let limits = context.server.body_limits(QUESTION_BYTES_MAX, Code::BatchTooLarge);
+    let limits = context.server.body_limits(REQUEST_BYTES_MAX, Code::BatchTooLarge);
     let (question, _held) = context.body.read(limits).await?;
     let answer: Bytes =
-        context.send(context.request(Instant::now() + TIME, Operation::Backup(question))).await?;
+        context.send(context.request(Instant::now() + REPLICA_TIMEOUT, Operation::Backup(question))).await?;
     context.server.counted_body(content_type, answer, FailureOutcome::None)
 }

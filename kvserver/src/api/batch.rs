@@ -3,18 +3,18 @@
 //! A batch with any invalid operation is rejected before execution, with that operation's index. Errors during execution
 //! appear in each operation's own result.
 
-use crate::api::calls::{self, CONSISTENCY, MAX_LAG, ONCE, TIMEOUT, TOKEN, TOKENS};
+use crate::api::calls::{self, CONSISTENCY, IDEMPOTENCY_KEY_PARAMETER, MAX_LAG, TIMEOUT, TOKEN, TOKENS};
 use crate::api::headers;
 use crate::api::keys::{check_key, check_new_key, written_status};
-use crate::api::refusals::OF_WORK;
+use crate::api::refusals::GROUP_ERRORS;
 use crate::api::sending::items_outcome;
 use crate::http::config::{Config, binary_bytes_max, json_bytes_max};
 use crate::http::context::RequestContext;
-use crate::http::json::{self, Object};
+use crate::http::json::{self, JsonObject};
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
 use crate::http::state::{GRACE, ServerState};
-use crate::http::target::Query;
+use crate::http::target::QueryParams;
 use crate::service::{Answer, EncodedBatchReply, Operation, Reply};
 use crate::whole::whole_or_null;
 use bytes::Bytes;
@@ -32,21 +32,26 @@ use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
     let answers =
-        ResponseDoc::json::<Answered<'static>>(200, "One result per operation, in request order.").headers(
-            &[headers::MAP_EPOCH, headers::FORWARDED, headers::LAG_MS, headers::NODE, headers::CONSISTENCY],
-        );
+        ResponseDoc::json::<BatchResultsJson<'static>>(200, "One result per operation, in request order.")
+            .headers(&[
+                headers::MAP_EPOCH,
+                headers::FORWARDED,
+                headers::LAG_MS,
+                headers::NODE,
+                headers::CONSISTENCY,
+            ]);
     vec![
-        Route::new(POST, "/v1/batch", Anything(Right::Read), limited(batch)).doc(
+        Route::new(POST, "/v1/batch", Anything(Right::Read), limited(handle_batch)).doc(
             RouteDoc::new("batch", "Execute many independent operations")
                 .details(
                     "The Rust client sends `application/vnd.flotilla.batch` instead of JSON, and gets the \
                      same type back. Such a batch carries its own consistency and deadline, and takes no \
                      query but `token`.",
                 )
-                .parameters(&[CONSISTENCY, MAX_LAG, TIMEOUT, ONCE, TOKEN, TOKENS])
-                .body(Content::request::<Batch<'static>>())
+                .parameters(&[CONSISTENCY, MAX_LAG, TIMEOUT, IDEMPOTENCY_KEY_PARAMETER, TOKEN, TOKENS])
+                .body(Content::request::<BatchJson<'static>>())
                 .responses(&[answers])
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
     ]
 }
@@ -59,9 +64,13 @@ const EPOCH: HeaderName = HeaderName::from_static("flotilla-epoch");
 /// How many single-key operations the responding node forwarded.
 const FORWARDED: HeaderName = HeaderName::from_static("flotilla-forwarded");
 
-async fn batch(context: RequestContext<'_>) -> Result<Response, Problem> {
-    calls::refuse_unheeded(&context.head.headers, &[calls::IF_LEASE_HEADER])?;
-    if is_binary(&context.head.headers)? { binary(context).await } else { from_json(context).await }
+async fn handle_batch(context: RequestContext<'_>) -> Result<Response, Problem> {
+    calls::reject_unsupported_headers(&context.head.headers, &[calls::IF_LEASE_HEADER])?;
+    if is_binary(&context.head.headers)? {
+        handle_binary_batch(context).await
+    } else {
+        handle_json_batch(context).await
+    }
 }
 
 /// Whether the content type is binary rather than JSON. Parameters such as the charset are ignored.
@@ -82,13 +91,15 @@ pub(super) fn is_binary(headers: &HeaderMap) -> Result<bool, Problem> {
 }
 
 /// The batch carries its own deadline; this only caps it at the maximum timeout.
-async fn binary(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let query = Query::parse(context.head.uri.query(), std::iter::once("token"))?;
+async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let query = QueryParams::parse(context.head.uri.query(), std::iter::once("token"))?;
     let server = context.server;
     let limits = server.body_limits(binary_bytes_max(&server.limits), Code::BatchTooLarge);
     let (message, _held) = context.body.read(limits).await?;
-    let batch =
-        request::Operation::Batch { message, after: calls::read_after(&context.head.headers, &query)? };
+    let batch = request::Operation::Batch {
+        message,
+        after: calls::parse_write_tokens(&context.head.headers, &query)?,
+    };
     let deadline = Instant::now() + Duration::from_millis(server.config.timeout_ms_max).saturating_sub(GRACE);
     let EncodedBatchReply { reply, epoch, forwarded } =
         context.send(context.request(deadline, batch)).await?;
@@ -107,18 +118,18 @@ async fn binary(context: RequestContext<'_>) -> Result<Response, Problem> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Batch")]
-struct Batch<'a> {
+struct BatchJson<'a> {
     #[serde(borrow)]
     #[schemars(with = "Vec<Item<'static>>", length(max = Config::default().batch_operations_max))]
-    operations: Vec<Object<Item<'a>>>,
+    operations: Vec<JsonObject<BatchOperationJson<'a>>>,
 }
 
 /// One operation of a batch.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Operation")]
-struct Item<'a> {
-    op: Kind,
+struct BatchOperationJson<'a> {
+    op: BatchOperationKind,
     #[serde(borrow)]
     #[schemars(length(min = 1))]
     key: Cow<'a, str>,
@@ -136,7 +147,8 @@ struct Item<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]
-enum Kind {
+#[schemars(rename = "Kind")]
+enum BatchOperationKind {
     Get,
     Put,
     Append,
@@ -144,25 +156,26 @@ enum Kind {
     Cas,
 }
 
-impl Kind {
+impl BatchOperationKind {
     /// Whether it takes a value, and so may create its key.
-    fn adds(self) -> bool {
+    fn may_create_key(self) -> bool {
         matches!(self, Self::Put | Self::Append | Self::Cas)
     }
 }
 
-async fn from_json(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.query()?);
-    let consistency = calls::consistency(&query)?;
+    let consistency = calls::parse_consistency(&query)?;
     server.deadline(&query)?;
     let idempotency_key = calls::idempotency_key(&context.head.headers)?;
     let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
     let (text, _held) = context.body.read(limits).await?;
-    let operations = operations(server, &json::parse("batch", &text)?)?;
+    let operations = parse_operations(server, &json::parse("batch", &text)?)?;
     if operations.is_empty() {
-        return Ok(json::answer(&Answered { answers: Vec::new() }));
+        return Ok(json::json_response(&BatchResultsJson { answers: Vec::new() }));
     }
-    let (deadline, after) = (server.deadline(&query)?, calls::read_after(&context.head.headers, &query)?);
+    let (deadline, after) =
+        (server.deadline(&query)?, calls::parse_write_tokens(&context.head.headers, &query)?);
     let answer_bytes_max = server.config.answer_bytes_max;
     let items = OperationBatch {
         operations: operations.clone(),
@@ -175,18 +188,24 @@ async fn from_json(context: RequestContext<'_>) -> Result<Response, Problem> {
         true => (context.execute(deadline, items).await?, consistency),
         false => {
             context
-                .execute_after(deadline, OperationBatch { consistency: calls::stale(&query)?, ..items })
+                .execute_after_writes(
+                    deadline,
+                    OperationBatch { consistency: calls::stale_consistency(&query)?, ..items },
+                )
                 .await?
         }
     };
-    let items = operations.iter().zip(&answers.answers).map(|(operation, answer)| item(operation, answer));
-    let text = json::write(&Answered { answers: items.collect() });
+    let items = operations
+        .iter()
+        .zip(&answers.answers)
+        .map(|(operation, answer)| operation_result(operation, answer));
+    let text = json::to_vec(&BatchResultsJson { answers: items.collect() });
     let mut response = server.counted_body(json::TYPE, text, items_outcome(&operations))?;
-    calls::tell_lag(&mut response, consistency, &answers);
+    calls::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }
 
-fn operations(server: &ServerState, batch: &Batch<'_>) -> Result<Vec<Operation>, Problem> {
+fn parse_operations(server: &ServerState, batch: &BatchJson<'_>) -> Result<Vec<Operation>, Problem> {
     let (count, count_max) = (batch.operations.len(), server.config.batch_operations_max);
     if count > count_max {
         let message = format!("batch of {count} operations exceeds the limit of {count_max}");
@@ -194,8 +213,8 @@ fn operations(server: &ServerState, batch: &Batch<'_>) -> Result<Vec<Operation>,
     }
     let mut bytes = 0;
     let mut operations = Vec::with_capacity(count);
-    for (place, Object(item)) in batch.operations.iter().enumerate() {
-        let operation = operation(server, item).map_err(|mut problem| {
+    for (place, JsonObject(item)) in batch.operations.iter().enumerate() {
+        let operation = parse_operation(server, item).map_err(|mut problem| {
             problem.detail = format!("operation {place}: {}", problem.detail);
             problem
         })?;
@@ -210,13 +229,13 @@ fn operations(server: &ServerState, batch: &Batch<'_>) -> Result<Vec<Operation>,
     Ok(operations)
 }
 
-fn operation(server: &ServerState, item: &Item<'_>) -> Result<Operation, Problem> {
-    let key = json::key("key", &item.key, item.b64)?;
-    match item.op.adds() {
+fn parse_operation(server: &ServerState, item: &BatchOperationJson<'_>) -> Result<Operation, Problem> {
+    let key = json::decode_key("key", &item.key, item.b64)?;
+    match item.op.may_create_key() {
         true => check_new_key(server, &key)?,
         false => check_key(&key)?,
     }
-    let value = item.value.as_deref().map(|text| json::member("value", text, item.b64)).transpose()?;
+    let value = item.value.as_deref().map(|text| json::decode_bytes("value", text, item.b64)).transpose()?;
     let bytes_max = server.limits.value_bytes_max;
     if let Some(length) = value.as_ref().map(Bytes::len).filter(|length| *length > bytes_max) {
         let message = format!("value of {length} bytes exceeds the limit of {bytes_max}");
@@ -228,28 +247,32 @@ fn operation(server: &ServerState, item: &Item<'_>) -> Result<Operation, Problem
         Some(version) => WritePrecondition::Version(Version(version)),
     };
     match (item.op, value, item.version) {
-        (Kind::Get, None, None) => Ok(Operation::Get { key }),
-        (Kind::Get, ..) => Err(Problem::bad_request("get takes neither value nor version")),
-        (Kind::Delete, None, _) => Ok(Operation::Delete { key, expect }),
-        (Kind::Delete, Some(_), _) => Err(Problem::bad_request("delete takes no value")),
-        (Kind::Cas, _, None) => Err(Problem::bad_request("version is missing")),
-        (Kind::Put | Kind::Append | Kind::Cas, None, _) => Err(Problem::bad_request("value is missing")),
-        (Kind::Put | Kind::Cas, Some(value), _) => Ok(Operation::Put { key, value, expect }),
-        (Kind::Append, Some(value), _) => Ok(Operation::Append { key, value, expect }),
+        (BatchOperationKind::Get, None, None) => Ok(Operation::Get { key }),
+        (BatchOperationKind::Get, ..) => Err(Problem::bad_request("get takes neither value nor version")),
+        (BatchOperationKind::Delete, None, _) => Ok(Operation::Delete { key, expect }),
+        (BatchOperationKind::Delete, Some(_), _) => Err(Problem::bad_request("delete takes no value")),
+        (BatchOperationKind::Cas, _, None) => Err(Problem::bad_request("version is missing")),
+        (BatchOperationKind::Put | BatchOperationKind::Append | BatchOperationKind::Cas, None, _) => {
+            Err(Problem::bad_request("value is missing"))
+        }
+        (BatchOperationKind::Put | BatchOperationKind::Cas, Some(value), _) => {
+            Ok(Operation::Put { key, value, expect })
+        }
+        (BatchOperationKind::Append, Some(value), _) => Ok(Operation::Append { key, value, expect }),
     }
 }
 
 /// The results of a batch.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Answers")]
-struct Answered<'a> {
-    answers: Vec<AnsweredItem<'a>>,
+struct BatchResultsJson<'a> {
+    answers: Vec<OperationResultJson<'a>>,
 }
 
 /// One operation's result: the status that it would get as a single request, and the related fields.
 #[derive(Default, Serialize, JsonSchema)]
 #[schemars(rename = "OperationResult")]
-struct AnsweredItem<'a> {
+struct OperationResultJson<'a> {
     /// The HTTP status that the operation would get as a single request.
     status: u16,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -280,50 +303,50 @@ struct AnsweredItem<'a> {
     outcome: Option<&'static str>,
 }
 
-fn item<'a>(operation: &Operation, answer: &'a Answer) -> AnsweredItem<'a> {
+fn operation_result<'a>(operation: &Operation, answer: &'a Answer) -> OperationResultJson<'a> {
     match (operation, answer) {
         (Operation::Get { .. }, Ok(Reply::Value { value, version, revision })) => {
             let b64 = json::needs_base64(&[value]);
-            AnsweredItem {
+            OperationResultJson {
                 status: StatusCode::OK.as_u16(),
-                value: Some(json::text(value, b64)),
+                value: Some(json::encode_bytes(value, b64)),
                 b64,
                 version: Some(version.0),
                 revision: Some(revision.0),
-                ..AnsweredItem::default()
+                ..OperationResultJson::default()
             }
         }
         (
             Operation::Put { .. } | Operation::Append { .. },
             Ok(Reply::Written { version, revision, length }),
-        ) => AnsweredItem {
+        ) => OperationResultJson {
             status: written_status(*version).as_u16(),
             version: Some(version.0),
             revision: Some(revision.0),
             length: Some(*length),
-            ..AnsweredItem::default()
+            ..OperationResultJson::default()
         },
-        (Operation::Delete { .. }, Ok(Reply::Deleted { revision })) => AnsweredItem {
+        (Operation::Delete { .. }, Ok(Reply::Deleted { revision })) => OperationResultJson {
             status: StatusCode::NO_CONTENT.as_u16(),
             revision: Some(revision.0),
-            ..AnsweredItem::default()
+            ..OperationResultJson::default()
         },
-        (_, Err(error)) => failed(error.clone().into()),
+        (_, Err(error)) => error_result(error.clone().into()),
         (operation, Ok(_)) => {
             let outcome = if operation.is_read() { FailureOutcome::None } else { FailureOutcome::Unknown };
-            failed(Problem::internal("unexpected reply type for an operation", outcome))
+            error_result(Problem::internal("unexpected reply type for an operation", outcome))
         }
     }
 }
 
-fn failed(problem: Problem) -> AnsweredItem<'static> {
-    AnsweredItem {
+fn error_result(problem: Problem) -> OperationResultJson<'static> {
+    OperationResultJson {
         status: problem.status.as_u16(),
         version: problem.current.map(|version| version.0),
         code: Some(problem.code),
         retryable: Some(problem.retryable),
         outcome: Some(problem.outcome.name()),
         detail: Some(problem.detail),
-        ..AnsweredItem::default()
+        ..OperationResultJson::default()
     }
 }

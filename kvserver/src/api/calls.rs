@@ -3,7 +3,7 @@
 use crate::http::config::Config;
 use crate::http::json;
 use crate::http::response::Response;
-use crate::http::target::Query;
+use crate::http::target::QueryParams;
 use crate::service::{BatchResults, IdempotencyKey, WriteLeaseOptions};
 use bytes::Bytes;
 use http_routes::{Parameter, Problem};
@@ -38,7 +38,7 @@ pub(super) const CONSISTENCY: Parameter = Parameter::query(
 pub(super) const MAX_LAG: Parameter = Parameter::query(
     "max-lag",
     "The largest lag to accept, in milliseconds. Only `stale` reads can lag.",
-    || json::whole(0..=u64::MAX),
+    || json::integer_schema(0..=u64::MAX),
 )
 .shared("MaxLag");
 
@@ -56,7 +56,7 @@ pub(super) const IF_MATCH: Parameter = Parameter::header(
         "If-Match",
         "The key must hold one of these values: entity tags, as `ETag` gives them, or `*` for any. A version alone, \
          `\"7\"`, stands for whatever is at that version, `\"0\"` for an absent key. Weak tags match nothing.",
-        tags,
+        etag_list_schema,
     )
     .shared("IfMatch")
 .example("tag", "\"7-41\"");
@@ -64,12 +64,12 @@ pub(super) const IF_MATCH: Parameter = Parameter::header(
 pub(super) const IF_NONE_MATCH: Parameter = Parameter::header(
     "If-None-Match",
     "The key must hold none of these values: entity tags, or `*` for any. A read is answered 304 otherwise.",
-    tags,
+    etag_list_schema,
 )
 .shared("IfNoneMatch")
 .example("absent", "*");
 
-pub(super) const ONCE: Parameter = Parameter::header(
+pub(super) const IDEMPOTENCY_KEY_PARAMETER: Parameter = Parameter::header(
     "Idempotency-Key",
     "Retries with the same idempotency key take effect once. A different write to the same key that reuses it is refused with \
      422, for as long as the name is remembered: an hour after it was last sent, at least ten minutes under pressure. \
@@ -81,44 +81,44 @@ pub(super) const ONCE: Parameter = Parameter::header(
 const SEES_WRITES: &str =
     "Sees the writes that were answered with these tokens, and is answered by any replica.";
 
-pub(super) const TOKEN: Parameter = Parameter::header("Flotilla-Token", SEES_WRITES, write_tokens);
+pub(super) const TOKEN: Parameter = Parameter::header("Flotilla-Token", SEES_WRITES, write_tokens_schema);
 
 /// The same in the query of a batch: clients that send binary ones set no header.
-pub(super) const TOKENS: Parameter = Parameter::query("token", SEES_WRITES, write_tokens);
+pub(super) const TOKENS: Parameter = Parameter::query("token", SEES_WRITES, write_tokens_schema);
 
 pub(super) const IF_LEASE: Parameter = Parameter::header(
     "If-Lease",
     "Writes only while this lease is alive; otherwise 412, `lease_ended`.",
-    || json::whole(0..=LEASE_MAX),
+    || json::integer_schema(0..=LEASE_MAX),
 );
 
 pub(super) const ATTACH_LEASE: Parameter = Parameter::query(
     "lease",
     "Attaches the key to this lease: the key is removed when the lease ends. Not together with `ttl`.",
-    || json::whole(0..=LEASE_MAX),
+    || json::integer_schema(0..=LEASE_MAX),
 )
 .shared("AttachLease");
 
 pub(super) const KEY_TTL: Parameter = Parameter::query(
     "ttl",
     "Removes the key after this many milliseconds, unless it is rewritten first. Not together with `lease`.",
-    || json::whole(1..=LEASE_TTL_MS_MAX),
+    || json::integer_schema(1..=LEASE_TTL_MS_MAX),
 )
 .shared("KeyTtl");
 
-fn write_tokens() -> Value {
+fn write_tokens_schema() -> Value {
     json!({"type": "string", "pattern": "^ *[0-9]{1,9}-[0-9]{1,19} *(, *[0-9]{1,9}-[0-9]{1,19} *)*$"})
 }
 
 /// `*`, or a list of tags.
-fn tags() -> Value {
+fn etag_list_schema() -> Value {
     json!({"type": "string", "pattern": "^(\\*|[ \\t,]*(W/)?\"[!#-~]*\"([ \\t]*,[ \\t,]*(W/)?\"[!#-~]*\")*[ \\t,]*)$"})
 }
 
 /// Parses `consistency` and `max-lag`. `lease` is served by ReadIndex, which is stronger. Only stale reads lag, whatever the
 /// bound.
-pub(super) fn consistency(query: &Query<'_>) -> Result<Consistency, Problem> {
-    let stale = stale(query)?;
+pub(super) fn parse_consistency(query: &QueryParams<'_>) -> Result<Consistency, Problem> {
+    let stale = stale_consistency(query)?;
     match query.bytes("consistency") {
         None | Some(b"linearizable" | b"lease") => Ok(Consistency::Linearizable),
         Some(b"follower") => Ok(Consistency::Follower),
@@ -144,19 +144,23 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyK
 }
 
 /// Stale consistency, bounded by `max-lag`.
-pub(super) fn stale(query: &Query<'_>) -> Result<Consistency, Problem> {
+pub(super) fn stale_consistency(query: &QueryParams<'_>) -> Result<Consistency, Problem> {
     Ok(Consistency::Stale { lag_ms_max: query.number("max-lag", 0, u64::MAX)? })
 }
 
 /// Adds the node, consistency and lag headers unless the read was linearizable.
-pub(super) fn tell_lag(response: &mut Response, consistency: Consistency, answers: &BatchResults) {
+pub(super) fn add_lag_headers(response: &mut Response, consistency: Consistency, answers: &BatchResults) {
     if consistency != Consistency::Linearizable {
-        tell_served(response, consistency, answers);
+        add_consistency_headers(response, consistency, answers);
     }
 }
 
 /// Adds the node, consistency and lag headers.
-pub(super) fn tell_served(response: &mut Response, consistency: Consistency, answers: &BatchResults) {
+pub(super) fn add_consistency_headers(
+    response: &mut Response,
+    consistency: Consistency,
+    answers: &BatchResults,
+) {
     let served = match consistency {
         Consistency::Linearizable => "linearizable",
         Consistency::Follower => "follower",
@@ -169,13 +173,16 @@ pub(super) fn tell_served(response: &mut Response, consistency: Consistency, ans
 }
 
 /// The token with which a caller can read its write from any replica.
-pub(super) fn token(shard: ShardId, revision: Revision) -> HeaderValue {
+pub(super) fn write_token_header(shard: ShardId, revision: Revision) -> HeaderValue {
     let token = Bytes::from(WriteToken { shard, revision }.to_string());
     HeaderValue::from_maybe_shared(token).expect("digits and a dash are a header value")
 }
 
 /// Parses the write tokens in the header and the query; empty if the requested consistency already sees all writes.
-pub(super) fn read_after(headers: &HeaderMap, query: &Query<'_>) -> Result<Vec<WriteToken>, Problem> {
+pub(super) fn parse_write_tokens(
+    headers: &HeaderMap,
+    query: &QueryParams<'_>,
+) -> Result<Vec<WriteToken>, Problem> {
     let bad = || Problem::bad_request("flotilla-token must be tokens of writes, with commas between them");
     let mut tokens = Vec::new();
     for value in headers.get_all(TOKEN_HEADER).iter().map(HeaderValue::as_bytes).chain(query.bytes("token")) {
@@ -190,23 +197,23 @@ pub(super) fn read_after(headers: &HeaderMap, query: &Query<'_>) -> Result<Vec<W
 /// Parses a write's lease options; `None` if it has none.
 pub(super) fn lease_terms(
     headers: &HeaderMap,
-    query: &Query<'_>,
+    query: &QueryParams<'_>,
 ) -> Result<Option<WriteLeaseOptions>, Problem> {
     let lease = query.number("lease", 0, LEASE_MAX)?;
-    let stay = stay(lease, query.number("ttl", 1, LEASE_TTL_MS_MAX)?)?;
-    let terms = WriteLeaseOptions { demands: demanded_lease(headers)?, stay };
+    let stay = parse_key_lifetime(lease, query.number("ttl", 1, LEASE_TTL_MS_MAX)?)?;
+    let terms = WriteLeaseOptions { demands: required_lease(headers)?, stay };
     Ok(Some(terms).filter(|terms| *terms != WriteLeaseOptions::default()))
 }
 
 /// The lease that must be alive for a write to take effect.
-pub(super) fn demanded_lease(headers: &HeaderMap) -> Result<Option<LeaseId>, Problem> {
+pub(super) fn required_lease(headers: &HeaderMap) -> Result<Option<LeaseId>, Problem> {
     let Some(value) = headers.get(IF_LEASE_HEADER) else { return Ok(None) };
-    let lease = value.to_str().ok().and_then(lease_in);
+    let lease = value.to_str().ok().and_then(parse_lease_id);
     lease.map(Some).ok_or_else(|| Problem::bad_request("if-lease must be the number of a lease"))
 }
 
 /// A key's lifetime, from its lease or TTL.
-pub(super) fn stay(lease: Option<u64>, ttl_ms: Option<u64>) -> Result<KeyExpiry, Problem> {
+pub(super) fn parse_key_lifetime(lease: Option<u64>, ttl_ms: Option<u64>) -> Result<KeyExpiry, Problem> {
     match (lease, ttl_ms) {
         (None, None) => Ok(KeyExpiry::Forever),
         (Some(lease), None) => Ok(KeyExpiry::WithLease(LeaseId(lease))),
@@ -217,7 +224,10 @@ pub(super) fn stay(lease: Option<u64>, ttl_ms: Option<u64>) -> Result<KeyExpiry,
 }
 
 /// Rejects headers that guard writes on other routes: ignoring them would silently drop the protection.
-pub(super) fn refuse_unheeded(headers: &HeaderMap, unheeded: &[HeaderName]) -> Result<(), Problem> {
+pub(super) fn reject_unsupported_headers(
+    headers: &HeaderMap,
+    unheeded: &[HeaderName],
+) -> Result<(), Problem> {
     match unheeded.iter().find(|name| headers.contains_key(*name)) {
         None => Ok(()),
         Some(name) => Err(Problem::bad_request(format!("header is not supported on this route: {name}"))),
@@ -225,6 +235,6 @@ pub(super) fn refuse_unheeded(headers: &HeaderMap, unheeded: &[HeaderName]) -> R
 }
 
 /// Parses a lease id.
-pub(super) fn lease_in(text: &str) -> Option<LeaseId> {
+pub(super) fn parse_lease_id(text: &str) -> Option<LeaseId> {
     text.parse().ok().filter(|number| *number <= LEASE_MAX).map(LeaseId)
 }

@@ -11,14 +11,14 @@ use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/v1/cluster", Anything(Right::Read), unlimited(cluster)).doc(
+        Route::new(GET_AND_HEAD, "/v1/cluster", Anything(Right::Read), unlimited(get_cluster)).doc(
             RouteDoc::new("cluster", "Nodes, groups and shards")
                 .json::<ClusterView>(200, "As far as this node knows."),
         ),
     ]
 }
 
-async fn cluster(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn get_cluster(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.query()?;
-    Ok(json::answer(&context.server.reader.read(|node| node.cluster()).await))
+    Ok(json::json_response(&context.server.reader.read(|node| node.cluster()).await))
 }

@@ -5,14 +5,14 @@
 
 use crate::api::calls::TIMEOUT;
 use crate::api::headers;
-use crate::api::refusals::{MAP_CONFLICT, OF_MAP};
+use crate::api::refusals::{CONTROLLER_ERRORS, MAP_CONFLICT};
 use crate::http::condition;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::problem;
 use crate::http::response::Response;
 use crate::http::state::{GRACE, ServerState};
-use crate::http::target::Query;
+use crate::http::target::QueryParams;
 use crate::service::{ChangedJson, PlanJson, PlannedMoveJson};
 use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc, etag};
 use hyper::header::ETAG;
@@ -47,34 +47,38 @@ pub(super) fn change_doc(id: &'static str, summary: &'static str) -> RouteDoc {
     RouteDoc::new(id, summary)
         .parameters(&[IF_EPOCH, TIMEOUT])
         .responses(&[changed, MAP_CONFLICT])
-        .responses(OF_MAP)
+        .responses(CONTROLLER_ERRORS)
 }
 
 /// The id of a node or a group, in the path.
-pub(super) const ID: Parameter = Parameter::path("id", "", || json::whole(1..=u64::MAX));
+pub(super) const ID: Parameter = Parameter::path("id", "", || json::integer_schema(1..=u64::MAX));
 
 /// A shard id in the path.
-pub(super) const fn shard(name: &'static str) -> Parameter {
-    Parameter::path(name, "", || json::whole(0..=u32::MAX.into()))
+pub(super) const fn shard_parameter(name: &'static str) -> Parameter {
+    Parameter::path(name, "", || json::integer_schema(0..=u32::MAX.into()))
 }
 
 /// The options of a map change: its timeout and expected epoch.
-pub(super) struct Changing<'a> {
+pub(super) struct MapChangeRequest<'a> {
     server: &'a ServerState,
-    query: Query<'a>,
+    query: QueryParams<'a>,
     /// The epoch that the map must be at.
     expect: Option<Epoch>,
 }
 
-impl<'a> Changing<'a> {
-    pub(super) fn of(context: &RequestContext<'a>) -> Result<Self, Problem> {
+impl<'a> MapChangeRequest<'a> {
+    pub(super) fn from_context(context: &RequestContext<'a>) -> Result<Self, Problem> {
         let query = context.query()?;
         context.server.deadline(&query)?;
-        Ok(Self { server: context.server, query, expect: condition::of_change(&context.head.headers)? })
+        Ok(Self {
+            server: context.server,
+            query,
+            expect: condition::parse_expected_epoch(&context.head.headers)?,
+        })
     }
 
     /// Resolves a space's name; rejects spaces that cannot be changed.
-    pub(super) async fn space(&self, name: &str) -> Result<SpaceId, Problem> {
+    pub(super) async fn resolve_space(&self, name: &str) -> Result<SpaceId, Problem> {
         // Without the access space, no caller could authenticate.
         if [DEFAULT_SPACE, access::SPACE].contains(&name) {
             return Err(Problem::bad_request(format!("the space {name} cannot be changed")));
@@ -84,10 +88,10 @@ impl<'a> Changing<'a> {
     }
 
     /// Sends the change to the controller.
-    pub(super) async fn carry_out(self, change: ControllerChange) -> Result<Response, Problem> {
+    pub(super) async fn execute(self, change: ControllerChange) -> Result<Response, Problem> {
         let deadline = self.server.deadline(&self.query)?;
         let asking = self.server.service.change(self.expect, change, deadline);
-        let reply = in_time(deadline, asking, FailureOutcome::Unknown).await?;
+        let reply = await_controller(deadline, asking, FailureOutcome::Unknown).await?;
         let epoch = reply.epoch();
         let groups = match reply {
             ControllerReply::GroupsAdded { groups, .. } => {
@@ -95,39 +99,39 @@ impl<'a> Changing<'a> {
             }
             ControllerReply::Done { .. } | ControllerReply::SpaceAdded { .. } => None,
         };
-        Ok(at_epoch(epoch, &ChangedJson { epoch: epoch.0, groups }))
+        Ok(json_with_epoch(epoch, &ChangedJson { epoch: epoch.0, groups }))
     }
 
     /// Asks the controller which moves the change would cause.
     pub(super) async fn plan(self, change: ControllerChange) -> Result<Response, Problem> {
         let deadline = self.server.deadline(&self.query)?;
         let asking = self.server.service.plan(self.expect, change, deadline);
-        let plan = in_time(deadline, asking, FailureOutcome::None).await?;
+        let plan = await_controller(deadline, asking, FailureOutcome::None).await?;
         let moves = plan.moves.iter().map(PlannedMoveJson::from).collect();
-        Ok(at_epoch(plan.epoch, &PlanJson { epoch: plan.epoch.0, moves }))
+        Ok(json_with_epoch(plan.epoch, &PlanJson { epoch: plan.epoch.0, moves }))
     }
 }
 
 /// Parses the JSON body; an empty body counts as `{}`.
-pub(super) async fn body<T: DeserializeOwned>(context: &mut RequestContext<'_>) -> Result<T, Problem> {
+pub(super) async fn parse_body<T: DeserializeOwned>(context: &mut RequestContext<'_>) -> Result<T, Problem> {
     let limits = context.server.body_limits(BODY_BYTES_MAX, Code::BatchTooLarge);
     let (text, _held) = context.body.read(limits).await?;
     Ok(json::parse("body", if text.is_empty() { b"{}" } else { &text })?)
 }
 
 /// Parses the path parameter `name` as an id.
-pub(super) fn id<T: FromStr>(context: &RequestContext<'_>, name: &str) -> Result<T, Problem> {
-    number(context.path_parameter(name))
+pub(super) fn parse_path_id<T: FromStr>(context: &RequestContext<'_>, name: &str) -> Result<T, Problem> {
+    parse_id(context.path_parameter(name))
 }
 
-fn number<T: FromStr>(given: &str) -> Result<T, Problem> {
+fn parse_id<T: FromStr>(given: &str) -> Result<T, Problem> {
     let digits = given.bytes().all(|byte| byte.is_ascii_digit());
     let number = if digits { given.parse().ok() } else { None };
     number.ok_or_else(|| Problem::bad_request(format!("id in the path must be a whole number, not {given}")))
 }
 
 /// Awaits the controller's reply until the deadline; `unanswered` is the outcome to report on timeout.
-pub(super) async fn in_time<T>(
+pub(super) async fn await_controller<T>(
     deadline: Instant,
     asking: impl Future<Output = Result<T, ExecuteError>>,
     unanswered: FailureOutcome,
@@ -135,7 +139,7 @@ pub(super) async fn in_time<T>(
     let timeout = |message| Error { code: Code::Timeout, outcome: unanswered, message }.into();
     match timeout_at(deadline + GRACE, asking).await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(ExecuteError::Refused(error))) => Err(problem::of_controller(&error)),
+        Ok(Err(ExecuteError::Refused(error))) => Err(problem::from_controller_error(&error)),
         Ok(Err(error @ ExecuteError::Unreached(_))) => {
             Err(Error::new(Code::Unavailable, error.to_string()).into())
         }
@@ -144,12 +148,12 @@ pub(super) async fn in_time<T>(
     }
 }
 
-pub(super) fn at_epoch(epoch: Epoch, value: &impl Serialize) -> Response {
-    tagged(json::answer(value), epoch)
+pub(super) fn json_with_epoch(epoch: Epoch, value: &impl Serialize) -> Response {
+    with_epoch_etag(json::json_response(value), epoch)
 }
 
 /// The epoch as an entity tag, as `If-Match` takes it.
-pub(super) fn tagged(mut response: Response, epoch: Epoch) -> Response {
+pub(super) fn with_epoch_etag(mut response: Response, epoch: Epoch) -> Response {
     response.headers_mut().insert(ETAG, etag(Version(epoch.0)));
     response
 }
@@ -161,10 +165,10 @@ mod tests {
     /// Non-numeric and oversized ids are rejected.
     #[test]
     fn ids() {
-        assert_eq!((number("17"), number("2")), (Ok(17_u32), Ok(2_u64)));
+        assert_eq!((parse_id("17"), parse_id("2")), (Ok(17_u32), Ok(2_u64)));
         for bad in ["-1", "+1", "x", "1x", "%31", "18446744073709551616"] {
-            assert!(number::<u64>(bad).is_err(), "{bad}");
+            assert!(parse_id::<u64>(bad).is_err(), "{bad}");
         }
-        assert!(number::<u32>("4294967296").is_err());
+        assert!(parse_id::<u32>("4294967296").is_err());
     }
 }

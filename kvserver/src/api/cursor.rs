@@ -20,7 +20,7 @@ const HEADER: usize = 5;
 
 /// The listing that a cursor belongs to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Listing<'a> {
+pub(crate) struct CursorScope<'a> {
     /// The cluster's name.
     pub(crate) cluster: &'a str,
     /// The space that the path names.
@@ -31,9 +31,9 @@ pub(crate) struct Listing<'a> {
     pub(crate) start: &'a [u8],
 }
 
-impl Listing<'_> {
+impl CursorScope<'_> {
     /// Encodes a cursor that resumes after `last`.
-    pub(crate) fn cursor(&self, last: &[u8]) -> String {
+    pub(crate) fn encode_cursor(&self, last: &[u8]) -> String {
         let mut bytes = Vec::with_capacity(HEADER + last.len());
         bytes.push(VERSION);
         bytes.extend_from_slice(&self.checksum(last).to_le_bytes());
@@ -45,7 +45,7 @@ impl Listing<'_> {
     ///
     /// # Errors
     /// Why the text is not a cursor of this listing.
-    pub(crate) fn last(&self, cursor: &[u8]) -> Result<Vec<u8>, &'static str> {
+    pub(crate) fn decode_cursor(&self, cursor: &[u8]) -> Result<Vec<u8>, &'static str> {
         let mut bytes = URL_SAFE_NO_PAD.decode(cursor).map_err(|_| "cursor is not one that was given out")?;
         let Some((&[version, a, b, c, d], last)) = bytes.split_first_chunk() else {
             return Err("cursor is truncated");
@@ -77,29 +77,29 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const LISTING: Listing<'static> =
-        Listing { space: None, cluster: "home", prefix: b"notes/", start: b"notes/b" };
+    const LISTING: CursorScope<'static> =
+        CursorScope { space: None, cluster: "home", prefix: b"notes/", start: b"notes/b" };
 
     /// The layout does not drift.
     #[test]
     fn golden_cursor() {
-        assert_eq!(LISTING.cursor(b"notes/today"), "Aa6P0qZub3Rlcy90b2RheQ");
+        assert_eq!(LISTING.encode_cursor(b"notes/today"), "Aa6P0qZub3Rlcy90b2RheQ");
     }
 
     /// A cursor of another cluster, prefix or start is refused, also where the parts only shift.
     #[test]
     fn another_listing_is_refused() {
-        let cursor = LISTING.cursor(b"notes/c");
-        assert_eq!(LISTING.last(cursor.as_bytes()), Ok(b"notes/c".to_vec()));
+        let cursor = LISTING.encode_cursor(b"notes/c");
+        assert_eq!(LISTING.decode_cursor(cursor.as_bytes()), Ok(b"notes/c".to_vec()));
         let others = [
-            Listing { space: Some("work"), ..LISTING },
-            Listing { cluster: "work", ..LISTING },
-            Listing { prefix: b"", ..LISTING },
-            Listing { start: b"", ..LISTING },
-            Listing { prefix: b"notes/n", start: b"otes/b", ..LISTING },
+            CursorScope { space: Some("work"), ..LISTING },
+            CursorScope { cluster: "work", ..LISTING },
+            CursorScope { prefix: b"", ..LISTING },
+            CursorScope { start: b"", ..LISTING },
+            CursorScope { prefix: b"notes/n", start: b"otes/b", ..LISTING },
         ];
         for other in others {
-            assert!(other.last(cursor.as_bytes()).is_err(), "{other:?}");
+            assert!(other.decode_cursor(cursor.as_bytes()).is_err(), "{other:?}");
         }
     }
 
@@ -107,18 +107,18 @@ mod tests {
         /// Any last key comes back, and any changed character is noticed.
         #[test]
         fn round_trip(last in proptest::collection::vec(any::<u8>(), 0..60), at in any::<prop::sample::Index>()) {
-            let cursor = LISTING.cursor(&last);
-            prop_assert_eq!(LISTING.last(cursor.as_bytes()), Ok(last));
+            let cursor = LISTING.encode_cursor(&last);
+            prop_assert_eq!(LISTING.decode_cursor(cursor.as_bytes()), Ok(last));
             let mut damaged = cursor.into_bytes();
             let at = at.index(damaged.len());
             damaged[at] = if damaged[at] == b'A' { b'B' } else { b'A' };
-            prop_assert!(LISTING.last(&damaged).is_err());
+            prop_assert!(LISTING.decode_cursor(&damaged).is_err());
         }
 
         /// Hostile text is refused, never a panic.
         #[test]
         fn any_text(text in proptest::collection::vec(any::<u8>(), 0..60)) {
-            prop_assert!(LISTING.last(&text).is_err());
+            prop_assert!(LISTING.decode_cursor(&text).is_err());
         }
     }
 }

@@ -1,10 +1,10 @@
 //! `/v1/cluster/groups`: adds, reweights and removes data groups.
 
-use crate::api::controller::{self, Changing, ID, change_doc};
+use crate::api::controller::{self, ID, MapChangeRequest, change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited};
-use crate::whole::{Whole, whole, whole_or_null};
+use crate::whole::{JsonInteger, whole, whole_or_null};
 use http_routes::Permission::Cluster;
 use http_routes::{Content, Problem};
 use proto::{ControllerChange, GroupId, GroupsToAdd, Right};
@@ -15,16 +15,16 @@ use std::collections::BTreeSet;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/cluster/groups", Cluster(Right::Admin), limited(add)).doc(
+        Route::new(POST, "/v1/cluster/groups", Cluster(Right::Admin), limited(add_groups)).doc(
             change_doc("addGroups", "Add groups, and balance the shards")
-                .optional_body(Content::request::<Added>()),
+                .optional_body(Content::request::<AddGroupsRequest>()),
         ),
-        Route::new(PUT, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(weigh)).doc(
+        Route::new(PUT, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(set_group_weight)).doc(
             change_doc("weighGroup", "Set a group's weight, which determines its share of shards")
                 .parameters(&[ID])
-                .body(Content::request::<Weighed>()),
+                .body(Content::request::<GroupWeightRequest>()),
         ),
-        Route::new(DELETE, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(remove))
+        Route::new(DELETE, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(remove_group))
             .doc(change_doc("removeGroup", "Move all shards off a group, then remove it").parameters(&[ID])),
     ]
 }
@@ -33,7 +33,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "AddedGroups")]
-struct Added {
+struct AddGroupsRequest {
     /// How many; 1 where neither this nor `ids` is given.
     #[serde(default, deserialize_with = "whole_or_null")]
     #[schemars(range(min = 1, max = GROUPS_MAX))]
@@ -41,7 +41,7 @@ struct Added {
     /// Instead of `count`: ids of leaving groups to keep, or new ids higher than any used before.
     #[schemars(with = "Option<Vec<u64>>", length(min = 1, max = GROUPS_MAX))]
     #[schemars(inner(range(min = 1, max = GROUP_ID_MAX)))]
-    ids: Option<BTreeSet<Whole<u64>>>,
+    ids: Option<BTreeSet<JsonInteger<u64>>>,
     #[serde(default = "one", deserialize_with = "whole")]
     #[schemars(range(min = 1))]
     weight: u32,
@@ -51,7 +51,7 @@ struct Added {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "WeighedGroup")]
-struct Weighed {
+struct GroupWeightRequest {
     #[serde(deserialize_with = "whole")]
     #[schemars(range(min = 1))]
     weight: u32,
@@ -61,26 +61,26 @@ fn one() -> u32 {
     1
 }
 
-async fn add(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&context)?;
-    let Added { count, ids, weight } = controller::body(&mut context).await?;
+async fn add_groups(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = MapChangeRequest::from_context(&context)?;
+    let AddGroupsRequest { count, ids, weight } = controller::parse_body(&mut context).await?;
     let groups = match (count, ids) {
         (Some(_), Some(_)) => return Err(Problem::bad_request("body must hold either count or ids")),
-        (None, Some(ids)) => GroupsToAdd::Ids(ids.into_iter().map(|Whole(id)| GroupId(id)).collect()),
+        (None, Some(ids)) => GroupsToAdd::Ids(ids.into_iter().map(|JsonInteger(id)| GroupId(id)).collect()),
         (count, None) => GroupsToAdd::Count(count.unwrap_or_else(one)),
     };
-    changing.carry_out(ControllerChange::GroupAdd { groups, weight }).await
+    changing.execute(ControllerChange::GroupAdd { groups, weight }).await
 }
 
-async fn weigh(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&context)?;
-    let group = GroupId(controller::id(&context, "id")?);
-    let Weighed { weight } = controller::body(&mut context).await?;
-    changing.carry_out(ControllerChange::GroupWeight { group, weight }).await
+async fn set_group_weight(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = MapChangeRequest::from_context(&context)?;
+    let group = GroupId(controller::parse_path_id(&context, "id")?);
+    let GroupWeightRequest { weight } = controller::parse_body(&mut context).await?;
+    changing.execute(ControllerChange::GroupWeight { group, weight }).await
 }
 
-async fn remove(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&context)?;
-    let group = GroupId(controller::id(&context, "id")?);
-    changing.carry_out(ControllerChange::GroupRemove { group }).await
+async fn remove_group(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = MapChangeRequest::from_context(&context)?;
+    let group = GroupId(controller::parse_path_id(&context, "id")?);
+    changing.execute(ControllerChange::GroupRemove { group }).await
 }

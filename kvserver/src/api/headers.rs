@@ -3,12 +3,12 @@
 use http_routes::Header;
 use serde_json::{Value, json};
 
-fn whole_number() -> Value {
+fn integer_schema() -> Value {
     json!({"type": "integer"})
 }
 
 pub(super) const RETRY_AFTER: Header =
-    Header::new("Retry-After", "RetryAfter", "After how many seconds to try again.", whole_number);
+    Header::new("Retry-After", "RetryAfter", "After how many seconds to try again.", integer_schema);
 pub(super) const ACCEPT_ENCODING: Header = Header::new(
     "Accept-Encoding",
     "AcceptEncoding",
@@ -32,17 +32,17 @@ pub(super) const VERSION: Header = Header::new(
     "Flotilla-Version",
     "Version",
     "The key's version: 1 when it is created, one more with every change; 0 where it is absent.",
-    whole_number,
+    integer_schema,
 );
 pub(super) const REVISION: Header = Header::new(
     "Flotilla-Revision",
     "Revision",
     "The shard's revision at the key's last change. It only rises, so that two values of a key never share one.",
-    whole_number,
+    integer_schema,
 );
-pub(super) const SHARD: Header = Header::new("Flotilla-Shard", "Shard", "The key's shard.", whole_number);
+pub(super) const SHARD: Header = Header::new("Flotilla-Shard", "Shard", "The key's shard.", integer_schema);
 pub(super) const LENGTH: Header =
-    Header::new("Flotilla-Length", "Length", "The value's length after the write, in bytes.", whole_number);
+    Header::new("Flotilla-Length", "Length", "The value's length after the write, in bytes.", integer_schema);
 pub(super) const AUTHENTICATE: Header = Header::new(
     "WWW-Authenticate",
     "Authenticate",
@@ -53,13 +53,13 @@ pub(super) const LAG_MS: Header = Header::new(
     "Flotilla-Lag-Ms",
     "LagMs",
     "With follower and stale reads: how far the answering replica may be behind, in milliseconds.",
-    whole_number,
+    integer_schema,
 );
 pub(super) const NODE: Header = Header::new(
     "Flotilla-Node",
     "Node",
     "With follower and stale reads: the node that answered.",
-    whole_number,
+    integer_schema,
 );
 pub(super) const CONSISTENCY: Header = Header::new(
     "Flotilla-Consistency",
@@ -77,11 +77,11 @@ pub(super) const MAP_EPOCH: Header = Header::new(
     "Flotilla-Epoch",
     "MapEpoch",
     "For a binary batch: the responding node's map epoch.",
-    whole_number,
+    integer_schema,
 );
 pub(super) const FORWARDED: Header = Header::new(
     "Flotilla-Forwarded",
     "Forwarded",
     "To a binary batch: how many operations on single keys were sent on to other nodes.",
-    whole_number,
+    integer_schema,
 );

@@ -12,29 +12,29 @@ use proto::{Code, Error};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/healthz", Public, unlimited(health)).doc(
+        Route::new(GET_AND_HEAD, "/healthz", Public, unlimited(check_liveness)).doc(
             RouteDoc::new("health", "Whether the process serves").responses(&[ResponseDoc::new(
                 200,
                 "The process is alive.",
             )
             .content(Content::TEXT)]),
         ),
-        Route::new(GET_AND_HEAD, "/readyz", Public, unlimited(ready)).doc(
+        Route::new(GET_AND_HEAD, "/readyz", Public, unlimited(check_readiness)).doc(
             RouteDoc::new("ready", "Whether this node's replicas, tokens and service endpoints are ready")
                 .responses(&[ResponseDoc::new(200, "Yes.").content(Content::TEXT), UNAVAILABLE]),
         ),
     ]
 }
 
-async fn health(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn check_liveness(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.query()?;
-    Ok(response::body("text/plain", "ok\n"))
+    Ok(response::with_body("text/plain", "ok\n"))
 }
 
-async fn ready(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn check_readiness(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.query()?;
     match context.server.reader.read(|node| node.readiness()).await {
-        Ok(()) => Ok(response::body("text/plain", "ready\n")),
+        Ok(()) => Ok(response::with_body("text/plain", "ready\n")),
         Err(missing) => Err(Error::new(Code::Unavailable, missing).into()),
     }
 }

@@ -3,17 +3,17 @@
 //! The head is validated before the body is read, and nothing executes until the whole body has arrived.
 
 use crate::api::calls::{
-    self, ATTACH_LEASE, CONSISTENCY, IF_LEASE, IF_MATCH, IF_NONE_MATCH, KEY_TTL, MAX_LAG, ONCE, TIMEOUT,
-    TOKEN,
+    self, ATTACH_LEASE, CONSISTENCY, IDEMPOTENCY_KEY_PARAMETER, IF_LEASE, IF_MATCH, IF_NONE_MATCH, KEY_TTL,
+    MAX_LAG, TIMEOUT, TOKEN,
 };
 use crate::api::headers;
-use crate::api::refusals::{INSUFFICIENT_STORAGE, KEY_REUSED, NOT_FOUND, OF_WORK, PRECONDITION_FAILED};
-use crate::http::condition::{Condition, Evaluation, State, refuse_parts};
+use crate::api::refusals::{GROUP_ERRORS, INSUFFICIENT_STORAGE, KEY_REUSED, NOT_FOUND, PRECONDITION_FAILED};
+use crate::http::condition::{KeyVersionState, PreconditionResult, Preconditions, reject_partial_write};
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, HEAD, POST, PUT, Route, limited};
 use crate::http::state::ServerState;
-use crate::http::target::{Plus, decode};
+use crate::http::target::{PlusSignMode, percent_decode};
 use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::refusal::check_key_length;
 use crate::service::{Answer, BatchResults, IdempotencyKey, Operation, Reply, WriteLeaseOptions};
@@ -34,34 +34,43 @@ pub(super) fn routes() -> Vec<Route> {
         RouteDoc::new(id, summary)
             .parameters(&[KEY, CONSISTENCY, MAX_LAG, TIMEOUT, IF_MATCH, IF_NONE_MATCH, TOKEN])
             .responses(&[found, NOT_MODIFIED, NOT_FOUND, PRECONDITION_FAILED])
-            .responses(OF_WORK)
+            .responses(GROUP_ERRORS)
     };
     let write_doc = |id, summary, changed| {
         RouteDoc::new(id, summary)
-            .parameters(&[NEW_KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, ONCE, IF_LEASE, ATTACH_LEASE, KEY_TTL])
+            .parameters(&[
+                NEW_KEY,
+                TIMEOUT,
+                IF_MATCH,
+                IF_NONE_MATCH,
+                IDEMPOTENCY_KEY_PARAMETER,
+                IF_LEASE,
+                ATTACH_LEASE,
+                KEY_TTL,
+            ])
             .body(Content::BYTES)
-            .responses(&[ResponseDoc::new(200, changed).headers(OF_WRITES), CREATED])
+            .responses(&[ResponseDoc::new(200, changed).headers(WRITE_HEADERS), CREATED])
             .responses(&[PRECONDITION_FAILED, KEY_REUSED, INSUFFICIENT_STORAGE])
-            .responses(OF_WORK)
+            .responses(GROUP_ERRORS)
     };
-    let found = |description| ResponseDoc::new(200, description).headers(OF_READS);
+    let found = |description| ResponseDoc::new(200, description).headers(READ_HEADERS);
     let get = read_doc("get", "Read a value", found("The value.").content(Content::BYTES));
     let exists = found("The key exists; Content-Length is the value's.");
     let head = read_doc("head", "Read a key's metadata", exists);
     let put = write_doc("put", "Write a value", "The value was replaced.");
     let append = write_doc("append", "Append to a value", "The bytes were added to the end.");
     let delete = RouteDoc::new("delete", "Delete a key")
-        .parameters(&[KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, ONCE, IF_LEASE])
-        .responses(&[ResponseDoc::new(204, "The key is gone.").headers(OF_DELETES)])
+        .parameters(&[KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY_PARAMETER, IF_LEASE])
+        .responses(&[ResponseDoc::new(204, "The key is gone.").headers(DELETE_HEADERS)])
         .responses(&[NOT_FOUND, PRECONDITION_FAILED, KEY_REUSED])
-        .responses(OF_WORK);
+        .responses(GROUP_ERRORS);
     let path = "/v1/kv/{**key}";
     vec![
-        Route::new(GET, path, Keys(Right::Read), limited(read)).doc(get),
-        Route::new(HEAD, path, Keys(Right::Read), limited(read)).doc(head),
-        Route::new(PUT, path, Keys(Right::Write), limited(write)).doc(put),
-        Route::new(POST, path, Keys(Right::Write), limited(write)).doc(append),
-        Route::new(DELETE, path, Keys(Right::Write), limited(write)).doc(delete),
+        Route::new(GET, path, Keys(Right::Read), limited(read_key)).doc(get),
+        Route::new(HEAD, path, Keys(Right::Read), limited(read_key)).doc(head),
+        Route::new(PUT, path, Keys(Right::Write), limited(write_key)).doc(put),
+        Route::new(POST, path, Keys(Right::Write), limited(write_key)).doc(append),
+        Route::new(DELETE, path, Keys(Right::Write), limited(write_key)).doc(delete),
     ]
 }
 
@@ -80,7 +89,7 @@ const NEW_KEY: Parameter = Parameter::path(
 );
 
 /// The response headers of a read.
-const OF_READS: &[Header] = &[
+const READ_HEADERS: &[Header] = &[
     headers::ETAG,
     headers::VERSION,
     headers::REVISION,
@@ -91,29 +100,30 @@ const OF_READS: &[Header] = &[
 ];
 
 /// The response headers of a write.
-const OF_WRITES: &[Header] =
+const WRITE_HEADERS: &[Header] =
     &[headers::ETAG, headers::VERSION, headers::REVISION, headers::SHARD, headers::LENGTH, headers::TOKEN];
 
-const OF_DELETES: &[Header] = &[headers::REVISION, headers::SHARD, headers::TOKEN];
+const DELETE_HEADERS: &[Header] = &[headers::REVISION, headers::SHARD, headers::TOKEN];
 
 const NOT_MODIFIED: ResponseDoc =
-    ResponseDoc::new(304, "The caller has this version already.").headers(OF_READS);
+    ResponseDoc::new(304, "The caller has this version already.").headers(READ_HEADERS);
 
-const CREATED: ResponseDoc = ResponseDoc::new(201, "The key was created.").headers(OF_WRITES);
+const CREATED: ResponseDoc = ResponseDoc::new(201, "The key was created.").headers(WRITE_HEADERS);
 
 const REVISION: HeaderName = HeaderName::from_static("flotilla-revision");
 const SHARD: HeaderName = HeaderName::from_static("flotilla-shard");
 const LENGTH: HeaderName = HeaderName::from_static("flotilla-length");
 
 /// `GET` and `HEAD`; hyper leaves the body of the latter out.
-async fn read(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (server, key) = (context.server, key(&context)?);
+async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, key) = (context.server, parse_path_key(&context)?);
     let query = context.query()?;
     let deadline = server.deadline(&query)?;
-    let after = calls::read_after(&context.head.headers, &query)?;
-    let condition = Condition::of(&context.head.headers)?;
+    let after = calls::parse_write_tokens(&context.head.headers, &query)?;
+    let condition = Preconditions::from_headers(&context.head.headers)?;
     let has_token = !after.is_empty();
-    let consistency = if has_token { calls::stale(&query)? } else { calls::consistency(&query)? };
+    let consistency =
+        if has_token { calls::stale_consistency(&query)? } else { calls::parse_consistency(&query)? };
     let idempotency_key = calls::idempotency_key(&context.head.headers)?;
     // No limit on the answer: the value may be older than today's limit, or have grown by appends.
     let items = OperationBatch {
@@ -125,54 +135,56 @@ async fn read(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (mut answers, consistency) = match has_token {
         false => (context.execute(deadline, items).await?, consistency),
         // Rare, and so no part of every read's future.
-        true => Box::pin(context.execute_after(deadline, items)).await?,
+        true => Box::pin(context.execute_after_writes(deadline, items)).await?,
     };
-    let mut response = match value(server, &key, &condition, &mut answers) {
+    let mut response = match read_response(server, &key, &condition, &mut answers) {
         Ok(response) => response,
         Err(problem) => problem.response(context.id),
     };
     if has_token {
-        calls::tell_served(&mut response, consistency, &answers);
+        calls::add_consistency_headers(&mut response, consistency, &answers);
     } else {
-        calls::tell_lag(&mut response, consistency, &answers);
+        calls::add_lag_headers(&mut response, consistency, &answers);
     }
     Ok(response)
 }
 
-fn value(
+fn read_response(
     server: &ServerState,
     key: &[u8],
-    condition: &Condition<'_>,
+    condition: &Preconditions<'_>,
     answers: &mut BatchResults,
 ) -> Result<Response, Problem> {
     let (value, version, revision) = match answers.answers.swap_remove(0) {
         Ok(Reply::Value { value, version, revision }) => (value, version, revision),
         Err(error) if error.code == Code::NotFound => {
-            return match condition.evaluate(State::ABSENT) {
-                Evaluation::Failed => Err(Problem::version_mismatch(Version(0))),
-                Evaluation::Serve | Evaluation::Matched => Err(error.into()),
+            return match condition.evaluate(KeyVersionState::ABSENT) {
+                PreconditionResult::Failed => Err(Problem::version_mismatch(Version(0))),
+                PreconditionResult::Serve | PreconditionResult::Matched => Err(error.into()),
             };
         }
         Err(error) => return Err(error.into()),
         _ => return Err(Problem::internal("unexpected reply type for a read", FailureOutcome::None)),
     };
-    let mut response = match condition.evaluate(State { version, revision }) {
-        Evaluation::Failed => return Err(Problem::version_mismatch(version)),
-        Evaluation::Matched => response::empty(StatusCode::NOT_MODIFIED),
-        Evaluation::Serve => server.counted_body("application/octet-stream", value, FailureOutcome::None)?,
+    let mut response = match condition.evaluate(KeyVersionState { version, revision }) {
+        PreconditionResult::Failed => return Err(Problem::version_mismatch(version)),
+        PreconditionResult::Matched => response::empty(StatusCode::NOT_MODIFIED),
+        PreconditionResult::Serve => {
+            server.counted_body("application/octet-stream", value, FailureOutcome::None)?
+        }
     };
-    identify(server, &mut response, version, revision);
+    add_version_headers(server, &mut response, version, revision);
     response.headers_mut().insert(SHARD, HeaderValue::from(shard_of(key, server.shards).0));
     Ok(response)
 }
 
 /// `PUT`, `POST` and `DELETE`.
-async fn write(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (server, key) = (context.server, key(&context)?);
+async fn write_key(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, key) = (context.server, parse_path_key(&context)?);
     let query = context.query()?;
     server.deadline(&query)?;
-    refuse_parts(&context.head.headers)?;
-    let condition = Condition::of(&context.head.headers)?;
+    reject_partial_write(&context.head.headers)?;
+    let condition = Preconditions::from_headers(&context.head.headers)?;
     let name = calls::idempotency_key(&context.head.headers)?;
     let terms = calls::lease_terms(&context.head.headers, &query)?;
     if terms.is_some() && name.is_some() {
@@ -200,15 +212,15 @@ async fn write(context: RequestContext<'_>) -> Result<Response, Problem> {
         }
     };
     let writer = KeyWriter { context: &context, deadline: server.deadline(&query)?, name, terms };
-    let answer = match condition.expect() {
+    let answer = match condition.to_expectation() {
         Some(expect) => writer.execute(operation(value, expect)).await?,
         // Such conditions are rare: boxing keeps this out of every write's future.
         None => {
             let operation = |expect| operation(value.clone(), expect);
-            Box::pin(writer.write_as_seen(&key, &condition, &operation)).await?
+            Box::pin(writer.read_then_write(&key, &condition, &operation)).await?
         }
     };
-    written(server, &key, is_delete, answer)
+    write_response(server, &key, is_delete, answer)
 }
 
 /// Sends a write, and the reads that its condition needs.
@@ -223,22 +235,22 @@ impl KeyWriter<'_> {
     /// Writes under a condition that no command can carry, such as a list of tags: reads the key, then writes if it is
     /// unchanged. Retries if another writer got there first. With an idempotency key it writes at most once and returns the
     /// conflict.
-    async fn write_as_seen(
+    async fn read_then_write(
         &self,
         key: &Bytes,
-        condition: &Condition<'_>,
+        condition: &Preconditions<'_>,
         operation: &(dyn Fn(WritePrecondition) -> Operation + Sync),
     ) -> Result<Answer, Problem> {
         loop {
             let state = match self.execute(Operation::Get { key: key.clone() }).await? {
-                Ok(Reply::Value { version, revision, .. }) => State { version, revision },
-                Err(error) if error.code == Code::NotFound => State::ABSENT,
+                Ok(Reply::Value { version, revision, .. }) => KeyVersionState { version, revision },
+                Err(error) if error.code == Code::NotFound => KeyVersionState::ABSENT,
                 other => return Ok(other),
             };
-            if condition.evaluate(state) != Evaluation::Serve {
+            if condition.evaluate(state) != PreconditionResult::Serve {
                 return Err(Problem::version_mismatch(state.version));
             }
-            match self.execute(operation(state.expect(self.context.server.service.level()))).await? {
+            match self.execute(operation(state.to_expectation(self.context.server.service.level()))).await? {
                 Err(error) if matches!(error.code, Code::VersionMismatch { .. }) && self.name.is_none() => {}
                 answer => return Ok(answer),
             }
@@ -257,20 +269,25 @@ impl KeyWriter<'_> {
     }
 }
 
-fn written(server: &ServerState, key: &[u8], is_delete: bool, answer: Answer) -> Result<Response, Problem> {
+fn write_response(
+    server: &ServerState,
+    key: &[u8],
+    is_delete: bool,
+    answer: Answer,
+) -> Result<Response, Problem> {
     let shard = shard_of(key, server.shards);
     let mut response = match answer {
         Ok(Reply::Written { version, revision, length }) if !is_delete => {
             let mut response = response::empty(written_status(version));
-            identify(server, &mut response, version, revision);
+            add_version_headers(server, &mut response, version, revision);
             response.headers_mut().insert(LENGTH, HeaderValue::from(length));
-            response.headers_mut().insert(calls::TOKEN_HEADER, calls::token(shard, revision));
+            response.headers_mut().insert(calls::TOKEN_HEADER, calls::write_token_header(shard, revision));
             response
         }
         Ok(Reply::Deleted { revision }) if is_delete => {
             let mut response = response::empty(StatusCode::NO_CONTENT);
             response.headers_mut().insert(REVISION, HeaderValue::from(revision.0));
-            response.headers_mut().insert(calls::TOKEN_HEADER, calls::token(shard, revision));
+            response.headers_mut().insert(calls::TOKEN_HEADER, calls::write_token_header(shard, revision));
             response
         }
         Err(error) => return Err(error.into()),
@@ -286,7 +303,7 @@ pub(crate) fn written_status(version: Version) -> StatusCode {
 }
 
 /// Adds the entity tag, version and revision headers, which share one allocation.
-fn identify(server: &ServerState, response: &mut Response, version: Version, revision: Revision) {
+fn add_version_headers(server: &ServerState, response: &mut Response, version: Version, revision: Revision) {
     // The client may send the tag to a node of the first release.
     let short = (server.service.level() < Level::SPACES).then(|| etag(version));
     let tag = Bytes::from(format!("\"{version}-{revision}\""));
@@ -303,8 +320,8 @@ fn identify(server: &ServerState, response: &mut Response, version: Version, rev
 }
 
 /// The key in the path, percent-decoded but not normalised.
-pub(super) fn key(context: &RequestContext<'_>) -> Result<Bytes, Problem> {
-    let key = decode(context.path_parameter("key"), Plus::Literal)
+pub(super) fn parse_path_key(context: &RequestContext<'_>) -> Result<Bytes, Problem> {
+    let key = percent_decode(context.path_parameter("key"), PlusSignMode::Literal)
         .map_err(|at| Problem::bad_request(format!("key has a malformed percent-encoding at byte {at}")))?;
     if key.is_empty() {
         return Err(Problem::bad_request("key is empty"));

@@ -2,7 +2,7 @@
 
 use crate::api::calls::TIMEOUT;
 use crate::api::keys::{self, KEY};
-use crate::api::refusals::{NO_LAST_CHANGE, OF_WORK};
+use crate::api::refusals::{GROUP_ERRORS, NO_LAST_CHANGE};
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
@@ -21,13 +21,13 @@ pub(super) fn routes() -> Vec<Route> {
                 .parameters(&[KEY, TIMEOUT])
                 .json::<LastChangeJson>(200, "The last change.")
                 .responses(&[NO_LAST_CHANGE])
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
     ]
 }
 
 async fn last_change(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let key = keys::key(&context)?;
+    let key = keys::parse_path_key(&context)?;
     let request = context.request(context.deadline()?, Operation::LastChange { key });
-    Ok(json::answer(&LastChangeJson::from(context.send::<LastChange>(request).await?)))
+    Ok(json::json_response(&LastChangeJson::from(context.send::<LastChange>(request).await?)))
 }

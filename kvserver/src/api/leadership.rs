@@ -20,14 +20,15 @@ use tokio::time::timeout_at;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/cluster/groups/{id}/lead", Cluster(Right::Admin), limited(lead)).doc(
+        Route::new(POST, "/v1/cluster/groups/{id}/lead", Cluster(Right::Admin), limited(transfer_leader))
+            .doc(
             change_doc("leadGroup", "Transfer a group's leadership to a node")
                 .details(
                     "Answers once the node leads. Balancing leaves the group there until its next election. \
                      Repeating the request is safe.",
                 )
                 .parameters(&[GROUP])
-                .body(Content::request::<NewLeader>())
+                .body(Content::request::<LeaderTransferRequest>())
                 .json::<LeaderJson>(200, "The node leads.")
                 .responses(&[TRANSFER_REFUSED]),
         ),
@@ -35,29 +36,29 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 const GROUP: Parameter =
-    Parameter::path("id", "The group; 0 is the controller.", || json::whole(0..=u64::MAX));
+    Parameter::path("id", "The group; 0 is the controller.", || json::integer_schema(0..=u64::MAX));
 
 /// The transfer's target node.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "LeaderRequest")]
-struct NewLeader {
+struct LeaderTransferRequest {
     #[serde(deserialize_with = "whole")]
     #[schemars(range(min = 1))]
     node: u64,
 }
 
-async fn lead(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn transfer_leader(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let query = context.query()?;
-    let expect = condition::of_change(&context.head.headers)?;
-    let group = controller::id(&context, "id")?;
-    let NewLeader { node } = controller::body(&mut context).await?;
+    let expect = condition::parse_expected_epoch(&context.head.headers)?;
+    let group = controller::parse_path_id(&context, "id")?;
+    let LeaderTransferRequest { node } = controller::parse_body(&mut context).await?;
     let deadline = context.server.deadline(&query)?;
     let transfer = context.server.service.transfer_leadership(expect, GroupId(group), NodeId(node), deadline);
     let late = |_| Err(TransferError::Unknown("the transfer did not end within the deadline".into()));
     match timeout_at(deadline + GRACE, transfer).await.unwrap_or_else(late) {
-        Ok(term) => Ok(json::answer(&LeaderJson { group, leader: node, term })),
-        Err(TransferError::Map(error)) => Err(problem::of_controller(&error)),
+        Ok(term) => Ok(json::json_response(&LeaderJson { group, leader: node, term })),
+        Err(TransferError::Map(error)) => Err(problem::from_controller_error(&error)),
         Err(TransferError::Refused(why)) => {
             Err(Problem::with_code(StatusCode::CONFLICT, "transfer_refused", why))
         }

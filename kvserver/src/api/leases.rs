@@ -1,7 +1,7 @@
 //! `/v1/leases`: grants, reads, renews and revokes leases.
 
-use crate::api::calls::{LEASE_MAX, TIMEOUT, lease_in};
-use crate::api::refusals::{INSUFFICIENT_STORAGE, OF_WORK, UNKNOWN_LEASE};
+use crate::api::calls::{LEASE_MAX, TIMEOUT, parse_lease_id};
+use crate::api::refusals::{GROUP_ERRORS, INSUFFICIENT_STORAGE, UNKNOWN_LEASE};
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
@@ -21,7 +21,7 @@ pub(super) fn routes() -> Vec<Route> {
          is limited to some keys, it owns the lease: other limited tokens cannot revoke it, and may use it only \
          if they cover all attached keys.";
     let doc =
-        |id, summary| RouteDoc::new(id, summary).json::<LeaseJson>(200, "The lease.").responses(OF_WORK);
+        |id, summary| RouteDoc::new(id, summary).json::<LeaseJson>(200, "The lease.").responses(GROUP_ERRORS);
     let of_lease = |id, summary| doc(id, summary).parameters(&[LEASE, TIMEOUT]).responses(&[UNKNOWN_LEASE]);
     let revoke_doc = |id| {
         of_lease(id, "Revoke a lease").details(
@@ -30,26 +30,27 @@ pub(super) fn routes() -> Vec<Route> {
         )
     };
     vec![
-        Route::new(POST, "/v1/leases", Anything(Right::Write), limited(grant)).doc(
+        Route::new(POST, "/v1/leases", Anything(Right::Write), limited(grant_lease)).doc(
             doc("grantLease", "Grant a lease")
                 .details(fencing)
                 .parameters(&[TTL, NEAR, TIMEOUT])
                 .responses(&[INSUFFICIENT_STORAGE]),
         ),
-        Route::new(GET, "/v1/leases/{lease}", Anything(Right::Read), limited(look))
+        Route::new(GET, "/v1/leases/{lease}", Anything(Right::Read), limited(get_lease))
             .doc(of_lease("getLease", "Get a lease's remaining time").details(fencing)),
-        Route::new(DELETE, "/v1/leases/{lease}", Anything(Right::Write), limited(revoke))
+        Route::new(DELETE, "/v1/leases/{lease}", Anything(Right::Write), limited(revoke_lease))
             .doc(revoke_doc("revokeLease")),
-        Route::new(POST, "/v1/leases/{lease}/keepalive", Anything(Right::Write), limited(keep_alive)).doc(
+        Route::new(POST, "/v1/leases/{lease}/keepalive", Anything(Right::Write), limited(renew_lease)).doc(
             of_lease("keepLeaseAlive", "Keep a lease alive")
                 .details("Resets the remaining time to the full TTL."),
         ),
-        Route::new(POST, "/v1/leases/{lease}/revoke", Anything(Right::Write), limited(revoke))
+        Route::new(POST, "/v1/leases/{lease}/revoke", Anything(Right::Write), limited(revoke_lease))
             .doc(revoke_doc("revokeLeaseByPost")),
     ]
 }
 
-const LEASE: Parameter = Parameter::path("lease", "The number of a lease.", || json::whole(0..=LEASE_MAX));
+const LEASE: Parameter =
+    Parameter::path("lease", "The number of a lease.", || json::integer_schema(0..=LEASE_MAX));
 
 /// The default TTL.
 const TTL_MS_DEFAULT: u64 = 10_000;
@@ -78,31 +79,31 @@ struct LeaseJson {
     left_ms: u64,
 }
 
-async fn grant(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn grant_lease(context: RequestContext<'_>) -> Result<Response, Problem> {
     let query = context.query()?;
     let ttl_ms = query.number("ttl", 1, LEASE_TTL_MS_MAX)?.unwrap_or(TTL_MS_DEFAULT);
     let near = query.bytes("near").map(Bytes::copy_from_slice);
-    answer(&context, LeaseRequest::Grant { ttl_ms, near }).await
+    execute_lease_request(&context, LeaseRequest::Grant { ttl_ms, near }).await
 }
 
-async fn look(context: RequestContext<'_>) -> Result<Response, Problem> {
-    answer(&context, LeaseRequest::Look(lease(&context)?)).await
+async fn get_lease(context: RequestContext<'_>) -> Result<Response, Problem> {
+    execute_lease_request(&context, LeaseRequest::Look(parse_path_lease(&context)?)).await
 }
 
-async fn keep_alive(context: RequestContext<'_>) -> Result<Response, Problem> {
-    answer(&context, LeaseRequest::KeepAlive(lease(&context)?)).await
+async fn renew_lease(context: RequestContext<'_>) -> Result<Response, Problem> {
+    execute_lease_request(&context, LeaseRequest::KeepAlive(parse_path_lease(&context)?)).await
 }
 
-async fn revoke(context: RequestContext<'_>) -> Result<Response, Problem> {
-    answer(&context, LeaseRequest::Revoke(lease(&context)?)).await
+async fn revoke_lease(context: RequestContext<'_>) -> Result<Response, Problem> {
+    execute_lease_request(&context, LeaseRequest::Revoke(parse_path_lease(&context)?)).await
 }
 
-fn lease(context: &RequestContext<'_>) -> Result<LeaseId, Problem> {
-    lease_in(context.path_parameter("lease")).ok_or_else(|| Problem::bad_request("a lease is a number"))
+fn parse_path_lease(context: &RequestContext<'_>) -> Result<LeaseId, Problem> {
+    parse_lease_id(context.path_parameter("lease")).ok_or_else(|| Problem::bad_request("a lease is a number"))
 }
 
-async fn answer(context: &RequestContext<'_>, ask: LeaseRequest) -> Result<Response, Problem> {
+async fn execute_lease_request(context: &RequestContext<'_>, ask: LeaseRequest) -> Result<Response, Problem> {
     let request = context.request(context.deadline()?, Operation::Lease(ask));
     let LeaseView { lease, ttl_ms, left_ms } = context.send(request).await?;
-    Ok(json::answer(&LeaseJson { lease: lease.0, ttl_ms, left_ms }))
+    Ok(json::json_response(&LeaseJson { lease: lease.0, ttl_ms, left_ms }))
 }

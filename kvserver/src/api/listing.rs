@@ -1,10 +1,10 @@
 //! `GET /v1/kv`: keys in byte order, page by page.
 
 use crate::api::calls::{self, CONSISTENCY, MAX_LAG, TIMEOUT};
-use crate::api::cursor::Listing;
+use crate::api::cursor::CursorScope;
 use crate::api::headers;
 use crate::api::keys::check_key;
-use crate::api::refusals::OF_WORK;
+use crate::api::refusals::GROUP_ERRORS;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
@@ -22,17 +22,17 @@ use serde_json::{Value, json};
 use std::borrow::Cow;
 
 pub(super) fn routes() -> Vec<Route> {
-    let page = ResponseDoc::json::<Page<'static>>(200, "One page.").headers(&[
+    let page = ResponseDoc::json::<KeyPageJson<'static>>(200, "One page.").headers(&[
         headers::LAG_MS,
         headers::NODE,
         headers::CONSISTENCY,
     ]);
     vec![
-        Route::new(GET_AND_HEAD, "/v1/kv", Keys(Right::Read), limited(list)).doc(
+        Route::new(GET_AND_HEAD, "/v1/kv", Keys(Right::Read), limited(list_keys)).doc(
             RouteDoc::new("list", "List keys in byte order")
                 .parameters(&[PREFIX, START, LIMIT, CURSOR, KEYS_ONLY, CONSISTENCY, MAX_LAG, TIMEOUT])
                 .responses(&[page])
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
     ]
 }
@@ -41,28 +41,31 @@ const LIMIT_DEFAULT: u64 = 100;
 const LIMIT_MAX: u64 = 1_000;
 
 const PREFIX: Parameter =
-    Parameter::query("prefix", "Only keys with this prefix. At most 16,384 bytes.", text);
+    Parameter::query("prefix", "Only keys with this prefix. At most 16,384 bytes.", string_schema);
 const START: Parameter =
-    Parameter::query("start", "Only keys at or after this one. At most 16,384 bytes.", text);
+    Parameter::query("start", "Only keys at or after this one. At most 16,384 bytes.", string_schema);
 const LIMIT: Parameter = Parameter::query(
     "limit",
     "",
     || json!({"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT}),
 );
-const CURSOR: Parameter =
-    Parameter::query("cursor", "The previous page's cursor; use it with the same prefix and start.", text);
+const CURSOR: Parameter = Parameter::query(
+    "cursor",
+    "The previous page's cursor; use it with the same prefix and start.",
+    string_schema,
+);
 const KEYS_ONLY: Parameter =
     Parameter::query("keys-only", "", || json!({"type": "boolean", "default": false}));
 
-pub(super) fn text() -> Value {
+pub(super) fn string_schema() -> Value {
     json!({"type": "string"})
 }
 
 /// One page of a listing.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Page")]
-struct Page<'a> {
-    keys: Vec<Listed<'a>>,
+struct KeyPageJson<'a> {
+    keys: Vec<KeyValueJson<'a>>,
     /// For the next page; null on the last.
     cursor: Option<String>,
 }
@@ -70,7 +73,7 @@ struct Page<'a> {
 /// A listed key with its value and version.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "KeyValue")]
-struct Listed<'a> {
+struct KeyValueJson<'a> {
     key: Cow<'a, str>,
     /// Left out with keys-only.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,13 +86,13 @@ struct Listed<'a> {
     b64: bool,
 }
 
-impl<'a> Listed<'a> {
-    fn of(record: &'a Record, keys_only: bool) -> Self {
+impl<'a> KeyValueJson<'a> {
+    fn from_record(record: &'a Record, keys_only: bool) -> Self {
         let value = (!keys_only).then_some(&record.value[..]);
         let b64 = json::needs_base64(&[&record.key, value.unwrap_or_default()]);
         Self {
-            key: json::text(&record.key, b64),
-            value: value.map(|value| json::text(value, b64)),
+            key: json::encode_bytes(&record.key, b64),
+            value: value.map(|value| json::encode_bytes(value, b64)),
             version: record.version.0,
             revision: record.revision.0,
             b64,
@@ -98,16 +101,16 @@ impl<'a> Listed<'a> {
 }
 
 /// Answers one page.
-async fn list(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.query()?);
-    let consistency = calls::consistency(&query)?;
-    let keys_only = query.switch("keys-only")?;
+    let consistency = calls::parse_consistency(&query)?;
+    let keys_only = query.flag("keys-only")?;
     let limit = query.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT);
     let [prefix, start] = ["prefix", "start"].map(|name| query.bytes(name).unwrap_or_default());
     check_key(prefix)?;
     check_key(start)?;
-    let listing = Listing { cluster: &server.cluster, space: context.space(), prefix, start };
-    let after = query.bytes("cursor").map(|cursor| listing.last(cursor)).transpose();
+    let listing = CursorScope { cluster: &server.cluster, space: context.space(), prefix, start };
+    let after = query.bytes("cursor").map(|cursor| listing.decode_cursor(cursor)).transpose();
     let bad_cursor = |detail| Problem::with_code(StatusCode::BAD_REQUEST, "bad_cursor", detail);
     let scan = Operation::Scan {
         prefix: Bytes::copy_from_slice(prefix),
@@ -130,10 +133,10 @@ async fn list(context: RequestContext<'_>) -> Result<Response, Problem> {
         Some(Err(error)) => return Err(error.into()),
         _ => return Err(Problem::internal("unexpected reply type for a scan", FailureOutcome::None)),
     };
-    let cursor = records.last().filter(|_| more).map(|last| listing.cursor(&last.key));
-    let keys = records.iter().map(|record| Listed::of(record, keys_only)).collect();
-    let text = json::write(&Page { keys, cursor });
+    let cursor = records.last().filter(|_| more).map(|last| listing.encode_cursor(&last.key));
+    let keys = records.iter().map(|record| KeyValueJson::from_record(record, keys_only)).collect();
+    let text = json::to_vec(&KeyPageJson { keys, cursor });
     let mut response = server.counted_body(json::TYPE, text, FailureOutcome::None)?;
-    calls::tell_lag(&mut response, consistency, &answers);
+    calls::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }

@@ -1,9 +1,9 @@
 //! `/v1/cluster/map`: the controller's map.
 
 use crate::api::calls::TIMEOUT;
-use crate::api::controller::{at_epoch, in_time, tagged};
+use crate::api::controller::{await_controller, json_with_epoch, with_epoch_etag};
 use crate::api::headers;
-use crate::api::refusals::OF_MAP;
+use crate::api::refusals::CONTROLLER_ERRORS;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
@@ -15,35 +15,35 @@ use proto::{Epoch, FailureOutcome, Right};
 
 pub(super) fn routes() -> Vec<Route> {
     let epoch = Parameter::query("epoch", "Only which group served which shard at this epoch.", || {
-        json::whole(0..=u64::MAX)
+        json::integer_schema(0..=u64::MAX)
     });
     let found =
         ResponseDoc::json::<MapJson>(200, "This node's copy of the map; with `epoch`, the controller's.");
     vec![
-        Route::new(GET_AND_HEAD, "/v1/cluster/map", Cluster(Right::Read), limited(map)).doc(
+        Route::new(GET_AND_HEAD, "/v1/cluster/map", Cluster(Right::Read), limited(get_map)).doc(
             RouteDoc::new("map", "The controller's map")
                 .parameters(&[epoch, TIMEOUT])
                 .responses(&[found.headers(&[headers::EPOCH])])
-                .responses(OF_MAP),
+                .responses(CONTROLLER_ERRORS),
         ),
     ]
 }
 
 /// The map that this node knows, or the shard map of an epoch.
-async fn map(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn get_map(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.query()?);
     let deadline = server.deadline(&query)?;
     match query.number("epoch", 0, u64::MAX)? {
         None => {
             let map = server.reader.read(|node| node.cluster_map()).await?;
             let epoch = map.shard_map.epoch;
-            let text = json::write(&MapJson::from(&map));
-            Ok(tagged(server.counted_body(json::TYPE, text, FailureOutcome::None)?, epoch))
+            let text = json::to_vec(&MapJson::from(&map));
+            Ok(with_epoch_etag(server.counted_body(json::TYPE, text, FailureOutcome::None)?, epoch))
         }
         Some(epoch) => {
             let asking = server.service.shard_map(Epoch(epoch), deadline);
-            let map = in_time(deadline, asking, FailureOutcome::None).await?;
-            Ok(at_epoch(map.epoch, &ShardMapJson::from(&map)))
+            let map = await_controller(deadline, asking, FailureOutcome::None).await?;
+            Ok(json_with_epoch(map.epoch, &ShardMapJson::from(&map)))
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
 use crate::http::route::{GET_AND_HEAD, Route, unlimited};
-use crate::http::traffic::InFlight;
+use crate::http::traffic::InflightGauges;
 use crate::service::{MetricKind, MetricsText};
 use http_routes::Permission::Cluster;
 use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
@@ -11,7 +11,7 @@ use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/metrics", Cluster(Right::Read), unlimited(metrics)).doc(
+        Route::new(GET_AND_HEAD, "/metrics", Cluster(Right::Read), unlimited(get_metrics)).doc(
             RouteDoc::new("metrics", "Metrics for Prometheus").responses(&[ResponseDoc::new(
                 200,
                 "Text format 0.0.4.",
@@ -21,11 +21,11 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn get_metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.query()?;
     let server = context.server;
     let mut page = MetricsText::default();
-    let held = InFlight {
+    let held = InflightGauges {
         requests: server.requests.held(),
         body_bytes: server.bodies.held(),
         answer_bytes: server.answers.held(),
@@ -41,5 +41,5 @@ async fn metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
             page
         })
         .await;
-    Ok(response::body(MetricsText::CONTENT_TYPE, page.into_string()))
+    Ok(response::with_body(MetricsText::CONTENT_TYPE, page.into_string()))
 }

@@ -1,6 +1,6 @@
 //! `/v1/cluster/moves`: pauses, resumes, throttles and cancels shard moves.
 
-use crate::api::controller::{self, Changing, change_doc};
+use crate::api::controller::{self, MapChangeRequest, change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, PUT, Route, limited};
@@ -14,15 +14,17 @@ use shardctrler::bounds::MOVES_MAX;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(PUT, "/v1/cluster/moves", Cluster(Right::Admin), limited(set)).doc(
+        Route::new(PUT, "/v1/cluster/moves", Cluster(Right::Admin), limited(set_move_settings)).doc(
             change_doc("setMoves", "Pause, resume or throttle moves")
                 .details(
                     "Either `paused`, or both `copy_bytes_per_second` (null for no limit) and `moves_max`.",
                 )
-                .body(Content::request::<Pace>()),
+                .body(Content::request::<MoveSettingsRequest>()),
         ),
-        Route::new(DELETE, "/v1/cluster/moves/{shard}", Cluster(Right::Admin), limited(cancel))
-            .doc(change_doc("cancelMove", "Cancel a shard's move").parameters(&[controller::shard("shard")])),
+        Route::new(DELETE, "/v1/cluster/moves/{shard}", Cluster(Right::Admin), limited(cancel_move)).doc(
+            change_doc("cancelMove", "Cancel a shard's move")
+                .parameters(&[controller::shard_parameter("shard")]),
+        ),
     ]
 }
 
@@ -30,7 +32,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "PaceOfMoves")]
-struct Pace {
+struct MoveSettingsRequest {
     paused: Option<bool>,
     /// Null means no limit, which differs from omitting the field.
     #[serde(default, deserialize_with = "whole_or_told_null")]
@@ -41,9 +43,9 @@ struct Pace {
     moves_max: Option<u32>,
 }
 
-async fn set(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&context)?;
-    let pace: Pace = controller::body(&mut context).await?;
+async fn set_move_settings(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = MapChangeRequest::from_context(&context)?;
+    let pace: MoveSettingsRequest = controller::parse_body(&mut context).await?;
     let change = match (pace.paused, pace.copy_bytes_per_second, pace.moves_max) {
         (Some(true), None, None) => ControllerChange::MovesPause,
         (Some(false), None, None) => ControllerChange::MovesResume,
@@ -56,11 +58,11 @@ async fn set(mut context: RequestContext<'_>) -> Result<Response, Problem> {
             ));
         }
     };
-    changing.carry_out(change).await
+    changing.execute(change).await
 }
 
-async fn cancel(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&context)?;
-    let shard = ShardId(controller::id(&context, "shard")?);
-    changing.carry_out(ControllerChange::MoveCancel { shard }).await
+async fn cancel_move(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = MapChangeRequest::from_context(&context)?;
+    let shard = ShardId(controller::parse_path_id(&context, "shard")?);
+    changing.execute(ControllerChange::MoveCancel { shard }).await
 }

@@ -19,8 +19,8 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn openapi(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.query()?;
-    let generate = || json::write(&http_routes::openapi(&context.connection.routes)).into();
-    Ok(response::body(json::TYPE, context.server.openapi.get_or_init(generate).clone()))
+    let generate = || json::to_vec(&http_routes::openapi(&context.connection.routes)).into();
+    Ok(response::with_body(json::TYPE, context.server.openapi.get_or_init(generate).clone()))
 }
 
 #[cfg(test)]
@@ -37,7 +37,7 @@ mod tests {
 
     /// Every reference leads to a part, every part is referred to, and no two things of a kind share a name.
     #[test]
-    fn the_page_holds_together() {
+    fn references_resolve_and_names_are_unique() {
         let page = page();
         let mut referred = BTreeSet::new();
         references(&page, &mut referred);

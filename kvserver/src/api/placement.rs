@@ -1,6 +1,6 @@
 //! `/v1/cluster/rebalance` and `/v1/cluster/plan`: rebalances shards and replicas, and previews a change's moves.
 
-use crate::api::controller::{self, Changing, change_doc};
+use crate::api::controller::{self, MapChangeRequest, change_doc};
 use crate::api::headers;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
@@ -18,10 +18,10 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(POST, "/v1/cluster/rebalance", Cluster(Right::Admin), limited(rebalance))
             .doc(change_doc("rebalance", "Balance shards over groups and replicas over nodes")),
-        Route::new(POST, "/v1/cluster/plan", Cluster(Right::Read), limited(plan)).doc(
+        Route::new(POST, "/v1/cluster/plan", Cluster(Right::Read), limited(plan_moves)).doc(
             change_doc("plan", "Preview the moves that a change would cause, without applying it")
                 .details("Either `add_groups` or `remove_group`.")
-                .body(Content::request::<Planned>())
+                .body(Content::request::<MovePlanRequest>())
                 .responses(&[
                     ResponseDoc::json::<PlanJson>(200, "The moves, by shard.").headers(&[headers::EPOCH])
                 ]),
@@ -33,7 +33,7 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "PlannedChange")]
-struct Planned {
+struct MovePlanRequest {
     #[serde(default, deserialize_with = "whole_or_null")]
     #[schemars(range(min = 1, max = GROUPS_MAX))]
     add_groups: Option<u32>,
@@ -43,12 +43,12 @@ struct Planned {
 }
 
 async fn rebalance(context: RequestContext<'_>) -> Result<Response, Problem> {
-    Changing::of(&context)?.carry_out(ControllerChange::ShardRebalance).await
+    MapChangeRequest::from_context(&context)?.execute(ControllerChange::ShardRebalance).await
 }
 
-async fn plan(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&context)?;
-    let Planned { add_groups, remove_group } = controller::body(&mut context).await?;
+async fn plan_moves(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = MapChangeRequest::from_context(&context)?;
+    let MovePlanRequest { add_groups, remove_group } = controller::parse_body(&mut context).await?;
     let change = match (add_groups, remove_group) {
         (Some(count), None) => ControllerChange::GroupAdd { groups: GroupsToAdd::Count(count), weight: 1 },
         (None, Some(group)) => ControllerChange::GroupRemove { group: GroupId(group) },

@@ -7,9 +7,9 @@ const CACHE_CONTROL: Header = Header::CACHE_CONTROL;
 const CONTENT_TYPE_OPTIONS: Header = Header::CONTENT_TYPE_OPTIONS;
 
 /// The headers of a problem that a read may get, too.
-const OF_READS: &[Header] = &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS];
+const READ_HEADERS: &[Header] = &[CACHE_CONTROL, CONTENT_TYPE_OPTIONS];
 
-const fn refusal(
+const fn problem_doc(
     status: u16,
     component: &'static str,
     description: &'static str,
@@ -18,47 +18,48 @@ const fn refusal(
     ResponseDoc::problem(status, description).headers(headers).shared(component)
 }
 
-const BAD_REQUEST: ResponseDoc = refusal(
+const BAD_REQUEST: ResponseDoc = problem_doc(
     400,
     "BadRequest",
     "The request is malformed; the detail names the invalid part. This includes a write with Content-Range, If-Modified-Since \
      or If-Unmodified-Since.",
-    OF_READS,
+    READ_HEADERS,
 );
-const UNAUTHORIZED: ResponseDoc = refusal(
+const UNAUTHORIZED: ResponseDoc = problem_doc(
     401,
     "Unauthorized",
     "Callers need a token here (`access.tokens` of the node's configuration), and this one has none, or one that is unknown, was \
      revoked or has expired.",
     &[AUTHENTICATE, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
-const FORBIDDEN: ResponseDoc = refusal(
+const FORBIDDEN: ResponseDoc = problem_doc(
     403,
     "Forbidden",
     "A web page may be misusing a browser: the request is cross-site (`other_site`), or `Host` is no name of this \
      node (`host_not_allowed`). `http.allowed_hosts` of the node's configuration lists further names. Or the caller's \
      token is not for this, or the space does not allow it (`forbidden`).",
-    OF_READS,
+    READ_HEADERS,
 );
-pub(super) const NOT_FOUND: ResponseDoc = refusal(404, "NotFound", "The key does not exist.", OF_READS);
+pub(super) const NOT_FOUND: ResponseDoc =
+    problem_doc(404, "NotFound", "The key does not exist.", READ_HEADERS);
 pub(super) const UNKNOWN_SPACE: ResponseDoc =
-    refusal(404, "UnknownSpace", "There is no such space: `unknown_space`.", OF_READS);
-pub(super) const NOTHING_THERE: ResponseDoc = refusal(
+    problem_doc(404, "UnknownSpace", "There is no such space: `unknown_space`.", READ_HEADERS);
+pub(super) const KEY_OR_SPACE_NOT_FOUND: ResponseDoc = problem_doc(
     404,
     "NothingThere",
     "The key does not exist, or there is no such space: `not_found`, `unknown_space`.",
-    OF_READS,
+    READ_HEADERS,
 );
-const UNKNOWN_PART: ResponseDoc = refusal(
+const UNKNOWN_PART: ResponseDoc = problem_doc(
     404,
     "UnknownPart",
     "There is no such node, group, shard, space or epoch: `unknown_node`, `unknown_group`, `unknown_shard`, \
      `unknown_space`, `epoch_ahead`, `epoch_forgotten`.",
-    OF_READS,
+    READ_HEADERS,
 );
 const REQUEST_TIMEOUT: ResponseDoc =
-    refusal(408, "RequestTimeout", "The body did not arrive in time. Nothing was done.", &[]);
-pub(super) const MAP_CONFLICT: ResponseDoc = refusal(
+    problem_doc(408, "RequestTimeout", "The body did not arrive in time. Nothing was done.", &[]);
+pub(super) const MAP_CONFLICT: ResponseDoc = problem_doc(
     409,
     "MapConflict",
     "The map does not allow it now, and nothing has changed: `epoch_mismatch`, `stale`, `born`, \
@@ -66,14 +67,14 @@ pub(super) const MAP_CONFLICT: ResponseDoc = refusal(
      `shard_moving`, `shard_there`, `shard_not_moving`, `space_name_used`, `level_too_low`, `earlier_build`.",
     &[],
 );
-pub(super) const TRANSFER_REFUSED: ResponseDoc = refusal(
+pub(super) const TRANSFER_REFUSED: ResponseDoc = problem_doc(
     409,
     "TransferRefused",
     "The node cannot lead the group (`transfer_refused`; the detail says why), or the map is at another epoch \
      (`epoch_mismatch`). Nothing has changed.",
     &[],
 );
-pub(super) const PRECONDITION_FAILED: ResponseDoc = refusal(
+pub(super) const PRECONDITION_FAILED: ResponseDoc = problem_doc(
     412,
     "PreconditionFailed",
     "The condition does not hold; `Flotilla-Version` and `version` tell the key's version, 0 where it is \
@@ -81,59 +82,59 @@ pub(super) const PRECONDITION_FAILED: ResponseDoc = refusal(
     &[ETAG, VERSION, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
 pub(super) const UNKNOWN_LEASE: ResponseDoc =
-    refusal(404, "UnknownLease", "The lease has ended or never was: `not_found`.", OF_READS);
-pub(super) const NO_LAST_CHANGE: ResponseDoc = refusal(
+    problem_doc(404, "UnknownLease", "The lease has ended or never was: `not_found`.", READ_HEADERS);
+pub(super) const NO_LAST_CHANGE: ResponseDoc = problem_doc(
     404,
     "NoLastChange",
     "The key's last change was not recorded (`not_found`), or there is no such space (`unknown_space`).",
-    OF_READS,
+    READ_HEADERS,
 );
 pub(super) const NO_TOKEN: ResponseDoc =
-    refusal(404, "NoToken", "There is no token of this name: `not_found`.", &[]);
+    problem_doc(404, "NoToken", "There is no token of this name: `not_found`.", &[]);
 pub(super) const TOKEN_NAME_USED: ResponseDoc =
-    refusal(412, "TokenNameUsed", "There is a token of this name: `version_mismatch`.", &[ETAG, VERSION]);
+    problem_doc(412, "TokenNameUsed", "There is a token of this name: `version_mismatch`.", &[ETAG, VERSION]);
 pub(super) const LEASE_ENDED: ResponseDoc =
-    refusal(412, "LeaseEnded", "A lease has ended or never was: `lease_ended`. Nothing was done.", &[]);
-const TOO_LARGE: ResponseDoc = refusal(
+    problem_doc(412, "LeaseEnded", "A lease has ended or never was: `lease_ended`. Nothing was done.", &[]);
+const TOO_LARGE: ResponseDoc = problem_doc(
     413,
     "TooLarge",
     "The value or batch exceeds its limit: `value_too_large`, `batch_too_large`.",
     &[],
 );
-const UNSUPPORTED_MEDIA_TYPE: ResponseDoc = refusal(
+const UNSUPPORTED_MEDIA_TYPE: ResponseDoc = problem_doc(
     415,
     "UnsupportedMediaType",
     "The body has a `Content-Encoding`, which would be lost, or, of a batch, is neither JSON nor binary.",
     &[ACCEPT_ENCODING],
 );
-pub(super) const KEY_REUSED: ResponseDoc = refusal(
+pub(super) const KEY_REUSED: ResponseDoc = problem_doc(
     422,
     "KeyReused",
     "The `Idempotency-Key` was given to another request for this key before: `idempotency_key_reused`. Or the write \
      involves a lease and accepts no idempotency key: `idempotency_key_not_taken`. The request was not executed.",
     &[],
 );
-pub(super) const TOO_MANY_REQUESTS: ResponseDoc = refusal(
+pub(super) const TOO_MANY_REQUESTS: ResponseDoc = problem_doc(
     429,
     "TooManyRequests",
     "A bound on work or answers in flight is reached. The request had no effect, except for a batch with writes whose \
      `outcome` is `unknown`.",
     &[RETRY_AFTER, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
-const INTERNAL: ResponseDoc = refusal(500, "Internal", "A disk or an invariant failed.", OF_READS);
-pub(super) const UNAVAILABLE: ResponseDoc = refusal(
+const INTERNAL: ResponseDoc = problem_doc(500, "Internal", "A disk or an invariant failed.", READ_HEADERS);
+pub(super) const UNAVAILABLE: ResponseDoc = problem_doc(
     503,
     "Unavailable",
     "Temporarily unavailable: `no_leader`, `not_leader`, `too_stale`, `unavailable`, `wrong_group`, `unborn`, `contended`.",
     &[RETRY_AFTER, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );
-const TIMEOUT: ResponseDoc = refusal(
+const TIMEOUT: ResponseDoc = problem_doc(
     504,
     "Timeout",
     "Not answered within the deadline; `outcome` tells whether it may have happened.",
-    OF_READS,
+    READ_HEADERS,
 );
-pub(super) const INSUFFICIENT_STORAGE: ResponseDoc = refusal(
+pub(super) const INSUFFICIENT_STORAGE: ResponseDoc = problem_doc(
     507,
     "InsufficientStorage",
     "The disk or the memory of the key's nodes is nearly full: `insufficient_storage`. Nothing was written; \
@@ -142,9 +143,9 @@ pub(super) const INSUFFICIENT_STORAGE: ResponseDoc = refusal(
 );
 
 /// The problems of a request that goes to a group.
-pub(super) const OF_WORK: &[ResponseDoc] = &[TOO_MANY_REQUESTS, INTERNAL, UNAVAILABLE, TIMEOUT];
+pub(super) const GROUP_ERRORS: &[ResponseDoc] = &[TOO_MANY_REQUESTS, INTERNAL, UNAVAILABLE, TIMEOUT];
 /// The problems of a request that goes to the controller.
-pub(super) const OF_MAP: &[ResponseDoc] = &[UNKNOWN_PART, TOO_MANY_REQUESTS, UNAVAILABLE, TIMEOUT];
+pub(super) const CONTROLLER_ERRORS: &[ResponseDoc] = &[UNKNOWN_PART, TOO_MANY_REQUESTS, UNAVAILABLE, TIMEOUT];
 
 /// Documents the problems that come from the pipeline and from reading a body, rather than from the handler.
 pub(super) fn with_common_problems<H>(mut route: Route<H>) -> Route<H> {

@@ -24,10 +24,10 @@ impl<'a> RequestContext<'a> {
         request: Request<'a>,
     ) -> impl Future<Output = Result<T, Error>> {
         let (until, outcome) =
-            (Instant::from(request.deadline) + GRACE, outcome_unanswered(&request.operation));
+            (Instant::from(request.deadline) + GRACE, outcome_on_timeout(&request.operation));
         // Outside the future, which would hold a copy of the request.
-        let sent =
-            check_bounds(&request.operation).and_then(|()| self.server.keys(&self.caller).send(request));
+        let sent = check_bounds(&request.operation)
+            .and_then(|()| self.server.authorized_service(&self.caller).send(request));
         async move {
             let message = "the service did not answer within the deadline";
             let late = |_| Error { code: Code::Timeout, outcome, message: message.into() };
@@ -51,7 +51,7 @@ impl<'a> RequestContext<'a> {
 
     /// Executes items whose reads must see earlier writes: at this node's replicas if these have the writes in time, else at the
     /// leaders. Also returns the consistency of the least fresh answer.
-    pub(super) async fn execute_after(
+    pub(super) async fn execute_after_writes(
         &self,
         deadline: Instant,
         items: OperationBatch,
@@ -79,7 +79,7 @@ pub(super) fn items_outcome(items: &[item::Operation]) -> FailureOutcome {
 }
 
 /// The same for any operation: unknown, unless it certainly changes nothing.
-fn outcome_unanswered(operation: &Operation) -> FailureOutcome {
+fn outcome_on_timeout(operation: &Operation) -> FailureOutcome {
     match operation {
         Operation::Items(items) => items_outcome(&items.operations),
         Operation::Watch(_) | Operation::LastChange { .. } | Operation::Backup(_) => FailureOutcome::None,

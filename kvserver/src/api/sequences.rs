@@ -1,9 +1,9 @@
 //! `/v1/sequences/{key}` writes a value under a prefix and the next number. `/v1/sequences` raises a sequence's counter.
 
 use crate::api::calls::{self, ATTACH_LEASE, IF_LEASE, KEY_TTL, TIMEOUT};
-use crate::api::keys::{KEY, check_new_key, key};
-use crate::api::refusals::{INSUFFICIENT_STORAGE, LEASE_ENDED, OF_WORK};
-use crate::http::condition::refuse_parts;
+use crate::api::keys::{KEY, check_new_key, parse_path_key};
+use crate::api::refusals::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDED};
+use crate::http::condition::reject_partial_write;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::{self, Response};
@@ -22,7 +22,7 @@ use std::borrow::Cow;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/sequences/{**key}", Keys(Right::Write), limited(push)).doc(
+        Route::new(POST, "/v1/sequences/{**key}", Keys(Right::Write), limited(put_next)).doc(
             RouteDoc::new("putNext", "Write a value under the next number")
                 .details(
                     "The key is the prefix and ten digits: `jobs/0000000042`. Numbers come in the order of \
@@ -30,27 +30,27 @@ pub(super) fn routes() -> Vec<Route> {
                 )
                 .parameters(&[PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL])
                 .body(Content::BYTES)
-                .json::<Numbered<'static>>(200, "The key that was created.")
+                .json::<NumberedKeyJson<'static>>(200, "The key that was created.")
                 .responses(&[LEASE_ENDED, INSUFFICIENT_STORAGE])
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
-        Route::new(DELETE, "/v1/sequences/{**key}", Keys(Right::Write), limited(forget)).doc(
+        Route::new(DELETE, "/v1/sequences/{**key}", Keys(Right::Write), limited(reset_sequence)).doc(
             RouteDoc::new("forgetSequence", "Reset a sequence's counter")
                 .details("The next number then follows the highest existing key. No key is removed.")
                 .parameters(&[OLD_PREFIX, TIMEOUT])
                 .responses(&[ResponseDoc::new(204, "It is forgotten, or never was.")])
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
-        Route::new(POST, "/v1/sequences", Anything(Right::Read), limited(raise)).doc(
+        Route::new(POST, "/v1/sequences", Anything(Right::Read), limited(raise_sequence)).doc(
             RouteDoc::new("raiseSequence", "Raise a sequence's counter")
                 .details(
                     "The next number follows `last`, or is higher if that one was already used: no number is \
                      given twice.",
                 )
                 .parameters(&[TIMEOUT])
-                .body(Content::request::<Raising<'static>>())
-                .json::<Raised>(200, "The last number from now on.")
-                .responses(OF_WORK),
+                .body(Content::request::<RaiseSequenceRequest<'static>>())
+                .json::<RaiseSequenceResponse>(200, "The last number from now on.")
+                .responses(GROUP_ERRORS),
         ),
     ]
 }
@@ -76,7 +76,7 @@ const OLD_PREFIX: Parameter = KEY.description("The key prefix.");
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "SequenceRaise")]
-struct Raising<'a> {
+struct RaiseSequenceRequest<'a> {
     #[serde(borrow)]
     #[schemars(length(min = 1))]
     prefix: Cow<'a, str>,
@@ -90,14 +90,14 @@ struct Raising<'a> {
 /// A sequence's last number.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "SequenceRaised")]
-struct Raised {
+struct RaiseSequenceResponse {
     last: u64,
 }
 
 /// A numbered key.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Numbered")]
-struct Numbered<'a> {
+struct NumberedKeyJson<'a> {
     key: Cow<'a, str>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(default)]
@@ -107,34 +107,43 @@ struct Numbered<'a> {
     length: u64,
 }
 
-async fn push(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (server, prefix) = (context.server, key(&context)?);
+async fn put_next(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, prefix) = (context.server, parse_path_key(&context)?);
     let query = context.query()?;
     server.deadline(&query)?;
-    refuse_parts(&context.head.headers)?;
-    calls::refuse_unheeded(&context.head.headers, &[calls::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH])?;
+    reject_partial_write(&context.head.headers)?;
+    calls::reject_unsupported_headers(
+        &context.head.headers,
+        &[calls::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH],
+    )?;
     let terms = calls::lease_terms(&context.head.headers, &query)?.unwrap_or_default();
     let limits = server.body_limits(server.limits.value_bytes_max, Code::ValueTooLarge);
     let (value, _held) = context.body.read(limits).await?;
     let request = context.request(server.deadline(&query)?, Operation::PutNext { prefix, value, terms });
     let SequencedKey { key, number, revision, length } = context.send(request).await?;
     let b64 = json::needs_base64(&[&key]);
-    Ok(json::answer(&Numbered { key: json::text(&key, b64), b64, number, revision: revision.0, length }))
+    Ok(json::json_response(&NumberedKeyJson {
+        key: json::encode_bytes(&key, b64),
+        b64,
+        number,
+        revision: revision.0,
+        length,
+    }))
 }
 
-async fn forget(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let forget = Operation::ForgetSequence { prefix: key(&context)? };
+async fn reset_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let forget = Operation::ForgetSequence { prefix: parse_path_key(&context)? };
     context.send::<()>(context.request(context.deadline()?, forget)).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-async fn raise(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn raise_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.deadline()?;
     let (text, _held) =
         context.body.read(context.server.body_limits(RAISE_BYTES_MAX, Code::BatchTooLarge)).await?;
-    let Raising { prefix, b64, last } = json::parse("body", &text)?;
-    let prefix = json::key("prefix", &prefix, b64)?;
+    let RaiseSequenceRequest { prefix, b64, last } = json::parse("body", &text)?;
+    let prefix = json::decode_key("prefix", &prefix, b64)?;
     check_new_key(context.server, &prefix)?;
     let request = context.request(context.deadline()?, Operation::RaiseSequence { prefix, last });
-    Ok(json::answer(&Raised { last: context.send(request).await? }))
+    Ok(json::json_response(&RaiseSequenceResponse { last: context.send(request).await? }))
 }

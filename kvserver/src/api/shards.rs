@@ -1,6 +1,6 @@
 //! `/v1/cluster/shards`: moves shards between groups.
 
-use crate::api::controller::{self, Changing, change_doc};
+use crate::api::controller::{self, MapChangeRequest, change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
@@ -13,10 +13,10 @@ use serde::Deserialize;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(POST, "/v1/cluster/shards/{id}/move", Cluster(Right::Admin), limited(send)).doc(
+        Route::new(POST, "/v1/cluster/shards/{id}/move", Cluster(Right::Admin), limited(move_shard)).doc(
             change_doc("moveShard", "Move a shard to another group")
-                .parameters(&[controller::shard("id")])
-                .body(Content::request::<Destination>()),
+                .parameters(&[controller::shard_parameter("id")])
+                .body(Content::request::<MoveShardRequest>()),
         ),
     ]
 }
@@ -25,15 +25,15 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ShardDestination")]
-struct Destination {
+struct MoveShardRequest {
     #[serde(deserialize_with = "whole")]
     #[schemars(range(min = 1))]
     to: u64,
 }
 
-async fn send(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&context)?;
-    let shard = ShardId(controller::id(&context, "id")?);
-    let Destination { to } = controller::body(&mut context).await?;
-    changing.carry_out(ControllerChange::ShardMove { shard, to: GroupId(to) }).await
+async fn move_shard(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = MapChangeRequest::from_context(&context)?;
+    let shard = ShardId(controller::parse_path_id(&context, "id")?);
+    let MoveShardRequest { to } = controller::parse_body(&mut context).await?;
+    changing.execute(ControllerChange::ShardMove { shard, to: GroupId(to) }).await
 }

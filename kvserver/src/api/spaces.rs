@@ -1,9 +1,11 @@
 //! `/v1/spaces`: lists, creates, changes and removes spaces, and adds the per-space variants of key routes.
 
 use crate::api::calls::TIMEOUT;
-use crate::api::controller::{self, Changing, at_epoch, change_doc};
+use crate::api::controller::{self, MapChangeRequest, change_doc, json_with_epoch};
 use crate::api::headers;
-use crate::api::refusals::{NOT_FOUND, NOTHING_THERE, TOO_MANY_REQUESTS, UNAVAILABLE, UNKNOWN_SPACE};
+use crate::api::refusals::{
+    KEY_OR_SPACE_NOT_FOUND, NOT_FOUND, TOO_MANY_REQUESTS, UNAVAILABLE, UNKNOWN_SPACE,
+};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, GET_AND_HEAD, POST, PUT, Route, limited};
@@ -17,20 +19,20 @@ pub(super) fn routes() -> Vec<Route> {
     let spaces =
         ResponseDoc::json::<SpacesJson>(200, "All of them, `default` first.").headers(&[headers::EPOCH]);
     vec![
-        Route::new(GET_AND_HEAD, "/v1/spaces", Cluster(Right::Read), limited(list)).doc(
+        Route::new(GET_AND_HEAD, "/v1/spaces", Cluster(Right::Read), limited(list_spaces)).doc(
             RouteDoc::new("listSpaces", "List the spaces, with their usage")
                 .parameters(&[TIMEOUT])
                 .responses(&[spaces, TOO_MANY_REQUESTS, UNAVAILABLE]),
         ),
-        Route::new(POST, "/v1/spaces", Cluster(Right::Admin), limited(add))
+        Route::new(POST, "/v1/spaces", Cluster(Right::Admin), limited(create_space))
             .doc(change_doc("addSpace", "Create a space").body(Content::request::<NewSpaceJson>())),
-        Route::new(PUT, "/v1/spaces/{space}", Cluster(Right::Admin), limited(set)).doc(
+        Route::new(PUT, "/v1/spaces/{space}", Cluster(Right::Admin), limited(update_space)).doc(
             change_doc("setSpace", "Change a space's limits and permissions")
                 .details("Omitted fields are unchanged; `null` removes a limit.")
                 .parameters(&[OTHER])
                 .body(Content::request::<SpaceChangeJson>()),
         ),
-        Route::new(DELETE, "/v1/spaces/{space}", Cluster(Right::Admin), limited(remove))
+        Route::new(DELETE, "/v1/spaces/{space}", Cluster(Right::Admin), limited(remove_space))
             .doc(change_doc("removeSpace", "Remove a space with all its keys").parameters(&[OTHER])),
     ]
 }
@@ -45,13 +47,13 @@ const SPACE: Parameter = Parameter::path(
 const OTHER: Parameter = SPACE.description("The name of a space other than `default`.");
 
 /// `routes`, and for each its twin below `/v1/spaces/{space}`.
-pub(super) fn in_every_space(mut routes: Vec<Route>) -> Vec<Route> {
+pub(super) fn with_space_routes(mut routes: Vec<Route>) -> Vec<Route> {
     let twin = |mut route: Route| {
         route.path = route.path.replacen("/v1", "/v1/spaces/{space}", 1);
         route.doc = route.doc.map(|mut doc| {
             doc.id += "InSpace";
             if doc.responses.get(&404).is_some_and(|response| response.component() == NOT_FOUND.component()) {
-                doc = doc.responses(&[NOTHING_THERE]);
+                doc = doc.responses(&[KEY_OR_SPACE_NOT_FOUND]);
             }
             doc.parameters(&[SPACE]).default_responses(&[UNKNOWN_SPACE])
         });
@@ -61,28 +63,28 @@ pub(super) fn in_every_space(mut routes: Vec<Route>) -> Vec<Route> {
     routes
 }
 
-async fn list(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn list_spaces(context: RequestContext<'_>) -> Result<Response, Problem> {
     let query = context.query()?;
     context.server.deadline(&query)?;
     let spaces = context.server.service.spaces().await?;
-    Ok(at_epoch(Epoch(spaces.epoch), &spaces))
+    Ok(json_with_epoch(Epoch(spaces.epoch), &spaces))
 }
 
-async fn add(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&context)?;
-    let new: NewSpaceJson = controller::body(&mut context).await?;
-    changing.carry_out(ControllerChange::SpaceAdd(new.into())).await
+async fn create_space(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = MapChangeRequest::from_context(&context)?;
+    let new: NewSpaceJson = controller::parse_body(&mut context).await?;
+    changing.execute(ControllerChange::SpaceAdd(new.into())).await
 }
 
-async fn set(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&context)?;
-    let change: SpaceChangeJson = controller::body(&mut context).await?;
-    let space = changing.space(context.path_parameter("space")).await?;
-    changing.carry_out(ControllerChange::SpaceSet { space, change: change.into() }).await
+async fn update_space(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = MapChangeRequest::from_context(&context)?;
+    let change: SpaceChangeJson = controller::parse_body(&mut context).await?;
+    let space = changing.resolve_space(context.path_parameter("space")).await?;
+    changing.execute(ControllerChange::SpaceSet { space, change: change.into() }).await
 }
 
-async fn remove(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = Changing::of(&context)?;
-    let space = changing.space(context.path_parameter("space")).await?;
-    changing.carry_out(ControllerChange::SpaceDrop { space }).await
+async fn remove_space(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let changing = MapChangeRequest::from_context(&context)?;
+    let space = changing.resolve_space(context.path_parameter("space")).await?;
+    changing.execute(ControllerChange::SpaceDrop { space }).await
 }

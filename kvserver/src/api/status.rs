@@ -10,12 +10,12 @@ use http_routes::{Problem, RouteDoc};
 use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::new(GET_AND_HEAD, "/v1/status", Cluster(Right::Read), unlimited(status)).doc(
+    vec![Route::new(GET_AND_HEAD, "/v1/status", Cluster(Right::Read), unlimited(get_status)).doc(
         RouteDoc::new("status", "This node and its replicas").json::<NodeStatus>(200, "The node's status."),
     )]
 }
 
-async fn status(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn get_status(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.query()?;
-    Ok(json::answer(&context.server.reader.read(|node| node.status()).await))
+    Ok(json::json_response(&context.server.reader.read(|node| node.status()).await))
 }

@@ -2,14 +2,14 @@
 
 use crate::api::calls::TIMEOUT;
 use crate::api::controller;
-use crate::api::refusals::{NO_TOKEN, OF_WORK, TOKEN_NAME_USED};
+use crate::api::refusals::{GROUP_ERRORS, NO_TOKEN, TOKEN_NAME_USED};
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, POST, Route, limited};
 use crate::http::state::ServerState;
-use crate::service::{AuditJson, DeedJson, MadeTokenJson, NewTokenJson, TokenJson, TokensJson};
-use crate::tokens::{Made, NAME_USED, NOBODY, Noted, Store};
+use crate::service::{AuditEntryJson, AuditJson, IssuedTokenJson, NewTokenJson, TokenJson, TokensJson};
+use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, StoredAuditEntry, TokenStore};
 use crate::whole::whole_or_null;
 use access::{
     Authenticator, Caller, Grant, Mode, NODE_PREFIX, Record, TokenRole, is_token_name, redact_audit_entry,
@@ -24,25 +24,25 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// How long a request waits for its change to reach this node.
-const LEARN_TIME_MAX: Duration = Duration::from_secs(1);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timeout for revoking a removed node's token.
-const FORGETTING_TIME_MAX: Duration = Duration::from_secs(2);
+const NODE_REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The default number of audit entries returned.
-const DEEDS_DEFAULT: u64 = 100;
-const DEEDS_MAX: u64 = 10_000;
+const AUDIT_ENTRIES_DEFAULT: u64 = 100;
+const AUDIT_ENTRIES_MAX: u64 = 10_000;
 
 pub(super) fn routes() -> Vec<Route> {
-    let created = ResponseDoc::json::<MadeTokenJson>(200, "The token. All nodes accept it shortly.");
+    let created = ResponseDoc::json::<IssuedTokenJson>(200, "The token. All nodes accept it shortly.");
     vec![
-        Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited(list)).doc(
+        Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited(list_tokens)).doc(
             RouteDoc::new("listTokens", "List the tokens, without their secrets")
                 .parameters(&[TIMEOUT])
                 .json::<TokensJson>(200, "All of them.")
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
-        Route::new(POST, "/v1/tokens", Cluster(Right::Admin), limited(create)).doc(
+        Route::new(POST, "/v1/tokens", Cluster(Right::Admin), limited(create_token)).doc(
             RouteDoc::new("createToken", "Create a token")
                 .details(
                     "Only this response contains the secret: the cluster keeps a digest. While tokens are \
@@ -51,9 +51,9 @@ pub(super) fn routes() -> Vec<Route> {
                 .parameters(&[TIMEOUT])
                 .body(Content::request::<NewTokenJson>())
                 .responses(&[created, TOKEN_NAME_USED])
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
-        Route::new(DELETE, "/v1/tokens/{name}", Cluster(Right::Admin), limited(revoke)).doc(
+        Route::new(DELETE, "/v1/tokens/{name}", Cluster(Right::Admin), limited(revoke_token)).doc(
             RouteDoc::new("revokeToken", "Revoke a token")
                 .details(
                     "Revoking a node's token is refused as long as the node is on the map. So is revoking the \
@@ -61,19 +61,19 @@ pub(super) fn routes() -> Vec<Route> {
                 )
                 .parameters(&[NAME, LAST_ADMIN, TIMEOUT])
                 .responses(&[ResponseDoc::new(204, "Revoked. All nodes reject it shortly."), NO_TOKEN])
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
-        Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited(rotate)).doc(
+        Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited(rotate_token)).doc(
             RouteDoc::new("rotateToken", "Give a token a new secret")
                 .parameters(&[NAME, KEEP, LASTS, TIMEOUT])
                 .responses(&[created, NO_TOKEN])
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
-        Route::new(GET, "/v1/audit", Cluster(Right::Admin), limited(audit)).doc(
+        Route::new(GET, "/v1/audit", Cluster(Right::Admin), limited(list_audit_entries)).doc(
             RouteDoc::new("audit", "Read the audit log")
                 .parameters(&[LIMIT, TIMEOUT])
                 .json::<AuditJson>(200, "The entries, oldest first.")
-                .responses(OF_WORK),
+                .responses(GROUP_ERRORS),
         ),
     ]
 }
@@ -87,13 +87,13 @@ const NAME: Parameter = Parameter::path(
 const KEEP: Parameter = Parameter::query(
     "keep",
     "For how many milliseconds the old secret stays valid alongside the new one; default 0.",
-    || json::whole(0..=u64::MAX),
+    || json::integer_schema(0..=u64::MAX),
 );
 
 const LASTS: Parameter = Parameter::query(
     "lasts",
     "For how many milliseconds the new secret is good, 0 for ever; for as long as the old one was issued for, by default.",
-    || json::whole(0..=u64::MAX),
+    || json::integer_schema(0..=u64::MAX),
 );
 
 const LAST_ADMIN: Parameter = Parameter::query(
@@ -104,7 +104,7 @@ const LAST_ADMIN: Parameter = Parameter::query(
 
 const LIMIT: Parameter =
     Parameter::query("limit", "How many of the latest entries to return; default 100.", || {
-        json::whole(1..=DEEDS_MAX)
+        json::integer_schema(1..=AUDIT_ENTRIES_MAX)
     });
 
 /// A [`NewTokenJson`] as the node reads it: that type has no value for the role `backup`.
@@ -121,7 +121,7 @@ struct TokenRequest {
     lasts_ms: Option<u64>,
 }
 
-fn about(name: &str, record: &Record) -> TokenJson {
+fn token_json(name: &str, record: &Record) -> TokenJson {
     let Grant { role, keys, services } = &record.grant;
     TokenJson {
         name: name.to_owned(),
@@ -133,20 +133,20 @@ fn about(name: &str, record: &Record) -> TokenJson {
     }
 }
 
-async fn list(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = store(&context)?;
+async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = token_store(&context)?;
     let records = match store.list(deadline).await {
         // No token was ever created.
         Err(error) if error.code == Code::UnknownSpace => Vec::new(),
         records => records?,
     };
-    let tokens = records.iter().map(|(name, record)| about(name, record)).collect();
-    Ok(json::answer(&TokensJson { tokens }))
+    let tokens = records.iter().map(|(name, record)| token_json(name, record)).collect();
+    Ok(json::json_response(&TokensJson { tokens }))
 }
 
-async fn create(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = changing(&context)?;
-    let TokenRequest { name, role, keys, services, lasts_ms } = controller::body(&mut context).await?;
+async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = authorized_token_store(&context)?;
+    let TokenRequest { name, role, keys, services, lasts_ms } = controller::parse_body(&mut context).await?;
     check_name(&name)?;
     if [Caller::Anybody.name(), Caller::Nobody.name()].contains(&name.as_str()) {
         return Err(Problem::bad_request(format!(
@@ -159,69 +159,69 @@ async fn create(mut context: RequestContext<'_>) -> Result<Response, Problem> {
         context.server.authenticator.check_services(&grant).map_err(Problem::bad_request)?;
     }
     let lasts = lasts_ms.map(Duration::from_millis);
-    context.note(&said(&name, &grant, lasts));
+    context.add_audit_detail(&format_grant_flags(&name, &grant, lasts));
     let made = store.create(&name, grant, lasts, deadline).await;
     let made = made.map_err(|error| match error.code {
         Code::VersionMismatch { .. } => Error { message: NAME_USED.to_owned(), ..error },
         _ => error,
     })?;
-    Ok(told(&context, made).await)
+    Ok(new_token_response(&context, made).await)
 }
 
-async fn rotate(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = changing(&context)?;
+async fn rotate_token(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = authorized_token_store(&context)?;
     let (name, query) = (context.path_parameter("name"), context.query()?);
     check_name(name)?;
     let time = |name| Ok::<_, Problem>(query.number(name, 0, u64::MAX)?.map(Duration::from_millis));
     let (keeps, lasts) = (time("keep")?.unwrap_or_default(), time("lasts")?);
-    context.note(&said_to_last(lasts));
-    let made = store.rotate(name, keeps, lasts, deadline).await.map_err(unknown)?;
-    Ok(told(&context, made).await)
+    context.add_audit_detail(&format_lifetime_flag(lasts));
+    let made = store.rotate(name, keeps, lasts, deadline).await.map_err(map_token_not_found)?;
+    Ok(new_token_response(&context, made).await)
 }
 
-async fn revoke(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = changing(&context)?;
+async fn revoke_token(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = authorized_token_store(&context)?;
     let name = context.path_parameter("name");
     match name.strip_prefix(NODE_PREFIX).filter(|_| is_token_name(name)) {
-        Some(node) => check_gone(&context, node).await?,
+        Some(node) => check_node_removed(&context, node).await?,
         None => check_name(name)?,
     }
-    if !context.query()?.switch("last-admin")? {
-        store.check_not_last(name, deadline).await.map_err(unknown)?;
+    if !context.query()?.flag("last-admin")? {
+        store.check_not_last_admin(name, deadline).await.map_err(map_token_not_found)?;
     }
-    store.revoke(name, deadline).await.map_err(unknown)?;
-    here(&context, |authenticator| !authenticator.knows(name)).await;
+    store.revoke(name, deadline).await.map_err(map_token_not_found)?;
+    await_local_propagation(&context, |authenticator| !authenticator.knows(name)).await;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-async fn audit(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (store, deadline) = store(&context)?;
-    let count = context.query()?.number("limit", 1, DEEDS_MAX)?.unwrap_or(DEEDS_DEFAULT);
-    let deeds = match store.deeds(count as usize, deadline).await {
+async fn list_audit_entries(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = token_store(&context)?;
+    let count = context.query()?.number("limit", 1, AUDIT_ENTRIES_MAX)?.unwrap_or(AUDIT_ENTRIES_DEFAULT);
+    let deeds = match store.audit_entries(count as usize, deadline).await {
         Err(error) if error.code == Code::UnknownSpace => Vec::new(),
         deeds => deeds?,
     };
-    Ok(json::answer(&AuditJson { deeds: deeds.into_iter().map(told_deed).collect() }))
+    Ok(json::json_response(&AuditJson { deeds: deeds.into_iter().map(audit_entry_json).collect() }))
 }
 
-fn store(context: &RequestContext<'_>) -> Result<(Store, Instant), Problem> {
+fn token_store(context: &RequestContext<'_>) -> Result<(TokenStore, Instant), Problem> {
     let server = context.server;
-    Ok((server.tokens(), server.deadline(&context.query()?)?))
+    Ok((server.token_store(), server.deadline(&context.query()?)?))
 }
 
 /// Like `store`, but first checks that the caller may manage tokens.
-fn changing(context: &RequestContext<'_>) -> Result<(Store, Instant), Problem> {
+fn authorized_token_store(context: &RequestContext<'_>) -> Result<(TokenStore, Instant), Problem> {
     context.server.authenticator.check_maker(&context.caller)?;
-    store(context)
+    token_store(context)
 }
 
 /// Revokes a removed node's token, unless tokens are off.
-pub(super) async fn forget_node(server: &ServerState, node: NodeId) {
+pub(super) async fn revoke_node_token(server: &ServerState, node: NodeId) {
     if server.authenticator.mode() == Mode::Off {
         return;
     }
     let name = format!("{NODE_PREFIX}{}", node.0);
-    match server.tokens().revoke(&name, Instant::now() + FORGETTING_TIME_MAX).await {
+    match server.token_store().revoke(&name, Instant::now() + NODE_REVOKE_TIMEOUT).await {
         Err(error) if !matches!(error.code, Code::NotFound | Code::UnknownSpace) => {
             tracing::warn!(%error, "the token of a node that was removed is still known: revoke {name}");
         }
@@ -230,17 +230,17 @@ pub(super) async fn forget_node(server: &ServerState, node: NodeId) {
 }
 
 /// Describes a new token for the audit log, in command-line syntax.
-fn said(name: &str, grant: &Grant, lasts: Option<Duration>) -> String {
+fn format_grant_flags(name: &str, grant: &Grant, lasts: Option<Duration>) -> String {
     let role = grant.token_role();
     let mut said = format!(" {name} --role {role}");
     if role != TokenRole::Backup {
         grant.keys.iter().for_each(|keys| said += &format!(" --keys {keys}"));
         grant.services.iter().for_each(|service| said += &format!(" --service {service}"));
     }
-    said + &said_to_last(lasts)
+    said + &format_lifetime_flag(lasts)
 }
 
-fn said_to_last(lasts: Option<Duration>) -> String {
+fn format_lifetime_flag(lasts: Option<Duration>) -> String {
     lasts.map_or_else(String::new, |lasts| format!(" --lasts {}s", lasts.as_secs()))
 }
 
@@ -255,7 +255,7 @@ fn check_name(name: &str) -> Result<(), Problem> {
 }
 
 /// Rejects revoking the token of a node that is still in the cluster.
-async fn check_gone(context: &RequestContext<'_>, node: &str) -> Result<(), Problem> {
+async fn check_node_removed(context: &RequestContext<'_>, node: &str) -> Result<(), Problem> {
     let map = context.server.reader.read(|node| node.cluster_map()).await?;
     match map.nodes.iter().any(|view| view.node.0.to_string() == node) {
         true => Err(Problem::bad_request(format!(
@@ -265,28 +265,31 @@ async fn check_gone(context: &RequestContext<'_>, node: &str) -> Result<(), Prob
     }
 }
 
-fn unknown(error: Error) -> Error {
+fn map_token_not_found(error: Error) -> Error {
     match error.code {
-        Code::NotFound | Code::UnknownSpace => Error::new(Code::NotFound, NOBODY),
+        Code::NotFound | Code::UnknownSpace => Error::new(Code::NotFound, NO_SUCH_TOKEN),
         _ => error,
     }
 }
 
-fn told_deed(Noted { at_ms, who, what, status }: Noted) -> DeedJson {
+fn audit_entry_json(StoredAuditEntry { at_ms, who, what, status }: StoredAuditEntry) -> AuditEntryJson {
     // Nodes of an earlier release store entries as they came.
-    DeedJson { at_ms, who, what: redact_audit_entry(&what).into_owned(), status }
+    AuditEntryJson { at_ms, who, what: redact_audit_entry(&what).into_owned(), status }
 }
 
 /// Responds with the new secret once this node accepts it.
-async fn told(context: &RequestContext<'_>, Made { token, record }: Made) -> Response {
+async fn new_token_response(
+    context: &RequestContext<'_>,
+    IssuedToken { token, record }: IssuedToken,
+) -> Response {
     let text = token.reveal();
-    here(context, |authenticator| authenticator.identify(Some(&text)).is_ok()).await;
-    json::answer(&MadeTokenJson { token: text, about: about(token.name(), &record) })
+    await_local_propagation(context, |authenticator| authenticator.identify(Some(&text)).is_ok()).await;
+    json::json_response(&IssuedTokenJson { token: text, about: token_json(token.name(), &record) })
 }
 
 /// Waits until this node sees a token change, so that the caller reads its own write here. The change holds even on timeout.
-async fn here(context: &RequestContext<'_>, holds: impl Fn(&Authenticator) -> bool) {
-    if timeout(LEARN_TIME_MAX, context.server.authenticator.until(holds)).await.is_err() {
+async fn await_local_propagation(context: &RequestContext<'_>, holds: impl Fn(&Authenticator) -> bool) {
+    if timeout(PROPAGATION_TIMEOUT, context.server.authenticator.until(holds)).await.is_err() {
         tracing::warn!("a token was changed, and this node has not heard of it yet");
     }
 }
@@ -302,9 +305,9 @@ mod tests {
         let keys = vec!["app".parse().expect("keys"), "default/users/".parse().expect("keys")];
         let grant = Grant { role: Role::Write, keys, services: vec!["chat".to_owned()] };
         assert_eq!(
-            said("ci", &grant, Some(Duration::from_secs(90))),
+            format_grant_flags("ci", &grant, Some(Duration::from_secs(90))),
             " ci --role write --keys app --keys default/users/ --service chat --lasts 90s"
         );
-        assert_eq!(said("root", &Grant::everything(Role::Admin), None), " root --role admin");
+        assert_eq!(format_grant_flags("root", &Grant::everything(Role::Admin), None), " root --role admin");
     }
 }

@@ -2,15 +2,15 @@
 
 use crate::api::batch::{BINARY_TYPE, is_binary};
 use crate::api::calls::{self, IF_LEASE, TIMEOUT};
-use crate::api::refusals::{INSUFFICIENT_STORAGE, LEASE_ENDED, OF_WORK, UNKNOWN_SPACE};
+use crate::api::refusals::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDED, UNKNOWN_SPACE};
 use crate::http::config::{binary_bytes_max, json_bytes_max};
 use crate::http::context::RequestContext;
-use crate::http::json::{self, Object};
+use crate::http::json::{self, JsonObject};
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
-use crate::http::target::Query;
+use crate::http::target::QueryParams;
 use crate::service::TRANSACTION_ACTIONS_MAX;
-use crate::whole::{Whole, whole_or_null};
+use crate::whole::{JsonInteger, whole_or_null};
 use http_routes::Permission::Anything;
 use http_routes::{Content, Problem, RouteDoc};
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
@@ -27,32 +27,32 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::new(POST, "/v1/txn", Anything(Right::Read), limited(transact)).doc(RouteDoc::new("transact", "Execute a transaction").details(
+    vec![Route::new(POST, "/v1/txn", Anything(Right::Read), limited(handle_transaction)).doc(RouteDoc::new("transact", "Execute a transaction").details(
                     "Executes `then` if all conditions hold, otherwise `else`. Atomic: everything applies, \
                      or nothing. The Rust client sends `application/vnd.flotilla.batch` instead of JSON, with \
                      the deadline in the message and no query.",
-).parameters(&[TIMEOUT, IF_LEASE]).body(Content::request::<Asking<'static>>()).json::<Told<'static>>(200, "The transaction was executed.").responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).responses(OF_WORK))]
+).parameters(&[TIMEOUT, IF_LEASE]).body(Content::request::<TransactionJson<'static>>()).json::<TransactionResultJson<'static>>(200, "The transaction was executed.").responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).responses(GROUP_ERRORS))]
 }
 
 /// A transaction. `space` defaults to the space in the path. With `b64`, key and value are base64.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Transaction")]
-struct Asking<'a> {
+struct TransactionJson<'a> {
     /// Leases that must be alive: otherwise the transaction is refused with `lease_ended`.
     #[serde(default)]
     #[schemars(with = "Vec<u64>")]
-    leases: Vec<Whole<u64>>,
+    leases: Vec<JsonInteger<u64>>,
     /// The conditions. Without any, `then` is executed.
     #[serde(default, borrow, rename = "if")]
     #[schemars(with = "Vec<ConditionJson<'static>>", length(max = TRANSACTION_ACTIONS_MAX))]
-    conditions: Vec<Object<ConditionJson<'a>>>,
+    conditions: Vec<JsonObject<ConditionJson<'a>>>,
     #[serde(default, borrow)]
     #[schemars(with = "Vec<ActionJson<'static>>", length(max = TRANSACTION_ACTIONS_MAX))]
-    then: Vec<Object<ActionJson<'a>>>,
+    then: Vec<JsonObject<ActionJson<'a>>>,
     #[serde(default, borrow, rename = "else")]
     #[schemars(with = "Vec<ActionJson<'static>>", length(max = TRANSACTION_ACTIONS_MAX))]
-    otherwise: Vec<Object<ActionJson<'a>>>,
+    otherwise: Vec<JsonObject<ActionJson<'a>>>,
 }
 
 /// What must hold of a key: exactly one of `exists`, `value` and `version`, which is 0 if the key must not exist. With `revision`
@@ -80,7 +80,7 @@ struct ConditionJson<'a> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ActionJson<'a> {
-    op: Kind,
+    op: TransactionActionKind,
     #[serde(borrow)]
     key: Cow<'a, str>,
     #[serde(borrow)]
@@ -98,7 +98,8 @@ struct ActionJson<'a> {
 #[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]
-enum Kind {
+#[schemars(rename = "Kind")]
+enum TransactionActionKind {
     Get,
     Put,
     Delete,
@@ -107,16 +108,16 @@ enum Kind {
 /// The result of a transaction.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Transacted")]
-struct Told<'a> {
+struct TransactionResultJson<'a> {
     /// Whether all conditions held, so that `then` was executed.
     held: bool,
     /// One result per executed action, in order: the value read, or null if the key is absent or the action is a write.
-    results: Vec<Option<FoundJson<'a>>>,
+    results: Vec<Option<ReadResultJson<'a>>>,
 }
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Found")]
-struct FoundJson<'a> {
+struct ReadResultJson<'a> {
     value: Cow<'a, str>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(default)]
@@ -125,20 +126,28 @@ struct FoundJson<'a> {
     revision: u64,
 }
 
-async fn transact(context: RequestContext<'_>) -> Result<Response, Problem> {
-    calls::refuse_unheeded(&context.head.headers, &[calls::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH])?;
-    if is_binary(&context.head.headers)? { binary(context).await } else { from_json(context).await }
+async fn handle_transaction(context: RequestContext<'_>) -> Result<Response, Problem> {
+    calls::reject_unsupported_headers(
+        &context.head.headers,
+        &[calls::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH],
+    )?;
+    if is_binary(&context.head.headers)? {
+        handle_binary_transaction(context).await
+    } else {
+        handle_json_transaction(context).await
+    }
 }
 
-async fn binary(context: RequestContext<'_>) -> Result<Response, Problem> {
-    Query::parse(context.head.uri.query(), std::iter::empty())?;
+async fn handle_binary_transaction(context: RequestContext<'_>) -> Result<Response, Problem> {
+    QueryParams::parse(context.head.uri.query(), std::iter::empty())?;
     let server = context.server;
     let limits = server.body_limits(binary_bytes_max(&server.limits), Code::BatchTooLarge);
     let (message, _held) = context.body.read(limits).await?;
     let (transaction, time_ms, request_id) = Transaction::decode(&message)?;
     let deadline = Instant::now() + Duration::from_millis(server.config.timeout_ms_max.min(time_ms.into()));
     let is_extended = transaction.reliance.is_some();
-    let request = Request { request_id, ..context.request(deadline, operation(&context, transaction)?) };
+    let request =
+        Request { request_id, ..context.request(deadline, transaction_operation(&context, transaction)?) };
     let reply = match is_extended {
         true => proto::encode(&context.send::<ExtendedReply>(request).await?),
         false => context.send::<TransactionResult>(request).await?.encode_reply(),
@@ -146,61 +155,74 @@ async fn binary(context: RequestContext<'_>) -> Result<Response, Problem> {
     server.counted_body(BINARY_TYPE, reply, FailureOutcome::Unknown)
 }
 
-async fn from_json(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.query()?);
     server.deadline(&query)?;
     let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
     let (text, _held) = context.body.read(limits).await?;
-    let asking: Asking<'_> = json::parse("transaction", &text)?;
+    let asking: TransactionJson<'_> = json::parse("transaction", &text)?;
     let conditions = asking.conditions.iter().enumerate();
-    let conditions =
-        conditions.map(|(at, Object(item))| condition(item).map_err(|problem| placed("if", at, problem)));
-    let actions = |name: &'static str, of: &[Object<ActionJson<'_>>]| -> Result<Vec<KeyAction>, Problem> {
-        let actions = of.iter().enumerate();
-        actions.map(|(at, Object(item))| action(item).map_err(|problem| placed(name, at, problem))).collect()
-    };
+    let conditions = conditions.map(|(at, JsonObject(item))| {
+        parse_condition(item).map_err(|problem| with_position("if", at, problem))
+    });
+    let actions =
+        |name: &'static str, of: &[JsonObject<ActionJson<'_>>]| -> Result<Vec<KeyAction>, Problem> {
+            let actions = of.iter().enumerate();
+            actions
+                .map(|(at, JsonObject(item))| {
+                    parse_action(item).map_err(|problem| with_position(name, at, problem))
+                })
+                .collect()
+        };
     let transaction = Transaction {
-        leases: asking.leases.iter().map(|Whole(lease)| LeaseId(*lease)).collect(),
+        leases: asking.leases.iter().map(|JsonInteger(lease)| LeaseId(*lease)).collect(),
         conditions: conditions.collect::<Result<_, _>>()?,
         then: actions("then", &asking.then)?,
         otherwise: actions("else", &asking.otherwise)?,
         ..Transaction::default()
     };
-    let request = context.request(server.deadline(&query)?, operation(&context, transaction)?);
+    let request = context.request(server.deadline(&query)?, transaction_operation(&context, transaction)?);
     let TransactionResult { held, results } = context.send(request).await?;
-    let results = results.iter().map(|found| found.as_ref().map(shown)).collect();
-    server.counted_body(json::TYPE, json::write(&Told { held, results }), FailureOutcome::Unknown)
+    let results = results.iter().map(|found| found.as_ref().map(read_result_json)).collect();
+    server.counted_body(
+        json::TYPE,
+        json::to_vec(&TransactionResultJson { held, results }),
+        FailureOutcome::Unknown,
+    )
 }
 
-fn shown(found: &KeyReadResult) -> FoundJson<'_> {
+fn read_result_json(found: &KeyReadResult) -> ReadResultJson<'_> {
     let b64 = json::needs_base64(&[&found.value]);
     let (version, revision) = (found.version.0, found.revision.0);
-    FoundJson { value: json::text(&found.value, b64), b64, version, revision }
+    ReadResultJson { value: json::encode_bytes(&found.value, b64), b64, version, revision }
 }
 
 /// Prefixes the problem's detail with the position of the invalid element.
-fn placed(list: &str, at: usize, mut problem: Problem) -> Problem {
+fn with_position(list: &str, at: usize, mut problem: Problem) -> Problem {
     problem.detail = format!("{list} {at}: {}", problem.detail);
     problem
 }
 
 /// The transaction, with the lease that the header `If-Lease` demands.
-fn operation(context: &RequestContext<'_>, mut transaction: Transaction) -> Result<Operation, Problem> {
-    transaction.leases.extend(calls::demanded_lease(&context.head.headers)?);
+fn transaction_operation(
+    context: &RequestContext<'_>,
+    mut transaction: Transaction,
+) -> Result<Operation, Problem> {
+    transaction.leases.extend(calls::required_lease(&context.head.headers)?);
     Ok(Operation::Transaction(transaction))
 }
 
-fn place(key: &str, space: Option<&str>, b64: bool) -> Result<QualifiedKey, Problem> {
-    Ok(QualifiedKey { space: space.map(str::to_owned), key: json::key("key", key, b64)? })
+fn parse_key_location(key: &str, space: Option<&str>, b64: bool) -> Result<QualifiedKey, Problem> {
+    Ok(QualifiedKey { space: space.map(str::to_owned), key: json::decode_key("key", key, b64)? })
 }
 
-fn condition(item: &ConditionJson<'_>) -> Result<(QualifiedKey, KeyCondition), Problem> {
+fn parse_condition(item: &ConditionJson<'_>) -> Result<(QualifiedKey, KeyCondition), Problem> {
     let test = match (item.exists, &item.value, item.version, item.revision) {
         (Some(true), None, None, None) => KeyCondition::Is(WritePrecondition::Present),
         (Some(false), None, None, None) | (None, None, Some(0), None) => {
             KeyCondition::Is(WritePrecondition::Absent)
         }
-        (None, Some(value), None, None) => KeyCondition::Holds(json::member("value", value, item.b64)?),
+        (None, Some(value), None, None) => KeyCondition::Holds(json::decode_bytes("value", value, item.b64)?),
         (None, None, Some(version), None) => KeyCondition::Is(WritePrecondition::Version(Version(version))),
         (None, None, Some(version), Some(revision)) => KeyCondition::Is(WritePrecondition::Exactly {
             version: Version(version),
@@ -212,20 +234,24 @@ fn condition(item: &ConditionJson<'_>) -> Result<(QualifiedKey, KeyCondition), P
             return Err(Problem::bad_request(why));
         }
     };
-    Ok((place(&item.key, item.space.as_deref(), item.b64)?, test))
+    Ok((parse_key_location(&item.key, item.space.as_deref(), item.b64)?, test))
 }
 
-fn action(item: &ActionJson<'_>) -> Result<KeyAction, Problem> {
-    let place = place(&item.key, item.space.as_deref(), item.b64)?;
-    let stay = calls::stay(item.lease, item.ttl)?;
-    if stay != KeyExpiry::Forever && !matches!(item.op, Kind::Put) {
+fn parse_action(item: &ActionJson<'_>) -> Result<KeyAction, Problem> {
+    let place = parse_key_location(&item.key, item.space.as_deref(), item.b64)?;
+    let stay = calls::parse_key_lifetime(item.lease, item.ttl)?;
+    if stay != KeyExpiry::Forever && !matches!(item.op, TransactionActionKind::Put) {
         return Err(Problem::bad_request("only put takes a lease or a ttl"));
     }
     match (item.op, &item.value) {
-        (Kind::Get, None) => Ok(KeyAction::Get(place)),
-        (Kind::Delete, None) => Ok(KeyAction::Delete(place)),
-        (Kind::Put, Some(value)) => Ok(KeyAction::Put(place, json::member("value", value, item.b64)?, stay)),
-        (Kind::Put, None) => Err(Problem::bad_request("value is missing")),
-        (Kind::Get | Kind::Delete, Some(_)) => Err(Problem::bad_request("only put takes a value")),
+        (TransactionActionKind::Get, None) => Ok(KeyAction::Get(place)),
+        (TransactionActionKind::Delete, None) => Ok(KeyAction::Delete(place)),
+        (TransactionActionKind::Put, Some(value)) => {
+            Ok(KeyAction::Put(place, json::decode_bytes("value", value, item.b64)?, stay))
+        }
+        (TransactionActionKind::Put, None) => Err(Problem::bad_request("value is missing")),
+        (TransactionActionKind::Get | TransactionActionKind::Delete, Some(_)) => {
+            Err(Problem::bad_request("only put takes a value"))
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! `/v1/cluster/upgrade`: which builds the nodes run, and the end of an upgrade.
 
 use crate::api::calls::TIMEOUT;
-use crate::api::controller::{Changing, change_doc};
+use crate::api::controller::{MapChangeRequest, change_doc};
 use crate::api::refusals::{TOO_MANY_REQUESTS, UNAVAILABLE};
 use crate::http::context::RequestContext;
 use crate::http::json;
@@ -14,13 +14,17 @@ use proto::{ControllerChange, Level, Right};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::new(GET_AND_HEAD, "/v1/cluster/upgrade", Cluster(Right::Read), limited(look)).doc(
-            RouteDoc::new("upgrade", "Which builds the nodes run, and whether an upgrade can be finished")
+        Route::new(GET_AND_HEAD, "/v1/cluster/upgrade", Cluster(Right::Read), limited(get_upgrade_status))
+            .doc(
+                RouteDoc::new(
+                    "upgrade",
+                    "Which builds the nodes run, and whether an upgrade can be finished",
+                )
                 .parameters(&[TIMEOUT])
                 .json::<UpgradeJson>(200, "As reported by each node.")
                 .responses(&[TOO_MANY_REQUESTS, UNAVAILABLE]),
-        ),
-        Route::new(POST, "/v1/cluster/upgrade/finish", Cluster(Right::Admin), limited(finish)).doc(
+            ),
+        Route::new(POST, "/v1/cluster/upgrade/finish", Cluster(Right::Admin), limited(finish_upgrade)).doc(
             change_doc("finishUpgrade", "Finish an upgrade and enable the new builds' features").details(
                 "Afterwards no node can be downgraded. It is refused with `earlier_build` \
                      as long as a node runs one, or does not answer.",
@@ -29,11 +33,11 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn look(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn get_upgrade_status(context: RequestContext<'_>) -> Result<Response, Problem> {
     let deadline = context.server.deadline(&context.query()?)?;
-    Ok(json::answer(&context.server.service.upgrade(deadline).await?))
+    Ok(json::json_response(&context.server.service.upgrade(deadline).await?))
 }
 
-async fn finish(context: RequestContext<'_>) -> Result<Response, Problem> {
-    Changing::of(&context)?.carry_out(ControllerChange::Raise { level: Level::LATEST }).await
+async fn finish_upgrade(context: RequestContext<'_>) -> Result<Response, Problem> {
+    MapChangeRequest::from_context(&context)?.execute(ControllerChange::Raise { level: Level::LATEST }).await
 }

@@ -1,16 +1,16 @@
 //! `/v1/watch`: changes of keys as they happen, as server-sent events or by long polling.
 
-use crate::api::listing::text;
-use crate::api::refusals::OF_WORK;
+use crate::api::listing::string_schema;
+use crate::api::refusals::GROUP_ERRORS;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::keep_alive::{KeepAliveTimer, LongPoll};
-use crate::http::response::typed;
+use crate::http::response::with_content_type;
 use crate::http::response_body::{EVENTS_TYPE, StreamingResponse};
 use crate::http::route::{GET, Route, unlimited};
-use crate::http::target::Query;
+use crate::http::target::QueryParams;
 use crate::service::{
-    KeyChange, WATCH_BEGIN_TIME, Wanted, Watch, WatchNotification, WatchTarget, first_changes,
+    KeyChange, WATCH_BEGIN_TIME, Watch, WatchNotification, WatchOptions, WatchTarget, wait_for_changes,
 };
 use crate::stages;
 use axum::body::Body;
@@ -32,13 +32,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::new(GET, "/v1/watch", Keys(Right::Read), unlimited(watch)).doc(RouteDoc::new("watch", "Wait for changes").details(
+    vec![Route::new(GET, "/v1/watch", Keys(Right::Read), unlimited(handle_watch)).doc(RouteDoc::new("watch", "Wait for changes").details(
                     "A long poll: pass each response's `token` as `from` of the next request. For an \
                      `EventSource`, leave `wait` out: the response is then `text/event-stream`, with changes \
                      as messages, whose ids are the tokens behind them; `progress`, with a new token and no \
                      change; `compacted`, if some changes are no longer available: list the keys, what follows comes \
                      after that; `refused`, the last one, with the reason.",
-).parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).json::<Changes<'static>>(200, "Changes, in order for each key.").responses(OF_WORK))]
+).parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).json::<ChangesJson<'static>>(200, "Changes, in order for each key.").responses(GROUP_ERRORS))]
 }
 
 /// The longest that a caller may wait for a change.
@@ -55,7 +55,7 @@ const KEY: Parameter = Parameter::query(
 const PREFIX: Parameter = Parameter::query(
     "prefix",
     "Watches all keys that start with this prefix. Without `key` and `prefix`, all keys are watched.",
-    text,
+    string_schema,
 );
 const VALUES: Parameter =
     Parameter::query("values", "Whether to include values.", || json!({"type": "boolean", "default": false}));
@@ -63,22 +63,22 @@ const FROM: Parameter = Parameter::query(
     "from",
     "Resumes after this token from an earlier response or event for the same keys. By default the watch starts now. \
      `Last-Event-ID`, which browsers send, takes precedence.",
-    text,
+    string_schema,
 );
 /// Required of generated clients: they read a response to its end, and a stream of events has none.
 const WAIT: Parameter = Parameter::query(
         "wait",
         "Answers as soon as there is a change, or after so many milliseconds. Each second of the wait, a space before the \
          JSON shows that the node is still up to date.",
-        || json::whole(0..=WAIT_MS_MAX),
+        || json::integer_schema(0..=WAIT_MS_MAX),
     )
 .required();
 
 /// The response to a long poll.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Changes")]
-struct Changes<'a> {
-    changes: Vec<Changed<'a>>,
+struct ChangesJson<'a> {
+    changes: Vec<KeyChangeJson<'a>>,
     /// Whether some changes were compacted away: list the keys, then resume from the token.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(default)]
@@ -90,8 +90,8 @@ struct Changes<'a> {
 /// A change to a key.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Change")]
-struct Changed<'a> {
-    r#type: Kind,
+struct KeyChangeJson<'a> {
+    r#type: KeyChangeKind,
     key: Cow<'a, str>,
     shard: u32,
     /// The shard's revision after the change. Two changes of a key never share one, and the later has the greater.
@@ -112,51 +112,56 @@ struct Changed<'a> {
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]
-enum Kind {
+#[schemars(rename = "Kind")]
+enum KeyChangeKind {
     Put,
     Delete,
 }
 
-impl<'a> Changed<'a> {
-    fn of(change: &'a KeyChange, values: bool) -> Self {
+impl<'a> KeyChangeJson<'a> {
+    fn from_change(change: &'a KeyChange, values: bool) -> Self {
         let value = change.value.as_deref().filter(|_| values);
         let b64 = json::needs_base64(&[&change.key, value.unwrap_or_default()]);
         Self {
-            r#type: if change.deleted { Kind::Delete } else { Kind::Put },
-            key: json::text(&change.key, b64),
+            r#type: if change.deleted { KeyChangeKind::Delete } else { KeyChangeKind::Put },
+            key: json::encode_bytes(&change.key, b64),
             shard: change.shard.0,
             revision: change.revision.0,
             version: change.version.map(|version| version.0),
-            value: value.map(|value| json::text(value, b64)),
+            value: value.map(|value| json::encode_bytes(value, b64)),
             b64,
         }
     }
 
-    fn all(changes: &'a [Arc<KeyChange>], values: bool) -> Vec<Self> {
-        changes.iter().map(|change| Self::of(change, values)).collect()
+    fn from_changes(changes: &'a [Arc<KeyChange>], values: bool) -> Vec<Self> {
+        changes.iter().map(|change| Self::from_change(change, values)).collect()
     }
 }
 
-async fn watch(context: RequestContext<'_>) -> Result<StreamingResponse, Problem> {
+async fn handle_watch(context: RequestContext<'_>) -> Result<StreamingResponse, Problem> {
     let (server, query) = (context.server, context.query()?);
-    let values = query.switch("values")?;
+    let values = query.flag("values")?;
     let wait = query.number("wait", 0, WAIT_MS_MAX)?.map(Duration::from_millis);
-    let tokens = [last_event(&context.head.headers), query.bytes("from")];
+    let tokens = [last_event_id(&context.head.headers), query.bytes("from")];
     let token = tokens.into_iter().flatten().find(|token| !token.is_empty());
-    let wanted = Wanted { watched: watched(&query)?, values, token };
+    let wanted = WatchOptions { watched: parse_watch_target(&query)?, values, token };
     let share = context.stream_permit(FailureOutcome::None)?;
     let began = Instant::now();
     let watch: Box<dyn Watch> =
         context.send(context.request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
     let Some(wait) = wait else {
-        let events = server.until_revoked(&context.caller, events(watch, values));
-        return Ok(StreamingResponse::Stream(typed(EVENTS_TYPE, events), share));
+        let events = server.until_revoked(&context.caller, event_stream(watch, values));
+        return Ok(StreamingResponse::Stream(with_content_type(EVENTS_TYPE, events), share));
     };
     let (mut timer, start) = (KeepAliveTimer::new(watch.freshness_check(), began), watch.token());
-    let changes = first_changes(watch, began, wait, token.is_some());
+    let changes = wait_for_changes(watch, began, wait, token.is_some());
     let mut answer = Box::pin(async move {
         let proto::request::WatchPollResult { changes, compacted, token } = changes.await?;
-        Ok::<_, Error>(json::write(&Changes { changes: Changed::all(&changes, values), compacted, token }))
+        Ok::<_, Error>(json::to_vec(&ChangesJson {
+            changes: KeyChangeJson::from_changes(&changes, values),
+            compacted,
+            token,
+        }))
     });
     let early = async {
         tokio::select! {
@@ -170,7 +175,7 @@ async fn watch(context: RequestContext<'_>) -> Result<StreamingResponse, Problem
         return Ok(StreamingResponse::Sized(response.map(Body::new), None));
     }
     // The watch records its own idle time only when the body ends.
-    stages::note_idle(began.elapsed());
+    stages::record_idle(began.elapsed());
     let (revoked, memory) = (server.authenticator.revoked(context.caller.clone()), server.answers.clone());
     let answer = Box::pin(async move {
         let answer = tokio::select! {
@@ -179,17 +184,18 @@ async fn watch(context: RequestContext<'_>) -> Result<StreamingResponse, Problem
             answer = answer => answer,
         };
         let answer = answer.inspect_err(|error| tracing::debug!(%error, "a long poll ends early"));
-        memory.hold(answer.ok()?.into())
+        memory.track_bytes(answer.ok()?.into())
     });
-    let empty_answer = json::write(&Changes { changes: Vec::new(), compacted: false, token: start }).into();
+    let empty_answer =
+        json::to_vec(&ChangesJson { changes: Vec::new(), compacted: false, token: start }).into();
     Ok(StreamingResponse::LongPoll(LongPoll { timer, answer, empty_answer }, share))
 }
 
-fn last_event(headers: &HeaderMap) -> Option<&[u8]> {
+fn last_event_id(headers: &HeaderMap) -> Option<&[u8]> {
     headers.get(LAST_EVENT_ID).map(|token| token.as_bytes())
 }
 
-fn watched(query: &Query<'_>) -> Result<WatchTarget, Problem> {
+fn parse_watch_target(query: &QueryParams<'_>) -> Result<WatchTarget, Problem> {
     match ["key", "prefix"].map(|name| query.bytes(name).map(Bytes::copy_from_slice)) {
         [Some(_), Some(_)] => {
             Err(Problem::bad_request("query has both key and prefix: one of them is watched"))
@@ -200,15 +206,15 @@ fn watched(query: &Query<'_>) -> Result<WatchTarget, Problem> {
 }
 
 /// The watch as server-sent events. The first event carries the starting token.
-fn events(watch: Box<dyn Watch>, values: bool) -> Body {
-    let begin = event("progress", &watch.token(), b"{}");
+fn event_stream(watch: Box<dyn Watch>, values: bool) -> Body {
+    let begin = format_sse_event("progress", &watch.token(), b"{}");
     let told = unfold(Some(watch), move |watch| async move {
         let mut watch = watch?;
         let (text, watch) = match watch.next().await {
-            Ok(told) => (written(&told, &watch.token(), values), Some(watch)),
+            Ok(told) => (encode_watch_event(&told, &watch.token(), values), Some(watch)),
             // The stream ends, and the caller resumes from its last id on any node.
             Err(error) if error.retryable() => return None,
-            Err(error) => (event("refused", "", reason(&error).as_bytes()), None),
+            Err(error) => (format_sse_event("refused", "", error_json(&error).as_bytes()), None),
         };
         Some((Ok(text), watch))
     });
@@ -217,28 +223,30 @@ fn events(watch: Box<dyn Watch>, values: bool) -> Body {
 
 /// The data of a message.
 #[derive(Serialize)]
-struct Message<'a> {
-    changes: Vec<Changed<'a>>,
+struct ChangeEventData<'a> {
+    changes: Vec<KeyChangeJson<'a>>,
 }
 
-fn written(told: &WatchNotification, token: &str, values: bool) -> Vec<u8> {
+fn encode_watch_event(told: &WatchNotification, token: &str, values: bool) -> Vec<u8> {
     match told {
-        WatchNotification::Progress => event("progress", token, b"{}"),
-        WatchNotification::Compacted => event("compacted", token, b"{}"),
+        WatchNotification::Progress => format_sse_event("progress", token, b"{}"),
+        WatchNotification::Compacted => format_sse_event("compacted", token, b"{}"),
         // One message for all changes: a disconnected caller has read all or none, and receives none twice.
-        WatchNotification::Changes(changes) => {
-            event("message", token, &json::write(&Message { changes: Changed::all(changes, values) }))
-        }
+        WatchNotification::Changes(changes) => format_sse_event(
+            "message",
+            token,
+            &json::to_vec(&ChangeEventData { changes: KeyChangeJson::from_changes(changes, values) }),
+        ),
     }
 }
 
 /// An event as it is sent; its data has no line breaks. Browsers keep the last id that is not empty.
-fn event(name: &str, id: &str, data: &[u8]) -> Vec<u8> {
+fn format_sse_event(name: &str, id: &str, data: &[u8]) -> Vec<u8> {
     let id = if id.is_empty() { String::new() } else { format!("id: {id}\n") };
     [format!("event: {name}\n{id}data: ").as_bytes(), data, b"\n\n"].concat()
 }
 
-fn reason(error: &Error) -> String {
+fn error_json(error: &Error) -> String {
     json!({"code": error.code.to_string(), "detail": error.message, "retryable": error.retryable()})
         .to_string()
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The minimum rate at which a client must read a response, in bytes per second, after a grace of one idle timeout.
-const ANSWER_RATE_MIN: u64 = 64 << 10;
+const RESPONSE_RATE_MIN: u64 = 64 << 10;
 
 /// How long a stream may take to end once the server stops.
 const ENDING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,13 +35,13 @@ const REQUEST: u8 = 2;
 /// A response is being streamed.
 const STREAM: u8 = 3;
 /// The connection was upgraded to another protocol.
-const SWITCHED: u8 = 4;
+const UPGRADED: u8 = 4;
 
 /// See the [module](self). Shared by the socket, its requests and the timer that watches both. All three run in one task
 /// until an upgrade, so the atomics are rarely contended: other tasks read them only when connection slots run out.
 #[derive(Debug)]
-pub(crate) struct Activity {
-    opened: Instant,
+pub(crate) struct ConnectionActivity {
+    opened_at: Instant,
     phase: AtomicU8,
     /// When the phase began or, while idle or while an answer is sent, when the last byte moved; milliseconds since
     /// `opened`.
@@ -53,15 +53,15 @@ pub(crate) struct Activity {
     /// When the server stopped, in milliseconds since `opened`.
     stopped_ms: AtomicU64,
     /// The peer may still be sending when the connection closes.
-    parting: AtomicBool,
+    lingering: AtomicBool,
     /// Another client needs this connection's slot.
-    dismissed: AtomicBool,
+    evicted: AtomicBool,
     /// The socket accepts no more reads or writes.
     cut_off: AtomicBool,
     /// The socket was dropped.
     gone: AtomicBool,
     /// The connection's permit from the stream quota.
-    share: Mutex<Option<StreamPermit>>,
+    stream_permit: Mutex<Option<StreamPermit>>,
     /// The caller that upgraded the connection.
     owner: OnceLock<Caller>,
     /// Wakes the task that watches the connection.
@@ -71,19 +71,19 @@ pub(crate) struct Activity {
     writer: AtomicWaker,
 }
 
-impl Activity {
+impl ConnectionActivity {
     pub(crate) fn new() -> Self {
         Self {
-            opened: Instant::now(),
+            opened_at: Instant::now(),
             phase: AtomicU8::new(IDLE),
             since_ms: AtomicU64::new(0),
             pace_ms: AtomicU64::new(NEVER),
             stopped_ms: AtomicU64::new(NEVER),
-            parting: AtomicBool::new(false),
-            dismissed: AtomicBool::new(false),
+            lingering: AtomicBool::new(false),
+            evicted: AtomicBool::new(false),
             cut_off: AtomicBool::new(false),
             gone: AtomicBool::new(false),
-            share: Mutex::new(None),
+            stream_permit: Mutex::new(None),
             owner: OnceLock::new(),
             watcher: AtomicWaker::new(),
             reader: AtomicWaker::new(),
@@ -91,34 +91,34 @@ impl Activity {
         }
     }
 
-    pub(crate) fn opened(&self) -> Instant {
-        self.opened
+    pub(crate) fn opened_at(&self) -> Instant {
+        self.opened_at
     }
 
     /// When the connection became idle between requests; `None` if it is busy or evicted.
-    pub(crate) fn rests_since(&self) -> Option<Instant> {
-        let rests = self.phase() == IDLE && !self.is_sending() && !self.is_dismissed();
-        rests.then(|| self.since())
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        let rests = self.phase() == IDLE && !self.is_sending() && !self.is_evicted();
+        rests.then(|| self.last_activity())
     }
 
     /// Closes the connection after its current response.
-    pub(crate) fn dismiss(&self) {
-        self.dismissed.store(true, Ordering::Release);
+    pub(crate) fn evict(&self) {
+        self.evicted.store(true, Ordering::Release);
         self.watcher.wake();
     }
 
-    pub(crate) fn is_dismissed(&self) -> bool {
-        self.dismissed.load(Ordering::Acquire)
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.evicted.load(Ordering::Acquire)
     }
 
     /// Requests a lingering close, because the peer may still be sending.
-    pub(crate) fn part_gently(&self) {
-        self.parting.store(true, Ordering::Relaxed);
+    pub(crate) fn request_lingering_close(&self) {
+        self.lingering.store(true, Ordering::Relaxed);
     }
 
     /// Whether the peer may still be sending: a lingering close was requested, or a head is incomplete.
-    pub(crate) fn is_parting(&self) -> bool {
-        self.parting.load(Ordering::Relaxed) || self.is_in_head()
+    pub(crate) fn needs_lingering_close(&self) -> bool {
+        self.lingering.load(Ordering::Relaxed) || self.is_in_head()
     }
 
     /// Whether a head has begun and not ended.
@@ -127,34 +127,34 @@ impl Activity {
     }
 
     /// A request has begun.
-    pub(crate) fn work(&self) {
-        self.enter(REQUEST);
+    pub(crate) fn begin_request(&self) {
+        self.enter_phase(REQUEST);
     }
 
     /// Records that a whole response is ready to be sent.
-    pub(crate) fn answered(&self) {
-        self.pace_ms.store(self.moved(), Ordering::Relaxed);
+    pub(crate) fn begin_response(&self) {
+        self.pace_ms.store(self.record_activity(), Ordering::Relaxed);
         self.phase.store(IDLE, Ordering::Relaxed);
     }
 
     /// Begins a streamed response. This cancels a pending eviction.
-    pub(crate) fn stream(&self, share: StreamPermit) {
-        self.hold(share, STREAM);
+    pub(crate) fn begin_stream(&self, share: StreamPermit) {
+        self.hold_stream_permit(share, STREAM);
     }
 
     /// Ends a streamed response. Its unsent rest counts as an ordinary response, except during shutdown, when the stream's
     /// shorter deadline still applies.
-    pub(crate) fn stream_ended(&self) {
+    pub(crate) fn end_stream(&self) {
         if !self.is_stopping() {
-            self.share().take();
-            self.answered();
+            self.stream_permit().take();
+            self.begin_response();
         }
     }
 
     /// Marks the connection as upgraded by `owner`.
-    pub(crate) fn switch(&self, share: StreamPermit, owner: Caller) {
+    pub(crate) fn mark_upgraded(&self, share: StreamPermit, owner: Caller) {
         self.owner.get_or_init(|| owner);
-        self.hold(share, SWITCHED);
+        self.hold_stream_permit(share, UPGRADED);
     }
 
     /// The caller that upgraded the connection.
@@ -162,26 +162,26 @@ impl Activity {
         self.owner.get().cloned().unwrap_or_default()
     }
 
-    fn hold(&self, share: StreamPermit, phase: u8) {
-        *self.share() = Some(share);
-        self.dismissed.store(false, Ordering::Release);
-        self.enter(phase);
+    fn hold_stream_permit(&self, share: StreamPermit, phase: u8) {
+        *self.stream_permit() = Some(share);
+        self.evicted.store(false, Ordering::Release);
+        self.enter_phase(phase);
     }
 
-    fn share(&self) -> std::sync::MutexGuard<'_, Option<StreamPermit>> {
-        self.share.lock().unwrap_or_else(PoisonError::into_inner)
+    fn stream_permit(&self) -> std::sync::MutexGuard<'_, Option<StreamPermit>> {
+        self.stream_permit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_stream(&self) -> bool {
         self.phase() >= STREAM
     }
 
-    pub(crate) fn is_switched(&self) -> bool {
-        self.phase() == SWITCHED
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.phase() == UPGRADED
     }
 
     /// The server has stopped: streams are to end.
-    pub(crate) fn stop(&self) {
+    pub(crate) fn begin_shutdown(&self) {
         self.stopped_ms.store(self.now_ms(), Ordering::Relaxed);
     }
 
@@ -190,38 +190,38 @@ impl Activity {
     }
 
     /// Records received bytes; an idle connection begins a request head.
-    pub(crate) fn read(&self) {
+    pub(crate) fn record_read(&self) {
         if self.phase() == IDLE {
-            self.enter(HEAD);
+            self.enter_phase(HEAD);
         }
     }
 
     /// The peer took `written` bytes of the `offered`.
-    pub(crate) fn wrote(&self, written: usize, offered: usize) {
+    pub(crate) fn record_write(&self, written: usize, offered: usize) {
         let is_sending = self.is_sending();
         if is_sending || self.phase() == IDLE {
-            self.moved();
+            self.record_activity();
         }
         if is_sending {
-            let worth_ms = (written as u64).saturating_mul(1_000) / ANSWER_RATE_MIN;
+            let worth_ms = (written as u64).saturating_mul(1_000) / RESPONSE_RATE_MIN;
             let pace_ms = self.pace_ms.load(Ordering::Relaxed).saturating_add(worth_ms);
             self.pace_ms.store(pace_ms.min(NEVER - 1), Ordering::Relaxed);
             // An upgraded connection's handler need not flush.
-            if written == offered && self.is_switched() {
-                self.sent();
+            if written == offered && self.is_upgraded() {
+                self.record_flush();
             }
         }
     }
 
     /// Records a blocked write. For an idle stream this starts the response's deadline.
-    pub(crate) fn blocked(&self) {
+    pub(crate) fn record_write_blocked(&self) {
         if self.is_stream() && !self.is_sending() {
-            self.pace_ms.store(self.moved(), Ordering::Relaxed);
+            self.pace_ms.store(self.record_activity(), Ordering::Relaxed);
         }
     }
 
     /// Records that all pending bytes were sent.
-    pub(crate) fn sent(&self) {
+    pub(crate) fn record_flush(&self) {
         self.pace_ms.store(NEVER, Ordering::Relaxed);
     }
 
@@ -232,9 +232,9 @@ impl Activity {
     /// When the connection times out: its phase lasts too long (never while a request runs), the client reads too slowly, or
     /// a stream outlasts shutdown.
     pub(crate) fn deadline(&self, config: &Config) -> Option<Instant> {
-        let (phase, since) = (self.phase(), self.since());
+        let (phase, since) = (self.phase(), self.last_activity());
         let late = if self.is_sending() {
-            Some(since.min(self.at(self.pace_ms.load(Ordering::Relaxed))) + config.idle_timeout())
+            Some(since.min(self.instant_at(self.pace_ms.load(Ordering::Relaxed))) + config.idle_timeout())
         } else {
             match phase {
                 IDLE => Some(since + config.idle_timeout()),
@@ -245,17 +245,17 @@ impl Activity {
         if phase < STREAM || !self.is_stopping() {
             return late;
         }
-        let end = self.at(self.stopped_ms.load(Ordering::Relaxed)) + ENDING_TIMEOUT;
+        let end = self.instant_at(self.stopped_ms.load(Ordering::Relaxed)) + ENDING_TIMEOUT;
         Some(late.map_or(end, |late| late.min(end)))
     }
 
     /// Registers `cx` to wake when the connection is evicted or its socket dropped.
-    pub(crate) fn watch(&self, cx: &Context<'_>) {
+    pub(crate) fn register_waker(&self, cx: &Context<'_>) {
         self.watcher.register(cx.waker());
     }
 
     /// Whether the socket was dropped.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub(crate) fn is_socket_dropped(&self) -> bool {
         self.gone.load(Ordering::Acquire)
     }
 
@@ -282,48 +282,48 @@ impl Activity {
         if self.cut_off.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    fn enter(&self, phase: u8) {
-        self.moved();
+    fn enter_phase(&self, phase: u8) {
+        self.record_activity();
         self.phase.store(phase, Ordering::Relaxed);
     }
 
     /// Records activity now and returns the time.
-    fn moved(&self) -> u64 {
+    fn record_activity(&self) -> u64 {
         let now_ms = self.now_ms();
         self.since_ms.store(now_ms, Ordering::Relaxed);
         now_ms
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(NEVER - 1)
+        u64::try_from(self.opened_at.elapsed().as_millis()).unwrap_or(NEVER - 1)
     }
 
     fn phase(&self) -> u8 {
         self.phase.load(Ordering::Relaxed)
     }
 
-    fn since(&self) -> Instant {
-        self.at(self.since_ms.load(Ordering::Relaxed))
+    fn last_activity(&self) -> Instant {
+        self.instant_at(self.since_ms.load(Ordering::Relaxed))
     }
 
-    fn at(&self, ms: u64) -> Instant {
-        self.opened + Duration::from_millis(ms)
+    fn instant_at(&self, ms: u64) -> Instant {
+        self.opened_at + Duration::from_millis(ms)
     }
 }
 
 /// The socket's handle to the activity; wakes the watching task when the socket is dropped.
 #[derive(Debug)]
-pub(crate) struct OfSocket(pub(crate) Arc<Activity>);
+pub(crate) struct SocketActivityGuard(pub(crate) Arc<ConnectionActivity>);
 
-impl Deref for OfSocket {
-    type Target = Activity;
+impl Deref for SocketActivityGuard {
+    type Target = ConnectionActivity;
 
-    fn deref(&self) -> &Activity {
+    fn deref(&self) -> &ConnectionActivity {
         &self.0
     }
 }
 
-impl Drop for OfSocket {
+impl Drop for SocketActivityGuard {
     fn drop(&mut self) {
         self.gone.store(true, Ordering::Release);
         self.watcher.wake();
@@ -344,41 +344,41 @@ mod tests {
     /// the minimum rate.
     #[tokio::test(start_paused = true)]
     async fn streams_rest_and_are_read() {
-        let (activity, config) = (Activity::new(), Config::default());
-        activity.stream(share());
+        let (activity, config) = (ConnectionActivity::new(), Config::default());
+        activity.begin_stream(share());
         advance(Duration::from_secs(3_600)).await;
-        assert_eq!((activity.deadline(&config), activity.rests_since()), (None, None));
-        activity.blocked();
+        assert_eq!((activity.deadline(&config), activity.idle_since()), (None, None));
+        activity.record_write_blocked();
         let blocked = Instant::now();
         assert_eq!(activity.deadline(&config), Some(blocked + config.idle_timeout()));
         advance(Duration::from_secs(50)).await;
-        activity.wrote(640 << 10, 1 << 20);
+        activity.record_write(640 << 10, 1 << 20);
         let paced = blocked + Duration::from_secs(10) + config.idle_timeout();
         assert_eq!(activity.deadline(&config), Some(paced));
-        activity.sent();
+        activity.record_flush();
         assert_eq!(activity.deadline(&config), None);
     }
 
     /// At shutdown a stream has a short time to end, even if its body is complete and its client does not read.
     #[tokio::test(start_paused = true)]
     async fn streams_end_when_the_server_stops() {
-        let (activity, config) = (Activity::new(), Config::default());
-        activity.stream(share());
-        activity.stop();
+        let (activity, config) = (ConnectionActivity::new(), Config::default());
+        activity.begin_stream(share());
+        activity.begin_shutdown();
         let end = Some(Instant::now() + ENDING_TIMEOUT);
         assert_eq!(activity.deadline(&config), end);
-        activity.blocked();
-        activity.stream_ended();
+        activity.record_write_blocked();
+        activity.end_stream();
         assert_eq!(activity.deadline(&config), end);
     }
 
     /// A connection that is evicted just as a stream begins keeps its slot.
     #[tokio::test]
     async fn a_stream_keeps_its_place() {
-        let activity = Activity::new();
-        activity.dismiss();
-        activity.work();
-        activity.stream(share());
-        assert!(!activity.is_dismissed());
+        let activity = ConnectionActivity::new();
+        activity.evict();
+        activity.begin_request();
+        activity.begin_stream(share());
+        assert!(!activity.is_evicted());
     }
 }

@@ -6,8 +6,8 @@
 //! The caller's token is checked when the head arrives, and the body may take much longer. A body is therefore also refused if
 //! the token is revoked or expires before its last byte.
 
-use crate::http::permit::{Gate, Permit};
-use crate::stages::{self, Stage};
+use crate::http::permit::{CapacityLimiter, CapacityPermit};
+use crate::stages::{self, RequestStage};
 use access::{Authenticator, Caller};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
@@ -39,7 +39,7 @@ pub(crate) struct BodyLimits<'a> {
     pub(crate) too_large: Code,
     pub(crate) timeout: Duration,
     /// Where its bytes are counted while they are held.
-    pub(crate) gate: &'a Gate,
+    pub(crate) gate: &'a CapacityLimiter,
 }
 
 /// A body on its way in.
@@ -52,13 +52,13 @@ pub(crate) struct RequestBody {
     /// The declared length; `None` where the body comes in chunks.
     declared: Option<u64>,
     /// The caller waits for `100 Continue` before it sends.
-    waits: bool,
+    expects_continue: bool,
     /// The `Content-Encoding`, if any.
     encoding: Option<HeaderValue>,
     /// Read to its end: the connection stands at the next request.
     ended: bool,
     /// Reading timed out or failed, so the rest will not arrive.
-    given_up: bool,
+    aborted: bool,
     /// The caller whose token must stay valid; `None` where it has no token, or sends no body.
     sender: Option<(Arc<Authenticator>, Caller)>,
 }
@@ -72,7 +72,16 @@ impl RequestBody {
             false => (headers.contains_key(EXPECT), headers.get(CONTENT_ENCODING).cloned()),
         };
         let (incoming, stream_ended) = (Some(incoming), None);
-        Self { incoming, stream_ended, declared, waits, encoding, ended, given_up: false, sender: None }
+        Self {
+            incoming,
+            stream_ended,
+            declared,
+            expects_continue: waits,
+            encoding,
+            ended,
+            aborted: false,
+            sender: None,
+        }
     }
 
     /// Makes [`read`](Self::read) fail once the token of `caller` is no longer valid.
@@ -88,7 +97,10 @@ impl RequestBody {
     }
 
     /// The whole body, and the permit for its memory.
-    pub(crate) async fn read<'a>(&mut self, limits: BodyLimits<'a>) -> Result<(Bytes, Permit<'a>), Problem> {
+    pub(crate) async fn read<'a>(
+        &mut self,
+        limits: BodyLimits<'a>,
+    ) -> Result<(Bytes, CapacityPermit<'a>), Problem> {
         if let Some(encoding) = self.encoding.as_ref().filter(|encoding| !is_identity(encoding)) {
             return Err(Problem::unsupported_encoding(&String::from_utf8_lossy(encoding.as_bytes())));
         }
@@ -105,11 +117,11 @@ impl RequestBody {
         }
         let overloaded =
             || Error::new(Code::Overloaded, "bodies in flight take up all memory set aside for them");
-        let permit = limits.gate.enter(expected).ok_or_else(overloaded)?;
+        let permit = limits.gate.try_acquire(expected).ok_or_else(overloaded)?;
         let began = Instant::now();
         let collected = self.collect_while_authorized(bytes_max, limits.timeout).await;
-        stages::note(Stage::Body, began.elapsed());
-        let bytes = collected.inspect_err(|_| self.given_up = true)?;
+        stages::record_stage(RequestStage::Body, began.elapsed());
+        let bytes = collected.inspect_err(|_| self.aborted = true)?;
         Ok((bytes.ok_or_else(|| too_large(&limits.too_large))?, permit))
     }
 
@@ -121,7 +133,7 @@ impl RequestBody {
     }
 
     /// Drains an unread body if possible; returns whether the connection can be reused.
-    pub(crate) async fn settle(&mut self) -> bool {
+    pub(crate) async fn drain_for_reuse(&mut self) -> bool {
         if self.ended {
             return true;
         }
@@ -129,7 +141,7 @@ impl RequestBody {
             return ended.load(Ordering::Relaxed);
         }
         let large = self.declared.is_none_or(|declared| declared > DRAIN_BYTES_MAX);
-        if self.waits || self.given_up || large {
+        if self.expects_continue || self.aborted || large {
             return false;
         }
         matches!(timeout(DRAIN_TIMEOUT, self.drain()).await, Ok(Ok(())))
@@ -173,7 +185,7 @@ impl RequestBody {
     async fn collect(&mut self, bytes_max: usize) -> Result<Option<Bytes>, hyper::Error> {
         let mut first = Bytes::new();
         let mut gathered = BytesMut::new();
-        while let Some(chunk) = self.chunk().await? {
+        while let Some(chunk) = self.next_chunk().await? {
             if first.len().max(gathered.len()) + chunk.len() > bytes_max {
                 return Ok(None);
             }
@@ -192,12 +204,12 @@ impl RequestBody {
     }
 
     async fn drain(&mut self) -> Result<(), hyper::Error> {
-        while self.chunk().await?.is_some() {}
+        while self.next_chunk().await?.is_some() {}
         Ok(())
     }
 
     /// The next bytes; `None` at the end. Trailers are passed over.
-    async fn chunk(&mut self) -> Result<Option<Bytes>, hyper::Error> {
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, hyper::Error> {
         let incoming = self.incoming.as_mut().expect("a body is either read or streamed");
         while let Some(frame) = incoming.frame().await {
             if let Ok(bytes) = frame?.into_data() {

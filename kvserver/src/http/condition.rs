@@ -13,7 +13,7 @@ use proto::{Epoch, Level, Revision, Version, WritePrecondition};
 
 /// Rejects headers that ask for a partial or time-conditional write. Keys support neither, and ignoring the header would
 /// change the write's meaning.
-pub(crate) fn refuse_parts(headers: &HeaderMap) -> Result<(), Problem> {
+pub(crate) fn reject_partial_write(headers: &HeaderMap) -> Result<(), Problem> {
     let not_taken = [CONTENT_RANGE, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE];
     match not_taken.into_iter().find(|name| headers.contains_key(name)) {
         None => Ok(()),
@@ -25,7 +25,7 @@ pub(crate) fn refuse_parts(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 /// The condition on a change of the cluster's map: `If-Match` with one epoch.
-pub(crate) fn of_change(headers: &HeaderMap) -> Result<Option<Epoch>, Problem> {
+pub(crate) fn parse_expected_epoch(headers: &HeaderMap) -> Result<Option<Epoch>, Problem> {
     let not_taken = [IF_NONE_MATCH, IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE];
     if let Some(name) = not_taken.into_iter().find(|name| headers.contains_key(name)) {
         let why = "it goes on if-match with one epoch alone";
@@ -38,30 +38,32 @@ pub(crate) fn of_change(headers: &HeaderMap) -> Result<Option<Epoch>, Problem> {
             "if-match of a change of the map must be one epoch in double quotes, not {given}"
         )))
     };
-    match Tags::of(headers, IF_MATCH)? {
+    match EntityTagList::from_header(headers, IF_MATCH)? {
         None => Ok(None),
-        Some(Tags::Any) => refused("*"),
-        Some(Tags::Listed(tags)) => match tags[..] {
-            [Tag { weak: false, text }] if number(text).is_some() => Ok(number(text).map(Epoch)),
-            _ => refused(&tags.iter().map(Tag::to_string).collect::<Vec<_>>().join(", ")),
+        Some(EntityTagList::Any) => refused("*"),
+        Some(EntityTagList::Listed(tags)) => match tags[..] {
+            [EntityTag { weak: false, text }] if parse_digits(text).is_some() => {
+                Ok(parse_digits(text).map(Epoch))
+            }
+            _ => refused(&tags.iter().map(EntityTag::to_string).collect::<Vec<_>>().join(", ")),
         },
     }
 }
 
 /// A key's version and revision, against which conditions are evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct State {
+pub(crate) struct KeyVersionState {
     /// 0 where the key is absent.
     pub(crate) version: Version,
     /// At the key's last change; 0 where it is absent.
     pub(crate) revision: Revision,
 }
 
-impl State {
+impl KeyVersionState {
     pub(crate) const ABSENT: Self = Self { version: Version(0), revision: Revision(0) };
 
     /// The expectation that the key is still in this state, as exact as the cluster's level allows.
-    pub(crate) fn expect(self, level: Level) -> WritePrecondition {
+    pub(crate) fn to_expectation(self, level: Level) -> WritePrecondition {
         match self {
             Self::ABSENT => WritePrecondition::Absent,
             Self { version, .. } if level < Level::SPACES => WritePrecondition::Version(version),
@@ -72,7 +74,7 @@ impl State {
 
 /// The result of evaluating a request's preconditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Evaluation {
+pub(crate) enum PreconditionResult {
     /// Answer as if there were no condition.
     Serve,
     /// `If-None-Match` does not hold: a reader already has this value, and a write must fail.
@@ -83,45 +85,48 @@ pub(crate) enum Evaluation {
 
 /// The condition on a request for a key.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Condition<'a> {
-    wanted: Option<Tags<'a>>,
-    unwanted: Option<Tags<'a>>,
+pub(crate) struct Preconditions<'a> {
+    if_match: Option<EntityTagList<'a>>,
+    if_none_match: Option<EntityTagList<'a>>,
 }
 
-impl<'a> Condition<'a> {
+impl<'a> Preconditions<'a> {
     /// The condition in `headers`.
-    pub(crate) fn of(headers: &'a HeaderMap) -> Result<Self, Problem> {
-        Ok(Self { wanted: Tags::of(headers, IF_MATCH)?, unwanted: Tags::of(headers, IF_NONE_MATCH)? })
+    pub(crate) fn from_headers(headers: &'a HeaderMap) -> Result<Self, Problem> {
+        Ok(Self {
+            if_match: EntityTagList::from_header(headers, IF_MATCH)?,
+            if_none_match: EntityTagList::from_header(headers, IF_NONE_MATCH)?,
+        })
     }
 
     /// The evaluation for a key that holds `state`, in the order of RFC 9110, section 13.2.2.
-    pub(crate) fn evaluate(&self, state: State) -> Evaluation {
-        let present = state != State::ABSENT;
-        let holds = match &self.wanted {
+    pub(crate) fn evaluate(&self, state: KeyVersionState) -> PreconditionResult {
+        let present = state != KeyVersionState::ABSENT;
+        let holds = match &self.if_match {
             None => true,
-            Some(Tags::Any) => present,
-            Some(Tags::Listed(tags)) => tags.iter().any(|tag| !tag.weak && tag.is_of(state)),
+            Some(EntityTagList::Any) => present,
+            Some(EntityTagList::Listed(tags)) => tags.iter().any(|tag| !tag.weak && tag.matches_state(state)),
         };
-        let matches = match &self.unwanted {
+        let matches = match &self.if_none_match {
             None => false,
-            Some(Tags::Any) => present,
-            Some(Tags::Listed(tags)) => present && tags.iter().any(|tag| tag.is_of(state)),
+            Some(EntityTagList::Any) => present,
+            Some(EntityTagList::Listed(tags)) => present && tags.iter().any(|tag| tag.matches_state(state)),
         };
         match (holds, matches) {
-            (false, _) => Evaluation::Failed,
-            (true, true) => Evaluation::Matched,
-            (true, false) => Evaluation::Serve,
+            (false, _) => PreconditionResult::Failed,
+            (true, true) => PreconditionResult::Matched,
+            (true, false) => PreconditionResult::Serve,
         }
     }
 
     /// The condition as a write command can carry it; `None` if the key must be read first.
-    pub(crate) fn expect(&self) -> Option<WritePrecondition> {
-        match (&self.wanted, &self.unwanted) {
+    pub(crate) fn to_expectation(&self) -> Option<WritePrecondition> {
+        match (&self.if_match, &self.if_none_match) {
             (None, None) => Some(WritePrecondition::Any),
-            (Some(Tags::Any), None) => Some(WritePrecondition::Present),
-            (None, Some(Tags::Any)) => Some(WritePrecondition::Absent),
-            (Some(Tags::Listed(tags)), None) => match tags[..] {
-                [Tag { weak: false, text }] => named(text).map(|named| match named {
+            (Some(EntityTagList::Any), None) => Some(WritePrecondition::Present),
+            (None, Some(EntityTagList::Any)) => Some(WritePrecondition::Absent),
+            (Some(EntityTagList::Listed(tags)), None) => match tags[..] {
+                [EntityTag { weak: false, text }] => parse_tag(text).map(|named| match named {
                     (Version(0), None) => WritePrecondition::Absent,
                     (version, None) => WritePrecondition::Version(version),
                     (version, Some(revision)) => WritePrecondition::Exactly { version, revision },
@@ -135,16 +140,16 @@ impl<'a> Condition<'a> {
 
 /// What `If-Match` and `If-None-Match` hold.
 #[derive(Debug, PartialEq, Eq)]
-enum Tags<'a> {
+enum EntityTagList<'a> {
     /// `*`
     Any,
     /// At least one.
-    Listed(Vec<Tag<'a>>),
+    Listed(Vec<EntityTag<'a>>),
 }
 
-impl<'a> Tags<'a> {
+impl<'a> EntityTagList<'a> {
     /// The tags in all lines of a header; `None` where there is none.
-    fn of(headers: &'a HeaderMap, name: HeaderName) -> Result<Option<Self>, Problem> {
+    fn from_header(headers: &'a HeaderMap, name: HeaderName) -> Result<Option<Self>, Problem> {
         let mut lines = headers.get_all(&name).iter().peekable();
         if lines.peek().is_none() {
             return Ok(None);
@@ -158,7 +163,7 @@ impl<'a> Tags<'a> {
             if line.trim() == "*" {
                 any = true;
             } else {
-                read(line, &mut tags).ok_or_else(|| refused(line))?;
+                parse_tag_list(line, &mut tags).ok_or_else(|| refused(line))?;
             }
         }
         match (any, tags.is_empty()) {
@@ -170,7 +175,7 @@ impl<'a> Tags<'a> {
 }
 
 /// Appends a list's tags to `tags`; `None` if it is malformed.
-fn read<'a>(mut list: &'a str, tags: &mut Vec<Tag<'a>>) -> Option<()> {
+fn parse_tag_list<'a>(mut list: &'a str, tags: &mut Vec<EntityTag<'a>>) -> Option<()> {
     loop {
         list = list.trim_start_matches([' ', '\t', ',']);
         if list.is_empty() {
@@ -178,7 +183,7 @@ fn read<'a>(mut list: &'a str, tags: &mut Vec<Tag<'a>>) -> Option<()> {
         }
         let weak = list.strip_prefix("W/");
         let (text, rest) = weak.unwrap_or(list).strip_prefix('"')?.split_once('"')?;
-        tags.push(Tag { weak: weak.is_some(), text });
+        tags.push(EntityTag { weak: weak.is_some(), text });
         list = rest.trim_start_matches([' ', '\t']);
         if !list.is_empty() && !list.starts_with(',') {
             return None;
@@ -188,35 +193,37 @@ fn read<'a>(mut list: &'a str, tags: &mut Vec<Tag<'a>>) -> Option<()> {
 
 /// One entity tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Tag<'a> {
+struct EntityTag<'a> {
     weak: bool,
     /// The text between the quotes. Foreign tags parse, but match no value.
     text: &'a str,
 }
 
-impl Tag<'_> {
-    fn is_of(&self, state: State) -> bool {
-        named(self.text).is_some_and(|(version, revision)| {
+impl EntityTag<'_> {
+    fn matches_state(&self, state: KeyVersionState) -> bool {
+        parse_tag(self.text).is_some_and(|(version, revision)| {
             version == state.version && revision.is_none_or(|revision| revision == state.revision)
         })
     }
 }
 
-impl std::fmt::Display for Tag<'_> {
+impl std::fmt::Display for EntityTag<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}\"{}\"", if self.weak { "W/" } else { "" }, self.text)
     }
 }
 
 /// Parses one of our tags into its version and optional revision.
-fn named(text: &str) -> Option<(Version, Option<Revision>)> {
+fn parse_tag(text: &str) -> Option<(Version, Option<Revision>)> {
     match text.split_once('-') {
-        None => Some((Version(number(text)?), None)),
-        Some((version, revision)) => Some((Version(number(version)?), Some(Revision(number(revision)?)))),
+        None => Some((Version(parse_digits(text)?), None)),
+        Some((version, revision)) => {
+            Some((Version(parse_digits(version)?), Some(Revision(parse_digits(revision)?))))
+        }
     }
 }
 
-fn number(digits: &str) -> Option<u64> {
+fn parse_digits(digits: &str) -> Option<u64> {
     let plain = digits.bytes().all(|byte| byte.is_ascii_digit());
     if plain { digits.parse().ok() } else { None }
 }
@@ -234,14 +241,16 @@ mod tests {
         headers
     }
 
-    fn state(version: u64, revision: u64) -> State {
-        State { version: Version(version), revision: Revision(revision) }
+    fn state(version: u64, revision: u64) -> KeyVersionState {
+        KeyVersionState { version: Version(version), revision: Revision(revision) }
     }
 
     /// A write carries the conditions that one command can express; others need a read first.
     #[test]
     fn writes() {
-        let of = |wanted, unwanted| Condition::of(&headers(wanted, unwanted)).unwrap().expect();
+        let of = |wanted, unwanted| {
+            Preconditions::from_headers(&headers(wanted, unwanted)).unwrap().to_expectation()
+        };
         assert_eq!(of(None, None), Some(WritePrecondition::Any));
         assert_eq!(of(Some("*"), None), Some(WritePrecondition::Present));
         assert_eq!(of(Some("\"7\""), None), Some(WritePrecondition::Version(Version(7))));
@@ -253,9 +262,10 @@ mod tests {
             assert_eq!(of(Some(wanted), None), None, "{wanted}");
         }
         assert_eq!((of(None, Some("\"7\"")), of(Some("*"), Some("*"))), (None, None));
-        let seen = |state: State| [Level::FIRST, Level::LATEST].map(|level| state.expect(level));
+        let seen =
+            |state: KeyVersionState| [Level::FIRST, Level::LATEST].map(|level| state.to_expectation(level));
         assert_eq!(seen(state(7, 41)), [WritePrecondition::Version(Version(7)), exactly]);
-        assert_eq!(seen(State::ABSENT), [WritePrecondition::Absent; 2]);
+        assert_eq!(seen(KeyVersionState::ABSENT), [WritePrecondition::Absent; 2]);
     }
 
     /// What is neither `*` nor a list of tags is refused rather than dropped.
@@ -265,30 +275,30 @@ mod tests {
             ["", " ", ",", "7", "\"7", "7\"", "\"7\" \"8\"", "\"7\";x", "*, \"7\"", "w/\"7\"", "\"a\"b"]
         {
             for (wanted, unwanted) in [(Some(bad), None), (None, Some(bad))] {
-                assert!(Condition::of(&headers(wanted, unwanted)).is_err(), "{bad}");
+                assert!(Preconditions::from_headers(&headers(wanted, unwanted)).is_err(), "{bad}");
             }
         }
         let mut both = headers(Some("*"), None);
         both.append(IF_MATCH, HeaderValue::from_static("\"8\""));
-        assert!(Condition::of(&both).is_err());
+        assert!(Preconditions::from_headers(&both).is_err());
     }
 
     /// A change's condition is one epoch, and anything else is refused rather than dropped.
     #[test]
     fn changes() {
-        assert_eq!(of_change(&headers(None, None)), Ok(None));
-        assert_eq!(of_change(&headers(Some("\"7\""), None)), Ok(Some(Epoch(7))));
+        assert_eq!(parse_expected_epoch(&headers(None, None)), Ok(None));
+        assert_eq!(parse_expected_epoch(&headers(Some("\"7\""), None)), Ok(Some(Epoch(7))));
         for bad in ["*", "7", "W/\"7\"", "\"7\", \"8\"", "\"x\"", "\"7-41\"", "\"\""] {
-            assert!(of_change(&headers(Some(bad), None)).is_err(), "{bad}");
+            assert!(parse_expected_epoch(&headers(Some(bad), None)).is_err(), "{bad}");
         }
-        assert!(of_change(&headers(None, Some("*"))).is_err());
+        assert!(parse_expected_epoch(&headers(None, Some("*"))).is_err());
     }
 
     /// Lists are read whole, over several lines and with tags of others; If-Match compares strongly, If-None-Match
     /// weakly; a whole tag is one value's, a version whatever has it.
     #[test]
     fn evaluations() {
-        use Evaluation::{Failed, Matched, Serve};
+        use PreconditionResult::{Failed, Matched, Serve};
         for (wanted, unwanted, at_7, absent) in [
             (None, None, Serve, Serve),
             (Some("\"7\""), None, Serve, Failed),
@@ -308,12 +318,12 @@ mod tests {
             (Some("\"7\""), Some("\"7\""), Matched, Failed),
         ] {
             let headers = headers(wanted, unwanted);
-            let condition = Condition::of(&headers).unwrap();
+            let condition = Preconditions::from_headers(&headers).unwrap();
             assert_eq!(condition.evaluate(state(7, 41)), at_7, "{wanted:?} {unwanted:?}");
-            assert_eq!(condition.evaluate(State::ABSENT), absent, "{wanted:?} {unwanted:?}");
+            assert_eq!(condition.evaluate(KeyVersionState::ABSENT), absent, "{wanted:?} {unwanted:?}");
         }
         let mut lines = headers(None, Some("\"6\""));
         lines.append(IF_NONE_MATCH, HeaderValue::from_static("\"7\""));
-        assert_eq!(Condition::of(&lines).unwrap().evaluate(state(7, 41)), Matched);
+        assert_eq!(Preconditions::from_headers(&lines).unwrap().evaluate(state(7, 41)), Matched);
     }
 }

@@ -6,15 +6,15 @@
 //! An upgraded connection passes from hyper to the handler that upgraded it. It keeps its slot and is monitored until the
 //! handler drops it.
 
-use crate::http::activity::Activity;
+use crate::http::activity::ConnectionActivity;
 use crate::http::context::{ConnectionState, HyperResult, RequestContext, RoutedRequest};
-use crate::http::pipeline::{self, Limit};
+use crate::http::pipeline::{self, InflightLimit};
 use crate::http::problem::closing_response;
 use crate::http::response;
 use crate::http::response_body::ResponseBody;
-use crate::http::socket::{PARTING_TIMEOUT, Socket, part};
+use crate::http::socket::{LINGER_TIMEOUT, Socket, send_and_close};
 use crate::http::state::ServerState;
-use crate::http::traffic::Event;
+use crate::http::traffic::HttpCounter;
 use futures_util::future::BoxFuture;
 use http_routes::Problem;
 use hyper::body::Incoming;
@@ -33,85 +33,89 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 
 /// Serves one connection until it closes, times out, is evicted, or `stop` fires. In the last two cases the request in
 /// flight finishes first. After a process suspension it closes at once, unless it is a stream.
-pub(crate) async fn serve(stream: Box<dyn Stream>, state: ConnectionState, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn serve_connection(
+    stream: Box<dyn Stream>,
+    state: ConnectionState,
+    mut stop: watch::Receiver<bool>,
+) {
     let (server, activity) = (Arc::clone(&state.server), Arc::clone(&state.activity));
-    let _open = server.traffic.connection();
+    let _open = server.traffic.track_connection();
     let socket = Socket::new(stream, Arc::clone(&server), Arc::clone(&activity));
     let mut connection = http1::Builder::new()
         .half_close(true)
         .header_read_timeout(None)
         .max_header_size(server.config.header_bytes_max)
-        .serve_connection(TokioIo::new(socket), Dispatcher(Arc::new(state)))
+        .serve_connection(TokioIo::new(socket), RequestDispatcher(Arc::new(state)))
         .with_upgrades();
     let mut timer = std::pin::pin!(sleep(server.config.idle_timeout()));
     let mut stopping = false;
     // One task polls all of this, so the waker is registered only once.
     poll_fn(|cx| {
-        activity.watch(cx);
+        activity.register_waker(cx);
         Poll::Ready(())
     })
     .await;
     loop {
         let ended = poll_fn(|cx| {
-            if !activity.is_stream() && server.suspension.was_suspended_since(activity.opened()) {
-                return Poll::Ready(Ended::Suspended);
+            if !activity.is_stream() && server.suspension.was_suspended_since(activity.opened_at()) {
+                return Poll::Ready(ConnectionEvent::Suspended);
             }
             if let Poll::Ready(result) = Pin::new(&mut connection).poll(cx) {
-                return Poll::Ready(Ended::Closed(result));
+                return Poll::Ready(ConnectionEvent::Closed(result));
             }
-            if !stopping && activity.is_dismissed() {
-                return Poll::Ready(Ended::Dismissed);
+            if !stopping && activity.is_evicted() {
+                return Poll::Ready(ConnectionEvent::Dismissed);
             }
-            poll_overdue(cx, timer.as_mut(), &activity, &server).map(|()| Ended::Overdue)
+            poll_overdue(cx, timer.as_mut(), &activity, &server).map(|()| ConnectionEvent::Overdue)
         });
         tokio::select! {
             biased;
             ended = ended => match ended {
-                Ended::Closed(Ok(())) if activity.is_switched() => {
+                ConnectionEvent::Closed(Ok(())) if activity.is_upgraded() => {
                     drop(connection);
-                    return accompany(&activity, &server, timer, stop).await;
+                    return monitor_upgraded(&activity, &server, timer, stop).await;
                 }
-                Ended::Closed(Ok(())) => return,
-                Ended::Closed(Err(error)) => return tracing::debug!("connection ended: {error}"),
-                Ended::Suspended => return,
-                Ended::Overdue => break,
-                Ended::Dismissed => {
-                    server.traffic.count(Event::ConnectionDismissed, 1);
+                ConnectionEvent::Closed(Ok(())) => return,
+                ConnectionEvent::Closed(Err(error)) => return tracing::debug!("connection ended: {error}"),
+                ConnectionEvent::Suspended => return,
+                ConnectionEvent::Overdue => break,
+                ConnectionEvent::Dismissed => {
+                    server.traffic.count(HttpCounter::ConnectionDismissed, 1);
                     stopping = true;
                     Pin::new(&mut connection).graceful_shutdown();
                 }
             },
-            () = stopped(&mut stop), if !activity.is_stopping() => {
+            () = wait_for_shutdown(&mut stop), if !activity.is_stopping() => {
                 stopping = true;
-                activity.stop();
+                activity.begin_shutdown();
                 Pin::new(&mut connection).graceful_shutdown();
             }
         }
     }
     let Some(parts) = connection.into_parts() else { return };
     if activity.is_sending() {
-        server.traffic.count(Event::AnswerTimedOut, 1);
+        server.traffic.count(HttpCounter::AnswerTimedOut, 1);
     } else if activity.is_in_head() {
-        server.traffic.count(Event::HeadTimedOut, 1);
+        server.traffic.count(HttpCounter::HeadTimedOut, 1);
         let waited = server.config.header_read_timeout_ms;
         let problem = Problem::request_timeout(format!("head did not arrive within {waited} ms"));
         let stream = parts.io.into_inner().stream;
-        part(stream, &closing_response(&problem)).await;
+        send_and_close(stream, &closing_response(&problem)).await;
     }
 }
 
 /// Monitors an upgraded connection until its handler drops it. Closes it if the client stops reading or the handler outlasts
 /// shutdown.
-async fn accompany(
-    activity: &Activity,
+async fn monitor_upgraded(
+    activity: &ConnectionActivity,
     server: &ServerState,
     mut timer: Pin<&mut Sleep>,
     mut stop: watch::Receiver<bool>,
 ) {
     let gone = || {
         poll_fn(move |cx| {
-            activity.watch(cx);
-            if activity.is_gone() { Poll::Ready(()) } else { Poll::Pending }
+            activity.register_waker(cx);
+            if activity.is_socket_dropped() { Poll::Ready(()) } else { Poll::Pending }
         })
     };
     let mut revoked = std::pin::pin!(server.authenticator.revoked(activity.owner()));
@@ -121,20 +125,20 @@ async fn accompany(
             () = gone() => return,
             () = &mut revoked => break,
             () = poll_fn(|cx| poll_overdue(cx, timer.as_mut(), activity, server)) => break,
-            () = stopped(&mut stop), if !activity.is_stopping() => activity.stop(),
+            () = wait_for_shutdown(&mut stop), if !activity.is_stopping() => activity.begin_shutdown(),
         }
     }
     if activity.is_sending() {
-        server.traffic.count(Event::AnswerTimedOut, 1);
+        server.traffic.count(HttpCounter::AnswerTimedOut, 1);
     }
     activity.cut_off();
-    if timeout(PARTING_TIMEOUT, gone()).await.is_err() {
+    if timeout(LINGER_TIMEOUT, gone()).await.is_err() {
         tracing::warn!("a handler holds on to a connection that was cut off");
     }
 }
 
 /// Resolves when the server shuts down or is dropped.
-pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
+pub(crate) async fn wait_for_shutdown(stop: &mut watch::Receiver<bool>) {
     while !*stop.borrow_and_update() {
         if stop.changed().await.is_err() {
             return;
@@ -142,7 +146,7 @@ pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
     }
 }
 
-enum Ended {
+enum ConnectionEvent {
     Closed(Result<(), hyper::Error>),
     Suspended,
     Overdue,
@@ -154,7 +158,7 @@ enum Ended {
 fn poll_overdue(
     cx: &mut Context<'_>,
     mut timer: Pin<&mut Sleep>,
-    activity: &Activity,
+    activity: &ConnectionActivity,
     server: &ServerState,
 ) -> Poll<()> {
     let now = Instant::now();
@@ -174,20 +178,20 @@ fn poll_overdue(
 }
 
 /// Looks each request up and starts its pipeline.
-struct Dispatcher(Arc<ConnectionState>);
+struct RequestDispatcher(Arc<ConnectionState>);
 
-impl HyperService<Request<Incoming>> for Dispatcher {
+impl HyperService<Request<Incoming>> for RequestDispatcher {
     type Response = Response<ResponseBody>;
     type Error = Infallible;
     type Future = BoxFuture<'static, HyperResult>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        self.0.activity.work();
+        self.0.activity.begin_request();
         let lookup = self.0.routes.find(request.method(), request.uri().path());
         let routed = RoutedRequest { connection: Arc::clone(&self.0), request, lookup };
         match self.0.routes.route(lookup) {
             Some(route) => (route.handler)(routed),
-            None => Box::pin(pipeline::run(routed, Limit::None, no_route)),
+            None => Box::pin(pipeline::run(routed, InflightLimit::None, no_route)),
         }
     }
 }

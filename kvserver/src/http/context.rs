@@ -1,11 +1,11 @@
 //! A request on its way from the route table to a handler.
 
-use crate::http::activity::Activity;
+use crate::http::activity::ConnectionActivity;
 use crate::http::body::RequestBody;
 use crate::http::request_id::RequestId;
 use crate::http::response_body::ResponseBody;
 use crate::http::state::ServerState;
-use crate::http::target::Query;
+use crate::http::target::QueryParams;
 use access::{Caller, StreamOwner, StreamPermit, Witness};
 use futures_util::future::BoxFuture;
 use http_routes::{Lookup, PathEntry, Problem, RouteDoc, RouteTable};
@@ -35,7 +35,7 @@ pub(crate) type Handler = Arc<dyn Fn(RoutedRequest) -> BoxFuture<'static, HyperR
 pub(crate) struct ConnectionState {
     pub(crate) server: Arc<ServerState>,
     pub(crate) routes: Arc<RouteTable<Handler>>,
-    pub(crate) activity: Arc<Activity>,
+    pub(crate) activity: Arc<ConnectionActivity>,
     /// The client's address.
     pub(crate) peer: Option<IpAddr>,
 }
@@ -107,15 +107,15 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Adds detail to the request's audit entry. It must contain no secret.
-    pub(crate) fn note(&self, more: &str) {
+    pub(crate) fn add_audit_detail(&self, more: &str) {
         if let Some(witness) = self.witness {
             witness.add(more);
         }
     }
 
     /// Parses the query, rejecting parameters that the route does not document.
-    pub(crate) fn query(&self) -> Result<Query<'a>, Problem> {
-        Query::parse(self.head.uri.query(), self.query_names())
+    pub(crate) fn query(&self) -> Result<QueryParams<'a>, Problem> {
+        QueryParams::parse(self.head.uri.query(), self.query_names())
     }
 
     fn query_names(&self) -> impl Iterator<Item = &'static str> + Clone + use<'a> {

@@ -2,7 +2,7 @@
 
 use crate::http::blocking::BlockingReader;
 use crate::http::config::Config;
-use crate::http::origin::{Origins, Stranger};
+use crate::http::origin::{HostAllowlist, OriginRejection};
 use crate::service::Service;
 use http_routes::Problem;
 use hyper::http::request::Parts;
@@ -10,15 +10,15 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Rejects requests that a page of another site may have made a browser send.
-pub struct Guard {
-    origins: Origins,
+pub struct OriginGuard {
+    origins: HostAllowlist,
     pub(super) reader: BlockingReader,
 }
 
-impl Guard {
+impl OriginGuard {
     /// Accepts the hosts that `config` allows, and those of the cluster as `node` knows it.
     pub fn new(config: &Config, node: Arc<dyn Service>) -> Self {
-        let origins = Origins::new(config.allowed_hosts.clone(), &node.cluster());
+        let origins = HostAllowlist::new(config.allowed_hosts.clone(), &node.cluster());
         Self { origins, reader: BlockingReader::new(node) }
     }
 
@@ -31,17 +31,17 @@ impl Guard {
     }
 
     pub(super) async fn check(&self, head: &Parts) -> Result<(), Problem> {
-        match self.origins.admit(head) {
-            Err(Stranger::OtherHost(_)) => {}
+        match self.origins.check_request(head) {
+            Err(OriginRejection::OtherHost(_)) => {}
             result => return Ok(result?),
         }
         // The host may be that of a node that joined since. That is rare, so it stays out of every request's future.
-        self.origins.learn(&Box::pin(self.reader.read(|node| node.cluster())).await);
-        Ok(self.origins.admit(head)?)
+        self.origins.refresh_node_hosts(&Box::pin(self.reader.read(|node| node.cluster())).await);
+        Ok(self.origins.check_request(head)?)
     }
 }
 
-impl fmt::Debug for Guard {
+impl fmt::Debug for OriginGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Guard").field(&self.origins).finish()
     }

@@ -19,12 +19,12 @@ use std::ops::RangeInclusive;
 pub(crate) const TYPE: &str = "application/json";
 
 /// A JSON response.
-pub(crate) fn answer(value: &impl Serialize) -> Response {
-    response::body(TYPE, write(value))
+pub(crate) fn json_response(value: &impl Serialize) -> Response {
+    response::with_body(TYPE, to_vec(value))
 }
 
 /// Serialises a response body.
-pub(crate) fn write(value: &impl Serialize) -> Vec<u8> {
+pub(crate) fn to_vec(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("plain structs with string keys are always JSON")
 }
 
@@ -34,41 +34,41 @@ pub(crate) fn needs_base64(parts: &[&[u8]]) -> bool {
 }
 
 /// `bytes` as a JSON string's text.
-pub(crate) fn text(bytes: &[u8], base64: bool) -> Cow<'_, str> {
+pub(crate) fn encode_bytes(bytes: &[u8], base64: bool) -> Cow<'_, str> {
     if base64 { Cow::Owned(STANDARD.encode(bytes)) } else { String::from_utf8_lossy(bytes) }
 }
 
 /// The object in a request's body, which errors call `what`.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(what: &str, text: &'a [u8]) -> Result<T, Error> {
     let malformed = |error| Error::new(Code::BadRequest, format!("{what} is not as expected: {error}"));
-    serde_json::from_slice(text).map(|Object(body)| body).map_err(malformed)
+    serde_json::from_slice(text).map(|JsonObject(body)| body).map_err(malformed)
 }
 
 /// The bytes of the member `what`, which are base64 if `b64` says so.
-pub(crate) fn member(what: &str, text: &str, b64: bool) -> Result<Bytes, Error> {
+pub(crate) fn decode_bytes(what: &str, text: &str, b64: bool) -> Result<Bytes, Error> {
     let bytes = if b64 { STANDARD.decode(text).ok() } else { Some(text.into()) };
     bytes.map(Bytes::from).ok_or_else(|| Error::new(Code::BadRequest, format!("{what} is not base64")))
 }
 
 /// The same for a key or a prefix, which is never empty.
-pub(crate) fn key(what: &str, text: &str, b64: bool) -> Result<Bytes, Error> {
-    match member(what, text, b64)? {
+pub(crate) fn decode_key(what: &str, text: &str, b64: bool) -> Result<Bytes, Error> {
+    match decode_bytes(what, text, b64)? {
         key if key.is_empty() => Err(Error::new(Code::BadRequest, format!("{what} is empty"))),
         key => Ok(key),
     }
 }
 
 /// The schema of a whole number.
-pub(crate) fn whole(range: RangeInclusive<u64>) -> Value {
+pub(crate) fn integer_schema(range: RangeInclusive<u64>) -> Value {
     json!({"type": "integer", "minimum": range.start(), "maximum": range.end()})
 }
 
 /// A `T` that was written as an object. Left to itself, serde takes a struct's members from a list as well,
 /// in the order in which they are declared.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Object<T>(pub(crate) T);
+pub(crate) struct JsonObject<T>(pub(crate) T);
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for JsonObject<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(ObjectVisitor(PhantomData)).map(Self)
     }
@@ -99,7 +99,7 @@ mod tests {
         fn round_trip(given in proptest::collection::vec(any::<u8>(), 0..40)) {
             let base64 = needs_base64(&[&given]);
             prop_assert_eq!(base64, std::str::from_utf8(&given).is_err());
-            prop_assert_eq!(member("key", &text(&given, base64), base64).unwrap(), given);
+            prop_assert_eq!(decode_bytes("key", &encode_bytes(&given, base64), base64).unwrap(), given);
         }
     }
 }

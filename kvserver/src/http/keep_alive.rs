@@ -3,7 +3,7 @@
 //! A keep-alive says that the wait is still current, not only that the process runs. The first one commits the status 200, so
 //! a later failure ends the poll with an empty answer, and the caller's next request gets the failure's own status.
 
-use crate::http::activity::Activity;
+use crate::http::activity::ConnectionActivity;
 use crate::service::FreshnessCheck;
 use axum::body::Body;
 use bytes::Bytes;
@@ -58,7 +58,7 @@ impl KeepAliveTimer {
 
 impl LongPoll {
     /// Keep-alives, then the answer.
-    pub(crate) fn into_body(self, connection: Arc<Activity>) -> Body {
+    pub(crate) fn into_body(self, connection: Arc<ConnectionActivity>) -> Body {
         let rest = stream::unfold(Some((self, connection)), async |state| {
             let (mut poll, connection) = state?;
             // The connection polls its body again when the server stops.
@@ -82,7 +82,11 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use tokio::time::timeout;
 
-    fn body(is_current: &Arc<AtomicBool>, answer: Option<&'static str>, connection: Arc<Activity>) -> Body {
+    fn body(
+        is_current: &Arc<AtomicBool>,
+        answer: Option<&'static str>,
+        connection: Arc<ConnectionActivity>,
+    ) -> Body {
         let is_current = is_current.clone();
         let check: FreshnessCheck = Box::new(move |_| is_current.load(Ordering::Relaxed));
         let answer = sleep(20 * INTERVAL).map(move |()| answer.map(Bytes::from)).boxed();
@@ -94,7 +98,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn keep_alives_prove_freshness() {
         let (is_current, began) = (Arc::new(AtomicBool::new(true)), Instant::now());
-        let mut frames = body(&is_current, Some("[1]"), Arc::new(Activity::new())).into_data_stream();
+        let mut frames =
+            body(&is_current, Some("[1]"), Arc::new(ConnectionActivity::new())).into_data_stream();
         for second in 0..3 {
             assert_eq!(frames.next().await.unwrap().unwrap(), " ");
             assert_eq!(began.elapsed(), second * INTERVAL);
@@ -110,9 +115,9 @@ mod tests {
     /// After a failure, and when the server stops, the body is still one JSON value.
     #[tokio::test(start_paused = true)]
     async fn a_failed_poll_ends_with_the_empty_answer() {
-        let (is_current, stopped) = (Arc::new(AtomicBool::new(true)), Arc::new(Activity::new()));
-        stopped.stop();
-        for (answer, connection) in [(None, Arc::new(Activity::new())), (Some("[1]"), stopped)] {
+        let (is_current, stopped) = (Arc::new(AtomicBool::new(true)), Arc::new(ConnectionActivity::new()));
+        stopped.begin_shutdown();
+        for (answer, connection) in [(None, Arc::new(ConnectionActivity::new())), (Some("[1]"), stopped)] {
             let whole = axum::body::to_bytes(body(&is_current, answer, connection), 100).await.unwrap();
             assert_eq!(whole.trim_ascii_start(), b"{}");
         }

@@ -33,7 +33,7 @@ const ANY: &str = "*";
 
 /// The host names under which this node accepts requests.
 #[derive(Debug)]
-pub(crate) struct Origins {
+pub(crate) struct HostAllowlist {
     /// As the operator wrote them: names, `*.domain`, `*`.
     allowed: Vec<String>,
     /// The hosts of the cluster's nodes at the last refresh.
@@ -42,7 +42,7 @@ pub(crate) struct Origins {
 
 /// Why a request fails the host or origin check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stranger<'a> {
+pub(crate) enum OriginRejection<'a> {
     /// The `Host` header is missing or malformed.
     NoHost(&'static str),
     /// The host is not one of this node's names.
@@ -53,7 +53,7 @@ pub(crate) enum Stranger<'a> {
 
 /// The headers that identify a request's host and origin.
 #[derive(Default)]
-struct Told<'a> {
+struct OriginHeaders<'a> {
     host: Option<&'a HeaderValue>,
     hosts: usize,
     origin: Option<&'a HeaderValue>,
@@ -61,8 +61,8 @@ struct Told<'a> {
     destination: Option<&'a HeaderValue>,
 }
 
-impl<'a> Told<'a> {
-    fn by(head: &'a Parts) -> Self {
+impl<'a> OriginHeaders<'a> {
+    fn from_head(head: &'a Parts) -> Self {
         let mut told = Self::default();
         for (name, value) in &head.headers {
             if *name == HOST {
@@ -81,56 +81,62 @@ impl<'a> Told<'a> {
     }
 
     /// The requested `host` or `host:port`. An absolute URL as the target overrides the header (RFC 9112, section 3.2.2).
-    fn authority(&self, head: &'a Parts) -> Result<&'a str, Stranger<'a>> {
+    fn authority(&self, head: &'a Parts) -> Result<&'a str, OriginRejection<'a>> {
         let host = match (self.host, self.hosts) {
             (Some(host), 1) => host,
-            (None, _) => return Err(Stranger::NoHost("is missing")),
-            _ => return Err(Stranger::NoHost("is given twice")),
+            (None, _) => return Err(OriginRejection::NoHost("is missing")),
+            _ => return Err(OriginRejection::NoHost("is given twice")),
         };
         match head.uri.authority() {
             Some(authority) => Ok(authority.as_str().rsplit('@').next().unwrap_or_default()),
-            None => host.to_str().map_err(|_| Stranger::NoHost("is not visible ascii")),
+            None => host.to_str().map_err(|_| OriginRejection::NoHost("is not visible ascii")),
         }
     }
 }
 
-impl Origins {
+impl HostAllowlist {
     pub(crate) fn new(allowed: Vec<String>, cluster: &ClusterView) -> Self {
         let origins = Self { allowed, nodes: RwLock::default() };
-        origins.learn(cluster);
+        origins.refresh_node_hosts(cluster);
         origins
     }
 
     /// Refreshes the hosts of the cluster's nodes.
-    pub(crate) fn learn(&self, cluster: &ClusterView) {
-        let hosts = cluster.nodes.iter().filter_map(|node| Some(host_of(&node.http)?.to_owned()));
+    pub(crate) fn refresh_node_hosts(&self, cluster: &ClusterView) {
+        let hosts = cluster.nodes.iter().filter_map(|node| Some(parse_host(&node.http)?.to_owned()));
         *self.nodes.write().unwrap_or_else(PoisonError::into_inner) = hosts.collect();
     }
 
     /// Whether a request with this head may be answered.
-    pub(crate) fn admit<'a>(&self, head: &'a Parts) -> Result<(), Stranger<'a>> {
-        let told = Told::by(head);
+    pub(crate) fn check_request<'a>(&self, head: &'a Parts) -> Result<(), OriginRejection<'a>> {
+        let told = OriginHeaders::from_head(head);
         if told.hosts == 0 && head.version == Version::HTTP_10 && is_probe(head) {
             return Ok(());
         }
         let authority = told.authority(head)?;
-        let host = host_of(authority).ok_or(Stranger::NoHost("is not a host, with or without a port"))?;
+        let host =
+            parse_host(authority).ok_or(OriginRejection::NoHost("is not a host, with or without a port"))?;
         let is_known = is_private(host) || self.is_node(host) || self.is_allowed(host, true);
         if !(is_known || is_probe(head) || head.headers.contains_key(PROGRAM_HEADER)) {
-            return Err(Stranger::OtherHost(host));
+            return Err(OriginRejection::OtherHost(host));
         }
         if told.site.is_none() && told.origin.is_none() {
             return Ok(());
         }
-        self.admit_page(&told, head, authority)
+        self.check_browser_origin(&told, head, authority)
     }
 
     /// Accepts requests from this node's own pages and those that the user initiated.
-    fn admit_page<'a>(&self, told: &Told<'a>, head: &Parts, authority: &str) -> Result<(), Stranger<'a>> {
+    fn check_browser_origin<'a>(
+        &self,
+        told: &OriginHeaders<'a>,
+        head: &Parts,
+        authority: &str,
+    ) -> Result<(), OriginRejection<'a>> {
         let origin = told.origin.map(|origin| origin.to_str().unwrap_or("null"));
         let own = match told.site {
             Some(site) => site == "same-origin" || site == "none",
-            None => origin.is_none_or(|origin| is_at(origin, authority)),
+            None => origin.is_none_or(|origin| is_same_origin(origin, authority)),
         };
         // A link to this node may stand anywhere: its target is shown to the user, and to no page.
         let is_link = || {
@@ -138,13 +144,13 @@ impl Origins {
             is_read && told.destination.is_some_and(|destination| destination == "document")
         };
         let is_allowed = || {
-            let page = origin.and_then(|origin| host_of(origin.split_once("://")?.1));
+            let page = origin.and_then(|origin| parse_host(origin.split_once("://")?.1));
             page.is_some_and(|page| self.is_allowed(page, false))
         };
         if own || is_link() || is_allowed() {
             return Ok(());
         }
-        Err(Stranger::OtherSite(origin.unwrap_or("null")))
+        Err(OriginRejection::OtherSite(origin.unwrap_or("null")))
     }
 
     fn is_node(&self, host: &str) -> bool {
@@ -155,17 +161,17 @@ impl Origins {
     /// `*` allows any host name, but not any origin.
     fn is_allowed(&self, host: &str, or_any: bool) -> bool {
         self.allowed.iter().any(|allowed| match allowed.strip_prefix("*.") {
-            Some(domain) => is_below(host, domain),
+            Some(domain) => is_subdomain(host, domain),
             None => allowed.eq_ignore_ascii_case(host) || (or_any && allowed == ANY),
         })
     }
 }
 
-impl From<Stranger<'_>> for Problem {
-    fn from(stranger: Stranger<'_>) -> Self {
+impl From<OriginRejection<'_>> for Problem {
+    fn from(stranger: OriginRejection<'_>) -> Self {
         match stranger {
-            Stranger::NoHost(why) => Self::bad_request(format!("header host {why}")),
-            Stranger::OtherHost(host) => Self::with_code(
+            OriginRejection::NoHost(why) => Self::bad_request(format!("header host {why}")),
+            OriginRejection::OtherHost(host) => Self::with_code(
                 StatusCode::FORBIDDEN,
                 "host_not_allowed",
                 format!(
@@ -173,7 +179,7 @@ impl From<Stranger<'_>> for Problem {
                      name; if it is one of the node's names, list it in {SETTING}"
                 ),
             ),
-            Stranger::OtherSite(origin) => Self::with_code(
+            OriginRejection::OtherSite(origin) => Self::with_code(
                 StatusCode::FORBIDDEN,
                 "other_site",
                 format!(
@@ -191,7 +197,7 @@ impl From<Stranger<'_>> for Problem {
 /// What it must be.
 pub(crate) fn check_allowed(host: &str) -> Result<(), String> {
     let name = host.strip_prefix("*.").unwrap_or(host);
-    match host == ANY || host_of(name) == Some(name) {
+    match host == ANY || parse_host(name) == Some(name) {
         true => Ok(()),
         false => Err(format!(
             "must list hosts without scheme and port, *.domain for all below a domain, or * for any, not \"{host}\""
@@ -205,7 +211,7 @@ fn is_probe(head: &Parts) -> bool {
 }
 
 /// The host of `host` or `host:port`, an IPv6 address without its brackets; `None` where it is written otherwise.
-fn host_of(authority: &str) -> Option<&str> {
+fn parse_host(authority: &str) -> Option<&str> {
     let (host, port, valid) = match authority.strip_prefix('[') {
         Some(rest) => {
             let (address, port) = rest.split_once(']')?;
@@ -231,17 +237,17 @@ fn is_label(label: &str) -> bool {
 fn is_private(host: &str) -> bool {
     let Some((_, last)) = host.rsplit_once('.') else { return true };
     // Only addresses end in a number.
-    last.bytes().all(|byte| byte.is_ascii_digit()) || PRIVATE.iter().any(|domain| is_below(host, domain))
+    last.bytes().all(|byte| byte.is_ascii_digit()) || PRIVATE.iter().any(|domain| is_subdomain(host, domain))
 }
 
-fn is_below(host: &str, domain: &str) -> bool {
+fn is_subdomain(host: &str, domain: &str) -> bool {
     let Some(dot) = host.len().checked_sub(domain.len() + 1) else { return false };
     let (_, end) = host.as_bytes().split_at(dot);
     end[0] == b'.' && end[1..].eq_ignore_ascii_case(domain.as_bytes())
 }
 
 /// Whether an origin, `http://host:port`, is the requested host. A missing port is the scheme's default.
-fn is_at(origin: &str, authority: &str) -> bool {
+fn is_same_origin(origin: &str, authority: &str) -> bool {
     let Some((scheme, page)) = origin.split_once("://") else { return false };
     let port = if scheme == "https" { ":443" } else { ":80" };
     let bare = |text| str::strip_suffix(text, port).unwrap_or(text);
@@ -254,10 +260,10 @@ mod tests {
     use crate::service::ClusterNode;
     use hyper::Request;
 
-    fn origins(allowed: &[&str]) -> Origins {
+    fn origins(allowed: &[&str]) -> HostAllowlist {
         let nodes = vec![ClusterNode { id: 1, http: "db1.example.com:7101".into() }];
         let allowed = allowed.iter().map(|host| (*host).to_owned()).collect();
-        Origins::new(allowed, &ClusterView { nodes, ..ClusterView::default() })
+        HostAllowlist::new(allowed, &ClusterView { nodes, ..ClusterView::default() })
     }
 
     fn head(method: &str, target: &str, headers: &[(&str, &str)]) -> Parts {
@@ -266,8 +272,8 @@ mod tests {
         request.body(()).unwrap().into_parts().0
     }
 
-    fn refused(origins: &Origins, head: &Parts) -> Option<&'static str> {
-        origins.admit(head).err().map(|stranger| &*Problem::from(stranger).code.into_owned().leak())
+    fn refused(origins: &HostAllowlist, head: &Parts) -> Option<&'static str> {
+        origins.check_request(head).err().map(|stranger| &*Problem::from(stranger).code.into_owned().leak())
     }
 
     /// A node accepts its addresses, reserved names and its cluster's names, on any port, and no other host.
@@ -401,7 +407,7 @@ mod tests {
             ("http://kv.local:7101", "kv.local:7102", false),
             ("null", "null", false),
         ] {
-            assert_eq!(is_at(origin, authority), same, "{origin} {authority}");
+            assert_eq!(is_same_origin(origin, authority), same, "{origin} {authority}");
         }
     }
 }

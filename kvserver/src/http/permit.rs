@@ -7,31 +7,31 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// At most `max` units are held at any time.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct CapacityLimiter {
     /// `held <= max`.
     held: AtomicUsize,
     max: usize,
 }
 
-impl Gate {
+impl CapacityLimiter {
     pub(crate) fn new(max: usize) -> Self {
         Self { held: AtomicUsize::new(0), max }
     }
 
     /// Holds `units` until the permit is dropped; `None` where they do not fit.
-    pub(crate) fn enter(&self, units: usize) -> Option<Permit<'_>> {
-        self.admits(units).then(|| Permit { gate: self, units })
+    pub(crate) fn try_acquire(&self, units: usize) -> Option<CapacityPermit<'_>> {
+        self.try_reserve(units).then(|| CapacityPermit { gate: self, units })
     }
 
     /// Holds `units` until the share is dropped; `None` where they do not fit.
-    pub(crate) fn share(self: &Arc<Self>, units: usize) -> Option<Share> {
-        self.admits(units).then(|| Share { gate: Arc::clone(self), units })
+    pub(crate) fn try_acquire_owned(self: &Arc<Self>, units: usize) -> Option<OwnedCapacityPermit> {
+        self.try_reserve(units).then(|| OwnedCapacityPermit { gate: Arc::clone(self), units })
     }
 
     /// `bytes`, counted until the last reference to any of them is dropped; `None` where they do not fit.
-    pub(crate) fn hold(self: &Arc<Self>, bytes: Bytes) -> Option<Bytes> {
-        let share = self.share(bytes.len())?;
-        Some(Bytes::from_owner(Held { bytes, _share: share }))
+    pub(crate) fn track_bytes(self: &Arc<Self>, bytes: Bytes) -> Option<Bytes> {
+        let share = self.try_acquire_owned(bytes.len())?;
+        Some(Bytes::from_owner(CountedBytes { bytes, _share: share }))
     }
 
     /// How many units are held.
@@ -39,49 +39,49 @@ impl Gate {
         self.held.load(Ordering::Acquire)
     }
 
-    fn admits(&self, units: usize) -> bool {
+    fn try_reserve(&self, units: usize) -> bool {
         let fits = |held: usize| held.checked_add(units).filter(|&sum| sum <= self.max);
         self.held.fetch_update(Ordering::AcqRel, Ordering::Acquire, fits).is_ok()
     }
 
-    fn leave(&self, units: usize) {
+    fn release(&self, units: usize) {
         self.held.fetch_sub(units, Ordering::AcqRel);
     }
 }
 
-/// Units of a [`Gate`], given back when dropped.
+/// Units of a [`CapacityLimiter`], given back when dropped.
 #[derive(Debug)]
-pub(crate) struct Permit<'a> {
-    gate: &'a Gate,
+pub(crate) struct CapacityPermit<'a> {
+    gate: &'a CapacityLimiter,
     units: usize,
 }
 
-impl Drop for Permit<'_> {
+impl Drop for CapacityPermit<'_> {
     fn drop(&mut self) {
-        self.gate.leave(self.units);
+        self.gate.release(self.units);
     }
 }
 
-/// An owned permit for units of a [`Gate`], released on drop.
+/// An owned permit for units of a [`CapacityLimiter`], released on drop.
 #[derive(Debug)]
-pub(crate) struct Share {
-    gate: Arc<Gate>,
+pub(crate) struct OwnedCapacityPermit {
+    gate: Arc<CapacityLimiter>,
     units: usize,
 }
 
-impl Drop for Share {
+impl Drop for OwnedCapacityPermit {
     fn drop(&mut self) {
-        self.gate.leave(self.units);
+        self.gate.release(self.units);
     }
 }
 
-/// Bytes that count against a [`Gate`].
-struct Held {
+/// Bytes that count against a [`CapacityLimiter`].
+struct CountedBytes {
     bytes: Bytes,
-    _share: Share,
+    _share: OwnedCapacityPermit,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for CountedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -94,14 +94,14 @@ mod tests {
     /// What does not fit is refused, and what is given back fits again.
     #[test]
     fn a_gate_is_never_overfull() {
-        let gate = Gate::new(10);
-        let first = gate.enter(6).unwrap();
-        assert!(gate.enter(5).is_none());
-        assert!(gate.enter(usize::MAX).is_none());
-        let second = gate.enter(4).unwrap();
+        let gate = CapacityLimiter::new(10);
+        let first = gate.try_acquire(6).unwrap();
+        assert!(gate.try_acquire(5).is_none());
+        assert!(gate.try_acquire(usize::MAX).is_none());
+        let second = gate.try_acquire(4).unwrap();
         assert_eq!(gate.held(), 10);
         drop(first);
-        assert!(gate.enter(6).is_some());
+        assert!(gate.try_acquire(6).is_some());
         drop(second);
         assert_eq!(gate.held(), 0);
     }
@@ -109,9 +109,9 @@ mod tests {
     /// Bytes are counted for as long as any part of them is held.
     #[test]
     fn held_bytes_are_counted_to_the_last() {
-        let gate = Arc::new(Gate::new(10));
-        let mut whole = gate.hold(Bytes::from_static(b"12345678")).unwrap();
-        assert!(gate.hold(Bytes::from_static(b"123")).is_none());
+        let gate = Arc::new(CapacityLimiter::new(10));
+        let mut whole = gate.track_bytes(Bytes::from_static(b"12345678")).unwrap();
+        assert!(gate.track_bytes(Bytes::from_static(b"123")).is_none());
         let part = whole.split_to(2);
         drop(whole);
         assert_eq!((&part[..], gate.held()), (&b"12"[..], 8));

@@ -7,13 +7,13 @@
 //! Whatever a handler returns, the response carries the request's id and the connection stays in a known state: an unread body is
 //! either drained or closes the connection.
 
-use crate::audit::Writer;
+use crate::audit::WriterIdentity;
 use crate::http::body::RequestBody;
 use crate::http::context::{HyperResult, RequestContext, RoutedRequest};
 use crate::http::request_id::{REQUEST_ID, RequestId};
 use crate::http::response_body::{HandlerOutput, ResponseBody};
 use crate::http::{target, traced};
-use crate::stages::Stages;
+use crate::stages::StageTimings;
 use access::{What, Witness, redact_secrets};
 use http_routes::{Permission, Problem, sign_in_redirect};
 use hyper::header::{CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -42,7 +42,7 @@ where
 
 /// The limit on requests in flight that a request counts against.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Limit {
+pub(crate) enum InflightLimit {
     None,
     Node,
     /// Separate, so that the node's and the services' requests cannot crowd each other out.
@@ -50,7 +50,7 @@ pub(crate) enum Limit {
 }
 
 /// Takes a request through all steps. It is generic so that the handler's future needs no box of its own.
-pub(crate) async fn run<F, T>(routed: RoutedRequest, limit: Limit, handler: F) -> HyperResult
+pub(crate) async fn run<F, T>(routed: RoutedRequest, limit: InflightLimit, handler: F) -> HyperResult
 where
     F: for<'a> HandlerFn<'a, T>,
     T: HandlerOutput,
@@ -59,17 +59,17 @@ where
     let (server, activity, began) = (&*connection.server, &connection.activity, Instant::now());
     let (head, incoming) = request.into_parts();
     let mut body = RequestBody::new(incoming, &head.headers);
-    let (id, route) = (RequestId::of(&head.headers), server.traffic.label(lookup.path));
+    let (id, route) = (RequestId::from_headers(&head.headers), server.traffic.label(lookup.path));
     let span = tracing::debug_span!("request", %id, method = %head.method, route);
     let responding = async {
         let context = RequestContext::new(&connection, lookup, &head, id, &mut body);
         log_response(admit_and_handle(context, limit, handler).await, id)
     };
-    let traced = traced::begin(&server.tracer, &head, id, began);
-    let (mut response, mut stages) = Stages::of(traced, responding.instrument(span)).await;
+    let traced = traced::begin_span(&server.tracer, &head, id, began);
+    let (mut response, mut stages) = StageTimings::measure(traced, responding.instrument(span)).await;
     let took = began.elapsed();
-    server.traffic.answered(lookup.path, &head.method, response.status(), took);
-    if let Some(unsaid) = server.slow_log.names(stages.work_in(took)) {
+    server.traffic.record_response(lookup.path, &head.method, response.status(), took);
+    if let Some(unsaid) = server.slow_log.should_log(stages.busy_time(took)) {
         let (status, took_ms) = (response.status().as_u16(), took.as_millis());
         // Before the cut, which could leave too little of a secret to recognise.
         let target = redact_secrets(head.uri.path());
@@ -81,19 +81,19 @@ where
     }
     drop(stages);
     add_common_headers(&mut response, &head.method, id, limit);
-    if !body.settle().await && !activity.is_switched() {
+    if !body.drain_for_reuse().await && !activity.is_upgraded() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-        activity.part_gently();
+        activity.request_lingering_close();
     }
     if !activity.is_stream() {
-        activity.answered();
+        activity.begin_response();
     }
     Ok(response)
 }
 
 async fn admit_and_handle<F, T>(
     mut context: RequestContext<'_>,
-    limit: Limit,
+    limit: InflightLimit,
     handler: F,
 ) -> Result<hyper::Response<ResponseBody>, Problem>
 where
@@ -112,9 +112,9 @@ where
     context.body.require_valid_token(&server.authenticator, &context.caller);
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");
     let _permit = match limit {
-        Limit::None => None,
-        Limit::Node => Some(server.requests.enter(1).ok_or_else(full)?),
-        Limit::Services => Some(server.service_requests.enter(1).ok_or_else(full)?),
+        InflightLimit::None => None,
+        InflightLimit::Node => Some(server.requests.try_acquire(1).ok_or_else(full)?),
+        InflightLimit::Services => Some(server.service_requests.try_acquire(1).ok_or_else(full)?),
     };
     if permission.is_audited(&head.method) {
         // Rare, so it stays out of every request's future.
@@ -124,7 +124,8 @@ where
         Box::pin(context.check_unread_body()).await?;
     }
     let reader = head.method.is_safe().then(|| context.caller.clone());
-    let output = Writer::scope(Some(Writer::Caller(context.caller.clone())), handler(context)).await?;
+    let output =
+        WriterIdentity::scope(Some(WriterIdentity::Caller(context.caller.clone())), handler(context)).await?;
     reader.map_or(Ok(()), |reader| server.check_not_revoked(&reader))?;
     Ok(output.into_response(&connection.activity))
 }
@@ -145,7 +146,10 @@ where
     context.witness = Some(&witness);
     let checked = if context.has_unread_body() { context.check_unread_body().await } else { Ok(()) };
     let output = match checked {
-        Ok(()) => Writer::scope(Some(Writer::Caller(context.caller.clone())), handler(context)).await,
+        Ok(()) => {
+            WriterIdentity::scope(Some(WriterIdentity::Caller(context.caller.clone())), handler(context))
+                .await
+        }
         Err(problem) => Err(problem),
     };
     let response = output.map(|output| output.into_response(activity));
@@ -174,7 +178,8 @@ fn deny(
 fn denial_for_key(context: &RequestContext<'_>, permission: Permission) -> Option<Error> {
     let (Permission::Anything(right) | Permission::Keys(right)) = permission else { return None };
     let (space, query) = (context.space().unwrap_or(DEFAULT_SPACE), context.query().ok()?);
-    let in_path = target::decode(context.path_parameter("key"), target::Plus::Literal).ok()?;
+    let in_path =
+        target::percent_decode(context.path_parameter("key"), target::PlusSignMode::Literal).ok()?;
     let key = Some(&*in_path).filter(|key| !key.is_empty()).or_else(|| query.bytes("key"));
     let what = key
         .map(|key| What::Key(space, key))
@@ -209,15 +214,15 @@ fn add_common_headers(
     response: &mut hyper::Response<ResponseBody>,
     method: &Method,
     id: RequestId,
-    limit: Limit,
+    limit: InflightLimit,
 ) {
-    response.headers_mut().insert(REQUEST_ID, id.header());
+    response.headers_mut().insert(REQUEST_ID, id.header_value());
     let (headers, is_read) = (response.headers_mut(), matches!(*method, Method::GET | Method::HEAD));
     if is_read {
         // A cache may keep the response, but must revalidate it.
         headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache"));
     }
-    if is_read || matches!(limit, Limit::Services) {
+    if is_read || matches!(limit, InflightLimit::Services) {
         // A browser must not run a stored value as a script.
         headers.entry(X_CONTENT_TYPE_OPTIONS).or_insert(HeaderValue::from_static("nosniff"));
     }

@@ -8,7 +8,7 @@ use hyper::header::RETRY_AFTER;
 use proto::ControllerError;
 
 /// A change that the controller refused, and that therefore had no effect.
-pub(crate) fn of_controller(error: &ControllerError) -> Problem {
+pub(crate) fn from_controller_error(error: &ControllerError) -> Problem {
     use ControllerError as Of;
     let (bad, missing, conflict) = (StatusCode::BAD_REQUEST, StatusCode::NOT_FOUND, StatusCode::CONFLICT);
     let (status, code) = match error {
@@ -44,7 +44,7 @@ pub(crate) fn of_controller(error: &ControllerError) -> Problem {
 
 /// The whole response as bytes, for a connection that hyper does not serve or no longer serves. The connection closes after it.
 pub(crate) fn closing_response(problem: &Problem) -> Vec<u8> {
-    let id = RequestId::fresh();
+    let id = RequestId::generate();
     let response = problem.response::<Bytes>(id);
     let seconds = response.headers().get(RETRY_AFTER).and_then(|seconds| seconds.to_str().ok());
     let head = format!(

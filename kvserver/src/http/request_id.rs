@@ -20,13 +20,13 @@ pub(crate) struct RequestId(pub(crate) u128);
 
 impl RequestId {
     /// The caller's id, or a new one where the caller gave none of the right form.
-    pub(crate) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         let given = |name| headers.get(name).and_then(|value| Self::parse(value.as_bytes()));
-        given(REQUEST_ID).or_else(|| given(X_REQUEST_ID)).unwrap_or_else(Self::fresh)
+        given(REQUEST_ID).or_else(|| given(X_REQUEST_ID)).unwrap_or_else(Self::generate)
     }
 
     /// A new id.
-    pub(crate) fn fresh() -> Self {
+    pub(crate) fn generate() -> Self {
         let mut random = raftstore::random();
         Self(u128::from(random.next_u64()) << 64 | u128::from(random.next_u64()))
     }
@@ -40,7 +40,7 @@ impl RequestId {
     }
 
     /// As a header's value.
-    pub(crate) fn header(self) -> HeaderValue {
+    pub(crate) fn header_value(self) -> HeaderValue {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let mut text = [0; 32];
         for (place, digit) in text.iter_mut().enumerate() {
@@ -66,7 +66,7 @@ mod tests {
         let of = |name: &'static str, value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(name, HeaderValue::from_str(value).unwrap());
-            RequestId::of(&headers).to_string()
+            RequestId::from_headers(&headers).to_string()
         };
         let id = "00112233445566778899aabbccddeeff";
         assert_eq!(of("flotilla-request-id", id), id);
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn header_is_the_text() {
         for id in [0, 1, u128::MAX, 0x0123_4567_89ab_cdef_0011_2233_4455_6677] {
-            assert_eq!(RequestId(id).header(), RequestId(id).to_string());
+            assert_eq!(RequestId(id).header_value(), RequestId(id).to_string());
         }
     }
 }

@@ -9,12 +9,12 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 pub(crate) type Response = hyper::Response<Full<Bytes>>;
 
 /// A response with a body of `content_type`.
-pub(crate) fn body(content_type: &'static str, bytes: impl Into<Bytes>) -> Response {
-    typed(content_type, Full::new(bytes.into()))
+pub(crate) fn with_body(content_type: &'static str, bytes: impl Into<Bytes>) -> Response {
+    with_content_type(content_type, Full::new(bytes.into()))
 }
 
 /// The same with any kind of body.
-pub(crate) fn typed<B>(content_type: &'static str, body: B) -> hyper::Response<B> {
+pub(crate) fn with_content_type<B>(content_type: &'static str, body: B) -> hyper::Response<B> {
     let mut response = hyper::Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response

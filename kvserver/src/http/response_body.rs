@@ -1,10 +1,10 @@
 //! What handlers return, and the body that hyper sends.
 
-use crate::http::activity::Activity;
+use crate::http::activity::ConnectionActivity;
 use crate::http::json;
 use crate::http::keep_alive::LongPoll;
-use crate::http::permit::Share;
-use crate::http::response::{Response, typed};
+use crate::http::permit::OwnedCapacityPermit;
+use crate::http::response::{Response, with_content_type};
 use access::{Caller, StreamPermit};
 use axum::body::Body;
 use bytes::Bytes;
@@ -23,19 +23,19 @@ pub(crate) enum ResponseBody {
     /// Bounded by what handlers ask the service for.
     Whole(Full<Bytes>),
     /// Of a known length, with its share of the memory for answers.
-    Sized { body: Body, _share: Option<Share> },
+    Sized { body: Body, _share: Option<OwnedCapacityPermit> },
     /// Produced incrementally.
-    Stream(Streaming),
+    Stream(StreamingBody),
 }
 
 /// What a handler returns.
 pub(crate) trait HandlerOutput: Send + 'static {
     /// The response for hyper. Called once nothing can refuse the request any more.
-    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<ResponseBody>;
+    fn into_response(self, connection: &Arc<ConnectionActivity>) -> hyper::Response<ResponseBody>;
 }
 
 impl HandlerOutput for Response {
-    fn into_response(self, _: &Arc<Activity>) -> hyper::Response<ResponseBody> {
+    fn into_response(self, _: &Arc<ConnectionActivity>) -> hyper::Response<ResponseBody> {
         self.map(ResponseBody::Whole)
     }
 }
@@ -43,7 +43,7 @@ impl HandlerOutput for Response {
 /// The response of a handler that may keep its connection, with the permit that it holds meanwhile.
 pub(crate) enum StreamingResponse {
     /// The handler did not stream after all.
-    Sized(axum::response::Response, Option<Share>),
+    Sized(axum::response::Response, Option<OwnedCapacityPermit>),
     Stream(axum::response::Response, StreamPermit),
     /// JSON behind keep-alives.
     LongPoll(LongPoll, StreamPermit),
@@ -52,43 +52,44 @@ pub(crate) enum StreamingResponse {
 }
 
 impl HandlerOutput for StreamingResponse {
-    fn into_response(self, connection: &Arc<Activity>) -> hyper::Response<ResponseBody> {
+    fn into_response(self, connection: &Arc<ConnectionActivity>) -> hyper::Response<ResponseBody> {
         let (mut response, permit) = match self {
             Self::Sized(response, _share) => {
                 return response.map(|body| ResponseBody::Sized { body, _share });
             }
             Self::Upgrade(response, permit, caller) => {
-                connection.switch(permit, caller);
+                connection.mark_upgraded(permit, caller);
                 return response.map(|body| ResponseBody::Sized { body, _share: None });
             }
             Self::Stream(response, permit) => (response, permit),
             Self::LongPoll(poll, permit) => {
-                (typed(json::TYPE, poll.into_body(Arc::clone(connection))), permit)
+                (with_content_type(json::TYPE, poll.into_body(Arc::clone(connection))), permit)
             }
         };
-        connection.stream(permit);
+        connection.begin_stream(permit);
         // By default nginx holds a response back until its buffer is full.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
         let content_type = response.headers().get(CONTENT_TYPE);
         let is_events =
             content_type.is_some_and(|value| value.as_bytes().starts_with(EVENTS_TYPE.as_bytes()));
-        response
-            .map(|body| ResponseBody::Stream(Streaming { body, activity: Arc::clone(connection), is_events }))
+        response.map(|body| {
+            ResponseBody::Stream(StreamingBody { body, activity: Arc::clone(connection), is_events })
+        })
     }
 }
 
 /// A body that is produced incrementally.
-pub(crate) struct Streaming {
+pub(crate) struct StreamingBody {
     body: Body,
-    activity: Arc<Activity>,
+    activity: Arc<ConnectionActivity>,
     /// Server-sent events: the client reconnects, so the stream may end between any two events. For other streams, a
     /// truncated body would look complete.
     is_events: bool,
 }
 
-impl Drop for Streaming {
+impl Drop for StreamingBody {
     fn drop(&mut self) {
-        self.activity.stream_ended();
+        self.activity.end_stream();
     }
 }
 

@@ -1,7 +1,7 @@
 //! What the files of `api` declare their routes with.
 
 use crate::http::context::Handler;
-use crate::http::pipeline::{self, HandlerFn, Limit};
+use crate::http::pipeline::{self, HandlerFn, InflightLimit};
 use crate::http::response_body::HandlerOutput;
 use hyper::Method;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ pub(crate) const DELETE: &[Method] = &[Method::DELETE];
 
 /// Runs `function` within the limit on requests in flight.
 pub(crate) fn limited<F: for<'a> HandlerFn<'a, T>, T: HandlerOutput>(function: F) -> Handler {
-    Arc::new(move |routed| Box::pin(pipeline::run(routed, Limit::Node, function)))
+    Arc::new(move |routed| Box::pin(pipeline::run(routed, InflightLimit::Node, function)))
 }
 
 /// Runs `function` however many requests are in flight: an overloaded node must still show its state, and streams have a limit
 /// of their own.
 pub(crate) fn unlimited<F: for<'a> HandlerFn<'a, T>, T: HandlerOutput>(function: F) -> Handler {
-    Arc::new(move |routed| Box::pin(pipeline::run(routed, Limit::None, function)))
+    Arc::new(move |routed| Box::pin(pipeline::run(routed, InflightLimit::None, function)))
 }

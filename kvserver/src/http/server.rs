@@ -2,15 +2,15 @@
 
 use crate::api;
 use crate::http::config::{Config, ConfigError};
-use crate::http::connection::{self, stopped};
+use crate::http::connection::{self, wait_for_shutdown};
 use crate::http::context::{ConnectionState, Handler};
 use crate::http::problem::closing_response;
 use crate::http::service_handler;
 use crate::http::slots::ConnectionSlots;
-use crate::http::socket::{PARTING_TIMEOUT, part};
+use crate::http::socket::{LINGER_TIMEOUT, send_and_close};
 use crate::http::state::ServerState;
 use crate::http::suspension;
-use crate::http::traffic::{Event, Traffic};
+use crate::http::traffic::{HttpCounter, HttpMetrics};
 use crate::service::Service;
 use access::Authenticator;
 use axum::Router;
@@ -56,7 +56,7 @@ pub enum BindError {
 
 /// The result of a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Drained {
+pub enum DrainOutcome {
     /// Every request in flight was answered.
     All,
     /// The timeout elapsed, and this many connections were cut off.
@@ -64,7 +64,7 @@ pub enum Drained {
 }
 
 /// The server's extra routes and dependencies.
-pub struct Beside {
+pub struct ServerExtensions {
     /// Extra routes, served where the node has none of its own. Their requests pass the same host and origin checks, limits
     /// and metrics; responses may be streams or protocol upgrades. The caller is in the request's extensions as an
     /// [`access::Caller`], and the router checks its permissions.
@@ -77,7 +77,7 @@ pub struct Beside {
     pub tracer: Tracer,
 }
 
-impl Default for Beside {
+impl Default for ServerExtensions {
     fn default() -> Self {
         let (authenticator, clock, tracer) = (Arc::default(), Arc::new(SystemClock), Tracer::default());
         Self { mounted: None, authenticator, clock, tracer }
@@ -120,7 +120,7 @@ impl Server {
         Self::bind_with(network, address, config, service, None).await
     }
 
-    /// Listens as [`bind_on`](Self::bind_on) does, and serves the paths of `mounted`, too: see [`Beside::mounted`].
+    /// Listens as [`bind_on`](Self::bind_on) does, and serves the paths of `mounted`, too: see [`ServerExtensions::mounted`].
     ///
     /// # Errors
     /// [`BindError`]; nothing is left behind then.
@@ -131,7 +131,14 @@ impl Server {
         service: Arc<dyn Service>,
         mounted: Option<Router>,
     ) -> Result<Self, BindError> {
-        Self::bind_beside(network, address, config, service, Beside { mounted, ..Beside::default() }).await
+        Self::bind_beside(
+            network,
+            address,
+            config,
+            service,
+            ServerExtensions { mounted, ..ServerExtensions::default() },
+        )
+        .await
     }
 
     /// Listens as [`bind_on`](Self::bind_on) does, with the routes and dependencies in `beside`.
@@ -143,7 +150,7 @@ impl Server {
         address: &str,
         config: Config,
         service: Arc<dyn Service>,
-        beside: Beside,
+        beside: ServerExtensions,
     ) -> Result<Self, BindError> {
         Self::bind_with_services(network, address, config, service, (beside, Vec::new())).await
     }
@@ -160,9 +167,9 @@ impl Server {
         address: &str,
         config: Config,
         service: Arc<dyn Service>,
-        (beside, mut routes): (Beside, Vec<ServiceRoute>),
+        (beside, mut routes): (ServerExtensions, Vec<ServiceRoute>),
     ) -> Result<Self, BindError> {
-        let Beside { mounted, authenticator, clock, tracer } = beside;
+        let ServerExtensions { mounted, authenticator, clock, tracer } = beside;
         config.validate(&service.limits())?;
         let refused = |source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse(address.into()),
@@ -173,15 +180,15 @@ impl Server {
         let local = listener.local_address().parse().map_err(unparsed)?;
         let (stop, stopped) = watch::channel(false);
         routes.extend(mounted.iter().flat_map(http_routes::from_router));
-        let routes = routes.into_iter().map(|route| route.map_handler(service_handler::of));
+        let routes = routes.into_iter().map(|route| route.map_handler(service_handler::from_router));
         let routes = Arc::new(RouteTable::new(api::routes(), routes.collect()));
         let server = Arc::new(ServerState::new(
             config,
             service,
             (authenticator, clock, tracer),
-            Traffic::new(&routes),
+            HttpMetrics::new(&routes),
         ));
-        let accepting = tokio::spawn(accept(listener, server, routes, stopped));
+        let accepting = tokio::spawn(accept_loop(listener, server, routes, stopped));
         tracing::info!("http listens on {local}");
         Ok(Self { address: local, stop, accepting })
     }
@@ -192,22 +199,22 @@ impl Server {
     }
 
     /// Stops accepting at once, lets requests in flight finish within `within`, then cuts off the rest.
-    pub async fn shutdown(mut self, within: Duration) -> Drained {
+    pub async fn shutdown(mut self, within: Duration) -> DrainOutcome {
         self.stop.send_replace(true);
         let mut connections = match (&mut self.accepting).await {
             Ok(connections) => connections,
             Err(error) => {
                 tracing::error!("accepting ended early: {error}");
-                return Drained::CutOff(0);
+                return DrainOutcome::CutOff(0);
             }
         };
-        let drain = async { while reap(connections.join_next().await) {} };
+        let drain = async { while reap_connection(connections.join_next().await) {} };
         if timeout(within, drain).await.is_ok() {
-            return Drained::All;
+            return DrainOutcome::All;
         }
         let left = connections.len();
         connections.shutdown().await;
-        Drained::CutOff(left)
+        DrainOutcome::CutOff(left)
     }
 }
 
@@ -218,21 +225,21 @@ impl Drop for Server {
 }
 
 /// Accepts until shutdown; returns the connections that are still open.
-async fn accept(
+async fn accept_loop(
     mut listener: Box<dyn Listener>,
     server: Arc<ServerState>,
     routes: Arc<RouteTable<Handler>>,
     mut stop: watch::Receiver<bool>,
 ) -> JoinSet<()> {
-    let visit = Visit {
-        places: ConnectionSlots::new(server.config.connections_max),
+    let visit = ConnectionAcceptor {
+        slots: ConnectionSlots::new(server.config.connections_max),
         server,
         routes,
         stop: stop.clone(),
     };
     let rooms = Arc::new(Semaphore::new(WAITING_MAX.min(visit.server.config.connections_max)));
     let mut connections = JoinSet::new();
-    let (mut refused, mut pace) = (false, interval(suspension::PACE));
+    let (mut refused, mut pace) = (false, interval(suspension::TICK_INTERVAL));
     loop {
         let arrival = async {
             let room = Arc::clone(&rooms).acquire_owned().await.expect("the semaphore is never closed");
@@ -240,19 +247,19 @@ async fn accept(
         };
         let (accepted, room) = tokio::select! {
             biased;
-            () = stopped(&mut stop) => {
-                visit.server.suspension.end();
+            () = wait_for_shutdown(&mut stop) => {
+                visit.server.suspension.disable();
                 return connections;
             }
             _ = pace.tick() => {
-                if visit.server.suspension.note() {
+                if visit.server.suspension.tick() {
                     tracing::warn!("the process did not run for a while: connections from before are closed");
-                    visit.places.dismiss_all();
+                    visit.slots.evict_all();
                 }
                 continue;
             }
             Some(ended) = connections.join_next() => {
-                reap(Some(ended));
+                reap_connection(Some(ended));
                 continue;
             }
             arrival = arrival => arrival,
@@ -261,7 +268,7 @@ async fn accept(
             Ok((stream, peer)) => {
                 tracing::trace!("accepted {peer}");
                 let peer = peer.parse().ok().map(|peer: SocketAddr| peer.ip());
-                connections.spawn(visit.clone().receive(stream, peer, room));
+                connections.spawn(visit.clone().serve_or_reject(stream, peer, room));
                 refused = false;
             }
             // The client disconnected before the accept.
@@ -270,7 +277,7 @@ async fn accept(
                 if !std::mem::replace(&mut refused, true) {
                     tracing::warn!("cannot accept connections, retrying: {error}");
                 }
-                visit.places.dismiss_idlest();
+                visit.slots.evict_idlest();
                 sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -279,40 +286,45 @@ async fn accept(
 
 /// The server state that each accepted connection receives.
 #[derive(Clone)]
-struct Visit {
-    places: Arc<ConnectionSlots>,
+struct ConnectionAcceptor {
+    slots: Arc<ConnectionSlots>,
     server: Arc<ServerState>,
     routes: Arc<RouteTable<Handler>>,
     stop: watch::Receiver<bool>,
 }
 
-impl Visit {
+impl ConnectionAcceptor {
     /// Serves a connection once it has a slot, or rejects it.
-    async fn receive(self, stream: Box<dyn Stream>, peer: Option<IpAddr>, room: OwnedSemaphorePermit) {
-        let Self { places, server, routes, stop } = self;
-        let Some(place) = places.take().await else {
-            server.traffic.count(Event::ConnectionRefused, 1);
-            return refuse(stream, server.config.connections_max).await;
+    async fn serve_or_reject(
+        self,
+        stream: Box<dyn Stream>,
+        peer: Option<IpAddr>,
+        room: OwnedSemaphorePermit,
+    ) {
+        let Self { slots: places, server, routes, stop } = self;
+        let Some(place) = places.acquire().await else {
+            server.traffic.count(HttpCounter::ConnectionRefused, 1);
+            return reject_connection(stream, server.config.connections_max).await;
         };
         drop(room);
         let activity = Arc::clone(&place.activity);
-        connection::serve(stream, ConnectionState { server, routes, activity, peer }, stop).await;
+        connection::serve_connection(stream, ConnectionState { server, routes, activity, peer }, stop).await;
     }
 }
 
 /// Sends 503 once the client has begun a request, so that it can match the response to it.
-async fn refuse(mut stream: Box<dyn Stream>, connections_max: usize) {
-    let asked = timeout(PARTING_TIMEOUT, stream.read(&mut [0; 1])).await;
+async fn reject_connection(mut stream: Box<dyn Stream>, connections_max: usize) {
+    let asked = timeout(LINGER_TIMEOUT, stream.read(&mut [0; 1])).await;
     if let Ok(Ok(1..)) = asked {
         let message =
             format!("connections have reached their limit of {connections_max}, and all of them are in use");
         let problem = Problem::from(Error::new(Code::Unavailable, message));
-        part(stream, &closing_response(&problem)).await;
+        send_and_close(stream, &closing_response(&problem)).await;
     }
 }
 
 /// Whether a connection ended; one that ended by a panic is reported and harms no other.
-fn reap(ended: Option<Result<(), JoinError>>) -> bool {
+fn reap_connection(ended: Option<Result<(), JoinError>>) -> bool {
     match ended {
         None => false,
         Some(Ok(())) => true,

@@ -1,12 +1,12 @@
 //! Calls a service's axum handler as the last step of the pipeline. The handler reads its body as a stream, and its response may
 //! be whole, a stream, or a switch to another protocol.
 
-use crate::audit::Writer;
+use crate::audit::WriterIdentity;
 use crate::http::context::{Handler, RequestContext};
-use crate::http::pipeline::{self, Limit};
+use crate::http::pipeline::{self, InflightLimit};
 use crate::http::request_id::REQUEST_ID;
 use crate::http::response_body::StreamingResponse;
-use crate::stages::{self, Idle};
+use crate::stages::{self, IdleTimeGuard};
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::{DefaultBodyLimit, Request};
@@ -25,16 +25,16 @@ use tower_service::Service;
 const BODY_BYTES_MAX: usize = 2 << 20;
 
 /// The table's handler for a service's route.
-pub(crate) fn of(router: Router) -> Handler {
+pub(crate) fn from_router(router: Router) -> Handler {
     Arc::new(move |mut routed| {
         routed.request.extensions_mut().insert(router.clone());
-        Box::pin(pipeline::run(routed, Limit::Services, call))
+        Box::pin(pipeline::run(routed, InflightLimit::Services, call_service))
     })
 }
 
-async fn call(mut context: RequestContext<'_>) -> Result<StreamingResponse, Problem> {
+async fn call_service(mut context: RequestContext<'_>) -> Result<StreamingResponse, Problem> {
     // A service may wait as long as it likes, as in a long poll: that is no slow request.
-    let _idle = Idle::begin();
+    let _idle = IdleTimeGuard::begin();
     let (server, caller) = (context.server, context.caller.clone());
     let outcome = if context.head.method.is_safe() { FailureOutcome::None } else { FailureOutcome::Unknown };
     let mut response = server.unless_revoked(&caller, outcome, call_router(&mut context, outcome)).await?;
@@ -46,7 +46,10 @@ async fn call(mut context: RequestContext<'_>) -> Result<StreamingResponse, Prob
     }
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(bytes) = response.body().size_hint().exact().filter(|_| !is_upgrade) {
-        return Ok(StreamingResponse::Sized(response, server.answer_share(buffered(bytes), outcome)?));
+        return Ok(StreamingResponse::Sized(
+            response,
+            server.reserve_response_memory(buffered_bytes(bytes), outcome)?,
+        ));
     }
     let permit = context.stream_permit(outcome)?;
     Ok(match is_upgrade {
@@ -61,14 +64,16 @@ async fn call_router(context: &mut RequestContext<'_>, outcome: FailureOutcome) 
     let mut router: Router = head.extensions.remove().expect("the route's handler added its router");
     let body = context.body.stream(server.config.body_read_timeout());
     let full = || Error::new(Code::Overloaded, "bytes of bodies in flight have reached their limit");
-    let _memory =
-        server.bodies.enter(buffered(body.size_hint().exact().unwrap_or(u64::MAX))).ok_or_else(full)?;
-    head.headers.insert(REQUEST_ID, context.id.header());
+    let _memory = server
+        .bodies
+        .try_acquire(buffered_bytes(body.size_hint().exact().unwrap_or(u64::MAX)))
+        .ok_or_else(full)?;
+    head.headers.insert(REQUEST_ID, context.id.header_value());
     head.extensions.insert(context.caller.clone());
     let mut request = Request::from_parts(head, Body::new(body));
     DefaultBodyLimit::max(BODY_BYTES_MAX).apply(&mut request);
     // The service records its own writer, and its requests to the cluster join this request's trace.
-    let responding = Writer::scope(None, router.call(request));
+    let responding = WriterIdentity::scope(None, router.call(request));
     let responding = match stages::trace_context() {
         Some(context) => Either::Left(traces::within(context, responding)),
         None => Either::Right(responding),
@@ -82,6 +87,6 @@ async fn call_router(context: &mut RequestContext<'_>, outcome: FailureOutcome) 
 }
 
 /// How many bytes of a body of this length are in memory at once: a longer one passes in pieces.
-fn buffered(bytes: u64) -> usize {
+fn buffered_bytes(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX).min(BODY_BYTES_MAX)
 }

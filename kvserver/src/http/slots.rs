@@ -4,7 +4,7 @@
 //! A connection with a request or response in progress is never evicted. An evicted peer sees a close, as after an idle
 //! timeout.
 
-use crate::http::activity::Activity;
+use crate::http::activity::ConnectionActivity;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The minimum idle time before eviction, so that bytes the peer just sent have arrived.
-const REST_MIN: Duration = Duration::from_millis(100);
+const IDLE_MIN: Duration = Duration::from_millis(100);
 
 /// How long a new connection waits for a slot: a few times the minimum idle time.
 const WAIT_MAX: Duration = Duration::from_millis(400);
@@ -21,13 +21,13 @@ const WAIT_MAX: Duration = Duration::from_millis(400);
 #[derive(Debug)]
 pub(crate) struct ConnectionSlots {
     free: Arc<Semaphore>,
-    taken: Mutex<Taken>,
+    taken: Mutex<OccupiedSlots>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct OccupiedSlots {
     /// The open connections, by slot number.
-    by: BTreeMap<u64, Arc<Activity>>,
+    connections: BTreeMap<u64, Arc<ConnectionActivity>>,
     next: u64,
     /// How many connections wait for a slot.
     waiting: usize,
@@ -36,9 +36,9 @@ struct Taken {
 /// A connection's slot; released on drop.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlot {
-    pub(crate) activity: Arc<Activity>,
+    pub(crate) activity: Arc<ConnectionActivity>,
     number: u64,
-    places: Arc<ConnectionSlots>,
+    slots: Arc<ConnectionSlots>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -48,72 +48,73 @@ impl ConnectionSlots {
     }
 
     /// Acquires a slot; `None` if none became free in time.
-    pub(crate) async fn take(self: &Arc<Self>) -> Option<ConnectionSlot> {
+    pub(crate) async fn acquire(self: &Arc<Self>) -> Option<ConnectionSlot> {
         let permit = match Arc::clone(&self.free).try_acquire_owned() {
             Ok(permit) => permit,
-            Err(_) => timeout(WAIT_MAX, self.freed()).await.ok()?,
+            Err(_) => timeout(WAIT_MAX, self.wait_for_slot()).await.ok()?,
         };
-        let activity = Arc::new(Activity::new());
+        let activity = Arc::new(ConnectionActivity::new());
         let mut taken = self.lock();
         let number = taken.next;
         taken.next += 1;
-        taken.by.insert(number, Arc::clone(&activity));
-        Some(ConnectionSlot { activity, number, places: Arc::clone(self), _permit: permit })
+        taken.connections.insert(number, Arc::clone(&activity));
+        Some(ConnectionSlot { activity, number, slots: Arc::clone(self), _permit: permit })
     }
 
     /// Waits for a slot, evicting until as many connections are closing as are waiting. Freed slots go to waiters in FIFO
     /// order.
-    async fn freed(&self) -> OwnedSemaphorePermit {
+    async fn wait_for_slot(&self) -> OwnedSemaphorePermit {
         self.lock().waiting += 1;
-        let _waits = Waits(self);
+        let _waits = SlotWaiterGuard(self);
         let mut freed = std::pin::pin!(Arc::clone(&self.free).acquire_owned());
         loop {
-            self.lock().dismiss_for_those_who_wait();
+            self.lock().evict_for_waiters();
             tokio::select! {
                 biased;
                 permit = &mut freed => return permit.expect("the semaphore is never closed"),
-                () = sleep(REST_MIN / 4) => {}
+                () = sleep(IDLE_MIN / 4) => {}
             }
         }
     }
 
     /// Evicts the longest-idle connection, if any.
-    pub(crate) fn dismiss_idlest(&self) {
-        self.lock().dismiss_idlest();
+    pub(crate) fn evict_idlest(&self) {
+        self.lock().evict_idlest();
     }
 
     /// Closes each connection after its current response.
-    pub(crate) fn dismiss_all(&self) {
-        self.lock().by.values().for_each(|activity| activity.dismiss());
+    pub(crate) fn evict_all(&self) {
+        self.lock().connections.values().for_each(|activity| activity.evict());
     }
 
-    fn lock(&self) -> MutexGuard<'_, Taken> {
+    fn lock(&self) -> MutexGuard<'_, OccupiedSlots> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Taken {
+impl OccupiedSlots {
     /// Evicts one more connection if fewer are closing than waiting.
-    fn dismiss_for_those_who_wait(&self) {
-        if self.by.values().filter(|activity| activity.is_dismissed()).count() < self.waiting {
-            self.dismiss_idlest();
+    fn evict_for_waiters(&self) {
+        if self.connections.values().filter(|activity| activity.is_evicted()).count() < self.waiting {
+            self.evict_idlest();
         }
     }
 
-    fn dismiss_idlest(&self) {
-        let resting = self.by.values().filter_map(|activity| Some((activity.rests_since()?, activity)));
+    fn evict_idlest(&self) {
+        let resting =
+            self.connections.values().filter_map(|activity| Some((activity.idle_since()?, activity)));
         if let Some((since, activity)) = resting.min_by_key(|(since, _)| *since)
-            && since + REST_MIN <= Instant::now()
+            && since + IDLE_MIN <= Instant::now()
         {
-            activity.dismiss();
+            activity.evict();
         }
     }
 }
 
 /// Counts a waiter until dropped.
-struct Waits<'a>(&'a ConnectionSlots);
+struct SlotWaiterGuard<'a>(&'a ConnectionSlots);
 
-impl Drop for Waits<'_> {
+impl Drop for SlotWaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.lock().waiting -= 1;
     }
@@ -121,7 +122,7 @@ impl Drop for Waits<'_> {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.places.lock().by.remove(&self.number);
+        self.slots.lock().connections.remove(&self.number);
     }
 }
 
@@ -133,24 +134,24 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_idlest_leaves() {
         let places = ConnectionSlots::new(2);
-        let busy = places.take().await.unwrap();
-        busy.activity.work();
-        let idle = places.take().await.unwrap();
+        let busy = places.acquire().await.unwrap();
+        busy.activity.begin_request();
+        let idle = places.acquire().await.unwrap();
         let (came, next) = (Instant::now(), places.clone());
-        let next = tokio::spawn(async move { next.take().await });
+        let next = tokio::spawn(async move { next.acquire().await });
         let leaves = async {
-            while !idle.activity.is_dismissed() {
+            while !idle.activity.is_evicted() {
                 sleep(Duration::from_millis(1)).await;
             }
         };
         leaves.await;
-        assert!(came.elapsed() >= REST_MIN);
+        assert!(came.elapsed() >= IDLE_MIN);
         drop(idle);
         let third = next.await.unwrap().expect("a place was given up");
-        third.activity.work();
-        assert!(places.take().await.is_none() && !busy.activity.is_dismissed());
+        third.activity.begin_request();
+        assert!(places.acquire().await.is_none() && !busy.activity.is_evicted());
         drop((busy, third));
-        assert!(places.take().await.is_some());
+        assert!(places.acquire().await.is_some());
     }
 
     /// One connection is evicted per waiter, in whatever order the waiters poll, so all get a slot.
@@ -162,8 +163,8 @@ mod tests {
             sleep(Duration::from_millis(number % 3)).await;
             let places = places.clone();
             tasks.spawn(async move {
-                let place = places.take().await.expect("somebody leaves in time");
-                while !place.activity.is_dismissed() {
+                let place = places.acquire().await.expect("somebody leaves in time");
+                while !place.activity.is_evicted() {
                     sleep(Duration::from_millis(1)).await;
                 }
             });

@@ -3,9 +3,9 @@
 //! Closing with unread bytes makes the kernel reset the connection, and the peer would lose the error response. So this side
 //! first drains incoming bytes, for a bounded time.
 
-use crate::http::activity::{Activity, OfSocket};
+use crate::http::activity::{ConnectionActivity, SocketActivityGuard};
 use crate::http::state::ServerState;
-use crate::http::traffic::Event;
+use crate::http::traffic::HttpCounter;
 use raftstore::Stream;
 use std::io;
 use std::pin::Pin;
@@ -16,55 +16,59 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 /// How long a closing connection goes on reading what its peer still sends.
-pub(crate) const PARTING_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How much of it is read at most, in bytes.
-const PARTING_BYTES_MAX: usize = 16 << 20;
+const LINGER_BYTES_MAX: usize = 16 << 20;
 
 /// See the [module](self).
 pub(crate) struct Socket {
     pub(crate) stream: Box<dyn Stream>,
     server: Arc<ServerState>,
-    activity: OfSocket,
+    activity: SocketActivityGuard,
     /// What the client of a stream sent meanwhile: the beginning of its next request.
     ahead: Vec<u8>,
     /// Set once this side has shut down and only reads what still comes.
-    closing: Option<Closing>,
+    closing: Option<LingeringClose>,
 }
 
-struct Closing {
+struct LingeringClose {
     timer: Pin<Box<Sleep>>,
     read: usize,
 }
 
 impl Socket {
-    pub(crate) fn new(stream: Box<dyn Stream>, server: Arc<ServerState>, activity: Arc<Activity>) -> Self {
-        Self { stream, server, activity: OfSocket(activity), ahead: Vec::new(), closing: None }
+    pub(crate) fn new(
+        stream: Box<dyn Stream>,
+        server: Arc<ServerState>,
+        activity: Arc<ConnectionActivity>,
+    ) -> Self {
+        Self { stream, server, activity: SocketActivityGuard(activity), ahead: Vec::new(), closing: None }
     }
 
-    fn wrote(&self, written: usize, offered: usize) {
-        self.server.traffic.count(Event::ByteSent, written);
-        self.activity.wrote(written, offered);
+    fn record_write(&self, written: usize, offered: usize) {
+        self.server.traffic.count(HttpCounter::ByteSent, written);
+        self.activity.record_write(written, offered);
     }
 
     /// Calls `write`, which offers `offered` bytes, and records the result.
-    fn offer(
+    fn poll_write_with(
         &mut self,
         cx: &mut Context<'_>,
         offered: usize,
         write: impl FnOnce(Pin<&mut Box<dyn Stream>>, &mut Context<'_>) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
-        if self.activity.is_switched() && self.activity.poll_write_cut_off(cx).is_ready() {
+        if self.activity.is_upgraded() && self.activity.poll_write_cut_off(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         match write(Pin::new(&mut self.stream), cx) {
             Poll::Ready(Ok(written)) => {
-                self.wrote(written, offered);
+                self.record_write(written, offered);
                 Poll::Ready(Ok(written))
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             Poll::Pending => {
-                self.activity.blocked();
+                self.activity.record_write_blocked();
                 Poll::Pending
             }
         }
@@ -72,7 +76,7 @@ impl Socket {
 
     /// Fails if a stream's client has disconnected. hyper does not check: it reads nothing until the response is complete. A
     /// half-close counts as a disconnect, because the two look alike until something is sent.
-    fn look_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+    fn check_disconnect(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let mut scratch = [0; 1 << 10];
         let mut into = ReadBuf::new(&mut scratch);
         if self.ahead.is_empty() && Pin::new(&mut self.stream).poll_read(cx, &mut into)?.is_ready() {
@@ -85,11 +89,11 @@ impl Socket {
     }
 
     /// Reads and discards until the peer also closes.
-    fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let timer = || Box::pin(sleep_until(Instant::now() + PARTING_TIMEOUT));
-        let closing = self.closing.get_or_insert_with(|| Closing { timer: timer(), read: 0 });
+    fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let timer = || Box::pin(sleep_until(Instant::now() + LINGER_TIMEOUT));
+        let closing = self.closing.get_or_insert_with(|| LingeringClose { timer: timer(), read: 0 });
         let mut scratch = [0; 4 << 10];
-        while closing.timer.as_mut().poll(cx).is_pending() && closing.read < PARTING_BYTES_MAX {
+        while closing.timer.as_mut().poll(cx).is_pending() && closing.read < LINGER_BYTES_MAX {
             let mut into = ReadBuf::new(&mut scratch);
             ready!(Pin::new(&mut self.stream).poll_read(cx, &mut into))?;
             match into.filled().len() {
@@ -107,7 +111,7 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.activity.is_switched() && self.activity.poll_read_cut_off(cx).is_ready() {
+        if self.activity.is_upgraded() && self.activity.poll_read_cut_off(cx).is_ready() {
             return Poll::Ready(Ok(()));
         }
         let before = into.filled().len();
@@ -119,9 +123,9 @@ impl AsyncRead for Socket {
             self.ahead.drain(..fits);
         }
         let read = into.filled().len() - before;
-        self.server.traffic.count(Event::ByteReceived, read);
+        self.server.traffic.count(HttpCounter::ByteReceived, read);
         if read > 0 {
-            self.activity.read();
+            self.activity.record_read();
         }
         Poll::Ready(Ok(()))
     }
@@ -129,7 +133,7 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
-        self.offer(cx, from.len(), |stream, cx| stream.poll_write(cx, from))
+        self.poll_write_with(cx, from.len(), |stream, cx| stream.poll_write(cx, from))
     }
 
     fn poll_write_vectored(
@@ -138,7 +142,7 @@ impl AsyncWrite for Socket {
         from: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let offered = from.iter().map(|slice| slice.len()).sum();
-        self.offer(cx, offered, |stream, cx| stream.poll_write_vectored(cx, from))
+        self.poll_write_with(cx, offered, |stream, cx| stream.poll_write_vectored(cx, from))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -147,9 +151,9 @@ impl AsyncWrite for Socket {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // hyper flushes the socket once it has written all that it holds.
-        self.activity.sent();
-        if self.activity.is_stream() && !self.activity.is_switched() {
-            self.look_ahead(cx)?;
+        self.activity.record_flush();
+        if self.activity.is_stream() && !self.activity.is_upgraded() {
+            self.check_disconnect(cx)?;
         }
         Pin::new(&mut self.stream).poll_flush(cx)
     }
@@ -158,19 +162,19 @@ impl AsyncWrite for Socket {
         if self.closing.is_none() {
             ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
         }
-        if self.activity.is_parting() { self.poll_part(cx) } else { Poll::Ready(Ok(())) }
+        if self.activity.needs_lingering_close() { self.poll_linger(cx) } else { Poll::Ready(Ok(())) }
     }
 }
 
 /// Sends a last message, then drains incoming bytes so that the peer receives it.
-pub(crate) async fn part(mut stream: Box<dyn Stream>, message: &[u8]) {
+pub(crate) async fn send_and_close(mut stream: Box<dyn Stream>, message: &[u8]) {
     let parting = async {
         stream.write_all(message).await?;
         stream.shutdown().await?;
         // On the heap, so that it does not enlarge every idle connection's future.
         let mut scratch = vec![0; 4 << 10];
         let mut read = 0;
-        while read < PARTING_BYTES_MAX {
+        while read < LINGER_BYTES_MAX {
             match stream.read(&mut scratch).await? {
                 0 => break,
                 bytes => read += bytes,
@@ -178,7 +182,7 @@ pub(crate) async fn part(mut stream: Box<dyn Stream>, message: &[u8]) {
         }
         io::Result::Ok(())
     };
-    match timeout(PARTING_TIMEOUT, parting).await {
+    match timeout(LINGER_TIMEOUT, parting).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!("peer disconnected before the final response: {error}"),
         Err(_) => tracing::debug!("peer is still sending, closing"),

@@ -3,16 +3,16 @@
 use crate::http::blocking::BlockingReader;
 use crate::http::body::BodyLimits;
 use crate::http::config::Config;
-use crate::http::guard::Guard;
-use crate::http::permit::{Gate, Share};
-use crate::http::response::{Response, body};
+use crate::http::guard::OriginGuard;
+use crate::http::permit::{CapacityLimiter, OwnedCapacityPermit};
+use crate::http::response::{Response, with_body};
 use crate::http::suspension::SuspensionDetector;
-use crate::http::target::Query;
-use crate::http::traffic::Traffic;
-use crate::permission::Permitted;
+use crate::http::target::QueryParams;
+use crate::http::traffic::HttpMetrics;
+use crate::permission::AuthorizedService;
 use crate::service::Service;
 use crate::stages::SlowLog;
-use crate::tokens::{Leases, Store};
+use crate::tokens::{LeaseOwnerKeys, TokenStore};
 use access::{Authenticator, Caller, StreamQuota};
 use axum::body::Body;
 use bytes::Bytes;
@@ -41,10 +41,10 @@ const STREAMS_PER_FREE_STREAM: usize = 2;
 
 /// What all connections share.
 pub(crate) struct ServerState {
-    /// The node. Key and lease requests go through [`keys`](Self::keys), which checks permissions.
+    /// The node. Key and lease requests go through [`authorized_service`](Self::authorized_service), which checks permissions.
     pub(crate) service: Arc<dyn Service>,
     pub(crate) authenticator: Arc<Authenticator>,
-    leases: Leases,
+    leases: LeaseOwnerKeys,
     /// The time of day, for tokens.
     clock: Arc<dyn Clock>,
     pub(crate) config: Config,
@@ -52,18 +52,18 @@ pub(crate) struct ServerState {
     pub(crate) shards: u32,
     /// The cluster's name, to which cursors are tied.
     pub(crate) cluster: String,
-    pub(super) guard: Guard,
+    pub(super) guard: OriginGuard,
     pub(crate) reader: BlockingReader,
-    pub(crate) traffic: Traffic,
+    pub(crate) traffic: HttpMetrics,
     /// `/openapi.json`, generated on the first request for it.
     pub(crate) openapi: OnceLock<Bytes>,
     pub(crate) suspension: SuspensionDetector,
     pub(crate) slow_log: SlowLog,
     pub(crate) tracer: Tracer,
-    pub(crate) requests: Gate,
-    pub(crate) service_requests: Gate,
-    pub(crate) bodies: Gate,
-    pub(crate) answers: Arc<Gate>,
+    pub(crate) requests: CapacityLimiter,
+    pub(crate) service_requests: CapacityLimiter,
+    pub(crate) bodies: CapacityLimiter,
+    pub(crate) answers: Arc<CapacityLimiter>,
     /// Streams hold their connections for as long as they like, and must leave some to others.
     pub(crate) streams: Arc<StreamQuota>,
 }
@@ -73,13 +73,13 @@ impl ServerState {
         config: Config,
         service: Arc<dyn Service>,
         (authenticator, clock, tracer): (Arc<Authenticator>, Arc<dyn Clock>, Tracer),
-        traffic: Traffic,
+        traffic: HttpMetrics,
     ) -> Self {
-        let guard = Guard::new(&config, Arc::clone(&service));
+        let guard = OriginGuard::new(&config, Arc::clone(&service));
         let streams_max = (config.connections_max * 3 / 4).max(1);
         Self {
             limits: service.limits(),
-            leases: Leases::new(service.shards()),
+            leases: LeaseOwnerKeys::new(service.shards()),
             shards: service.shards(),
             reader: guard.reader.clone(),
             guard,
@@ -89,10 +89,10 @@ impl ServerState {
             suspension: SuspensionDetector::new(Arc::clone(&clock)),
             slow_log: SlowLog::new(Duration::from_millis(config.slow_ms)),
             tracer,
-            requests: Gate::new(config.requests_in_flight_max),
-            service_requests: Gate::new(config.requests_in_flight_max),
-            bodies: Gate::new(config.body_bytes_in_flight_max),
-            answers: Arc::new(Gate::new(ANSWER_BYTES_IN_FLIGHT_MAX)),
+            requests: CapacityLimiter::new(config.requests_in_flight_max),
+            service_requests: CapacityLimiter::new(config.requests_in_flight_max),
+            bodies: CapacityLimiter::new(config.body_bytes_in_flight_max),
+            answers: Arc::new(CapacityLimiter::new(ANSWER_BYTES_IN_FLIGHT_MAX)),
             streams: StreamQuota::new(streams_max, STREAMS_PER_FREE_STREAM),
             config,
             service,
@@ -140,7 +140,7 @@ impl ServerState {
         let Caller::Holder(_) = caller else { return answering.await };
         tokio::select! {
             biased;
-            () = self.authenticator.revoked(caller.clone()) => Err(token_ended(caller, outcome)),
+            () = self.authenticator.revoked(caller.clone()) => Err(token_expired_problem(caller, outcome)),
             answer = answering => answer,
         }
     }
@@ -149,13 +149,13 @@ impl ServerState {
     pub(crate) fn check_not_revoked(&self, caller: &Caller) -> Result<(), Problem> {
         match self.authenticator.still_knows(caller) {
             true => Ok(()),
-            false => Err(token_ended(caller, FailureOutcome::None)),
+            false => Err(token_expired_problem(caller, FailureOutcome::None)),
         }
     }
 
     /// The node's key operations, restricted to what `caller` may do.
-    pub(crate) fn keys<'a>(&'a self, caller: &'a Caller) -> Permitted<'a> {
-        Permitted {
+    pub(crate) fn authorized_service<'a>(&'a self, caller: &'a Caller) -> AuthorizedService<'a> {
+        AuthorizedService {
             service: &*self.service,
             caller,
             authenticator: &self.authenticator,
@@ -164,9 +164,9 @@ impl ServerState {
     }
 
     /// The cluster's tokens and audit log.
-    pub(crate) fn tokens(&self) -> Store {
+    pub(crate) fn token_store(&self) -> TokenStore {
         let (service, authenticator) = (self.service.clone(), self.authenticator.clone());
-        Store { service, clock: self.clock.clone(), authenticator }
+        TokenStore { service, clock: self.clock.clone(), authenticator }
     }
 
     /// An answer with a body that may be large. Such a body holds its share of the memory for answers until its last
@@ -182,29 +182,29 @@ impl ServerState {
     ) -> Result<Response, Problem> {
         let bytes = bytes.into();
         if bytes.len() <= ANSWER_BYTES_UNCOUNTED {
-            return Ok(body(content_type, bytes));
+            return Ok(with_body(content_type, bytes));
         }
-        let held = self.answers.hold(bytes).ok_or_else(|| answers_full(outcome))?;
-        Ok(body(content_type, held))
+        let held = self.answers.track_bytes(bytes).ok_or_else(|| response_memory_full(outcome))?;
+        Ok(with_body(content_type, held))
     }
 
     /// The share of the memory for answers that one of `bytes` takes until it is sent; none where it is small.
     ///
     /// # Errors
     /// As [`counted_body`](Self::counted_body).
-    pub(crate) fn answer_share(
+    pub(crate) fn reserve_response_memory(
         &self,
         bytes: usize,
         outcome: FailureOutcome,
-    ) -> Result<Option<Share>, Problem> {
+    ) -> Result<Option<OwnedCapacityPermit>, Problem> {
         if bytes <= ANSWER_BYTES_UNCOUNTED {
             return Ok(None);
         }
-        Ok(Some(self.answers.share(bytes).ok_or_else(|| answers_full(outcome))?))
+        Ok(Some(self.answers.try_acquire_owned(bytes).ok_or_else(|| response_memory_full(outcome))?))
     }
 
     /// The request's deadline: now plus the query's `timeout`.
-    pub(crate) fn deadline(&self, query: &Query<'_>) -> Result<Instant, Problem> {
+    pub(crate) fn deadline(&self, query: &QueryParams<'_>) -> Result<Instant, Problem> {
         let given = query.number("timeout", 1, self.config.timeout_ms_max)?;
         Ok(Instant::now() + Duration::from_millis(given.unwrap_or(self.config.timeout_ms_default)))
     }
@@ -215,12 +215,12 @@ impl ServerState {
     }
 }
 
-fn token_ended(caller: &Caller, outcome: FailureOutcome) -> Problem {
+fn token_expired_problem(caller: &Caller, outcome: FailureOutcome) -> Problem {
     let message = format!("the token {} was revoked or expired before the response was ready", caller.name());
     Error { code: Code::Unauthorized, outcome, message }.into()
 }
 
-fn answers_full(outcome: FailureOutcome) -> Error {
+fn response_memory_full(outcome: FailureOutcome) -> Error {
     let message = "answers that are not sent yet take up all memory set aside for them";
     Error { code: Code::Overloaded, outcome, message: message.into() }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often the server records that the process runs.
-pub(crate) const PACE: Duration = Duration::from_secs(1);
+pub(crate) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A process that did not run for longer was suspended. Sessions are remembered for ten times as long at
 /// least.
@@ -41,16 +41,16 @@ impl SuspensionDetector {
     }
 
     /// Records that the process runs; returns whether it was suspended before.
-    pub(crate) fn note(&self) -> bool {
-        let (now_ms, wall_ms) = (self.ms_of(Instant::now()), self.clock.now_ms());
-        let was_suspended = self.look(now_ms, wall_ms);
+    pub(crate) fn tick(&self) -> bool {
+        let (now_ms, wall_ms) = (self.ms_since_start(Instant::now()), self.clock.now_ms());
+        let was_suspended = self.detect_suspension(now_ms, wall_ms);
         self.ran_ms.store(now_ms, Ordering::Relaxed);
         self.ran_wall_ms.store(wall_ms, Ordering::Relaxed);
         was_suspended
     }
 
     /// Disables detection, because ticks stop at shutdown.
-    pub(crate) fn end(&self) {
+    pub(crate) fn disable(&self) {
         self.ran_ms.store(u64::MAX, Ordering::Relaxed);
         self.ran_wall_ms.store(u64::MAX, Ordering::Relaxed);
     }
@@ -58,11 +58,11 @@ impl SuspensionDetector {
     /// Whether the process was suspended since `opened`. Checks the clocks itself, because connections may be read before
     /// the next tick.
     pub(crate) fn was_suspended_since(&self, opened: Instant) -> bool {
-        self.look(self.ms_of(Instant::now()), self.clock.now_ms());
-        self.ms_of(opened) < self.over_ms.load(Ordering::Relaxed)
+        self.detect_suspension(self.ms_since_start(Instant::now()), self.clock.now_ms());
+        self.ms_since_start(opened) < self.over_ms.load(Ordering::Relaxed)
     }
 
-    fn look(&self, now_ms: u64, wall_ms: u64) -> bool {
+    fn detect_suspension(&self, now_ms: u64, wall_ms: u64) -> bool {
         let passed_ms = now_ms.saturating_sub(self.ran_ms.load(Ordering::Relaxed));
         let passed_wall_ms = wall_ms.saturating_sub(self.ran_wall_ms.load(Ordering::Relaxed));
         let was_suspended = u128::from(passed_ms.max(passed_wall_ms)) > PAUSE_MAX.as_millis();
@@ -72,7 +72,7 @@ impl SuspensionDetector {
         was_suspended
     }
 
-    fn ms_of(&self, at: Instant) -> u64 {
+    fn ms_since_start(&self, at: Instant) -> u64 {
         u64::try_from(at.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
     }
 }

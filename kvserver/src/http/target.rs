@@ -9,7 +9,7 @@ use std::borrow::Cow;
 
 /// What a `+` stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Plus {
+pub(crate) enum PlusSignMode {
     /// Itself: in paths.
     Literal,
     /// A space: in queries, as forms, browsers and most libraries write them.
@@ -20,9 +20,9 @@ pub(crate) enum Plus {
 ///
 /// # Errors
 /// The offset of a `%` that is not followed by two hexadecimal digits.
-pub(crate) fn decode(text: &str, plus: Plus) -> Result<Cow<'_, [u8]>, usize> {
+pub(crate) fn percent_decode(text: &str, plus: PlusSignMode) -> Result<Cow<'_, [u8]>, usize> {
     let bytes = text.as_bytes();
-    let special = |byte: u8| byte == b'%' || (byte == b'+' && plus == Plus::Space);
+    let special = |byte: u8| byte == b'%' || (byte == b'+' && plus == PlusSignMode::Space);
     if !bytes.iter().any(|&byte| special(byte)) {
         return Ok(Cow::Borrowed(bytes));
     }
@@ -36,7 +36,7 @@ pub(crate) fn decode(text: &str, plus: Plus) -> Result<Cow<'_, [u8]>, usize> {
                 decoded.push((high << 4 | low) as u8);
                 at += 3;
             }
-            b'+' if plus == Plus::Space => {
+            b'+' if plus == PlusSignMode::Space => {
                 decoded.push(b' ');
                 at += 1;
             }
@@ -54,9 +54,9 @@ type Parameter<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
 
 /// The parameters of a query, each known and given once.
 #[derive(Debug)]
-pub(crate) struct Query<'a>(Vec<Parameter<'a>>);
+pub(crate) struct QueryParams<'a>(Vec<Parameter<'a>>);
 
-impl<'a> Query<'a> {
+impl<'a> QueryParams<'a> {
     /// The parameters in `query`, all of which must be `known`.
     pub(crate) fn parse<'k>(
         query: Option<&'a str>,
@@ -66,7 +66,7 @@ impl<'a> Query<'a> {
         for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             let decoded = |text: &'a str| {
-                decode(text, Plus::Space).map_err(|_| {
+                percent_decode(text, PlusSignMode::Space).map_err(|_| {
                     Problem::bad_request(format!("query has a malformed percent-encoding: {part}"))
                 })
             };
@@ -103,7 +103,7 @@ impl<'a> Query<'a> {
     }
 
     /// A parameter that is a switch: given alone or as `true` it is on.
-    pub(crate) fn switch(&self, name: &str) -> Result<bool, Problem> {
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
         match self.bytes(name) {
             None | Some(b"false") => Ok(false),
             Some(b"" | b"true") => Ok(true),
@@ -133,7 +133,7 @@ mod tests {
     /// Nothing is normalised, and half an escape is refused at its place.
     #[test]
     fn keys_are_taken_as_they_are() {
-        let path = |text| decode(text, Plus::Literal).map(Cow::into_owned);
+        let path = |text| percent_decode(text, PlusSignMode::Literal).map(Cow::into_owned);
         for same in ["a/b//c", "..", "./../.", "a+b", "{room}/x", "ä"] {
             assert_eq!(path(same), Ok(same.as_bytes().to_vec()));
         }
@@ -141,17 +141,17 @@ mod tests {
         for (bad, at) in [("%", 0), ("ab%4", 2), ("%zz", 0), ("%41%+1", 3), ("%ä", 0)] {
             assert_eq!(path(bad), Err(at), "{bad}");
         }
-        assert_eq!(decode("a+b%2B", Plus::Space).unwrap(), &b"a b+"[..]);
+        assert_eq!(percent_decode("a+b%2B", PlusSignMode::Space).unwrap(), &b"a b+"[..]);
     }
 
     /// Unknown, repeated and ill-formed parameters are refused by name.
     #[test]
     fn parameters_are_strict() {
-        let parse = |query| Query::parse(Some(query), ["limit", "prefix", "keys-only"].into_iter());
+        let parse = |query| QueryParams::parse(Some(query), ["limit", "prefix", "keys-only"].into_iter());
         let query = parse("limit=7&&prefix=%ff&keys-only").unwrap();
         assert_eq!(query.number("limit", 1, 1000), Ok(Some(7)));
         assert_eq!(query.bytes("prefix"), Some(&b"\xff"[..]));
-        assert_eq!(query.switch("keys-only"), Ok(true));
+        assert_eq!(query.flag("keys-only"), Ok(true));
         for (bad, named) in [("limits=1", "limits"), ("limit=1&limit=2", "limit"), ("prefix=%", "prefix=%")] {
             let detail = parse(bad).unwrap_err().detail;
             assert!(detail.contains(named), "{detail}");
@@ -159,7 +159,7 @@ mod tests {
         for bad in ["limit=", "limit=-1", "limit=+1", "limit=0", "limit=1001", "limit=99999999999999999999"] {
             assert!(parse(bad).unwrap().number("limit", 1, 1000).is_err(), "{bad}");
         }
-        assert!(parse("keys-only=yes").unwrap().switch("keys-only").is_err());
+        assert!(parse("keys-only=yes").unwrap().flag("keys-only").is_err());
     }
 
     proptest! {
@@ -167,14 +167,14 @@ mod tests {
         #[test]
         fn any_bytes_round_trip(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             let text = percent_encode(&bytes, NON_ALPHANUMERIC).to_string();
-            prop_assert_eq!(decode(&text, Plus::Literal).unwrap(), &bytes[..]);
-            prop_assert_eq!(decode(&text, Plus::Space).unwrap(), &bytes[..]);
+            prop_assert_eq!(percent_decode(&text, PlusSignMode::Literal).unwrap(), &bytes[..]);
+            prop_assert_eq!(percent_decode(&text, PlusSignMode::Space).unwrap(), &bytes[..]);
         }
 
         /// Hostile text is refused or read, never a panic.
         #[test]
         fn any_text(text in "[%+&=0-9a-f/]{0,40}") {
-            match decode(&text, Plus::Space) {
+            match percent_decode(&text, PlusSignMode::Space) {
                 Ok(decoded) => prop_assert!(decoded.len() <= text.len()),
                 Err(at) => prop_assert_eq!(text.as_bytes()[at], b'%'),
             }

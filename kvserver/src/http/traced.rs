@@ -10,7 +10,7 @@ use traces::{Span, TraceContext, Tracer};
 const PROBED: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
 /// Begins a request's span, in its caller's trace where it has one; `None` where it is not to be traced.
-pub(crate) fn begin(tracer: &Tracer, head: &Parts, id: RequestId, began: Instant) -> Option<Span> {
+pub(crate) fn begin_span(tracer: &Tracer, head: &Parts, id: RequestId, began: Instant) -> Option<Span> {
     let header = |name| head.headers.get_all(name).iter().map(HeaderValue::as_bytes);
     if tracer.is_on() && PROBED.contains(&head.uri.path()) && TraceContext::from_headers(header).is_none() {
         return None;
@@ -39,7 +39,7 @@ mod tests {
         ] {
             let request = Request::get(path).header("traceparent", context).body(()).unwrap();
             let (head, ()) = request.into_parts();
-            let span = begin(&tracer, &head, RequestId::of(&head.headers), Instant::now());
+            let span = begin_span(&tracer, &head, RequestId::from_headers(&head.headers), Instant::now());
             assert_eq!(span.is_some(), is_traced, "{path} {context}");
         }
     }

@@ -32,7 +32,7 @@ struct Histogram {
 
 /// The counters of one path.
 #[derive(Debug, Default)]
-struct Counts {
+struct PathCounters {
     label: String,
     /// A service's path appears on the page with its first request.
     is_service: bool,
@@ -42,8 +42,8 @@ struct Counts {
     latencies: Histogram,
 }
 
-impl Counts {
-    fn of<H>(entry: &PathEntry<H>) -> Self {
+impl PathCounters {
+    fn for_path<H>(entry: &PathEntry<H>) -> Self {
         let mut documented = Vec::new();
         for route in entry.routes.iter().filter(|_| !entry.is_service) {
             for status in route.doc.iter().flat_map(|doc| doc.responses.keys()) {
@@ -53,7 +53,7 @@ impl Counts {
         Self { label: entry.label.clone(), is_service: entry.is_service, documented, ..Self::default() }
     }
 
-    fn answered(&self, method: &Method, status: StatusCode, took: Duration) {
+    fn record_response(&self, method: &Method, status: StatusCode, took: Duration) {
         let method = METHODS.iter().position(|name| *name == method.as_str()).unwrap_or(METHODS.len() - 1);
         let status = STATUSES.iter().position(|code| *code == status.as_u16()).unwrap_or(STATUSES.len() - 1);
         self.requests[method][status].fetch_add(1, Ordering::Relaxed);
@@ -69,9 +69,9 @@ const UNKNOWN: &str = "unknown";
 
 /// Everything that the front end counts.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic {
+pub(crate) struct HttpMetrics {
     /// In the order of the route table; the last one is [`UNKNOWN`].
-    paths: Vec<Counts>,
+    paths: Vec<PathCounters>,
     /// In the order of [`EVENTS`].
     events: [AtomicU64; EVENTS.len()],
     connections: AtomicUsize,
@@ -79,7 +79,7 @@ pub(crate) struct Traffic {
 
 /// What the front end counts apart from requests.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Event {
+pub(crate) enum HttpCounter {
     ConnectionRefused,
     ConnectionDismissed,
     HeadTimedOut,
@@ -88,7 +88,7 @@ pub(crate) enum Event {
     ByteSent,
 }
 
-/// The metric and its help for each [`Event`], in the same order.
+/// The metric and its help for each [`HttpCounter`], in the same order.
 const EVENTS: [(&str, &str); 6] = [
     ("flotilla_http_connections_refused_total", "Connections refused because too many were open."),
     ("flotilla_http_connections_dismissed_total", "Idle connections closed to make room for new ones."),
@@ -103,17 +103,20 @@ const EVENTS: [(&str, &str); 6] = [
 
 /// What is held now, as the gates count it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct InFlight {
+pub(crate) struct InflightGauges {
     pub(crate) requests: usize,
     pub(crate) body_bytes: usize,
     pub(crate) answer_bytes: usize,
     pub(crate) streams: usize,
 }
 
-impl Traffic {
+impl HttpMetrics {
     pub(crate) fn new<H>(routes: &RouteTable<H>) -> Self {
-        let unknown = Counts { label: UNKNOWN.to_owned(), ..Counts::default() };
-        Self { paths: routes.paths().iter().map(Counts::of).chain([unknown]).collect(), ..Self::default() }
+        let unknown = PathCounters { label: UNKNOWN.to_owned(), ..PathCounters::default() };
+        Self {
+            paths: routes.paths().iter().map(PathCounters::for_path).chain([unknown]).collect(),
+            ..Self::default()
+        }
     }
 
     /// The label of the path with this index in the route table, or of unknown paths.
@@ -122,16 +125,22 @@ impl Traffic {
     }
 
     /// Counts a request that was answered.
-    pub(crate) fn answered(&self, path: Option<usize>, method: &Method, status: StatusCode, took: Duration) {
-        self.counts(path).answered(method, status, took);
+    pub(crate) fn record_response(
+        &self,
+        path: Option<usize>,
+        method: &Method,
+        status: StatusCode,
+        took: Duration,
+    ) {
+        self.counts(path).record_response(method, status, took);
     }
 
-    fn counts(&self, path: Option<usize>) -> &Counts {
+    fn counts(&self, path: Option<usize>) -> &PathCounters {
         &self.paths[path.unwrap_or(self.paths.len() - 1)]
     }
 
     /// Calls `visit` with the label and the counters of each path that the page shows.
-    fn each(&self, mut visit: impl FnMut(&str, &Counts)) {
+    fn for_each_path(&self, mut visit: impl FnMut(&str, &PathCounters)) {
         for counts in &self.paths {
             if !counts.is_service
                 || counts.latencies.counts.iter().any(|count| count.load(Ordering::Relaxed) > 0)
@@ -141,18 +150,18 @@ impl Traffic {
         }
     }
 
-    pub(crate) fn count(&self, event: Event, times: usize) {
+    pub(crate) fn count(&self, event: HttpCounter, times: usize) {
         self.events[event as usize].fetch_add(times as u64, Ordering::Relaxed);
     }
 
     /// Counts a connection as open for as long as the guard lives.
-    pub(crate) fn connection(&self) -> impl Drop + use<'_> {
+    pub(crate) fn track_connection(&self) -> impl Drop + use<'_> {
         self.connections.fetch_add(1, Ordering::Relaxed);
-        OpenConnection(self)
+        OpenConnectionGuard(self)
     }
 
     /// Writes all metrics of the front end.
-    pub(crate) fn write(&self, into: &mut MetricsText, held: InFlight) {
+    pub(crate) fn write(&self, into: &mut MetricsText, held: InflightGauges) {
         self.write_requests(into);
         self.write_latencies(into);
         let mut gauge = |name, help, value: usize| into.single(name, MetricKind::Gauge, help, value);
@@ -171,7 +180,7 @@ impl Traffic {
     fn write_requests(&self, into: &mut MetricsText) {
         const NAME: &str = "flotilla_http_requests_total";
         into.family(NAME, MetricKind::Counter, "Requests answered, by route, method and status.");
-        self.each(|path, counts| {
+        self.for_each_path(|path, counts| {
             for (method, statuses) in METHODS.iter().zip(&counts.requests) {
                 for (status, count) in STATUSES.iter().zip(statuses) {
                     let count = count.load(Ordering::Relaxed);
@@ -189,29 +198,29 @@ impl Traffic {
     fn write_latencies(&self, into: &mut MetricsText) {
         const NAME: &str = "flotilla_http_request_seconds";
         into.family(NAME, MetricKind::Histogram, "Time from a request's head to its answer.");
-        self.each(|path, counts| {
+        self.for_each_path(|path, counts| {
             let mut sum = 0;
             for (place, count) in counts.latencies.counts.iter().enumerate() {
                 sum += count.load(Ordering::Relaxed);
-                let bound = BUCKETS_US.get(place).map_or("+Inf".into(), |us| seconds(*us));
+                let bound = BUCKETS_US.get(place).map_or("+Inf".into(), |us| format_seconds(*us));
                 into.sample(&format!("{NAME}_bucket"), &[("route", path), ("le", &bound)], sum);
             }
-            let total = seconds(counts.latencies.sum_us.load(Ordering::Relaxed));
+            let total = format_seconds(counts.latencies.sum_us.load(Ordering::Relaxed));
             into.sample(&format!("{NAME}_sum"), &[("route", path)], total);
             into.sample(&format!("{NAME}_count"), &[("route", path)], sum);
         });
     }
 }
 
-struct OpenConnection<'a>(&'a Traffic);
+struct OpenConnectionGuard<'a>(&'a HttpMetrics);
 
-impl Drop for OpenConnection<'_> {
+impl Drop for OpenConnectionGuard<'_> {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-fn seconds(us: u64) -> String {
+fn format_seconds(us: u64) -> String {
     format!("{}", us as f64 / 1e6)
 }
 
@@ -221,24 +230,29 @@ mod tests {
     use http_routes::{Permission, ResponseDoc, Route, RouteDoc};
 
     /// One path of the node, and two of a service.
-    fn traffic() -> Traffic {
+    fn traffic() -> HttpMetrics {
         let route = |method, path, status| {
             let doc = RouteDoc::default().responses(&[ResponseDoc::new(status, "")]);
             Route::new(&[method], path, Permission::Public, ()).doc(doc)
         };
         let node = vec![route(Method::GET, "/v1/kv/{**key}", 200), route(Method::PUT, "/v1/kv/{**key}", 201)];
         let services = vec![route(Method::GET, "/v1/a/{room}", 200), route(Method::GET, "/v1/b", 200)];
-        Traffic::new(&RouteTable::new(node, services))
+        HttpMetrics::new(&RouteTable::new(node, services))
     }
 
     /// A request is counted once under its labels, and its latency in every bucket that holds it.
     #[test]
     fn a_request_is_counted() {
         let traffic = traffic();
-        traffic.answered(Some(0), &Method::PUT, StatusCode::CREATED, Duration::from_micros(700));
-        traffic.answered(Some(0), &Method::PATCH, StatusCode::METHOD_NOT_ALLOWED, Duration::from_secs(100));
+        traffic.record_response(Some(0), &Method::PUT, StatusCode::CREATED, Duration::from_micros(700));
+        traffic.record_response(
+            Some(0),
+            &Method::PATCH,
+            StatusCode::METHOD_NOT_ALLOWED,
+            Duration::from_secs(100),
+        );
         let mut page = MetricsText::default();
-        let held = InFlight { requests: 3, body_bytes: 9, answer_bytes: 70_000, streams: 2 };
+        let held = InflightGauges { requests: 3, body_bytes: 9, answer_bytes: 70_000, streams: 2 };
         traffic.write(&mut page, held);
         let page = page.into_string();
         for line in [
@@ -263,9 +277,9 @@ mod tests {
     #[test]
     fn unused_service_paths_are_hidden() {
         let traffic = traffic();
-        traffic.answered(Some(1), &Method::GET, StatusCode::OK, Duration::ZERO);
+        traffic.record_response(Some(1), &Method::GET, StatusCode::OK, Duration::ZERO);
         let mut shown = Vec::new();
-        traffic.each(|path, _| shown.push(path.to_owned()));
+        traffic.for_each_path(|path, _| shown.push(path.to_owned()));
         assert_eq!(shown, ["/v1/kv/{key}", "/v1/a/{room}", UNKNOWN]);
     }
 }

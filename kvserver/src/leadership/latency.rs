@@ -107,11 +107,11 @@ impl LatencyWindow {
         if let Some(sync) = sample.sync {
             // A sync that spans several rounds counts for each of them.
             for _ in 0..=sync.as_secs().min(WINDOW_SAMPLES as u64) {
-                push(&mut self.disk, (now, sync));
+                push_sample(&mut self.disk, (now, sync));
             }
         }
-        push(&mut self.cpu, sample.scheduling_delay);
-        push(&mut self.network, lower_median(sample.round_trips));
+        push_sample(&mut self.cpu, sample.scheduling_delay);
+        push_sample(&mut self.network, lower_median(sample.round_trips));
         let disk = self.disk.iter().map(|(_, sync)| *sync);
         (self.cpu.len() == WINDOW_SAMPLES).then(|| Latency {
             disk_us: (disk.len() >= DISK_SAMPLES_MIN).then(|| micros(lower_median(disk))),
@@ -121,7 +121,7 @@ impl LatencyWindow {
     }
 }
 
-fn push<T>(window: &mut VecDeque<T>, sample: T) {
+fn push_sample<T>(window: &mut VecDeque<T>, sample: T) {
     if window.len() == WINDOW_SAMPLES {
         window.pop_front();
     }

@@ -26,7 +26,7 @@ pub(crate) async fn run(leadership: Arc<Leadership>) {
             sleep(TIMER_INTERVAL).await;
             continue;
         };
-        measure(&leadership, &map, &mut window).await;
+        measure_latency(&leadership, &map, &mut window).await;
         leadership.policy().retain_pins(|group| map.groups.iter().any(|view| view.group == group));
         join_all(map.groups.iter().map(|view| step_down_if_slow(&leadership, &map, view))).await;
     }
@@ -46,9 +46,9 @@ pub(crate) fn metrics(leadership: &Leadership, into: &mut MetricsText) {
 }
 
 /// Measures for one round, and passes the result to the policy.
-async fn measure(leadership: &Leadership, map: &ClusterMap, window: &mut LatencyWindow) {
+async fn measure_latency(leadership: &Leadership, map: &ClusterMap, window: &mut LatencyWindow) {
     let before = leadership.host.storage_stats();
-    let peers = peers(map, leadership.host.node());
+    let peers = peer_voters(map, leadership.host.node());
     let probes = join_all(peers.iter().map(|peer| probe(leadership, peer)));
     let (scheduling_delay, probes) = join(scheduling_delay(), probes).await;
     let answered = probes.iter().filter(|(result, _)| !matches!(result, ProbeResult::Failed));
@@ -61,7 +61,7 @@ async fn measure(leadership: &Leadership, map: &ClusterMap, window: &mut Latency
 }
 
 /// The live nodes that vote in a group together with `node`.
-fn peers(map: &ClusterMap, node: NodeId) -> Vec<&NodeView> {
+fn peer_voters(map: &ClusterMap, node: NodeId) -> Vec<&NodeView> {
     let groups = map.groups.iter().filter(|view| view.voters.contains_key(&node));
     let voters: BTreeSet<&NodeId> = groups.flat_map(|view| view.voters.keys()).collect();
     let others = map.nodes.iter().filter(|view| view.node != node && voters.contains(&view.node));

@@ -69,19 +69,19 @@ impl Leadership {
         }
         let address = &eligible_node(&map, group, node)?.spec.peer;
         if node == self.host.node() {
-            return self.acquire(group, deadline).await;
+            return self.acquire_leadership(group, deadline).await;
         }
         // A frozen node would leave the outcome of the request itself unknown.
         self.call::<HealthReport>(node, address, Request::Probe, PROBE_TIMEOUT).await.map_err(|error| {
             TransferError::Refused(match error {
-                CallError::Refused(CallRejection::Unsupported(_)) => earlier_build(node),
+                CallError::Refused(CallRejection::Unsupported(_)) => upgrade_required_message(node),
                 CallError::MaybeDelivered(why) | CallError::NotDelivered(why) => {
                     format!("{node} does not answer {}: {why}", self.host.node())
                 }
                 CallError::Refused(why) => format!("{node} is not ready: {why}"),
             })
         })?;
-        let reply = self.call(node, address, Request::Acquire { group }, remaining(deadline)).await;
+        let reply = self.call(node, address, Request::Acquire { group }, time_remaining(deadline)).await;
         reply.map_err(|error| call_failure(node, &error))?
     }
 
@@ -94,37 +94,39 @@ impl Leadership {
     ) -> Result<Bytes, CallRejection> {
         let request = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         Ok(Bytes::from(match request {
-            Request::Probe => proto::encode(&self.report()),
+            Request::Probe => proto::encode(&self.health_report()),
             // The reply must leave before the caller gives up.
             Request::Acquire { group } => {
-                proto::encode(&self.acquire(group, Instant::now() + time * 9 / 10).await)
+                proto::encode(&self.acquire_leadership(group, Instant::now() + time * 9 / 10).await)
             }
-            Request::Release { group, term } => proto::encode(&self.release(group, term, from).await),
+            Request::Release { group, term } => {
+                proto::encode(&self.release_leadership(group, term, from).await)
+            }
         }))
     }
 
-    fn report(&self) -> HealthReport {
+    fn health_report(&self) -> HealthReport {
         let mut report = self.policy().report(Instant::now());
         report.accepts_leadership &= self.host.intake().refusal().is_none();
         report
     }
 
     /// Makes this node the leader of `group`, and returns its term.
-    async fn acquire(&self, group: GroupId, deadline: Instant) -> Result<u64, TransferError> {
+    async fn acquire_leadership(&self, group: GroupId, deadline: Instant) -> Result<u64, TransferError> {
         let node = self.host.node();
         if let Some(why) = self.host.intake().refusal() {
             return Err(TransferError::Refused(format!("{node} takes no new data: {why}")));
         }
         loop {
             let status = self.status(group);
-            let status = status.ok_or_else(|| TransferError::Refused(no_replica(node, group)))?;
+            let status = status.ok_or_else(|| TransferError::Refused(no_replica_message(node, group)))?;
             let error = match self.request_release(&status, deadline).await {
                 Ok(term) => return Ok(term),
                 Err(error @ TransferError::Unknown(_)) => return Err(error),
                 Err(error) => error,
             };
             self.policy().retain_pins(|pinned| pinned != group);
-            if matches!(error, TransferError::Refused(_)) || remaining(deadline) < 2 * RETRY_INTERVAL {
+            if matches!(error, TransferError::Refused(_)) || time_remaining(deadline) < 2 * RETRY_INTERVAL {
                 return Err(error);
             }
             sleep(RETRY_INTERVAL).await;
@@ -135,20 +137,21 @@ impl Leadership {
     async fn request_release(&self, status: &GroupStatus, deadline: Instant) -> Result<u64, TransferError> {
         let GroupStatus { group, node, term, .. } = *status;
         if status.role == RaftRole::Leader {
-            self.pin(group, term);
+            self.pin_leader(group, term);
             return Ok(term);
         }
         let leader = status.leader.and_then(|leader| Some((leader, status.members.get(&leader)?)));
         let no_leader = || TransferError::Unavailable(format!("{node} knows no leader of {group}"));
         let (leader, address) = leader.filter(|(leader, _)| *leader != node).ok_or_else(no_leader)?;
-        self.pin(group, term + 1);
-        let reply = self.call(leader, &address.peer, Request::Release { group, term }, remaining(deadline));
+        self.pin_leader(group, term + 1);
+        let reply =
+            self.call(leader, &address.peer, Request::Release { group, term }, time_remaining(deadline));
         let released: Result<(), TransferError> =
             reply.await.map_err(|error| call_failure(leader, &error))?;
         released?;
         loop {
             if let Some(elected) = self.status(group).filter(|status| status.role == RaftRole::Leader) {
-                self.pin(group, elected.term);
+                self.pin_leader(group, elected.term);
                 return Ok(elected.term);
             }
             if Instant::now() >= deadline {
@@ -161,14 +164,19 @@ impl Leadership {
     }
 
     /// Choosing the node that the map prefers returns the group to balancing.
-    fn pin(&self, group: GroupId, term: u64) {
+    fn pin_leader(&self, group: GroupId, term: u64) {
         let preferred =
             self.map().and_then(|map| map.groups.iter().find(|view| view.group == group)?.preferred);
         self.policy().pin(group, term, preferred != Some(self.host.node()));
     }
 
     /// Hands `group` to `successor`, if this node still leads it in `term`.
-    async fn release(&self, group: GroupId, term: u64, successor: NodeId) -> Result<(), TransferError> {
+    async fn release_leadership(
+        &self,
+        group: GroupId,
+        term: u64,
+        successor: NodeId,
+    ) -> Result<(), TransferError> {
         self.caught_up_voter(group, term, &[successor]).await?;
         self.hand_over(group, successor).await?;
         tracing::info!(%group, to = %successor, "leadership was transferred on an operator's request");
@@ -191,7 +199,7 @@ impl Leadership {
             let required_index = *required_index.get_or_insert(status.last_index);
             let mut obstacles = Vec::new();
             for &node in candidates {
-                match obstacle(&status, node, required_index) {
+                match transfer_blocker(&status, node, required_index) {
                     Some(obstacle) => obstacles.push(obstacle),
                     None => return Ok(node),
                 }
@@ -205,7 +213,7 @@ impl Leadership {
 
     /// Hands `group` to `successor` and waits for the election.
     pub(super) async fn hand_over(&self, group: GroupId, successor: NodeId) -> Result<(), TransferError> {
-        let stopped = || TransferError::Unavailable(no_replica(self.host.node(), group));
+        let stopped = || TransferError::Unavailable(no_replica_message(self.host.node(), group));
         match group {
             GroupId::CONTROLLER => hand_over(&self.controller.group().ok_or_else(stopped)?, successor).await,
             _ => hand_over(&self.replicas.get(group).ok_or_else(stopped)?.group, successor).await,
@@ -261,17 +269,17 @@ fn eligible_node(map: &ClusterMap, group: GroupId, node: NodeId) -> Result<&Node
         NodeState::Dead => format!("{node} counts as dead; start it first"),
         NodeState::Draining => format!("{node} is draining; `flotilla node undrain {node}` takes that back"),
         NodeState::Up if members.voters.contains_key(&node) => return Ok(view),
-        NodeState::Up => not_a_voter(node, group, members.voters.keys()),
+        NodeState::Up => not_a_voter_message(node, group, members.voters.keys()),
     };
     Err(TransferError::Refused(why))
 }
 
 /// Why `node` cannot succeed the leader whose `status` this is, if it cannot.
-fn obstacle(status: &GroupStatus, node: NodeId, required_index: Option<u64>) -> Option<String> {
+fn transfer_blocker(status: &GroupStatus, node: NodeId, required_index: Option<u64>) -> Option<String> {
     let (group, leader) = (status.group, status.node);
     let matched = status.matched.get(&node).copied().flatten();
     if !status.voters.contains(&node) {
-        Some(not_a_voter(node, group, &status.voters))
+        Some(not_a_voter_message(node, group, &status.voters))
     } else if !status.heard.contains(&node) {
         Some(format!(
             "{node} does not acknowledge heartbeats of {leader}, the leader of {group}; check its disk and link"
@@ -288,25 +296,31 @@ fn obstacle(status: &GroupStatus, node: NodeId, required_index: Option<u64>) -> 
 
 fn call_failure(node: NodeId, error: &CallError) -> TransferError {
     match error {
-        CallError::Refused(CallRejection::Unsupported(_)) => TransferError::Refused(earlier_build(node)),
+        CallError::Refused(CallRejection::Unsupported(_)) => {
+            TransferError::Refused(upgrade_required_message(node))
+        }
         CallError::MaybeDelivered(_) => TransferError::Unknown(format!("{node} did not answer: {error}")),
         _ => TransferError::Unavailable(format!("{node} is not reachable: {error}")),
     }
 }
 
-fn not_a_voter<'a>(node: NodeId, group: GroupId, voters: impl IntoIterator<Item = &'a NodeId>) -> String {
+fn not_a_voter_message<'a>(
+    node: NodeId,
+    group: GroupId,
+    voters: impl IntoIterator<Item = &'a NodeId>,
+) -> String {
     let voters: Vec<String> = voters.into_iter().map(NodeId::to_string).collect();
     format!("{node} is not a voter of {group}; its voters are {}", voters.join(", "))
 }
 
-fn no_replica(node: NodeId, group: GroupId) -> String {
+fn no_replica_message(node: NodeId, group: GroupId) -> String {
     format!("{node} has no open replica of {group}")
 }
 
-fn earlier_build(node: NodeId) -> String {
+fn upgrade_required_message(node: NodeId) -> String {
     format!("{node} runs an earlier build, which cannot transfer leadership on request; upgrade it first")
 }
 
-fn remaining(deadline: Instant) -> Duration {
+fn time_remaining(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }

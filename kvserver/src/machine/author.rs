@@ -13,7 +13,7 @@ const MARK: u8 = 0xA1;
 
 /// The sender of a write, as recorded by the node that authenticated the request.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Author {
+pub(crate) struct WriteAuthor {
     /// The token's name.
     pub(crate) token: String,
     /// The time of day at that node, in milliseconds since 1970.
@@ -23,13 +23,13 @@ pub(crate) struct Author {
 }
 
 /// Appends the log entry of `command` by `author`.
-pub(crate) fn encode_authored(author: &Author, command: &Command<'_>, bytes: &mut Vec<u8>) {
+pub(crate) fn encode_authored(author: &WriteAuthor, command: &Command<'_>, bytes: &mut Vec<u8>) {
     bytes.push(MARK);
     proto::encode_into(&(author, command), bytes);
 }
 
 /// Decodes a log entry into its command and its optional author.
-pub(super) fn decode_entry(entry: &[u8]) -> Result<(Option<Author>, Command<'_>), DecodeError> {
+pub(super) fn decode_entry(entry: &[u8]) -> Result<(Option<WriteAuthor>, Command<'_>), DecodeError> {
     match entry {
         [MARK, message @ ..] => proto::decode(message).map(|(author, command)| (Some(author), command)),
         _ => proto::decode(entry).map(|command| (None, command)),
@@ -45,7 +45,7 @@ mod tests {
     /// The bytes in logs and snapshots do not drift, and a truncated entry is refused.
     #[test]
     fn golden_formats() {
-        let author = Author { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };
+        let author = WriteAuthor { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };
         let operation = Operation::Delete { key: b"k", expect: WritePrecondition::Any };
         let (command, mut entry) =
             (Command::Write(Write { shard: ShardId(7), stamp: None, operation }), Vec::new());

@@ -4,9 +4,9 @@
 //! [`backup_records`] extracts the records that matter outside a group.
 
 use super::KvMachine;
-use super::copy::{Copy, Now};
+use super::copy::{IncrementalCopy, MachineMetadata};
 use super::piece::{self, StateRecord};
-use super::records::{ALIVE, BOND, Bond, SEQUENCE, Term, number_in, place_in};
+use super::records::{ALIVE, EXPIRY, ExpiryRule, LeaseTimer, SEQUENCE, parse_be_u64, parse_space_key};
 use super::shard::Shard;
 use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
 use proto::{Epoch, KnownSpaces, LeaseId, ShardCopyId, ShardId, ShardState, SpaceId, Version};
@@ -14,7 +14,7 @@ use raftstore::SnapshotChunk;
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyStay {
+pub enum KeyExpiry {
     /// With this lease.
     Lease(LeaseId),
     /// At this replicated time.
@@ -52,7 +52,7 @@ pub enum BackupRecord<'a> {
         /// The key.
         key: &'a [u8],
         /// The expiry; `None` if the key never expires.
-        stay: Option<KeyStay>,
+        stay: Option<KeyExpiry>,
     },
     /// A lease's TTL in milliseconds; `None` if the lease has ended.
     Lease(LeaseId, Option<u64>),
@@ -75,7 +75,7 @@ impl KvMachine {
     /// # Errors
     /// [`ShardCopyRefused::TooMany`].
     pub fn backup_begin(&self, copy: ShardCopyId) -> Result<(), ShardCopyRefused> {
-        let mut copies = self.copies.of_shards();
+        let mut copies = self.copies.shard_copies();
         if copies.contains_key(&copy) {
             return Ok(());
         }
@@ -83,7 +83,7 @@ impl KvMachine {
         if copies.len() >= SHARD_COPIES_MAX / 2 {
             return Err(ShardCopyRefused::TooMany);
         }
-        copies.insert(copy, Copy::of_keys());
+        copies.insert(copy, IncrementalCopy::for_backup());
         Ok(())
     }
 
@@ -93,20 +93,20 @@ impl KvMachine {
     /// # Errors
     /// [`ShardCopyEnded`] if another machine has replaced the one that began the copy.
     pub fn backup_next(&self, copy: ShardCopyId, bytes_max: usize) -> Result<SnapshotChunk, ShardCopyEnded> {
-        let mut copies = self.copies.of_shards();
+        let mut copies = self.copies.shard_copies();
         let running = copies.get_mut(&copy).ok_or(ShardCopyEnded(copy))?;
-        let now = Now { time_ms: self.time_ms, spaces: &self.spaces };
-        Ok(running.step(now, &self.shards, bytes_max))
+        let now = MachineMetadata { time_ms: self.time_ms, spaces: &self.spaces };
+        Ok(running.next_chunk(now, &self.shards, bytes_max))
     }
 
     /// The served shards, each with the epoch of the move that brought it; `None` while a transaction locks any key in this
     /// group.
-    pub(crate) fn still_shards(&self) -> Option<Vec<(ShardId, Epoch)>> {
+    pub(crate) fn quiescent_shards(&self) -> Option<Vec<(ShardId, Epoch)>> {
         let since = |(id, shard): (ShardId, &Shard)| match shard.state {
             ShardState::Serving { epoch, .. } => Some((id, epoch)),
             _ => None,
         };
-        (self.usage().held == 0).then(|| self.serving().filter_map(since).collect())
+        (self.usage().held == 0).then(|| self.serving_shards().filter_map(since).collect())
     }
 }
 
@@ -117,20 +117,21 @@ impl KvMachine {
 pub fn backup_records(
     piece: &[u8],
 ) -> Result<impl Iterator<Item = Result<BackupRecord<'_>, String>>, String> {
-    let records = piece::records(piece)?;
-    Ok(records.filter_map(|record| record.and_then(|(space, record)| told(space, record)).transpose()))
+    let records = piece::decode_records(piece)?;
+    Ok(records
+        .filter_map(|record| record.and_then(|(space, record)| to_backup_record(space, record)).transpose()))
 }
 
-fn told(space: SpaceId, record: StateRecord<'_>) -> Result<Option<BackupRecord<'_>>, String> {
+fn to_backup_record(space: SpaceId, record: StateRecord<'_>) -> Result<Option<BackupRecord<'_>>, String> {
     Ok(match record {
         StateRecord::Time { time_ms } => Some(BackupRecord::Time(time_ms)),
         StateRecord::State { shard, state } => Some(BackupRecord::Shard(shard, state)),
         StateRecord::Cleared { shard } => Some(BackupRecord::Cleared(shard)),
         StateRecord::Key { shard, key, value, version, .. } => {
-            told_key(shard, space, key, Some((version, value)))?
+            key_to_backup_record(shard, space, key, Some((version, value)))?
         }
         StateRecord::KeyGone { shard, key } | StateRecord::KeyAbsent { shard, key } => {
-            told_key(shard, space, key, None)?
+            key_to_backup_record(shard, space, key, None)?
         }
         StateRecord::Spaces { known } => {
             Some(BackupRecord::Spaces(proto::decode(known).map_err(|error| error.to_string())?))
@@ -144,7 +145,7 @@ fn told(space: SpaceId, record: StateRecord<'_>) -> Result<Option<BackupRecord<'
 }
 
 /// Converts a user key or a system key to a backup record.
-fn told_key<'a>(
+fn key_to_backup_record<'a>(
     shard: ShardId,
     space: SpaceId,
     key: &'a [u8],
@@ -157,24 +158,25 @@ fn told_key<'a>(
     let malformed = || "a record of the shard's own is none".to_owned();
     let (kind, rest) = key.split_first().ok_or_else(malformed)?;
     Ok(match *kind {
-        BOND => {
-            let (space, key) = place_in(rest).ok_or_else(malformed)?;
-            let stay =
-                record.map(|record| proto::decode::<Bond>(record).map_err(|_| malformed())).transpose()?;
+        EXPIRY => {
+            let (space, key) = parse_space_key(rest).ok_or_else(malformed)?;
+            let stay = record
+                .map(|record| proto::decode::<ExpiryRule>(record).map_err(|_| malformed()))
+                .transpose()?;
             let stay = stay.map(|bond| match bond {
-                Bond::Lease(lease) => KeyStay::Lease(lease),
-                Bond::Until(until_ms) => KeyStay::Until(until_ms),
+                ExpiryRule::Lease(lease) => KeyExpiry::Lease(lease),
+                ExpiryRule::Until(until_ms) => KeyExpiry::Until(until_ms),
             });
             Some(BackupRecord::Stay { shard, space, key, stay })
         }
         ALIVE => {
-            let lease = LeaseId(number_in(rest).ok_or_else(malformed)?);
-            let term = record.map(|record| proto::decode::<Term>(record).map_err(|_| malformed()));
+            let lease = LeaseId(parse_be_u64(rest).ok_or_else(malformed)?);
+            let term = record.map(|record| proto::decode::<LeaseTimer>(record).map_err(|_| malformed()));
             Some(BackupRecord::Lease(lease, term.transpose()?.map(|term| term.ttl_ms)))
         }
         SEQUENCE => {
-            let (space, prefix) = place_in(rest).ok_or_else(malformed)?;
-            let last = record.map(|record| number_in(record).ok_or_else(malformed)).transpose()?;
+            let (space, prefix) = parse_space_key(rest).ok_or_else(malformed)?;
+            let last = record.map(|record| parse_be_u64(record).ok_or_else(malformed)).transpose()?;
             Some(BackupRecord::Sequence { shard, space, prefix, last })
         }
         _ => None,

@@ -1,16 +1,22 @@
-//! Writes a shard's system [records](super::records) and marks them in the running copies.
+//! Writes a shard's system [records](super::decode_records) and marks them in the running copies.
 
-use super::copy::{Copies, Part};
+use super::copy::{CopyTracker, ShardSection};
 use super::shard::Shard;
 use proto::{Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 
 /// Stores or deletes a system record. Clients cannot see it, so it produces no event.
-pub(super) fn keep(id: ShardId, shard: &mut Shard, key: &[u8], record: Option<&[u8]>, copies: &mut Copies) {
+pub(super) fn set_system_record(
+    id: ShardId,
+    shard: &mut Shard,
+    key: &[u8],
+    record: Option<&[u8]>,
+    copies: &mut CopyTracker,
+) {
     let revision = shard.events.revision().max(Revision(1));
-    let existed = shard.own(key).is_some();
+    let existed = shard.system_record(key).is_some();
     shard
-        .change_own(key, |keys| match record {
+        .change_system_record(key, |keys| match record {
             Some(record) => keys.store(key, WritePrecondition::Any, revision, |_| record.into()).map(drop),
             None => {
                 keys.remove(key);
@@ -18,5 +24,10 @@ pub(super) fn keep(id: ShardId, shard: &mut Shard, key: &[u8], record: Option<&[
             }
         })
         .expect("no condition can fail");
-    copies.mark(id, &Part::Key(SpaceId::SYSTEM, Cow::Borrowed(key)), existed, record.is_some());
+    copies.mark_changed(
+        id,
+        &ShardSection::Key(SpaceId::SYSTEM, Cow::Borrowed(key)),
+        existed,
+        record.is_some(),
+    );
 }

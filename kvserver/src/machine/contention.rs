@@ -4,9 +4,9 @@
 
 use super::KvMachine;
 use super::leases;
-use super::locks::{Hold, held_by};
+use super::locks::{LockCounts, locks_of_part};
 use super::ranges::KeyRange;
-use super::records::{ATTACHED, Bond, Due, lease_key, place_in, place_of};
+use super::records::{ATTACHED, Expiration, ExpiryRule, lease_key, lease_lock_key, parse_space_key};
 use proto::{
     LeaseCommand, LeaseId, Operation, ShardId, ShardTransactionPart, SpaceId, TransactionStep, Write,
 };
@@ -31,29 +31,30 @@ impl LockKey {
     }
 
     /// The keys that a transaction part locks once prepared, each with whether the lock is exclusive.
-    pub(crate) fn of_part(
+    pub(crate) fn locked_by_part(
         shard: ShardId,
         part: &ShardTransactionPart<'_>,
     ) -> impl Iterator<Item = (Self, bool)> {
-        let held = held_by(part).into_iter();
+        let held = locks_of_part(part).into_iter();
         held.map(move |(space, key, is_exclusive)| (Self { shard, space, key }, is_exclusive))
     }
 
     /// The keys that a write needs exclusively.
-    pub(crate) fn exclusive_of(
+    pub(crate) fn exclusive_keys(
         space: SpaceId,
         write: &Write<'_>,
         step: Option<&TransactionStep<'_>>,
     ) -> Vec<Self> {
         if let Some(step) = step {
             let parts = step.parts_elsewhere().iter().map(|(shard, part)| (*shard, part));
-            let locks =
-                parts.chain([(write.shard, step.part())]).flat_map(|(at, part)| Self::of_part(at, part));
+            let locks = parts
+                .chain([(write.shard, step.part())])
+                .flat_map(|(at, part)| Self::locked_by_part(at, part));
             return locks.filter(|(_, is_exclusive)| *is_exclusive).map(|(key, _)| key).collect();
         }
         match write.operation {
             Operation::Lease { word: LeaseCommand::End(lease), .. } => {
-                let (space, key) = place_of(lease);
+                let (space, key) = lease_lock_key(lease);
                 vec![Self::new(write.shard, (space, &key))]
             }
             _ if write.operation.is_internal() => Vec::new(),
@@ -64,31 +65,33 @@ impl LockKey {
 
 impl KvMachine {
     /// The keys that a write needs exclusively and that transactions have locked.
-    pub(crate) fn contested(
+    pub(crate) fn contended_keys(
         &self,
         space: SpaceId,
         write: &Write<'_>,
         step: Option<&TransactionStep<'_>>,
     ) -> Vec<LockKey> {
         if let Operation::Lease { word: LeaseCommand::Release(lease), .. } = write.operation {
-            return self.locked_of_lease(write.shard, lease);
+            return self.locked_lease_keys(write.shard, lease);
         }
-        let mut keys = LockKey::exclusive_of(space, write, step);
+        let mut keys = LockKey::exclusive_keys(space, write, step);
         keys.retain(|LockKey { shard, space, key }| {
-            self.served(*shard).is_ok_and(|shard| shard.derived.locks.of(*space, key) != Hold::default())
+            self.served_shard(*shard)
+                .is_ok_and(|shard| shard.derived.locks.lock_counts(*space, key) != LockCounts::default())
         });
         keys
     }
 
     /// The keys of a lease in a shard that transactions have locked.
-    fn locked_of_lease(&self, id: ShardId, lease: LeaseId) -> Vec<LockKey> {
-        let Ok(shard) = self.served(id) else { return Vec::new() };
+    fn locked_lease_keys(&self, id: ShardId, lease: LeaseId) -> Vec<LockKey> {
+        let Ok(shard) = self.served_shard(id) else { return Vec::new() };
         let prefix = lease_key(ATTACHED, lease);
-        let attached = shard.own_records_of(&prefix).take(LEASE_KEYS_MAX);
-        let places = attached.filter_map(|(key, _)| place_in(&key[prefix.len()..]));
+        let attached = shard.system_records_under(&prefix).take(LEASE_KEYS_MAX);
+        let places = attached.filter_map(|(key, _)| parse_space_key(&key[prefix.len()..]));
         // A transaction that will attach a key locks the prefix itself.
         let places = places.chain([(SpaceId::SYSTEM, &*prefix)]);
-        let locked = places.filter(|(space, key)| shard.derived.locks.of(*space, key) != Hold::default());
+        let locked = places
+            .filter(|(space, key)| shard.derived.locks.lock_counts(*space, key) != LockCounts::default());
         locked.map(|place| LockKey::new(id, place)).collect()
     }
 
@@ -99,17 +102,16 @@ impl KvMachine {
         part: &ShardTransactionPart<'_>,
         now_ms: u64,
     ) -> bool {
-        let Ok(shard) = self.served(shard) else { return false };
-        let has_ended = |lease| leases::expires_ms(shard, lease).is_some_and(|at_ms| at_ms <= now_ms);
-        let has_gone =
-            |place| matches!(leases::bond(shard, place), Some(Bond::Until(at_ms)) if at_ms <= now_ms);
+        let Ok(shard) = self.served_shard(shard) else { return false };
+        let has_ended = |lease| leases::lease_expires_ms(shard, lease).is_some_and(|at_ms| at_ms <= now_ms);
+        let has_gone = |place| matches!(leases::key_expiry(shard, place), Some(ExpiryRule::Until(at_ms)) if at_ms <= now_ms);
         let has_gone_in = |range: KeyRange<'_>| {
-            let mut due = shard.derived.due(now_ms).take(DUE_KEYS_MAX);
-            due.any(|due| matches!(due, Due::Key(space, key) if range.contains(*space, key)))
+            let mut due = shard.derived.due_expirations(now_ms).take(DUE_KEYS_MAX);
+            due.any(|due| matches!(due, Expiration::Key(space, key) if range.contains(*space, key)))
         };
         part.ties.iter().any(|tie| has_ended(tie.lease))
-            || part.guards.iter().filter_map(KeyRange::of_guard).any(has_gone_in)
-            || (shard.derived.has_bonds()
+            || part.guards.iter().filter_map(KeyRange::from_guard).any(has_gone_in)
+            || (shard.derived.has_expiring_keys()
                 && part.guards.iter().any(|guard| has_gone((guard.space, guard.key))))
     }
 }

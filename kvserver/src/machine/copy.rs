@@ -20,12 +20,12 @@
 //! and events.
 
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use super::held::Held;
-use super::keys::Entry;
-use super::piece::{OWN_VERSION, Piece, RECORD_OVERHEAD_BYTES, StateRecord};
-use super::session::Session;
+use super::held::CopyResumePoint;
+use super::keys::VersionedValue;
+use super::piece::{ChunkWriter, RECORD_OVERHEAD_BYTES, SYSTEM_RECORDS_VERSION, StateRecord};
+use super::session::ClientSession;
 use super::shard::Shard;
-use super::usage::Usage;
+use super::usage::StoreUsage;
 use proto::{ClientId, Epoch, KnownSpaces, Revision, SPACES_MAX, ShardCopyId, ShardId, SpaceId};
 use raftstore::{SnapshotChunk, SnapshotCopyId};
 use std::borrow::Cow;
@@ -54,126 +54,135 @@ const SPACES_BYTES_MAX: usize = 5 * SPACES_MAX;
 pub const EXPORT_BYTES_MAX: usize = 8 << 20;
 
 /// The memory of a changed position in addition to its key, in bytes.
-const EXPORT_PLACE_BYTES: usize = 64;
+const EXPORT_POSITION_BYTES: usize = 64;
 
 /// A part of a shard's state, in the order of a copy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part<'a> {
+pub(super) enum ShardSection<'a> {
     State,
     Key(SpaceId, Cow<'a, [u8]>),
     Session(ClientId),
     Tail,
 }
 
-impl Part<'_> {
-    fn into_owned(self) -> Part<'static> {
+impl ShardSection<'_> {
+    fn into_owned(self) -> ShardSection<'static> {
         match self {
-            Part::State => Part::State,
-            Part::Key(space, key) => Part::Key(space, Cow::Owned(key.into_owned())),
-            Part::Session(client) => Part::Session(client),
-            Part::Tail => Part::Tail,
+            ShardSection::State => ShardSection::State,
+            ShardSection::Key(space, key) => ShardSection::Key(space, Cow::Owned(key.into_owned())),
+            ShardSection::Session(client) => ShardSection::Session(client),
+            ShardSection::Tail => ShardSection::Tail,
         }
     }
 }
 
 /// Where a record belongs in the order of a copy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct CopyPlace<'a> {
+struct CopyPosition<'a> {
     shard: ShardId,
-    part: Part<'a>,
+    part: ShardSection<'a>,
 }
 
 /// The dirty parts of one shard, never empty. `true` if the loader has a record there; `false` only if the record exists.
-pub(super) type Dirty = BTreeMap<Part<'static>, bool>;
+pub(super) type DirtyPositions = BTreeMap<ShardSection<'static>, bool>;
 
 /// The running copies. The caller that begins them bounds their number.
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(super) struct CopyTracker {
     /// The number of whole-machine copies ever begun; ids are never reused.
     begun: u64,
-    running: BTreeMap<SnapshotCopyId, Copy>,
+    running: BTreeMap<SnapshotCopyId, IncrementalCopy>,
     /// Single-shard copies. Their steps change only the copy, so they work through shared references.
-    of_shards: Mutex<BTreeMap<ShardCopyId, Copy>>,
+    shard_copies: Mutex<BTreeMap<ShardCopyId, IncrementalCopy>>,
     /// The changes in each shard since it was exported. Not replicated: a replica that was restored from a snapshot since
     /// then has none.
-    exports: Mutex<BTreeMap<ShardId, Export>>,
+    exports: Mutex<BTreeMap<ShardId, ExportedChanges>>,
 }
 
 /// What changed in a shard since it was exported.
 #[derive(Debug)]
-struct Export {
+struct ExportedChanges {
     epoch: Epoch,
     copy: ShardCopyId,
     /// Like the dirty positions of a copy that has emitted everything, without the tail.
-    places: Dirty,
+    positions: DirtyPositions,
     /// Their approximate size in bytes.
     bytes: usize,
 }
 
-impl Export {
+impl ExportedChanges {
     /// The changed positions, for lookup with a borrowed key.
-    fn noted(&self) -> &BTreeMap<Part<'_>, bool> {
-        &self.places
+    fn changed_positions(&self) -> &BTreeMap<ShardSection<'_>, bool> {
+        &self.positions
     }
 }
 
-impl Copies {
-    pub(super) fn begin(&mut self) -> SnapshotCopyId {
+impl CopyTracker {
+    pub(super) fn begin_copy(&mut self) -> SnapshotCopyId {
         self.begun += 1;
         let id = SnapshotCopyId(self.begun);
-        self.running.insert(id, Copy::default());
+        self.running.insert(id, IncrementalCopy::default());
         id
     }
 
-    pub(super) fn end(&mut self, id: SnapshotCopyId) {
+    pub(super) fn end_copy(&mut self, id: SnapshotCopyId) {
         self.running.remove(&id);
     }
 
     pub(super) fn is_empty(&mut self) -> bool {
-        self.running.is_empty() && self.of_shards.get_mut().unwrap_or_else(PoisonError::into_inner).is_empty()
+        self.running.is_empty()
+            && self.shard_copies.get_mut().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     /// Returns the next chunk of copy `id` from the current state.
-    pub(super) fn step(
+    pub(super) fn next_chunk(
         &mut self,
         id: SnapshotCopyId,
-        now: Now<'_>,
+        now: MachineMetadata<'_>,
         shards: &Shards,
         bytes_max: usize,
     ) -> SnapshotChunk {
         let copy = self.running.get_mut(&id).expect("only a running copy takes a step");
-        copy.step(now, shards, bytes_max)
+        copy.next_chunk(now, shards, bytes_max)
     }
 
     /// The copies of single shards.
-    pub(super) fn of_shards(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, Copy>> {
-        self.of_shards.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn shard_copies(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, IncrementalCopy>> {
+        self.shard_copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a change, with whether its record existed before and whether it exists now.
-    pub(super) fn mark(&mut self, shard: ShardId, part: &Part<'_>, existed: bool, exists: bool) {
-        let of_shards = self.of_shards.get_mut().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn mark_changed(
+        &mut self,
+        shard: ShardId,
+        part: &ShardSection<'_>,
+        existed: bool,
+        exists: bool,
+    ) {
+        let of_shards = self.shard_copies.get_mut().unwrap_or_else(PoisonError::into_inner);
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
         // Called several times per write, usually with no copy running.
         if self.running.is_empty() && of_shards.is_empty() && exports.is_empty() {
             return;
         }
         for copy in self.running.values_mut().chain(of_shards.values_mut()) {
-            copy.mark(shard, part, existed, exists);
+            copy.mark_changed(shard, part, existed, exists);
         }
-        self.note(shard, part);
+        self.track_export_change(shard, part);
     }
 
     /// Tracks a change so that this replica can take over a copy. Too many changes end the tracking.
-    fn note(&mut self, shard: ShardId, part: &Part<'_>) {
+    fn track_export_change(&mut self, shard: ShardId, part: &ShardSection<'_>) {
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
         let Some(export) = exports.get_mut(&shard) else { return };
-        if matches!(part, Part::State | Part::Tail) || export.noted().contains_key(part) {
+        if matches!(part, ShardSection::State | ShardSection::Tail)
+            || export.changed_positions().contains_key(part)
+        {
             return;
         }
-        let key_bytes = if let Part::Key(_, key) = part { key.len() } else { 0 };
-        export.bytes += key_bytes + EXPORT_PLACE_BYTES;
-        export.places.insert(part.clone().into_owned(), true);
+        let key_bytes = if let ShardSection::Key(_, key) = part { key.len() } else { 0 };
+        export.bytes += key_bytes + EXPORT_POSITION_BYTES;
+        export.positions.insert(part.clone().into_owned(), true);
         if export.bytes > EXPORT_BYTES_MAX {
             // Freed at once: it is bounded.
             exports.remove(&shard);
@@ -181,21 +190,26 @@ impl Copies {
     }
 
     /// Starts tracking a shard's changes; returns the previously tracked positions.
-    pub(super) fn export(&mut self, shard: ShardId, epoch: Epoch, copy: ShardCopyId) -> Option<Dirty> {
+    pub(super) fn begin_export(
+        &mut self,
+        shard: ShardId,
+        epoch: Epoch,
+        copy: ShardCopyId,
+    ) -> Option<DirtyPositions> {
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
         // Two steps in one log entry: the earlier one has tracked more.
         if exports.get(&shard).is_some_and(|export| export.copy == copy) {
             return None;
         }
-        let export = Export { epoch, copy, places: Dirty::new(), bytes: 0 };
-        exports.insert(shard, export).map(|export| export.places)
+        let export = ExportedChanges { epoch, copy, positions: DirtyPositions::new(), bytes: 0 };
+        exports.insert(shard, export).map(|export| export.positions)
     }
 
     /// Stops tracking a shard for moves up to `epoch`; returns the tracked positions.
-    pub(super) fn export_end(&self, shard: ShardId, epoch: Epoch) -> Option<Dirty> {
+    pub(super) fn end_export(&self, shard: ShardId, epoch: Epoch) -> Option<DirtyPositions> {
         let mut exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
         let ended = exports.get(&shard).is_some_and(|export| export.epoch <= epoch);
-        if ended { exports.remove(&shard).map(|export| export.places) } else { None }
+        if ended { exports.remove(&shard).map(|export| export.positions) } else { None }
     }
 
     /// The exported shards with their move epochs and copy tokens.
@@ -205,22 +219,27 @@ impl Copies {
     }
 
     /// Creates a copy that resumes at the loader's position, if all changes since its start were tracked.
-    pub(super) fn resumed(&self, shard: ShardId, copy: ShardCopyId, held: &Held) -> Option<Copy> {
+    pub(super) fn resume_copy(
+        &self,
+        shard: ShardId,
+        copy: ShardCopyId,
+        held: &CopyResumePoint,
+    ) -> Option<IncrementalCopy> {
         let exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
         let export = exports.get(&shard).filter(|export| export.copy == copy)?;
         let last = match (&held.session, &held.key) {
-            (Some(client), _) => Some(Part::Session(*client)),
-            (None, Some(key)) => Some(Part::Key(held.space, Cow::Owned(key.clone()))),
+            (Some(client), _) => Some(ShardSection::Session(*client)),
+            (None, Some(key)) => Some(ShardSection::Key(held.space, Cow::Owned(key.clone()))),
             (None, None) => None,
         };
-        let mut resumed = Copy::of(shard);
+        let mut resumed = IncrementalCopy::for_shard(shard);
         if let Some(last) = last {
-            let places: Dirty =
-                export.places.range(..=last.clone()).map(|(part, held)| (part.clone(), *held)).collect();
+            let places: DirtyPositions =
+                export.positions.range(..=last.clone()).map(|(part, held)| (part.clone(), *held)).collect();
             if !places.is_empty() {
                 resumed.dirty.insert(shard, places);
             }
-            resumed.reach = Reach::UpTo(CopyPlace { shard, part: last });
+            resumed.reach = FirstPassProgress::UpTo(CopyPosition { shard, part: last });
         }
         resumed.reached_bytes = held.bytes;
         resumed.resumed = true;
@@ -229,50 +248,50 @@ impl Copies {
     }
 
     /// Records that a shard was cleared; returns the obsolete dirty sets, which may be slow to free.
-    pub(super) fn clear(&mut self, shard: ShardId) -> Vec<Dirty> {
-        let of_shards = self.of_shards.get_mut().unwrap_or_else(PoisonError::into_inner);
+    pub(super) fn clear_shard(&mut self, shard: ShardId) -> Vec<DirtyPositions> {
+        let of_shards = self.shard_copies.get_mut().unwrap_or_else(PoisonError::into_inner);
         let ended = of_shards.extract_if(.., |_, copy| copy.only == Some(shard));
-        let mut places: Vec<Dirty> = ended.flat_map(|(_, copy)| copy.dirty.into_values()).collect();
+        let mut places: Vec<DirtyPositions> = ended.flat_map(|(_, copy)| copy.dirty.into_values()).collect();
         let of_all = of_shards.values_mut().filter(|copy| copy.only.is_none());
-        places.extend(self.running.values_mut().chain(of_all).filter_map(|copy| copy.clear(shard)));
+        places.extend(self.running.values_mut().chain(of_all).filter_map(|copy| copy.clear_shard(shard)));
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
-        places.extend(exports.remove(&shard).map(|export| export.places));
+        places.extend(exports.remove(&shard).map(|export| export.positions));
         places
     }
 }
 
 /// How far the first pass has come.
 #[derive(Debug, Default)]
-enum Reach {
+enum FirstPassProgress {
     #[default]
     Nothing,
     /// All positions up to this one, inclusive.
-    UpTo(CopyPlace<'static>),
+    UpTo(CopyPosition<'static>),
     Everything,
 }
 
 /// The machine's state outside its shards.
 #[derive(Clone, Copy)]
-pub(super) struct Now<'a> {
+pub(super) struct MachineMetadata<'a> {
     pub(super) time_ms: u64,
     pub(super) spaces: &'a KnownSpaces,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Copy {
+pub(super) struct IncrementalCopy {
     /// The one shard that is copied; `None` for the whole machine.
     only: Option<ShardId>,
     /// Whether sessions and events are left out.
-    is_of_keys: bool,
-    reach: Reach,
+    keys_only: bool,
+    reach: FirstPassProgress,
     /// The bytes that the first pass has emitted for its current shard.
     reached_bytes: u64,
     /// Shards that were cleared after part of them was emitted, and whose `Cleared` record is still pending.
     cleared: BTreeSet<ShardId>,
     /// Positions that changed since they were emitted; none is ahead of `reach`.
-    dirty: BTreeMap<ShardId, Dirty>,
+    dirty: BTreeMap<ShardId, DirtyPositions>,
     /// The current sweep's position, so that a hot record is not emitted again before the others.
-    swept: Option<CopyPlace<'static>>,
+    swept: Option<CopyPosition<'static>>,
     /// The last emitted revision of each shard's events.
     events: BTreeMap<ShardId, Revision>,
     /// The last emitted time.
@@ -283,15 +302,15 @@ pub(super) struct Copy {
     resumed: bool,
 }
 
-impl Copy {
+impl IncrementalCopy {
     /// A copy of one shard.
-    pub(super) fn of(shard: ShardId) -> Self {
+    pub(super) fn for_shard(shard: ShardId) -> Self {
         Self { only: Some(shard), ..Self::default() }
     }
 
     /// A copy of the keys of all shards, with the shards' states.
-    pub(super) fn of_keys() -> Self {
-        Self { is_of_keys: true, ..Self::default() }
+    pub(super) fn for_backup() -> Self {
+        Self { keys_only: true, ..Self::default() }
     }
 
     /// The one shard that is copied.
@@ -300,22 +319,22 @@ impl Copy {
     }
 
     /// Whether the first pass is past this position.
-    fn has_passed(&self, shard: ShardId, part: &Part<'_>) -> bool {
+    fn has_passed(&self, shard: ShardId, part: &ShardSection<'_>) -> bool {
         match &self.reach {
-            Reach::Nothing => false,
-            Reach::UpTo(reach) => (shard, part) <= (reach.shard, &reach.part),
-            Reach::Everything => true,
+            FirstPassProgress::Nothing => false,
+            FirstPassProgress::UpTo(reach) => (shard, part) <= (reach.shard, &reach.part),
+            FirstPassProgress::Everything => true,
         }
     }
 
-    fn mark(&mut self, shard: ShardId, part: &Part<'_>, existed: bool, exists: bool) {
-        if self.only.is_some_and(|only| only != shard || *part == Part::State)
-            || (self.is_of_keys && matches!(part, Part::Session(_) | Part::Tail))
+    fn mark_changed(&mut self, shard: ShardId, part: &ShardSection<'_>, existed: bool, exists: bool) {
+        if self.only.is_some_and(|only| only != shard || *part == ShardSection::State)
+            || (self.keys_only && matches!(part, ShardSection::Session(_) | ShardSection::Tail))
             || !self.has_passed(shard, part)
         {
             return;
         }
-        let dirty: Option<&BTreeMap<Part<'_>, bool>> = self.dirty.get(&shard);
+        let dirty: Option<&BTreeMap<ShardSection<'_>, bool>> = self.dirty.get(&shard);
         match dirty.and_then(|dirty| dirty.get(part)) {
             // Behind the first pass and clean: the loader has exactly the record from before the change.
             None => {
@@ -326,14 +345,14 @@ impl Copy {
             Some(true) => (),
             Some(false) => {
                 if !exists {
-                    self.clean(shard, &part.clone().into_owned());
+                    self.mark_clean(shard, &part.clone().into_owned());
                 }
             }
         }
     }
 
     /// Marks a position clean.
-    fn clean(&mut self, shard: ShardId, part: &Part<'static>) {
+    fn mark_clean(&mut self, shard: ShardId, part: &ShardSection<'static>) {
         if let Some(dirty) = self.dirty.get_mut(&shard) {
             dirty.remove(part);
             if dirty.is_empty() {
@@ -343,27 +362,32 @@ impl Copy {
     }
 
     /// Schedules a `Cleared` record for a shard; returns its dirty positions.
-    fn clear(&mut self, shard: ShardId) -> Option<Dirty> {
-        if !self.has_passed(shard, &Part::State) {
+    fn clear_shard(&mut self, shard: ShardId) -> Option<DirtyPositions> {
+        if !self.has_passed(shard, &ShardSection::State) {
             return None;
         }
-        if matches!(&self.reach, Reach::UpTo(reach) if reach.shard == shard) {
+        if matches!(&self.reach, FirstPassProgress::UpTo(reach) if reach.shard == shard) {
             self.reached_bytes = 0;
         }
         let places = self.dirty.remove(&shard);
-        let is_new = places.as_ref().is_some_and(|places| places.get(&Part::State) == Some(&false));
+        let is_new = places.as_ref().is_some_and(|places| places.get(&ShardSection::State) == Some(&false));
         if !is_new {
             self.cleared.insert(shard);
         }
         self.events.remove(&shard);
-        self.mark(shard, &Part::State, !is_new, true);
-        self.mark(shard, &Part::Tail, !is_new, true);
+        self.mark_changed(shard, &ShardSection::State, !is_new, true);
+        self.mark_changed(shard, &ShardSection::Tail, !is_new, true);
         places
     }
 
-    pub(super) fn step(&mut self, now: Now<'_>, shards: &Shards, bytes_max: usize) -> SnapshotChunk {
-        let Now { time_ms, spaces } = now;
-        let mut piece = Piece::new(bytes_max);
+    pub(super) fn next_chunk(
+        &mut self,
+        now: MachineMetadata<'_>,
+        shards: &Shards,
+        bytes_max: usize,
+    ) -> SnapshotChunk {
+        let MachineMetadata { time_ms, spaces } = now;
+        let mut piece = ChunkWriter::new(bytes_max);
         if self.time_ms != Some(time_ms) || self.only.is_some() {
             piece.push_time(time_ms);
             self.time_ms = Some(time_ms);
@@ -373,18 +397,18 @@ impl Copy {
             piece.push_spaces(spaces);
             self.spaces.clone_from(spaces);
         }
-        if self.hand_cleared(&mut piece) && self.first_pass(shards, &mut piece) {
-            self.sweep(shards, &mut piece);
+        if self.emit_cleared_shards(&mut piece) && self.first_pass(shards, &mut piece) {
+            self.emit_dirty_records(shards, &mut piece);
         }
         // Time is no part of a shard.
-        let bytes = if self.only.is_some() && !piece.has_begun() { Vec::new() } else { piece.into_bytes() };
-        SnapshotChunk { bytes, remaining: self.remaining(shards) }
+        let bytes = if self.only.is_some() && !piece.has_records() { Vec::new() } else { piece.into_bytes() };
+        SnapshotChunk { bytes, remaining: self.remaining_bytes(shards) }
     }
 
     /// Emits the pending `Cleared` records; returns whether all fit.
-    fn hand_cleared(&mut self, piece: &mut Piece) -> bool {
+    fn emit_cleared_shards(&mut self, piece: &mut ChunkWriter) -> bool {
         while let Some(&shard) = self.cleared.first() {
-            if !piece.has_room(0) {
+            if !piece.has_capacity(0) {
                 return false;
             }
             piece.push(&StateRecord::Cleared { shard });
@@ -394,17 +418,17 @@ impl Copy {
     }
 
     /// The first and the last shard that are copied.
-    fn bounds(&self) -> (ShardId, ShardId) {
+    fn shard_range(&self) -> (ShardId, ShardId) {
         (self.only.unwrap_or(ShardId(0)), self.only.unwrap_or(ShardId(u32::MAX)))
     }
 
     /// Continues the first pass until the chunk is full; returns whether the pass is complete.
-    fn first_pass(&mut self, shards: &Shards, piece: &mut Piece) -> bool {
-        let (least, last) = self.bounds();
+    fn first_pass(&mut self, shards: &Shards, piece: &mut ChunkWriter) -> bool {
+        let (least, last) = self.shard_range();
         let first = match &self.reach {
-            Reach::Nothing => least,
-            Reach::UpTo(place) => place.shard,
-            Reach::Everything => return true,
+            FirstPassProgress::Nothing => least,
+            FirstPassProgress::UpTo(place) => place.shard,
+            FirstPassProgress::Everything => return true,
         };
         for (&id, shard) in shards.range(first..=last) {
             let before = piece.len();
@@ -415,68 +439,72 @@ impl Copy {
             }
             self.reached_bytes = 0;
         }
-        self.reach = Reach::Everything;
+        self.reach = FirstPassProgress::Everything;
         true
     }
 
     /// Emits the rest of shard `id`; returns whether it is complete.
-    fn first_pass_shard(&mut self, id: ShardId, shard: &Shard, piece: &mut Piece) -> bool {
+    fn first_pass_shard(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter) -> bool {
         let reached = match &self.reach {
-            Reach::UpTo(place) if place.shard == id => Some(&place.part),
+            FirstPassProgress::UpTo(place) if place.shard == id => Some(&place.part),
             _ => None,
         };
         let (keys, sessions) = match reached {
-            None | Some(Part::State) => (Some((SpaceId::DEFAULT, Bound::Unbounded)), Bound::Unbounded),
-            Some(Part::Key(space, key)) => (Some((*space, Bound::Excluded(key.to_vec()))), Bound::Unbounded),
-            Some(Part::Session(client)) => (None, Bound::Excluded(*client)),
-            Some(Part::Tail) => return true,
+            None | Some(ShardSection::State) => {
+                (Some((SpaceId::DEFAULT, Bound::Unbounded)), Bound::Unbounded)
+            }
+            Some(ShardSection::Key(space, key)) => {
+                (Some((*space, Bound::Excluded(key.to_vec()))), Bound::Unbounded)
+            }
+            Some(ShardSection::Session(client)) => (None, Bound::Excluded(*client)),
+            Some(ShardSection::Tail) => return true,
         };
         if reached.is_none() && self.only.is_none() {
-            if !piece.has_room(0) {
+            if !piece.has_capacity(0) {
                 return false;
             }
             piece.push(&StateRecord::State { shard: id, state: shard.state });
-            self.reach_to(id, Some(Part::State));
+            self.advance_to(id, Some(ShardSection::State));
         }
         if let Some((space, from)) = keys {
             let from = from.as_ref().map(Vec::as_slice);
-            let (last, done) = hand_keys(id, shard, (space, from), piece);
-            self.reach_to(id, last.map(|(space, key)| Part::Key(space, Cow::Owned(key.to_vec()))));
+            let (last, done) = emit_keys(id, shard, (space, from), piece);
+            self.advance_to(id, last.map(|(space, key)| ShardSection::Key(space, Cow::Owned(key.to_vec()))));
             if !done {
                 return false;
             }
         }
-        if self.is_of_keys {
-            self.reach_to(id, Some(Part::Tail));
+        if self.keys_only {
+            self.advance_to(id, Some(ShardSection::Tail));
             return true;
         }
-        let (last, done) = hand_sessions(id, shard, (sessions, Bound::Unbounded), piece);
-        self.reach_to(id, last.map(Part::Session));
-        if !done || !self.hand_tail(id, shard, piece) {
+        let (last, done) = emit_sessions(id, shard, (sessions, Bound::Unbounded), piece);
+        self.advance_to(id, last.map(ShardSection::Session));
+        if !done || !self.emit_tail(id, shard, piece) {
             return false;
         }
-        self.reach_to(id, Some(Part::Tail));
+        self.advance_to(id, Some(ShardSection::Tail));
         true
     }
 
-    fn reach_to(&mut self, shard: ShardId, part: Option<Part<'static>>) {
+    fn advance_to(&mut self, shard: ShardId, part: Option<ShardSection<'static>>) {
         if let Some(part) = part {
-            self.reach = Reach::UpTo(CopyPlace { shard, part });
+            self.reach = FirstPassProgress::UpTo(CopyPosition { shard, part });
         }
     }
 
     /// Emits the shard's new events, then its tail record; returns whether all fit.
-    fn hand_tail(&mut self, id: ShardId, shard: &Shard, piece: &mut Piece) -> bool {
+    fn emit_tail(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter) -> bool {
         let handed = self.events.entry(id).or_default();
-        for event in shard.events.after(*handed) {
-            if !piece.has_room(event.key.len()) {
+        for event in shard.events.events_after(*handed) {
+            if !piece.has_capacity(event.key.len()) {
                 return false;
             }
             let (revision, change, key) = (event.revision, event.change, event.key);
             piece.push_key(event.space, &StateRecord::Event { shard: id, revision, change, key });
             *handed = revision;
         }
-        if !piece.has_room(0) {
+        if !piece.has_capacity(0) {
             return false;
         }
         let (floor, revision) = (shard.events.floor(), shard.events.revision());
@@ -485,12 +513,12 @@ impl Copy {
     }
 
     /// Emits dirty positions in turn until none is left or the chunk is full.
-    fn sweep(&mut self, shards: &Shards, piece: &mut Piece) {
+    fn emit_dirty_records(&mut self, shards: &Shards, piece: &mut ChunkWriter) {
         while let Some(place) = self.next_dirty() {
-            if !self.hand_again(&place, shards, piece) {
+            if !self.emit_dirty_record(&place, shards, piece) {
                 return;
             }
-            self.clean(place.shard, &place.part);
+            self.mark_clean(place.shard, &place.part);
             self.swept = Some(place);
         }
         self.swept = None;
@@ -498,12 +526,13 @@ impl Copy {
 
     /// The first dirty position after the last swept one, wrapping around. In a shard that the loader does not know, the
     /// state comes first and no position has been swept yet.
-    fn next_dirty(&self) -> Option<CopyPlace<'static>> {
+    fn next_dirty(&self) -> Option<CopyPosition<'static>> {
         let ahead = self.swept.as_ref().and_then(|swept| {
             let rest = self.dirty.get(&swept.shard);
             let rest =
                 rest.and_then(|rest| rest.range((Bound::Excluded(&swept.part), Bound::Unbounded)).next());
-            let of = |shard: ShardId, part: &Part<'static>| CopyPlace { shard, part: part.clone() };
+            let of =
+                |shard: ShardId, part: &ShardSection<'static>| CopyPosition { shard, part: part.clone() };
             rest.map(|(part, _)| of(swept.shard, part)).or_else(|| {
                 let mut beyond = self.dirty.range((Bound::Excluded(swept.shard), Bound::Unbounded));
                 beyond.find_map(|(&shard, dirty)| dirty.keys().next().map(|part| of(shard, part)))
@@ -511,39 +540,44 @@ impl Copy {
         });
         ahead.or_else(|| {
             let (&shard, dirty) = self.dirty.first_key_value()?;
-            dirty.keys().next().map(|part| CopyPlace { shard, part: part.clone() })
+            dirty.keys().next().map(|part| CopyPosition { shard, part: part.clone() })
         })
     }
 
     /// Emits the current record at `place`; returns whether it fit.
-    fn hand_again(&mut self, place: &CopyPlace<'static>, shards: &Shards, piece: &mut Piece) -> bool {
+    fn emit_dirty_record(
+        &mut self,
+        place: &CopyPosition<'static>,
+        shards: &Shards,
+        piece: &mut ChunkWriter,
+    ) -> bool {
         let id = place.shard;
         let shard = shards.get(&id).expect("only places of present shards are marked");
         let record = match &place.part {
-            Part::State => StateRecord::State { shard: id, state: shard.state },
-            Part::Tail => return self.hand_tail(id, shard, piece),
-            Part::Key(space, key) => {
+            ShardSection::State => StateRecord::State { shard: id, state: shard.state },
+            ShardSection::Tail => return self.emit_tail(id, shard, piece),
+            ShardSection::Key(space, key) => {
                 let entry = shard.keys(*space).and_then(|keys| keys.get(key));
                 let (record, length) = match entry {
                     Some(entry) => (key_record(id, key, entry), key.len() + entry.value.len()),
                     None if self.resumed => (StateRecord::KeyAbsent { shard: id, key }, key.len()),
                     None => (StateRecord::KeyGone { shard: id, key }, key.len()),
                 };
-                let fits = piece.has_room(length);
+                let fits = piece.has_capacity(length);
                 if fits {
                     piece.push_key(*space, &record);
                 }
                 return fits;
             }
-            Part::Session(client) => match shard.sessions.get(client) {
+            ShardSection::Session(client) => match shard.sessions.get(client) {
                 Some(_) => {
                     let only = Bound::Included(*client);
-                    return hand_sessions(id, shard, (only, only), piece).1;
+                    return emit_sessions(id, shard, (only, only), piece).1;
                 }
                 None => StateRecord::SessionGone { shard: id, client: *client },
             },
         };
-        let fits = piece.has_room(0);
+        let fits = piece.has_capacity(0);
         if fits {
             piece.push(&record);
         }
@@ -552,14 +586,16 @@ impl Copy {
 
     /// The approximate bytes left to emit; 0 if and only if nothing is left. After the first pass it never understates a
     /// remainder of at most [`EXACT_BYTES_MAX`].
-    fn remaining(&self, shards: &Shards) -> u64 {
-        let (least, last) = self.bounds();
+    fn remaining_bytes(&self, shards: &Shards) -> u64 {
+        let (least, last) = self.shard_range();
         let again = self.dirty_bytes(shards) + (self.cleared.len() * RECORD_OVERHEAD_BYTES) as u64;
         let ahead = match &self.reach {
-            Reach::Nothing => Bound::Included(least),
-            Reach::UpTo(CopyPlace { shard, part: Part::Tail }) => Bound::Excluded(*shard),
-            Reach::UpTo(CopyPlace { shard, .. }) => Bound::Included(*shard),
-            Reach::Everything => return again,
+            FirstPassProgress::Nothing => Bound::Included(least),
+            FirstPassProgress::UpTo(CopyPosition { shard, part: ShardSection::Tail }) => {
+                Bound::Excluded(*shard)
+            }
+            FirstPassProgress::UpTo(CopyPosition { shard, .. }) => Bound::Included(*shard),
+            FirstPassProgress::Everything => return again,
         };
         let ahead = shards.range((ahead, Bound::Included(last)));
         let ahead: u64 = ahead.map(|(_, shard)| shard.usage.copy_bytes()).sum();
@@ -572,29 +608,31 @@ impl Copy {
         let count: usize = self.dirty.values().map(BTreeMap::len).sum();
         let mut bytes = (RECORD_OVERHEAD_BYTES * count) as u64;
         let mut places = self.dirty.iter().flat_map(|(&id, dirty)| dirty.keys().map(move |part| (id, part)));
-        while bytes <= EXACT_BYTES_MAX && matches!(self.reach, Reach::Everything) {
+        while bytes <= EXACT_BYTES_MAX && matches!(self.reach, FirstPassProgress::Everything) {
             let Some((id, part)) = places.next() else { return bytes };
             bytes += self.payload_bytes(id, part, shards);
         }
-        let mut total = Usage::default();
-        shards.values().for_each(|shard| total.exchange(Usage::default(), shard.usage));
+        let mut total = StoreUsage::default();
+        shards.values().for_each(|shard| total.apply_delta(StoreUsage::default(), shard.usage));
         bytes.max(total.record_bytes() * count as u64)
     }
 
     /// The size of a dirty position's records, without the overhead of one record.
-    fn payload_bytes(&self, id: ShardId, part: &Part<'_>, shards: &Shards) -> u64 {
+    fn payload_bytes(&self, id: ShardId, part: &ShardSection<'_>, shards: &Shards) -> u64 {
         let shard = shards.get(&id).expect("only places of present shards are marked");
         match part {
-            Part::State => 0,
-            Part::Key(space, key) => {
+            ShardSection::State => 0,
+            ShardSection::Key(space, key) => {
                 let entry = shard.keys(*space).and_then(|keys| keys.get(key));
                 let value = entry.map_or(0, |entry| entry.value.len());
                 (key.len() + value) as u64
             }
-            Part::Session(client) => shard.sessions.get(client).map_or(0, Session::answer_bytes),
-            Part::Tail => {
+            ShardSection::Session(client) => {
+                shard.sessions.get(client).map_or(0, ClientSession::answer_bytes)
+            }
+            ShardSection::Tail => {
                 let handed = self.events.get(&id).copied().unwrap_or_default();
-                let events = shard.events.after(handed);
+                let events = shard.events.events_after(handed);
                 events.map(|event| (event.key.len() + RECORD_OVERHEAD_BYTES) as u64).sum()
             }
         }
@@ -602,17 +640,17 @@ impl Copy {
 }
 
 /// Emits keys in order from a position; returns the last one emitted and whether none is left.
-fn hand_keys<'a>(
+fn emit_keys<'a>(
     id: ShardId,
     shard: &'a Shard,
     (first, from): (SpaceId, Bound<&[u8]>),
-    piece: &mut Piece,
+    piece: &mut ChunkWriter,
 ) -> (Option<(SpaceId, &'a [u8])>, bool) {
     let mut last = None;
     for (space, keys) in shard.keys_from(first) {
         let from = if space == first { from } else { Bound::Unbounded };
         for (key, entry) in keys.entries().range::<[u8], _>((from, Bound::Unbounded)) {
-            if !piece.has_room(key.len() + entry.value.len()) {
+            if !piece.has_capacity(key.len() + entry.value.len()) {
                 return (last, false);
             }
             piece.push_key(space, &key_record(id, key, entry));
@@ -623,21 +661,21 @@ fn hand_keys<'a>(
 }
 
 /// Emits sessions in order; returns the last one emitted and whether none is left.
-fn hand_sessions(
+fn emit_sessions(
     id: ShardId,
     shard: &Shard,
     bounds: (Bound<ClientId>, Bound<ClientId>),
-    piece: &mut Piece,
+    piece: &mut ChunkWriter,
 ) -> (Option<ClientId>, bool) {
     let mut last = None;
     for (&client, session) in shard.sessions.range(bounds) {
         let answers = session.encode_answers();
-        if !piece.has_room(answers.len()) {
+        if !piece.has_capacity(answers.len()) {
             return (last, false);
         }
-        let (lowest, active_s) = (session.lowest(), session.active_s());
-        if !session.is_of_writes() {
-            piece.knows(OWN_VERSION);
+        let (lowest, active_s) = (session.lowest_open(), session.active_s());
+        if !session.has_only_plain_writes() {
+            piece.require_version(SYSTEM_RECORDS_VERSION);
         }
         piece.push(&StateRecord::Session { shard: id, client, lowest, active_s, answers: &answers });
         last = Some(client);
@@ -646,7 +684,7 @@ fn hand_sessions(
 }
 
 /// The record of a key that is present.
-pub(super) fn key_record<'a>(shard: ShardId, key: &'a [u8], entry: &'a Entry) -> StateRecord<'a> {
-    let Entry { value, version, created, modified } = entry;
+pub(super) fn key_record<'a>(shard: ShardId, key: &'a [u8], entry: &'a VersionedValue) -> StateRecord<'a> {
+    let VersionedValue { value, version, created, modified } = entry;
     StateRecord::Key { shard, key, value, version: *version, created: *created, modified: *modified }
 }

@@ -1,44 +1,46 @@
-//! Indexes over a shard's [system records](super::records), updated as the records change: locked keys, timers, and the
+//! Indexes over a shard's [system records](super::decode_records), updated as the records change: locked keys, timers, and the
 //! spaces that the records refer to.
 
-use super::locks::Locks;
-use super::records::{BOND, Due, LAST_CHANGE, Open, Timed, space_in, timed};
+use super::locks::LockTable;
+use super::records::{
+    CrossShardWork, EXPIRY, Expiration, LAST_CHANGE, ScheduledAction, record_space, scheduled_action,
+};
 use proto::request::LastChange;
 use proto::{Revision, SpaceId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// See the [module](self).
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Derived {
-    pub(super) locks: Locks,
+pub(super) struct SystemRecordIndex {
+    pub(super) locks: LockTable,
     /// Expirations that the shard applies itself, by time.
-    due: BTreeSet<(u64, Due)>,
+    due_expirations: BTreeSet<(u64, Expiration)>,
     /// Cross-shard work for the leader, by the time it becomes due.
-    open: BTreeSet<(u64, Open)>,
+    pending_work: BTreeSet<(u64, CrossShardWork)>,
     /// The number of records per space; no entry is zero.
     spaces: BTreeMap<SpaceId, u64>,
     /// The number of keys with a TTL or a lease.
-    bonds: u64,
+    expiring_keys: u64,
     /// The number of last-change records per space; no entry is zero.
     last_changes: BTreeMap<SpaceId, u64>,
     /// The keys of the last-change records of deletions, oldest first.
     deletions: BTreeSet<(Revision, Box<[u8]>)>,
 }
 
-impl Derived {
+impl SystemRecordIndex {
     /// Indexes a new record.
-    pub(super) fn learn(&mut self, key: &[u8], record: &[u8]) {
-        self.locks.learn(key, record);
-        match timed(key, record) {
-            Some((at_ms, Timed::Due(due))) => drop(self.due.insert((at_ms, due))),
-            Some((at_ms, Timed::Open(open))) => drop(self.open.insert((at_ms, open))),
+    pub(super) fn add_record(&mut self, key: &[u8], record: &[u8]) {
+        self.locks.add_record(key, record);
+        match scheduled_action(key, record) {
+            Some((at_ms, ScheduledAction::Due(due))) => drop(self.due_expirations.insert((at_ms, due))),
+            Some((at_ms, ScheduledAction::Open(open))) => drop(self.pending_work.insert((at_ms, open))),
             None => {}
         }
-        if let Some(space) = space_in(key) {
+        if let Some(space) = record_space(key) {
             *self.spaces.entry(space).or_default() += 1;
         }
-        self.bonds += u64::from(key.first() == Some(&BOND));
-        if let Some((space, change)) = last_change(key, record) {
+        self.expiring_keys += u64::from(key.first() == Some(&EXPIRY));
+        if let Some((space, change)) = decode_last_change(key, record) {
             *self.last_changes.entry(space).or_default() += 1;
             if change.version.is_none() {
                 self.deletions.insert((change.revision, key.into()));
@@ -47,14 +49,14 @@ impl Derived {
     }
 
     /// Removes a record from the indexes.
-    pub(super) fn forget(&mut self, key: &[u8], record: &[u8]) {
-        self.locks.forget(key, record);
-        match timed(key, record) {
-            Some((at_ms, Timed::Due(due))) => drop(self.due.remove(&(at_ms, due))),
-            Some((at_ms, Timed::Open(open))) => drop(self.open.remove(&(at_ms, open))),
+    pub(super) fn remove_record(&mut self, key: &[u8], record: &[u8]) {
+        self.locks.remove_record(key, record);
+        match scheduled_action(key, record) {
+            Some((at_ms, ScheduledAction::Due(due))) => drop(self.due_expirations.remove(&(at_ms, due))),
+            Some((at_ms, ScheduledAction::Open(open))) => drop(self.pending_work.remove(&(at_ms, open))),
             None => {}
         }
-        if let Some(space) = space_in(key)
+        if let Some(space) = record_space(key)
             && let Some(count) = self.spaces.get_mut(&space)
         {
             *count -= 1;
@@ -62,8 +64,8 @@ impl Derived {
                 self.spaces.remove(&space);
             }
         }
-        self.bonds -= u64::from(key.first() == Some(&BOND));
-        if let Some((space, change)) = last_change(key, record) {
+        self.expiring_keys -= u64::from(key.first() == Some(&EXPIRY));
+        if let Some((space, change)) = decode_last_change(key, record) {
             self.last_changes.entry(space).and_modify(|count| *count -= 1);
             self.last_changes.retain(|_, count| *count > 0);
             if change.version.is_none() {
@@ -78,30 +80,30 @@ impl Derived {
     }
 
     /// The key of the oldest deletion record, if there are more than `most`.
-    pub(super) fn deletion_beyond(&self, most: usize) -> Option<Box<[u8]>> {
+    pub(super) fn oldest_excess_deletion(&self, most: usize) -> Option<Box<[u8]>> {
         self.deletions.first().filter(|_| self.deletions.len() > most).map(|(_, key)| key.clone())
     }
 
     /// Whether any key has a TTL or a lease.
-    pub(super) fn has_bonds(&self) -> bool {
-        self.bonds > 0
+    pub(super) fn has_expiring_keys(&self) -> bool {
+        self.expiring_keys > 0
     }
 
     /// Whether any expiration is scheduled.
-    pub(super) fn awaits_time(&self) -> bool {
-        !self.due.is_empty()
+    pub(super) fn has_timers(&self) -> bool {
+        !self.due_expirations.is_empty()
     }
 
     /// The expirations due at `now_ms`, earliest first.
-    pub(super) fn due(&self, now_ms: u64) -> impl Iterator<Item = &Due> {
-        self.due.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, due)| due)
+    pub(super) fn due_expirations(&self, now_ms: u64) -> impl Iterator<Item = &Expiration> {
+        self.due_expirations.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, due)| due)
     }
 
     /// The leader's work that is due at `now_ms`. So that a blocked item cannot starve the rest, `draw` (0 to 1) picks the
     /// start; each item is equally likely to be first, even among equal times.
-    pub(super) fn open(&self, now_ms: u64, draw: f64) -> impl Iterator<Item = Open> {
+    pub(super) fn pending_work(&self, now_ms: u64, draw: f64) -> impl Iterator<Item = CrossShardWork> {
         let by_now =
-            || self.open.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, open)| *open);
+            || self.pending_work.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).map(|(_, open)| *open);
         let before = (by_now().count() as f64 * draw).round() as usize;
         by_now().skip(before).chain(by_now().take(before))
     }
@@ -113,6 +115,6 @@ impl Derived {
 }
 
 /// Decodes a last-change record and its space; `None` for other records.
-fn last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastChange)> {
-    if key.first() == Some(&LAST_CHANGE) { space_in(key).zip(proto::decode(record).ok()) } else { None }
+fn decode_last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastChange)> {
+    if key.first() == Some(&LAST_CHANGE) { record_space(key).zip(proto::decode(record).ok()) } else { None }
 }

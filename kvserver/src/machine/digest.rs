@@ -11,9 +11,9 @@ use super::shard::Shard;
 use proto::{KnownSpaces, Revision, ShardId, SpaceId};
 
 /// FNV-1a, 64 bits.
-struct Fnv(u64);
+struct FnvHasher(u64);
 
-impl Fnv {
+impl FnvHasher {
     fn add(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
@@ -23,7 +23,7 @@ impl Fnv {
 
 /// The digest of everything that a copy of `machine` would hold.
 pub(super) fn digest(machine: &KvMachine) -> u64 {
-    let mut fnv = Fnv(0xcbf2_9ce4_8422_2325);
+    let mut fnv = FnvHasher(0xcbf2_9ce4_8422_2325);
     let mut bytes = Vec::new();
     let mut add = |record: &StateRecord<'_>| {
         bytes.clear();
@@ -34,11 +34,11 @@ pub(super) fn digest(machine: &KvMachine) -> u64 {
     if machine.spaces != KnownSpaces::default() {
         add(&StateRecord::Spaces { known: &proto::encode(&machine.spaces) });
     }
-    machine.shards.iter().for_each(|(id, shard)| shard_records(*id, shard, &mut add));
+    machine.shards.iter().for_each(|(id, shard)| visit_shard_records(*id, shard, &mut add));
     fnv.0
 }
 
-fn shard_records(id: ShardId, shard: &Shard, add: &mut impl FnMut(&StateRecord<'_>)) {
+fn visit_shard_records(id: ShardId, shard: &Shard, add: &mut impl FnMut(&StateRecord<'_>)) {
     add(&StateRecord::State { shard: id, state: shard.state });
     for (space, keys) in shard.keys_from(SpaceId::DEFAULT) {
         if space != SpaceId::DEFAULT {
@@ -47,11 +47,11 @@ fn shard_records(id: ShardId, shard: &Shard, add: &mut impl FnMut(&StateRecord<'
         keys.entries().iter().for_each(|(key, entry)| add(&key_record(id, key, entry)));
     }
     for (&client, session) in &shard.sessions {
-        let (lowest, active_s) = (session.lowest(), session.active_s());
+        let (lowest, active_s) = (session.lowest_open(), session.active_s());
         let answers = session.encode_answers();
         add(&StateRecord::Session { shard: id, client, lowest, active_s, answers: &answers });
     }
-    for event in shard.events.after(Revision(0)) {
+    for event in shard.events.events_after(Revision(0)) {
         let (revision, change, key) = (event.revision, event.change, event.key);
         if event.space != SpaceId::DEFAULT {
             add(&StateRecord::Space { space: event.space });

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 /// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Change {
+pub enum KeyEventKind {
     /// It was created or updated.
     Written,
     /// It was removed.
@@ -23,11 +23,11 @@ pub enum Change {
 
 /// One change of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Event<'a> {
+pub struct ShardEvent<'a> {
     /// The shard's revision after the change.
     pub revision: Revision,
     /// What happened.
-    pub change: Change,
+    pub change: KeyEventKind,
     /// The key's space.
     pub space: SpaceId,
     /// The changed key.
@@ -36,60 +36,60 @@ pub struct Event<'a> {
 
 /// The newest events of a shard that fit [`EVENTS_MAX`] and [`EVENT_BYTES_MAX`], and its history.
 #[derive(Debug, Default)]
-pub(super) struct Events {
+pub(super) struct EventWindow {
     /// The newest revision evicted from the window; 0 before the first eviction.
     floor: u64,
     /// Oldest first; the one at `i` has revision `floor + 1 + i - history`.
-    kept: VecDeque<Kept>,
+    kept: VecDeque<EventHeader>,
     /// How many events at the front of `kept` have left the window.
     history: usize,
     /// The bytes of the window's keys.
     window_bytes: usize,
-    keys: EventKeys,
+    keys: EventKeyBuffer,
 }
 
 /// An event without its key.
 #[derive(Clone, Copy, Debug)]
-struct Kept {
-    change: Change,
+struct EventHeader {
+    change: KeyEventKind,
     space: SpaceId,
     key_bytes: u32,
 }
 
 /// The events' keys in one buffer, which avoids an allocation per event and keeps them adjacent.
 #[derive(Debug, Default)]
-struct EventKeys {
+struct EventKeyBuffer {
     bytes: Vec<u8>,
     /// The length of the evicted prefix.
     gone: usize,
 }
 
-impl EventKeys {
-    fn kept(&self) -> &[u8] {
+impl EventKeyBuffer {
+    fn retained_bytes(&self) -> &[u8] {
         &self.bytes[self.gone..]
     }
 
     /// Grows by a quarter, unless compaction frees as much: there is one buffer per shard.
     fn push(&mut self, key: &[u8]) {
         if self.bytes.capacity() - self.bytes.len() < key.len() {
-            if self.gone > self.kept().len() / 4 {
-                self.close_up();
+            if self.gone > self.retained_bytes().len() / 4 {
+                self.compact();
             }
-            self.bytes.reserve_exact(key.len().max(self.kept().len() / 4));
+            self.bytes.reserve_exact(key.len().max(self.retained_bytes().len() / 4));
         }
         self.bytes.extend_from_slice(key);
     }
 
-    fn close_up(&mut self) {
+    fn compact(&mut self) {
         self.bytes.drain(..self.gone);
         self.gone = 0;
     }
 
     /// Evicts the first `length` bytes. At most four bytes are moved per evicted byte.
-    fn forget(&mut self, length: usize) {
+    fn evict_prefix(&mut self, length: usize) {
         self.gone += length;
         if self.gone > self.bytes.len() - self.gone {
-            self.close_up();
+            self.compact();
             // Releases capacity once short keys have replaced long ones.
             if self.bytes.capacity() / 4 > self.bytes.len() {
                 self.bytes.shrink_to(2 * self.bytes.len());
@@ -98,7 +98,7 @@ impl EventKeys {
     }
 }
 
-impl Events {
+impl EventWindow {
     /// The shard's revision: 0 before its first change.
     pub(super) fn revision(&self) -> Revision {
         Revision(self.floor + (self.kept.len() - self.history) as u64)
@@ -110,64 +110,66 @@ impl Events {
     }
 
     /// Appends the event of the next revision.
-    pub(super) fn push(&mut self, change: Change, space: SpaceId, key: &[u8]) {
+    pub(super) fn push(&mut self, change: KeyEventKind, space: SpaceId, key: &[u8]) {
         self.keys.push(key);
         let key_bytes = u32::try_from(key.len()).expect("keys are short");
-        self.kept.push_back(Kept { change, space, key_bytes });
+        self.kept.push_back(EventHeader { change, space, key_bytes });
         self.window_bytes += key.len();
         while self.kept.len() - self.history > EVENTS_MAX || self.window_bytes > EVENT_BYTES_MAX {
             self.window_bytes -= self.kept[self.history].key_bytes as usize;
             self.history += 1;
             self.floor += 1;
         }
-        self.hold_history_to(HISTORY_BYTES_MAX);
+        self.trim_history(HISTORY_BYTES_MAX);
     }
 
     /// Evicts the oldest history until history and window hold at most `bytes_max` key bytes, or the history is empty.
-    pub(super) fn hold_history_to(&mut self, bytes_max: usize) {
-        while self.history > 0 && (self.kept.len() > HISTORY_MAX || self.keys.kept().len() > bytes_max) {
-            self.forget_oldest();
+    pub(super) fn trim_history(&mut self, bytes_max: usize) {
+        while self.history > 0
+            && (self.kept.len() > HISTORY_MAX || self.keys.retained_bytes().len() > bytes_max)
+        {
+            self.evict_oldest();
         }
     }
 
     /// The events after `revision`, oldest first; the whole window if `revision` is below the floor.
-    pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = Event<'_>> {
-        self.kept_after(revision.max(self.floor()))
+    pub(super) fn events_after(&self, revision: Revision) -> impl Iterator<Item = ShardEvent<'_>> {
+        self.retained_after(revision.max(self.floor()))
     }
 
     /// The events after `revision`, including the history, oldest first; `None` if some were evicted.
-    pub(super) fn history_after(&self, revision: Revision) -> Option<impl Iterator<Item = Event<'_>>> {
-        (revision.0 >= self.oldest()).then(|| self.kept_after(revision))
+    pub(super) fn history_after(&self, revision: Revision) -> Option<impl Iterator<Item = ShardEvent<'_>>> {
+        (revision.0 >= self.history_floor()).then(|| self.retained_after(revision))
     }
 
     /// The newest revision evicted from the history.
-    fn oldest(&self) -> u64 {
+    fn history_floor(&self) -> u64 {
         self.floor - self.history as u64
     }
 
     /// The events after `revision`, none of which may have been evicted.
-    fn kept_after(&self, revision: Revision) -> impl Iterator<Item = Event<'_>> {
-        let skipped = usize::try_from(revision.0 - self.oldest()).unwrap_or(usize::MAX);
+    fn retained_after(&self, revision: Revision) -> impl Iterator<Item = ShardEvent<'_>> {
+        let skipped = usize::try_from(revision.0 - self.history_floor()).unwrap_or(usize::MAX);
         let skipped = skipped.min(self.kept.len());
         // Most watchers are nearly current, so the key offset is summed from the nearer end.
         let bytes = |range| self.kept.range(range).map(|kept| kept.key_bytes as usize).sum::<usize>();
-        let mut keys = self.keys.kept();
+        let mut keys = self.keys.retained_bytes();
         let begin = match skipped > self.kept.len() / 2 {
             true => keys.len() - bytes(skipped..self.kept.len()),
             false => bytes(0..skipped),
         };
         keys = &keys[begin..];
-        let revisions = self.oldest() + skipped as u64 + 1..;
+        let revisions = self.history_floor() + skipped as u64 + 1..;
         self.kept.range(skipped..).zip(revisions).map(move |(kept, revision)| {
             let (key, rest) = keys.split_at(kept.key_bytes as usize);
             keys = rest;
-            Event { revision: Revision(revision), change: kept.change, space: kept.space, key }
+            ShardEvent { revision: Revision(revision), change: kept.change, space: kept.space, key }
         })
     }
 
     /// Loads an event from a copy. Events arrive in revision order; those evicted before they were copied leave a gap, after
     /// which the window restarts.
-    pub(super) fn load(&mut self, event: &Event<'_>) -> Result<(), String> {
+    pub(super) fn load(&mut self, event: &ShardEvent<'_>) -> Result<(), String> {
         let Revision(revision) = event.revision;
         let Revision(known) = self.revision();
         if revision <= known || revision > COUNTER_MAX {
@@ -182,16 +184,16 @@ impl Events {
 
     /// Checks that all events of a copied shard arrived: a copy evicts by the same rule as its source, so the windows must
     /// now be equal.
-    pub(super) fn load_end(&self, floor: Revision, revision: Revision) -> Result<(), String> {
+    pub(super) fn verify_tail(&self, floor: Revision, revision: Revision) -> Result<(), String> {
         if (self.floor(), self.revision()) == (floor, revision) {
             return Ok(());
         }
         Err(format!("events reach from {} to {}, not {floor} to {revision}", self.floor, self.revision()))
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         let forgotten = self.kept.pop_front().expect("only what is kept is forgotten");
-        self.keys.forget(forgotten.key_bytes as usize);
+        self.keys.evict_prefix(forgotten.key_bytes as usize);
         self.history -= 1;
     }
 }
@@ -203,12 +205,12 @@ mod tests {
     /// A window keeps the newest events within both bounds, and its revision never goes back.
     #[test]
     fn bounds_hold() {
-        let mut events = Events::default();
+        let mut events = EventWindow::default();
         for number in 1..=1000_u64 {
             let length = if number % 7 == 0 { EVENT_BYTES_MAX / 10 } else { 8 };
-            events.push(Change::Written, SpaceId::DEFAULT, &vec![0; length]);
+            events.push(KeyEventKind::Written, SpaceId::DEFAULT, &vec![0; length]);
             assert_eq!(events.revision(), Revision(number));
-            let (keys, memory) = (events.keys.kept().len(), events.keys.bytes.len());
+            let (keys, memory) = (events.keys.retained_bytes().len(), events.keys.bytes.len());
             let window = events.kept.len() - events.history;
             assert!(window <= EVENTS_MAX && events.window_bytes <= EVENT_BYTES_MAX);
             assert!(events.kept.len() <= HISTORY_MAX && keys <= HISTORY_BYTES_MAX && memory <= 2 * keys);
@@ -216,22 +218,22 @@ mod tests {
         }
         let window = events.kept.len() - events.history;
         assert!(window > 40 && events.history > window, "both are used: {window} {}", events.history);
-        let seen: Vec<_> = events.after(events.floor()).map(|event| event.revision.0).collect();
+        let seen: Vec<_> = events.events_after(events.floor()).map(|event| event.revision.0).collect();
         assert_eq!(seen, (events.floor + 1..=1000).collect::<Vec<_>>());
-        assert_eq!(events.after(Revision(998)).count(), 2);
-        assert_eq!(events.after(Revision(u64::MAX)).count(), 0);
+        assert_eq!(events.events_after(Revision(998)).count(), 2);
+        assert_eq!(events.events_after(Revision(u64::MAX)).count(), 0);
     }
 
     /// The history extends the window without a gap, and reports where it ends.
     #[test]
     fn history_goes_further_back() {
-        let mut events = Events::default();
+        let mut events = EventWindow::default();
         let key = |revision: u64| revision.to_le_bytes();
         for revision in 1..=(HISTORY_MAX as u64 + 50) {
-            events.push(Change::Written, SpaceId::DEFAULT, &key(revision));
+            events.push(KeyEventKind::Written, SpaceId::DEFAULT, &key(revision));
         }
         let last = events.revision().0;
-        assert_eq!(events.after(Revision(0)).count(), EVENTS_MAX);
+        assert_eq!(events.events_after(Revision(0)).count(), EVENTS_MAX);
         for after in [50, 51, last - EVENTS_MAX as u64, last - 3, last, last + 9] {
             let told = events.history_after(Revision(after)).expect("it is remembered");
             let told: Vec<_> = told.map(|event| (event.revision.0, event.key.to_vec())).collect();
@@ -243,38 +245,38 @@ mod tests {
     /// A memory limit shrinks the history but never the replicated window.
     #[test]
     fn the_history_gives_way() {
-        let mut events = Events::default();
-        (0..1000).for_each(|_| events.push(Change::Written, SpaceId::DEFAULT, &[0; 100]));
-        assert!(events.history > 0 && events.keys.kept().len() > EVENT_BYTES_MAX);
-        events.hold_history_to(EVENT_BYTES_MAX);
-        assert!(events.keys.kept().len() <= EVENT_BYTES_MAX);
-        events.hold_history_to(0);
-        assert_eq!((events.history, events.after(Revision(0)).count()), (0, EVENTS_MAX));
+        let mut events = EventWindow::default();
+        (0..1000).for_each(|_| events.push(KeyEventKind::Written, SpaceId::DEFAULT, &[0; 100]));
+        assert!(events.history > 0 && events.keys.retained_bytes().len() > EVENT_BYTES_MAX);
+        events.trim_history(EVENT_BYTES_MAX);
+        assert!(events.keys.retained_bytes().len() <= EVENT_BYTES_MAX);
+        events.trim_history(0);
+        assert_eq!((events.history, events.events_after(Revision(0)).count()), (0, EVENTS_MAX));
     }
 
     /// A window copied with a gap of evicted events ends up equal to its source.
     #[test]
     fn gaps_heal() {
-        let mut source = Events::default();
-        let mut copy = Events::default();
-        (0..10).for_each(|_| source.push(Change::Written, SpaceId::DEFAULT, b"old"));
-        source.after(Revision(0)).for_each(|event| copy.load(&event).unwrap());
-        (0..2 * EVENTS_MAX).for_each(|_| source.push(Change::Deleted, SpaceId(2), b"a longer key"));
-        source.after(Revision(10)).for_each(|event| copy.load(&event).unwrap());
-        copy.load_end(source.floor(), source.revision()).unwrap();
+        let mut source = EventWindow::default();
+        let mut copy = EventWindow::default();
+        (0..10).for_each(|_| source.push(KeyEventKind::Written, SpaceId::DEFAULT, b"old"));
+        source.events_after(Revision(0)).for_each(|event| copy.load(&event).unwrap());
+        (0..2 * EVENTS_MAX).for_each(|_| source.push(KeyEventKind::Deleted, SpaceId(2), b"a longer key"));
+        source.events_after(Revision(10)).for_each(|event| copy.load(&event).unwrap());
+        copy.verify_tail(source.floor(), source.revision()).unwrap();
         assert_eq!(copy.floor(), source.floor());
-        assert!(copy.after(Revision(0)).eq(source.after(Revision(0))));
+        assert!(copy.events_after(Revision(0)).eq(source.events_after(Revision(0))));
     }
 
     /// Out-of-order events and mismatched tails are rejected.
     #[test]
     fn disorder_is_refused() {
-        let mut copy = Events::default();
+        let mut copy = EventWindow::default();
         let space = SpaceId::DEFAULT;
-        let event = Event { revision: Revision(5), change: Change::Written, space, key: b"k" };
+        let event = ShardEvent { revision: Revision(5), change: KeyEventKind::Written, space, key: b"k" };
         copy.load(&event).unwrap();
         assert!(copy.load(&event).is_err());
-        assert!(copy.load_end(Revision(4), Revision(6)).is_err());
-        assert!(copy.load_end(Revision(3), Revision(5)).is_err());
+        assert!(copy.verify_tail(Revision(4), Revision(6)).is_err());
+        assert!(copy.verify_tail(Revision(3), Revision(5)).is_err());
     }
 }

@@ -26,23 +26,23 @@ use super::bounds::{
     ANSWERS_MAX, EVICTED_PER_COMMAND_MAX, EXPIRED_PER_COMMAND_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS,
     SESSIONS_MAX, SESSIONS_MAX_FOR_NAMED, WINDOW,
 };
-use super::copy::Part;
-use super::idleness::Order;
-use super::outcome::Outcome;
-use super::session::{Session, is_expired, is_idle};
+use super::copy::ShardSection;
+use super::idleness::IdleOrder;
+use super::outcome::WriteOutcome;
+use super::session::{ClientSession, is_expired, is_idle};
 use super::shard::Shard;
-use super::{KvMachine, carry_out};
+use super::{KvMachine, execute_operation};
 use proto::{ClientId, Code, Error, Operation, OperationResult, Sequence, SessionStamp, ShardId, SpaceId};
 
 /// The limits on a machine's sessions and cached replies; [`FORMAT`](Self::FORMAT) except in tests.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SessionBounds {
+pub(super) struct SessionLimits {
     pub(super) sessions_max: u64,
     pub(super) sessions_max_for_named: u64,
     pub(super) answers_max: u64,
 }
 
-impl SessionBounds {
+impl SessionLimits {
     pub(super) const FORMAT: Self = Self {
         sessions_max: SESSIONS_MAX,
         sessions_max_for_named: SESSIONS_MAX_FOR_NAMED,
@@ -52,19 +52,19 @@ impl SessionBounds {
 
 /// Which sessions may be evicted.
 #[derive(Clone, Copy)]
-enum Among {
+enum EvictionScope {
     All,
     Named,
 }
 
 /// The result of one attempt at a stamped write.
-enum Progress {
+enum StampedWriteStatus {
     /// The outcome, new or cached.
-    Done(Outcome),
+    Done(WriteOutcome),
     /// Its client has no session.
     NoSession,
     /// The write is new, and the reply cache is full.
-    NoRoom,
+    ReplyCacheFull,
 }
 
 impl KvMachine {
@@ -76,62 +76,65 @@ impl KvMachine {
         stamp: &SessionStamp,
         space: SpaceId,
         operation: &Operation<'_>,
-        refused: Option<Outcome>,
+        refused: Option<WriteOutcome>,
     ) -> OperationResult<'static> {
-        check(stamp)?;
+        validate_stamp(stamp)?;
         // At most three iterations: each but the last supplies what was missing, and none undoes a session just opened or
         // capacity just freed.
         loop {
-            match self.attempt(id, stamp, space, operation, refused)? {
-                Progress::Done(outcome) => return outcome.answer(),
-                Progress::NoSession => self.open_session(id, stamp)?,
-                Progress::NoRoom => self.make_room_for_answer()?,
+            match self.try_execute_stamped(id, stamp, space, operation, refused)? {
+                StampedWriteStatus::Done(outcome) => return outcome.to_reply(),
+                StampedWriteStatus::NoSession => self.open_session(id, stamp)?,
+                StampedWriteStatus::ReplyCacheFull => self.reserve_reply_slot()?,
             }
         }
     }
 
     /// Touches the session, frees the acknowledged replies, and executes the write if there is a session and capacity.
-    fn attempt(
+    fn try_execute_stamped(
         &mut self,
         id: ShardId,
         stamp: &SessionStamp,
         space: SpaceId,
         operation: &Operation<'_>,
-        refused: Option<Outcome>,
-    ) -> Result<Progress, Error> {
+        refused: Option<WriteOutcome>,
+    ) -> Result<StampedWriteStatus, Error> {
         let (client, now_s) = (stamp.client, self.time_ms / 1000);
         let now_ms = self.time_ms;
         let has_room = self.total.answers < self.bounds.answers_max;
-        self.change(id, |shard, copies| {
-            let Some(session) = shard.sessions.get_mut(&client) else { return Ok(Progress::NoSession) };
-            check_name(stamp, session)?;
+        self.update_shard(id, |shard, copies| {
+            let Some(session) = shard.sessions.get_mut(&client) else {
+                return Ok(StampedWriteStatus::NoSession);
+            };
+            check_idempotency_key(stamp, session)?;
             let (active_s, answers) = (session.active_s(), session.answers());
             if session.touch(now_s, stamp.lowest_open) {
-                copies.mark(id, &Part::Session(client), true, true);
+                copies.mark_changed(id, &ShardSection::Session(client), true, true);
             }
             if session.active_s() != active_s {
-                let order = shard.idle.of(client);
+                let order = shard.idle.order_for(client);
                 order.remove(&(active_s, client));
                 order.insert((session.active_s(), client));
             }
             shard.usage.answers -= answers - session.answers();
-            let lowest = session.lowest();
+            let lowest = session.lowest_open();
             if stamp.sequence < lowest {
                 let message = format!("sequence {} is below {lowest}", stamp.sequence);
                 return Err(Error::unknown(Code::SequenceOutOfWindow, message));
             }
-            if let Some(outcome) = session.answer(stamp.sequence) {
-                return Ok(Progress::Done(outcome));
+            if let Some(outcome) = session.cached_outcome(stamp.sequence) {
+                return Ok(StampedWriteStatus::Done(outcome));
             }
             if !has_room {
-                return Ok(Progress::NoRoom);
+                return Ok(StampedWriteStatus::ReplyCacheFull);
             }
-            let outcome = refused.unwrap_or_else(|| carry_out(id, shard, space, operation, (now_ms, copies)));
+            let outcome =
+                refused.unwrap_or_else(|| execute_operation(id, shard, space, operation, (now_ms, copies)));
             let session = shard.sessions.get_mut(&client).expect("a write forgets no session");
-            session.settle(stamp.sequence, outcome);
+            session.cache_outcome(stamp.sequence, outcome);
             shard.usage.answers += 1;
-            copies.mark(id, &Part::Session(client), true, true);
-            Ok(Progress::Done(outcome))
+            copies.mark_changed(id, &ShardSection::Session(client), true, true);
+            Ok(StampedWriteStatus::Done(outcome))
         })
     }
 
@@ -140,8 +143,9 @@ impl KvMachine {
         let mut left = EXPIRED_PER_COMMAND_MAX;
         while left > 0 && self.idleness.idlest_s().is_some_and(|active_s| is_expired(active_s, self.time_ms))
         {
-            let (_, shard, client) = self.idlest(Among::All).expect("the idlest is one of all");
-            self.forget_session(shard, client);
+            let (_, shard, client) =
+                self.idlest_session(EvictionScope::All).expect("the idlest is one of all");
+            self.drop_session(shard, client);
             left -= 1;
         }
     }
@@ -154,19 +158,19 @@ impl KvMachine {
                 format!("session is unknown or was idle for more than {SESSION_TTL_MS} ms: {client}");
             return Err(Error::unknown(Code::SessionExpired, message));
         }
-        self.make_room_for_answer()?;
-        self.make_room_for_session(client)?;
+        self.reserve_reply_slot()?;
+        self.reserve_session_slot(client)?;
         let active_s = self.time_ms / 1000;
-        self.change(shard, |home, copies| {
-            home.put_session(client, Session::new(active_s, stamp.lowest_open));
-            copies.mark(shard, &Part::Session(client), false, true);
+        self.update_shard(shard, |home, copies| {
+            home.put_session(client, ClientSession::new(active_s, stamp.lowest_open));
+            copies.mark_changed(shard, &ShardSection::Session(client), false, true);
         });
         Ok(())
     }
 
     /// The longest-idle evictable session, and when it was last active.
-    fn idlest(&self, among: Among) -> Option<(u64, ShardId, ClientId)> {
-        let first = |shards: &Order<ShardId>, sessions: fn(&Shard) -> &Order<ClientId>| {
+    fn idlest_session(&self, among: EvictionScope) -> Option<(u64, ShardId, ClientId)> {
+        let first = |shards: &IdleOrder<ShardId>, sessions: fn(&Shard) -> &IdleOrder<ClientId>| {
             let &(active_s, id) = shards.first()?;
             let idlest = self.shards.get(&id).and_then(|shard| sessions(shard).first());
             let (_, client) = *idlest.expect("the order of idleness names shards with sessions");
@@ -174,17 +178,17 @@ impl KvMachine {
         };
         let named = first(&self.idleness.named, |shard| &shard.idle.named);
         let others = match among {
-            Among::All => first(&self.idleness.others, |shard| &shard.idle.others),
-            Among::Named => None,
+            EvictionScope::All => first(&self.idleness.others, |shard| &shard.idle.others),
+            EvictionScope::Named => None,
         };
         named.into_iter().chain(others).min()
     }
 
     /// Evicts the longest-idle session unless it may still be in use; returns whether it did.
-    fn evict_idlest(&mut self, among: Among) -> bool {
-        match self.idlest(among) {
+    fn evict_idlest(&mut self, among: EvictionScope) -> bool {
+        match self.idlest_session(among) {
             Some((active_s, shard, client)) if is_idle(active_s, self.time_ms, SESSION_IDLE_MIN_MS) => {
-                self.forget_session(shard, client);
+                self.drop_session(shard, client);
                 true
             }
             _ => false,
@@ -193,14 +197,14 @@ impl KvMachine {
 
     /// Ensures capacity for a session of `client`. At the limit for named sessions only a named one can be evicted, which
     /// also suffices at the overall limit.
-    fn make_room_for_session(&mut self, client: ClientId) -> Result<(), Error> {
+    fn reserve_session_slot(&mut self, client: ClientId) -> Result<(), Error> {
         let (held, bounds) = (self.total, self.bounds);
         if client.is_named() && held.named_sessions >= bounds.sessions_max_for_named {
-            if !self.evict_idlest(Among::Named) {
+            if !self.evict_idlest(EvictionScope::Named) {
                 let message = format!("too many sessions of named requests: {}", held.named_sessions);
                 return Err(Error::new(Code::Overloaded, message));
             }
-        } else if held.sessions >= bounds.sessions_max && !self.evict_idlest(Among::All) {
+        } else if held.sessions >= bounds.sessions_max && !self.evict_idlest(EvictionScope::All) {
             let message = format!("too many sessions: {}", held.sessions);
             return Err(Error::new(Code::Overloaded, message));
         }
@@ -208,10 +212,10 @@ impl KvMachine {
     }
 
     /// Ensures capacity for one more cached reply. Never evicts the requesting session, which is active.
-    fn make_room_for_answer(&mut self) -> Result<(), Error> {
+    fn reserve_reply_slot(&mut self) -> Result<(), Error> {
         let full = |machine: &Self| machine.total.answers >= machine.bounds.answers_max;
         let mut left = EVICTED_PER_COMMAND_MAX;
-        while full(self) && left > 0 && self.evict_idlest(Among::All) {
+        while full(self) && left > 0 && self.evict_idlest(EvictionScope::All) {
             left -= 1;
         }
         if full(self) {
@@ -221,16 +225,16 @@ impl KvMachine {
         Ok(())
     }
 
-    fn forget_session(&mut self, id: ShardId, client: ClientId) {
-        self.change(id, |shard, copies| {
+    fn drop_session(&mut self, id: ShardId, client: ClientId) {
+        self.update_shard(id, |shard, copies| {
             assert!(shard.remove_session(client), "the order of idleness names present sessions");
-            copies.mark(id, &Part::Session(client), true, false);
+            copies.mark_changed(id, &ShardSection::Session(client), true, false);
         });
     }
 }
 
 /// Checks a stamp's own invariants.
-fn check(stamp: &SessionStamp) -> Result<(), Error> {
+fn validate_stamp(stamp: &SessionStamp) -> Result<(), Error> {
     let SessionStamp { sequence, lowest_open, .. } = *stamp;
     if lowest_open < Sequence(1) || sequence < lowest_open {
         let message = format!("stamp breaks 1 <= lowest_open <= sequence: {lowest_open}, {sequence}");
@@ -248,8 +252,8 @@ fn check(stamp: &SessionStamp) -> Result<(), Error> {
 }
 
 /// Checks that a named session's stamp is for the request that opened it.
-fn check_name(stamp: &SessionStamp, session: &Session) -> Result<(), Error> {
-    if stamp.client.is_named() && stamp.sequence != session.lowest() {
+fn check_idempotency_key(stamp: &SessionStamp, session: &ClientSession) -> Result<(), Error> {
+    if stamp.client.is_named() && stamp.sequence != session.lowest_open() {
         let message = "idempotency key was given to another request for this key before";
         return Err(Error::new(Code::IdempotencyKeyReused, message));
     }

@@ -15,7 +15,7 @@ const IN_SPACE: u8 = 2;
 
 /// How much of a copy the loader has: everything up to its last key or, if it has sessions, its last session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct CopyResumePoint {
     /// The space of the last key.
     pub space: SpaceId,
     /// The last key.
@@ -28,7 +28,7 @@ pub struct Held {
     pub bytes: u64,
 }
 
-impl Encode for Held {
+impl Encode for CopyResumePoint {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         match &self.key {
             None => NONE.encode(encoder)?,
@@ -39,7 +39,7 @@ impl Encode for Held {
     }
 }
 
-impl<Context> Decode<Context> for Held {
+impl<Context> Decode<Context> for CopyResumePoint {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let (space, key) = match u8::decode(decoder)? {
             NONE => (SpaceId::DEFAULT, None),
@@ -52,4 +52,4 @@ impl<Context> Decode<Context> for Held {
     }
 }
 
-bincode::impl_borrow_decode!(Held);
+bincode::impl_borrow_decode!(CopyResumePoint);

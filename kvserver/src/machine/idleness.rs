@@ -8,51 +8,51 @@ use std::collections::BTreeSet;
 
 /// One for the sessions of named requests ([`ClientId::is_named`]), one for all others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ByKind<T> {
+pub(super) struct PerSessionKind<T> {
     pub(super) named: T,
     pub(super) others: T,
 }
 
 /// Ordered by the second of last activity, longest idle first.
-pub(super) type Order<T> = BTreeSet<(u64, T)>;
+pub(super) type IdleOrder<T> = BTreeSet<(u64, T)>;
 
 /// A shard's sessions, each once.
-pub(super) type IdleSessions = ByKind<Order<ClientId>>;
+pub(super) type IdleSessions = PerSessionKind<IdleOrder<ClientId>>;
 
 /// The second of last activity of the longest-idle session of each kind.
-pub(super) type Idlest = ByKind<Option<u64>>;
+pub(super) type OldestActivity = PerSessionKind<Option<u64>>;
 
 /// The shards with an evictable session, ordered by their longest-idle one. Each shard orders its own sessions, so adding or
 /// removing a shard does not depend on their number.
-pub(super) type Idleness = ByKind<Order<ShardId>>;
+pub(super) type ShardIdleIndex = PerSessionKind<IdleOrder<ShardId>>;
 
 impl IdleSessions {
     /// The order that holds the session of `client`.
-    pub(super) fn of(&mut self, client: ClientId) -> &mut Order<ClientId> {
+    pub(super) fn order_for(&mut self, client: ClientId) -> &mut IdleOrder<ClientId> {
         if client.is_named() { &mut self.named } else { &mut self.others }
     }
 
-    pub(super) fn idlest(&self) -> Idlest {
-        let first = |order: &Order<ClientId>| order.first().map(|(active_s, _)| *active_s);
-        Idlest { named: first(&self.named), others: first(&self.others) }
+    pub(super) fn idlest(&self) -> OldestActivity {
+        let first = |order: &IdleOrder<ClientId>| order.first().map(|(active_s, _)| *active_s);
+        OldestActivity { named: first(&self.named), others: first(&self.others) }
     }
 }
 
-impl Idleness {
+impl ShardIdleIndex {
     /// The second of last activity of the longest-idle session.
     pub(super) fn idlest_s(&self) -> Option<u64> {
-        let first = |order: &Order<ShardId>| order.first().map(|(active_s, _)| *active_s);
+        let first = |order: &IdleOrder<ShardId>| order.first().map(|(active_s, _)| *active_s);
         first(&self.named).into_iter().chain(first(&self.others)).min()
     }
 
     /// Updates the idle times of shard `id` from `before` to `now`.
-    pub(super) fn exchange(&mut self, id: ShardId, before: Idlest, now: Idlest) {
-        exchange(&mut self.named, id, before.named, now.named);
-        exchange(&mut self.others, id, before.others, now.others);
+    pub(super) fn update_shard(&mut self, id: ShardId, before: OldestActivity, now: OldestActivity) {
+        update_idle_order(&mut self.named, id, before.named, now.named);
+        update_idle_order(&mut self.others, id, before.others, now.others);
     }
 }
 
-fn exchange(order: &mut Order<ShardId>, id: ShardId, before: Option<u64>, now: Option<u64>) {
+fn update_idle_order(order: &mut IdleOrder<ShardId>, id: ShardId, before: Option<u64>, now: Option<u64>) {
     if now != before {
         if let Some(before) = before {
             order.remove(&(before, id));

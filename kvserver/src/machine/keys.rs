@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// A key's value and counters. Keys and values are exact-size boxes to save memory; in return an append moves the value if
 /// the allocator cannot grow it in place.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct VersionedValue {
     pub(super) value: Box<[u8]>,
     /// From 1 at creation.
     pub(super) version: Version,
@@ -20,34 +20,34 @@ pub(super) struct Entry {
     pub(super) modified: Revision,
 }
 
-impl Entry {
-    pub(super) fn record<'a>(&'a self, key: &'a [u8]) -> Record<'a> {
+impl VersionedValue {
+    pub(super) fn to_record<'a>(&'a self, key: &'a [u8]) -> Record<'a> {
         Record { key, value: &self.value, version: self.version, revision: self.modified }
     }
 }
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(super) struct Keys {
-    entries: BTreeMap<Box<[u8]>, Entry>,
+pub(super) struct KeyMap {
+    entries: BTreeMap<Box<[u8]>, VersionedValue>,
     /// The bytes of all keys and values.
     bytes: u64,
 }
 
 /// Why a key was not removed.
-pub(super) enum Kept {
+pub(super) enum DeleteFailure {
     /// The condition failed; the key has this version.
     Mismatch(Version),
     Absent,
 }
 
-impl Keys {
+impl KeyMap {
     /// All entries, in key order.
-    pub(super) fn entries(&self) -> &BTreeMap<Box<[u8]>, Entry> {
+    pub(super) fn entries(&self) -> &BTreeMap<Box<[u8]>, VersionedValue> {
         &self.entries
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<&VersionedValue> {
         self.entries.get(key)
     }
 
@@ -67,7 +67,7 @@ impl Keys {
         change: impl FnOnce(Box<[u8]>) -> Box<[u8]>,
     ) -> Result<Version, Version> {
         if let Some(entry) = self.entries.get_mut(key) {
-            if !holds(expect, entry.version, entry.modified) {
+            if !meets_condition(expect, entry.version, entry.modified) {
                 return Err(entry.version);
             }
             self.bytes -= entry.value.len() as u64;
@@ -79,12 +79,13 @@ impl Keys {
             entry.modified = revision;
             return Ok(entry.version);
         }
-        if !holds(expect, Version(0), Revision(0)) {
+        if !meets_condition(expect, Version(0), Revision(0)) {
             return Err(Version(0));
         }
         let (value, version) = (change(Box::default()), Version(1));
         self.bytes += (key.len() + value.len()) as u64;
-        self.entries.insert(key.into(), Entry { value, version, created: revision, modified: revision });
+        self.entries
+            .insert(key.into(), VersionedValue { value, version, created: revision, modified: revision });
         Ok(version)
     }
 
@@ -92,16 +93,16 @@ impl Keys {
     ///
     /// # Errors
     /// Why it was not removed.
-    pub(super) fn delete(&mut self, key: &[u8], expect: WritePrecondition) -> Result<(), Kept> {
+    pub(super) fn delete(&mut self, key: &[u8], expect: WritePrecondition) -> Result<(), DeleteFailure> {
         // The lookup dominates a delete's cost, and an unconditional delete needs only one.
         if expect != WritePrecondition::Any {
-            let at = |entry: &Entry| (entry.version, entry.modified);
+            let at = |entry: &VersionedValue| (entry.version, entry.modified);
             let (current, modified) = self.get(key).map_or((Version(0), Revision(0)), at);
-            if !holds(expect, current, modified) {
-                return Err(Kept::Mismatch(current));
+            if !meets_condition(expect, current, modified) {
+                return Err(DeleteFailure::Mismatch(current));
             }
         }
-        if self.remove(key) { Ok(()) } else { Err(Kept::Absent) }
+        if self.remove(key) { Ok(()) } else { Err(DeleteFailure::Absent) }
     }
 
     /// Removes a key unconditionally; returns whether it existed.
@@ -112,7 +113,7 @@ impl Keys {
     }
 
     /// Removes and returns the first key.
-    pub(super) fn pop_first(&mut self) -> Option<(Box<[u8]>, Entry)> {
+    pub(super) fn pop_first(&mut self) -> Option<(Box<[u8]>, VersionedValue)> {
         let (key, entry) = self.entries.pop_first()?;
         self.bytes -= (key.len() + entry.value.len()) as u64;
         Some((key, entry))
@@ -122,7 +123,7 @@ impl Keys {
     ///
     /// # Errors
     /// If the key's revision would decrease.
-    pub(super) fn load(&mut self, key: &[u8], entry: Entry) -> Result<bool, String> {
+    pub(super) fn load(&mut self, key: &[u8], entry: VersionedValue) -> Result<bool, String> {
         let bytes = entry.value.len() as u64;
         // A copy arrives in key order, so nearly every record follows the last key, which needs no search.
         let is_beyond_all = self.entries.last_key_value().is_none_or(|(last, _)| **last < *key);
@@ -143,7 +144,7 @@ impl Keys {
 }
 
 /// Whether a key with version `current` (0: absent), last changed at revision `modified`, meets the condition.
-pub(crate) fn holds(expect: WritePrecondition, current: Version, modified: Revision) -> bool {
+pub(crate) fn meets_condition(expect: WritePrecondition, current: Version, modified: Revision) -> bool {
     match expect {
         WritePrecondition::Any => true,
         WritePrecondition::Absent => current == Version(0),

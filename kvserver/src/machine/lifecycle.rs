@@ -10,13 +10,13 @@
 //!
 //! Relies on the driver for what one group cannot know: a chunk is the last only if the source was frozen; a source drops
 //! only what the destination serves and thaws only what it aborted; a move ends before the shard's next one starts. Must
-//! never block: dropped data of any size is set aside as [`Garbage`].
+//! never block: dropped data of any size is set aside as [`DroppedData`].
 
 use super::bounds::SHARDS_MAX;
-use super::copy::{Dirty, Part};
-use super::keys::Entry;
+use super::copy::{DirtyPositions, ShardSection};
+use super::keys::VersionedValue;
 use super::shard::Shard;
-use super::{KvMachine, ShardView};
+use super::{KvMachine, ShardSummary};
 use proto::{
     Code, Epoch, Error, MoveCommand, MoveStep, PieceContinuation, ShardCopyId, ShardId, ShardLifecycleError,
     ShardLifecycleResult, ShardSet, ShardState,
@@ -28,15 +28,15 @@ use std::sync::PoisonError;
 /// should also be gradual: an allocator that gets millions of blocks back stalls the next allocations for as long again.
 #[derive(Debug, Default)]
 #[must_use = "dropping it frees the memory: not under a lock for which others wait"]
-pub struct Garbage {
+pub struct DroppedData {
     shards: Vec<Shard>,
     /// The values of keys in dropped spaces.
-    entries: Vec<Entry>,
+    entries: Vec<VersionedValue>,
     /// The dirty sets that running copies kept for these shards.
-    places: Vec<Dirty>,
+    places: Vec<DirtyPositions>,
 }
 
-impl Garbage {
+impl DroppedData {
     /// Whether there is nothing to free.
     pub fn is_empty(&self) -> bool {
         self.shards.is_empty() && self.entries.is_empty() && self.places.is_empty()
@@ -46,7 +46,7 @@ impl Garbage {
     pub fn free(&mut self, records: usize) {
         for _ in 0..records {
             if let Some(shard) = self.shards.last_mut() {
-                if !shard.free_one() {
+                if !shard.free_one_record() {
                     self.shards.pop();
                 }
             } else if let Some(entry) = self.entries.pop() {
@@ -64,7 +64,7 @@ impl Garbage {
 
 /// The effect of a move step on a shard.
 #[derive(Debug, PartialEq, Eq)]
-enum Effect {
+enum ShardTransition {
     /// None: the step was already applied.
     Done,
     Enter(ShardState),
@@ -73,7 +73,7 @@ enum Effect {
     /// Like `Enter`, and the shard's contents are dropped.
     Empty(ShardState),
     /// Like `Enter`, once the step's chunk is imported.
-    TakeIn(ShardState),
+    Import(ShardState),
 }
 
 impl KvMachine {
@@ -83,8 +83,8 @@ impl KvMachine {
     }
 
     /// All shards known here with their sizes; for an importing shard, the size so far.
-    pub fn shards(&self) -> impl Iterator<Item = ShardView> + '_ {
-        self.shards.iter().map(|(&id, shard)| ShardView {
+    pub fn shards(&self) -> impl Iterator<Item = ShardSummary> + '_ {
+        self.shards.iter().map(|(&id, shard)| ShardSummary {
             shard: id,
             state: shard.state,
             revision: shard.events.revision(),
@@ -98,7 +98,7 @@ impl KvMachine {
     }
 
     /// Takes the dropped data that waits to be freed. Each replica has its own, which only its driver frees.
-    pub fn take_garbage(&self) -> Garbage {
+    pub fn take_garbage(&self) -> DroppedData {
         std::mem::take(&mut *self.garbage.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -106,7 +106,7 @@ impl KvMachine {
     ///
     /// # Errors
     /// [`Code::WrongGroup`].
-    pub(super) fn served(&self, id: ShardId) -> Result<&Shard, Error> {
+    pub(super) fn served_shard(&self, id: ShardId) -> Result<&Shard, Error> {
         match self.shards.get(&id) {
             Some(shard) if matches!(shard.state, ShardState::Serving { .. }) => Ok(shard),
             _ => {
@@ -118,97 +118,98 @@ impl KvMachine {
     }
 
     /// Starts serving those of `shards` that were never here.
-    pub(super) fn own(&mut self, shards: &ShardSet, epoch: Epoch) -> ShardLifecycleResult {
+    pub(super) fn bootstrap_shards(&mut self, shards: &ShardSet, epoch: Epoch) -> ShardLifecycleResult {
         if let Some(shard) = shards.iter().find(|shard| shard.0 >= SHARDS_MAX) {
             return Err(ShardLifecycleError::Invalid { shard });
         }
         for shard in shards.iter() {
             if !self.shards.contains_key(&shard) {
-                self.enter(shard, ShardState::Serving { epoch, fence: epoch });
+                self.set_shard_state(shard, ShardState::Serving { epoch, fence: epoch });
             }
         }
         Ok(())
     }
 
     /// Applies a step of a move.
-    pub(super) fn step(&mut self, index: u64, command: &MoveCommand<'_>) -> ShardLifecycleResult {
+    pub(super) fn apply_move_step(&mut self, index: u64, command: &MoveCommand<'_>) -> ShardLifecycleResult {
         let id = command.shard;
         if id.0 >= SHARDS_MAX {
             return Err(ShardLifecycleError::Invalid { shard: id });
         }
-        match judge(self.lifecycle(id), command)? {
-            Effect::Done => {}
-            Effect::Enter(state) => {
+        match decide_transition(self.lifecycle(id), command)? {
+            ShardTransition::Done => {}
+            ShardTransition::Enter(state) => {
                 if command.step == MoveStep::Thaw {
-                    let places = self.copies.export_end(id, command.epoch);
-                    self.leave_places(places);
+                    let places = self.copies.end_export(id, command.epoch);
+                    self.defer_free_positions(places);
                 }
-                self.enter(id, state);
+                self.set_shard_state(id, state);
             }
-            Effect::Export => {
-                let places = self.copies.export(id, command.epoch, export_token(index, command));
-                self.leave_places(places);
+            ShardTransition::Export => {
+                let places = self.copies.begin_export(id, command.epoch, export_token(index, command));
+                self.defer_free_positions(places);
             }
-            Effect::Empty(state) => {
-                self.empty(id);
-                self.enter(id, state);
+            ShardTransition::Empty(state) => {
+                self.clear_shard(id);
+                self.set_shard_state(id, state);
             }
-            Effect::TakeIn(state) => {
+            ShardTransition::Import(state) => {
                 let MoveStep::ImportPiece { copy, bytes, .. } = command.step else {
                     unreachable!("only a piece is taken in")
                 };
                 let lacks = is_on(Mutation::ActivateBeforeLastTail) && state.arrived_with(command.epoch);
                 let bytes = if lacks { &[] } else { bytes };
-                if let Err(why) = self.import_piece(id, bytes) {
-                    self.start_over(id, copy);
+                if let Err(why) = self.import_chunk(id, bytes) {
+                    self.restart_import(id, copy);
                     return Err(ShardLifecycleError::Piece { why });
                 }
-                self.enter(id, state);
+                self.set_shard_state(id, state);
             }
         }
         Ok(())
     }
 
     /// Sets a shard's state, creating an empty shard if necessary.
-    pub(super) fn enter(&mut self, id: ShardId, state: ShardState) {
+    pub(super) fn set_shard_state(&mut self, id: ShardId, state: ShardState) {
         let is_new = !self.shards.contains_key(&id);
         if is_new {
             self.shards.insert(id, Shard::new(state));
-            self.copies.mark(id, &Part::Tail, false, true);
+            self.copies.mark_changed(id, &ShardSection::Tail, false, true);
         }
-        self.change(id, |shard, copies| {
+        self.update_shard(id, |shard, copies| {
             shard.state = state;
-            copies.mark(id, &Part::State, !is_new, true);
+            copies.mark_changed(id, &ShardSection::State, !is_new, true);
         });
     }
 
     /// Queues a copy's dirty set to be freed.
-    fn leave_places(&mut self, places: Option<Dirty>) {
+    fn defer_free_positions(&mut self, places: Option<DirtyPositions>) {
         let garbage = self.garbage.get_mut().unwrap_or_else(PoisonError::into_inner);
         garbage.places.extend(places);
     }
 
     /// Queues values to be freed.
-    pub(super) fn leave_entries(&mut self, entries: Vec<Entry>) {
+    pub(super) fn defer_free_entries(&mut self, entries: Vec<VersionedValue>) {
         self.garbage.get_mut().unwrap_or_else(PoisonError::into_inner).entries.extend(entries);
     }
 
     /// Drops a shard's contents and queues them to be freed.
-    fn empty(&mut self, id: ShardId) {
+    fn clear_shard(&mut self, id: ShardId) {
         if !self.shards.contains_key(&id) {
             return;
         }
-        let (shard, places) = self.change(id, |shard, copies| (shard.take(), copies.clear(id)));
+        let (shard, places) =
+            self.update_shard(id, |shard, copies| (shard.take_contents(), copies.clear_shard(id)));
         let garbage = self.garbage.get_mut().unwrap_or_else(PoisonError::into_inner);
         garbage.shards.push(shard);
         garbage.places.extend(places);
     }
 
     /// Discards a partial import, which may include part of a corrupt chunk, and waits for the first chunk again.
-    fn start_over(&mut self, id: ShardId, copy: ShardCopyId) {
-        self.empty(id);
+    fn restart_import(&mut self, id: ShardId, copy: ShardCopyId) {
+        self.clear_shard(id);
         if let ShardState::Importing { from, epoch, .. } = self.lifecycle(id) {
-            self.enter(id, ShardState::Importing { from, epoch, copy, next: 0, complete: false });
+            self.set_shard_state(id, ShardState::Importing { from, epoch, copy, next: 0, complete: false });
         }
     }
 }
@@ -226,7 +227,10 @@ fn export_token(index: u64, command: &MoveCommand<'_>) -> ShardCopyId {
 }
 
 /// Decides the effect of a step on a shard in `state`.
-fn judge(state: ShardState, command: &MoveCommand<'_>) -> Result<Effect, ShardLifecycleError> {
+fn decide_transition(
+    state: ShardState,
+    command: &MoveCommand<'_>,
+) -> Result<ShardTransition, ShardLifecycleError> {
     use ShardState::{Aborted, Absent, Dropped, Frozen, Importing, Serving};
     let MoveCommand { epoch: e, ref step, .. } = *command;
     // The default for all other cases: the move is either past or has not reached this state yet.
@@ -239,66 +243,70 @@ fn judge(state: ShardState, command: &MoveCommand<'_>) -> Result<Effect, ShardLi
         (MoveStep::ImportBegin { copy, .. }, Importing { epoch, copy: same, .. })
             if epoch == e && *copy == same =>
         {
-            Ok(Effect::Done)
+            Ok(ShardTransition::Done)
         }
         (&MoveStep::ImportBegin { from, copy }, Importing { epoch, .. }) if epoch == e => {
-            Ok(Effect::Empty(Importing { from, epoch, copy, next: 0, complete: false }))
+            Ok(ShardTransition::Empty(Importing { from, epoch, copy, next: 0, complete: false }))
         }
         (&MoveStep::ImportBegin { from, copy }, Absent | Dropped { .. } | Aborted { .. })
             if e > state.epoch() =>
         {
-            Ok(Effect::Empty(Importing { from, epoch: e, copy, next: 0, complete: false }))
+            Ok(ShardTransition::Empty(Importing { from, epoch: e, copy, next: 0, complete: false }))
         }
         (&MoveStep::ImportPiece { copy, number, end, .. }, Importing { epoch, .. }) if epoch == e => {
-            judge_piece(state, copy, number, end)
+            decide_chunk_transition(state, copy, number, end)
         }
         (MoveStep::Activate { copy }, Importing { epoch, copy: same, next, complete, .. }) if epoch == e => {
             match complete && *copy == same {
-                true => Ok(Effect::Enter(served)),
+                true => Ok(ShardTransition::Enter(served)),
                 false => Err(ShardLifecycleError::Copy { copy: same, next }),
             }
         }
         (MoveStep::ImportPiece { .. } | MoveStep::Activate { .. }, _) if state.arrived_with(e) => {
-            Ok(Effect::Done)
+            Ok(ShardTransition::Done)
         }
         (MoveStep::ImportBegin { .. } | MoveStep::Abort, _) if state.arrived_with(e) => {
             Err(ShardLifecycleError::Active)
         }
         (&MoveStep::Freeze { to }, Serving { epoch: since, fence }) if e > fence => {
-            Ok(Effect::Enter(Frozen { to, epoch: e, since }))
+            Ok(ShardTransition::Enter(Frozen { to, epoch: e, since }))
         }
         (MoveStep::Freeze { to }, Frozen { to: same, epoch, .. } | Dropped { to: same, epoch })
             if epoch == e && *to == same =>
         {
-            Ok(Effect::Done)
+            Ok(ShardTransition::Done)
         }
-        (MoveStep::Export, Serving { fence, .. }) if e > fence => Ok(Effect::Export),
-        (MoveStep::Export, Frozen { epoch, .. }) if epoch == e => Ok(Effect::Export),
-        (MoveStep::Drop, Frozen { to, epoch, .. }) if epoch == e => Ok(Effect::Empty(Dropped { to, epoch })),
-        (MoveStep::Drop, Dropped { epoch, .. }) if epoch == e => Ok(Effect::Done),
-        (MoveStep::Abort, Importing { epoch, .. }) if epoch == e => Ok(Effect::Empty(Aborted { epoch })),
-        (MoveStep::Abort, Aborted { epoch }) if epoch == e => Ok(Effect::Done),
+        (MoveStep::Export, Serving { fence, .. }) if e > fence => Ok(ShardTransition::Export),
+        (MoveStep::Export, Frozen { epoch, .. }) if epoch == e => Ok(ShardTransition::Export),
+        (MoveStep::Drop, Frozen { to, epoch, .. }) if epoch == e => {
+            Ok(ShardTransition::Empty(Dropped { to, epoch }))
+        }
+        (MoveStep::Drop, Dropped { epoch, .. }) if epoch == e => Ok(ShardTransition::Done),
+        (MoveStep::Abort, Importing { epoch, .. }) if epoch == e => {
+            Ok(ShardTransition::Empty(Aborted { epoch }))
+        }
+        (MoveStep::Abort, Aborted { epoch }) if epoch == e => Ok(ShardTransition::Done),
         (MoveStep::Abort, Absent | Dropped { .. } | Aborted { .. }) if e > state.epoch() => {
-            Ok(Effect::Enter(Aborted { epoch: e }))
+            Ok(ShardTransition::Enter(Aborted { epoch: e }))
         }
         (MoveStep::Thaw, Frozen { epoch, since, .. }) if epoch == e => {
-            Ok(Effect::Enter(Serving { epoch: since, fence: e }))
+            Ok(ShardTransition::Enter(Serving { epoch: since, fence: e }))
         }
         // Not frozen for this move, or already thawed: a `Freeze` may still be in flight.
         (MoveStep::Thaw, Serving { epoch, fence }) if e > epoch => {
-            Ok(Effect::Enter(Serving { epoch, fence: fence.max(e) }))
+            Ok(ShardTransition::Enter(Serving { epoch, fence: fence.max(e) }))
         }
         _ => refused(),
     }
 }
 
 /// Decides the effect of a chunk on a shard that is importing for the same move.
-fn judge_piece(
+fn decide_chunk_transition(
     state: ShardState,
     copy: ShardCopyId,
     number: u64,
     end: PieceContinuation,
-) -> Result<Effect, ShardLifecycleError> {
+) -> Result<ShardTransition, ShardLifecycleError> {
     let ShardState::Importing { from, epoch, copy: same, next, complete } = state else {
         unreachable!("pieces are judged only where a shard comes in: {state}")
     };
@@ -308,10 +316,10 @@ fn judge_piece(
     }
     if number < next {
         let activates = complete && end == PieceContinuation::Activate;
-        return Ok(if activates { Effect::Enter(served) } else { Effect::Done });
+        return Ok(if activates { ShardTransition::Enter(served) } else { ShardTransition::Done });
     }
     let next = next + 1;
-    Ok(Effect::TakeIn(match end {
+    Ok(ShardTransition::Import(match end {
         PieceContinuation::More | PieceContinuation::Last => {
             ShardState::Importing { from, epoch, copy, next, complete: end == PieceContinuation::Last }
         }
@@ -350,7 +358,8 @@ mod tests {
         assert!(machine.is_swept() && !garbage.is_empty());
         let mut rounds = 0;
         while !garbage.is_empty() {
-            let left = |garbage: &Garbage| garbage.shards.first().map_or(0, |shard| shard.data.usage().keys);
+            let left =
+                |garbage: &DroppedData| garbage.shards.first().map_or(0, |shard| shard.data.usage().keys);
             let before = left(&garbage);
             garbage.free(10);
             assert!(left(&garbage) + 10 >= before);

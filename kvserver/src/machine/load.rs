@@ -6,12 +6,12 @@
 
 use super::KvMachine;
 use super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
-use super::copy::{Copies, Part};
-use super::events::Event;
-use super::keys::Entry;
+use super::copy::{CopyTracker, ShardSection};
+use super::events::ShardEvent;
+use super::keys::VersionedValue;
 use super::piece::{self, StateRecord};
 use super::records;
-use super::session::{Session, rebased_s};
+use super::session::{ClientSession, rebase_active_s};
 use super::shard::Shard;
 use proto::{Revision, ShardId, ShardState, SpaceId, Version};
 use raftstore::mutation::{Mutation, is_on};
@@ -19,13 +19,13 @@ use std::borrow::Cow;
 
 impl KvMachine {
     /// Loads all records of a chunk of a whole-machine copy.
-    pub(super) fn load_piece(&mut self, piece: &[u8]) -> Result<(), String> {
+    pub(super) fn load_chunk(&mut self, piece: &[u8]) -> Result<(), String> {
         if !self.copies.is_empty() {
             return Err("the machine is itself being copied".into());
         }
-        for record in piece::records(piece)? {
+        for record in piece::decode_records(piece)? {
             let (space, record) = record?;
-            if !self.leaves_out(space, &record) {
+            if !self.skips_record(space, &record) {
                 self.load_record(space, record)?;
             }
         }
@@ -47,20 +47,20 @@ impl KvMachine {
             }
             StateRecord::State { shard, state } => self.load_state(shard, state),
             StateRecord::Cleared { shard } => {
-                self.known(shard)?;
-                drop(self.change(shard, |shard, _| shard.take()));
+                self.known_shard(shard)?;
+                drop(self.update_shard(shard, |shard, _| shard.take_contents()));
                 Ok(())
             }
             StateRecord::SessionGone { shard, client }
-                if !self.known(shard)?.sessions.contains_key(&client) =>
+                if !self.known_shard(shard)?.sessions.contains_key(&client) =>
             {
                 Err("a session is gone that never was".into())
             }
             StateRecord::KeyAbsent { .. } => Err("the copy of a machine is made by one machine".into()),
             record => {
                 let Some(shard) = record.shard() else { return Err("a record of no shard".into()) };
-                self.known(shard)?;
-                self.change(shard, |home, copies| load_into(shard, home, space, record, copies))
+                self.known_shard(shard)?;
+                self.update_shard(shard, |home, copies| load_shard_record(shard, home, space, record, copies))
             }
         }
     }
@@ -72,11 +72,11 @@ impl KvMachine {
         if matches!(state, ShardState::Absent) {
             return Err(format!("state of a shard that was never here: {id}"));
         }
-        self.enter(id, state);
+        self.set_shard_state(id, state);
         Ok(())
     }
 
-    fn known(&self, id: ShardId) -> Result<&Shard, String> {
+    fn known_shard(&self, id: ShardId) -> Result<&Shard, String> {
         self.shards.get(&id).ok_or_else(|| format!("shard has no state: {id}"))
     }
 
@@ -84,9 +84,9 @@ impl KvMachine {
     ///
     /// A session keeps its idle time: its last activity is converted from the source's clock, which the chunk carries, to
     /// this group's.
-    pub(super) fn import_piece(&mut self, id: ShardId, piece: &[u8]) -> Result<(), String> {
+    pub(super) fn import_chunk(&mut self, id: ShardId, piece: &[u8]) -> Result<(), String> {
         let (mut there_ms, here_ms) = (None, self.time_ms);
-        for record in piece::records(piece)? {
+        for record in piece::decode_records(piece)? {
             let (space, record) = record?;
             let rebased;
             let record = match (record, there_ms) {
@@ -96,13 +96,13 @@ impl KvMachine {
                 }
                 (StateRecord::Session { .. }, _) if is_on(Mutation::ForgetSessionsInMove) => continue,
                 (StateRecord::Session { shard, client, lowest, active_s, answers }, Some(there_ms)) => {
-                    let active_s = rebased_s(active_s, there_ms, here_ms);
+                    let active_s = rebase_active_s(active_s, there_ms, here_ms);
                     StateRecord::Session { shard, client, lowest, active_s, answers }
                 }
                 (StateRecord::Key { shard, key, value, version, created, modified }, Some(there_ms))
                     if space == SpaceId::SYSTEM =>
                 {
-                    rebased = records::rebased(key, value, there_ms, here_ms);
+                    rebased = records::rebase_record_time(key, value, there_ms, here_ms);
                     let value = rebased.as_deref().unwrap_or(value);
                     StateRecord::Key { shard, key, value, version, created, modified }
                 }
@@ -115,58 +115,58 @@ impl KvMachine {
             if record.shard() != Some(id) {
                 return Err(format!("a record of another shard than {id}"));
             }
-            self.change(id, |shard, copies| load_into(id, shard, space, record, copies))?;
+            self.update_shard(id, |shard, copies| load_shard_record(id, shard, space, record, copies))?;
         }
         Ok(())
     }
 }
 
 /// Loads one record into its shard.
-fn load_into(
+fn load_shard_record(
     id: ShardId,
     shard: &mut Shard,
     space: SpaceId,
     record: StateRecord<'_>,
-    copies: &mut Copies,
+    copies: &mut CopyTracker,
 ) -> Result<(), String> {
     match record {
         StateRecord::Key { key, value, version, created, modified, .. } => {
-            let entry = Entry { value: value.into(), version, created, modified };
+            let entry = VersionedValue { value: value.into(), version, created, modified };
             check_entry(space, key, &entry)?;
             if space == SpaceId::SYSTEM {
                 records::check_record(key, value)?;
             }
             let existed = shard.change_key(space, key, |keys| keys.load(key, entry))?;
-            copies.mark(id, &Part::Key(space, Cow::Borrowed(key)), existed, true);
+            copies.mark_changed(id, &ShardSection::Key(space, Cow::Borrowed(key)), existed, true);
         }
         StateRecord::KeyGone { key, .. } => {
             if !shard.change_key(space, key, |keys| keys.remove(key)) {
                 return Err("a key is gone that never was".into());
             }
-            copies.mark(id, &Part::Key(space, Cow::Borrowed(key)), true, false);
+            copies.mark_changed(id, &ShardSection::Key(space, Cow::Borrowed(key)), true, false);
         }
         StateRecord::KeyAbsent { key, .. } => {
             check_key(space, key)?;
             if shard.change_key(space, key, |keys| keys.remove(key)) {
-                copies.mark(id, &Part::Key(space, Cow::Borrowed(key)), true, false);
+                copies.mark_changed(id, &ShardSection::Key(space, Cow::Borrowed(key)), true, false);
             }
         }
         StateRecord::Session { client, lowest, active_s, answers, .. } => {
-            let existed = shard.put_session(client, Session::decode(lowest, active_s, answers)?);
-            copies.mark(id, &Part::Session(client), existed, true);
+            let existed = shard.put_session(client, ClientSession::decode(lowest, active_s, answers)?);
+            copies.mark_changed(id, &ShardSection::Session(client), existed, true);
         }
         StateRecord::SessionGone { client, .. } => {
             // An imported session may expire here before it does at the source.
             if shard.remove_session(client) {
-                copies.mark(id, &Part::Session(client), true, false);
+                copies.mark_changed(id, &ShardSection::Session(client), true, false);
             }
         }
         StateRecord::Event { revision, change, key, .. } => {
             check_key(space, key)?;
-            shard.events.load(&Event { revision, change, space, key })?;
-            copies.mark(id, &Part::Tail, true, true);
+            shard.events.load(&ShardEvent { revision, change, space, key })?;
+            copies.mark_changed(id, &ShardSection::Tail, true, true);
         }
-        StateRecord::Tail { floor, revision, .. } => shard.events.load_end(floor, revision)?,
+        StateRecord::Tail { floor, revision, .. } => shard.events.verify_tail(floor, revision)?,
         StateRecord::Time { .. }
         | StateRecord::State { .. }
         | StateRecord::Cleared { .. }
@@ -179,12 +179,12 @@ fn load_into(
 }
 
 /// How much longer a system key may be than the user key it refers to.
-const OWN_KEY_BYTES: usize = 16;
+const SYSTEM_KEY_OVERHEAD_BYTES: usize = 16;
 
 /// Rejects an entry that no machine can have emitted.
-fn check_entry(space: SpaceId, key: &[u8], entry: &Entry) -> Result<(), String> {
+fn check_entry(space: SpaceId, key: &[u8], entry: &VersionedValue) -> Result<(), String> {
     check_key(space, key)?;
-    let Entry { ref value, version, created, modified } = *entry;
+    let VersionedValue { ref value, version, created, modified } = *entry;
     if value.len() > VALUE_BYTES_MAX {
         return Err(format!("value is too long: {} bytes of {VALUE_BYTES_MAX}", value.len()));
     }
@@ -195,7 +195,7 @@ fn check_entry(space: SpaceId, key: &[u8], entry: &Entry) -> Result<(), String> 
 }
 
 fn check_key(space: SpaceId, key: &[u8]) -> Result<(), String> {
-    let more = if space == SpaceId::SYSTEM { OWN_KEY_BYTES } else { 0 };
+    let more = if space == SpaceId::SYSTEM { SYSTEM_KEY_OVERHEAD_BYTES } else { 0 };
     if key.len() > KEY_BYTES_MAX + more {
         return Err(format!("key is too long: {} bytes of {KEY_BYTES_MAX}", key.len()));
     }

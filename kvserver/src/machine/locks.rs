@@ -5,14 +5,14 @@
 //! is a shared lock on all its keys, including absent ones.
 
 use super::ranges::{KeyRange, RANGE};
-use super::records::{ATTACHED, lease_key, place_of, prepared_part, sequence_key};
+use super::records::{ATTACHED, decode_prepared_part, lease_key, lease_lock_key, sequence_key};
 use proto::{KeyExpiry, KeyPrecondition, ShardTransactionPart, SpaceId};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// How many transactions lock a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Hold {
+pub(super) struct LockCounts {
     /// Shared locks.
     pub(super) readers: u32,
     /// Exclusive locks: at most one, unless a copy was corrupt.
@@ -21,23 +21,23 @@ pub(super) struct Hold {
 
 /// See the [module](self).
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Locks {
+pub(super) struct LockTable {
     /// Only locked keys have an entry.
-    keys: BTreeMap<SpaceId, BTreeMap<Box<[u8]>, Hold>>,
+    keys: BTreeMap<SpaceId, BTreeMap<Box<[u8]>, LockCounts>>,
     count: u64,
 }
 
 /// A space, a key, and whether the lock is exclusive.
-pub(super) type Held = (SpaceId, Box<[u8]>, bool);
+pub(super) type KeyLock = (SpaceId, Box<[u8]>, bool);
 
 /// The locks of a system record, if it is that of a prepared transaction.
-fn held(key: &[u8], record: &[u8]) -> Vec<Held> {
-    prepared_part(key, record).map_or_else(Vec::new, |part| held_by(&part))
+fn locks_of_record(key: &[u8], record: &[u8]) -> Vec<KeyLock> {
+    decode_prepared_part(key, record).map_or_else(Vec::new, |part| locks_of_part(&part))
 }
 
 /// The locks that a transaction takes when it prepares this part.
-pub(super) fn held_by(part: &ShardTransactionPart<'_>) -> Vec<Held> {
-    let mut held: Vec<Held> =
+pub(super) fn locks_of_part(part: &ShardTransactionPart<'_>) -> Vec<KeyLock> {
+    let mut held: Vec<KeyLock> =
         part.guards.iter().map(|guard| (guard.space, guard.key.into(), false)).collect();
     for effect in &part.effects {
         held.push((effect.space, effect.key.into(), true));
@@ -46,24 +46,24 @@ pub(super) fn held_by(part: &ShardTransactionPart<'_>) -> Vec<Held> {
         }
     }
     for tie in &part.ties {
-        let (space, key) = place_of(tie.lease);
+        let (space, key) = lease_lock_key(tie.lease);
         held.push((space, key.into(), false));
     }
     held.extend(part.tallies.iter().map(|tally| (SpaceId::SYSTEM, sequence_key(tally).into(), true)));
     held
 }
 
-impl Locks {
+impl LockTable {
     /// The number of locked keys.
     pub(super) fn count(&self) -> u64 {
         self.count
     }
 
     /// The locks on a key, including range locks.
-    pub(super) fn of(&self, space: SpaceId, key: &[u8]) -> Hold {
+    pub(super) fn lock_counts(&self, space: SpaceId, key: &[u8]) -> LockCounts {
         let mut hold = self.keys.get(&space).and_then(|keys| keys.get(key)).copied().unwrap_or_default();
-        for (guard_key, of_range) in self.held_from(SpaceId::SYSTEM, &[RANGE]) {
-            let Some(range) = KeyRange::of(SpaceId::SYSTEM, guard_key) else { break };
+        for (guard_key, of_range) in self.locked_keys_from(SpaceId::SYSTEM, &[RANGE]) {
+            let Some(range) = KeyRange::from_guard_key(SpaceId::SYSTEM, guard_key) else { break };
             if range.contains(space, key) {
                 hold.readers += of_range.readers;
             }
@@ -72,39 +72,42 @@ impl Locks {
     }
 
     /// The locked keys of a space in order, from `start` on.
-    fn held_from(&self, space: SpaceId, start: &[u8]) -> impl Iterator<Item = (&[u8], &Hold)> {
+    fn locked_keys_from(&self, space: SpaceId, start: &[u8]) -> impl Iterator<Item = (&[u8], &LockCounts)> {
         let from = (Bound::Included(start), Bound::Unbounded);
         let keys = self.keys.get(&space).map(|keys| keys.range::<[u8], _>(from));
         keys.into_iter().flatten().map(|(key, hold)| (&**key, hold))
     }
 
     /// Whether a key that a guard relies on is locked exclusively.
-    fn changes_guarded(&self, guard: &KeyPrecondition<'_>) -> bool {
-        let Some(range) = KeyRange::of_guard(guard) else {
-            return self.of(guard.space, guard.key).writers > 0;
+    fn is_guard_write_locked(&self, guard: &KeyPrecondition<'_>) -> bool {
+        let Some(range) = KeyRange::from_guard(guard) else {
+            return self.lock_counts(guard.space, guard.key).writers > 0;
         };
-        let keys = self.held_from(range.space, range.lower_bound());
+        let keys = self.locked_keys_from(range.space, range.lower_bound());
         keys.take_while(|(key, _)| range.contains(range.space, key)).any(|(_, hold)| hold.writers > 0)
     }
 
     /// Whether a key under `prefix` is locked exclusively.
-    pub(super) fn changes_under(&self, space: SpaceId, prefix: &[u8]) -> bool {
-        let keys = self.held_from(space, prefix);
+    pub(super) fn is_prefix_write_locked(&self, space: SpaceId, prefix: &[u8]) -> bool {
+        let keys = self.locked_keys_from(space, prefix);
         keys.take_while(|(key, _)| key.starts_with(prefix)).any(|(_, hold)| hold.writers > 0)
     }
 
     /// Whether a part conflicts with the prepared transactions.
-    pub(super) fn hinder(&self, part: &ShardTransactionPart<'_>) -> bool {
-        let of_sequence = |tally| self.of(SpaceId::SYSTEM, &sequence_key(tally));
+    pub(super) fn conflicts_with(&self, part: &ShardTransactionPart<'_>) -> bool {
+        let of_sequence = |tally| self.lock_counts(SpaceId::SYSTEM, &sequence_key(tally));
         self.count > 0
-            && (part.guards.iter().any(|guard| self.changes_guarded(guard))
-                || part.effects.iter().any(|effect| self.of(effect.space, effect.key) != Hold::default())
-                || part.tallies.iter().any(|tally| of_sequence(tally) != Hold::default()))
+            && (part.guards.iter().any(|guard| self.is_guard_write_locked(guard))
+                || part
+                    .effects
+                    .iter()
+                    .any(|effect| self.lock_counts(effect.space, effect.key) != LockCounts::default())
+                || part.tallies.iter().any(|tally| of_sequence(tally) != LockCounts::default()))
     }
 
     /// Adds the locks of a new system record.
-    pub(super) fn learn(&mut self, key: &[u8], record: &[u8]) {
-        for (space, key, writes) in held(key, record) {
+    pub(super) fn add_record(&mut self, key: &[u8], record: &[u8]) {
+        for (space, key, writes) in locks_of_record(key, record) {
             let keys = self.keys.entry(space).or_default();
             let before = keys.len();
             let hold = keys.entry(key).or_default();
@@ -118,8 +121,8 @@ impl Locks {
     }
 
     /// Releases the locks of a removed system record.
-    pub(super) fn forget(&mut self, key: &[u8], record: &[u8]) {
-        for (space, key, writes) in held(key, record) {
+    pub(super) fn remove_record(&mut self, key: &[u8], record: &[u8]) {
+        for (space, key, writes) in locks_of_record(key, record) {
             let keys = self.keys.get_mut(&space).expect("what is freed was held");
             let hold = keys.get_mut(&key).expect("what is freed was held");
             if writes {
@@ -127,7 +130,7 @@ impl Locks {
             } else {
                 hold.readers -= 1;
             }
-            if *hold == Hold::default() {
+            if *hold == LockCounts::default() {
                 keys.remove(&key);
                 self.count -= 1;
             }

@@ -10,17 +10,17 @@ impl KvMachine {
     /// The shard, if it may be read here, which means that it is served.
     ///
     /// # Errors
-    /// As [`served`](Self::served).
-    pub(super) fn readable(&self, id: ShardId) -> Result<&Shard, Error> {
+    /// As [`served_shard`](Self::served_shard).
+    pub(super) fn readable_shard(&self, id: ShardId) -> Result<&Shard, Error> {
         let shard = self.shards.get(&id).filter(|_| is_on(Mutation::ServeReadsAfterFreeze));
         match shard.filter(|shard| matches!(shard.state, ShardState::Frozen { .. })) {
             Some(frozen) => Ok(frozen),
-            None => self.served(id),
+            None => self.served_shard(id),
         }
     }
 
     /// Whether loading a whole-machine copy skips a record; only under a mutation.
-    pub(super) fn leaves_out(&self, space: SpaceId, record: &StateRecord<'_>) -> bool {
+    pub(super) fn skips_record(&self, space: SpaceId, record: &StateRecord<'_>) -> bool {
         is_on(Mutation::RestoreSnapshotWithoutTail) && self.is_changed(space, record)
     }
 

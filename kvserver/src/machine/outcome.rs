@@ -1,6 +1,6 @@
 //! The outcome of a write, in the compact form that a session caches.
 //!
-//! Owns the conversion from [`Outcome`] to [`OperationResult`]. It is a pure function, so a retry gets the first reply byte for byte.
+//! Owns the conversion from [`WriteOutcome`] to [`OperationResult`]. It is a pure function, so a retry gets the first reply byte for byte.
 //! An outcome never contains keys or values. Its encoding is part of the copy format: variants are only added at the end.
 
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -9,7 +9,7 @@ use proto::{Code, Error, LeaseId, OperationResult, Reply, Revision, ShardTransac
 
 /// The outcome of one write, including rejections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) enum Outcome {
+pub(super) enum WriteOutcome {
     /// A put or an append took effect.
     Written { version: Version, revision: Revision, length: u64 },
     /// A delete took effect.
@@ -34,9 +34,9 @@ pub(super) enum Outcome {
     Released { more: bool },
 }
 
-impl Outcome {
+impl WriteOutcome {
     /// The client's reply, identical for every retry.
-    pub(super) fn answer(self) -> OperationResult<'static> {
+    pub(super) fn to_reply(self) -> OperationResult<'static> {
         match self {
             Self::Written { version, revision, length } => Ok(Reply::Written { version, revision, length }),
             Self::Deleted { revision } => Ok(Reply::Deleted { revision }),
@@ -65,7 +65,7 @@ impl Outcome {
     }
 
     /// Whether this variant predates transactions and leases.
-    pub(super) fn is_of_writes(self) -> bool {
+    pub(super) fn is_plain_write(self) -> bool {
         !matches!(
             self,
             Self::Transaction { .. } | Self::Lease { .. } | Self::LeaseEnded { .. } | Self::Released { .. }
@@ -73,7 +73,7 @@ impl Outcome {
     }
 
     /// Whether the key existed before and whether it exists now; `None` if nothing changed.
-    pub(super) fn presence(self) -> Option<(bool, bool)> {
+    pub(super) fn existence_change(self) -> Option<(bool, bool)> {
         match self {
             Self::Written { version, .. } => Some((version > Version(1), true)),
             Self::Deleted { .. } => Some((true, false)),

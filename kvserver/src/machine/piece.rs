@@ -7,7 +7,7 @@
 //! A key's record does not name its space: a separate record precedes the first key of each space, and a chunk starts in
 //! `default`.
 
-use super::events::Change;
+use super::events::KeyEventKind;
 use super::records::{AUTHOR, LAST_CHANGE};
 use bincode::config::{Configuration, standard};
 use bincode::{BorrowDecode, Encode};
@@ -20,9 +20,9 @@ pub(super) const VERSION: u8 = 2;
 /// The version of a chunk with a record that spaces introduced; used only for such chunks.
 pub(super) const SPACES_VERSION: u8 = 3;
 
-/// The version of a chunk with [system records](super::records) or cached replies of transactions and leases; used only for
+/// The version of a chunk with [system records](super::decode_records) or cached replies of transactions and leases; used only for
 /// such chunks.
-pub(super) const OWN_VERSION: u8 = 4;
+pub(super) const SYSTEM_RECORDS_VERSION: u8 = 4;
 
 /// The version of a chunk with the author of a change; used only for such chunks.
 pub(super) const AUDIT_VERSION: u8 = 5;
@@ -53,7 +53,7 @@ pub(super) enum StateRecord<'a> {
     /// A session that was emitted earlier and has been removed.
     SessionGone { shard: ShardId, client: ClientId },
     /// An event of the shard's window.
-    Event { shard: ShardId, revision: Revision, change: Change, key: &'a [u8] },
+    Event { shard: ShardId, revision: Revision, change: KeyEventKind, key: &'a [u8] },
     /// The end of a shard's events: those above `floor` and up to `revision` have been emitted.
     Tail { shard: ShardId, floor: Revision, revision: Revision },
     /// A shard's lifecycle state; precedes its other records. A single-shard copy has none.
@@ -92,7 +92,7 @@ impl StateRecord<'_> {
 }
 
 /// Builds one chunk of a copy.
-pub(super) struct Piece {
+pub(super) struct ChunkWriter {
     bytes: Vec<u8>,
     bytes_max: usize,
     /// Whether it holds a record yet. The first always fits, so that every step makes progress.
@@ -101,14 +101,14 @@ pub(super) struct Piece {
     space: SpaceId,
 }
 
-impl Piece {
+impl ChunkWriter {
     /// An empty chunk that holds about `bytes_max` bytes. It starts small, because a copy's last steps often are.
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { bytes: vec![VERSION], bytes_max, begun: false, space: SpaceId::DEFAULT }
     }
 
     /// Whether a record with `length` bytes of byte strings still fits.
-    pub(super) fn has_room(&self, length: usize) -> bool {
+    pub(super) fn has_capacity(&self, length: usize) -> bool {
         !self.begun || self.bytes.len() + length + RECORD_OVERHEAD_BYTES <= self.bytes_max
     }
 
@@ -122,10 +122,10 @@ impl Piece {
     pub(super) fn push_key(&mut self, space: SpaceId, record: &StateRecord<'_>) {
         if space != self.space {
             self.space = space;
-            self.push_new_kind(version_of(space), &StateRecord::Space { space });
+            self.push_new_kind(format_version_for_space(space), &StateRecord::Space { space });
         }
         if let (SpaceId::SYSTEM, StateRecord::Key { key: [LAST_CHANGE | AUTHOR, ..], .. }) = (space, record) {
-            self.knows(AUDIT_VERSION);
+            self.require_version(AUDIT_VERSION);
         }
         self.push(record);
     }
@@ -136,12 +136,12 @@ impl Piece {
     }
 
     /// Raises the chunk's format version to at least `version`.
-    pub(super) fn knows(&mut self, version: u8) {
+    pub(super) fn require_version(&mut self, version: u8) {
         self.bytes[0] = self.bytes[0].max(version);
     }
 
     fn push_new_kind(&mut self, version: u8, record: &StateRecord<'_>) {
-        self.knows(version);
+        self.require_version(version);
         record.encode(&mut self.bytes);
     }
 
@@ -151,7 +151,7 @@ impl Piece {
     }
 
     /// Whether it holds any record but the time.
-    pub(super) fn has_begun(&self) -> bool {
+    pub(super) fn has_records(&self) -> bool {
         self.begun
     }
 
@@ -167,15 +167,15 @@ impl Piece {
 }
 
 /// The format version that introduced keys of `space`.
-fn version_of(space: SpaceId) -> u8 {
-    if space == SpaceId::SYSTEM { OWN_VERSION } else { SPACES_VERSION }
+fn format_version_for_space(space: SpaceId) -> u8 {
+    if space == SpaceId::SYSTEM { SYSTEM_RECORDS_VERSION } else { SPACES_VERSION }
 }
 
 /// Iterates over a chunk's records; an empty chunk has none.
-pub(super) fn records(piece: &[u8]) -> Result<Records<'_>, String> {
+pub(super) fn decode_records(piece: &[u8]) -> Result<ChunkReader<'_>, String> {
     check_version(piece)?;
     let (version, rest) = piece.split_first().unwrap_or((&VERSION, &[]));
-    Ok(Records { rest, version: *version, space: SpaceId::DEFAULT })
+    Ok(ChunkReader { rest, version: *version, space: SpaceId::DEFAULT })
 }
 
 /// Checks that a chunk is empty or has a version that this build reads.
@@ -192,12 +192,12 @@ pub(super) fn check_version(piece: &[u8]) -> Result<(), String> {
 ///
 /// # Errors
 /// The decoding error.
-pub(crate) fn check(piece: &[u8]) -> Result<(), String> {
-    records(piece)?.try_for_each(|record| record.map(drop))
+pub(crate) fn validate_chunk(piece: &[u8]) -> Result<(), String> {
+    decode_records(piece)?.try_for_each(|record| record.map(drop))
 }
 
 /// A chunk's records in order, each with its space; ends after the first malformed one.
-pub(super) struct Records<'a> {
+pub(super) struct ChunkReader<'a> {
     rest: &'a [u8],
     /// The chunk's format version.
     version: u8,
@@ -205,13 +205,13 @@ pub(super) struct Records<'a> {
     space: SpaceId,
 }
 
-impl<'a> Records<'a> {
-    fn read(&mut self) -> Result<StateRecord<'a>, String> {
+impl<'a> ChunkReader<'a> {
+    fn read_record(&mut self) -> Result<StateRecord<'a>, String> {
         let (record, used) =
             bincode::borrow_decode_from_slice(self.rest, CONFIG).map_err(|error| error.to_string())?;
         self.rest = &self.rest[used..];
         let since = match record {
-            StateRecord::Space { space } => version_of(space),
+            StateRecord::Space { space } => format_version_for_space(space),
             StateRecord::Spaces { .. } => SPACES_VERSION,
             _ => VERSION,
         };
@@ -222,12 +222,12 @@ impl<'a> Records<'a> {
     }
 }
 
-impl<'a> Iterator for Records<'a> {
+impl<'a> Iterator for ChunkReader<'a> {
     type Item = Result<(SpaceId, StateRecord<'a>), String>;
 
     fn next(&mut self) -> Option<Self::Item> {
         while !self.rest.is_empty() {
-            match self.read() {
+            match self.read_record() {
                 Ok(StateRecord::Space { space }) => self.space = space,
                 Ok(record) => return Some(Ok((self.space, record))),
                 Err(error) => {

@@ -5,11 +5,11 @@
 //! [`locks`](super::locks) treats as a shared lock on the whole range. Only clusters at [`Level::RANGES`](proto::Level::RANGES) log one:
 //! an earlier build would look the key up.
 
-use super::keys::Keys;
+use super::keys::KeyMap;
 use proto::{KeyPrecondition, RangeDigest, Revision, SpaceId, Version, WritePrecondition};
 use std::ops::Bound;
 
-/// The first byte of a range guard's key; no kind of [record](super::records) has it.
+/// The first byte of a range guard's key; no kind of [record](super::decode_records) has it.
 pub(super) const RANGE: u8 = b'r';
 
 /// The keys of a space that start with `prefix`, from `start` to `last`, both inclusive.
@@ -30,19 +30,19 @@ impl<'a> KeyRange<'a> {
     }
 
     /// The guard's condition for a scan that found `digest`.
-    pub(crate) fn expect(digest: RangeDigest) -> WritePrecondition {
+    pub(crate) fn condition_for(digest: RangeDigest) -> WritePrecondition {
         WritePrecondition::Exactly { version: Version(digest.keys), revision: Revision(digest.sum) }
     }
 
     /// The range that a guarded or locked key stands for, if any.
-    pub(crate) fn of(space: SpaceId, key: &'a [u8]) -> Option<Self> {
+    pub(crate) fn from_guard_key(space: SpaceId, key: &'a [u8]) -> Option<Self> {
         let encoded = key.strip_prefix(&[RANGE]).filter(|_| space == SpaceId::SYSTEM)?;
         let (space, prefix, start, last) = proto::decode(encoded).ok()?;
         Some(Self { space, prefix, start, last })
     }
 
-    pub(super) fn of_guard(guard: &KeyPrecondition<'a>) -> Option<Self> {
-        Self::of(guard.space, guard.key)
+    pub(super) fn from_guard(guard: &KeyPrecondition<'a>) -> Option<Self> {
+        Self::from_guard_key(guard.space, guard.key)
     }
 
     /// No key of the range is below this one, and the range is contiguous from it on.
@@ -58,7 +58,7 @@ impl<'a> KeyRange<'a> {
     }
 
     /// Whether the range is as `expect` says in `keys`, a shard's keys of the range's space. Walks one key more than expected at most.
-    pub(super) fn is_unchanged(&self, keys: Option<&Keys>, expect: WritePrecondition) -> bool {
+    pub(super) fn is_unchanged(&self, keys: Option<&KeyMap>, expect: WritePrecondition) -> bool {
         let WritePrecondition::Exactly { version: Version(count), .. } = expect else { return false };
         let from = (Bound::Included(self.lower_bound()), Bound::Unbounded);
         let mut digest = RangeDigest::default();
@@ -68,7 +68,7 @@ impl<'a> KeyRange<'a> {
             }
             digest.add(key, entry.modified);
         }
-        Self::expect(digest) == expect
+        Self::condition_for(digest) == expect
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
         let range = KeyRange { space: SpaceId(2), prefix: b"p", start: b"pa", last: Some(b"pz") };
         let key = range.guard_key();
         assert_eq!(key, b"r\x01\x02\x01p\x02pa\x01\x02pz");
-        assert_eq!(KeyRange::of(SpaceId::SYSTEM, &key), Some(range));
-        assert_eq!(KeyRange::of(SpaceId::DEFAULT, &key), None);
+        assert_eq!(KeyRange::from_guard_key(SpaceId::SYSTEM, &key), Some(range));
+        assert_eq!(KeyRange::from_guard_key(SpaceId::DEFAULT, &key), None);
     }
 }

@@ -3,7 +3,7 @@
 //! Owns their format. They are copied and moved with the shard like all its keys. The first byte of a record's key is its
 //! kind.
 
-use super::author::Author;
+use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, SESSION_IDLE_MIN_MS};
 use bincode::{Decode, Encode};
 use proto::request::LastChange;
@@ -14,29 +14,29 @@ use proto::{
 
 /// Followed by the transaction id. The value is the prepare time and the prepare step.
 pub(super) const PREPARED: u8 = b'p';
-/// Followed by the transaction id. The value is a [`Decision`].
+/// Followed by the transaction id. The value is a [`TransactionDecision`].
 pub(super) const DECIDED: u8 = b'd';
 /// How many leases were granted.
 pub(super) const COUNTER: u8 = b'n';
-/// Followed by the lease id. The value is a [`Term`].
+/// Followed by the lease id. The value is a [`LeaseTimer`].
 pub(super) const ALIVE: u8 = b'l';
 /// Followed by the lease id. The value is the time at which it ended.
 pub(super) const ENDED: u8 = b'e';
 /// Followed by the lease id and a shard that has keys attached to it.
-pub(super) const HOME: u8 = b'h';
+pub(super) const ATTACHED_SHARD: u8 = b'h';
 /// Followed by the lease id, then the attached key's space and bytes.
 pub(super) const ATTACHED: u8 = b'a';
-/// Followed by a key's space and bytes. The value is a [`Bond`].
-pub(super) const BOND: u8 = b'k';
+/// Followed by a key's space and bytes. The value is a [`ExpiryRule`].
+pub(super) const EXPIRY: u8 = b'k';
 /// Followed by the sequence's space and prefix. The value is the last number.
 pub(super) const SEQUENCE: u8 = b's';
 /// Followed by a key's space and bytes. The value is a [`LastChange`].
 pub(super) const LAST_CHANGE: u8 = b'w';
-/// Followed by a prepared transaction's id. The value is its [`Author`].
+/// Followed by a prepared transaction's id. The value is its [`WriteAuthor`].
 pub(super) const AUTHOR: u8 = b'u';
 
 /// How long a coordinator has to finish a transaction before its shards' leaders do. Not part of the format.
-const LEFT_ALONE_MS: u64 = 1_000;
+const COORDINATOR_GRACE_MS: u64 = 1_000;
 
 /// The extra time to prepare a bulk transaction, whose parts go through the log one by one.
 pub(crate) const BULK_PREPARE_MS: u64 = 5_000;
@@ -47,7 +47,7 @@ pub(crate) const BULK_ID_BITS: u128 = u128::MAX << 96;
 
 /// The deciding shard's record of a transaction.
 #[derive(Debug, Encode, Decode)]
-pub(super) struct Decision {
+pub(super) struct TransactionDecision {
     pub(super) since_ms: u64,
     pub(super) committed: bool,
     /// The other shards that took part.
@@ -56,32 +56,32 @@ pub(super) struct Decision {
 
 /// A lease's TTL and expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Term {
+pub(super) struct LeaseTimer {
     pub(super) ttl_ms: u64,
     pub(super) expires_ms: u64,
 }
 
 /// The lease or deadline with which a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) enum Bond {
+pub(super) enum ExpiryRule {
     Lease(LeaseId),
     Until(u64),
 }
 
 /// An expiration that a shard applies on its own.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Due {
+pub(super) enum Expiration {
     /// A lease ends.
     Lease(LeaseId),
     /// A key expires.
     Key(SpaceId, Box<[u8]>),
     /// An aborted transaction's record is deleted, because no step of it can still arrive.
-    CalledOff(TransactionId),
+    AbortedTransaction(TransactionId),
 }
 
 /// Work that involves other shards and so falls to the shard's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Open {
+pub(super) enum CrossShardWork {
     /// A transaction has prepared.
     Prepared(TransactionId),
     /// A transaction has committed, and the other shards must be notified.
@@ -92,34 +92,34 @@ pub(super) enum Open {
 
 /// The action that a record schedules.
 #[derive(Debug)]
-pub(super) enum Timed {
-    Due(Due),
-    Open(Open),
+pub(super) enum ScheduledAction {
+    Due(Expiration),
+    Open(CrossShardWork),
 }
 
-pub(super) fn record_key(kind: u8, transaction: TransactionId) -> [u8; 17] {
+pub(super) fn transaction_record_key(kind: u8, transaction: TransactionId) -> [u8; 17] {
     let mut key = [kind; 17];
     key[1..].copy_from_slice(&transaction.0.to_le_bytes());
     key
 }
 
-fn transaction_of(key: &[u8]) -> Option<TransactionId> {
+fn parse_transaction_id(key: &[u8]) -> Option<TransactionId> {
     let id = key.get(1..)?.try_into().ok()?;
     Some(TransactionId(u128::from_le_bytes(id)))
 }
 
-pub(super) fn prepared_record(since_ms: u64, step: &[u8]) -> Vec<u8> {
+pub(super) fn encode_prepared_record(since_ms: u64, step: &[u8]) -> Vec<u8> {
     [&since_ms.to_be_bytes(), step].concat()
 }
 
 /// Decodes the step of a prepared transaction's record; `None` for other records.
-pub(super) fn prepared<'a>(key: &[u8], record: &'a [u8]) -> Option<TransactionStep<'a>> {
+pub(super) fn decode_prepared_step<'a>(key: &[u8], record: &'a [u8]) -> Option<TransactionStep<'a>> {
     if key.first() == Some(&PREPARED) { proto::decode(record.get(8..)?).ok() } else { None }
 }
 
 /// Decodes only the part of that step.
-pub(super) fn prepared_part<'a>(key: &[u8], record: &'a [u8]) -> Option<ShardTransactionPart<'a>> {
-    match prepared(key, record)? {
+pub(super) fn decode_prepared_part<'a>(key: &[u8], record: &'a [u8]) -> Option<ShardTransactionPart<'a>> {
+    match decode_prepared_step(key, record)? {
         TransactionStep::Prepare { part, .. }
         | TransactionStep::Commit { part, .. }
         | TransactionStep::CommitTogether { part, .. } => Some(part),
@@ -130,74 +130,81 @@ pub(super) fn lease_key(kind: u8, lease: LeaseId) -> Vec<u8> {
     [&[kind][..], &lease.0.to_be_bytes()].concat()
 }
 
-pub(super) fn place_key((space, key): (SpaceId, &[u8])) -> Vec<u8> {
+pub(super) fn encode_space_key((space, key): (SpaceId, &[u8])) -> Vec<u8> {
     [&space.0.to_be_bytes(), key].concat()
 }
 
 /// The key prefix of one kind of record for the keys of a space.
-pub(super) fn of_space(kind: u8, space: SpaceId) -> Vec<u8> {
-    [vec![kind], place_key((space, b""))].concat()
+pub(super) fn space_record_prefix(kind: u8, space: SpaceId) -> Vec<u8> {
+    [vec![kind], encode_space_key((space, b""))].concat()
 }
 
 /// The key, in [`SpaceId::SYSTEM`], of the record of a key's last change.
 pub(crate) fn last_change_key(space: SpaceId, key: &[u8]) -> Vec<u8> {
-    [&of_space(LAST_CHANGE, space), key].concat()
+    [&space_record_prefix(LAST_CHANGE, space), key].concat()
 }
 
 /// The key of a sequence's last number.
 pub(super) fn sequence_key(tally: &SequenceAdvance<'_>) -> Vec<u8> {
-    [vec![SEQUENCE], place_key((tally.space, tally.prefix))].concat()
+    [vec![SEQUENCE], encode_space_key((tally.space, tally.prefix))].concat()
 }
 
 /// The key that transactions lock to rely on a lease.
-pub(super) fn place_of(lease: LeaseId) -> (SpaceId, Vec<u8>) {
+pub(super) fn lease_lock_key(lease: LeaseId) -> (SpaceId, Vec<u8>) {
     (SpaceId::SYSTEM, lease_key(ALIVE, lease))
 }
 
-pub(super) fn number_in(bytes: &[u8]) -> Option<u64> {
+pub(super) fn parse_be_u64(bytes: &[u8]) -> Option<u64> {
     bytes.first_chunk().map(|number| u64::from_be_bytes(*number))
 }
 
-pub(super) fn place_in(bytes: &[u8]) -> Option<(SpaceId, &[u8])> {
+pub(super) fn parse_space_key(bytes: &[u8]) -> Option<(SpaceId, &[u8])> {
     let (space, key) = bytes.split_first_chunk()?;
     Some((SpaceId(u32::from_be_bytes(*space)), key))
 }
 
 /// The space that a record refers to, if the record must be freed together with that space.
-pub(super) fn space_in(key: &[u8]) -> Option<SpaceId> {
+pub(super) fn record_space(key: &[u8]) -> Option<SpaceId> {
     match key.split_first()? {
-        (&(BOND | SEQUENCE | LAST_CHANGE), place) => place_in(place).map(|(space, _)| space),
+        (&(EXPIRY | SEQUENCE | LAST_CHANGE), place) => parse_space_key(place).map(|(space, _)| space),
         _ => None,
     }
 }
 
 /// The action that a record schedules, and its time.
-pub(super) fn timed(key: &[u8], record: &[u8]) -> Option<(u64, Timed)> {
+pub(super) fn scheduled_action(key: &[u8], record: &[u8]) -> Option<(u64, ScheduledAction)> {
     let (kind, rest) = key.split_first()?;
-    let lease = || number_in(rest).map(LeaseId);
+    let lease = || parse_be_u64(rest).map(LeaseId);
     Some(match *kind {
         PREPARED => {
-            let (since_ms, transaction) = (number_in(record)?, transaction_of(key)?);
+            let (since_ms, transaction) = (parse_be_u64(record)?, parse_transaction_id(key)?);
             let extra_ms = if transaction.0 & BULK_ID_BITS == BULK_ID_BITS { BULK_PREPARE_MS } else { 0 };
-            (since_ms.saturating_add(LEFT_ALONE_MS + extra_ms), Timed::Open(Open::Prepared(transaction)))
+            (
+                since_ms.saturating_add(COORDINATOR_GRACE_MS + extra_ms),
+                ScheduledAction::Open(CrossShardWork::Prepared(transaction)),
+            )
         }
         DECIDED => match proto::decode(record).ok()? {
-            Decision { since_ms, committed: true, .. } => {
-                (since_ms.saturating_add(LEFT_ALONE_MS), Timed::Open(Open::Committed(transaction_of(key)?)))
-            }
-            Decision { since_ms, .. } => {
+            TransactionDecision { since_ms, committed: true, .. } => (
+                since_ms.saturating_add(COORDINATOR_GRACE_MS),
+                ScheduledAction::Open(CrossShardWork::Committed(parse_transaction_id(key)?)),
+            ),
+            TransactionDecision { since_ms, .. } => {
                 let until_ms = since_ms.saturating_add(SESSION_IDLE_MIN_MS);
-                (until_ms, Timed::Due(Due::CalledOff(transaction_of(key)?)))
+                (until_ms, ScheduledAction::Due(Expiration::AbortedTransaction(parse_transaction_id(key)?)))
             }
         },
-        ALIVE => (proto::decode::<Term>(record).ok()?.expires_ms, Timed::Due(Due::Lease(lease()?))),
-        ENDED => (number_in(record)?, Timed::Open(Open::Ended(lease()?))),
-        BOND => match proto::decode(record).ok()? {
-            Bond::Until(until_ms) => {
-                let (space, key) = place_in(rest)?;
-                (until_ms, Timed::Due(Due::Key(space, key.into())))
+        ALIVE => (
+            proto::decode::<LeaseTimer>(record).ok()?.expires_ms,
+            ScheduledAction::Due(Expiration::Lease(lease()?)),
+        ),
+        ENDED => (parse_be_u64(record)?, ScheduledAction::Open(CrossShardWork::Ended(lease()?))),
+        EXPIRY => match proto::decode(record).ok()? {
+            ExpiryRule::Until(until_ms) => {
+                let (space, key) = parse_space_key(rest)?;
+                (until_ms, ScheduledAction::Due(Expiration::Key(space, key.into())))
             }
-            Bond::Lease(_) => return None,
+            ExpiryRule::Lease(_) => return None,
         },
         _ => return None,
     })
@@ -205,24 +212,24 @@ pub(super) fn timed(key: &[u8], record: &[u8]) -> Option<(u64, Timed)> {
 
 /// Converts a record's times from a group whose clock is at `there_ms` to this one, preserving age and remaining time.
 /// `None` if the record has no time.
-pub(super) fn rebased(key: &[u8], record: &[u8], there_ms: u64, here_ms: u64) -> Option<Vec<u8>> {
+pub(super) fn rebase_record_time(key: &[u8], record: &[u8], there_ms: u64, here_ms: u64) -> Option<Vec<u8>> {
     let here = |at_ms: u64| match at_ms.checked_sub(there_ms) {
         Some(later) => here_ms.saturating_add(later),
         None => here_ms.saturating_sub(there_ms - at_ms),
     };
     Some(match *key.first()? {
-        PREPARED | ENDED => prepared_record(here(number_in(record)?), record.get(8..)?),
+        PREPARED | ENDED => encode_prepared_record(here(parse_be_u64(record)?), record.get(8..)?),
         DECIDED => {
-            let decision: Decision = proto::decode(record).ok()?;
-            proto::encode(&Decision { since_ms: here(decision.since_ms), ..decision })
+            let decision: TransactionDecision = proto::decode(record).ok()?;
+            proto::encode(&TransactionDecision { since_ms: here(decision.since_ms), ..decision })
         }
         ALIVE => {
-            let term: Term = proto::decode(record).ok()?;
-            proto::encode(&Term { expires_ms: here(term.expires_ms), ..term })
+            let term: LeaseTimer = proto::decode(record).ok()?;
+            proto::encode(&LeaseTimer { expires_ms: here(term.expires_ms), ..term })
         }
-        BOND => match proto::decode(record).ok()? {
-            Bond::Until(until_ms) => proto::encode(&Bond::Until(here(until_ms))),
-            Bond::Lease(_) => return None,
+        EXPIRY => match proto::decode(record).ok()? {
+            ExpiryRule::Until(until_ms) => proto::encode(&ExpiryRule::Until(here(until_ms))),
+            ExpiryRule::Lease(_) => return None,
         },
         _ => return None,
     })
@@ -230,37 +237,37 @@ pub(super) fn rebased(key: &[u8], record: &[u8], there_ms: u64, here_ms: u64) ->
 
 /// Rejects a system record that no machine can have written.
 pub(super) fn check_record(key: &[u8], record: &[u8]) -> Result<(), String> {
-    if is_record(key, record) { Ok(()) } else { Err("a record of the shard's own is none".into()) }
+    if is_valid_record(key, record) { Ok(()) } else { Err("a record of the shard's own is none".into()) }
 }
 
-fn is_record(key: &[u8], record: &[u8]) -> bool {
+fn is_valid_record(key: &[u8], record: &[u8]) -> bool {
     let Some((kind, rest)) = key.split_first() else { return false };
     match *kind {
-        PREPARED => match prepared(key, record) {
+        PREPARED => match decode_prepared_step(key, record) {
             Some(TransactionStep::Prepare { part, .. }) => {
-                rest.len() == 16 && part.effects.iter().all(can_be_made)
+                rest.len() == 16 && part.effects.iter().all(is_valid_effect)
             }
             _ => false,
         },
-        DECIDED => rest.len() == 16 && proto::decode::<Decision>(record).is_ok(),
+        DECIDED => rest.len() == 16 && proto::decode::<TransactionDecision>(record).is_ok(),
         COUNTER => rest.is_empty() && record.len() == 8,
-        ALIVE => rest.len() == 8 && proto::decode::<Term>(record).is_ok(),
+        ALIVE => rest.len() == 8 && proto::decode::<LeaseTimer>(record).is_ok(),
         ENDED => rest.len() == 8 && record.len() == 8,
-        HOME => rest.len() == 12 && record.is_empty(),
-        ATTACHED => record.is_empty() && rest.get(8..).is_some_and(is_place),
-        BOND => proto::decode::<Bond>(record).is_ok() && is_place(rest),
-        SEQUENCE => record.len() == 8 && is_place(rest),
-        LAST_CHANGE => proto::decode::<LastChange>(record).is_ok() && is_place(rest),
-        AUTHOR => rest.len() == 16 && proto::decode::<Author>(record).is_ok(),
+        ATTACHED_SHARD => rest.len() == 12 && record.is_empty(),
+        ATTACHED => record.is_empty() && rest.get(8..).is_some_and(is_user_space_key),
+        EXPIRY => proto::decode::<ExpiryRule>(record).is_ok() && is_user_space_key(rest),
+        SEQUENCE => record.len() == 8 && is_user_space_key(rest),
+        LAST_CHANGE => proto::decode::<LastChange>(record).is_ok() && is_user_space_key(rest),
+        AUTHOR => rest.len() == 16 && proto::decode::<WriteAuthor>(record).is_ok(),
         _ => false,
     }
 }
 
-fn can_be_made(effect: &KeyMutation<'_>) -> bool {
+fn is_valid_effect(effect: &KeyMutation<'_>) -> bool {
     effect.space != SpaceId::SYSTEM && effect.key.len() <= KEY_BYTES_MAX
 }
 
 /// Whether the bytes encode a user key with its space.
-fn is_place(bytes: &[u8]) -> bool {
-    place_in(bytes).is_some_and(|(space, _)| space != SpaceId::SYSTEM)
+fn is_user_space_key(bytes: &[u8]) -> bool {
+    parse_space_key(bytes).is_some_and(|(space, _)| space != SpaceId::SYSTEM)
 }

@@ -5,7 +5,7 @@
 //! number for each record.
 
 use super::bounds::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX};
-use super::keys::{Entry, Keys};
+use super::keys::{KeyMap, VersionedValue};
 use proto::Record;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -30,7 +30,7 @@ pub struct ScanRange<'a> {
 
 impl<'a> ScanRange<'a> {
     /// The range's lower bound, which is never below the prefix.
-    fn lower(&self) -> Bound<&'a [u8]> {
+    fn lower_bound(&self) -> Bound<&'a [u8]> {
         let from = self.prefix.max(self.start);
         match self.after {
             Some(after) if after >= from => Bound::Excluded(after),
@@ -40,14 +40,14 @@ impl<'a> ScanRange<'a> {
 }
 
 /// A shard's cursor: its next key, and what follows.
-struct Cursor<'a> {
+struct ShardScanCursor<'a> {
     key: &'a [u8],
-    entry: &'a Entry,
-    rest: Range<'a, Box<[u8]>, Entry>,
+    entry: &'a VersionedValue,
+    rest: Range<'a, Box<[u8]>, VersionedValue>,
 }
 
-impl<'a> Cursor<'a> {
-    fn of(mut rest: Range<'a, Box<[u8]>, Entry>, prefix: &[u8]) -> Option<Self> {
+impl<'a> ShardScanCursor<'a> {
+    fn from_range(mut rest: Range<'a, Box<[u8]>, VersionedValue>, prefix: &[u8]) -> Option<Self> {
         let (key, entry) = rest.next().filter(|(key, _)| key.starts_with(prefix))?;
         Some(Self { key, entry, rest })
     }
@@ -64,26 +64,26 @@ impl<'a> Cursor<'a> {
 }
 
 /// Reverse key order, so that the max-heap yields the smallest key.
-impl Ord for Cursor<'_> {
+impl Ord for ShardScanCursor<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         other.key.cmp(self.key)
     }
 }
-impl PartialOrd for Cursor<'_> {
+impl PartialOrd for ShardScanCursor<'_> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
-impl PartialEq for Cursor<'_> {
+impl PartialEq for ShardScanCursor<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
-impl Eq for Cursor<'_> {}
+impl Eq for ShardScanCursor<'_> {}
 
 /// Lists one shard's keys under `prefix` and before `before` in descending order; also returns whether more remain.
-pub(super) fn last<'a>(
-    keys: &'a Keys,
+pub(super) fn scan_page_reverse<'a>(
+    keys: &'a KeyMap,
     prefix: &[u8],
     before: Option<&[u8]>,
     limit: usize,
@@ -112,26 +112,27 @@ pub(super) fn last<'a>(
         if records.len() >= records_max || (!records.is_empty() && bytes > bytes_max) {
             break;
         }
-        records.push(entry.record(key));
+        records.push(entry.to_record(key));
         found.next();
     }
     (records, found.peek().is_some())
 }
 
 /// Merges one page of the range from each shard's keys of one space; also returns exactly whether more follow.
-pub(super) fn page<'a>(
-    shards: impl Iterator<Item = &'a Keys>,
+pub(super) fn scan_page<'a>(
+    shards: impl Iterator<Item = &'a KeyMap>,
     range: &ScanRange<'_>,
 ) -> (Vec<Record<'a>>, bool) {
     let records_max = range.limit.min(SCAN_RECORDS_MAX);
     let bytes_max = range.bytes_max.min(SCAN_BYTES_MAX);
-    let bounds = (range.lower(), Bound::Unbounded);
-    let mut heap: BinaryHeap<Cursor<'a>> =
-        shards.filter_map(|keys| Cursor::of(keys.entries().range::<[u8], _>(bounds), range.prefix)).collect();
+    let bounds = (range.lower_bound(), Bound::Unbounded);
+    let mut heap: BinaryHeap<ShardScanCursor<'a>> = shards
+        .filter_map(|keys| ShardScanCursor::from_range(keys.entries().range::<[u8], _>(bounds), range.prefix))
+        .collect();
     let mut records: Vec<Record<'a>> = Vec::new();
     let mut bytes = 0;
     while let Some(mut cursor) = heap.peek_mut() {
-        let record = cursor.entry.record(cursor.key);
+        let record = cursor.entry.to_record(cursor.key);
         bytes += record.key.len() + record.value.len();
         if records.len() >= records_max || (!records.is_empty() && bytes > bytes_max) {
             break;

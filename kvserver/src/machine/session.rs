@@ -4,7 +4,7 @@
 //! one. It must never drop a reply that its client may still ask for.
 
 use super::bounds::{SESSION_TTL_MS, WINDOW};
-use super::outcome::Outcome;
+use super::outcome::WriteOutcome;
 use bincode::config::{Configuration, standard};
 use proto::Sequence;
 use std::collections::VecDeque;
@@ -17,24 +17,24 @@ const ANSWER_BYTES_MAX: u64 = 3 + 1 + 3 * 9;
 
 /// The cached replies from the lowest sequence number that the client still awaits.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Session {
+pub(super) struct ClientSession {
     /// Never goes back; no sequence below it is admitted or kept.
-    lowest: Sequence,
+    lowest_open: Sequence,
     /// The replicated time of the last stamped write, in whole seconds, so that a busy session moves in the idle order only
     /// once a second.
     active_s: u64,
     /// Ascending by sequence, none below `lowest`, at most `WINDOW + 1`.
-    answers: VecDeque<(Sequence, Outcome)>,
+    answers: VecDeque<(Sequence, WriteOutcome)>,
 }
 
-impl Session {
+impl ClientSession {
     /// An empty session with capacity for one reply, which is all that most sessions need.
     pub(super) fn new(active_s: u64, lowest: Sequence) -> Self {
-        Self { lowest, active_s, answers: VecDeque::with_capacity(1) }
+        Self { lowest_open: lowest, active_s, answers: VecDeque::with_capacity(1) }
     }
 
-    pub(super) fn lowest(&self) -> Sequence {
-        self.lowest
+    pub(super) fn lowest_open(&self) -> Sequence {
+        self.lowest_open
     }
 
     pub(super) fn active_s(&self) -> u64 {
@@ -52,10 +52,10 @@ impl Session {
 
     /// Records that the client wrote at `active_s` and awaits nothing below `lowest_open`. Returns whether anything changed.
     pub(super) fn touch(&mut self, active_s: u64, lowest_open: Sequence) -> bool {
-        let changed = active_s > self.active_s || lowest_open > self.lowest;
+        let changed = active_s > self.active_s || lowest_open > self.lowest_open;
         self.active_s = self.active_s.max(active_s);
-        self.lowest = self.lowest.max(lowest_open);
-        while self.answers.front().is_some_and(|(sequence, _)| *sequence < self.lowest) {
+        self.lowest_open = self.lowest_open.max(lowest_open);
+        while self.answers.front().is_some_and(|(sequence, _)| *sequence < self.lowest_open) {
             self.answers.pop_front();
         }
         // A burst must not hold its memory for as long as the session lives.
@@ -66,21 +66,24 @@ impl Session {
     }
 
     /// The cached outcome of `sequence`, if any.
-    pub(super) fn answer(&self, sequence: Sequence) -> Option<Outcome> {
-        Some(self.answers[self.place(sequence).ok()?].1)
+    pub(super) fn cached_outcome(&self, sequence: Sequence) -> Option<WriteOutcome> {
+        Some(self.answers[self.search_sequence(sequence).ok()?].1)
     }
 
     /// Caches the outcome of a sequence number that has none.
-    pub(super) fn settle(&mut self, sequence: Sequence, outcome: Outcome) {
-        assert!(sequence >= self.lowest, "a sequence below the lowest open one was carried out: {sequence}");
-        match self.place(sequence) {
+    pub(super) fn cache_outcome(&mut self, sequence: Sequence, outcome: WriteOutcome) {
+        assert!(
+            sequence >= self.lowest_open,
+            "a sequence below the lowest open one was carried out: {sequence}"
+        );
+        match self.search_sequence(sequence) {
             Ok(_) => panic!("a sequence was carried out twice: {sequence}"),
             Err(at) => self.answers.insert(at, (sequence, outcome)),
         }
     }
 
     /// The index of `sequence`, or its insertion point. Most arrive in order.
-    fn place(&self, sequence: Sequence) -> Result<usize, usize> {
+    fn search_sequence(&self, sequence: Sequence) -> Result<usize, usize> {
         match self.answers.back() {
             Some((last, _)) if *last >= sequence => {
                 self.answers.binary_search_by_key(&sequence, |(sequence, _)| *sequence)
@@ -90,15 +93,15 @@ impl Session {
     }
 
     /// Whether every build can decode all its cached replies.
-    pub(super) fn is_of_writes(&self) -> bool {
-        self.answers.iter().all(|(_, outcome)| outcome.is_of_writes())
+    pub(super) fn has_only_plain_writes(&self) -> bool {
+        self.answers.iter().all(|(_, outcome)| outcome.is_plain_write())
     }
 
     /// Encodes the cached replies, each as its offset from the lowest open sequence and its outcome.
     pub(super) fn encode_answers(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(16 * self.answers.len());
         for (sequence, outcome) in &self.answers {
-            let distance = sequence.0 - self.lowest.0;
+            let distance = sequence.0 - self.lowest_open.0;
             bincode::encode_into_std_write((distance, outcome), &mut bytes, CONFIG)
                 .expect("writing to memory does not fail");
         }
@@ -110,9 +113,9 @@ impl Session {
         if lowest < Sequence(1) || active_s > u64::MAX / 1000 {
             return Err(format!("session with lowest open sequence {lowest}, active at {active_s} s"));
         }
-        let mut session = Self { lowest, active_s, answers: VecDeque::new() };
+        let mut session = Self { lowest_open: lowest, active_s, answers: VecDeque::new() };
         while !answers.is_empty() {
-            let ((distance, outcome), used): ((u64, Outcome), usize) =
+            let ((distance, outcome), used): ((u64, WriteOutcome), usize) =
                 bincode::decode_from_slice(answers, CONFIG).map_err(|error| error.to_string())?;
             answers = &answers[used..];
             let sequence = lowest.0.checked_add(distance).ok_or("sequence overflows")?;
@@ -128,13 +131,13 @@ impl Session {
 
 /// The first instant at which a session last active at any time in second `active_s` has been idle for longer than
 /// `idle_ms`.
-fn idle_since(active_s: u64, idle_ms: u64) -> u64 {
+fn idle_deadline_ms(active_s: u64, idle_ms: u64) -> u64 {
     active_s.saturating_add(1).saturating_mul(1000).saturating_add(idle_ms)
 }
 
 /// Whether a session last active in second `active_s` is certainly idle for longer than `idle_ms`.
 pub(super) fn is_idle(active_s: u64, time_ms: u64, idle_ms: u64) -> bool {
-    time_ms >= idle_since(active_s, idle_ms)
+    time_ms >= idle_deadline_ms(active_s, idle_ms)
 }
 
 /// Whether a session last active in second `active_s` has expired.
@@ -144,7 +147,7 @@ pub(super) fn is_expired(active_s: u64, time_ms: u64) -> bool {
 
 /// Converts a session's last-active second from a clock at `there_ms` to one at `here_ms`, preserving its idle time. Assumes
 /// activity at the end of that second, so that the session never expires early.
-pub(super) fn rebased_s(active_s: u64, there_ms: u64, here_ms: u64) -> u64 {
+pub(super) fn rebase_active_s(active_s: u64, there_ms: u64, here_ms: u64) -> u64 {
     let active_ms = active_s.saturating_mul(1000).saturating_add(999).min(there_ms);
     here_ms.saturating_sub(there_ms - active_ms) / 1000
 }
@@ -156,17 +159,17 @@ mod tests {
     /// A moved session keeps its idle time to the second, and never gains any.
     #[test]
     fn idleness_travels() {
-        assert_eq!(rebased_s(10, 10_500, 99_700), 99);
-        assert_eq!(rebased_s(10, 12_000, 20_900), 19, "idle for 1,001 ms at least");
-        assert_eq!(rebased_s(10, 11_998, 20_000), 19);
-        assert_eq!(rebased_s(5, 3_605_999, 7_000_000), 3_400);
-        assert_eq!(rebased_s(1, 1_000_000, 5), 0, "before the clock here began");
-        assert_eq!(rebased_s(7, 3_000, 3_000), 3, "active later than now is active now");
-        assert_eq!(rebased_s(u64::MAX, u64::MAX, 1_000), 1);
+        assert_eq!(rebase_active_s(10, 10_500, 99_700), 99);
+        assert_eq!(rebase_active_s(10, 12_000, 20_900), 19, "idle for 1,001 ms at least");
+        assert_eq!(rebase_active_s(10, 11_998, 20_000), 19);
+        assert_eq!(rebase_active_s(5, 3_605_999, 7_000_000), 3_400);
+        assert_eq!(rebase_active_s(1, 1_000_000, 5), 0, "before the clock here began");
+        assert_eq!(rebase_active_s(7, 3_000, 3_000), 3, "active later than now is active now");
+        assert_eq!(rebase_active_s(u64::MAX, u64::MAX, 1_000), 1);
         for (there_ms, here_ms) in [(50_000, 50_000), (50_123, 99_876), (99_876, 60_123)] {
             for active_ms in [there_ms - 40_000, there_ms - 1_234, there_ms] {
                 let at_most = (here_ms - (there_ms - active_ms)) / 1000;
-                let rebased = rebased_s(active_ms / 1000, there_ms, here_ms);
+                let rebased = rebase_active_s(active_ms / 1000, there_ms, here_ms);
                 assert!((at_most..=at_most + 1).contains(&rebased), "{rebased}, not {at_most}");
             }
         }

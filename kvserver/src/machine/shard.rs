@@ -3,15 +3,15 @@
 //! Owns the effect of a write. It knows nothing of stamps, time or copies: the machine admits a write, passes it here, and
 //! marks the change in the copies. Every write that takes effect raises the revision by one, in any space.
 
-use super::author::Author;
+use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use super::derived::Derived;
-use super::events::{Change, Events};
-use super::idleness::{IdleSessions, Idlest};
-use super::keys::{Kept, Keys};
-use super::outcome::Outcome;
-use super::session::Session;
-use super::usage::Usage;
+use super::derived::SystemRecordIndex;
+use super::events::{EventWindow, KeyEventKind};
+use super::idleness::{IdleSessions, OldestActivity};
+use super::keys::{DeleteFailure, KeyMap};
+use super::outcome::WriteOutcome;
+use super::session::ClientSession;
+use super::usage::StoreUsage;
 use proto::{ClientId, Operation, Record, Revision, ShardState, SpaceId, WritePrecondition};
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -23,19 +23,19 @@ pub(super) struct Shard {
     /// Never [`ShardState::Absent`] in a machine.
     pub(super) state: ShardState,
     /// The keys of `default`.
-    pub(super) data: Keys,
+    pub(super) data: KeyMap,
     /// The keys of the other spaces; no entry is empty.
-    pub(super) spaces: BTreeMap<SpaceId, Keys>,
-    pub(super) sessions: BTreeMap<ClientId, Session>,
+    pub(super) spaces: BTreeMap<SpaceId, KeyMap>,
+    pub(super) sessions: BTreeMap<ClientId, ClientSession>,
     /// Exactly one element for each of `sessions`.
     pub(super) idle: IdleSessions,
-    pub(super) events: Events,
+    pub(super) events: EventWindow,
     /// Indexes over the system records in `spaces`.
-    pub(super) derived: Derived,
+    pub(super) derived: SystemRecordIndex,
     /// Counts `data`, `spaces`, `sessions` and the locked keys.
-    pub(super) usage: Usage,
+    pub(super) usage: StoreUsage,
     /// The author of the write being applied; `None` between commands, so not part of the state.
-    pub(super) author: Option<Box<Author>>,
+    pub(super) author: Option<Box<WriteAuthor>>,
 }
 
 impl Shard {
@@ -45,25 +45,25 @@ impl Shard {
     }
 
     /// Moves the contents out in constant time; the state stays.
-    pub(super) fn take(&mut self) -> Self {
+    pub(super) fn take_contents(&mut self) -> Self {
         std::mem::replace(self, Self::new(self.state))
     }
 
     /// When its longest-idle evictable sessions were last active. A frozen shard has none, because it must not change.
-    pub(super) fn idlest(&self) -> Idlest {
+    pub(super) fn oldest_activity(&self) -> OldestActivity {
         match self.state {
-            ShardState::Frozen { .. } => Idlest::default(),
+            ShardState::Frozen { .. } => OldestActivity::default(),
             _ => self.idle.idlest(),
         }
     }
 
     /// Inserts or replaces the session of `client`; returns whether one existed.
-    pub(super) fn put_session(&mut self, client: ClientId, session: Session) -> bool {
+    pub(super) fn put_session(&mut self, client: ClientId, session: ClientSession) -> bool {
         let existed = self.remove_session(client);
         self.usage.sessions += 1;
         self.usage.named_sessions += u64::from(client.is_named());
         self.usage.answers += session.answers();
-        self.idle.of(client).insert((session.active_s(), client));
+        self.idle.order_for(client).insert((session.active_s(), client));
         self.sessions.insert(client, session);
         existed
     }
@@ -74,29 +74,29 @@ impl Shard {
         self.usage.sessions -= 1;
         self.usage.named_sessions -= u64::from(client.is_named());
         self.usage.answers -= session.answers();
-        self.idle.of(client).remove(&(session.active_s(), client));
+        self.idle.order_for(client).remove(&(session.active_s(), client));
         true
     }
 
     /// The keys of a space, if it has any.
-    pub(super) fn keys(&self, space: SpaceId) -> Option<&Keys> {
+    pub(super) fn keys(&self, space: SpaceId) -> Option<&KeyMap> {
         if space == SpaceId::DEFAULT { Some(&self.data) } else { self.spaces.get(&space) }
     }
 
     /// A key's current record.
     pub(super) fn record<'a>(&'a self, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
         let (key, entry) = self.keys(space)?.entries().get_key_value(key)?;
-        Some(entry.record(key))
+        Some(entry.to_record(key))
     }
 
     /// The keys of `first` and all spaces after it, in order.
-    pub(super) fn keys_from(&self, first: SpaceId) -> impl Iterator<Item = (SpaceId, &Keys)> {
+    pub(super) fn keys_from(&self, first: SpaceId) -> impl Iterator<Item = (SpaceId, &KeyMap)> {
         let default = (first == SpaceId::DEFAULT).then_some((SpaceId::DEFAULT, &self.data));
         default.into_iter().chain(self.spaces.range(first..).map(|(space, keys)| (*space, keys)))
     }
 
     /// Runs `change` on the keys of a space and updates the usage.
-    pub(super) fn change_keys<T>(&mut self, space: SpaceId, change: impl FnOnce(&mut Keys) -> T) -> T {
+    pub(super) fn change_keys<T>(&mut self, space: SpaceId, change: impl FnOnce(&mut KeyMap) -> T) -> T {
         let keys = match space {
             SpaceId::DEFAULT => &mut self.data,
             _ => self.spaces.entry(space).or_default(),
@@ -104,7 +104,7 @@ impl Shard {
         let before = keys.usage();
         let changed = change(keys);
         let after = keys.usage();
-        self.usage.exchange_keys(before, after);
+        self.usage.apply_key_delta(before, after);
         if after.keys == 0 && space != SpaceId::DEFAULT {
             self.spaces.remove(&space);
         }
@@ -112,12 +112,12 @@ impl Shard {
     }
 
     /// The value of a system record.
-    pub(super) fn own(&self, key: &[u8]) -> Option<&[u8]> {
+    pub(super) fn system_record(&self, key: &[u8]) -> Option<&[u8]> {
         self.keys(SpaceId::SYSTEM)?.get(key).map(|entry| &*entry.value)
     }
 
     /// The system records under `prefix`.
-    pub(super) fn own_records_of<'a>(
+    pub(super) fn system_records_under<'a>(
         &'a self,
         prefix: &'a [u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
@@ -134,23 +134,23 @@ impl Shard {
         &mut self,
         space: SpaceId,
         key: &[u8],
-        change: impl FnOnce(&mut Keys) -> T,
+        change: impl FnOnce(&mut KeyMap) -> T,
     ) -> T {
         match space {
-            SpaceId::SYSTEM => self.change_own(key, change),
+            SpaceId::SYSTEM => self.change_system_record(key, change),
             _ => self.change_keys(space, change),
         }
     }
 
     /// Runs `change`, which must change only `key`, on the system records and updates the indexes.
-    pub(super) fn change_own<T>(&mut self, key: &[u8], change: impl FnOnce(&mut Keys) -> T) -> T {
+    pub(super) fn change_system_record<T>(&mut self, key: &[u8], change: impl FnOnce(&mut KeyMap) -> T) -> T {
         let mut derived = std::mem::take(&mut self.derived);
-        if let Some(record) = self.own(key) {
-            derived.forget(key, record);
+        if let Some(record) = self.system_record(key) {
+            derived.remove_record(key, record);
         }
         let changed = self.change_keys(SpaceId::SYSTEM, change);
-        if let Some(record) = self.own(key) {
-            derived.learn(key, record);
+        if let Some(record) = self.system_record(key) {
+            derived.add_record(key, record);
         }
         self.usage.held = derived.locks.count();
         self.derived = derived;
@@ -158,24 +158,24 @@ impl Shard {
     }
 
     /// Executes one write in a space.
-    pub(super) fn write(&mut self, space: SpaceId, operation: &Operation<'_>) -> Outcome {
+    pub(super) fn write(&mut self, space: SpaceId, operation: &Operation<'_>) -> WriteOutcome {
         match *operation {
             Operation::Put { key, value, expect } => {
-                self.store(space, key, expect, value.len(), |before| replaced(before, value))
+                self.store(space, key, expect, value.len(), |before| replace_value(before, value))
             }
             Operation::Append { key, value, expect } => {
                 let present = self.keys(space).and_then(|keys| keys.get(key));
                 let length = present.map_or(0, |entry| entry.value.len()) + value.len();
-                self.store(space, key, expect, length, |before| extended(before, value))
+                self.store(space, key, expect, length, |before| append_value(before, value))
             }
             Operation::Delete { key, expect } => {
                 match self.change_keys(space, |keys| keys.delete(key, expect)) {
                     Ok(()) => {
-                        self.events.push(Change::Deleted, space, key);
-                        Outcome::Deleted { revision: self.events.revision() }
+                        self.events.push(KeyEventKind::Deleted, space, key);
+                        WriteOutcome::Deleted { revision: self.events.revision() }
                     }
-                    Err(Kept::Mismatch(current)) => Outcome::VersionMismatch { current },
-                    Err(Kept::Absent) => Outcome::NotFound,
+                    Err(DeleteFailure::Mismatch(current)) => WriteOutcome::VersionMismatch { current },
+                    Err(DeleteFailure::Absent) => WriteOutcome::NotFound,
                 }
             }
             Operation::Get { .. }
@@ -184,7 +184,7 @@ impl Shard {
             | Operation::Conclude { .. }
             | Operation::Lease { .. }
             | Operation::Expire { .. }
-            | Operation::Last { .. } => Outcome::NotAWrite,
+            | Operation::Last { .. } => WriteOutcome::NotAWrite,
         }
     }
 
@@ -196,25 +196,25 @@ impl Shard {
         expect: WritePrecondition,
         length: usize,
         change: impl FnOnce(Box<[u8]>) -> Box<[u8]>,
-    ) -> Outcome {
+    ) -> WriteOutcome {
         if key.len() > KEY_BYTES_MAX {
-            return Outcome::KeyTooLarge { length: key.len() as u64 };
+            return WriteOutcome::KeyTooLarge { length: key.len() as u64 };
         }
         if length > VALUE_BYTES_MAX {
-            return Outcome::ValueTooLarge { length: length as u64 };
+            return WriteOutcome::ValueTooLarge { length: length as u64 };
         }
         let revision = Revision(self.events.revision().0 + 1);
         match self.change_keys(space, |keys| keys.store(key, expect, revision, change)) {
             Ok(version) => {
-                self.events.push(Change::Written, space, key);
-                Outcome::Written { version, revision, length: length as u64 }
+                self.events.push(KeyEventKind::Written, space, key);
+                WriteOutcome::Written { version, revision, length: length as u64 }
             }
-            Err(current) => Outcome::VersionMismatch { current },
+            Err(current) => WriteOutcome::VersionMismatch { current },
         }
     }
 
     /// Frees one record; `false` if none is left.
-    pub(super) fn free_one(&mut self) -> bool {
+    pub(super) fn free_one_record(&mut self) -> bool {
         if self.data.pop_first().is_some() || self.sessions.pop_first().is_some() {
             return true;
         }
@@ -227,7 +227,7 @@ impl Shard {
 }
 
 /// Boxes `value`, reusing the old allocation if the lengths are equal.
-fn replaced(mut before: Box<[u8]>, value: &[u8]) -> Box<[u8]> {
+fn replace_value(mut before: Box<[u8]>, value: &[u8]) -> Box<[u8]> {
     if before.len() != value.len() {
         return Box::from(value);
     }
@@ -235,7 +235,7 @@ fn replaced(mut before: Box<[u8]>, value: &[u8]) -> Box<[u8]> {
     before
 }
 
-fn extended(before: Box<[u8]>, more: &[u8]) -> Box<[u8]> {
+fn append_value(before: Box<[u8]>, more: &[u8]) -> Box<[u8]> {
     let mut bytes = before.into_vec();
     bytes.reserve_exact(more.len());
     bytes.extend_from_slice(more);

@@ -7,8 +7,8 @@
 //! commands change a machine. They do delay commands, so each should take tens of microseconds.
 
 use super::KvMachine;
-use super::copy::{Copy, Now};
-use super::held::Held;
+use super::copy::{IncrementalCopy, MachineMetadata};
+use super::held::CopyResumePoint;
 use proto::{Epoch, ShardCopyId, ShardId, ShardState, SpaceId};
 use raftstore::SnapshotChunk;
 
@@ -67,14 +67,14 @@ impl KvMachine {
         if !matches!(state, ShardState::Serving { .. } | ShardState::Frozen { .. }) {
             return Err(ShardCopyRefused::NotHere { state });
         }
-        let mut copies = self.copies.of_shards();
+        let mut copies = self.copies.shard_copies();
         if copies.contains_key(&copy) {
             return Err(ShardCopyRefused::Running { copy });
         }
         if copies.len() >= SHARD_COPIES_MAX {
             return Err(ShardCopyRefused::TooMany);
         }
-        copies.insert(copy, Copy::of(shard));
+        copies.insert(copy, IncrementalCopy::for_shard(shard));
         Ok(())
     }
 
@@ -85,17 +85,17 @@ impl KvMachine {
 
     /// Drops the changes tracked for a shard's export by a move up to `epoch`. Other replicas keep theirs.
     pub fn export_end(&self, shard: ShardId, epoch: Epoch) {
-        let ended = self.copies.export_end(shard, epoch);
+        let ended = self.copies.end_export(shard, epoch);
         drop(ended);
     }
 
     /// How much of a copy of `shard` has been imported.
-    pub fn held(&self, shard: ShardId) -> Held {
-        let Some(shard) = self.shards.get(&shard) else { return Held::default() };
+    pub fn held(&self, shard: ShardId) -> CopyResumePoint {
+        let Some(shard) = self.shards.get(&shard) else { return CopyResumePoint::default() };
         // Keys arrive space by space, and no space's map is empty.
         let in_space = shard.spaces.last_key_value().map(|(space, keys)| (*space, keys));
         let (space, keys) = in_space.unwrap_or((SpaceId::DEFAULT, &shard.data));
-        Held {
+        CopyResumePoint {
             space,
             key: keys.entries().last_key_value().map(|(key, _)| key.to_vec()),
             session: shard.sessions.last_key_value().map(|(client, _)| *client),
@@ -113,13 +113,14 @@ impl KvMachine {
         &self,
         shard: ShardId,
         copy: ShardCopyId,
-        held: &Held,
+        held: &CopyResumePoint,
     ) -> Result<(), ShardCopyRefused> {
-        let mut copies = self.copies.of_shards();
+        let mut copies = self.copies.shard_copies();
         if copies.len() >= SHARD_COPIES_MAX && !copies.contains_key(&copy) {
             return Err(ShardCopyRefused::TooMany);
         }
-        let resumed = self.copies.resumed(shard, copy, held).ok_or(ShardCopyRefused::NotExported { copy })?;
+        let resumed =
+            self.copies.resume_copy(shard, copy, held).ok_or(ShardCopyRefused::NotExported { copy })?;
         let replaced = copies.insert(copy, resumed);
         drop(copies);
         drop(replaced);
@@ -135,20 +136,20 @@ impl KvMachine {
         copy: ShardCopyId,
         bytes_max: usize,
     ) -> Result<ShardCopyStep, ShardCopyEnded> {
-        let mut copies = self.copies.of_shards();
+        let mut copies = self.copies.shard_copies();
         let running = copies.get_mut(&copy).ok_or(ShardCopyEnded(copy))?;
         let frozen = match running.shard().map(|shard| self.lifecycle(shard)) {
             Some(ShardState::Frozen { epoch, .. }) => Some(epoch),
             _ => None,
         };
-        let now = Now { time_ms: self.time_ms, spaces: &self.spaces };
-        let SnapshotChunk { bytes, remaining } = running.step(now, &self.shards, bytes_max);
+        let now = MachineMetadata { time_ms: self.time_ms, spaces: &self.spaces };
+        let SnapshotChunk { bytes, remaining } = running.next_chunk(now, &self.shards, bytes_max);
         Ok(ShardCopyStep { bytes, remaining, frozen })
     }
 
     /// Ends a copy, finished or not, and frees its state. Does nothing if it is not running.
     pub fn shard_copy_end(&self, copy: ShardCopyId) {
-        let ended = self.copies.of_shards().remove(&copy);
+        let ended = self.copies.shard_copies().remove(&copy);
         // Freed outside the lock, which other copies need.
         drop(ended);
     }

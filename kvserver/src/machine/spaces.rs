@@ -6,11 +6,11 @@
 //! is freed once it is served.
 
 use super::KvMachine;
-use super::bookkeeping::keep;
+use super::bookkeeping::set_system_record;
 use super::bounds::FREED_PER_COMMAND_MAX;
-use super::copy::{Copies, Part};
-use super::leases::unbind;
-use super::records::{BOND, LAST_CHANGE, SEQUENCE, of_space};
+use super::copy::{CopyTracker, ShardSection};
+use super::leases::clear_key_expiry;
+use super::records::{EXPIRY, LAST_CHANGE, SEQUENCE, space_record_prefix};
 use super::shard::Shard;
 use super::usage::SpaceUsage;
 use proto::{
@@ -29,7 +29,7 @@ impl KvMachine {
     /// The usage of each space in the served shards, including `default`, from running counters.
     pub fn space_usage(&self) -> BTreeMap<SpaceId, SpaceUsage> {
         let mut all = BTreeMap::<SpaceId, SpaceUsage>::new();
-        for (_, shard) in self.serving() {
+        for (_, shard) in self.serving_shards() {
             for (space, keys) in shard.keys_from(SpaceId::DEFAULT).filter(|(id, _)| *id != SpaceId::SYSTEM) {
                 *all.entry(space).or_default() += keys.usage();
             }
@@ -40,25 +40,29 @@ impl KvMachine {
     /// The usage of one space in the served shards, from running counters.
     pub(crate) fn usage_in(&self, space: SpaceId) -> SpaceUsage {
         let mut held = SpaceUsage::default();
-        self.serving().filter_map(|(_, shard)| shard.keys(space)).for_each(|keys| held += keys.usage());
+        self.serving_shards()
+            .filter_map(|(_, shard)| shard.keys(space))
+            .for_each(|keys| held += keys.usage());
         held
     }
 
     /// Whether keys of dropped spaces are left that a further [`Command::Spaces`](proto::Command::Spaces) would free.
     pub fn holds_dropped(&self) -> bool {
-        self.dropped().next().is_some()
+        self.dropped_spaces().next().is_some()
     }
 
     /// Rejects a write to a space that is not known to be live, and always to the system space.
-    pub(super) fn admit(&self, space: SpaceId) -> Result<(), Error> {
+    pub(super) fn check_space_writable(&self, space: SpaceId) -> Result<(), Error> {
         match self.spaces.standing(space) {
-            SpaceStatus::Live | SpaceStatus::Dropped if space != SpaceId::SYSTEM => self.show(space),
+            SpaceStatus::Live | SpaceStatus::Dropped if space != SpaceId::SYSTEM => {
+                self.check_space_readable(space)
+            }
             _ => Err(Error::new(Code::Unavailable, format!("the group has not heard of {space} yet"))),
         }
     }
 
     /// Rejects a read in a dropped space. An unknown space is readable: it holds only what moved shards brought with them.
-    pub(super) fn show(&self, space: SpaceId) -> Result<(), Error> {
+    pub(super) fn check_space_readable(&self, space: SpaceId) -> Result<(), Error> {
         match self.spaces.standing(space) {
             SpaceStatus::Dropped => Err(Error::new(Code::UnknownSpace, format!("{space} was dropped"))),
             SpaceStatus::Live | SpaceStatus::Unheard => Ok(()),
@@ -66,44 +70,49 @@ impl KvMachine {
     }
 
     /// Merges a list of spaces, and frees a bounded number of keys of dropped spaces.
-    pub(super) fn learn_spaces(&mut self, known: &KnownSpaces) -> ShardLifecycleResult {
+    pub(super) fn apply_space_list(&mut self, known: &KnownSpaces) -> ShardLifecycleResult {
         if known.live.len() > SPACES_MAX {
             return Err(ShardLifecycleError::Spaces { count: known.live.len() as u64 });
         }
         self.spaces.merge(known);
         let mut left = FREED_PER_COMMAND_MAX;
-        let dropped: Vec<(ShardId, SpaceId)> = self.dropped().take(left).collect();
+        let dropped: Vec<(ShardId, SpaceId)> = self.dropped_spaces().take(left).collect();
         // Values may be large and slow to free, so that is deferred.
         let mut freed = Vec::new();
         for (id, space) in dropped {
-            self.change(id, |shard, copies| {
-                forget_records(id, shard, space, &mut left, copies);
+            self.update_shard(id, |shard, copies| {
+                free_space_records(id, shard, space, &mut left, copies);
                 shard.change_keys(space, |keys| {
                     while left > 0
                         && let Some((key, entry)) = keys.pop_first()
                     {
                         freed.push(entry);
-                        copies.mark(id, &Part::Key(space, Cow::Owned(key.into_vec())), true, false);
+                        copies.mark_changed(
+                            id,
+                            &ShardSection::Key(space, Cow::Owned(key.into_vec())),
+                            true,
+                            false,
+                        );
                         left -= 1;
                     }
                 });
             });
         }
-        self.leave_entries(freed);
+        self.defer_free_entries(freed);
         Ok(())
     }
 
-    pub(super) fn serving(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
+    pub(super) fn serving_shards(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
         let serves = |(_, shard): &(&ShardId, &Shard)| matches!(shard.state, ShardState::Serving { .. });
         self.shards.iter().filter(serves).map(|(id, shard)| (*id, shard))
     }
 
     /// The dropped spaces that still have keys in served shards.
-    fn dropped(&self) -> impl Iterator<Item = (ShardId, SpaceId)> {
+    fn dropped_spaces(&self) -> impl Iterator<Item = (ShardId, SpaceId)> {
         let is_dropped = |space: &SpaceId| {
             *space != SpaceId::SYSTEM && self.spaces.standing(*space) == SpaceStatus::Dropped
         };
-        self.serving().flat_map(move |(id, shard)| {
+        self.serving_shards().flat_map(move |(id, shard)| {
             let spaces: BTreeSet<SpaceId> =
                 shard.spaces.keys().copied().chain(shard.derived.spaces()).collect();
             spaces.into_iter().filter(is_dropped).map(move |space| (id, space))
@@ -112,16 +121,22 @@ impl KvMachine {
 }
 
 /// Frees at most `left` system records about the keys of a space.
-fn forget_records(id: ShardId, shard: &mut Shard, space: SpaceId, left: &mut usize, copies: &mut Copies) {
-    for kind in [BOND, SEQUENCE, LAST_CHANGE] {
-        let prefix = of_space(kind, space);
+fn free_space_records(
+    id: ShardId,
+    shard: &mut Shard,
+    space: SpaceId,
+    left: &mut usize,
+    copies: &mut CopyTracker,
+) {
+    for kind in [EXPIRY, SEQUENCE, LAST_CHANGE] {
+        let prefix = space_record_prefix(kind, space);
         let records: Vec<Vec<u8>> =
-            shard.own_records_of(&prefix).take(*left).map(|(key, _)| key.to_vec()).collect();
+            shard.system_records_under(&prefix).take(*left).map(|(key, _)| key.to_vec()).collect();
         *left -= records.len();
         for record in records {
             match kind {
-                BOND => unbind(id, shard, (space, &record[prefix.len()..]), copies),
-                _ => keep(id, shard, &record, None, copies),
+                EXPIRY => clear_key_expiry(id, shard, (space, &record[prefix.len()..]), copies),
+                _ => set_system_record(id, shard, &record, None, copies),
             }
         }
     }

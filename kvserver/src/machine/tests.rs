@@ -12,7 +12,7 @@ mod spaces;
 mod transactions;
 mod writes;
 
-use super::derived::Derived;
+use super::derived::SystemRecordIndex;
 use super::idleness::IdleSessions;
 use super::*;
 use proto::{ClientId, Epoch, Sequence, SessionStamp, ShardLifecycleResult, Version, WritePrecondition};
@@ -20,13 +20,13 @@ use proto::{ClientId, Epoch, Sequence, SessionStamp, ShardLifecycleResult, Versi
 pub(super) const S0: ShardId = ShardId(0);
 
 /// A machine with its log position and clock.
-pub(super) struct Rig {
+pub(super) struct MachineHarness {
     pub(super) machine: KvMachine,
     pub(super) time_ms: u64,
     index: u64,
 }
 
-impl Rig {
+impl MachineHarness {
     pub(super) fn new() -> Self {
         Self::over(owning_all())
     }
@@ -47,7 +47,7 @@ impl Rig {
     pub(super) fn apply_bytes(&mut self, command: &[u8]) -> Bytes {
         self.index += 1;
         let answer = self.machine.apply(ApplyContext { index: self.index, time_ms: self.time_ms }, command);
-        check(&self.machine);
+        check_invariants(&self.machine);
         answer
     }
 
@@ -69,7 +69,7 @@ impl Rig {
     }
 
     /// Announces spaces: the highest id ever assigned, and the live ones.
-    pub(super) fn tell(&mut self, last: u32, live: &[u32]) {
+    pub(super) fn announce_spaces(&mut self, last: u32, live: &[u32]) {
         let live = live.iter().copied().map(SpaceId).collect();
         let command = Command::Spaces(KnownSpaces { last: SpaceId(last), live });
         let answer = self.apply_bytes(&proto::encode(&command));
@@ -140,15 +140,19 @@ pub(super) fn refused(answer: &[u8]) -> Error {
 }
 
 /// All chunks of a whole-machine copy.
-pub(super) fn pieces(machine: &mut KvMachine, bytes_max: usize) -> Vec<Vec<u8>> {
+pub(super) fn copy_chunks(machine: &mut KvMachine, bytes_max: usize) -> Vec<Vec<u8>> {
     let copy = machine.copy_begin();
-    let pieces = rest_of(machine, copy, bytes_max);
+    let pieces = remaining_chunks(machine, copy, bytes_max);
     machine.copy_end(copy);
     pieces
 }
 
 /// The remaining chunks of a copy.
-pub(super) fn rest_of(machine: &mut KvMachine, copy: SnapshotCopyId, bytes_max: usize) -> Vec<Vec<u8>> {
+pub(super) fn remaining_chunks(
+    machine: &mut KvMachine,
+    copy: SnapshotCopyId,
+    bytes_max: usize,
+) -> Vec<Vec<u8>> {
     let mut pieces = Vec::new();
     loop {
         let step = machine.copy_next(copy, bytes_max);
@@ -163,14 +167,14 @@ pub(super) fn rest_of(machine: &mut KvMachine, copy: SnapshotCopyId, bytes_max: 
 pub(super) fn loaded(pieces: &[Vec<u8>]) -> KvMachine {
     let mut machine = KvMachine::new();
     pieces.iter().for_each(|piece| machine.load(piece).unwrap());
-    check(&machine);
+    check_invariants(&machine);
     machine
 }
 
 /// Checks all counters and indexes against the state.
-pub(super) fn check(machine: &KvMachine) {
-    let mut total = Usage::default();
-    let mut idleness = Idleness::default();
+pub(super) fn check_invariants(machine: &KvMachine) {
+    let mut total = StoreUsage::default();
+    let mut idleness = ShardIdleIndex::default();
     for (&id, shard) in &machine.shards {
         let (mut keys, mut bytes) = (0, 0);
         for (space, of) in shard.keys_from(SpaceId::DEFAULT) {
@@ -180,7 +184,7 @@ pub(super) fn check(machine: &KvMachine) {
             assert!(space == SpaceId::DEFAULT || counted.keys > 0, "{space} is kept without a key");
             (keys, bytes) = (keys + counted.keys, bytes + counted.bytes);
         }
-        let usage = Usage {
+        let usage = StoreUsage {
             keys,
             bytes,
             sessions: shard.sessions.len() as u64,
@@ -188,12 +192,12 @@ pub(super) fn check(machine: &KvMachine) {
             answers: shard.sessions.values().map(|session| session.answers()).sum(),
             held: shard.derived.locks.count(),
         };
-        let mut derived = Derived::default();
+        let mut derived = SystemRecordIndex::default();
         let own = shard.keys(SpaceId::SYSTEM).into_iter().flat_map(|keys| keys.entries());
-        own.for_each(|(key, entry)| derived.learn(key, &entry.value));
+        own.for_each(|(key, entry)| derived.add_record(key, &entry.value));
         assert_eq!(shard.derived, derived);
         assert_eq!(shard.usage, usage);
-        total.exchange(Usage::default(), usage);
+        total.apply_delta(StoreUsage::default(), usage);
         let mut idle = IdleSessions::default();
         for (&client, session) in &shard.sessions {
             let order = if client.is_named() { &mut idle.named } else { &mut idle.others };
@@ -205,7 +209,7 @@ pub(super) fn check(machine: &KvMachine) {
             idleness.others.extend(idle.others.first().map(|(active_s, _)| (*active_s, id)));
         }
         let holds_nothing = matches!(shard.state, ShardState::Dropped { .. } | ShardState::Aborted { .. });
-        assert!(!holds_nothing || (usage == Usage::default() && shard.events.revision() == Revision(0)));
+        assert!(!holds_nothing || (usage == StoreUsage::default() && shard.events.revision() == Revision(0)));
         assert_ne!(shard.state, ShardState::Absent);
         // During an import, keys arrive before the shard's revision.
         let is_on_its_way = matches!(shard.state, ShardState::Importing { .. });

@@ -7,18 +7,18 @@
 //! let a key change that a prepared transaction relies on, nor drop such a transaction before it learns the decision.
 
 use super::audit::{store_author, take_author};
-use super::bookkeeping::keep;
+use super::bookkeeping::set_system_record;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use super::copy::Copies;
-use super::keys::holds;
-use super::outcome::Outcome;
+use super::copy::CopyTracker;
+use super::keys::meets_condition;
+use super::outcome::WriteOutcome;
 use super::ranges::KeyRange;
 use super::records::{
-    Bond, DECIDED, Decision, Open, PREPARED, number_in, prepared, prepared_part, prepared_record, record_key,
-    sequence_key,
+    CrossShardWork, DECIDED, ExpiryRule, PREPARED, TransactionDecision, decode_prepared_part,
+    decode_prepared_step, encode_prepared_record, parse_be_u64, sequence_key, transaction_record_key,
 };
 use super::shard::Shard;
-use super::{KvMachine, carry_out, leases};
+use super::{KvMachine, execute_operation, leases};
 use proto::{
     Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Operation, Revision,
     ShardId, ShardTransactionPart, ShardTransactionStatus, SpaceId, TransactionId, TransactionMessage,
@@ -28,7 +28,7 @@ use proto::{
 const READ: &str = "a machine stops at a command whose step it cannot read";
 
 /// Decodes an operation's transaction step, if any. The step has already been validated.
-pub(crate) fn step_in<'a>(operation: &Operation<'a>) -> Option<TransactionStep<'a>> {
+pub(crate) fn transaction_step<'a>(operation: &Operation<'a>) -> Option<TransactionStep<'a>> {
     match operation {
         Operation::Transact { step, .. } => Some(proto::decode(step).expect(READ)),
         _ => None,
@@ -37,7 +37,7 @@ pub(crate) fn step_in<'a>(operation: &Operation<'a>) -> Option<TransactionStep<'
 
 /// Work that involves other shards and so falls to a shard's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Errand {
+pub enum RecoveryTask {
     /// A transaction is prepared here: ask the deciding shard for the decision.
     Ask {
         /// The lease.
@@ -64,29 +64,31 @@ pub enum Errand {
 impl KvMachine {
     /// Rejects a write that conflicts with a prepared transaction. A write that was already executed passes and gets its
     /// cached reply.
-    pub(crate) fn admit_beside_transactions(
+    pub(crate) fn check_lock_conflicts(
         &self,
         space: SpaceId,
         write: &Write<'_>,
         step: Option<&TransactionStep<'_>>,
     ) -> Result<(), Error> {
-        let locks = &self.served(write.shard)?.derived.locks;
+        let locks = &self.served_shard(write.shard)?.derived.locks;
         let is_held = match (&write.operation, step) {
             (_, Some(step)) => {
                 let elsewhere = step.parts_elsewhere();
                 let others = |space: &SpaceId| *space != SpaceId::DEFAULT;
                 let parts = elsewhere.iter().map(|(_, part)| part).chain([step.part()]);
                 let spaces = parts.flat_map(|part| &part.effects).map(|effect| effect.space);
-                spaces.filter(others).try_for_each(|space| self.admit(space))?;
+                spaces.filter(others).try_for_each(|space| self.check_space_writable(space))?;
                 let locks_of = |shard| self.shards.get(shard).map(|shard| &shard.derived.locks);
-                locks.hinder(step.part())
-                    || elsewhere.iter().any(|(id, part)| locks_of(id).is_some_and(|locks| locks.hinder(part)))
+                locks.conflicts_with(step.part())
+                    || elsewhere
+                        .iter()
+                        .any(|(id, part)| locks_of(id).is_some_and(|locks| locks.conflicts_with(part)))
             }
             (Operation::Lease { word: LeaseCommand::End(lease), .. }, _) => {
-                leases::is_relied_on(locks, *lease)
+                leases::is_lease_locked(locks, *lease)
             }
             (Operation::Conclude { .. } | Operation::Lease { .. } | Operation::Expire { .. }, _) => false,
-            _ => write.operation.key().is_some_and(|key| locks.of(space, key) != Default::default()),
+            _ => write.operation.key().is_some_and(|key| locks.lock_counts(space, key) != Default::default()),
         };
         let is_answered = || write.stamp.is_some_and(|stamp| self.has_answered(write.shard, &stamp));
         if is_held && !is_answered() {
@@ -120,167 +122,185 @@ impl KvMachine {
         };
         // Transaction ids are looked up only if a requested key is write-locked.
         let is_held = |shard: &Shard| match *operation {
-            Operation::Get { key } => shard.derived.locks.of(space, key).writers > 0,
+            Operation::Get { key } => shard.derived.locks.lock_counts(space, key).writers > 0,
             Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => {
-                shard.derived.locks.changes_under(space, prefix)
+                shard.derived.locks.is_prefix_write_locked(space, prefix)
             }
             _ => false,
         };
-        let concerned = self.serving().filter(|(id, shard)| of.is_none_or(|of| of == *id) && is_held(shard));
+        let concerned =
+            self.serving_shards().filter(|(id, shard)| of.is_none_or(|of| of == *id) && is_held(shard));
         let changes = &|part: &ShardTransactionPart<'_>| {
             part.effects.iter().any(|effect| effect.space == space && is_asked(effect.key))
         };
         let holders = concerned.flat_map(|(id, shard)| {
-            shard.own_records_of(&[PREPARED]).filter_map(move |(key, record)| match prepared(key, record)? {
-                TransactionStep::Prepare { transaction, part, .. } if changes(&part) => {
-                    Some((id, transaction))
+            shard.system_records_under(&[PREPARED]).filter_map(move |(key, record)| {
+                match decode_prepared_step(key, record)? {
+                    TransactionStep::Prepare { transaction, part, .. } if changes(&part) => {
+                        Some((id, transaction))
+                    }
+                    _ => None,
                 }
-                _ => None,
             })
         });
         holders.collect()
     }
 
     /// Why a write's parts in other shards cannot be applied in this group now.
-    pub(super) fn refusal_elsewhere(&self, parts: &[(ShardId, ShardTransactionPart<'_>)]) -> Option<Outcome> {
+    pub(super) fn check_other_parts(
+        &self,
+        parts: &[(ShardId, ShardTransactionPart<'_>)],
+    ) -> Option<WriteOutcome> {
         let (standing, revision) = (ShardTransactionStatus::CalledOff, Revision(0));
-        let refusal = |(id, part): &(ShardId, ShardTransactionPart<'_>)| match self.served(*id) {
-            Ok(shard) => refusal(shard, part, 0),
-            Err(_) => Some(Outcome::Transaction { standing, revision }),
+        let refusal = |(id, part): &(ShardId, ShardTransactionPart<'_>)| match self.served_shard(*id) {
+            Ok(shard) => check_part(shard, part, 0),
+            Err(_) => Some(WriteOutcome::Transaction { standing, revision }),
         };
         parts.iter().find_map(refusal)
     }
 
     /// Applies a committed write's parts in other shards.
-    pub(super) fn carry_out_elsewhere(&mut self, parts: &[(ShardId, ShardTransactionPart<'_>)]) {
+    pub(super) fn apply_other_parts(&mut self, parts: &[(ShardId, ShardTransactionPart<'_>)]) {
         let now_ms = self.time_ms;
         for (id, part) in parts {
-            self.change(*id, |shard, copies| apply(*id, shard, part, (now_ms, copies)));
+            self.update_shard(*id, |shard, copies| apply_part(*id, shard, part, (now_ms, copies)));
         }
     }
 
     /// Whether a transaction is prepared in a shard that is served here.
     pub fn is_prepared(&self, shard: ShardId, transaction: TransactionId) -> bool {
-        self.served(shard).is_ok_and(|shard| shard.own(&record_key(PREPARED, transaction)).is_some())
+        self.served_shard(shard)
+            .is_ok_and(|shard| shard.system_record(&transaction_record_key(PREPARED, transaction)).is_some())
     }
 
     /// The served shards with expirations due at `now_ms`, for [`Operation::Expire`].
     pub fn due_shards(&self, now_ms: u64) -> Vec<ShardId> {
-        let is_due = |shard: &Shard| shard.derived.due(now_ms).next().is_some();
-        self.serving().filter(|(_, shard)| is_due(shard)).map(|(id, _)| id).collect()
+        let is_due = |shard: &Shard| shard.derived.due_expirations(now_ms).next().is_some();
+        self.serving_shards().filter(|(_, shard)| is_due(shard)).map(|(id, _)| id).collect()
     }
 
     /// The leader's work due at `now_ms`, at most `most` items per served shard. `draw`, from 0 to 1, picks the starting
     /// item, so that none starves.
-    pub fn errands(&self, now_ms: u64, most: usize, draw: f64) -> Vec<(ShardId, Errand)> {
+    pub fn errands(&self, now_ms: u64, most: usize, draw: f64) -> Vec<(ShardId, RecoveryTask)> {
         let of_shard = |(id, shard): (ShardId, &Shard)| {
-            let open = shard.derived.open(now_ms, draw).take(most);
-            open.filter_map(|open| Some((id, errand(shard, open)?))).collect::<Vec<_>>()
+            let open = shard.derived.pending_work(now_ms, draw).take(most);
+            open.filter_map(|open| Some((id, to_recovery_task(shard, open)?))).collect::<Vec<_>>()
         };
-        self.serving().flat_map(of_shard).collect()
+        self.serving_shards().flat_map(of_shard).collect()
     }
 }
 
-fn errand(shard: &Shard, open: Open) -> Option<Errand> {
+fn to_recovery_task(shard: &Shard, open: CrossShardWork) -> Option<RecoveryTask> {
     Some(match open {
-        Open::Prepared(transaction) => {
-            let key = record_key(PREPARED, transaction);
-            let TransactionStep::Prepare { decider, .. } = prepared(&key, shard.own(&key)?)? else {
+        CrossShardWork::Prepared(transaction) => {
+            let key = transaction_record_key(PREPARED, transaction);
+            let TransactionStep::Prepare { decider, .. } =
+                decode_prepared_step(&key, shard.system_record(&key)?)?
+            else {
                 return None;
             };
-            Errand::Ask { transaction, decider }
+            RecoveryTask::Ask { transaction, decider }
         }
-        Open::Committed(transaction) => {
-            let decision: Decision = proto::decode(shard.own(&record_key(DECIDED, transaction))?).ok()?;
-            Errand::Tell { transaction, others: decision.others }
+        CrossShardWork::Committed(transaction) => {
+            let decision: TransactionDecision =
+                proto::decode(shard.system_record(&transaction_record_key(DECIDED, transaction))?).ok()?;
+            RecoveryTask::Tell { transaction, others: decision.others }
         }
-        Open::Ended(lease) => Errand::Release { lease, homes: leases::homes(shard, lease) },
+        CrossShardWork::Ended(lease) => {
+            RecoveryTask::Release { lease, homes: leases::attached_shards(shard, lease) }
+        }
     })
 }
 
 /// Applies a transaction step in its shard.
-pub(super) fn transact(
+pub(super) fn apply_transaction_step(
     id: ShardId,
     shard: &mut Shard,
     bytes: &[u8],
-    (now_ms, copies): (u64, &mut Copies),
-) -> Outcome {
+    (now_ms, copies): (u64, &mut CopyTracker),
+) -> WriteOutcome {
     let step = proto::decode(bytes).expect(READ);
     let standing = match step {
         TransactionStep::Prepare { transaction, part, .. } => {
-            let record = prepared_record(now_ms, bytes);
-            if let Some(refused) = refusal(shard, &part, record.len()) {
+            let record = encode_prepared_record(now_ms, bytes);
+            if let Some(refused) = check_part(shard, &part, record.len()) {
                 return refused;
             }
-            keep(id, shard, &record_key(PREPARED, transaction), Some(&record), copies);
+            set_system_record(
+                id,
+                shard,
+                &transaction_record_key(PREPARED, transaction),
+                Some(&record),
+                copies,
+            );
             store_author(id, shard, transaction, copies);
             ShardTransactionStatus::Prepared
         }
         TransactionStep::Commit { transaction, part, others } => {
-            let key = record_key(DECIDED, transaction);
-            if let Some(standing) = decided(shard, &key) {
-                return Outcome::Transaction { standing, revision: shard.events.revision() };
+            let key = transaction_record_key(DECIDED, transaction);
+            if let Some(standing) = recorded_decision(shard, &key) {
+                return WriteOutcome::Transaction { standing, revision: shard.events.revision() };
             }
-            if let Some(refused) = refusal(shard, &part, 0) {
+            if let Some(refused) = check_part(shard, &part, 0) {
                 return refused;
             }
-            apply(id, shard, &part, (now_ms, copies));
+            apply_part(id, shard, &part, (now_ms, copies));
             if !others.is_empty() {
-                let decision = Decision { since_ms: now_ms, committed: true, others };
-                keep(id, shard, &key, Some(&proto::encode(&decision)), copies);
+                let decision = TransactionDecision { since_ms: now_ms, committed: true, others };
+                set_system_record(id, shard, &key, Some(&proto::encode(&decision)), copies);
             }
             ShardTransactionStatus::Committed
         }
         TransactionStep::CommitTogether { part, .. } => {
-            if let Some(refused) = refusal(shard, &part, 0) {
+            if let Some(refused) = check_part(shard, &part, 0) {
                 return refused;
             }
-            apply(id, shard, &part, (now_ms, copies));
+            apply_part(id, shard, &part, (now_ms, copies));
             ShardTransactionStatus::Committed
         }
     };
-    Outcome::Transaction { standing, revision: shard.events.revision() }
+    WriteOutcome::Transaction { standing, revision: shard.events.revision() }
 }
 
 /// Reports, applies or deletes a transaction's decision.
-pub(super) fn conclude(
+pub(super) fn resolve_transaction(
     id: ShardId,
     shard: &mut Shard,
     (transaction, word): (TransactionId, TransactionMessage),
-    (now_ms, copies): (u64, &mut Copies),
-) -> Outcome {
+    (now_ms, copies): (u64, &mut CopyTracker),
+) -> WriteOutcome {
     let standing = match word {
         TransactionMessage::Ask => {
-            let key = record_key(DECIDED, transaction);
-            decided(shard, &key).unwrap_or_else(|| {
-                let decision = Decision { since_ms: now_ms, committed: false, others: Vec::new() };
-                keep(id, shard, &key, Some(&proto::encode(&decision)), copies);
+            let key = transaction_record_key(DECIDED, transaction);
+            recorded_decision(shard, &key).unwrap_or_else(|| {
+                let decision = TransactionDecision { since_ms: now_ms, committed: false, others: Vec::new() };
+                set_system_record(id, shard, &key, Some(&proto::encode(&decision)), copies);
                 ShardTransactionStatus::CalledOff
             })
         }
         TransactionMessage::Finish { committed } => {
-            let key = record_key(PREPARED, transaction);
-            if let Some(record) = shard.own(&key).map(Box::<[u8]>::from) {
-                keep(id, shard, &key, None, copies);
+            let key = transaction_record_key(PREPARED, transaction);
+            if let Some(record) = shard.system_record(&key).map(Box::<[u8]>::from) {
+                set_system_record(id, shard, &key, None, copies);
                 shard.author = take_author(id, shard, transaction, copies);
-                if let (true, Some(part)) = (committed, prepared_part(&key, &record)) {
-                    apply(id, shard, &part, (now_ms, copies));
+                if let (true, Some(part)) = (committed, decode_prepared_part(&key, &record)) {
+                    apply_part(id, shard, &part, (now_ms, copies));
                 }
                 shard.author = None;
             }
             if committed { ShardTransactionStatus::Committed } else { ShardTransactionStatus::CalledOff }
         }
         TransactionMessage::Forget => {
-            keep(id, shard, &record_key(DECIDED, transaction), None, copies);
+            set_system_record(id, shard, &transaction_record_key(DECIDED, transaction), None, copies);
             ShardTransactionStatus::Committed
         }
     };
-    Outcome::Transaction { standing, revision: shard.events.revision() }
+    WriteOutcome::Transaction { standing, revision: shard.events.revision() }
 }
 
 /// The decision that the deciding shard has recorded.
-fn decided(shard: &Shard, key: &[u8]) -> Option<ShardTransactionStatus> {
-    let decision: Decision = proto::decode(shard.own(key)?).ok()?;
+fn recorded_decision(shard: &Shard, key: &[u8]) -> Option<ShardTransactionStatus> {
+    let decision: TransactionDecision = proto::decode(shard.system_record(key)?).ok()?;
     Some(if decision.committed {
         ShardTransactionStatus::Committed
     } else {
@@ -289,80 +309,88 @@ fn decided(shard: &Shard, key: &[u8]) -> Option<ShardTransactionStatus> {
 }
 
 /// Why a part cannot be applied or, with a record of `record_bytes`, prepared.
-fn refusal(shard: &Shard, part: &ShardTransactionPart<'_>, record_bytes: usize) -> Option<Outcome> {
+fn check_part(shard: &Shard, part: &ShardTransactionPart<'_>, record_bytes: usize) -> Option<WriteOutcome> {
     // Sequences first: a writer with a stale number learns the current one, whatever else fails.
     for tally in &part.tallies {
-        let last = shard.own(&sequence_key(tally)).and_then(number_in).unwrap_or(0);
+        let last = shard.system_record(&sequence_key(tally)).and_then(parse_be_u64).unwrap_or(0);
         if last != tally.last || (tally.next <= last && tally.next != 0) {
             let standing = ShardTransactionStatus::Overtaken { last };
-            return Some(Outcome::Transaction { standing, revision: shard.events.revision() });
+            return Some(WriteOutcome::Transaction { standing, revision: shard.events.revision() });
         }
     }
     for guard in &part.guards {
-        if let Some(range) = KeyRange::of_guard(guard) {
+        if let Some(range) = KeyRange::from_guard(guard) {
             if !range.is_unchanged(shard.keys(range.space), guard.expect) {
-                return Some(Outcome::VersionMismatch { current: Version(0) });
+                return Some(WriteOutcome::VersionMismatch { current: Version(0) });
             }
             continue;
         }
         let entry = shard.keys(guard.space).and_then(|keys| keys.get(guard.key));
         let (current, modified) =
             entry.map_or((Version(0), Revision(0)), |entry| (entry.version, entry.modified));
-        if !holds(guard.expect, current, modified) {
-            return Some(Outcome::VersionMismatch { current });
+        if !meets_condition(guard.expect, current, modified) {
+            return Some(WriteOutcome::VersionMismatch { current });
         }
     }
     if let Some(LeaseDependency { lease, .. }) =
-        part.ties.iter().find(|tie| !leases::is_alive(shard, tie.lease))
+        part.ties.iter().find(|tie| !leases::is_lease_alive(shard, tie.lease))
     {
-        return Some(Outcome::LeaseEnded { lease: *lease });
+        return Some(WriteOutcome::LeaseEnded { lease: *lease });
     }
     let lengths = part.effects.iter().map(|effect| (effect.key.len(), effect.value.map_or(0, <[u8]>::len)));
     for (key, value) in lengths.chain([(0, record_bytes)]) {
         if key > KEY_BYTES_MAX {
-            return Some(Outcome::KeyTooLarge { length: key as u64 });
+            return Some(WriteOutcome::KeyTooLarge { length: key as u64 });
         }
         if value > VALUE_BYTES_MAX {
-            return Some(Outcome::ValueTooLarge { length: value as u64 });
+            return Some(WriteOutcome::ValueTooLarge { length: value as u64 });
         }
     }
     None
 }
 
 /// Applies a part's changes in order.
-fn apply(
+fn apply_part(
     id: ShardId,
     shard: &mut Shard,
     part: &ShardTransactionPart<'_>,
-    (now_ms, copies): (u64, &mut Copies),
+    (now_ms, copies): (u64, &mut CopyTracker),
 ) {
     for effect in &part.effects {
-        change(id, shard, effect, (now_ms, copies));
+        apply_effect(id, shard, effect, (now_ms, copies));
     }
-    part.ties.iter().for_each(|tie| leases::tie(id, shard, tie, copies));
+    part.ties.iter().for_each(|tie| leases::record_attached_shard(id, shard, tie, copies));
     for tally in &part.tallies {
         let number = tally.next.to_be_bytes();
-        keep(id, shard, &sequence_key(tally), (tally.next != 0).then_some(&number[..]), copies);
+        set_system_record(id, shard, &sequence_key(tally), (tally.next != 0).then_some(&number[..]), copies);
     }
 }
 
 /// Writes or deletes a key, and sets its expiry.
-fn change(id: ShardId, shard: &mut Shard, effect: &KeyMutation<'_>, (now_ms, copies): (u64, &mut Copies)) {
+fn apply_effect(
+    id: ShardId,
+    shard: &mut Shard,
+    effect: &KeyMutation<'_>,
+    (now_ms, copies): (u64, &mut CopyTracker),
+) {
     let (key, expect, place) = (effect.key, WritePrecondition::Any, (effect.space, effect.key));
     let bond = match effect.stay {
         KeyExpiry::Forever => None,
-        KeyExpiry::AsBefore => leases::bond(shard, place),
-        KeyExpiry::WithLease(lease) => Some(Bond::Lease(lease)),
-        KeyExpiry::For(ms) => Some(Bond::Until(now_ms.saturating_add(ms))),
+        KeyExpiry::AsBefore => leases::key_expiry(shard, place),
+        KeyExpiry::WithLease(lease) => Some(ExpiryRule::Lease(lease)),
+        KeyExpiry::For(ms) => Some(ExpiryRule::Until(now_ms.saturating_add(ms))),
     };
     let operation = match effect.value {
         Some(value) => Operation::Put { key, value, expect },
         None => Operation::Delete { key, expect },
     };
-    let outcome = carry_out(id, shard, effect.space, &operation, (now_ms, copies));
-    let is_done = matches!(outcome, Outcome::Written { .. } | Outcome::Deleted { .. } | Outcome::NotFound);
+    let outcome = execute_operation(id, shard, effect.space, &operation, (now_ms, copies));
+    let is_done = matches!(
+        outcome,
+        WriteOutcome::Written { .. } | WriteOutcome::Deleted { .. } | WriteOutcome::NotFound
+    );
     assert!(is_done, "a change without a condition, of a size that was checked, was refused: {outcome:?}");
     if let (Some(bond), Some(_)) = (bond, effect.value) {
-        leases::bind(id, shard, place, bond, copies);
+        leases::set_key_expiry(id, shard, place, bond, copies);
     }
 }

@@ -23,7 +23,7 @@ impl AddAssign for SpaceUsage {
 
 /// The size of a shard or, summed over its shards, of a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct StoreUsage {
     /// Keys present.
     pub keys: u64,
     /// Bytes of keys and values, without any overhead.
@@ -38,9 +38,9 @@ pub struct Usage {
     pub held: u64,
 }
 
-impl Usage {
+impl StoreUsage {
     /// Updates this sum for a part that changed from `before` to `after`.
-    pub(super) fn exchange(&mut self, before: Usage, after: Usage) {
+    pub(super) fn apply_delta(&mut self, before: StoreUsage, after: StoreUsage) {
         self.keys = self.keys - before.keys + after.keys;
         self.bytes = self.bytes - before.bytes + after.bytes;
         self.sessions = self.sessions - before.sessions + after.sessions;
@@ -50,7 +50,7 @@ impl Usage {
     }
 
     /// Updates this sum for a space that changed from `before` to `after`.
-    pub(super) fn exchange_keys(&mut self, before: SpaceUsage, after: SpaceUsage) {
+    pub(super) fn apply_key_delta(&mut self, before: SpaceUsage, after: SpaceUsage) {
         self.keys = self.keys - before.keys + after.keys;
         self.bytes = self.bytes - before.bytes + after.bytes;
     }

@@ -5,12 +5,12 @@
 //! fetches one at a time, each holding only the writes since the previous one, so that almost nothing is in flight at the
 //! freeze. The shard is then unavailable for the commit of the freeze at the source and of the last chunk here.
 
-use super::destination::{Drive, End, PACE, Try, judge};
+use super::destination::{CopyAttemptError, MAP_POLL_INTERVAL, MoveDriver, MoveOutcome, check_step_reply};
 use super::failpoint::Failpoint;
-use super::message::{PIECE_BYTES, Question, WINDOW_PIECES, Word};
-use super::pipeline::{Arrival, Pipeline, Taken};
-use super::progress::{Freeze, MovePhase};
-use super::source_link::{ASK_TIME, Piece};
+use super::message::{CHUNK_BYTES, MoveReply, MoveRequest, WINDOW_CHUNKS};
+use super::pipeline::{ChunkPipeline, ChunkProposalResult, PipelineEvent};
+use super::progress::{FreezeInterval, MovePhase};
+use super::source_link::{FetchedChunk, REQUEST_TIMEOUT};
 use futures_util::future::FutureExt;
 use proto::{MoveStep, MoveView, PieceContinuation, ShardCopyId, ShardLifecycleError, ShardState};
 use std::time::Duration;
@@ -25,7 +25,7 @@ const FREEZE_BYTES_MAX: u64 = 32 << 10;
 
 /// With up to [`CLOSE_BYTES`] left, the source freezes anyway after this many sequential chunks: writers refill a chunk
 /// while the destination imports one.
-const CLOSING_PIECES_MAX: u32 = 8;
+const CLOSING_CHUNKS_MAX: u32 = 8;
 
 /// Writers have outrun a copy that has sent this multiple of its initial size; the source is then asked to freeze with more
 /// left.
@@ -39,13 +39,13 @@ const FROZEN_COPY_BYTES_MAX: u64 = 16 << 20;
 const COPIES_MAX: u32 = 5;
 
 /// The delay before the destination checks again whether the copy's node has applied the freeze.
-const LAG_PACE: Duration = Duration::from_millis(5);
+const LAG_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The longest that the throttle delays a chunk; at lower rates smaller chunks are requested. The source ends an idle copy.
-const PIECE_TIME_MAX: Duration = Duration::from_secs(10);
+const CHUNK_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The progress of the copy being imported.
-struct Copying {
+struct ImportState {
     copy: ShardCopyId,
     /// The number of the next chunk.
     number: u64,
@@ -56,7 +56,7 @@ struct Copying {
     /// The copy's approximate size in bytes when this driver began with it; `None` before its first chunk.
     began_with: Option<u64>,
     /// The bytes that this driver has received.
-    handed: u64,
+    received_bytes: u64,
     /// The approximate bytes left after the last received chunk, and whether its sender knew that the shard is frozen for
     /// this move; `None` before the first chunk.
     last: Option<(u64, bool)>,
@@ -66,104 +66,115 @@ struct Copying {
     due: Instant,
 }
 
-impl Copying {
+impl ImportState {
     fn new(copy: ShardCopyId, number: u64, frozen: bool, began_with: Option<u64>) -> Self {
         let now = Instant::now();
         let frozen_at = frozen.then_some(now);
-        Self { copy, number, frozen, frozen_at, began_with, handed: 0, last: None, closing: 0, due: now }
+        Self {
+            copy,
+            number,
+            frozen,
+            frozen_at,
+            began_with,
+            received_bytes: 0,
+            last: None,
+            closing: 0,
+            due: now,
+        }
     }
 
     /// The approximate bytes left to fetch, if known.
-    fn remaining(&self) -> Option<u64> {
+    fn remaining_bytes(&self) -> Option<u64> {
         self.last.map(|(remaining, _)| remaining).or(self.began_with)
     }
 
     /// Whether writes keep pace with the copy.
     fn is_outrun(&self) -> bool {
         let began_with = self.began_with.unwrap_or_default().max(CLOSE_BYTES);
-        self.handed > began_with.saturating_mul(COPY_ROUNDS_MAX)
+        self.received_bytes > began_with.saturating_mul(COPY_ROUNDS_MAX)
     }
 
     /// Whether chunks are fetched one at a time until the freeze.
-    fn closes(&self) -> bool {
+    fn is_closing(&self) -> bool {
         let little = self.last.is_some_and(|(remaining, _)| remaining <= CLOSE_BYTES);
         !self.frozen && self.last.is_some() && (little || self.is_outrun())
     }
 
     /// Whether the source should freeze the shard once nothing is in flight.
     fn should_freeze(&self) -> bool {
-        let enough = |(remaining, _)| remaining <= FREEZE_BYTES_MAX || self.closing >= CLOSING_PIECES_MAX;
-        self.closes() && (self.last.is_some_and(enough) || self.is_outrun())
+        let enough = |(remaining, _)| remaining <= FREEZE_BYTES_MAX || self.closing >= CLOSING_CHUNKS_MAX;
+        self.is_closing() && (self.last.is_some_and(enough) || self.is_outrun())
     }
 
     /// Whether the node that serves the copy has not yet applied the freeze.
-    fn holder_lags(&self) -> bool {
+    fn is_sender_lagging(&self) -> bool {
         self.frozen && self.last == Some((0, false))
     }
 }
 
-impl Drive {
+impl MoveDriver {
     /// Imports a copy until the shard is active: the copy that the machine knows, or a new one if the source has lost it.
-    pub(super) async fn copy(&mut self) -> Result<(), Try> {
+    pub(super) async fn copy_shard(&mut self) -> Result<(), CopyAttemptError> {
         let MoveView { shard, id, .. } = self.moving;
         // A new leader may not have applied its predecessor's chunks yet, and would request chunks that the source has
         // dropped.
         let state = self.replica.group.read(|machine| machine.lifecycle(shard)).await;
-        let state = state.map_err(|error| Try::Again(error.to_string()))?;
+        let state = state.map_err(|error| CopyAttemptError::Retry(error.to_string()))?;
         let mut copying = match state {
             ShardState::Importing { epoch, copy, complete: true, .. } if epoch == id => {
-                return self.step(MoveStep::Activate { copy }).await;
+                return self.commit_step(MoveStep::Activate { copy }).await;
             }
             ShardState::Importing { epoch, copy, next, .. } if epoch == id && self.lost != Some(copy) => {
                 tracing::info!(step = "resume", %shard, %id, %copy, next, "copy of a shard goes on");
-                Copying::new(copy, next, false, None)
+                ImportState::new(copy, next, false, None)
             }
             ShardState::Importing { epoch, copy, next, .. } if epoch == id => {
-                match self.resume(copy, next).await? {
+                match self.resume_copy(copy, next).await? {
                     Some(copying) => copying,
-                    None => self.begin().await?,
+                    None => self.begin_copy().await?,
                 }
             }
-            _ => self.begin().await?,
+            _ => self.begin_copy().await?,
         };
         self.token = Some(copying.copy);
         self.tracked.update(|moving| {
             moving.phase = MovePhase::Copying;
             (moving.copied_bytes, moving.pieces) = (0, copying.number);
         });
-        self.take_in(&mut copying).await
+        self.import_chunks(&mut copying).await
     }
 
     /// Begins another copy.
-    async fn begin(&mut self) -> Result<Copying, Try> {
+    async fn begin_copy(&mut self) -> Result<ImportState, CopyAttemptError> {
         let MoveView { shard, from, id, .. } = self.moving;
         if self.copies >= COPIES_MAX {
-            return Err(Try::GiveUp("every copy was interrupted".to_owned()));
+            return Err(CopyAttemptError::Abort("every copy was interrupted".to_owned()));
         }
         self.holder = None;
-        let question = Question::Begin { group: from, shard, epoch: id };
-        let (began_with, frozen, copy) = match self.link.ask_leader(&question).await.map_err(Try::Again)?.1 {
-            Word::Begun { bytes, frozen, copy } => (bytes, frozen == Some(id), copy),
-            Word::Taken(Err(ShardLifecycleError::Stale { .. })) => {
-                return Err(Try::GiveUp("the source has seen a later move".to_owned()));
-            }
-            other => return Err(Try::Again(other.to_string())),
-        };
+        let question = MoveRequest::Begin { group: from, shard, epoch: id };
+        let (began_with, frozen, copy) =
+            match self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?.1 {
+                MoveReply::Begun { bytes, frozen, copy } => (bytes, frozen == Some(id), copy),
+                MoveReply::Taken(Err(ShardLifecycleError::Stale { .. })) => {
+                    return Err(CopyAttemptError::Abort("the source has seen a later move".to_owned()));
+                }
+                other => return Err(CopyAttemptError::Retry(other.to_string())),
+            };
         self.copies += 1;
         self.tracked.update(|moving| {
             moving.remaining_bytes = began_with;
             moving.copies = self.copies;
         });
         if frozen && began_with > FROZEN_COPY_BYTES_MAX {
-            return Err(Try::GiveUp("the copy was lost after the shard was frozen".to_owned()));
+            return Err(CopyAttemptError::Abort("the copy was lost after the shard was frozen".to_owned()));
         }
-        self.step(MoveStep::ImportBegin { from, copy }).await?;
+        self.commit_step(MoveStep::ImportBegin { from, copy }).await?;
         tracing::info!(
             step = "import_begin", %shard, %from, %id, %copy, bytes = began_with,
             "shard is copied"
         );
-        self.reach(Failpoint::ImportBegun).await;
-        Ok(Copying::new(copy, 0, frozen, Some(began_with)))
+        self.hit_failpoint(Failpoint::ImportBegun).await;
+        Ok(ImportState::new(copy, 0, frozen, Some(began_with)))
     }
 
     /// Resumes a copy whose node is gone; `None` if no source replica can.
@@ -171,31 +182,35 @@ impl Drive {
     /// Proposed chunks may still be in flight, and the node may return, at most one window beyond the imported chunks, and
     /// serve one window more. Empty chunks therefore consume every number that either could still use. The resume point is
     /// read after them.
-    async fn resume(&mut self, copy: ShardCopyId, next: u64) -> Result<Option<Copying>, Try> {
+    async fn resume_copy(
+        &mut self,
+        copy: ShardCopyId,
+        next: u64,
+    ) -> Result<Option<ImportState>, CopyAttemptError> {
         let MoveView { shard, from, id, .. } = self.moving;
         let end = PieceContinuation::More;
-        let void = (next..next + 2 * WINDOW_PIECES).map(|number| MoveStep::ImportPiece {
+        let void = (next..next + 2 * WINDOW_CHUNKS).map(|number| MoveStep::ImportPiece {
             copy,
             number,
             end,
             bytes: &[],
         });
         // All or none: a successor that found only some would mistake the original node for one that resumes after them.
-        self.steps(void).await?;
+        self.commit_steps(void).await?;
         let held = self.replica.group.read(|machine| (machine.lifecycle(shard), machine.held(shard))).await;
-        let (state, held) = held.map_err(|error| Try::Again(error.to_string()))?;
+        let (state, held) = held.map_err(|error| CopyAttemptError::Retry(error.to_string()))?;
         let number = match state {
             ShardState::Importing { epoch, copy: same, next, complete: false, .. }
                 if epoch == id && same == copy =>
             {
                 next
             }
-            other => return Err(Try::Again(format!("the shard is {other}"))),
+            other => return Err(CopyAttemptError::Retry(format!("the shard is {other}"))),
         };
         self.holder = None;
-        let question = Question::Resume { group: from, shard, copy, number, held };
-        let (node, word) = self.link.ask_leader(&question).await.map_err(Try::Again)?;
-        let Word::Begun { frozen, .. } = word else {
+        let question = MoveRequest::Resume { group: from, shard, copy, number, held };
+        let (node, word) = self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?;
+        let MoveReply::Begun { frozen, .. } = word else {
             tracing::info!(%shard, %id, %copy, why = %word, "cannot resume the shard copy");
             return Ok(None);
         };
@@ -204,41 +219,42 @@ impl Drive {
             "shard copy resumed on another node"
         );
         (self.holder, self.lost) = (Some(node), None);
-        Ok(Some(Copying::new(copy, number, frozen == Some(id), None)))
+        Ok(Some(ImportState::new(copy, number, frozen == Some(id), None)))
     }
 
     /// Imports the rest of a copy until the shard is active.
-    async fn take_in(&mut self, copying: &mut Copying) -> Result<(), Try> {
+    async fn import_chunks(&mut self, copying: &mut ImportState) -> Result<(), CopyAttemptError> {
         let MoveView { shard, id, .. } = self.moving;
-        let mut pipeline = Pipeline::new(self.replica.clone(), (shard, id), copying.copy, copying.number);
+        let mut pipeline =
+            ChunkPipeline::new(self.replica.clone(), (shard, id), copying.copy, copying.number);
         let mut whole = false;
         loop {
             // Even for a frozen shard: aborting is no slower than activating, and avoids a move back.
             if self.is_cancelled() {
-                return Err(Try::GiveUp("it was cancelled".to_owned()));
+                return Err(CopyAttemptError::Abort("it was cancelled".to_owned()));
             }
             if let Some(why) = self.replica.group.shortage() {
-                return Err(Try::GiveUp(format!("the group takes no new data: {why}")));
+                return Err(CopyAttemptError::Abort(format!("the group takes no new data: {why}")));
             }
             if pipeline.is_empty() {
-                self.settle(copying).await?;
+                self.pause_or_freeze(copying).await?;
             }
-            self.tracked.enter(if copying.frozen { MovePhase::Activating } else { MovePhase::Copying });
+            self.tracked.set_phase(if copying.frozen { MovePhase::Activating } else { MovePhase::Copying });
             let mut has_turn = true;
-            while !whole && self.may_ask(copying, &pipeline) && has_turn {
-                has_turn = !self.may_rest(copying) || copying.due <= Instant::now();
+            while !whole && self.may_request_chunk(copying, &pipeline) && has_turn {
+                has_turn = !self.may_throttle(copying) || copying.due <= Instant::now();
                 if has_turn {
-                    self.ask(copying, &mut pipeline);
+                    self.request_chunk(copying, &mut pipeline);
                 }
             }
             // Nothing is in flight if moves have just been paused.
             let looks_again = !has_turn || pipeline.is_empty();
-            let turn = copying.due.min(Instant::now() + PACE);
+            let turn = copying.due.min(Instant::now() + MAP_POLL_INTERVAL);
             tokio::select! {
-                arrival = pipeline.next() => match arrival {
-                    Arrival::Handed(piece) => whole |= self.hand_over(copying, &mut pipeline, piece).await?,
-                    Arrival::Taken(taken) => {
-                        if self.taken(copying, taken).await? {
+                arrival = pipeline.next_event() => match arrival {
+                    PipelineEvent::Fetched(piece) => whole |= self.propose_chunk(copying, &mut pipeline, piece).await?,
+                    PipelineEvent::Applied(taken) => {
+                        if self.on_chunk_applied(copying, taken).await? {
                             return Ok(());
                         }
                     }
@@ -249,63 +265,63 @@ impl Drive {
     }
 
     /// Handles pauses and the freeze while nothing is in flight, before the next fetch.
-    async fn settle(&mut self, copying: &mut Copying) -> Result<(), Try> {
-        if self.may_rest(copying) && self.rest().await? {
+    async fn pause_or_freeze(&mut self, copying: &mut ImportState) -> Result<(), CopyAttemptError> {
+        if self.may_throttle(copying) && self.wait_while_paused().await? {
             copying.frozen = true;
             copying.frozen_at.get_or_insert_with(Instant::now);
         }
         if copying.should_freeze() {
             self.freeze(copying).await?;
-        } else if copying.holder_lags() {
+        } else if copying.is_sender_lagging() {
             self.await_frozen(copying).await?;
         }
         Ok(())
     }
 
     /// Whether the next chunk may be requested, ignoring the throttle.
-    fn may_ask(&self, copying: &Copying, pipeline: &Pipeline) -> bool {
+    fn may_request_chunk(&self, copying: &ImportState, pipeline: &ChunkPipeline) -> bool {
         let alone = pipeline.is_empty();
-        let rests = self.may_rest(copying) && self.is_paused();
-        let waits = rests || copying.closes() || copying.holder_lags();
-        if waits { alone && !rests } else { pipeline.has_room(copying.remaining()) }
+        let rests = self.may_throttle(copying) && self.is_paused();
+        let waits = rests || copying.is_closing() || copying.is_sender_lagging();
+        if waits { alone && !rests } else { pipeline.can_fetch(copying.remaining_bytes()) }
     }
 
-    fn ask(&self, copying: &mut Copying, pipeline: &mut Pipeline) {
-        if copying.closes() {
+    fn request_chunk(&self, copying: &mut ImportState, pipeline: &mut ChunkPipeline) {
+        if copying.is_closing() {
             copying.closing += 1;
         }
-        let bytes_max = if self.may_rest(copying) { self.piece_bytes() } else { PIECE_BYTES };
-        if self.may_rest(copying)
-            && let Some(time) = self.time_of(u64::from(bytes_max))
+        let bytes_max = if self.may_throttle(copying) { self.chunk_bytes() } else { CHUNK_BYTES };
+        if self.may_throttle(copying)
+            && let Some(time) = self.throttle_delay(u64::from(bytes_max))
         {
             // Lost time is not made up.
             copying.due = copying.due.max(Instant::now()) + time;
         }
         // While no group serves the shard, a new copy is better than waiting for the node to return.
-        let patience = if copying.frozen { Duration::ZERO } else { ASK_TIME };
+        let patience = if copying.frozen { Duration::ZERO } else { REQUEST_TIMEOUT };
         let (link, holder, copy) = (self.link.clone(), self.holder, copying.copy);
-        pipeline.ask(|number| link.piece(holder, (copy, number, bytes_max), patience).boxed());
+        pipeline.fetch_chunk(|number| link.fetch_chunk(holder, (copy, number, bytes_max), patience).boxed());
     }
 
     /// Proposes a chunk received from the source; returns whether it is the last.
-    async fn hand_over(
+    async fn propose_chunk(
         &mut self,
-        copying: &mut Copying,
-        pipeline: &mut Pipeline,
-        piece: Option<Piece>,
-    ) -> Result<bool, Try> {
+        copying: &mut ImportState,
+        pipeline: &mut ChunkPipeline,
+        piece: Option<FetchedChunk>,
+    ) -> Result<bool, CopyAttemptError> {
         let MoveView { shard, id, .. } = self.moving;
         let copy = copying.copy;
         let Some(piece) = piece else {
             self.lost = Some(copy);
-            return Err(Try::Again("the source has lost the copy".to_owned()));
+            return Err(CopyAttemptError::Retry("the source has lost the copy".to_owned()));
         };
         self.holder = Some(piece.holder);
         let (length, number) = (piece.bytes.len() as u64, copying.number);
         copying.began_with.get_or_insert(piece.remaining + length);
-        copying.handed += length;
+        copying.received_bytes += length;
         copying.number += 1;
-        self.correct_due(copying, length);
+        self.correct_throttle(copying, length);
         let is_frozen = piece.frozen == Some(id);
         copying.last = Some((piece.remaining, is_frozen));
         if is_frozen {
@@ -315,78 +331,82 @@ impl Drive {
         let last = piece.remaining == 0 && is_frozen;
         let end = if last { PieceContinuation::Activate } else { PieceContinuation::More };
         if last {
-            pipeline.end_asking();
+            pipeline.cancel_fetches();
             tracing::info!(step = "activate", %shard, %id, %copy, pieces = number + 1, "shard copy is complete");
-            self.tracked.enter(MovePhase::Activating);
-            self.reach(Failpoint::BeforeActivate).await;
+            self.tracked.set_phase(MovePhase::Activating);
+            self.hit_failpoint(Failpoint::BeforeActivate).await;
         }
         pipeline.propose(number, piece, end);
         Ok(last)
     }
 
     /// Handles a chunk's commit or rejection; returns whether it activated the shard.
-    async fn taken(&mut self, copying: &Copying, taken: Taken) -> Result<bool, Try> {
-        judge(taken.answer)?;
+    async fn on_chunk_applied(
+        &mut self,
+        copying: &ImportState,
+        taken: ChunkProposalResult,
+    ) -> Result<bool, CopyAttemptError> {
+        check_step_reply(taken.answer)?;
         self.failures = 0;
         self.tracked.update(|moving| {
-            moving.copied_bytes = copying.handed;
+            moving.copied_bytes = copying.received_bytes;
             moving.remaining_bytes = taken.remaining;
             moving.pieces = taken.number + 1;
         });
         if taken.end == PieceContinuation::Activate {
-            self.freeze = self.freezing_since.map(|asked| Freeze { asked, served: Instant::now() });
+            self.freeze = self.freezing_since.map(|asked| FreezeInterval { asked, served: Instant::now() });
             return Ok(true);
         }
-        self.reach(Failpoint::PieceTaken).await;
+        self.hit_failpoint(Failpoint::PieceTaken).await;
         Ok(false)
     }
 
     /// Asks the source to freeze the shard.
-    async fn freeze(&mut self, copying: &mut Copying) -> Result<(), Try> {
+    async fn freeze(&mut self, copying: &mut ImportState) -> Result<(), CopyAttemptError> {
         let MoveView { shard, from, to, id, .. } = self.moving;
         tracing::info!(
-            step = "copied", %shard, %id, bytes = copying.handed, remaining = copying.remaining(),
+            step = "copied", %shard, %id, bytes = copying.received_bytes, remaining = copying.remaining_bytes(),
             "little is left to copy"
         );
-        self.reach(Failpoint::Copied).await;
+        self.hit_failpoint(Failpoint::Copied).await;
         if self.is_cancelled() {
-            return Err(Try::GiveUp("it was cancelled".to_owned()));
+            return Err(CopyAttemptError::Abort("it was cancelled".to_owned()));
         }
-        self.tracked.enter(MovePhase::Freezing);
+        self.tracked.set_phase(MovePhase::Freezing);
         let asked = *self.freezing_since.get_or_insert_with(Instant::now);
         tracing::info!(step = "freeze", %shard, %from, %to, %id, "asks the source to freeze");
-        let question = Question::Freeze { group: from, shard, to, epoch: id };
-        match self.link.ask_leader(&question).await.map_err(Try::Again)?.1 {
-            Word::Taken(Ok(())) => {
+        let question = MoveRequest::Freeze { group: from, shard, to, epoch: id };
+        match self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?.1 {
+            MoveReply::Taken(Ok(())) => {
                 tracing::info!(
                     step = "frozen", %shard, %from, %to, %id, took = ?asked.elapsed(),
                     "source is frozen"
                 );
-                self.reach(Failpoint::FreezeAnswered).await;
+                self.hit_failpoint(Failpoint::FreezeAnswered).await;
                 copying.frozen = true;
                 copying.frozen_at = Some(Instant::now());
                 Ok(())
             }
-            Word::Taken(Err(ShardLifecycleError::Stale { .. })) => {
-                Err(Try::GiveUp("the source has seen a later move".to_owned()))
+            MoveReply::Taken(Err(ShardLifecycleError::Stale { .. })) => {
+                Err(CopyAttemptError::Abort("the source has seen a later move".to_owned()))
             }
-            other => Err(Try::Again(other.to_string())),
+            other => Err(CopyAttemptError::Retry(other.to_string())),
         }
     }
 
     /// Waits while the source's leader has frozen the shard but the copy's node has not applied that.
-    async fn await_frozen(&mut self, copying: &Copying) -> Result<(), Try> {
-        if copying.frozen_at.is_some_and(|at| at.elapsed() >= ASK_TIME) {
+    async fn await_frozen(&mut self, copying: &ImportState) -> Result<(), CopyAttemptError> {
+        if copying.frozen_at.is_some_and(|at| at.elapsed() >= REQUEST_TIMEOUT) {
             self.lost = Some(copying.copy);
-            return Err(Try::Again("the node that serves the copy lags".to_owned()));
+            return Err(CopyAttemptError::Retry("the node that serves the copy lags".to_owned()));
         }
-        sleep(LAG_PACE).await;
+        sleep(LAG_POLL_INTERVAL).await;
         Ok(())
     }
 
     /// Whether a pause or the throttle may delay this copy. A copy that may be frozen never waits, because no group serves
     /// the shard then; a resumed copy may be frozen until its first chunk says otherwise.
-    fn may_rest(&self, copying: &Copying) -> bool {
+    fn may_throttle(&self, copying: &ImportState) -> bool {
         copying.began_with.is_some() && !copying.frozen && self.freezing_since.is_none()
     }
 
@@ -395,28 +415,28 @@ impl Drive {
     }
 
     /// Waits while moves are paused; returns true at once if the shard turns out to be frozen.
-    async fn rest(&self) -> Result<bool, Try> {
+    async fn wait_while_paused(&self) -> Result<bool, CopyAttemptError> {
         while self.is_paused() && !self.is_cancelled() {
-            self.tracked.enter(MovePhase::Paused);
-            sleep(PACE).await;
-            if !self.leads() {
-                return Err(Try::End(End::Left));
+            self.tracked.set_phase(MovePhase::Paused);
+            sleep(MAP_POLL_INTERVAL).await;
+            if !self.is_leader() {
+                return Err(CopyAttemptError::End(MoveOutcome::Left));
             }
             // A predecessor's freeze request may have arrived late.
             let MoveView { shard, from, id, .. } = self.moving;
-            let state = self.link.ask_leader(&Question::State { group: from, shard }).await;
-            if matches!(state, Ok((_, Word::State { frozen: Some(frozen) })) if frozen == id) {
+            let state = self.link.call_leader(&MoveRequest::State { group: from, shard }).await;
+            if matches!(state, Ok((_, MoveReply::State { frozen: Some(frozen) })) if frozen == id) {
                 return Ok(true);
             }
         }
         match self.is_cancelled() {
-            true => Err(Try::GiveUp("it was cancelled".to_owned())),
+            true => Err(CopyAttemptError::Abort("it was cancelled".to_owned())),
             false => Ok(false),
         }
     }
 
     /// How long `bytes` take at this move's share of the throttle, if there is one.
-    fn time_of(&self, bytes: u64) -> Option<Duration> {
+    fn throttle_delay(&self, bytes: u64) -> Option<Duration> {
         let map = self.link.map()?;
         let all = map.settings.copy_bytes_per_second?;
         let pace = (all / (map.moves.len() as u64).max(1)).max(1);
@@ -424,23 +444,23 @@ impl Drive {
     }
 
     /// The largest chunk that the throttle lets through in time.
-    fn piece_bytes(&self) -> u32 {
+    fn chunk_bytes(&self) -> u32 {
         let slowness =
-            self.time_of(u64::from(PIECE_BYTES)).unwrap_or_default().div_duration_f64(PIECE_TIME_MAX);
-        ((f64::from(PIECE_BYTES) / slowness.max(1.0)) as u32).max(1)
+            self.throttle_delay(u64::from(CHUNK_BYTES)).unwrap_or_default().div_duration_f64(CHUNK_TIME_MAX);
+        ((f64::from(CHUNK_BYTES) / slowness.max(1.0)) as u32).max(1)
     }
 
     /// Corrects the throttle, which was charged for the requested size, by the chunk's actual size. An operator may also
     /// have raised the rate since.
-    fn correct_due(&self, copying: &mut Copying, bytes: u64) {
-        let (asked_for, now) = (u64::from(self.piece_bytes()), Instant::now());
-        if let Some(time) = self.time_of(bytes.abs_diff(asked_for)) {
+    fn correct_throttle(&self, copying: &mut ImportState, bytes: u64) {
+        let (asked_for, now) = (u64::from(self.chunk_bytes()), Instant::now());
+        if let Some(time) = self.throttle_delay(bytes.abs_diff(asked_for)) {
             copying.due = match bytes > asked_for {
                 true => copying.due.max(now) + time,
                 false => copying.due.checked_sub(time).unwrap_or(now),
             };
         }
-        copying.due = copying.due.min(now + PIECE_TIME_MAX);
+        copying.due = copying.due.min(now + CHUNK_TIME_MAX);
     }
 }
 
@@ -448,8 +468,8 @@ impl Drive {
 mod tests {
     use super::*;
 
-    fn after(remaining: u64, frozen: bool) -> Copying {
-        let mut copying = Copying::new(ShardCopyId(1), 1, false, Some(64 << 20));
+    fn after(remaining: u64, frozen: bool) -> ImportState {
+        let mut copying = ImportState::new(ShardCopyId(1), 1, false, Some(64 << 20));
         copying.last = Some((remaining, frozen));
         copying
     }
@@ -457,31 +477,32 @@ mod tests {
     /// Chunks are prefetched while much is left, then fetched singly; the freeze comes when almost nothing is left.
     #[tokio::test]
     async fn the_freeze_waits_until_next_to_nothing_is_left() {
-        let begun = Copying::new(ShardCopyId(1), 0, false, Some(0));
-        assert!(!begun.closes() && !begun.should_freeze(), "not before the first piece");
-        let decided = |copying: Copying| (copying.closes(), copying.should_freeze());
+        let begun = ImportState::new(ShardCopyId(1), 0, false, Some(0));
+        assert!(!begun.is_closing() && !begun.should_freeze(), "not before the first piece");
+        let decided = |copying: ImportState| (copying.is_closing(), copying.should_freeze());
         assert_eq!(decided(after(CLOSE_BYTES + 1, false)), (false, false));
         assert_eq!(decided(after(CLOSE_BYTES, false)), (true, false));
         assert_eq!(decided(after(FREEZE_BYTES_MAX, false)), (true, true));
-        assert_eq!(decided(Copying { frozen: true, ..after(0, true) }), (false, false));
+        assert_eq!(decided(ImportState { frozen: true, ..after(0, true) }), (false, false));
     }
 
     /// Writers that keep pace with the copy do not block a move, whether they keep one chunk or much more outstanding.
     #[tokio::test]
     async fn busy_writers_do_not_put_the_freeze_off() {
-        let closing = Copying { closing: CLOSING_PIECES_MAX, ..after(CLOSE_BYTES, false) };
+        let closing = ImportState { closing: CLOSING_CHUNKS_MAX, ..after(CLOSE_BYTES, false) };
         assert!(closing.should_freeze());
         let handed = (64 << 20) * COPY_ROUNDS_MAX + 1;
-        let outrun = Copying { handed, ..after(100 << 20, false) };
-        assert!(outrun.closes() && outrun.should_freeze());
+        let outrun = ImportState { received_bytes: handed, ..after(100 << 20, false) };
+        assert!(outrun.is_closing() && outrun.should_freeze());
     }
 
     /// A node that has sent everything and does not know of the freeze is lagging.
     #[tokio::test]
     async fn a_holder_may_lag() {
-        let frozen = |remaining, knows| Copying { frozen: true, ..after(remaining, knows) }.holder_lags();
+        let frozen =
+            |remaining, knows| ImportState { frozen: true, ..after(remaining, knows) }.is_sender_lagging();
         assert!(frozen(0, false));
         assert!(!frozen(1, false) && !frozen(0, true));
-        assert!(!after(0, false).holder_lags());
+        assert!(!after(0, false).is_sender_lagging());
     }
 }

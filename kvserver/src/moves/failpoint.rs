@@ -71,23 +71,23 @@ pub use enabled::*;
 
 /// Notifies the test that `node` has reached a failpoint for a shard.
 #[cfg(feature = "failpoints")]
-pub(crate) async fn reach(node: NodeId, shard: ShardId, point: Failpoint) {
-    enabled::hold(node, shard, point).await;
+pub(crate) async fn hit_failpoint(node: NodeId, shard: ShardId, point: Failpoint) {
+    enabled::run_hook(node, shard, point).await;
 }
 
 /// Does nothing without the feature.
 #[cfg(not(feature = "failpoints"))]
-pub(crate) async fn reach(_: NodeId, _: ShardId, _: Failpoint) {}
+pub(crate) async fn hit_failpoint(_: NodeId, _: ShardId, _: Failpoint) {}
 
 /// Forwards the controller's failpoints to the same hook.
 #[cfg(feature = "failpoints")]
-pub(super) fn follow_controller() {
-    enabled::follow_controller();
+pub(super) fn forward_controller_failpoints() {
+    enabled::forward_controller_failpoints();
 }
 
 /// Does nothing without the feature.
 #[cfg(not(feature = "failpoints"))]
-pub(super) fn follow_controller() {}
+pub(super) fn forward_controller_failpoints() {}
 
 #[cfg(feature = "failpoints")]
 mod enabled {
@@ -99,7 +99,10 @@ mod enabled {
 
     impl Failpoint {
         /// Maps a controller failpoint to its shard and move failpoint.
-        fn of(change: &ControllerChange, point: controller::Failpoint) -> Option<(ShardId, Self)> {
+        fn from_controller(
+            change: &ControllerChange,
+            point: controller::Failpoint,
+        ) -> Option<(ShardId, Self)> {
             let asked = point == controller::Failpoint::Asked;
             let either = |before, after| if asked { before } else { after };
             match change {
@@ -128,20 +131,20 @@ mod enabled {
         *HOOK.write().unwrap_or_else(PoisonError::into_inner) = hook;
     }
 
-    pub(super) async fn hold(node: NodeId, shard: ShardId, point: Failpoint) {
+    pub(super) async fn run_hook(node: NodeId, shard: ShardId, point: Failpoint) {
         let hook = HOOK.read().unwrap_or_else(PoisonError::into_inner).clone();
         match hook {
             Some(hook) => hook(node, shard, point).await,
-            None => gates::pass(node, shard, point).await,
+            None => gates::wait_at_gate(node, shard, point).await,
         }
     }
 
-    pub(super) fn follow_controller() {
+    pub(super) fn forward_controller_failpoints() {
         controller::set_hook(Arc::new(|node, change, point| {
-            let point = Failpoint::of(change, point);
+            let point = Failpoint::from_controller(change, point);
             Box::pin(async move {
                 if let Some((shard, point)) = point {
-                    hold(node, shard, point).await;
+                    run_hook(node, shard, point).await;
                 }
             })
         }));

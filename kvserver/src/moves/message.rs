@@ -1,6 +1,6 @@
 //! The messages between a move's destination and its source, on the request lane.
 
-use crate::machine::Held;
+use crate::machine::CopyResumePoint;
 use bincode::{Decode, Encode};
 use proto::{Epoch, GroupId, NodeId, ShardCopyId, ShardId, ShardLifecycleResult};
 use std::fmt;
@@ -10,14 +10,14 @@ pub(crate) const MOVE_SERVICE: u8 = 18;
 
 /// The most chunks in flight: while some are committed, the next are fetched. With few CPUs, a larger window only delays
 /// other work.
-pub(super) const WINDOW_PIECES: u64 = 4;
+pub(super) const WINDOW_CHUNKS: u64 = 4;
 
 /// The approximate chunk size, which locks each node's machine for less than a millisecond.
-pub(super) const PIECE_BYTES: u32 = 128 << 10;
+pub(super) const CHUNK_BYTES: u32 = 128 << 10;
 
 /// A request to the source's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) enum Question {
+pub(super) enum MoveRequest {
     /// Export a shard, and begin a copy of it.
     Begin {
         /// The source.
@@ -63,7 +63,7 @@ pub(super) enum Question {
         /// The next chunk's number; no other node can send this or a higher one.
         number: u64,
         /// How much of the copy has been imported.
-        held: Held,
+        held: CopyResumePoint,
     },
     /// Report whether the shard is frozen.
     State {
@@ -76,7 +76,7 @@ pub(super) enum Question {
 
 /// The source's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) enum Word {
+pub(super) enum MoveReply {
     /// The copy was begun.
     Begun {
         /// About how much there is to copy, in bytes.
@@ -113,7 +113,7 @@ pub(super) enum Word {
 }
 
 /// For the log, which must not contain a chunk's keys and values.
-impl fmt::Display for Word {
+impl fmt::Display for MoveReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Begun { .. } => f.write_str("the source has begun a copy"),
@@ -143,38 +143,38 @@ mod tests {
     fn golden_messages() {
         let (group, shard, copy, to, epoch) = (GroupId(1), ShardId(2), ShardCopyId(3), GroupId(4), Epoch(5));
         let (key, session) = (Some(b"ky".to_vec()), Some(ClientId(9)));
-        let held = Held { space: SpaceId::DEFAULT, key, session, revision: Revision(7), bytes: 8 };
-        let in_space = Held { space: SpaceId(6), ..held.clone() };
+        let held = CopyResumePoint { space: SpaceId::DEFAULT, key, session, revision: Revision(7), bytes: 8 };
+        let in_space = CopyResumePoint { space: SpaceId(6), ..held.clone() };
         let questions = [
-            (Question::Begin { group, shard, epoch }, vec![1, 0, 1, 2, 5]),
-            (Question::Next { copy, number: 6, bytes_max: 7 }, vec![1, 1, 3, 6, 7]),
-            (Question::Freeze { group, shard, to, epoch }, vec![1, 2, 1, 2, 4, 5]),
-            (Question::End { copy }, vec![1, 3, 3]),
+            (MoveRequest::Begin { group, shard, epoch }, vec![1, 0, 1, 2, 5]),
+            (MoveRequest::Next { copy, number: 6, bytes_max: 7 }, vec![1, 1, 3, 6, 7]),
+            (MoveRequest::Freeze { group, shard, to, epoch }, vec![1, 2, 1, 2, 4, 5]),
+            (MoveRequest::End { copy }, vec![1, 3, 3]),
             (
-                Question::Resume { group, shard, copy, number: 6, held },
+                MoveRequest::Resume { group, shard, copy, number: 6, held },
                 vec![1, 4, 1, 2, 3, 6, 1, 2, b'k', b'y', 1, 9, 7, 8],
             ),
             (
-                Question::Resume { group, shard, copy, number: 6, held: in_space },
+                MoveRequest::Resume { group, shard, copy, number: 6, held: in_space },
                 vec![1, 4, 1, 2, 3, 6, 2, 6, 2, b'k', b'y', 1, 9, 7, 8],
             ),
-            (Question::State { group, shard }, vec![1, 5, 1, 2]),
+            (MoveRequest::State { group, shard }, vec![1, 5, 1, 2]),
         ];
         for (question, bytes) in questions {
             assert_eq!(proto::encode(&question), bytes, "{question:?}");
-            assert_eq!(proto::decode::<Question>(&bytes), Ok(question));
+            assert_eq!(proto::decode::<MoveRequest>(&bytes), Ok(question));
         }
         let words = [
-            (Word::Begun { bytes: 9, frozen: Some(epoch), copy }, vec![1, 0, 9, 1, 5, 3]),
-            (Word::Piece { bytes: vec![8, 9], remaining: 1, frozen: None }, vec![1, 1, 2, 8, 9, 1, 0]),
-            (Word::Ended, vec![1, 2]),
-            (Word::Taken(Ok(())), vec![1, 3, 0]),
-            (Word::NotLeader(Some(NodeId(2))), vec![1, 5, 1, 2]),
-            (Word::State { frozen: Some(epoch) }, vec![1, 7, 1, 5]),
+            (MoveReply::Begun { bytes: 9, frozen: Some(epoch), copy }, vec![1, 0, 9, 1, 5, 3]),
+            (MoveReply::Piece { bytes: vec![8, 9], remaining: 1, frozen: None }, vec![1, 1, 2, 8, 9, 1, 0]),
+            (MoveReply::Ended, vec![1, 2]),
+            (MoveReply::Taken(Ok(())), vec![1, 3, 0]),
+            (MoveReply::NotLeader(Some(NodeId(2))), vec![1, 5, 1, 2]),
+            (MoveReply::State { frozen: Some(epoch) }, vec![1, 7, 1, 5]),
         ];
         for (word, bytes) in words {
             assert_eq!(proto::encode(&word), bytes, "{word:?}");
-            assert_eq!(proto::decode::<Word>(&bytes), Ok(word));
+            assert_eq!(proto::decode::<MoveReply>(&bytes), Ok(word));
         }
     }
 }

@@ -7,11 +7,11 @@
 //!
 //! Keeps fetched and proposed chunks in order. Relies on the destination's machine to import chunks only consecutively:
 //! after one that is rejected or lost in a leader change, all later ones are rejected and the window ends. Must never
-//! request a chunk [`WINDOW_PIECES`] or more beyond the last known imported one: the source caches no more for retries.
+//! request a chunk [`WINDOW_CHUNKS`] or more beyond the last known imported one: the source caches no more for retries.
 
-use super::message::{PIECE_BYTES, WINDOW_PIECES};
-use super::source_link::Piece;
-use super::take;
+use super::message::{CHUNK_BYTES, WINDOW_CHUNKS};
+use super::propose_step;
+use super::source_link::FetchedChunk;
 use crate::replica::Replica;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -22,17 +22,17 @@ use std::sync::Arc;
 
 /// The most bytes of chunks in flight. A move holds this much in memory at the destination's leader, and as much at the
 /// source for retries. A record larger than a chunk travels alone, in addition to chunks fetched before its size was known.
-const WINDOW_BYTES: u64 = WINDOW_PIECES * PIECE_BYTES as u64;
+const WINDOW_BYTES: u64 = WINDOW_CHUNKS * CHUNK_BYTES as u64;
 
 /// The most bytes of chunks that are proposed and not yet applied. Concurrent proposals may be batched into one log entry,
 /// which locks the machine until all are applied.
 const PROPOSED_BYTES_MAX: u64 = 256 << 10;
 
-type Asking = BoxFuture<'static, Option<Piece>>;
-type Taking = BoxFuture<'static, Taken>;
+type ChunkFetch = BoxFuture<'static, Option<FetchedChunk>>;
+type ChunkProposal = BoxFuture<'static, ChunkProposalResult>;
 
 /// The result of proposing a chunk.
-pub(super) struct Taken {
+pub(super) struct ChunkProposalResult {
     pub(super) number: u64,
     pub(super) end: PieceContinuation,
     /// How many bytes were left at the source after it.
@@ -42,27 +42,27 @@ pub(super) struct Taken {
 }
 
 /// The next event of the pipeline.
-pub(super) enum Arrival {
+pub(super) enum PipelineEvent {
     /// The source's reply to the oldest pending fetch; `None` if it has lost the copy.
-    Handed(Option<Piece>),
+    Fetched(Option<FetchedChunk>),
     /// The oldest pending proposal has completed.
-    Taken(Taken),
+    Applied(ChunkProposalResult),
 }
 
 /// See the [module](self).
-pub(super) struct Pipeline {
+pub(super) struct ChunkPipeline {
     replica: Arc<Replica>,
     shard: ShardId,
     epoch: Epoch,
     copy: ShardCopyId,
     /// The next chunk to fetch.
-    next: u64,
-    asked: FuturesOrdered<Asking>,
-    proposed: FuturesOrdered<Taking>,
+    next_event: u64,
+    fetching: FuturesOrdered<ChunkFetch>,
+    proposed: FuturesOrdered<ChunkProposal>,
     proposed_bytes: u64,
 }
 
-impl Pipeline {
+impl ChunkPipeline {
     /// Creates a pipeline that starts at chunk `next`.
     pub(super) fn new(
         replica: Arc<Replica>,
@@ -71,27 +71,27 @@ impl Pipeline {
         next: u64,
     ) -> Self {
         let (asked, proposed) = (FuturesOrdered::new(), FuturesOrdered::new());
-        Self { replica, shard, epoch, copy, next, asked, proposed, proposed_bytes: 0 }
+        Self { replica, shard, epoch, copy, next_event: next, fetching: asked, proposed, proposed_bytes: 0 }
     }
 
     /// Whether nothing is in flight.
     pub(super) fn is_empty(&self) -> bool {
-        self.asked.is_empty() && self.proposed.is_empty()
+        self.fetching.is_empty() && self.proposed.is_empty()
     }
 
     /// Whether the window allows another fetch and some of the `remaining` bytes are not yet requested. If the remainder is
     /// unknown, one fetch at a time.
-    pub(super) fn has_room(&self, remaining: Option<u64>) -> bool {
-        let (asked, proposed) = (self.asked.len() as u64, self.proposed.len() as u64);
-        let asked_bytes = asked * u64::from(PIECE_BYTES);
-        let fits = asked + proposed < WINDOW_PIECES && asked_bytes + self.proposed_bytes < WINDOW_BYTES;
+    pub(super) fn can_fetch(&self, remaining: Option<u64>) -> bool {
+        let (asked, proposed) = (self.fetching.len() as u64, self.proposed.len() as u64);
+        let asked_bytes = asked * u64::from(CHUNK_BYTES);
+        let fits = asked + proposed < WINDOW_CHUNKS && asked_bytes + self.proposed_bytes < WINDOW_BYTES;
         (asked == 0 || remaining.is_some_and(|remaining| asked_bytes < remaining)) && fits
     }
 
     /// Requests the next chunk.
-    pub(super) fn ask(&mut self, asking: impl FnOnce(u64) -> Asking) {
-        self.asked.push_back(asking(self.next));
-        self.next += 1;
+    pub(super) fn fetch_chunk(&mut self, asking: impl FnOnce(u64) -> ChunkFetch) {
+        self.fetching.push_back(asking(self.next_event));
+        self.next_event += 1;
     }
 
     /// Whether another chunk may be proposed.
@@ -100,14 +100,14 @@ impl Pipeline {
     }
 
     /// Proposes the latest received chunk, `number`, after all earlier ones.
-    pub(super) fn propose(&mut self, number: u64, piece: Piece, end: PieceContinuation) {
+    pub(super) fn propose(&mut self, number: u64, piece: FetchedChunk, end: PieceContinuation) {
         let (replica, shard, epoch, copy) = (self.replica.clone(), self.shard, self.epoch, self.copy);
-        let Piece { bytes, remaining, .. } = piece;
+        let FetchedChunk { bytes, remaining, .. } = piece;
         let length = bytes.len() as u64;
         let mut taking = async move {
             let step = MoveStep::ImportPiece { copy, number, end, bytes: &bytes };
-            let answer = take(&replica, MoveCommand { shard, epoch, step }).await;
-            Taken { number, end, remaining, answer, bytes: length }
+            let answer = propose_step(&replica, MoveCommand { shard, epoch, step }).await;
+            ChunkProposalResult { number, end, remaining, answer, bytes: length }
         }
         .boxed();
         self.proposed_bytes += length;
@@ -119,20 +119,20 @@ impl Pipeline {
     }
 
     /// Cancels the fetches beyond the last chunk.
-    pub(super) fn end_asking(&mut self) {
-        self.asked = FuturesOrdered::new();
+    pub(super) fn cancel_fetches(&mut self) {
+        self.fetching = FuturesOrdered::new();
     }
 
     /// Returns the next event; never resolves if nothing is in flight.
-    pub(super) async fn next(&mut self) -> Arrival {
+    pub(super) async fn next_event(&mut self) -> PipelineEvent {
         let may_propose = self.may_propose();
         tokio::select! {
             biased;
             Some(taken) = self.proposed.next() => {
                 self.proposed_bytes -= taken.bytes;
-                Arrival::Taken(taken)
+                PipelineEvent::Applied(taken)
             }
-            Some(piece) = self.asked.next(), if may_propose => Arrival::Handed(piece),
+            Some(piece) = self.fetching.next(), if may_propose => PipelineEvent::Fetched(piece),
             else => std::future::pending().await,
         }
     }

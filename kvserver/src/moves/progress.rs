@@ -9,6 +9,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{FreezeInterval as Freeze, MoveTracker as Progress};
+
 /// How many finished moves are kept.
 pub const ENDED_MOVES_MAX: usize = 64;
 
@@ -91,19 +95,19 @@ pub struct EndedMove {
     /// How long this driver drove it.
     pub took: Duration,
     /// When the shard was unavailable; `None` if this driver did not see the whole interval.
-    pub freeze: Option<Freeze>,
+    pub freeze: Option<FreezeInterval>,
 }
 
 /// An interval that contains the time in which a shard was unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Freeze {
+pub struct FreezeInterval {
     /// The source was asked to freeze the shard.
     pub asked: Instant,
     /// The destination served it.
     pub served: Instant,
 }
 
-impl Freeze {
+impl FreezeInterval {
     /// How long it took.
     pub fn pause(&self) -> Duration {
         self.served - self.asked
@@ -111,20 +115,20 @@ impl Freeze {
 }
 
 #[derive(Debug, Default)]
-struct Listed {
-    under_way: BTreeMap<(ShardId, Epoch), MoveProgress>,
+struct MoveTable {
+    in_flight: BTreeMap<(ShardId, Epoch), MoveProgress>,
     /// Oldest first.
     ended: VecDeque<EndedMove>,
 }
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub struct Progress(Mutex<Listed>);
+pub struct MoveTracker(Mutex<MoveTable>);
 
-impl Progress {
+impl MoveTracker {
     /// The moves that this node drives, by shard.
     pub fn under_way(&self) -> Vec<MoveProgress> {
-        self.lock().under_way.values().cloned().collect()
+        self.lock().in_flight.values().cloned().collect()
     }
 
     /// The latest moves that ended here, oldest first.
@@ -133,7 +137,7 @@ impl Progress {
     }
 
     /// Lists a move until the returned guard is dropped.
-    pub(super) fn begin(self: &Arc<Self>, moving: &MoveView) -> Tracked {
+    pub(super) fn track_move(self: &Arc<Self>, moving: &MoveView) -> MoveProgressGuard {
         let MoveView { shard, from, to, id, .. } = *moving;
         let progress = MoveProgress {
             shard,
@@ -147,38 +151,38 @@ impl Progress {
             pieces: 0,
             since: Instant::now(),
         };
-        self.lock().under_way.insert((shard, id), progress);
-        Tracked { progress: self.clone(), key: (shard, id) }
+        self.lock().in_flight.insert((shard, id), progress);
+        MoveProgressGuard { progress: self.clone(), key: (shard, id) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Listed> {
+    fn lock(&self) -> MutexGuard<'_, MoveTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Keeps a move listed until it is dropped with its driver.
 #[derive(Debug)]
-pub(super) struct Tracked {
-    progress: Arc<Progress>,
+pub(super) struct MoveProgressGuard {
+    progress: Arc<MoveTracker>,
     key: (ShardId, Epoch),
 }
 
-impl Tracked {
+impl MoveProgressGuard {
     /// Updates the move's progress.
     pub(super) fn update(&self, change: impl FnOnce(&mut MoveProgress)) {
-        if let Some(moving) = self.progress.lock().under_way.get_mut(&self.key) {
+        if let Some(moving) = self.progress.lock().in_flight.get_mut(&self.key) {
             change(moving);
         }
     }
 
-    pub(super) fn enter(&self, phase: MovePhase) {
+    pub(super) fn set_phase(&self, phase: MovePhase) {
         self.update(|moving| moving.phase = phase);
     }
 
     /// Records the move's result, and evicts the oldest if there are too many.
-    pub(super) fn end(&self, aborted: Option<String>, freeze: Option<Freeze>) {
+    pub(super) fn record_result(&self, aborted: Option<String>, freeze: Option<FreezeInterval>) {
         let mut listed = self.progress.lock();
-        let Some(moving) = listed.under_way.get(&self.key) else { return };
+        let Some(moving) = listed.in_flight.get(&self.key) else { return };
         let MoveProgress { shard, from, to, id, copied_bytes, copies, since, .. } = *moving;
         let took = since.elapsed();
         let ended = EndedMove { shard, from, to, id, aborted, copied_bytes, copies, took, freeze };
@@ -189,9 +193,9 @@ impl Tracked {
     }
 }
 
-impl Drop for Tracked {
+impl Drop for MoveProgressGuard {
     fn drop(&mut self) {
-        self.progress.lock().under_way.remove(&self.key);
+        self.progress.lock().in_flight.remove(&self.key);
     }
 }
 
@@ -208,17 +212,17 @@ mod tests {
     /// A move is listed while its driver lives, and the history of finished moves is bounded.
     #[test]
     fn moves_are_listed_while_they_are_driven() {
-        let progress = Arc::new(Progress::default());
+        let progress = Arc::new(MoveTracker::default());
         for shard in 0..2 * ENDED_MOVES_MAX as u32 {
-            let tracked = progress.begin(&moving(shard));
-            tracked.enter(MovePhase::Copying);
+            let tracked = progress.track_move(&moving(shard));
+            tracked.set_phase(MovePhase::Copying);
             tracked.update(|moving| moving.copied_bytes += 10);
             let [shown] = &progress.under_way()[..] else { panic!("one move is driven") };
             assert_eq!(
                 (shown.shard, shown.phase, shown.copied_bytes),
                 (ShardId(shard), MovePhase::Copying, 10)
             );
-            tracked.end((shard % 2 == 1).then(|| "it was cancelled".to_owned()), None);
+            tracked.record_result((shard % 2 == 1).then(|| "it was cancelled".to_owned()), None);
         }
         assert_eq!(progress.under_way(), []);
         let ended = progress.ended();

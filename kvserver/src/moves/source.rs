@@ -4,10 +4,10 @@
 //! Owns the copies that this node serves and caches the latest chunks of each, for a destination that lost a reply and for
 //! the successor of a leader that did not log one. Must never drop or thaw based on a map that is older than the move.
 
-use super::failpoint::{Failpoint, reach};
-use super::message::{PIECE_BYTES, Question, WINDOW_PIECES, Word};
-use super::take;
-use crate::machine::{Held, KvMachine, ShardCopyRefused};
+use super::failpoint::{Failpoint, hit_failpoint};
+use super::message::{CHUNK_BYTES, MoveReply, MoveRequest, WINDOW_CHUNKS};
+use super::propose_step;
+use crate::machine::{CopyResumePoint, KvMachine, ShardCopyRefused};
 use crate::replica::{LocalReplicas, Replica};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -20,53 +20,53 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// The largest chunk in bytes, unless a single record is larger.
-const PIECE_BYTES_MAX: usize = PIECE_BYTES as usize;
+const CHUNK_BYTES_MAX: usize = CHUNK_BYTES as usize;
 
 /// The timeout for a move's final step at its source, after which it is retried.
-const STEP_TIME: Duration = Duration::from_secs(2);
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The source ends a copy after this long without a request.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A copy that this node serves.
-struct Copy {
+struct OutgoingCopy {
     group: GroupId,
     /// The number of the next chunk.
     next: u64,
-    /// The encoded replies with the latest chunks: at most [`WINDOW_PIECES`], because the destination never requests an
+    /// The encoded replies with the latest chunks: at most [`WINDOW_CHUNKS`], because the destination never requests an
     /// older one again.
-    handed: VecDeque<Bytes>,
-    asked: Instant,
+    cached_chunk: VecDeque<Bytes>,
+    last_request_at: Instant,
 }
 
-impl Copy {
+impl OutgoingCopy {
     /// The cached reply with chunk `number`, if any.
-    fn handed(&self, number: u64) -> Option<Bytes> {
+    fn cached_chunk(&self, number: u64) -> Option<Bytes> {
         let back = usize::try_from(self.next.checked_sub(number)?).ok()?;
-        self.handed.get(self.handed.len().checked_sub(back)?).cloned()
+        self.cached_chunk.get(self.cached_chunk.len().checked_sub(back)?).cloned()
     }
 
-    fn keep(&mut self, word: &Word) {
-        self.handed.push_back(Bytes::from(proto::encode(word)));
-        if self.handed.len() as u64 > WINDOW_PIECES {
-            self.handed.pop_front();
+    fn cache_reply(&mut self, word: &MoveReply) {
+        self.cached_chunk.push_back(Bytes::from(proto::encode(word)));
+        if self.cached_chunk.len() as u64 > WINDOW_CHUNKS {
+            self.cached_chunk.pop_front();
         }
         self.next += 1;
     }
 }
 
 /// See the [module](self).
-pub(crate) struct Source {
+pub(crate) struct MoveSource {
     replicas: Arc<LocalReplicas>,
-    copies: Mutex<BTreeMap<ShardCopyId, Copy>>,
+    copies: Mutex<BTreeMap<ShardCopyId, OutgoingCopy>>,
 }
 
-impl Source {
+impl MoveSource {
     pub(crate) fn new(replicas: Arc<LocalReplicas>) -> Self {
         Self { replicas, copies: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, Copy>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, OutgoingCopy>> {
         self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -77,92 +77,93 @@ impl Source {
     pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, CallRejection> {
         let question = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         let word = match question {
-            Question::Begin { group, shard, epoch } => self.begin(group, shard, epoch).await,
-            Question::Resume { group, shard, copy, number, held } => {
-                self.resume(group, shard, copy, number, &held).await
+            MoveRequest::Begin { group, shard, epoch } => self.begin_copy(group, shard, epoch).await,
+            MoveRequest::Resume { group, shard, copy, number, held } => {
+                self.resume_copy(group, shard, copy, number, &held).await
             }
-            Question::Next { copy, number, bytes_max } => {
-                let handed = self.next(copy, number, bytes_max as usize);
-                return Ok(handed.unwrap_or_else(|| Bytes::from(proto::encode(&Word::Ended))));
+            MoveRequest::Next { copy, number, bytes_max } => {
+                let handed = self.fetch_chunk(copy, number, bytes_max as usize);
+                return Ok(handed.unwrap_or_else(|| Bytes::from(proto::encode(&MoveReply::Ended))));
             }
-            Question::Freeze { group, shard, to, epoch } => {
+            MoveRequest::Freeze { group, shard, to, epoch } => {
                 self.freeze(group, MoveCommand { shard, epoch, step: MoveStep::Freeze { to } }).await
             }
-            Question::End { copy } => {
-                self.end(copy);
-                Ok(Word::Done)
+            MoveRequest::End { copy } => {
+                self.end_copy(copy);
+                Ok(MoveReply::Done)
             }
-            Question::State { group, shard } => self.state(group, shard),
+            MoveRequest::State { group, shard } => self.freeze_state(group, shard),
         };
         let (Ok(word) | Err(word)) = word;
         Ok(Bytes::from(proto::encode(&word)))
     }
 
     /// The replica, if it is the leader.
-    fn leading(&self, group: GroupId) -> Result<Arc<Replica>, Word> {
-        let replica = self.replicas.get(group).ok_or(Word::NotLeader(None))?;
+    fn leader_replica(&self, group: GroupId) -> Result<Arc<Replica>, MoveReply> {
+        let replica = self.replicas.get(group).ok_or(MoveReply::NotLeader(None))?;
         match replica.group.status() {
             status if status.role == RaftRole::Leader => Ok(replica),
-            status => Err(Word::NotLeader(status.leader)),
+            status => Err(MoveReply::NotLeader(status.leader)),
         }
     }
 
-    fn state(&self, group: GroupId, shard: ShardId) -> Result<Word, Word> {
-        let frozen = self.leading(group)?.group.read_stale(|machine| frozen_epoch(machine, shard));
-        Ok(Word::State { frozen })
+    fn freeze_state(&self, group: GroupId, shard: ShardId) -> Result<MoveReply, MoveReply> {
+        let frozen = self.leader_replica(group)?.group.read_stale(|machine| frozen_epoch(machine, shard));
+        Ok(MoveReply::State { frozen })
     }
 
     /// Exports the shard, so that any replica can resume the copy, and begins the copy.
-    async fn begin(&self, group: GroupId, shard: ShardId, epoch: Epoch) -> Result<Word, Word> {
-        let replica = self.leading(group)?;
-        let answer = take(&replica, MoveCommand { shard, epoch, step: MoveStep::Export }).await?;
+    async fn begin_copy(&self, group: GroupId, shard: ShardId, epoch: Epoch) -> Result<MoveReply, MoveReply> {
+        let replica = self.leader_replica(group)?;
+        let answer = propose_step(&replica, MoveCommand { shard, epoch, step: MoveStep::Export }).await?;
         if answer.is_err() {
-            return Ok(Word::Taken(answer));
+            return Ok(MoveReply::Taken(answer));
         }
         let begun = replica.group.read_stale(|machine| {
             let exported = machine.exports().into_iter().find(|(of, by, _)| (*of, *by) == (shard, epoch));
             let Some((_, _, copy)) = exported else { return Ok(None) };
             machine.shard_copy_begin(shard, copy)?;
-            Ok::<_, ShardCopyRefused>(Some((copy, begun(machine, shard, copy))))
+            Ok::<_, ShardCopyRefused>(Some((copy, copy_begun_reply(machine, shard, copy))))
         });
         Ok(match begun {
             Ok(Some((copy, word))) => {
-                self.hold(group, copy, 0);
+                self.register_copy(group, copy, 0);
                 word
             }
-            Ok(None) => Word::Busy("too much has changed at once".to_owned()),
-            Err(refused) => Word::Busy(refused.to_string()),
+            Ok(None) => MoveReply::Busy("too much has changed at once".to_owned()),
+            Err(refused) => MoveReply::Busy(refused.to_string()),
         })
     }
 
     /// Resumes a copy that another node began.
-    async fn resume(
+    async fn resume_copy(
         &self,
         group: GroupId,
         shard: ShardId,
         copy: ShardCopyId,
         number: u64,
-        held: &Held,
-    ) -> Result<Word, Word> {
-        let replica = self.leading(group)?;
+        held: &CopyResumePoint,
+    ) -> Result<MoveReply, MoveReply> {
+        let replica = self.leader_replica(group)?;
         // Everything that the other node had applied when it sent its chunks is committed; this replica must have applied it
         // too.
         let resumed = replica.group.read(|machine| {
-            machine.shard_copy_resume(shard, copy, held).map(|()| begun(machine, shard, copy))
+            machine.shard_copy_resume(shard, copy, held).map(|()| copy_begun_reply(machine, shard, copy))
         });
         Ok(match resumed.await {
             Ok(Ok(word)) => {
-                self.hold(group, copy, number);
+                self.register_copy(group, copy, number);
                 word
             }
-            Ok(Err(ShardCopyRefused::NotExported { .. })) => Word::Ended,
-            Ok(Err(refused)) => Word::Busy(refused.to_string()),
-            Err(error) => Word::Busy(error.to_string()),
+            Ok(Err(ShardCopyRefused::NotExported { .. })) => MoveReply::Ended,
+            Ok(Err(refused)) => MoveReply::Busy(refused.to_string()),
+            Err(error) => MoveReply::Busy(error.to_string()),
         })
     }
 
-    fn hold(&self, group: GroupId, copy: ShardCopyId, next: u64) {
-        let begun = Copy { group, next, handed: VecDeque::new(), asked: Instant::now() };
+    fn register_copy(&self, group: GroupId, copy: ShardCopyId, next: u64) {
+        let begun =
+            OutgoingCopy { group, next, cached_chunk: VecDeque::new(), last_request_at: Instant::now() };
         self.lock().insert(copy, begun);
     }
 
@@ -170,34 +171,38 @@ impl Source {
     ///
     /// Requests may be reordered, so all chunks up to `number` are produced and cached, each under its own lock of the
     /// machine.
-    fn next(&self, token: ShardCopyId, number: u64, bytes_max: usize) -> Option<Bytes> {
+    fn fetch_chunk(&self, token: ShardCopyId, number: u64, bytes_max: usize) -> Option<Bytes> {
         let mut copies = self.lock();
         let copy = copies.get_mut(&token)?;
-        copy.asked = Instant::now();
-        if number >= copy.next.saturating_add(WINDOW_PIECES) {
+        copy.last_request_at = Instant::now();
+        if number >= copy.next.saturating_add(WINDOW_CHUNKS) {
             return None;
         }
         let replica = self.replicas.get(copy.group)?;
-        let bytes_max = bytes_max.clamp(1, PIECE_BYTES_MAX);
+        let bytes_max = bytes_max.clamp(1, CHUNK_BYTES_MAX);
         while copy.next <= number {
             let step = replica.group.read_stale(|machine| machine.shard_copy_next(token, bytes_max)).ok()?;
-            copy.keep(&Word::Piece { bytes: step.bytes, remaining: step.remaining, frozen: step.frozen });
+            copy.cache_reply(&MoveReply::Piece {
+                bytes: step.bytes,
+                remaining: step.remaining,
+                frozen: step.frozen,
+            });
         }
-        copy.handed(number)
+        copy.cached_chunk(number)
     }
 
-    async fn freeze(&self, group: GroupId, command: MoveCommand<'_>) -> Result<Word, Word> {
-        let replica = self.leading(group)?;
+    async fn freeze(&self, group: GroupId, command: MoveCommand<'_>) -> Result<MoveReply, MoveReply> {
+        let replica = self.leader_replica(group)?;
         let (node, shard) = (replica.group.status().node, command.shard);
-        reach(node, shard, Failpoint::BeforeFreeze).await;
-        let taken = take(&replica, command).await;
+        hit_failpoint(node, shard, Failpoint::BeforeFreeze).await;
+        let taken = propose_step(&replica, command).await;
         if taken == Ok(Ok(())) {
-            reach(node, shard, Failpoint::Frozen).await;
+            hit_failpoint(node, shard, Failpoint::Frozen).await;
         }
-        Ok(Word::Taken(taken?))
+        Ok(MoveReply::Taken(taken?))
     }
 
-    fn end(&self, token: ShardCopyId) {
+    fn end_copy(&self, token: ShardCopyId) {
         let ended = self.lock().remove(&token);
         let replica = ended.and_then(|copy| self.replicas.get(copy.group));
         if let Some(replica) = replica {
@@ -206,20 +211,24 @@ impl Source {
     }
 
     /// Ends the copies that no destination fetches any more, because it lost its leader or resumed elsewhere.
-    pub(crate) fn end_idle(&self) {
+    pub(crate) fn end_idle_copies(&self) {
         let idle: Vec<ShardCopyId> = {
             let copies = self.lock();
-            let idle = copies.iter().filter(|(_, copy)| copy.asked.elapsed() >= IDLE_MAX);
+            let idle = copies.iter().filter(|(_, copy)| copy.last_request_at.elapsed() >= IDLE_TIMEOUT);
             idle.map(|(token, _)| *token).collect()
         };
-        idle.into_iter().for_each(|token| self.end(token));
+        idle.into_iter().for_each(|token| self.end_copy(token));
     }
 }
 
 /// The reply to a request that began or resumed a copy.
-fn begun(machine: &KvMachine, shard: ShardId, copy: ShardCopyId) -> Word {
+fn copy_begun_reply(machine: &KvMachine, shard: ShardId, copy: ShardCopyId) -> MoveReply {
     let view = machine.shards().find(|view| view.shard == shard);
-    Word::Begun { bytes: view.map_or(0, |view| view.usage.bytes), frozen: frozen_epoch(machine, shard), copy }
+    MoveReply::Begun {
+        bytes: view.map_or(0, |view| view.usage.bytes),
+        frozen: frozen_epoch(machine, shard),
+        copy,
+    }
 }
 
 fn frozen_epoch(machine: &KvMachine, shard: ShardId) -> Option<Epoch> {
@@ -229,7 +238,7 @@ fn frozen_epoch(machine: &KvMachine, shard: ShardId) -> Option<Epoch> {
     }
 }
 
-impl From<ProposeError> for Word {
+impl From<ProposeError> for MoveReply {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader { leader, .. } => Self::NotLeader(leader),
@@ -239,7 +248,7 @@ impl From<ProposeError> for Word {
 }
 
 /// Drops the tracked changes of exports whose moves have ended.
-pub(crate) fn settle_exports(replicas: &LocalReplicas, map: &ClusterMap) {
+pub(crate) fn end_stale_exports(replicas: &LocalReplicas, map: &ClusterMap) {
     for replica in replicas.all() {
         replica.group.read_stale(|machine| {
             for (shard, epoch, _) in machine.exports() {
@@ -253,7 +262,7 @@ pub(crate) fn settle_exports(replicas: &LocalReplicas, map: &ClusterMap) {
 }
 
 /// The step that drops or thaws a shard that `group` froze, if a map no older than the move shows its end.
-fn ending(
+fn final_source_step(
     map: &ClusterMap,
     group: GroupId,
     shard: ShardId,
@@ -272,16 +281,17 @@ fn ending(
 }
 
 /// Drops or thaws the frozen shards of the groups that this node leads, if the map shows how their moves ended.
-pub(crate) async fn settle_frozen(replicas: &LocalReplicas, map: &ClusterMap) {
+pub(crate) async fn resolve_frozen_shards(replicas: &LocalReplicas, map: &ClusterMap) {
     // A leader without a quorum keeps its role, and can commit nothing.
-    let has_quorum = |replica: &Arc<Replica>| replica.group.lag().is_some_and(|lag| lag < STEP_TIME);
-    join_all(replicas.led().filter(has_quorum).map(|replica| settle_group(replica, map))).await;
+    let has_quorum = |replica: &Arc<Replica>| replica.group.lag().is_some_and(|lag| lag < STEP_TIMEOUT);
+    join_all(replicas.leaders().filter(has_quorum).map(|replica| resolve_frozen_in_group(replica, map)))
+        .await;
 }
 
-async fn settle_group(replica: Arc<Replica>, map: &ClusterMap) {
+async fn resolve_frozen_in_group(replica: Arc<Replica>, map: &ClusterMap) {
     let group = replica.group.id();
     let endings: Vec<MoveCommand<'static>> = replica.group.read_stale(|machine| {
-        machine.shards().filter_map(|view| ending(map, group, view.shard, view.state)).collect()
+        machine.shards().filter_map(|view| final_source_step(map, group, view.shard, view.state)).collect()
     });
     let node = replica.group.status().node;
     for command in endings {
@@ -290,13 +300,13 @@ async fn settle_group(replica: Arc<Replica>, map: &ClusterMap) {
             MoveStep::Thaw => ("thawed", Failpoint::BeforeThaw, Failpoint::Thawed),
             _ => ("dropped", Failpoint::BeforeDrop, Failpoint::Dropped),
         };
-        reach(node, shard, before).await;
+        hit_failpoint(node, shard, before).await;
         // The group may have lost its quorum since. Everything else waits for this, so it times out and is retried.
-        let Ok(taken) = timeout(STEP_TIME, take(&replica, command)).await else { return };
+        let Ok(taken) = timeout(STEP_TIMEOUT, propose_step(&replica, command)).await else { return };
         match taken {
             Ok(Ok(())) => {
                 tracing::info!(step, %group, %shard, id = %epoch, "a move has ended at its source");
-                reach(node, shard, after).await;
+                hit_failpoint(node, shard, after).await;
             }
             Ok(Err(refused)) => tracing::debug!(%group, %shard, %epoch, %refused, "a move does not end"),
             Err(error) => {
@@ -343,7 +353,9 @@ mod tests {
     #[test]
     fn maps_say_how_moves_end() {
         let state = ShardState::Frozen { to: GroupId(2), epoch: Epoch(7), since: Epoch(1) };
-        let step = |map: ClusterMap| ending(&map, GroupId(1), ShardId(3), state).map(|command| command.step);
+        let step = |map: ClusterMap| {
+            final_source_step(&map, GroupId(1), ShardId(3), state).map(|command| command.step)
+        };
         assert_eq!(step(map(6, 1, None)), None);
         assert_eq!(step(map(6, 2, None)), None);
         assert_eq!(step(map(8, 1, Some(7))), None);
@@ -351,6 +363,6 @@ mod tests {
         assert_eq!(step(map(9, 1, Some(8))), Some(MoveStep::Thaw));
         assert_eq!(step(map(8, 2, None)), Some(MoveStep::Drop));
         let serving = ShardState::Serving { epoch: Epoch(1), fence: Epoch(1) };
-        assert_eq!(ending(&map(8, 2, None), GroupId(1), ShardId(3), serving), None);
+        assert_eq!(final_source_step(&map(8, 2, None), GroupId(1), ShardId(3), serving), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Lets tests inspect a node's replicas, whether they serve or not.
 
-use crate::machine::{KvMachine, ShardView, Usage};
+use crate::machine::{KvMachine, ShardSummary, StoreUsage};
 use crate::replica::LocalReplicas;
 use proto::{ClusterMap, GroupId, NodeId, ShardId};
 use raftstore::{GroupStatus, MemberError};
@@ -8,29 +8,33 @@ use shardctrler::ControllerHandle;
 use std::sync::Arc;
 use std::time::Duration;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{ReplicaInspector as Watch, ReplicaSummary as Seen};
+
 /// A test's handle to a node's replicas, which may outlive the node.
 #[derive(Clone)]
-pub struct Watch {
+pub struct ReplicaInspector {
     replicas: Arc<LocalReplicas>,
     controller: Arc<ControllerHandle>,
 }
 
 /// The in-memory state of one replica.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct ReplicaSummary {
     /// Its group.
     pub group: GroupId,
     /// Whether it leads, as far as it knows.
     pub leads: bool,
     /// A summary of each shard.
-    pub shards: Vec<ShardView>,
+    pub shards: Vec<ShardSummary>,
     /// The total size.
-    pub usage: Usage,
+    pub usage: StoreUsage,
     /// Whether nothing that was dropped waits to be freed.
     pub is_swept: bool,
 }
 
-impl Watch {
+impl ReplicaInspector {
     pub(crate) fn new(replicas: Arc<LocalReplicas>, controller: Arc<ControllerHandle>) -> Self {
         Self { replicas, controller }
     }
@@ -41,12 +45,12 @@ impl Watch {
     }
 
     /// All replicas as they have applied their logs so far.
-    pub fn replicas(&self) -> Vec<Seen> {
+    pub fn replicas(&self) -> Vec<ReplicaSummary> {
         let replicas = self.replicas.all().into_iter();
         replicas
             .map(|replica| {
                 let leads = replica.group.leads();
-                replica.group.read_stale(|machine| Seen {
+                replica.group.read_stale(|machine| ReplicaSummary {
                     group: replica.group.id(),
                     leads,
                     shards: machine.shards().collect(),
@@ -58,7 +62,7 @@ impl Watch {
     }
 
     /// The shards of `group`, if this node leads it and a quorum has just confirmed that.
-    pub async fn confirmed(&self, group: GroupId) -> Option<Vec<ShardView>> {
+    pub async fn confirmed(&self, group: GroupId) -> Option<Vec<ShardSummary>> {
         let replica = self.replicas.get(group).filter(|replica| replica.group.leads())?;
         replica.group.read(|machine: &KvMachine| machine.shards().collect()).await.ok()
     }
@@ -97,7 +101,7 @@ impl Watch {
             let errand = machine.errands(u64::MAX, 1, 0.0).pop();
             errand.map(|(shard, errand)| format!("{shard} has an open errand: {errand:?}"))
         };
-        self.replicas.led().find_map(|replica| replica.group.read_stale(left))
+        self.replicas.leaders().find_map(|replica| replica.group.read_stale(left))
     }
 
     /// The groups that have a replica here.

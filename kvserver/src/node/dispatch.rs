@@ -1,12 +1,12 @@
 //! Routes each [`Request`] to the part of the node that executes it. Permissions were checked before.
 
-use super::frontend::{Frontend, LEARN_TIME_MAX, millis};
+use super::frontend::{LEARN_TIME_MAX, NodeService, millis};
 use crate::encoded;
 use crate::request::{ReadAfterWrite, RequestOptions, RequestScope};
-use crate::routing::settlement::settle;
-use crate::service::{Call, ClusterView, Service, Transaction, first_changes};
-use crate::transactions::coordinator::SizeClass;
-use crate::watching::selection::Selection;
+use crate::routing::settlement::execute_with_retries;
+use crate::service::{BatchCall, ClusterView, Service, Transaction, wait_for_changes};
+use crate::transactions::coordinator::TransactionSizeClass;
+use crate::watching::selection::WatchSelection;
 use crate::watching::watcher::Watcher;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -23,59 +23,65 @@ use tracing::Instrument;
 /// The most operations in one batch.
 const ITEMS_MAX: usize = 16 << 10;
 
-impl Frontend {
+impl NodeService {
     /// Each arm has a box of its own, so that a rare operation does not enlarge the future of a put.
     pub(super) fn dispatch<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
         let Request { space, deadline, request_id, operation, .. } = request;
         let (named, coordinator) =
             (RequestScope { space, deadline: deadline.into(), request_id }, &self.coordinator);
         match operation {
-            Operation::Batch { message, after } => self.batch(space, message, after).boxed(),
-            Operation::Items(items) => self.items(named, items).boxed(),
+            Operation::Batch { message, after } => self.execute_batch(space, message, after).boxed(),
+            Operation::Items(items) => self.execute_items(named, items).boxed(),
             Operation::Transaction(transaction) => self.transact(named, transaction).boxed(),
             Operation::Lease(ask) => Box::pin(async move {
-                self.all_read(Level::SPACES)?;
-                coordinator.lease(ask, named.deadline, request_id).await.map(Reply::Lease)
+                self.require_level(Level::SPACES)?;
+                coordinator.execute_lease_request(ask, named.deadline, request_id).await.map(Reply::Lease)
             }),
             Operation::LeaseKeys { lease, limit } => self.attached_keys(lease, limit, named.deadline).boxed(),
             Operation::LeasedWrite { write, terms } => Box::pin(async move {
-                coordinator.write_leased(self.resolve(named).await?, write, terms).await.map(Reply::Item)
+                coordinator
+                    .write_leased(self.resolve_scope(named).await?, write, terms)
+                    .await
+                    .map(Reply::Item)
             }),
             Operation::PutNext { prefix, value, terms } => Box::pin(async move {
                 coordinator
-                    .put_next(self.resolve(named).await?, prefix, value, terms)
+                    .put_next(self.resolve_scope(named).await?, prefix, value, terms)
                     .await
                     .map(Reply::Numbered)
             }),
             Operation::ForgetSequence { prefix } => Box::pin(async move {
-                coordinator.forget_sequence(self.resolve(named).await?, prefix).await.map(Reply::Done)
+                coordinator.forget_sequence(self.resolve_scope(named).await?, prefix).await.map(Reply::Done)
             }),
             Operation::RaiseSequence { prefix, last } => Box::pin(async move {
-                coordinator.raise_sequence(self.resolve(named).await?, prefix, last).await.map(Reply::Number)
+                coordinator
+                    .raise_sequence(self.resolve_scope(named).await?, prefix, last)
+                    .await
+                    .map(Reply::Number)
             }),
-            Operation::Watch(watch) => self.watch(named, watch).boxed(),
+            Operation::Watch(watch) => self.open_watch(named, watch).boxed(),
             Operation::LastChange { key } => self.last_change(named, key).boxed(),
             Operation::Cluster => Box::pin(async move { self.cluster_for_clients().map(Reply::Cluster) }),
             Operation::ResolveSpace => {
-                self.space_named(space, named.deadline).map(|id| id.map(Reply::Space)).boxed()
+                self.resolve_space(space, named.deadline).map(|id| id.map(Reply::Space)).boxed()
             }
             Operation::Backup(message) => Box::pin(async move {
-                self.all_read(Level::SPACES)?;
-                self.router.pass_on_backup(message, named.deadline).await.map(Reply::Backup)
+                self.require_level(Level::SPACES)?;
+                self.router.forward_backup_request(message, named.deadline).await.map(Reply::Backup)
             }),
         }
     }
 
     /// Rejects a feature that the cluster's level does not support yet. A node without a map lets the request wait for one.
-    fn all_read(&self, needed: Level) -> Result<(), Error> {
-        if self.router.routes.map().is_ok() { self.router.all_read(needed) } else { Ok(()) }
+    fn require_level(&self, needed: Level) -> Result<(), Error> {
+        if self.router.routes.map().is_ok() { self.router.require_level(needed) } else { Ok(()) }
     }
 
     /// Looks up the space of an operation that the first release does not have.
-    async fn resolve(&self, named: RequestScope<&str>) -> Result<RequestScope, Error> {
-        self.all_read(Level::SPACES)?;
+    async fn resolve_scope(&self, named: RequestScope<&str>) -> Result<RequestScope, Error> {
+        self.require_level(Level::SPACES)?;
         let RequestScope { space, deadline, request_id } = named;
-        Ok(RequestScope { space: self.space_named(space, deadline).await?, deadline, request_id })
+        Ok(RequestScope { space: self.resolve_space(space, deadline).await?, deadline, request_id })
     }
 
     fn cluster_for_clients(&self) -> Result<Cluster, Error> {
@@ -88,10 +94,15 @@ impl Frontend {
         cluster.with_shard_ranges(&ranges).map_err(|why| Error::new(Code::Unavailable, why))
     }
 
-    async fn batch(&self, name: &str, message: Bytes, after: Vec<WriteToken>) -> Result<Reply, Error> {
+    async fn execute_batch(
+        &self,
+        name: &str,
+        message: Bytes,
+        after: Vec<WriteToken>,
+    ) -> Result<Reply, Error> {
         let space = match self.known_space(name) {
             Some(space) => space,
-            None => self.space_named(name, Instant::now() + LEARN_TIME_MAX).await?,
+            None => self.resolve_space(name, Instant::now() + LEARN_TIME_MAX).await?,
         };
         let batch: BatchRequest<'_> =
             proto::decode(&message).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
@@ -103,29 +114,30 @@ impl Frontend {
             return Err(Error::new(Code::BadRequest, "only nodes ask shards to take part in transactions"));
         }
         let time = Duration::from_millis(u64::from(batch.deadline_ms)).min(self.batch_time_max);
-        let (deadline, after) = (Instant::now() + time, ReadAfterWrite::of(&after));
+        let (deadline, after) = (Instant::now() + time, ReadAfterWrite::from_tokens(&after));
         let options = RequestOptions::new(space, deadline, batch.request_id);
         let options = RequestOptions { consistency: batch.consistency, after: after.as_ref(), ..options };
         let span = tracing::debug_span!("batch", id = %format_args!("{:032x}", batch.request_id));
         let (mut routed, forwarded) = self.router.route_counted(&batch.items, options).instrument(span).await;
         if space != SpaceId::DEFAULT {
-            Box::pin(self.rename((space, name), &mut routed.answers, deadline)).await;
+            Box::pin(self.translate_space_errors((space, name), &mut routed.answers, deadline)).await;
         }
-        let reply = encoded::join(&routed.answers, routed.lag);
+        let reply = encoded::join_replies(&routed.answers, routed.lag);
         Ok(Reply::Batch(EncodedBatchReply { reply, epoch: self.router.routes.epoch(), forwarded }))
     }
 
-    async fn items(&self, named: RequestScope<&str>, items: OperationBatch) -> Result<Reply, Error> {
+    async fn execute_items(&self, named: RequestScope<&str>, items: OperationBatch) -> Result<Reply, Error> {
         let RequestScope { space: name, deadline, request_id } = named;
         let OperationBatch { operations, consistency, after, idempotency_key, answer_bytes_max } = items;
-        let call = Call { operations, consistency, deadline, request_id, idempotency_key, answer_bytes_max };
-        let (space, after) = (self.space_named(name, deadline).await?, ReadAfterWrite::of(&after));
+        let call =
+            BatchCall { operations, consistency, deadline, request_id, idempotency_key, answer_bytes_max };
+        let (space, after) = (self.resolve_space(name, deadline).await?, ReadAfterWrite::from_tokens(&after));
         let router = &*self.router;
         let (mut answers, lag) =
-            settle(router, &self.stamps, router.shards, space, &call, after.as_ref()).await;
+            execute_with_retries(router, &self.stamps, router.shards, space, &call, after.as_ref()).await;
         for answer in &mut answers {
             if let Err(error @ Error { code: Code::UnknownSpace, .. }) = answer {
-                *error = Box::pin(self.of_name(name, space, error.clone(), deadline)).await;
+                *error = Box::pin(self.translate_space_error(name, space, error.clone(), deadline)).await;
             }
         }
         Ok(Reply::Items(BatchResults { answers, lag_ms: millis(lag), node: router.host.node() }))
@@ -138,11 +150,11 @@ impl Frontend {
     ) -> Result<Reply, Error> {
         let RequestScope { space, deadline, request_id } = named;
         if request.reliance.is_none() {
-            self.all_read(Level::SPACES)?;
+            self.require_level(Level::SPACES)?;
         }
         let mut ids = BTreeMap::new();
         for name in request.qualified_keys().map(|place| &place.space).collect::<BTreeSet<_>>() {
-            ids.insert(name.clone(), self.space_named(name.as_deref().unwrap_or(space), deadline).await?);
+            ids.insert(name.clone(), self.resolve_space(name.as_deref().unwrap_or(space), deadline).await?);
         }
         let id = |name: Option<String>| ids[&name];
         let transaction = Transaction {
@@ -158,26 +170,28 @@ impl Frontend {
             request_id,
         };
         let Some(reliance) = request.reliance else {
-            let class = if request.is_bulk { SizeClass::Bulk } else { SizeClass::Ordinary };
+            let class =
+                if request.is_bulk { TransactionSizeClass::Bulk } else { TransactionSizeClass::Ordinary };
             return self.coordinator.execute(transaction, class).await.map(Reply::Transaction);
         };
         // Not `self.all_read`: a node without a map must not assume the level, since earlier builds misread range guards.
         self.router.routes.map()?;
-        self.router.all_read(Level::RANGES)?;
+        self.router.require_level(Level::RANGES)?;
         self.coordinator.commit_extended(transaction, *reliance, &id).await.map(Reply::Extended)
     }
 
-    async fn watch(&self, named: RequestScope<&str>, request: WatchRequest) -> Result<Reply, Error> {
+    async fn open_watch(&self, named: RequestScope<&str>, request: WatchRequest) -> Result<Reply, Error> {
         let (WatchRequest { watched, values, token, wait }, began) = (request, Instant::now());
-        let RequestScope { space, deadline, .. } = self.resolve(named).await?;
-        let (hub, selection) = (self.hub.clone(), Selection { space, watched, values });
-        let watch =
-            match Watcher::begin(hub, self.cluster.clone(), selection, token.as_deref(), deadline).await {
-                Ok(watcher) => Box::new(watcher),
-                Err(error) => return Err(self.of_name(named.space, space, error, deadline).await),
-            };
+        let RequestScope { space, deadline, .. } = self.resolve_scope(named).await?;
+        let (hub, selection) = (self.hub.clone(), WatchSelection { space, watched, values });
+        let watch = match Watcher::start(hub, self.cluster.clone(), selection, token.as_deref(), deadline)
+            .await
+        {
+            Ok(watcher) => Box::new(watcher),
+            Err(error) => return Err(self.translate_space_error(named.space, space, error, deadline).await),
+        };
         match wait {
-            Some(wait) => first_changes(watch, began, wait, token.is_some()).await.map(Reply::Changes),
+            Some(wait) => wait_for_changes(watch, began, wait, token.is_some()).await.map(Reply::Changes),
             None => Ok(Reply::Watch(watch)),
         }
     }

@@ -1,24 +1,24 @@
-//! The node's [`Service`]: its status, readiness and administration. Requests go to [`dispatch`](Frontend::dispatch).
+//! The node's [`Service`]: its status, readiness and administration. Requests go to [`dispatch`](NodeService::dispatch).
 
 use super::{process, telemetry};
 use crate::config::NodeConfig;
 use crate::leadership::monitor;
 use crate::leadership::transfer::Leadership;
-use crate::machine::{KvMachine, Usage};
-use crate::moves::{EndedMove, MoveProgress, Progress};
-use crate::reconcile::replica_reconciler::expected;
+use crate::machine::{KvMachine, StoreUsage};
+use crate::moves::{EndedMove, MoveProgress, MoveTracker};
+use crate::reconcile::replica_reconciler::expected_groups;
 use crate::replica::{self, Replica};
 use crate::routing::router::Router;
-use crate::routing::stamps::Stamps;
+use crate::routing::stamps::StampAllocator;
 use crate::service::{
-    ClusterGroup, ClusterLimits, ClusterNode, ClusterView, DiskRoomStatus, EndedMoveStatus, FollowerStatus,
-    GroupStatus, LeaseStatus, MetricKind, MetricsText, MoreMetrics, MoveStatus, NodeStatus, Role, Service,
+    ClusterGroup, ClusterLimits, ClusterNode, ClusterView, DiskRoomStatus, EndedMoveStatus, ExtraMetricsHook,
+    FollowerStatus, GroupStatus, LeaseStatus, MetricKind, MetricsText, MoveStatus, NodeStatus, Role, Service,
     SnapshotStatus, SpacesJson, TransferError, UpgradeJson, WatchStatus, WatchTarget,
 };
 use crate::startup::voter_readiness::VoterReadiness;
-use crate::transactions::Shards;
-use crate::transactions::coordinator::Coordinator;
-use crate::watching::hub::Hub;
+use crate::transactions::ShardClient;
+use crate::transactions::coordinator::TransactionCoordinator;
+use crate::watching::hub::WatchDispatcher;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{Reply, Request};
 use proto::{
@@ -66,15 +66,15 @@ impl DiskUsage {
 pub type ReadinessHook = Arc<dyn Fn(Result<(), String>) -> Result<(), String> + Send + Sync>;
 
 /// The parts of a node that requests reach.
-pub(crate) struct Frontend {
+pub(crate) struct NodeService {
     pub(super) router: Arc<Router>,
-    pub(super) hub: Arc<Hub>,
+    pub(super) hub: Arc<WatchDispatcher>,
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) leadership: Arc<Leadership>,
-    pub(super) moves: Arc<Progress>,
+    pub(super) moves: Arc<MoveTracker>,
     pub(super) voter_readiness: Arc<VoterReadiness>,
-    pub(super) stamps: Stamps,
-    pub(super) coordinator: Coordinator,
+    pub(super) stamps: StampAllocator,
+    pub(super) coordinator: TransactionCoordinator,
     pub(super) cluster: String,
     pub(super) members: BTreeMap<NodeId, Address>,
     /// The longest time that a batch may take, whatever it asks for.
@@ -83,11 +83,11 @@ pub(crate) struct Frontend {
     pub(super) started: Instant,
     /// Whether the disk was emptied at startup because it was restored from an older copy.
     pub(super) is_renewed: bool,
-    pub(super) more_metrics: Option<MoreMetrics>,
+    pub(super) more_metrics: Option<ExtraMetricsHook>,
     pub(super) readiness_hook: ReadinessHook,
 }
 
-impl Frontend {
+impl NodeService {
     pub(crate) fn new(
         config: &NodeConfig,
         router: Arc<Router>,
@@ -97,14 +97,14 @@ impl Frontend {
     ) -> Self {
         let http_time_max = Duration::from_millis(config.http.timeout_ms_max);
         Self {
-            coordinator: Coordinator::new(Shards::new(router.clone())),
-            hub: Arc::new(Hub::new(router.clone())),
+            coordinator: TransactionCoordinator::new(ShardClient::new(router.clone())),
+            hub: Arc::new(WatchDispatcher::new(router.clone())),
             router,
             controller,
             leadership,
             moves: Arc::default(),
             voter_readiness,
-            stamps: Stamps::default(),
+            stamps: StampAllocator::default(),
             cluster: config.cluster.clone(),
             members: config.members.clone(),
             batch_time_max: http_time_max.saturating_sub(BATCH_GRACE).max(http_time_max / 2),
@@ -119,14 +119,14 @@ impl Frontend {
     /// Readiness before the hook has seen it.
     pub(super) fn replica_readiness(&self) -> Result<(), String> {
         let renewed = "the data directory was put back from an older copy and was emptied";
-        self.serves().map_err(|missing| match self.is_renewed {
+        self.check_serving().map_err(|missing| match self.is_renewed {
             true => format!("{renewed}: {missing}"),
             false => missing,
         })
     }
 }
 
-impl Service for Frontend {
+impl Service for NodeService {
     fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
         self.dispatch(request)
     }
@@ -149,7 +149,7 @@ impl Service for Frontend {
     }
 
     fn shard_map(&self, epoch: Epoch, deadline: Instant) -> BoxFuture<'_, Result<ShardMap, ExecuteError>> {
-        self.controller.history(Some(epoch), left(deadline)).boxed()
+        self.controller.history(Some(epoch), time_left(deadline)).boxed()
     }
 
     fn change(
@@ -159,14 +159,14 @@ impl Service for Frontend {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ControllerReply, ExecuteError>> {
         async move {
-            let expect = self.admit(expect, &change, deadline).await?;
+            let expect = self.check_change_supported(expect, &change, deadline).await?;
             let dropped = match change {
                 ControllerChange::SpaceDrop { space } => Some((space, SpaceStatus::Dropped)),
                 _ => None,
             };
-            let reply = self.controller.execute(expect, change, left(deadline)).await?;
+            let reply = self.controller.execute(expect, change, time_left(deadline)).await?;
             // The change holds whether or not this node learns of it in time.
-            if !self.controller.learns_of(reply.epoch(), left(deadline).min(LEARN_TIME_MAX)).await {
+            if !self.controller.learns_of(reply.epoch(), time_left(deadline).min(LEARN_TIME_MAX)).await {
                 let (node, epoch) = (self.router.host.node(), reply.epoch());
                 tracing::warn!(%node, %epoch, "a change was made that this node has not heard of yet");
             }
@@ -175,7 +175,8 @@ impl Service for Frontend {
                 _ => None,
             };
             if let Some((space, standing)) = added.or(dropped) {
-                self.groups_hear_of(space, standing, deadline.min(Instant::now() + LEARN_TIME_MAX)).await;
+                self.await_space_propagation(space, standing, deadline.min(Instant::now() + LEARN_TIME_MAX))
+                    .await;
             }
             Ok(reply)
         }
@@ -188,7 +189,7 @@ impl Service for Frontend {
         change: ControllerChange,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>> {
-        self.controller.plan(expect, change, left(deadline)).boxed()
+        self.controller.plan(expect, change, time_left(deadline)).boxed()
     }
 
     fn transfer_leadership(
@@ -203,8 +204,8 @@ impl Service for Frontend {
 
     fn upgrade(&self, deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
         async move {
-            let (map, builds) = self.builds(deadline).await?;
-            Ok(UpgradeJson::of(&map, self.level(), &builds))
+            let (map, builds) = self.fetch_builds(deadline).await?;
+            Ok(UpgradeJson::from_builds(&map, self.level(), &builds))
         }
         .boxed()
     }
@@ -274,20 +275,20 @@ impl Service for Frontend {
                 .unwrap_or_else(|why| unmeasured("memory_rss_bytes", &why)),
             groups: {
                 let own = self.controller.group().map(|group| {
-                    let serving = replica::missing(&group, self.router.touch_max).is_none();
-                    group_status(&group.status(), Usage::default(), serving)
+                    let serving = replica::unready_reason(&group, self.router.touch_max).is_none();
+                    group_status(&group.status(), StoreUsage::default(), serving)
                 });
                 let data = self.router.replicas.all().into_iter().map(|replica| {
                     let usage = replica.group.read_stale(KvMachine::usage);
-                    let serving = replica.missing(self.router.touch_max).is_none();
+                    let serving = replica.unready_reason(self.router.touch_max).is_none();
                     group_status(&replica.group.status(), usage, serving)
                 });
                 own.into_iter().chain(data).collect()
             },
             moves: self.moves.under_way().into_iter().map(move_status).collect(),
             ended_moves: self.moves.ended().into_iter().map(ended_move_status).collect(),
-            leases: self.router.replicas.led().flat_map(|replica| leases_of(&replica)).collect(),
-            watches: self.watches(),
+            leases: self.router.replicas.leaders().flat_map(|replica| lease_statuses(&replica)).collect(),
+            watches: self.watch_statuses(),
         }
     }
 
@@ -304,10 +305,10 @@ impl Service for Frontend {
         let clock = self.router.host.clock_ms() as f64 / 1e3;
         let help = "The time of day by the node's clock, in seconds since 1970.";
         into.single("flotilla_clock_seconds", MetricKind::Gauge, help, clock);
-        process::metrics(into);
-        telemetry::node(&self.router, self.controller.group(), into);
+        process::write_metrics(into);
+        telemetry::write_node_metrics(&self.router, self.controller.group(), into);
         monitor::metrics(&self.leadership, into);
-        let watchers = self.hub.watchers();
+        let watchers = self.hub.watcher_count();
         into.single("flotilla_watchers", MetricKind::Gauge, "Watches that are open here.", watchers);
         if let Some(more) = &self.more_metrics {
             more(into);
@@ -330,7 +331,7 @@ impl Service for Frontend {
 /// The most leases or watches listed.
 const LISTED_MAX: usize = 100;
 
-fn leases_of(replica: &Replica) -> Vec<LeaseStatus> {
+fn lease_statuses(replica: &Replica) -> Vec<LeaseStatus> {
     let now_ms = replica.group.time_ms();
     let leases = replica.group.read_stale(|machine: &KvMachine| machine.leases(now_ms, LISTED_MAX));
     let status =
@@ -338,9 +339,9 @@ fn leases_of(replica: &Replica) -> Vec<LeaseStatus> {
     leases.into_iter().map(status).collect()
 }
 
-impl Frontend {
+impl NodeService {
     /// The watches on this node.
-    fn watches(&self) -> Vec<WatchStatus> {
+    fn watch_statuses(&self) -> Vec<WatchStatus> {
         let spaces = self.controller.spaces();
         let status = |(space, watched, watchers): (SpaceId, WatchTarget, usize)| {
             let (key, is_prefix) = match &watched {
@@ -360,7 +361,7 @@ impl Frontend {
     }
 
     /// See [`Service::readiness`].
-    fn serves(&self) -> Result<(), String> {
+    fn check_serving(&self) -> Result<(), String> {
         if self.router.stopping.load(Ordering::Relaxed) {
             return Err("node is stopping".into());
         }
@@ -372,9 +373,9 @@ impl Frontend {
             let why = self.controller.refused().map(|why| format!(": {why}")).unwrap_or_default();
             return Err(format!("node has not joined the cluster yet{why}"));
         }
-        let serving =
-            expected(&map, &self.router.host).filter_map(|group| match self.router.replicas.get(group) {
-                Some(replica) if replica.has_vote() => replica.missing(self.router.touch_max),
+        let serving = expected_groups(&map, &self.router.host).filter_map(|group| {
+            match self.router.replicas.get(group) {
+                Some(replica) if replica.is_voter() => replica.unready_reason(self.router.touch_max),
                 // A first member's replica is open a moment before it is given its group's members.
                 Some(replica)
                     if replica.group.status().members.is_empty()
@@ -386,8 +387,9 @@ impl Frontend {
                     Some(format!("replica of {group} is not open yet"))
                 }
                 Some(_) | None => None,
-            });
-        let missing: Vec<String> = serving.chain(self.voter_readiness.missing(&map)).collect();
+            }
+        });
+        let missing: Vec<String> = serving.chain(self.voter_readiness.describe_shortfalls(&map)).collect();
         if missing.is_empty() { Ok(()) } else { Err(missing.join(", ")) }
     }
 
@@ -401,7 +403,7 @@ impl Frontend {
                     id: id.0,
                     leader: status.leader.map(|leader| leader.0),
                     term: status.term,
-                    serving: replica.missing(self.router.touch_max).is_none(),
+                    serving: replica.unready_reason(self.router.touch_max).is_none(),
                     replicas: status.members.keys().map(|node| node.0).collect(),
                 }
             }
@@ -422,7 +424,7 @@ fn has_vote(map: &ClusterMap, group: GroupId, host: &Host) -> bool {
     view.is_some_and(|view| view.voters.get(&host.node()) == Some(&host.incarnation()))
 }
 
-fn left(deadline: Instant) -> Duration {
+fn time_left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
@@ -469,7 +471,7 @@ fn ended_move_status(of: EndedMove) -> EndedMoveStatus {
     }
 }
 
-fn group_status(status: &raftstore::GroupStatus, usage: Usage, serving: bool) -> GroupStatus {
+fn group_status(status: &raftstore::GroupStatus, usage: StoreUsage, serving: bool) -> GroupStatus {
     let last_index = status.last_index.unwrap_or(0);
     let follower = |(node, matched): (&NodeId, &Option<u64>)| {
         let matched_index = matched.unwrap_or(0);
@@ -503,13 +505,13 @@ fn group_status(status: &raftstore::GroupStatus, usage: Usage, serving: bool) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routing::router::tests::{Bench, Log, SOURCE};
+    use crate::routing::router::tests::{LogCapture, RouterHarness, SOURCE};
     use proto::{BatchRequest, Consistency, Item, Operation, request};
     use shardctrler::ControllerHandleConfig;
     use tokio::task::JoinSet;
 
     /// The front end of the map's second node, which is in service.
-    fn frontend(router: &Arc<Router>) -> (Frontend, JoinSet<()>) {
+    fn frontend(router: &Arc<Router>) -> (NodeService, JoinSet<()>) {
         let map = ClusterMap::clone(&router.routes.map().unwrap());
         let spec = map.nodes[1].spec.clone();
         let config = NodeConfig {
@@ -520,10 +522,10 @@ mod tests {
         let settings = ControllerHandleConfig { seeds: BTreeMap::new(), named: Epoch(0), spec, birth: None };
         let (controller, tasks) = ControllerHandle::start(router.host.clone(), None, settings);
         let voter_readiness = voter_readiness(router);
-        voter_readiness.follow(&ClusterMap { groups: vec![], ..map.clone() });
+        voter_readiness.observe_map(&ClusterMap { groups: vec![], ..map.clone() });
         controller.learn(map);
         let leadership = Leadership::new(router.host.clone(), controller.clone(), router.replicas.clone());
-        (Frontend::new(&config, router.clone(), controller, voter_readiness.into(), leadership), tasks)
+        (NodeService::new(&config, router.clone(), controller, voter_readiness.into(), leadership), tasks)
     }
 
     fn voter_readiness(router: &Router) -> VoterReadiness {
@@ -533,21 +535,21 @@ mod tests {
     /// A starting node is not ready while a group lacks its vote.
     #[tokio::test]
     async fn a_vote_that_a_group_lacks_is_waited_for() {
-        let bench = Bench::start().await;
+        let bench = RouterHarness::start().await;
         let router = bench.neighbour().await;
         let (frontend, _tasks) = frontend(&router);
-        let starts = Frontend { voter_readiness: voter_readiness(&router).into(), ..frontend };
+        let starts = NodeService { voter_readiness: voter_readiness(&router).into(), ..frontend };
         assert_eq!(starts.readiness(), Err("g1 has 1 of 2 voters".to_owned()));
     }
 
     /// A replica that waits to be added is reported as waiting, leaves its node ready, and hides no group's leader.
     #[tokio::test]
     async fn a_replica_that_waits_is_no_replica_yet() {
-        let bench = Bench::start().await;
+        let bench = RouterHarness::start().await;
         let router = bench.neighbour().await;
         let (frontend, _tasks) = frontend(&router);
         assert_eq!(frontend.readiness(), Ok(()));
-        let missing = router.replicas.get(SOURCE).unwrap().missing(Duration::MAX);
+        let missing = router.replicas.get(SOURCE).unwrap().unready_reason(Duration::MAX);
         assert_eq!(missing.as_deref(), Some("replica of g1 is not a member yet"));
         let shown: Vec<(u64, bool)> =
             frontend.status().groups.iter().map(|group| (group.id, group.serving)).collect();
@@ -560,10 +562,10 @@ mod tests {
     /// A batch's id appears in the receiving node's traces.
     #[tokio::test]
     async fn batches_are_traced_by_their_id() {
-        let bench = Bench::start().await;
+        let bench = RouterHarness::start().await;
         let router = bench.neighbour().await;
         let (frontend, _tasks) = frontend(&router);
-        let (log, _ends) = Log::start();
+        let (log, _ends) = LogCapture::start();
         let request = BatchRequest {
             deadline_ms: 10_000,
             consistency: Consistency::Linearizable,

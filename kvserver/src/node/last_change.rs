@@ -1,26 +1,27 @@
 //! Looks up the record of a key's last change, which the key's shard keeps among its own keys.
 
-use super::frontend::Frontend;
+use super::frontend::NodeService;
 use crate::machine::last_change_key;
 use crate::request::RequestScope;
-use crate::routing::settlement::settle;
-use crate::service::{Call, Operation, Reply};
+use crate::routing::settlement::execute_with_retries;
+use crate::service::{BatchCall, Operation, Reply};
 use access::display_key;
 use bytes::Bytes;
 use proto::{Code, Error, Level, SpaceId, request};
 
-impl Frontend {
+impl NodeService {
     pub(super) async fn last_change(
         &self,
         named: RequestScope<&str>,
         key: Bytes,
     ) -> Result<request::Reply, Error> {
         let RequestScope { space, deadline, request_id } = named;
-        let id = self.space_named(space, deadline).await?;
+        let id = self.resolve_space(space, deadline).await?;
         let read = |space, operation| async move {
-            let call = Call::new(vec![operation], deadline, request_id);
+            let call = BatchCall::new(vec![operation], deadline, request_id);
             let (mut answers, _) =
-                settle(&*self.router, &self.stamps, self.router.shards, space, &call, None).await;
+                execute_with_retries(&*self.router, &self.stamps, self.router.shards, space, &call, None)
+                    .await;
             answers.pop().expect("there is an answer for each operation")
         };
         // The read applies the space's rules, and waits for a transaction that is about to change the key.

@@ -1,9 +1,9 @@
 //! Lists the keys attached to a lease, by scanning every shard's system keys.
 
-use super::frontend::Frontend;
-use crate::machine::{attached_in, attached_to};
-use crate::request::{RequestOptions, Routed, space_name};
-use crate::routing::router::Route;
+use super::frontend::NodeService;
+use crate::machine::{attached_keys_prefix, parse_attached_key};
+use crate::request::{RequestOptions, RoutedReplies, space_name};
+use crate::routing::router::BatchRouter;
 use crate::service::QualifiedKey;
 use bytes::Bytes;
 use proto::{Error, Item, LeaseId, Operation, Reply, SpaceId, request};
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// How long the list may be, in bytes.
 const BYTES_MAX: u32 = 1 << 20;
 
-impl Frontend {
+impl NodeService {
     /// Does not retry: a caller that gets `unavailable` may try another node.
     pub(super) async fn attached_keys(
         &self,
@@ -20,7 +20,7 @@ impl Frontend {
         most: u32,
         deadline: Instant,
     ) -> Result<request::Reply, Error> {
-        let start = attached_to(lease);
+        let start = attached_keys_prefix(lease);
         // The lease id is left out of the prefix: its bytes may look like a hash tag in braces, which would limit the scan
         // to one shard.
         let scan = Operation::Scan {
@@ -31,8 +31,9 @@ impl Frontend {
             bytes_max: BYTES_MAX,
         };
         let terms = RequestOptions::new(SpaceId::SYSTEM, deadline, lease.0.into());
-        let Routed { answers, .. } = self.router.route(&[Item { stamp: None, operation: scan }], terms).await;
-        let records = match answers[0].answer()? {
+        let RoutedReplies { answers, .. } =
+            self.router.route(&[Item { stamp: None, operation: scan }], terms).await;
+        let records = match answers[0].decode()? {
             Reply::Page { records, .. } => records,
             other => unreachable!("a scan is answered with a page, not {other:?}"),
         };
@@ -44,7 +45,7 @@ impl Frontend {
                 key: Bytes::copy_from_slice(key),
             })
         };
-        let attached = records.iter().map_while(|record| attached_in(record.key, lease));
+        let attached = records.iter().map_while(|record| parse_attached_key(record.key, lease));
         Ok(request::Reply::Keys(attached.filter_map(place).collect()))
     }
 }

@@ -11,7 +11,7 @@ use crate::config::NodeConfig;
 use crate::http;
 use cgroup::Cgroup;
 use raftstore::{ResourceShortage, WriteAdmission};
-use room::{Bound, Room, Stand};
+use room::{MemoryHeadroom, MemoryLimit, MemoryPressureTracker};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,49 +30,53 @@ const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 const GROWTH_BYTES_PER_SECOND: u64 = 512 << 20;
 
 /// The shortest and longest poll interval.
-const PACE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const POLL_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// The memory limit in bytes of a node started like this process, and its source: `container`, `machine` or
 /// `memory_bytes_max`. `told` is the configured limit, 0 for none. `None` if the system reports no limit.
 pub fn memory_bound(told: u64) -> Option<(u64, &'static str)> {
-    Memory::of_process(told).smallest()
+    MemoryMonitor::for_process(told).smallest_limit()
 }
 
 /// Reads a process's memory limits and usage.
-pub(crate) struct Memory {
+pub(crate) struct MemoryMonitor {
     /// The configured limit in bytes; 0 for none.
-    told: u64,
+    configured_limit: u64,
     groups: Vec<Cgroup>,
     root: PathBuf,
 }
 
-impl Memory {
+impl MemoryMonitor {
     /// The bounds of this process, `told` among them.
-    pub(crate) fn of_process(told: u64) -> Self {
-        Self::below(Path::new("/"), told)
+    pub(crate) fn for_process(told: u64) -> Self {
+        Self::with_root(Path::new("/"), told)
     }
 
-    fn below(root: &Path, told: u64) -> Self {
-        Self { told, groups: Cgroup::find(root), root: root.to_owned() }
+    fn with_root(root: &Path, told: u64) -> Self {
+        Self { configured_limit: told, groups: Cgroup::find(root), root: root.to_owned() }
     }
 
     /// The limit with the least headroom; `None` if the system reports no limit.
-    fn look(&self) -> Option<Bound> {
-        self.bounds().min_by_key(|bound| i128::from(bound.left()) - i128::from(bound.reserve()))
+    fn tightest_limit(&self) -> Option<MemoryLimit> {
+        self.bounds().min_by_key(|bound| i128::from(bound.free_bytes()) - i128::from(bound.reserve()))
     }
 
-    fn bounds(&self) -> impl Iterator<Item = Bound> {
-        self.groups.iter().filter_map(Cgroup::look).chain(self.machine()).chain(self.told())
+    fn bounds(&self) -> impl Iterator<Item = MemoryLimit> {
+        self.groups
+            .iter()
+            .filter_map(Cgroup::read_limit)
+            .chain(self.machine_limit())
+            .chain(self.configured_limit())
     }
 
-    fn smallest(&self) -> Option<(u64, &'static str)> {
+    fn smallest_limit(&self) -> Option<(u64, &'static str)> {
         self.bounds().map(|bound| (bound.limit, bound.what)).min()
     }
 
     /// Caps each queue and cache in `config` at a share of the limit, leaving the rest for data, but never below the largest
     /// item that must fit.
-    pub(crate) fn fit(&self, mut config: NodeConfig) -> NodeConfig {
-        let Some((limit, _)) = self.smallest() else { return config };
+    pub(crate) fn fit_config(&self, mut config: NodeConfig) -> NodeConfig {
+        let Some((limit, _)) = self.smallest_limit() else { return config };
         let share = usize::try_from(limit / SHARES).unwrap_or(usize::MAX);
         let body_bytes_max = http::json_bytes_max(&config.limits);
         let NodeConfig { storage, transport, http, .. } = &mut config;
@@ -93,48 +97,49 @@ impl Memory {
 
     /// Polls memory, and pauses or resumes the intake of new data. `data_bytes` returns the memory used by data; it may
     /// block.
-    pub(crate) async fn watch(
+    pub(crate) async fn run(
         self,
         intake: Arc<WriteAdmission>,
         data_bytes: impl Fn() -> u64 + Send + Sync + 'static,
     ) {
-        let looking = Arc::new(move || (self.look(), data_bytes()));
-        let (mut stand, mut room) = (Stand::default(), Room::default());
+        let looking = Arc::new(move || (self.tightest_limit(), data_bytes()));
+        let (mut stand, mut room) = (MemoryPressureTracker::default(), MemoryHeadroom::default());
         loop {
             let look = looking.clone();
             // Summing a cgroup's pages can be slow. An error means that the node is stopping.
             let Ok((bound, data)) = tokio::task::spawn_blocking(move || look()).await else { return };
             let Some(bound) = bound else {
-                tokio::time::sleep(PACE.1).await;
+                tokio::time::sleep(POLL_INTERVAL_RANGE.1).await;
                 continue;
             };
-            let before = mem::replace(&mut room, stand.look(&bound, data));
+            let before = mem::replace(&mut room, stand.update(&bound, data));
             match room {
-                Room::None => intake.refuse(ResourceShortage::Memory, bound.to_string()),
-                Room::Scarce | Room::Plenty => intake.resume(ResourceShortage::Memory),
+                MemoryHeadroom::None => intake.refuse(ResourceShortage::Memory, bound.to_string()),
+                MemoryHeadroom::Scarce | MemoryHeadroom::Plenty => intake.resume(ResourceShortage::Memory),
             }
-            if (before, room) == (Room::Plenty, Room::Scarce) {
+            if (before, room) == (MemoryHeadroom::Plenty, MemoryHeadroom::Scarce) {
                 tracing::warn!(%bound, "memory runs short: new data will be refused once a quarter is left");
             }
-            tokio::time::sleep(pace(&bound)).await;
+            tokio::time::sleep(poll_interval(&bound)).await;
         }
     }
 
-    fn told(&self) -> Option<Bound> {
-        let taken = (self.told > 0).then(|| self.bytes("proc/self/status", "RssAnon"))??;
-        Some(Bound { what: "memory_bytes_max", limit: self.told, taken })
+    fn configured_limit(&self) -> Option<MemoryLimit> {
+        let taken =
+            (self.configured_limit > 0).then(|| self.read_proc_bytes("proc/self/status", "RssAnon"))??;
+        Some(MemoryLimit { what: "memory_bytes_max", limit: self.configured_limit, taken })
     }
 
     /// The machine's memory, including swap.
-    fn machine(&self) -> Option<Bound> {
-        let bytes = |name| self.bytes("proc/meminfo", name);
+    fn machine_limit(&self) -> Option<MemoryLimit> {
+        let bytes = |name| self.read_proc_bytes("proc/meminfo", name);
         let limit = bytes("MemTotal")? + bytes("SwapTotal")?;
         let left = bytes("MemAvailable")? + bytes("SwapFree")?;
-        Some(Bound { what: "machine", limit, taken: limit.saturating_sub(left) })
+        Some(MemoryLimit { what: "machine", limit, taken: limit.saturating_sub(left) })
     }
 
     /// Reads the field `name` of a proc file, such as `MemTotal:  8192 kB`.
-    fn bytes(&self, page: &str, name: &str) -> Option<u64> {
+    fn read_proc_bytes(&self, page: &str, name: &str) -> Option<u64> {
         let page = fs::read_to_string(self.root.join(page)).ok()?;
         let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
         Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
@@ -142,9 +147,10 @@ impl Memory {
 }
 
 /// The time until the next poll: less than new data needs to fill the headroom.
-fn pace(bound: &Bound) -> Duration {
-    let free = bound.left().saturating_sub(bound.reserve());
-    Duration::from_millis(free.saturating_mul(1_000) / GROWTH_BYTES_PER_SECOND).clamp(PACE.0, PACE.1)
+fn poll_interval(bound: &MemoryLimit) -> Duration {
+    let free = bound.free_bytes().saturating_sub(bound.reserve());
+    Duration::from_millis(free.saturating_mul(1_000) / GROWTH_BYTES_PER_SECOND)
+        .clamp(POLL_INTERVAL_RANGE.0, POLL_INTERVAL_RANGE.1)
 }
 
 #[cfg(test)]
@@ -159,9 +165,13 @@ mod tests {
     /// The less headroom is left, the more often a node polls.
     #[test]
     fn memory_is_looked_at_in_time() {
-        let at =
-            |limit: u64, taken: u64| pace(&Bound { what: "test", limit: limit * MIB, taken: taken * MIB });
-        assert_eq!([at(64 << 10, 0), at(256, 0), at(256, 250)], [PACE.1, Duration::from_millis(375), PACE.0]);
+        let at = |limit: u64, taken: u64| {
+            poll_interval(&MemoryLimit { what: "test", limit: limit * MIB, taken: taken * MIB })
+        };
+        assert_eq!(
+            [at(64 << 10, 0), at(256, 0), at(256, 250)],
+            [POLL_INTERVAL_RANGE.1, Duration::from_millis(375), POLL_INTERVAL_RANGE.0]
+        );
     }
 
     /// The machine's memory includes swap, and a smaller limit takes precedence.
@@ -172,11 +182,11 @@ mod tests {
         fs::create_dir_all(root.path().join("proc/self")).unwrap();
         fs::write(root.path().join("proc/self/status"), "VmRSS:\t 9000 kB\nRssAnon:\t   2048 kB\n").unwrap();
         fs::write(root.path().join("proc/meminfo"), page).unwrap();
-        let machine = Memory::below(root.path(), 0).look().unwrap();
+        let machine = MemoryMonitor::with_root(root.path(), 0).tightest_limit().unwrap();
         assert_eq!((machine.what, machine.limit, machine.taken), ("machine", 10 * MIB, 5 * MIB));
-        let told = Memory::below(root.path(), MIB).look().unwrap();
+        let told = MemoryMonitor::with_root(root.path(), MIB).tightest_limit().unwrap();
         assert_eq!((told.what, told.limit, told.taken), ("memory_bytes_max", MIB, 2 * MIB));
-        let smallest = |told| Memory::below(root.path(), told).smallest();
+        let smallest = |told| MemoryMonitor::with_root(root.path(), told).smallest_limit();
         assert_eq!(
             (smallest(0), smallest(MIB)),
             (Some((10 * MIB, "machine")), Some((MIB, "memory_bytes_max")))
@@ -191,7 +201,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join("proc/self")).unwrap();
         fs::write(root.path().join("proc/self/status"), "RssAnon:\t   2048 kB\n").unwrap();
-        let fit = |mib: u64| Memory::below(root.path(), mib * MIB).fit(config.clone());
+        let fit = |mib: u64| MemoryMonitor::with_root(root.path(), mib * MIB).fit_config(config.clone());
         for mib in [1, 64, 256, 1 << 10] {
             assert_eq!(fit(mib).validate(), Ok(()), "{mib} MiB");
         }

@@ -14,18 +14,18 @@ const STARTED_TICKS: usize = 19;
 const VIRTUAL_BYTES: usize = 20;
 
 /// Appends the process's processor time, memory, files and sockets.
-pub(super) fn metrics(into: &mut MetricsText) {
+pub(super) fn write_metrics(into: &mut MetricsText) {
     let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
     let times = read("/proc/self/stat");
-    if let Some(seconds) = cpu_seconds_in(&times) {
+    if let Some(seconds) = parse_cpu_seconds(&times) {
         let help = "Processor time that the process has taken.";
         into.single("process_cpu_seconds_total", MetricKind::Counter, help, seconds);
     }
-    if let Some(seconds) = started_in(&times, &read("/proc/stat")) {
+    if let Some(seconds) = parse_start_time(&times, &read("/proc/stat")) {
         let help = "When the process started, in seconds since 1970.";
         into.single("process_start_time_seconds", MetricKind::Gauge, help, seconds);
     }
-    if let Some(bytes) = stat(&times, VIRTUAL_BYTES) {
+    if let Some(bytes) = parse_stat_field(&times, VIRTUAL_BYTES) {
         let help = "Virtual memory size in bytes.";
         into.single("process_virtual_memory_bytes", MetricKind::Gauge, help, bytes);
     }
@@ -38,7 +38,7 @@ pub(super) fn metrics(into: &mut MetricsText) {
     if let Ok(open) = open {
         into.single("process_open_fds", MetricKind::Gauge, "Files and sockets that are open.", open);
     }
-    if let Some(max) = descriptors_in(&read("/proc/self/limits")) {
+    if let Some(max) = parse_fd_limit(&read("/proc/self/limits")) {
         into.single("process_max_fds", MetricKind::Gauge, "How many may be open.", max);
     }
 }
@@ -49,31 +49,34 @@ pub(super) fn metrics(into: &mut MetricsText) {
 /// Where it does not.
 pub(super) fn resident_bytes() -> io::Result<u64> {
     let status = std::fs::read_to_string("/proc/self/status")?;
-    resident_in(&status).ok_or_else(|| io::Error::other("the process's status has no VmRSS in kB"))
+    parse_resident_bytes(&status).ok_or_else(|| io::Error::other("the process's status has no VmRSS in kB"))
 }
 
 /// A number of `/proc/self/stat`. The program's name before them may hold anything, brackets and spaces among it.
-fn stat(stat: &str, place: usize) -> Option<u64> {
+fn parse_stat_field(stat: &str, place: usize) -> Option<u64> {
     stat.rsplit_once(") ")?.1.split_whitespace().nth(place)?.parse().ok()
 }
 
-fn cpu_seconds_in(times: &str) -> Option<f64> {
-    Some((stat(times, USER_TICKS)? + stat(times, SYSTEM_TICKS)?) as f64 / TICKS_PER_SECOND)
+fn parse_cpu_seconds(times: &str) -> Option<f64> {
+    Some(
+        (parse_stat_field(times, USER_TICKS)? + parse_stat_field(times, SYSTEM_TICKS)?) as f64
+            / TICKS_PER_SECOND,
+    )
 }
 
 /// The start time: the process's ticks since boot, plus the boot time in `system`.
-fn started_in(times: &str, system: &str) -> Option<f64> {
+fn parse_start_time(times: &str, system: &str) -> Option<f64> {
     let booted = system.lines().find_map(|line| line.strip_prefix("btime "))?;
     let booted: u64 = booted.trim().parse().ok()?;
-    Some(booted as f64 + stat(times, STARTED_TICKS)? as f64 / TICKS_PER_SECOND)
+    Some(booted as f64 + parse_stat_field(times, STARTED_TICKS)? as f64 / TICKS_PER_SECOND)
 }
 
-fn descriptors_in(limits: &str) -> Option<u64> {
+fn parse_fd_limit(limits: &str) -> Option<u64> {
     let of_files = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     of_files.split_whitespace().next()?.parse().ok()
 }
 
-fn resident_in(status: &str) -> Option<u64> {
+fn parse_resident_bytes(status: &str) -> Option<u64> {
     let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kilobytes: u64 = resident.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
     kilobytes.checked_mul(1 << 10)
@@ -89,28 +92,28 @@ mod tests {
         let rest = "S 1 2 3 4 5 6 7 8 9 10 150 50 13 14 15 16 17 18 200 4096 21";
         for name in ["flotilla", "a) (b c"] {
             let times = format!("7 ({name}) {rest}");
-            assert_eq!(cpu_seconds_in(&times), Some(2.0));
-            assert_eq!(started_in(&times, "cpu 1 2\nbtime 1000\n"), Some(1002.0));
-            assert_eq!(stat(&times, VIRTUAL_BYTES), Some(4096));
+            assert_eq!(parse_cpu_seconds(&times), Some(2.0));
+            assert_eq!(parse_start_time(&times, "cpu 1 2\nbtime 1000\n"), Some(1002.0));
+            assert_eq!(parse_stat_field(&times, VIRTUAL_BYTES), Some(4096));
         }
-        assert_eq!((cpu_seconds_in(""), started_in("7 (a) S 1", "btime 1000")), (None, None));
+        assert_eq!((parse_cpu_seconds(""), parse_start_time("7 (a) S 1", "btime 1000")), (None, None));
     }
 
     /// The limit on open files is the one that holds now, not the one up to which it may be raised.
     #[test]
     fn open_files() {
         let limits = "Limit  Soft Limit  Hard Limit  Units\nMax open files            256                  4096                 files\n";
-        assert_eq!(descriptors_in(limits), Some(256));
-        assert_eq!((descriptors_in(""), descriptors_in("Max open files unlimited")), (None, None));
+        assert_eq!(parse_fd_limit(limits), Some(256));
+        assert_eq!((parse_fd_limit(""), parse_fd_limit("Max open files unlimited")), (None, None));
     }
 
     /// Resident memory is read from the line that has it, and nothing else passes for it.
     #[test]
     fn resident_memory() {
         let status = "Name:\tflotilla\nVmPeak:\t  900 kB\nVmRSS:\t   1234 kB\nThreads:\t4\n";
-        assert_eq!(resident_in(status), Some(1234 << 10));
+        assert_eq!(parse_resident_bytes(status), Some(1234 << 10));
         for bad in ["", "VmPeak:\t 9 kB", "VmRSS:\t 12 pages", "VmRSS:\t x kB"] {
-            assert_eq!(resident_in(bad), None, "{bad:?}");
+            assert_eq!(parse_resident_bytes(bad), None, "{bad:?}");
         }
     }
 }

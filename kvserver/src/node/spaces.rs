@@ -4,8 +4,8 @@
 //! space. A name that was dropped and created again is a different space, and in-flight requests to the old one are
 //! rejected.
 
-use super::frontend::Frontend;
-use crate::encoded::Encoded;
+use super::frontend::NodeService;
+use crate::encoded::EncodedReply;
 use crate::service::{SpaceJson, SpacesJson};
 use proto::{
     Access, Code, DEFAULT_SPACE, Error, FailureOutcome, GroupId, Level, SpaceId, SpaceLimits, SpaceStatus,
@@ -14,14 +14,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The interval between checks whether all groups know of a space change.
-const HEAR_PACE: Duration = Duration::from_millis(10);
+const PROPAGATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Frontend {
+impl NodeService {
     /// The space of that name.
     ///
     /// # Errors
     /// [`Code::UnknownSpace`], or [`Code::Unavailable`] where the controller could not be asked.
-    pub(super) async fn space_named(&self, name: &str, deadline: Instant) -> Result<SpaceId, Error> {
+    pub(super) async fn resolve_space(&self, name: &str, deadline: Instant) -> Result<SpaceId, Error> {
         match self.known_space(name) {
             Some(space) => Ok(space),
             // Rare: boxing keeps it out of every request's future.
@@ -42,7 +42,7 @@ impl Frontend {
         let space = self.known_space(name);
         // Below this level, the cluster may have nodes that do not support spaces.
         if space.is_none() {
-            self.router.all_read(Level::SPACES)?;
+            self.router.require_level(Level::SPACES)?;
         }
         space.ok_or_else(|| Error::new(Code::UnknownSpace, format!("there is no space {name}")))
     }
@@ -55,26 +55,39 @@ impl Frontend {
         }
     }
 
-    /// Applies `of_name` to each error among the replies.
-    pub(super) async fn rename(&self, space: (SpaceId, &str), answers: &mut [Encoded], deadline: Instant) {
+    /// Applies `translate_space_error` to each error among the replies.
+    pub(super) async fn translate_space_errors(
+        &self,
+        space: (SpaceId, &str),
+        answers: &mut [EncodedReply],
+        deadline: Instant,
+    ) {
         for answer in answers {
-            if let Some(error) = answer.refusal() {
-                *answer = Encoded::refused(self.of_name(space.1, space.0, error, deadline).await);
+            if let Some(error) = answer.error() {
+                *answer = EncodedReply::from_error(
+                    self.translate_space_error(space.1, space.0, error, deadline).await,
+                );
             }
         }
     }
 
     /// Makes an unknown-space error retryable if a new space has taken the name.
-    pub(super) async fn of_name(&self, name: &str, space: SpaceId, error: Error, deadline: Instant) -> Error {
+    pub(super) async fn translate_space_error(
+        &self,
+        name: &str,
+        space: SpaceId,
+        error: Error,
+        deadline: Instant,
+    ) -> Error {
         let is_gone = error.code == Code::UnknownSpace && error.outcome == FailureOutcome::None;
-        match is_gone && self.renamed(name, space, deadline).await {
+        match is_gone && self.is_space_recreated(name, space, deadline).await {
             true => Error::new(Code::Unavailable, format!("the space {name} was created anew meanwhile")),
             false => error,
         }
     }
 
     /// Whether the name now belongs to a different space.
-    async fn renamed(&self, name: &str, space: SpaceId, deadline: Instant) -> bool {
+    async fn is_space_recreated(&self, name: &str, space: SpaceId, deadline: Instant) -> bool {
         // This node's list may be the one that is old.
         if self.known_space(name) == Some(space) {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -87,11 +100,16 @@ impl Frontend {
 
     /// Waits, at most until the deadline, for all groups to learn that a space was created or dropped. After that no group
     /// accepts a write to a dropped space, through any node.
-    pub(super) async fn groups_hear_of(&self, space: SpaceId, standing: SpaceStatus, deadline: Instant) {
+    pub(super) async fn await_space_propagation(
+        &self,
+        space: SpaceId,
+        standing: SpaceStatus,
+        deadline: Instant,
+    ) {
         while let Ok(map) = self.router.routes.map() {
-            self.router.refresh_spaces(&map).await;
+            self.router.refresh_space_usage(&map).await;
             let data = map.groups.iter().map(|view| view.group).filter(|group| *group != GroupId::CONTROLLER);
-            if self.router.spaces.all_know(space, standing, data) {
+            if self.router.spaces.all_groups_report(space, standing, data) {
                 return;
             }
             if Instant::now() >= deadline {
@@ -99,15 +117,15 @@ impl Frontend {
                 tracing::warn!(%space, "some groups have not learned yet that the space was {change}");
                 return;
             }
-            sleep(HEAR_PACE).await;
+            sleep(PROPAGATION_POLL_INTERVAL).await;
         }
     }
 
     /// All spaces, with the usage that the groups' leaders report.
     pub(super) async fn all_spaces(&self) -> Result<SpacesJson, Error> {
         let map = self.router.routes.map()?;
-        self.router.refresh_spaces(&map).await;
-        let (list, held) = (self.router.spaces.list(), self.router.spaces.all_held());
+        self.router.refresh_space_usage(&map).await;
+        let (list, held) = (self.router.spaces.list(), self.router.spaces.total_usage());
         let default = (SpaceId::DEFAULT, DEFAULT_SPACE, SpaceLimits::default(), Access::Full);
         let others = list.live.iter().map(|(id, space)| (*id, &*space.name, space.limits, space.access));
         let spaces = [default].into_iter().chain(others).map(|(id, name, limits, access)| {

@@ -1,6 +1,6 @@
 //! The node's own metrics, beside those of its front end.
 
-use crate::machine::{KvMachine, SpaceUsage, Usage};
+use crate::machine::{KvMachine, SpaceUsage, StoreUsage};
 use crate::replica::Replica;
 use crate::request::space_name;
 use crate::routing::router::Router;
@@ -21,10 +21,10 @@ use traces::Counts;
 const SHARDS_SHOWN_MAX: usize = 1_024;
 
 /// One number of a replica, by name.
-type Sample<T> = (&'static str, MetricKind, &'static str, fn(&T) -> u64);
+type GroupMetric<T> = (&'static str, MetricKind, &'static str, fn(&T) -> u64);
 
 /// Of every group, the controller's own among them.
-const GROUP: &[Sample<GroupStatus>] = &[
+const GROUP: &[GroupMetric<GroupStatus>] = &[
     ("flotilla_group_term", MetricKind::Gauge, "The replica's term.", |status| status.term),
     ("flotilla_group_is_leader", MetricKind::Gauge, "1 where this replica leads its group.", |status| {
         u64::from(status.role == RaftRole::Leader)
@@ -53,14 +53,14 @@ const GROUP: &[Sample<GroupStatus>] = &[
 ];
 
 /// Of groups that hold data.
-const DATA: &[Sample<Usage>] = &[
+const DATA: &[GroupMetric<StoreUsage>] = &[
     ("flotilla_group_keys", MetricKind::Gauge, "Keys present.", |usage| usage.keys),
     ("flotilla_group_bytes", MetricKind::Gauge, "Bytes of keys and values.", |usage| usage.bytes),
     ("flotilla_group_sessions", MetricKind::Gauge, "Client sessions remembered.", |usage| usage.sessions),
 ];
 
 /// Of each space in each group.
-const SPACE: &[Sample<SpaceUsage>] = &[
+const SPACE: &[GroupMetric<SpaceUsage>] = &[
     ("flotilla_space_keys", MetricKind::Gauge, "Keys of a space.", |usage| usage.keys),
     ("flotilla_space_bytes", MetricKind::Gauge, "Bytes of a space's keys and values.", |usage| usage.bytes),
 ];
@@ -97,22 +97,26 @@ const LANE: &[LaneSample] = &[
 ];
 
 /// Appends the numbers of the node's groups, log and transport; `own` is its replica of the controller's group.
-pub(crate) fn node(router: &Router, own: Option<Group<ControllerMachine>>, into: &mut MetricsText) {
+pub(crate) fn write_node_metrics(
+    router: &Router,
+    own: Option<Group<ControllerMachine>>,
+    into: &mut MetricsText,
+) {
     let replicas = router.replicas.all();
     let id = |group: GroupId| group.0.to_string();
     let own = own.map(|group| (id(group.id()), group.status()));
     let data = replicas.iter().map(|replica| (id(replica.group.id()), replica.group.status()));
     let groups: Vec<(String, GroupStatus)> = own.into_iter().chain(data).collect();
-    samples(GROUP, &groups, into);
+    write_group_samples(GROUP, &groups, into);
     let usage = |replica: &Arc<Replica>| replica.group.read_stale(KvMachine::usage);
-    let data: Vec<(String, Usage)> =
+    let data: Vec<(String, StoreUsage)> =
         replicas.iter().map(|replica| (id(replica.group.id()), usage(replica))).collect();
-    samples(DATA, &data, into);
-    spaces(router, &replicas, into);
-    lags(&groups, into);
-    storage(&router.host.storage_stats(), into);
-    room(&router.host, into);
-    shards(&router.traffic, into);
+    write_group_samples(DATA, &data, into);
+    write_space_metrics(router, &replicas, into);
+    write_lag_metrics(&groups, into);
+    write_storage_metrics(&router.host.storage_stats(), into);
+    write_disk_space_metrics(&router.host, into);
+    write_shard_metrics(&router.traffic, into);
     let stats = router.host.transport_stats();
     let lanes = [
         ("entries", stats.entries),
@@ -126,12 +130,12 @@ pub(crate) fn node(router: &Router, own: Option<Group<ControllerMachine>>, into:
             into.sample(name, &[("lane", lane)], value(stats));
         }
     }
-    calls(&stats.sent, into);
-    traces(router.tracer.counts(), into);
+    write_raft_rpc_metrics(&stats.sent, into);
+    write_trace_metrics(router.tracer.counts(), into);
 }
 
 /// Counts of this node's spans, by export outcome.
-fn traces(counts: Counts, into: &mut MetricsText) {
+fn write_trace_metrics(counts: Counts, into: &mut MetricsText) {
     let name = "flotilla_trace_spans_total";
     let help =
         "Spans of traces: sent to the collector, dropped because too many waited, or failed to be delivered.";
@@ -142,7 +146,7 @@ fn traces(counts: Counts, into: &mut MetricsText) {
 }
 
 /// Counts of Raft RPCs sent.
-fn calls(sent: &RaftRpcCounts, into: &mut MetricsText) {
+fn write_raft_rpc_metrics(sent: &RaftRpcCounts, into: &mut MetricsText) {
     let name = "flotilla_raft_calls_total";
     into.family(name, MetricKind::Counter, "Raft's remote calls sent, by type.");
     for (call, count) in [
@@ -158,7 +162,7 @@ fn calls(sent: &RaftRpcCounts, into: &mut MetricsText) {
     }
 }
 
-fn samples<T>(samples: &[Sample<T>], groups: &[(String, T)], into: &mut MetricsText) {
+fn write_group_samples<T>(samples: &[GroupMetric<T>], groups: &[(String, T)], into: &mut MetricsText) {
     for (name, kind, help, value) in samples {
         into.family(name, *kind, help);
         for (id, of) in groups {
@@ -168,7 +172,7 @@ fn samples<T>(samples: &[Sample<T>], groups: &[(String, T)], into: &mut MetricsT
 }
 
 /// Each replica's usage per space. Dropped spaces are omitted, because they have no name.
-fn spaces(router: &Router, replicas: &[Arc<Replica>], into: &mut MetricsText) {
+fn write_space_metrics(router: &Router, replicas: &[Arc<Replica>], into: &mut MetricsText) {
     let list = router.spaces.list();
     let name = |space| space_name(&list, space);
     let of = |replica: &Arc<Replica>| {
@@ -186,7 +190,7 @@ fn spaces(router: &Router, replicas: &[Arc<Replica>], into: &mut MetricsText) {
 }
 
 /// A replica that has not heard from a leader yet has infinite lag.
-fn lags(groups: &[(String, GroupStatus)], into: &mut MetricsText) {
+fn write_lag_metrics(groups: &[(String, GroupStatus)], into: &mut MetricsText) {
     let name = "flotilla_group_lag_seconds";
     let help = "How long ago the replica was known to be as fresh as a leader that a quorum confirmed.";
     into.family(name, MetricKind::Gauge, help);
@@ -197,8 +201,8 @@ fn lags(groups: &[(String, GroupStatus)], into: &mut MetricsText) {
 }
 
 /// Operations executed per shard; with very many shards, only the busiest.
-fn shards(traffic: &ShardTraffic, into: &mut MetricsText) {
-    let mut shards: Vec<(ShardId, u64, u64)> = traffic.each().collect();
+fn write_shard_metrics(traffic: &ShardTraffic, into: &mut MetricsText) {
+    let mut shards: Vec<(ShardId, u64, u64)> = traffic.iter().collect();
     if shards.len() > SHARDS_SHOWN_MAX {
         shards.sort_by_key(|(shard, reads, writes)| (Reverse(reads + writes), *shard));
         shards.truncate(SHARDS_SHOWN_MAX);
@@ -215,7 +219,7 @@ fn shards(traffic: &ShardTraffic, into: &mut MetricsText) {
     }
 }
 
-fn storage(stats: &StorageStats, into: &mut MetricsText) {
+fn write_storage_metrics(stats: &StorageStats, into: &mut MetricsText) {
     let counters = [
         ("flotilla_log_records_total", "Records written, one for each group commit.", stats.records),
         ("flotilla_log_syncs_total", "Syncs of the log.", stats.syncs),
@@ -256,7 +260,7 @@ fn storage(stats: &StorageStats, into: &mut MetricsText) {
 }
 
 /// Disk space, if monitored, and whether the node accepts new data.
-fn room(host: &Host, into: &mut MetricsText) {
+fn write_disk_space_metrics(host: &Host, into: &mut MetricsText) {
     if let Some(DiskHeadroom { space, needed, is_low }) = host.disk_room() {
         let gauges = [
             ("flotilla_disk_total_bytes", "Capacity of the data directory's disk.", space.total),

@@ -1,6 +1,6 @@
 //! Reports builds and restricts map changes while the cluster may have nodes of an earlier build.
 
-use super::frontend::{Frontend, LEARN_TIME_MAX};
+use super::frontend::{LEARN_TIME_MAX, NodeService};
 use proto::{ClusterMap, ControllerChange, ControllerError, Epoch, Error};
 use shardctrler::{ExecuteError, NodeBuilds, check_all_support_level};
 use std::sync::Arc;
@@ -10,9 +10,12 @@ use tokio::time::Instant;
 /// The timeout for a node to report its build.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
-impl Frontend {
+impl NodeService {
     /// The map, and the builds that its nodes report.
-    pub(super) async fn builds(&self, deadline: Instant) -> Result<(Arc<ClusterMap>, NodeBuilds), Error> {
+    pub(super) async fn fetch_builds(
+        &self,
+        deadline: Instant,
+    ) -> Result<(Arc<ClusterMap>, NodeBuilds), Error> {
         let map = self.router.routes.map()?;
         let time = deadline.saturating_duration_since(Instant::now()).min(ANSWER_TIME_MAX);
         let builds = self.controller.builds(&map, time).await;
@@ -21,7 +24,7 @@ impl Frontend {
 
     /// Rejects a change that some node of the cluster could not apply. Returns the epoch that the change must be conditional
     /// on, if any. The caller may `expect` one.
-    pub(super) async fn admit(
+    pub(super) async fn check_change_supported(
         &self,
         expect: Option<Epoch>,
         change: &ControllerChange,
@@ -34,8 +37,8 @@ impl Frontend {
                 self.controller.learns_of(expect, left.min(LEARN_TIME_MAX)).await;
             }
             let (map, builds) =
-                self.builds(deadline).await.map_err(|error| ExecuteError::Unreached(error.message))?;
-            let asked = asked_at(map.shard_map.epoch, expect)?;
+                self.fetch_builds(deadline).await.map_err(|error| ExecuteError::Unreached(error.message))?;
+            let asked = check_queried_epoch(map.shard_map.epoch, expect)?;
             check_all_support_level(&builds, *level)?;
             return Ok(Some(asked));
         }
@@ -52,7 +55,7 @@ impl Frontend {
 
 /// The epoch of the map whose nodes were queried. The level is raised only at that epoch, because later joiners were not
 /// queried.
-fn asked_at(asked: Epoch, expect: Option<Epoch>) -> Result<Epoch, ControllerError> {
+fn check_queried_epoch(asked: Epoch, expect: Option<Epoch>) -> Result<Epoch, ControllerError> {
     match expect {
         Some(expect) if expect != asked => Err(ControllerError::EpochMismatch { current: asked }),
         _ => Ok(asked),
@@ -67,10 +70,13 @@ mod tests {
     #[test]
     fn the_nodes_that_were_asked_count() {
         let asked = Epoch(7);
-        assert_eq!([None, Some(asked)].map(|expect| asked_at(asked, expect)), [Ok(asked), Ok(asked)]);
+        assert_eq!(
+            [None, Some(asked)].map(|expect| check_queried_epoch(asked, expect)),
+            [Ok(asked), Ok(asked)]
+        );
         for expect in [Epoch(6), Epoch(8)] {
             let refused = ControllerError::EpochMismatch { current: asked };
-            assert_eq!(asked_at(asked, Some(expect)), Err(refused));
+            assert_eq!(check_queried_epoch(asked, Some(expect)), Err(refused));
         }
     }
 }

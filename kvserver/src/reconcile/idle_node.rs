@@ -25,7 +25,7 @@ const QUIET_TIME: Duration = Duration::from_secs(30);
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// See the [module](self).
-pub(crate) struct IdleNode {
+pub(crate) struct IdleNodeMonitor {
     pub(crate) node: NodeId,
     pub(crate) controller: Arc<ControllerHandle>,
     /// Whether this process joined a running cluster with an empty disk.
@@ -34,7 +34,7 @@ pub(crate) struct IdleNode {
     pub(crate) spread_groups: Arc<AtomicBool>,
 }
 
-impl IdleNode {
+impl IdleNodeMonitor {
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) {
         let mut unchanged: Option<(Epoch, Instant)> = None;
@@ -50,7 +50,7 @@ impl IdleNode {
             let epoch = map.shard_map.epoch;
             let since = unchanged.filter(|(seen, _)| *seen == epoch).map_or_else(Instant::now, |(_, at)| at);
             unchanged = Some((epoch, since));
-            let obstacle = match self.obstacle(&map) {
+            let obstacle = match self.add_group_blocker(&map) {
                 None if since.elapsed() >= QUIET_TIME => {
                     unchanged = None;
                     match self.add_group(&map).await {
@@ -85,7 +85,7 @@ impl IdleNode {
     }
 
     /// Why no group is added at this map, if none is.
-    fn obstacle(&self, map: &ClusterMap) -> Option<&'static str> {
+    fn add_group_blocker(&self, map: &ClusterMap) -> Option<&'static str> {
         let groups = data_groups(map).count();
         let is_changing =
             |view: &GroupView| view.state == GroupState::Leaving || view.voters != view.replicas;

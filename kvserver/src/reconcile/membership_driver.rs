@@ -24,21 +24,21 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 /// How often the groups are checked.
-const PACE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The timeout of one step.
-const STEP_TIME: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout of a report to the controller.
-const REPORT_TIME: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a leader must have led before it probes silent members, how often it probes, and the probe's timeout.
-const SILENCE: Duration = Duration::from_secs(2);
-const SEARCH_PACE: Duration = Duration::from_secs(5);
-const SEARCH_TIME: Duration = Duration::from_millis(500);
+const PROBE_DELAY: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a leader keeps its group before it hands leadership to the preferred node.
-const REST: Duration = Duration::from_secs(5);
+const TRANSFER_DELAY: Duration = Duration::from_secs(5);
 
 /// How many entries a voter may lag and still receive leadership.
 const LAG_ENTRIES_MAX: u64 = 1_000;
@@ -51,21 +51,21 @@ pub(crate) struct MembershipDriver {
 }
 
 impl MembershipDriver {
-    fn held(&self) -> Vec<Held> {
-        let data = self.replicas.all().into_iter().map(Held::Data);
-        data.chain(self.controller.group().map(Held::Own)).collect()
+    fn local_groups(&self) -> Vec<LocalGroup> {
+        let data = self.replicas.all().into_iter().map(LocalGroup::Data);
+        data.chain(self.controller.group().map(LocalGroup::Controller)).collect()
     }
 
     /// Whether an action may run now: leadership does not go to a slow node, nor against an operator's choice.
-    fn allows(&self, duty: &Duty, status: &GroupStatus) -> bool {
-        let Duty::HandOver(to) = duty else { return true };
+    fn allows_action(&self, duty: &MembershipAction, status: &GroupStatus) -> bool {
+        let MembershipAction::TransferLeader(to) = duty else { return true };
         self.leadership.allows_rebalance(status.group, status.term, *to)
     }
 
     /// Runs until it is dropped, which also cancels its steps.
     pub(crate) async fn run(self) {
         let map = self.controller.map();
-        let mut under_way = UnderWay::default();
+        let mut under_way = InflightMembershipSteps::default();
         let mut led_since: BTreeMap<GroupId, (u64, Instant)> = BTreeMap::new();
         // The map's leaders are hints that do not raise its epoch: a driver that waited to see them there would report
         // forever.
@@ -74,24 +74,24 @@ impl MembershipDriver {
         // Why each group's last step failed, so that the same reason is logged once.
         let mut told: BTreeMap<GroupId, String> = BTreeMap::new();
         loop {
-            for (group, outcome) in under_way.ended() {
+            for (group, outcome) in under_way.take_finished() {
                 match outcome {
-                    Outcome::Reported(report) => drop(heard.insert(group, report)),
-                    Outcome::Taken => drop(told.remove(&group)),
-                    Outcome::Searched(found) => drop(lost.insert(group, found)),
-                    Outcome::Refused(why) if told.get(&group) == Some(&why) => {}
-                    Outcome::Refused(why) => {
+                    MembershipActionResult::Reported(report) => drop(heard.insert(group, report)),
+                    MembershipActionResult::Done => drop(told.remove(&group)),
+                    MembershipActionResult::Probed(found) => drop(lost.insert(group, found)),
+                    MembershipActionResult::Refused(why) if told.get(&group) == Some(&why) => {}
+                    MembershipActionResult::Refused(why) => {
                         tracing::info!(%group, "{why}");
                         told.insert(group, why);
                     }
-                    Outcome::Postponed => {}
+                    MembershipActionResult::Postponed => {}
                 }
             }
             let known = map.borrow().clone();
             if let Some(map) = known {
-                for held in self.held() {
+                for held in self.local_groups() {
                     let group = held.id();
-                    if !held.leads() {
+                    if !held.is_leader() {
                         led_since.remove(&group);
                         heard.remove(&group);
                         lost.remove(&group);
@@ -105,7 +105,7 @@ impl MembershipDriver {
                     if since.0 != status.term {
                         *since = (status.term, Instant::now());
                     }
-                    let rested = since.1.elapsed() >= REST;
+                    let rested = since.1.elapsed() >= TRANSFER_DELAY;
                     if under_way.contains(group) || !status.settled || status.joint {
                         continue;
                     }
@@ -113,22 +113,24 @@ impl MembershipDriver {
                     let found = lost.get(&group).filter(|found| found.members_at == status.membership_index);
                     let silent = silent_members(&map, &status);
                     if !silent.is_empty()
-                        && since.1.elapsed() >= SILENCE
-                        && found.is_none_or(|found| found.searched.elapsed() >= SEARCH_PACE)
+                        && since.1.elapsed() >= PROBE_DELAY
+                        && found.is_none_or(|found| found.searched.elapsed() >= PROBE_INTERVAL)
                     {
                         let members_at = status.membership_index;
-                        under_way.begin(group, async move { held.search(silent, members_at).await });
+                        under_way.spawn_step(group, async move {
+                            held.probe_lost_members(silent, members_at).await
+                        });
                         continue;
                     }
                     let lost = found.map(|found| &found.nodes);
-                    let duty = duty(&map, &status, heard.get(&group), lost, rested);
-                    if let Some(duty) = duty.filter(|duty| self.allows(duty, &status)) {
+                    let duty = next_action(&map, &status, heard.get(&group), lost, rested);
+                    if let Some(duty) = duty.filter(|duty| self.allows_action(duty, &status)) {
                         let controller = self.controller.clone();
-                        under_way.begin(group, async move { held.carry_out(&controller, duty).await });
+                        under_way.spawn_step(group, async move { held.execute(&controller, duty).await });
                     }
                 }
             }
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -152,11 +154,11 @@ fn silent_members(map: &ClusterMap, status: &GroupStatus) -> BTreeSet<NodeId> {
 
 /// The result of a membership action.
 #[derive(Debug, PartialEq, Eq)]
-enum Outcome {
-    Searched(LostMembers),
+enum MembershipActionResult {
+    Probed(LostMembers),
     /// The controller has accepted the report.
     Reported(MembersReport),
-    Taken,
+    Done,
     /// The step failed, with a message for the log.
     Refused(String),
     /// A routine delay; the next check decides again.
@@ -165,23 +167,27 @@ enum Outcome {
 
 /// The steps in flight, at most one per group.
 #[derive(Default)]
-struct UnderWay {
+struct InflightMembershipSteps {
     groups: BTreeMap<GroupId, tokio::task::Id>,
-    tasks: JoinSet<(GroupId, Outcome)>,
+    tasks: JoinSet<(GroupId, MembershipActionResult)>,
 }
 
-impl UnderWay {
+impl InflightMembershipSteps {
     fn contains(&self, group: GroupId) -> bool {
         self.groups.contains_key(&group)
     }
 
-    fn begin(&mut self, group: GroupId, step: impl Future<Output = Outcome> + Send + 'static) {
+    fn spawn_step(
+        &mut self,
+        group: GroupId,
+        step: impl Future<Output = MembershipActionResult> + Send + 'static,
+    ) {
         let task = self.tasks.spawn(async move { (group, step.await) }).id();
         self.groups.insert(group, task);
     }
 
     /// Collects the steps that have finished since the last call.
-    fn ended(&mut self) -> Vec<(GroupId, Outcome)> {
+    fn take_finished(&mut self) -> Vec<(GroupId, MembershipActionResult)> {
         let mut outcomes = Vec::new();
         while let Some(ended) = self.tasks.try_join_next_with_id() {
             let task = match &ended {
@@ -199,106 +205,114 @@ impl UnderWay {
 }
 
 /// A group of which this node has a replica.
-enum Held {
+enum LocalGroup {
     Data(Arc<Replica>),
-    Own(Group<ControllerMachine>),
+    Controller(Group<ControllerMachine>),
 }
 
-impl Held {
+impl LocalGroup {
     fn id(&self) -> GroupId {
         match self {
             Self::Data(replica) => replica.group.id(),
-            Self::Own(group) => group.id(),
+            Self::Controller(group) => group.id(),
         }
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         match self {
             Self::Data(replica) => replica.group.leads(),
-            Self::Own(group) => group.leads(),
+            Self::Controller(group) => group.leads(),
         }
     }
 
     fn status(&self) -> GroupStatus {
         match self {
             Self::Data(replica) => replica.group.status(),
-            Self::Own(group) => group.status(),
+            Self::Controller(group) => group.status(),
         }
     }
 
     /// Probes which of these members have lost their replicas.
-    async fn search(&self, silent: BTreeSet<NodeId>, members_at: Option<u64>) -> Outcome {
+    async fn probe_lost_members(
+        &self,
+        silent: BTreeSet<NodeId>,
+        members_at: Option<u64>,
+    ) -> MembershipActionResult {
         let nodes = match self {
-            Self::Data(replica) => replica.group.lost_members(&silent, SEARCH_TIME).await,
-            Self::Own(group) => group.lost_members(&silent, SEARCH_TIME).await,
+            Self::Data(replica) => replica.group.lost_members(&silent, PROBE_TIMEOUT).await,
+            Self::Controller(group) => group.lost_members(&silent, PROBE_TIMEOUT).await,
         };
         if !nodes.is_empty() {
-            tracing::info!(group = %self.id(), nodes = %list(&nodes), "members have lost their replicas, and are replaced");
+            tracing::info!(group = %self.id(), nodes = %format_node_ids(&nodes), "members have lost their replicas, and are replaced");
         }
-        Outcome::Searched(LostMembers { nodes, members_at, searched: Instant::now() })
+        MembershipActionResult::Probed(LostMembers { nodes, members_at, searched: Instant::now() })
     }
 
     /// Executes an action on this group.
-    async fn carry_out(&self, controller: &ControllerHandle, duty: Duty) -> Outcome {
+    async fn execute(&self, controller: &ControllerHandle, duty: MembershipAction) -> MembershipActionResult {
         match self {
             Self::Data(replica) => {
                 // Only the initial members know the group's initial shards.
-                if let (Duty::Step(_), Err(missing)) = (&duty, replica.ready(Duration::ZERO).await) {
+                if let (MembershipAction::Step(_), Err(missing)) =
+                    (&duty, replica.wait_until_ready(Duration::ZERO).await)
+                {
                     tracing::debug!(group = %self.id(), missing, "members do not change yet");
-                    return Outcome::Postponed;
+                    return MembershipActionResult::Postponed;
                 }
-                carry_out(controller, &replica.group, duty).await
+                execute_action(controller, &replica.group, duty).await
             }
-            Self::Own(group) => carry_out(controller, group, duty).await,
+            Self::Controller(group) => execute_action(controller, group, duty).await,
         }
     }
 }
 
 /// The next step for a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Duty {
+enum MembershipAction {
     Report(MembersReport),
-    Step(Step),
+    Step(ConfChange),
     /// Transfer leadership to this node.
-    HandOver(NodeId),
+    TransferLeader(NodeId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
+enum ConfChange {
     AddLearner(NodeId, Member),
     ChangeVoters(BTreeSet<NodeId>),
     Remove(NodeId),
     SetAddress(NodeId, Address),
 }
 
-impl fmt::Display for Duty {
+impl fmt::Display for MembershipAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Report(_) => f.write_str("report the members to the controller"),
-            Self::Step(Step::AddLearner(node, member)) => {
+            Self::Step(ConfChange::AddLearner(node, member)) => {
                 write!(f, "add {node} at {} as a learner", member.address.peer)
             }
-            Self::Step(Step::ChangeVoters(voters)) => write!(f, "set the voters to {}", list(voters)),
-            Self::Step(Step::Remove(node)) => write!(f, "remove {node}"),
-            Self::Step(Step::SetAddress(node, address)) => write!(f, "move {node} to {address}"),
-            Self::HandOver(node) => write!(f, "transfer leadership to {node}"),
+            Self::Step(ConfChange::ChangeVoters(voters)) => {
+                write!(f, "set the voters to {}", format_node_ids(voters))
+            }
+            Self::Step(ConfChange::Remove(node)) => write!(f, "remove {node}"),
+            Self::Step(ConfChange::SetAddress(node, address)) => write!(f, "move {node} to {address}"),
+            Self::TransferLeader(node) => write!(f, "transfer leadership to {node}"),
         }
     }
 }
 
-fn list(nodes: &BTreeSet<NodeId>) -> String {
+fn format_node_ids(nodes: &BTreeSet<NodeId>) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// The next action for a group that this node leads, if any. `heard` is the last report that the controller accepted from
 /// here, `lost` the members known to have lost their replicas.
-fn duty(
+fn next_action(
     map: &ClusterMap,
     status: &GroupStatus,
     heard: Option<&MembersReport>,
     lost: Option<&BTreeSet<NodeId>>,
     rested: bool,
-) -> Option<Duty> {
+) -> Option<MembershipAction> {
     let of = |nodes: &[NodeId]| -> BTreeMap<NodeId, Incarnation> {
         nodes.iter().map(|node| (*node, status.incarnations.get(node).copied().unwrap_or_default())).collect()
     };
@@ -311,7 +325,7 @@ fn duty(
         heard.term == status.term && heard.voters == voters && heard.learners == learners
     });
     if !is_heard {
-        return Some(Duty::Report(MembersReport {
+        return Some(MembershipAction::Report(MembersReport {
             group: status.group,
             term: status.term,
             index: status.applied_index.unwrap_or(0),
@@ -320,10 +334,12 @@ fn duty(
             leader: Some(status.node),
         }));
     }
-    let moved =
-        map.nodes.iter().find_map(|node| moved(&node.spec, status.members.get(&node.node)?, node.node));
+    let moved = map
+        .nodes
+        .iter()
+        .find_map(|node| changed_address(&node.spec, status.members.get(&node.node)?, node.node));
     if let Some((node, address)) = moved {
-        return Some(Duty::Step(Step::SetAddress(node, address)));
+        return Some(MembershipAction::Step(ConfChange::SetAddress(node, address)));
     }
     let view: &GroupView = view?;
     let disks = map.nodes.iter().map(|node| {
@@ -341,20 +357,20 @@ fn duty(
     let is_spent = shardctrler::drained_groups(map).any(|spent| spent == view.group);
     let step = next_membership_step(&view.replicas, &members, &disks.collect()).filter(|_| !is_spent);
     if let Some(step) = step {
-        return Some(Duty::Step(match step {
+        return Some(MembershipAction::Step(match step {
             MembershipStep::AddLearner { node, incarnation } => {
                 let spec = &map.nodes.iter().find(|view| view.node == node)?.spec;
                 let address = Address { peer: spec.peer.clone(), http: spec.http.clone() };
-                Step::AddLearner(node, Member { address, incarnation })
+                ConfChange::AddLearner(node, Member { address, incarnation })
             }
             MembershipStep::Promote { node, replacing } => {
                 let mut voters: BTreeSet<NodeId> = voters.keys().copied().collect();
                 voters.insert(node);
                 replacing.map(|replaced| voters.remove(&replaced));
-                Step::ChangeVoters(voters)
+                ConfChange::ChangeVoters(voters)
             }
             MembershipStep::RemoveVoter { node } | MembershipStep::RemoveLearner { node } => {
-                Step::Remove(node)
+                ConfChange::Remove(node)
             }
         }));
     }
@@ -366,42 +382,52 @@ fn duty(
         && status.heard.contains(&preferred)
         && voters.contains_key(&preferred)
         && caught_up.is_some_and(|matched| matched + LAG_ENTRIES_MAX >= last);
-    ready.then_some(Duty::HandOver(preferred))
+    ready.then_some(MembershipAction::TransferLeader(preferred))
 }
 
 /// A member's new address, if the group knows another. It does not matter that a different disk may be there: the group
 /// still addresses the original replica.
-fn moved(spec: &NodeSpec, known: &Address, node: NodeId) -> Option<(NodeId, Address)> {
+fn changed_address(spec: &NodeSpec, known: &Address, node: NodeId) -> Option<(NodeId, Address)> {
     let address = Address { peer: spec.peer.clone(), http: spec.http.clone() };
     (!address.peer.is_empty() && address != *known).then_some((node, address))
 }
 
-async fn carry_out<M: Machine>(controller: &ControllerHandle, group: &Group<M>, duty: Duty) -> Outcome {
+async fn execute_action<M: Machine>(
+    controller: &ControllerHandle,
+    group: &Group<M>,
+    duty: MembershipAction,
+) -> MembershipActionResult {
     let taken = match &duty {
-        Duty::Report(report) => {
+        MembershipAction::Report(report) => {
             let change = ControllerChange::MembersReport(report.clone());
-            return match controller.execute(None::<Epoch>, change, REPORT_TIME).await {
-                Ok(_) => Outcome::Reported(report.clone()),
+            return match controller.execute(None::<Epoch>, change, REPORT_TIMEOUT).await {
+                Ok(_) => MembershipActionResult::Reported(report.clone()),
                 Err(error) => {
                     tracing::debug!(group = %group.id(), %error, "members were not reported");
-                    Outcome::Postponed
+                    MembershipActionResult::Postponed
                 }
             };
         }
-        Duty::Step(Step::AddLearner(node, member)) => group.add_learner(*node, member, STEP_TIME).await,
-        Duty::Step(Step::ChangeVoters(voters)) => group.change_voters(voters, STEP_TIME).await,
-        Duty::Step(Step::SetAddress(node, address)) => group.set_address(*node, address, STEP_TIME).await,
-        Duty::Step(Step::Remove(node)) => group.remove(*node, STEP_TIME).await,
-        Duty::HandOver(to) => group.hand_over(Some(*to), STEP_TIME).await,
+        MembershipAction::Step(ConfChange::AddLearner(node, member)) => {
+            group.add_learner(*node, member, STEP_TIMEOUT).await
+        }
+        MembershipAction::Step(ConfChange::ChangeVoters(voters)) => {
+            group.change_voters(voters, STEP_TIMEOUT).await
+        }
+        MembershipAction::Step(ConfChange::SetAddress(node, address)) => {
+            group.set_address(*node, address, STEP_TIMEOUT).await
+        }
+        MembershipAction::Step(ConfChange::Remove(node)) => group.remove(*node, STEP_TIMEOUT).await,
+        MembershipAction::TransferLeader(to) => group.hand_over(Some(*to), STEP_TIMEOUT).await,
     };
     match (taken, duty) {
-        (Ok(()), Duty::HandOver(to)) => {
+        (Ok(()), MembershipAction::TransferLeader(to)) => {
             tracing::info!(group = %group.id(), %to, "leadership was handed over");
-            Outcome::Taken
+            MembershipActionResult::Done
         }
         (Ok(()), duty) => {
             tracing::info!(group = %group.id(), "members changed: {duty}");
-            Outcome::Taken
+            MembershipActionResult::Done
         }
         // These errors are routine.
         (
@@ -413,12 +439,14 @@ async fn carry_out<M: Machine>(controller: &ControllerHandle, group: &Group<M>, 
             duty,
         ) => {
             tracing::debug!(group = %group.id(), ?duty, %error, "members do not change yet");
-            Outcome::Postponed
+            MembershipActionResult::Postponed
         }
-        (Err(error), Duty::HandOver(to)) => {
-            Outcome::Refused(format!("leadership was not handed over to {to}: {error}"))
+        (Err(error), MembershipAction::TransferLeader(to)) => {
+            MembershipActionResult::Refused(format!("leadership was not handed over to {to}: {error}"))
         }
-        (Err(error), duty) => Outcome::Refused(format!("members did not change ({duty}): {error}")),
+        (Err(error), duty) => {
+            MembershipActionResult::Refused(format!("members did not change ({duty}): {error}"))
+        }
     }
 }
 
@@ -437,7 +465,7 @@ mod tests {
     }
 
     /// The next action of n1 for g1, which it leads and whose initial members it has reported.
-    fn due(controller: &Controller) -> Option<Duty> {
+    fn due(controller: &Controller) -> Option<MembershipAction> {
         let members = NODES.map(|node| {
             let NodeSpec { peer, http, .. } = spec(node);
             (NodeId(node), Address { peer, http })
@@ -470,7 +498,7 @@ mod tests {
         let voters: BTreeMap<NodeId, Incarnation> = status.incarnations.clone();
         let (group, learners, leader) = (status.group, BTreeMap::new(), Some(NodeId(1)));
         let heard = MembersReport { group, term: 2, index: 7, voters, learners, leader };
-        duty(&controller.cluster_map().unwrap(), &status, Some(&heard), None, false)
+        next_action(&controller.cluster_map().unwrap(), &status, Some(&heard), None, false)
     }
 
     /// If the map shows a member at a new address, its leader updates the group once; a node without an address keeps its
@@ -491,7 +519,7 @@ mod tests {
         assert_eq!(join(NodeSpec { peer: String::new(), ..spec(3) }), None);
         let there = |peer: &str, http: &str| {
             let address = Address { peer: peer.into(), http: http.into() };
-            Some(Duty::Step(Step::SetAddress(NodeId(3), address)))
+            Some(MembershipAction::Step(ConfChange::SetAddress(NodeId(3), address)))
         };
         assert_eq!(join(NodeSpec { peer: "m3:1".into(), ..spec(3) }), there("m3:1", "n3:2"));
         assert_eq!(join(NodeSpec { http: "m3:2".into(), ..spec(3) }), there("n3:1", "m3:2"));
@@ -502,18 +530,18 @@ mod tests {
     #[tokio::test]
     async fn a_lost_step_holds_no_group_up() {
         let (lost, slow, quick) = (GroupId(1), GroupId(2), GroupId(3));
-        let mut under_way = UnderWay::default();
-        under_way.begin(lost, async { panic!("lost") });
-        under_way.begin(slow, pending());
+        let mut under_way = InflightMembershipSteps::default();
+        under_way.spawn_step(lost, async { panic!("lost") });
+        under_way.spawn_step(slow, pending());
         let (voters, learners) = (BTreeMap::new(), BTreeMap::new());
         let report = MembersReport { group: quick, term: 1, index: 1, voters, learners, leader: None };
-        under_way.begin(quick, ready(Outcome::Reported(report.clone())));
+        under_way.spawn_step(quick, ready(MembershipActionResult::Reported(report.clone())));
         let mut outcomes = Vec::new();
         while under_way.contains(lost) || under_way.contains(quick) {
-            outcomes.extend(under_way.ended());
+            outcomes.extend(under_way.take_finished());
             tokio::task::yield_now().await;
         }
-        assert_eq!(outcomes, [(quick, Outcome::Reported(report))]);
+        assert_eq!(outcomes, [(quick, MembershipActionResult::Reported(report))]);
         assert!(under_way.contains(slow));
     }
 }

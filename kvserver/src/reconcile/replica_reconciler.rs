@@ -6,7 +6,7 @@
 //! ever justifies a drop. The controller's own replica, which supplies the map where it exists, follows the same rules.
 
 use crate::machine::KvMachine;
-use crate::replica::{Bounds, LocalReplicas, Replica};
+use crate::replica::{LocalReplicas, Replica, ReplicaLimits};
 use crate::startup::cluster_shape::ClusterShape;
 use crate::startup::known_peers::KnownPeers;
 use crate::startup::voter_readiness::VoterReadiness;
@@ -20,10 +20,10 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// The delay before unfinished work is retried.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The timeout for asking a leader about its members.
-const ASK_TIME: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that reconciles the local replicas with the map.
 pub(crate) struct ReplicaReconciler {
@@ -31,23 +31,23 @@ pub(crate) struct ReplicaReconciler {
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) voter_readiness: Arc<VoterReadiness>,
-    pub(crate) bounds: Bounds,
+    pub(crate) bounds: ReplicaLimits,
     /// The cluster's initial shape, from this node's settings or its disk.
-    pub(crate) born: ClusterShape,
+    pub(crate) initial_shape: ClusterShape,
     /// The peers stored on disk.
-    pub(crate) known: Option<KnownPeers>,
+    pub(crate) known_peers: Option<KnownPeers>,
     pub(crate) disk: Arc<dyn Disk>,
 }
 
 /// The data groups that the map wants or knows on this node's current disk.
-pub(crate) fn expected<'a>(map: &'a ClusterMap, host: &'a Host) -> impl Iterator<Item = GroupId> + 'a {
+pub(crate) fn expected_groups<'a>(map: &'a ClusterMap, host: &'a Host) -> impl Iterator<Item = GroupId> + 'a {
     let spent: Vec<GroupId> = shardctrler::drained_groups(map).collect();
-    let here = map.groups.iter().filter(|view| is_here(view, host));
+    let here = map.groups.iter().filter(|view| has_local_replica(view, host));
     here.map(|view| view.group).filter(move |group| *group != GroupId::CONTROLLER && !spent.contains(group))
 }
 
 /// Whether the map wants or knows a replica on this node's current disk.
-fn is_here(view: &GroupView, host: &Host) -> bool {
+fn has_local_replica(view: &GroupView, host: &Host) -> bool {
     let (node, incarnation) = (host.node(), host.incarnation());
     let here = |members: &BTreeMap<NodeId, Incarnation>| members.get(&node) == Some(&incarnation);
     here(&view.replicas) || here(&view.voters) || here(&view.learners)
@@ -63,9 +63,9 @@ impl ReplicaReconciler {
             let known = map.borrow_and_update().clone();
             let done = match known {
                 Some(map) => {
-                    self.voter_readiness.follow(&map);
-                    match self.note(&map).await {
-                        Ok(()) => self.settle(&map, &mut births).await,
+                    self.voter_readiness.observe_map(&map);
+                    match self.persist_peers(&map).await {
+                        Ok(()) => self.reconcile(&map, &mut births).await,
                         Err(fatal) => return self.host.fail(fatal),
                     }
                 }
@@ -75,7 +75,7 @@ impl ReplicaReconciler {
                 tokio::select! {
                     changed = map.changed() => changed,
                     () = self.host.vouched(), if !done && !self.host.is_vouched() => Ok(()),
-                    () = sleep(RETRY), if !done => Ok(()),
+                    () = sleep(RETRY_DELAY), if !done => Ok(()),
                 }
             };
             if changed.await.is_err() {
@@ -85,7 +85,7 @@ impl ReplicaReconciler {
     }
 
     /// Persists the map's nodes before anything acts on the map.
-    async fn note(&mut self, map: &ClusterMap) -> Result<(), Fatal> {
+    async fn persist_peers(&mut self, map: &ClusterMap) -> Result<(), Fatal> {
         let node = self.host.node();
         if self.controller.was_removed() {
             let why = format!(
@@ -93,26 +93,26 @@ impl ReplicaReconciler {
             );
             return Err(Fatal::Config(why));
         }
-        check_birth(self.born, map)?;
+        check_cluster_shape(self.initial_shape, map)?;
         // The next write makes the disk no longer new, so its waiting state must be stored first.
         self.voter_readiness.save(&self.disk).await?;
-        let before = self.known.as_ref();
-        let after = before.cloned().unwrap_or_default().after(map, node, self.controller.named());
+        let before = self.known_peers.as_ref();
+        let after = before.cloned().unwrap_or_default().updated_from(map, node, self.controller.named());
         if before != Some(&after) {
             after.save(&self.disk).await?;
-            self.known = Some(after);
+            self.known_peers = Some(after);
         }
-        if self.known.as_ref().is_some_and(|known| known.named > Epoch(0)) {
+        if self.known_peers.as_ref().is_some_and(|known| known.named > Epoch(0)) {
             self.controller.remembered();
         }
         Ok(())
     }
 
     /// Opens and drops replicas; returns whether nothing is left to do.
-    async fn settle(&self, map: &ClusterMap, births: &mut JoinSet<()>) -> bool {
-        let wanted: BTreeSet<GroupId> = expected(map, &self.host).collect();
+    async fn reconcile(&self, map: &ClusterMap, births: &mut JoinSet<()>) -> bool {
+        let wanted: BTreeSet<GroupId> = expected_groups(map, &self.host).collect();
         let (is_vouched, stored) = (self.host.is_vouched(), self.host.stored_groups());
-        let mut done = self.settle_controller(map).await;
+        let mut done = self.reconcile_controller(map).await;
         for view in map.groups.iter().filter(|view| wanted.contains(&view.group)) {
             if let Some(replica) = self.replicas.get(view.group) {
                 if replica.group.status().role != RaftRole::Stopped {
@@ -131,8 +131,8 @@ impl ReplicaReconciler {
                 done = false;
                 continue;
             }
-            match self.open(map, view).await {
-                Ok(replica) => drop(births.spawn(async move { replica.give_birth().await })),
+            match self.open_replica(map, view).await {
+                Ok(replica) => drop(births.spawn(async move { replica.bootstrap_shards().await })),
                 Err(fatal) => {
                     tracing::warn!(group = %view.group, %fatal, "replica could not be opened");
                     done = false;
@@ -151,12 +151,12 @@ impl ReplicaReconciler {
 
     /// Opens the controller's replica as a learner, or drops it; returns whether nothing is left to do. Its initial members
     /// open theirs at startup, and no other node opens one until the map knows the group.
-    async fn settle_controller(&self, map: &ClusterMap) -> bool {
+    async fn reconcile_controller(&self, map: &ClusterMap) -> bool {
         let Some(view) = map.groups.iter().find(|view| view.group == GroupId::CONTROLLER) else {
             return true;
         };
         let is_open = self.controller.group().is_some();
-        match (is_here(view, &self.host), is_open) {
+        match (has_local_replica(view, &self.host), is_open) {
             (true, true) => true,
             (true, false) => {
                 match self.host.open_learner(GroupId::CONTROLLER, ControllerMachine::new).await {
@@ -179,17 +179,17 @@ impl ReplicaReconciler {
     }
 
     /// Opens a replica as an initial member, if it is one and has not been replaced, or else as a learner.
-    async fn open(&self, map: &ClusterMap, view: &GroupView) -> Result<Arc<Replica>, Fatal> {
+    async fn open_replica(&self, map: &ClusterMap, view: &GroupView) -> Result<Arc<Replica>, Fatal> {
         let (node, incarnation) = (self.host.node(), self.host.incarnation());
         let mut is_first =
             view.first.get(&node) == Some(&incarnation) && view.voters.get(&node) == Some(&incarnation);
         let history_bytes_max = self.bounds.history_bytes_max;
-        let machine = move || KvMachine::remembering(history_bytes_max);
+        let machine = move || KvMachine::with_history_limit(history_bytes_max);
         let mut group: Group<KvMachine> = match is_first {
             true => self.host.open_group(view.group, machine).await?,
             false => self.host.open_learner(view.group, machine).await?,
         };
-        if is_first && let Err(refused) = group.bootstrap_pinned(&first_members(map, view)).await {
+        if is_first && let Err(refused) = group.bootstrap_pinned(&initial_members(map, view)).await {
             if group.is_initialized().await? {
                 return Err(refused);
             }
@@ -203,7 +203,7 @@ impl ReplicaReconciler {
         // From here on it knows its members, if it has any.
         group.is_initialized().await?;
         tracing::info!(%node, group = %view.group, is_first, "replica is open");
-        let born = if is_first { born_with(map, view.group) } else { ShardSet::default() };
+        let born = if is_first { initial_shards(map, view.group) } else { ShardSet::default() };
         let replica = Arc::new(Replica::new(group, born, self.bounds));
         self.replicas.insert(replica.clone());
         Ok(replica)
@@ -220,7 +220,7 @@ impl ReplicaReconciler {
             Some(_) if shardctrler::drained_groups(map).any(|spent| spent == group) => true,
             Some(view) => {
                 let members = view.voters.keys().filter(|member| **member != node);
-                match self.controller.is_member(group, node, members, ASK_TIME).await {
+                match self.controller.is_member(group, node, members, REQUEST_TIMEOUT).await {
                     Some(false) => true,
                     Some(true) | None => return false,
                 }
@@ -230,7 +230,7 @@ impl ReplicaReconciler {
             None => true,
         };
         // The map must still be the controller's current one.
-        if !(ended && self.controller.is_current(map.shard_map.epoch, ASK_TIME).await) {
+        if !(ended && self.controller.is_current(map.shard_map.epoch, REQUEST_TIMEOUT).await) {
             return false;
         }
         let removed = self.replicas.remove(group);
@@ -256,7 +256,7 @@ impl ReplicaReconciler {
 ///
 /// # Errors
 /// [`Fatal::Config`] that names what differs.
-fn check_birth(born: ClusterShape, map: &ClusterMap) -> Result<(), Fatal> {
+fn check_cluster_shape(born: ClusterShape, map: &ClusterMap) -> Result<(), Fatal> {
     let (shards, groups) = (map.shard_map.shards, map.groups_at_birth);
     for (field, here, there) in [("shards", born.shards, shards), ("groups", born.groups, groups)] {
         let joined = field == "groups" && here == 0;
@@ -269,14 +269,14 @@ fn check_birth(born: ClusterShape, map: &ClusterMap) -> Result<(), Fatal> {
 
 /// A group's initial shards: those that the shared map assigns to it. A shard that moved to it later is already in its log
 /// and is not bootstrapped again.
-fn born_with(map: &ClusterMap, group: GroupId) -> ShardSet {
+fn initial_shards(map: &ClusterMap, group: GroupId) -> ShardSet {
     let is_born = group.0 <= u64::from(map.groups_at_birth);
     let own = map.shard_map.runs.iter().filter(|run| is_born && run.owner == group);
     own.flat_map(|run| (run.first.0..run.first.0 + run.count).map(ShardId)).collect()
 }
 
 /// A group's initial members with their current addresses.
-fn first_members(map: &ClusterMap, view: &GroupView) -> BTreeMap<NodeId, Member> {
+fn initial_members(map: &ClusterMap, view: &GroupView) -> BTreeMap<NodeId, Member> {
     let address = |node: &NodeId| {
         let view = map.nodes.iter().find(|view| view.node == *node);
         view.map(|view| Address { peer: view.spec.peer.clone(), http: view.spec.http.clone() })

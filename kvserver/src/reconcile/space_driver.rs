@@ -14,42 +14,42 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// How often the groups are checked without a change of the list: this node may have become a leader.
-const PACE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The delay between two steps that free dropped keys; each takes every replica a fraction of a millisecond.
-const STEP_PACE: Duration = Duration::from_millis(5);
+const STEP_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The timeout of one step, which limits how long a group without a quorum delays the others.
-const STEP_TIME: Duration = Duration::from_secs(2);
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// See the [module](self).
-pub(crate) struct SpaceDriver {
+pub(crate) struct SpaceListPropagator {
     pub(crate) spaces: watch::Receiver<Arc<Spaces>>,
     pub(crate) replicas: Arc<LocalReplicas>,
 }
 
-impl SpaceDriver {
+impl SpaceListPropagator {
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) {
         loop {
             let known = self.spaces.borrow_and_update().known();
             let waiting: Vec<Arc<Replica>> =
-                self.replicas.led().filter(|replica| is_to_hear(replica, &known)).collect();
+                self.replicas.leaders().filter(|replica| needs_space_update(replica, &known)).collect();
             if waiting.is_empty() {
                 // An error means that the controller's handle is gone, which ends this task.
-                if timeout(PACE, self.spaces.changed()).await.is_ok_and(|changed| changed.is_err()) {
+                if timeout(POLL_INTERVAL, self.spaces.changed()).await.is_ok_and(|changed| changed.is_err()) {
                     return;
                 }
                 continue;
             }
-            let told = join_all(waiting.iter().map(|replica| tell(replica, &known))).await;
-            sleep(if told.contains(&false) { PACE } else { STEP_PACE }).await;
+            let told = join_all(waiting.iter().map(|replica| propose_space_list(replica, &known))).await;
+            sleep(if told.contains(&false) { POLL_INTERVAL } else { STEP_INTERVAL }).await;
         }
     }
 }
 
 /// Whether a machine lacks part of the list, or holds keys of dropped spaces.
-fn is_to_hear(replica: &Replica, known: &KnownSpaces) -> bool {
+fn needs_space_update(replica: &Replica, known: &KnownSpaces) -> bool {
     replica.group.read_stale(|machine: &KvMachine| {
         let mut merged = machine.spaces().clone();
         merged.merge(known);
@@ -58,10 +58,10 @@ fn is_to_hear(replica: &Replica, known: &KnownSpaces) -> bool {
 }
 
 /// Proposes the list; returns whether it was applied.
-async fn tell(replica: &Replica, known: &KnownSpaces) -> bool {
+async fn propose_space_list(replica: &Replica, known: &KnownSpaces) -> bool {
     let command = Bytes::from(proto::encode(&Command::Spaces(known.clone())));
     let group = replica.group.id();
-    let told = timeout(STEP_TIME, replica.group.propose(command)).await;
+    let told = timeout(STEP_TIMEOUT, replica.group.propose(command)).await;
     match &told {
         Ok(Ok(_)) => tracing::debug!(%group, "group applied the list of spaces"),
         Ok(Err(error)) => tracing::debug!(%group, %error, "cannot propose the list of spaces yet"),

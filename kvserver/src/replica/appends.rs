@@ -1,6 +1,6 @@
 //! Tracks in-flight writes, so that concurrent ones cannot together grow a value beyond the limit.
 //!
-//! The [`machine`](crate::machine) knows no configured limit; the leader enforces it when it proposes. In-flight writes may
+//! The [`machine_limit`](crate::machine) knows no configured limit; the leader enforces it when it proposes. In-flight writes may
 //! apply in any order, so the longest current or in-flight put value plus all in-flight appends must fit. A write with an
 //! unknown outcome is no longer counted, so after a leader change or a deadline a value may exceed the limit by what is
 //! already in a log, but never the format's limit.
@@ -12,18 +12,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The keys of one space with puts or appends in flight.
-type OfSpace = BTreeMap<Arc<[u8]>, Writes>;
+type InflightWritesByKey = BTreeMap<Arc<[u8]>, InflightKeyWrites>;
 
 /// The in-flight writes of all spaces.
 #[derive(Debug, Default)]
-struct UnderWay {
-    default: OfSpace,
-    others: BTreeMap<SpaceId, OfSpace>,
+struct InflightWrites {
+    default: InflightWritesByKey,
+    others: BTreeMap<SpaceId, InflightWritesByKey>,
 }
 
-impl UnderWay {
+impl InflightWrites {
     /// The in-flight writes to a key.
-    fn to(&self, space: SpaceId, key: &[u8]) -> Option<&Writes> {
+    fn writes_to(&self, space: SpaceId, key: &[u8]) -> Option<&InflightKeyWrites> {
         match space {
             SpaceId::DEFAULT => self.default.get(key),
             _ => self.others.get(&space)?.get(key),
@@ -31,7 +31,7 @@ impl UnderWay {
     }
 
     /// A space's map, created if necessary; empty maps are not kept.
-    fn of(&mut self, space: SpaceId) -> &mut OfSpace {
+    fn space_mut(&mut self, space: SpaceId) -> &mut InflightWritesByKey {
         match space {
             SpaceId::DEFAULT => &mut self.default,
             _ => self.others.entry(space).or_default(),
@@ -41,7 +41,7 @@ impl UnderWay {
 
 /// The in-flight writes to one key.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Writes {
+struct InflightKeyWrites {
     /// The bytes of all appends.
     append_bytes: usize,
     /// The lengths of the puts' values, ascending, and how many there are of each.
@@ -50,7 +50,7 @@ struct Writes {
 
 /// What one write does to a value's length.
 #[derive(Clone, Copy, Debug)]
-enum Change {
+enum LengthChange {
     /// A put of this length.
     To(usize),
     /// An append of this length.
@@ -59,25 +59,25 @@ enum Change {
 
 /// The writes that one replica has proposed and not yet seen answered.
 #[derive(Debug, Default)]
-pub(crate) struct Appends {
-    under_way: Arc<Mutex<UnderWay>>,
+pub(crate) struct ValueSizeLimiter {
+    in_flight: Arc<Mutex<InflightWrites>>,
 }
 
 /// Counts a write as in flight until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Hold {
-    under_way: Arc<Mutex<UnderWay>>,
+pub(crate) struct InflightWriteGuard {
+    in_flight: Arc<Mutex<InflightWrites>>,
     space: SpaceId,
     key: Arc<[u8]>,
-    change: Change,
+    change: LengthChange,
 }
 
-impl Writes {
+impl InflightKeyWrites {
     /// Checks that `change` fits beside these writes, for a value of `present` bytes.
-    fn fits(&self, present: usize, change: Change, bytes_max: usize) -> Result<(), Error> {
+    fn check_fits(&self, present: usize, change: LengthChange, bytes_max: usize) -> Result<(), Error> {
         let (floor, more) = match change {
-            Change::To(length) => (length, 0),
-            Change::By(more) => (present, more),
+            LengthChange::To(length) => (length, 0),
+            LengthChange::By(more) => (present, more),
         };
         if floor + more > bytes_max {
             let why = format!("value would become {} bytes long, limit is {bytes_max}", floor + more);
@@ -95,25 +95,25 @@ impl Writes {
     }
 
     /// The index of puts of this length, or its insertion point.
-    fn place(&self, length: usize) -> Result<usize, usize> {
+    fn search_put_length(&self, length: usize) -> Result<usize, usize> {
         self.puts.binary_search_by_key(&length, |(length, _)| *length)
     }
 
-    fn add(&mut self, change: Change) {
+    fn add(&mut self, change: LengthChange) {
         match change {
-            Change::To(length) => match self.place(length) {
+            LengthChange::To(length) => match self.search_put_length(length) {
                 Ok(at) => self.puts[at].1 += 1,
                 Err(at) => self.puts.insert(at, (length, 1)),
             },
-            Change::By(more) => self.append_bytes += more,
+            LengthChange::By(more) => self.append_bytes += more,
         }
     }
 
-    fn remove(&mut self, change: Change) {
+    fn remove(&mut self, change: LengthChange) {
         match change {
-            Change::By(more) => self.append_bytes -= more,
-            Change::To(length) => {
-                let at = self.place(length).expect("an in-flight put is counted");
+            LengthChange::By(more) => self.append_bytes -= more,
+            LengthChange::To(length) => {
+                let at = self.search_put_length(length).expect("an in-flight put is counted");
                 self.puts[at].1 -= 1;
                 if self.puts[at].1 == 0 {
                     self.puts.remove(at);
@@ -123,7 +123,7 @@ impl Writes {
     }
 }
 
-impl Appends {
+impl ValueSizeLimiter {
     /// Admits `item`: a delete always, a put or an append if it fits `bytes_max`.
     ///
     /// A retry may be the write that filled the value, so it goes to the machine for its cached reply.
@@ -137,18 +137,18 @@ impl Appends {
         (shard, space): (ShardId, SpaceId),
         item: &Item<'_>,
         bytes_max: usize,
-    ) -> Result<Option<Hold>, Error> {
+    ) -> Result<Option<InflightWriteGuard>, Error> {
         let (key, change) = match item.operation {
-            Operation::Put { key, value, .. } => (key, Change::To(value.len())),
-            Operation::Append { key, value, .. } => (key, Change::By(value.len())),
+            Operation::Put { key, value, .. } => (key, LengthChange::To(value.len())),
+            Operation::Append { key, value, .. } => (key, LengthChange::By(value.len())),
             _ => return Ok(None),
         };
         // The lock comes first: an append that is applied in between is counted twice rather than not at all.
-        let mut under_way = lock(&self.under_way);
-        let nothing = Writes::default();
-        let writes = under_way.to(space, key).unwrap_or(&nothing);
+        let mut under_way = lock(&self.in_flight);
+        let nothing = InflightKeyWrites::default();
+        let writes = under_way.writes_to(space, key).unwrap_or(&nothing);
         // A put without concurrent appends need not read the machine.
-        if matches!(change, Change::By(_)) || writes.append_bytes > 0 {
+        if matches!(change, LengthChange::By(_)) || writes.append_bytes > 0 {
             let (present, answered) = group.read_stale(|machine| {
                 let present = machine.get_in(shard, space, key).map_or(0, |record| record.value.len());
                 (present, item.stamp.is_some_and(|stamp| machine.has_answered(shard, &stamp)))
@@ -156,18 +156,18 @@ impl Appends {
             if answered {
                 return Ok(None);
             }
-            writes.fits(present, change, bytes_max)?;
+            writes.check_fits(present, change, bytes_max)?;
         }
         let key: Arc<[u8]> = key.into();
-        under_way.of(space).entry(key.clone()).or_default().add(change);
-        Ok(Some(Hold { under_way: self.under_way.clone(), space, key, change }))
+        under_way.space_mut(space).entry(key.clone()).or_default().add(change);
+        Ok(Some(InflightWriteGuard { in_flight: self.in_flight.clone(), space, key, change }))
     }
 }
 
-impl Drop for Hold {
+impl Drop for InflightWriteGuard {
     fn drop(&mut self) {
-        let mut under_way = lock(&self.under_way);
-        let of_space = under_way.of(self.space);
+        let mut under_way = lock(&self.in_flight);
+        let of_space = under_way.space_mut(self.space);
         let writes = of_space.get_mut(&self.key).expect("a key with an in-flight write is counted");
         writes.remove(self.change);
         if writes.append_bytes == 0 && writes.puts.is_empty() {
@@ -179,20 +179,20 @@ impl Drop for Hold {
     }
 }
 
-fn lock(under_way: &Mutex<UnderWay>) -> MutexGuard<'_, UnderWay> {
+fn lock(under_way: &Mutex<InflightWrites>) -> MutexGuard<'_, InflightWrites> {
     under_way.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Change::{By, To};
+    use super::LengthChange::{By, To};
     use super::*;
 
     /// Which of `changes` are admitted in turn, with a limit of 10 bytes.
-    fn told(present: usize, changes: &[Change]) -> Vec<Result<(), Code>> {
-        let mut writes = Writes::default();
-        let mut admit = |change: &Change| {
-            writes.fits(present, *change, 10).map_err(|error| error.code)?;
+    fn admit_all(present: usize, changes: &[LengthChange]) -> Vec<Result<(), Code>> {
+        let mut writes = InflightKeyWrites::default();
+        let mut admit = |change: &LengthChange| {
+            writes.check_fits(present, *change, 10).map_err(|error| error.code)?;
             writes.add(*change);
             Ok(())
         };
@@ -201,30 +201,30 @@ mod tests {
 
     /// The stored length rejects permanently, in-flight writes only temporarily.
     #[test]
-    fn bytes_under_way_count() {
+    fn inflight_bytes_count() {
         let full = Err(Code::Overloaded);
-        assert_eq!(told(4, &[By(3), By(3), By(1)]), [Ok(()), Ok(()), full.clone()]);
-        assert_eq!(told(4, &[By(7)]), [Err(Code::ValueTooLarge)]);
-        assert_eq!(told(4, &[By(6), By(0)]), [Ok(()), Ok(())]);
+        assert_eq!(admit_all(4, &[By(3), By(3), By(1)]), [Ok(()), Ok(()), full.clone()]);
+        assert_eq!(admit_all(4, &[By(7)]), [Err(Code::ValueTooLarge)]);
+        assert_eq!(admit_all(4, &[By(6), By(0)]), [Ok(()), Ok(())]);
     }
 
     /// In-flight puts and appends fit in any order; puts replace each other.
     #[test]
-    fn puts_under_way_count() {
+    fn inflight_puts_count() {
         let full = Err(Code::Overloaded);
-        assert_eq!(told(0, &[To(10), By(1)]), [Ok(()), full.clone()]);
-        assert_eq!(told(0, &[By(1), To(10), To(9)]), [Ok(()), full.clone(), Ok(())]);
-        assert_eq!(told(0, &[To(4), To(6), By(4), By(1)]), [Ok(()), Ok(()), Ok(()), full]);
-        assert_eq!(told(9, &[To(10), To(10), To(2)]), [Ok(()), Ok(()), Ok(())]);
+        assert_eq!(admit_all(0, &[To(10), By(1)]), [Ok(()), full.clone()]);
+        assert_eq!(admit_all(0, &[By(1), To(10), To(9)]), [Ok(()), full.clone(), Ok(())]);
+        assert_eq!(admit_all(0, &[To(4), To(6), By(4), By(1)]), [Ok(()), Ok(()), Ok(()), full]);
+        assert_eq!(admit_all(9, &[To(10), To(10), To(2)]), [Ok(()), Ok(()), Ok(())]);
     }
 
     /// Writes that were answered leave nothing behind.
     #[test]
     fn what_is_answered_is_forgotten() {
-        let mut writes = Writes::default();
+        let mut writes = InflightKeyWrites::default();
         let changes = [To(3), By(2), To(3), To(10), By(5)];
         changes.iter().for_each(|change| writes.add(*change));
         changes.iter().for_each(|change| writes.remove(*change));
-        assert_eq!(writes, Writes::default());
+        assert_eq!(writes, InflightKeyWrites::default());
     }
 }

@@ -25,19 +25,19 @@ const PAST_MAX: usize = 20;
 
 /// Pauses may take half of the time, plus this burst: two backups that use all their attempts. A caller who may only take
 /// backups therefore cannot stop writes permanently.
-const HOLD_BURST: Duration = Duration::from_secs(20);
+const PAUSE_BURST: Duration = Duration::from_secs(20);
 
 /// See the [module](self).
 #[derive(Default)]
-pub(super) struct Gate {
+pub(super) struct WritePauseGate {
     /// In-flight writes share this lock, and a pause holds it exclusively. No write overtakes a waiting pause.
-    way: Arc<RwLock<()>>,
-    holds: Mutex<Holds>,
+    write_lock: Arc<RwLock<()>>,
+    holds: Mutex<WritePauseState>,
 }
 
 #[derive(Default)]
-struct Holds {
-    held: Option<Held>,
+struct WritePauseState {
+    active: Option<WritePauseGuard>,
     /// The ids of the latest pauses that began or were released before they could. None begins twice: a late request would
     /// pause writes again, and the requester would mistake the two for one.
     past: VecDeque<u64>,
@@ -45,7 +45,7 @@ struct Holds {
     repaid_at: Option<Instant>,
 }
 
-impl Holds {
+impl WritePauseState {
     /// Charges a pause that begins now and lasts for `time`.
     ///
     /// # Errors
@@ -53,7 +53,7 @@ impl Holds {
     fn charge(&mut self, time: Duration) -> Result<(), String> {
         let now = Instant::now();
         let repaid_at = self.repaid_at.map_or(now, |at| at.max(now));
-        if repaid_at > now + 2 * HOLD_BURST {
+        if repaid_at > now + 2 * PAUSE_BURST {
             return Err("backups have paused writes for too long; try again in a few seconds".to_owned());
         }
         self.repaid_at = Some(repaid_at + 2 * time);
@@ -61,7 +61,7 @@ impl Holds {
     }
 
     /// Prevents any further pause with this id.
-    fn use_up(&mut self, hold: u64) {
+    fn retire_id(&mut self, hold: u64) {
         if !self.past.contains(&hold) {
             self.past.truncate(PAST_MAX - 1);
             self.past.push_front(hold);
@@ -72,8 +72,8 @@ impl Holds {
     ///
     /// # Errors
     /// If it has ended and may not begin again.
-    fn goes_on(&self, hold: u64, term: u64) -> Result<bool, String> {
-        match &self.held {
+    fn is_active(&self, hold: u64, term: u64) -> Result<bool, String> {
+        match &self.active {
             Some(held) if (held.hold, held.term) == (hold, term) => Ok(true),
             _ if self.past.contains(&hold) => Err(ENDED.to_owned()),
             _ => Ok(false),
@@ -82,26 +82,26 @@ impl Holds {
 }
 
 /// A write pause, which ends when it is dropped.
-pub(super) struct Held {
+pub(super) struct WritePauseGuard {
     hold: u64,
     /// The term in which the replica led when it began.
     term: u64,
     until: Instant,
     /// The shards served when the group first became quiescent, with their move epochs.
-    still: Option<Vec<(ShardId, Epoch)>>,
-    _way: OwnedRwLockWriteGuard<()>,
+    quiescent_shards: Option<Vec<(ShardId, Epoch)>>,
+    _write_lock: OwnedRwLockWriteGuard<()>,
 }
 
-impl Held {
+impl WritePauseGuard {
     /// Whether the group, now in `term` and serving `shards`, has stayed quiescent.
-    pub(super) fn was_still(&self, term: u64, shards: Option<&[(ShardId, Epoch)]>) -> bool {
-        self.term == term && shards.is_some() && self.still.as_deref() == shards
+    pub(super) fn stayed_quiescent(&self, term: u64, shards: Option<&[(ShardId, Epoch)]>) -> bool {
+        self.term == term && shards.is_some() && self.quiescent_shards.as_deref() == shards
     }
 }
 
 /// How a pause treats a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Passage {
+enum PausePolicy {
     /// It passes, because it finishes something that has begun.
     Always,
     Waits,
@@ -109,55 +109,57 @@ enum Passage {
     Never,
 }
 
-fn passage(operation: &Operation<'_>) -> Passage {
+fn pause_policy(operation: &Operation<'_>) -> PausePolicy {
     match operation {
-        Operation::Conclude { .. } => Passage::Always,
+        Operation::Conclude { .. } => PausePolicy::Always,
         Operation::Transact { step, .. } => match proto::decode(step) {
-            Ok(TransactionStep::Commit { others, .. }) if !others.is_empty() => Passage::Always,
-            Ok(TransactionStep::Prepare { .. }) => Passage::Never,
-            _ => Passage::Waits,
+            Ok(TransactionStep::Commit { others, .. }) if !others.is_empty() => PausePolicy::Always,
+            Ok(TransactionStep::Prepare { .. }) => PausePolicy::Never,
+            _ => PausePolicy::Waits,
         },
-        _ => Passage::Waits,
+        _ => PausePolicy::Waits,
     }
 }
 
-impl Gate {
+impl WritePauseGate {
     /// Admits writes, at once or after a pause. The caller keeps the guard until they are answered.
     ///
     /// # Errors
     /// [`Code::Contended`] and [`Code::Timeout`]: none of them may be proposed.
-    pub(super) async fn pass<'a>(
+    pub(super) async fn admit_writes<'a>(
         &self,
         items: impl Iterator<Item = &'a Item<'a>>,
         deadline: Instant,
     ) -> Result<Option<RwLockReadGuard<'_, ()>>, Error> {
-        if let Ok(way) = self.way.try_read() {
+        if let Ok(way) = self.write_lock.try_read() {
             return Ok(Some(way));
         }
-        self.end_overdue();
-        if let Ok(way) = self.way.try_read() {
+        self.expire_overdue_pause();
+        if let Ok(way) = self.write_lock.try_read() {
             return Ok(Some(way));
         }
-        match items.map(|item| passage(&item.operation)).max() {
-            None | Some(Passage::Always) => Ok(None),
-            Some(Passage::Never) => Err(Error::new(Code::Contended, "a backup has paused writes briefly")),
-            Some(Passage::Waits) => self.wait(deadline).await.map(Some),
+        match items.map(|item| pause_policy(&item.operation)).max() {
+            None | Some(PausePolicy::Always) => Ok(None),
+            Some(PausePolicy::Never) => {
+                Err(Error::new(Code::Contended, "a backup has paused writes briefly"))
+            }
+            Some(PausePolicy::Waits) => self.wait_for_resume(deadline).await.map(Some),
         }
     }
 
-    async fn wait(&self, deadline: Instant) -> Result<RwLockReadGuard<'_, ()>, Error> {
+    async fn wait_for_resume(&self, deadline: Instant) -> Result<RwLockReadGuard<'_, ()>, Error> {
         // One future for all rounds keeps this write's place in the queue, ahead of later pauses.
-        let mut way = pin!(self.way.read());
+        let mut way = pin!(self.write_lock.read());
         loop {
             // A pause may begin while this waits.
-            let held = self.lock().held.as_ref().map(|held| held.until);
-            let until = held.unwrap_or_else(|| Instant::now() + time(HOLD_MS_MAX)).min(deadline);
+            let held = self.lock().active.as_ref().map(|held| held.until);
+            let until = held.unwrap_or_else(|| Instant::now() + pause_duration(HOLD_MS_MAX)).min(deadline);
             match timeout_at(until, &mut way).await {
                 Ok(way) => return Ok(way),
                 Err(_) if Instant::now() >= deadline => {
                     return Err(Error::new(Code::Timeout, "a backup has paused writes for too long"));
                 }
-                Err(_) => self.end_overdue(),
+                Err(_) => self.expire_overdue_pause(),
             }
         }
     }
@@ -166,20 +168,26 @@ impl Gate {
     ///
     /// # Errors
     /// Why writes could not be paused.
-    pub(super) async fn hold(&self, hold: u64, term: u64, time_ms: u32) -> Result<(), String> {
-        if self.lock().goes_on(hold, term)? {
+    pub(super) async fn pause_writes(&self, hold: u64, term: u64, time_ms: u32) -> Result<(), String> {
+        if self.lock().is_active(hold, term)? {
             return Ok(());
         }
-        self.end_overdue();
-        let time = time(time_ms);
-        let way = timeout_at(Instant::now() + time, self.way.clone().write_owned()).await;
+        self.expire_overdue_pause();
+        let time = pause_duration(time_ms);
+        let way = timeout_at(Instant::now() + time, self.write_lock.clone().write_owned()).await;
         let way = way.map_err(|_| "in-flight writes did not finish in time".to_owned())?;
         let mut holds = self.lock();
         // Another request with the same id may have come first.
-        holds.goes_on(hold, term)?;
+        holds.is_active(hold, term)?;
         holds.charge(time)?;
-        holds.use_up(hold);
-        holds.held = Some(Held { hold, term, until: Instant::now() + time, still: None, _way: way });
+        holds.retire_id(hold);
+        holds.active = Some(WritePauseGuard {
+            hold,
+            term,
+            until: Instant::now() + time,
+            quiescent_shards: None,
+            _write_lock: way,
+        });
         Ok(())
     }
 
@@ -187,35 +195,35 @@ impl Gate {
     ///
     /// # Errors
     /// If the pause has ended.
-    pub(super) fn stands_still(&self, hold: u64, shards: Vec<(ShardId, Epoch)>) -> Result<(), String> {
+    pub(super) fn mark_quiescent(&self, hold: u64, shards: Vec<(ShardId, Epoch)>) -> Result<(), String> {
         let mut holds = self.lock();
-        let held = holds.held.as_mut().filter(|held| held.hold == hold).ok_or(ENDED)?;
+        let held = holds.active.as_mut().filter(|held| held.hold == hold).ok_or(ENDED)?;
         // A repeated request keeps the first record.
-        held.still.get_or_insert(shards);
+        held.quiescent_shards.get_or_insert(shards);
         Ok(())
     }
 
     /// Takes the pause, if it is active; it lasts until the result is dropped. Its id cannot be used again.
-    pub(super) fn take(&self, hold: u64) -> Option<Held> {
+    pub(super) fn take_pause(&self, hold: u64) -> Option<WritePauseGuard> {
         let mut holds = self.lock();
-        holds.use_up(hold);
-        let held = holds.held.take_if(|held| held.hold == hold)?;
+        holds.retire_id(hold);
+        let held = holds.active.take_if(|held| held.hold == hold)?;
         let unused = held.until.saturating_duration_since(Instant::now());
         holds.repaid_at = holds.repaid_at.map(|at| at - 2 * unused);
         Some(held)
     }
 
-    fn end_overdue(&self) {
-        let ended = self.lock().held.take_if(|held| held.until <= Instant::now());
+    fn expire_overdue_pause(&self) {
+        let ended = self.lock().active.take_if(|held| held.until <= Instant::now());
         drop(ended);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Holds> {
+    fn lock(&self) -> MutexGuard<'_, WritePauseState> {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn time(ms: u32) -> Duration {
+fn pause_duration(ms: u32) -> Duration {
     Duration::from_millis(ms.min(HOLD_MS_MAX).into())
 }
 
@@ -233,74 +241,75 @@ mod tests {
         item(Operation::Put { key: b"k", value: b"v", expect: WritePrecondition::Any })
     }
 
-    async fn code(gate: &Gate, item: &Item<'_>) -> Result<(), Code> {
+    async fn code(gate: &WritePauseGate, item: &Item<'_>) -> Result<(), Code> {
         let deadline = Instant::now() + Duration::from_secs(1);
-        gate.pass([item].into_iter(), deadline).await.map(drop).map_err(|error| error.code)
+        gate.admit_writes([item].into_iter(), deadline).await.map(drop).map_err(|error| error.code)
     }
 
     /// A pause waits for in-flight writes, new writes wait for its end, and an abandoned pause times out.
     #[tokio::test(start_paused = true)]
     async fn writes_wait() {
-        let gate = Gate::default();
+        let gate = WritePauseGate::default();
         let put = put();
-        let under_way = gate.pass([&put].into_iter(), Instant::now()).await.expect("nothing is held up");
-        let mut holding = Box::pin(gate.hold(7, 1, 100));
+        let under_way =
+            gate.admit_writes([&put].into_iter(), Instant::now()).await.expect("nothing is held up");
+        let mut holding = Box::pin(gate.pause_writes(7, 1, 100));
         assert!(holding.as_mut().now_or_never().is_none());
         assert_eq!(
-            gate.pass([&put].into_iter(), Instant::now()).await.err().map(|error| error.code),
+            gate.admit_writes([&put].into_iter(), Instant::now()).await.err().map(|error| error.code),
             Some(Code::Timeout)
         );
         drop(under_way);
         assert_eq!(holding.await, Ok(()));
-        assert_eq!(gate.hold(7, 1, 100).await, Ok(()), "said twice");
+        assert_eq!(gate.pause_writes(7, 1, 100).await, Ok(()), "said twice");
         let began = Instant::now();
         assert_eq!(code(&gate, &put).await, Ok(()));
         assert!((100..200).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
-        assert!(gate.take(7).is_none(), "it has ended");
-        assert_eq!(gate.hold(8, 1, 100).await, Ok(()));
-        assert!(gate.take(7).is_none());
-        drop(gate.take(8).expect("it goes on"));
+        assert!(gate.take_pause(7).is_none(), "it has ended");
+        assert_eq!(gate.pause_writes(8, 1, 100).await, Ok(()));
+        assert!(gate.take_pause(7).is_none());
+        drop(gate.take_pause(8).expect("it goes on"));
         assert_eq!(code(&gate, &put).now_or_never(), Some(Ok(())));
     }
 
     /// A write that waits for one pause goes ahead of a pause requested after it.
     #[tokio::test(start_paused = true)]
     async fn a_later_hold_does_not_overtake_a_write() {
-        let (gate, put) = (Gate::default(), put());
-        assert_eq!(gate.hold(7, 1, 500).await, Ok(()));
-        assert_eq!(tokio::join!(biased; code(&gate, &put), gate.hold(8, 1, 2_000)), (Ok(()), Ok(())));
+        let (gate, put) = (WritePauseGate::default(), put());
+        assert_eq!(gate.pause_writes(7, 1, 500).await, Ok(()));
+        assert_eq!(tokio::join!(biased; code(&gate, &put), gate.pause_writes(8, 1, 2_000)), (Ok(()), Ok(())));
     }
 
     /// Back-to-back pauses leave half of the time to writes; short ones are never rejected.
     #[tokio::test(start_paused = true)]
     async fn holds_take_half_of_the_time_at_most() {
-        let gate = Gate::default();
+        let gate = WritePauseGate::default();
         for hold in 0..100 {
-            assert_eq!(gate.hold(hold, 1, 1_000).await, Ok(()));
-            drop(gate.take(hold));
+            assert_eq!(gate.pause_writes(hold, 1, 1_000).await, Ok(()));
+            drop(gate.take_pause(hold));
         }
         let mut held_seconds = 0;
         for hold in 100..300 {
-            held_seconds += u64::from(gate.hold(hold, 1, 1_000).await.is_ok());
+            held_seconds += u64::from(gate.pause_writes(hold, 1, 1_000).await.is_ok());
             tokio::time::advance(Duration::from_secs(1)).await;
         }
-        assert_eq!(held_seconds, 100 + HOLD_BURST.as_secs());
+        assert_eq!(held_seconds, 100 + PAUSE_BURST.as_secs());
     }
 
     /// A pause never begins again after it timed out or was released, even in advance: the backup would miss the writes in
     /// between.
     #[tokio::test(start_paused = true)]
     async fn no_hold_begins_twice() {
-        let gate = Gate::default();
+        let gate = WritePauseGate::default();
         let ended = Err(ENDED.to_owned());
-        assert_eq!(gate.hold(7, 1, 100).await, Ok(()));
+        assert_eq!(gate.pause_writes(7, 1, 100).await, Ok(()));
         assert_eq!(code(&gate, &put()).await, Ok(()), "its time is over");
-        assert_eq!(gate.hold(7, 1, 100).await, ended);
-        assert_eq!(gate.hold(8, 1, 100).await, Ok(()));
-        drop(gate.take(8).expect("it goes on"));
-        assert_eq!(gate.hold(8, 1, 100).await, ended);
-        assert!(gate.take(9).is_none());
-        assert_eq!(gate.hold(9, 1, 100).await, ended);
+        assert_eq!(gate.pause_writes(7, 1, 100).await, ended);
+        assert_eq!(gate.pause_writes(8, 1, 100).await, Ok(()));
+        drop(gate.take_pause(8).expect("it goes on"));
+        assert_eq!(gate.pause_writes(8, 1, 100).await, ended);
+        assert!(gate.take_pause(9).is_none());
+        assert_eq!(gate.pause_writes(9, 1, 100).await, ended);
         assert_eq!(code(&gate, &put()).now_or_never(), Some(Ok(())), "none of them holds anything up");
     }
 
@@ -308,25 +317,27 @@ mod tests {
     /// transaction.
     #[tokio::test(start_paused = true)]
     async fn a_shard_that_comes_in_ends_the_stillness() {
-        let gate = Gate::default();
+        let gate = WritePauseGate::default();
         let (before, after) =
             (vec![(ShardId(1), Epoch(1))], vec![(ShardId(1), Epoch(1)), (ShardId(2), Epoch(5))]);
-        assert_eq!(gate.hold(7, 3, 100).await, Ok(()));
-        assert_eq!(gate.stands_still(7, before.clone()), Ok(()));
-        assert_eq!(gate.stands_still(7, after.clone()), Ok(()), "asked twice");
-        assert!(gate.stands_still(8, before.clone()).is_err());
-        let held = gate.take(7).expect("it goes on");
-        assert!(held.was_still(3, Some(&before)));
+        assert_eq!(gate.pause_writes(7, 3, 100).await, Ok(()));
+        assert_eq!(gate.mark_quiescent(7, before.clone()), Ok(()));
+        assert_eq!(gate.mark_quiescent(7, after.clone()), Ok(()), "asked twice");
+        assert!(gate.mark_quiescent(8, before.clone()).is_err());
+        let held = gate.take_pause(7).expect("it goes on");
+        assert!(held.stayed_quiescent(3, Some(&before)));
         assert!(
-            !held.was_still(3, Some(&after)) && !held.was_still(3, None) && !held.was_still(4, Some(&before))
+            !held.stayed_quiescent(3, Some(&after))
+                && !held.stayed_quiescent(3, None)
+                && !held.stayed_quiescent(4, Some(&before))
         );
     }
 
     /// Prepared transactions finish, and no new one prepares.
     #[tokio::test(start_paused = true)]
     async fn transactions_end() {
-        let gate = Gate::default();
-        assert_eq!(gate.hold(7, 1, 500).await, Ok(()));
+        let gate = WritePauseGate::default();
+        assert_eq!(gate.pause_writes(7, 1, 500).await, Ok(()));
         let transaction = TransactionId(1);
         let step = |step: TransactionStep<'_>| proto::encode(&step);
         let commit = |others| {

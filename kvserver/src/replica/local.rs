@@ -24,7 +24,7 @@ impl LocalReplicas {
     }
 
     /// The replicas that lead their groups, in order.
-    pub(crate) fn led(&self) -> impl Iterator<Item = Arc<Replica>> {
+    pub(crate) fn leaders(&self) -> impl Iterator<Item = Arc<Replica>> {
         self.all().into_iter().filter(|replica| replica.group.leads())
     }
 

@@ -27,7 +27,7 @@ pub(super) struct StallDetector {
 
 impl StallDetector {
     /// Waits for `proposals` until `deadline`; whether they ended.
-    pub(super) async fn wait_for(
+    pub(super) async fn wait_for_proposals(
         &self,
         group: &Group<KvMachine>,
         proposals: impl Future<Output = ()>,
@@ -46,13 +46,13 @@ impl StallDetector {
             let before = std::mem::replace(&mut idle_at, idle_index(&group.status()));
             // A process that was suspended had no chance to append.
             let was_running = pauses.paused_for().is_zero();
-            if was_running && before.is_some() && before == idle_at && self.take_turn() {
+            if was_running && before.is_some() && before == idle_at && self.try_start_handover() {
                 tokio::spawn(hand_over(group.clone()));
             }
         }
     }
 
-    fn take_turn(&self) -> bool {
+    fn try_start_handover(&self) -> bool {
         let mut last = self.last_handover.lock().unwrap_or_else(PoisonError::into_inner);
         let is_due = last.is_none_or(|at| at.elapsed() >= HANDOVER_INTERVAL_MIN);
         if is_due {

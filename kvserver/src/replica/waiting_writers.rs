@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a writer is remembered after an attempt. It tries again within 100 ms, unless its caller has given up.
-const REMEMBERED: Duration = Duration::from_millis(500);
+const WAITER_TTL: Duration = Duration::from_millis(500);
 
 /// The most waiting writers, and the most keys per writer. The others get their turn later.
 const WRITERS_MAX: usize = 4_096;
@@ -75,7 +75,7 @@ impl WaitingWriters {
     }
 
     /// Records that a writer was rejected because transactions have locked `keys`.
-    pub(super) fn wait(&self, writer: WriterId, keys: Vec<LockKey>) {
+    pub(super) fn enqueue(&self, writer: WriterId, keys: Vec<LockKey>) {
         if keys.is_empty() {
             return;
         }
@@ -101,17 +101,17 @@ impl WaitingWriters {
 
     /// Records that a writer has acquired `keys`. It keeps its place in the order: a transaction may have to retry because
     /// of other keys.
-    pub(super) fn leave(&self, writer: WriterId, keys: &[LockKey]) {
+    pub(super) fn stop_waiting_for(&self, writer: WriterId, keys: &[LockKey]) {
         let mut queue = self.lock();
         let WaitQueue { writers, keys: by_key, .. } = &mut *queue;
         let Some(waiting) = writers.get_mut(&writer) else { return };
         for key in keys.iter().filter(|key| waiting.keys.remove(*key)) {
-            remove(by_key, key, writer);
+            remove_waiter(by_key, key, writer);
         }
     }
 
     /// Whether a transaction that wants these locks, each exclusive or shared, must yield to earlier writers.
-    pub(super) fn go_first(&self, writer: WriterId, locks: impl Iterator<Item = (LockKey, bool)>) -> bool {
+    pub(super) fn must_yield(&self, writer: WriterId, locks: impl Iterator<Item = (LockKey, bool)>) -> bool {
         let queue = self.lock();
         let since = queue.writers.get(&writer).map(|waiting| waiting.since);
         let is_earlier = |other: &WriterId| {
@@ -120,7 +120,7 @@ impl WaitingWriters {
         };
         let mut locks = locks;
         locks.any(|(key, is_exclusive)| {
-            if let Some(range) = KeyRange::of(key.space, &key.key) {
+            if let Some(range) = KeyRange::from_guard_key(key.space, &key.key) {
                 let first = LockKey { shard: key.shard, space: range.space, key: range.lower_bound().into() };
                 let is_inside =
                     |other: &LockKey| other.shard == key.shard && range.contains(other.space, &other.key);
@@ -138,12 +138,12 @@ impl WaitingWriters {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if queue.sweep_at.is_none_or(|at| at <= now) {
-            queue.sweep_at = Some(now + REMEMBERED / 4);
+            queue.sweep_at = Some(now + WAITER_TTL / 4);
             let WaitQueue { writers, keys, .. } = &mut *queue;
             writers.retain(|writer, waiting| {
-                let is_here = waiting.last_tried + REMEMBERED > now;
+                let is_here = waiting.last_tried + WAITER_TTL > now;
                 if !is_here {
-                    waiting.keys.iter().for_each(|key| remove(keys, key, *writer));
+                    waiting.keys.iter().for_each(|key| remove_waiter(keys, key, *writer));
                 }
                 is_here
             });
@@ -153,7 +153,7 @@ impl WaitingWriters {
     }
 }
 
-fn remove(keys: &mut BTreeMap<LockKey, BTreeSet<WriterId>>, key: &LockKey, writer: WriterId) {
+fn remove_waiter(keys: &mut BTreeMap<LockKey, BTreeSet<WriterId>>, key: &LockKey, writer: WriterId) {
     if let Some(writers) = keys.get_mut(key) {
         writers.remove(&writer);
         if writers.is_empty() {

@@ -2,25 +2,29 @@
 
 use crate::replica::BACKUP_SERVICE;
 use crate::routing::router::Router;
-use crate::routing::routes::Routes;
-use crate::service::BackupQuestion;
+use crate::routing::routes::RoutingTable;
+use crate::service::ReplicaBackupRequest;
 use bytes::Bytes;
 use proto::{Code, Error};
 use tokio::time::Instant;
 
 impl Router {
-    /// Passes an encoded [`BackupQuestion`] to its node, and returns the encoded answer.
-    pub(crate) async fn pass_on_backup(&self, question: Bytes, deadline: Instant) -> Result<Bytes, Error> {
-        let BackupQuestion { node, .. } =
+    /// Passes an encoded [`ReplicaBackupRequest`] to its node, and returns the encoded answer.
+    pub(crate) async fn forward_backup_request(
+        &self,
+        question: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, Error> {
+        let ReplicaBackupRequest { node, .. } =
             proto::decode(&question).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
         let unavailable = |why: String| Error::new(Code::Unavailable, format!("{node}: {why}"));
         if node == self.host.node() {
-            let answered = self.replicas.answer_backup(&question).await;
+            let answered = self.replicas.handle_backup_request(&question).await;
             return answered.map_err(|refusal| unavailable(refusal.to_string()));
         }
         let map = self.routes.map()?;
-        let address =
-            Routes::peer_of(&map, node).ok_or_else(|| unavailable("the cluster has no such node".into()))?;
+        let address = RoutingTable::peer_address(&map, node)
+            .ok_or_else(|| unavailable("the cluster has no such node".into()))?;
         let left = deadline.saturating_duration_since(Instant::now());
         let called = self.host.call(node, &address, BACKUP_SERVICE, question, left).await;
         called.map_err(|error| unavailable(error.to_string()))

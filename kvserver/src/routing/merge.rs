@@ -1,6 +1,6 @@
 //! Merges the partial scan results of several groups into one page.
 
-use crate::encoded::Encoded;
+use crate::encoded::EncodedReply;
 use proto::{Code, Epoch, Error, Operation, Record, Reply, ShardId, ShardSet};
 
 /// Merges each group's share of a scan over `shards` shards into one page, in byte order of keys.
@@ -8,14 +8,14 @@ use proto::{Code, Epoch, Error, Operation, Record, Reply, ShardId, ShardSet};
 /// A group with more records may have keys right after its last one, so the page ends at the smallest such last key. Any
 /// group's error fails the scan, because a page with holes would look complete. So does a shard that is missing or
 /// duplicated because it moved during the scan; the caller then retries.
-pub(crate) fn shares(scan: &Operation<'_>, shares: &[Encoded], shards: u32) -> Encoded {
-    match merged(scan, shares, shards) {
-        Ok(page) => Encoded::of(&Ok(page)),
-        Err(error) => Encoded::refused(error),
+pub(crate) fn merge_shares(scan: &Operation<'_>, shares: &[EncodedReply], shards: u32) -> EncodedReply {
+    match merge_page(scan, shares, shards) {
+        Ok(page) => EncodedReply::encode(&Ok(page)),
+        Err(error) => EncodedReply::from_error(error),
     }
 }
 
-fn merged<'a>(scan: &Operation<'_>, shares: &'a [Encoded], shards: u32) -> Result<Reply<'a>, Error> {
+fn merge_page<'a>(scan: &Operation<'_>, shares: &'a [EncodedReply], shards: u32) -> Result<Reply<'a>, Error> {
     let Operation::Scan { limit, bytes_max, .. } = *scan else {
         return Err(Error::new(Code::BadRequest, "only scans have pages"));
     };
@@ -24,12 +24,12 @@ fn merged<'a>(scan: &Operation<'_>, shares: &'a [Encoded], shards: u32) -> Resul
     // The key up to which every group's result is complete; `None` if no group has more.
     let mut complete_to: Option<&[u8]> = None;
     for share in shares {
-        let Reply::Share { shards, records, more } = share.answer()? else {
+        let Reply::Share { shards, records, more } = share.decode()? else {
             let why = "a scan was answered with something else than a share of a page";
             return Err(Error::new(Code::Internal, why));
         };
         if let Some(twice) = shards.iter().find(|shard| !told_of.insert(*shard)) {
-            return Err(moving(twice, "two groups"));
+            return Err(shard_moving_error(twice, "two groups"));
         }
         if more {
             let last = records.last().map_or(&b""[..], |record| record.key);
@@ -38,24 +38,24 @@ fn merged<'a>(scan: &Operation<'_>, shares: &'a [Encoded], shards: u32) -> Resul
         all.extend(records);
     }
     if let Some(missing) = (0..shards).map(ShardId).find(|shard| !told_of.contains(*shard)) {
-        return Err(moving(missing, "no group"));
+        return Err(shard_moving_error(missing, "no group"));
     }
     all.sort_unstable_by(|a, b| a.key.cmp(b.key));
     let told = all.len();
     all.retain(|record| complete_to.is_none_or(|last| record.key <= last));
-    all.truncate(fitting(&all, limit as usize, bytes_max as usize));
+    all.truncate(count_fitting_records(&all, limit as usize, bytes_max as usize));
     let more = complete_to.is_some() || all.len() < told;
     Ok(Reply::Page { records: all, more })
 }
 
 /// The error for a shard that is not in exactly one share.
-fn moving(shard: ShardId, told_by: &str) -> Error {
+fn shard_moving_error(shard: ShardId, told_by: &str) -> Error {
     let code = Code::WrongGroup { shard, to: None, epoch: Epoch(0) };
     Error::new(code, format!("{shard} was reported by {told_by}: it is moving; retry"))
 }
 
 /// How many of the first records fit; the first always does.
-fn fitting(records: &[Record<'_>], limit: usize, bytes_max: usize) -> usize {
+fn count_fitting_records(records: &[Record<'_>], limit: usize, bytes_max: usize) -> usize {
     let mut bytes = 0_usize;
     let fits = |record: &&Record<'_>| {
         let first = bytes == 0;
@@ -84,12 +84,12 @@ mod tests {
     }
 
     /// The share of the group that serves shard `shard` alone.
-    fn share(shard: u32, keys: &Keys, after: Option<&[u8]>, limit: usize) -> Encoded {
+    fn share(shard: u32, keys: &Keys, after: Option<&[u8]>, limit: usize) -> EncodedReply {
         let rest: Vec<&Vec<u8>> =
             keys.iter().filter(|key| after.is_none_or(|after| key.as_slice() > after)).collect();
         let records = rest.iter().take(limit).map(|key| record(key)).collect();
         let shards = ShardSet::from_iter([ShardId(shard)]);
-        Encoded::of(&Ok(Reply::Share { shards, records, more: rest.len() > limit }))
+        EncodedReply::encode(&Ok(Reply::Share { shards, records, more: rest.len() > limit }))
     }
 
     proptest! {
@@ -109,9 +109,9 @@ mod tests {
                 let share_of = |(shard, (keys, cut)): (u32, (&Keys, &usize))| {
                     share(shard, keys, after.as_deref(), limit.min(*cut))
                 };
-                let of_groups: Vec<Encoded> = (0..).zip(groups.iter().zip(&cuts)).map(share_of).collect();
-                let page = shares(&scan(after.as_deref(), limit as u32), &of_groups, of_groups.len() as u32);
-                let Ok(Reply::Page { records, more }) = page.answer() else { panic!("a page") };
+                let of_groups: Vec<EncodedReply> = (0..).zip(groups.iter().zip(&cuts)).map(share_of).collect();
+                let page = merge_shares(&scan(after.as_deref(), limit as u32), &of_groups, of_groups.len() as u32);
+                let Ok(Reply::Page { records, more }) = page.decode() else { panic!("a page") };
                 prop_assert!(records.len() <= limit);
                 got.extend(records.iter().map(|record| record.key.to_vec()));
                 if !more { break }
@@ -124,19 +124,20 @@ mod tests {
     /// A group that could not answer makes the whole page an error.
     #[test]
     fn an_error_is_the_answer() {
-        let bad = Encoded::refused(Error::new(Code::NoLeader, "g2 has no leader"));
+        let bad = EncodedReply::from_error(Error::new(Code::NoLeader, "g2 has no leader"));
         let good = share(0, &Keys::from([b"a".to_vec()]), None, 5);
-        let page = shares(&scan(None, 5), &[good, bad], 2);
-        assert!(matches!(page.answer(), Err(error) if error.code == Code::NoLeader));
+        let page = merge_shares(&scan(None, 5), &[good, bad], 2);
+        assert!(matches!(page.decode(), Err(error) if error.code == Code::NoLeader));
     }
 
     /// A page is made only of shares that have each shard once: one that moved meanwhile may be in none or in
     /// two.
     #[test]
-    fn every_shard_is_told_of_once() {
+    fn every_shard_is_covered_once() {
         let of = |shards: &[u32]| {
-            let all: Vec<Encoded> = shards.iter().map(|shard| share(*shard, &Keys::new(), None, 5)).collect();
-            let error = shares(&scan(None, 5), &all, 3).answer().err();
+            let all: Vec<EncodedReply> =
+                shards.iter().map(|shard| share(*shard, &Keys::new(), None, 5)).collect();
+            let error = merge_shares(&scan(None, 5), &all, 3).decode().err();
             error.map(|error| (error.code.clone(), error.retryable()))
         };
         let moving =

@@ -16,21 +16,21 @@ pub(crate) mod tests;
 mod traced;
 
 pub(crate) use envelope::{AUTHORED_BATCH_SERVICE, BATCH_SERVICE, SPACE_BATCH_SERVICE, TRACED_SERVICE};
-pub(crate) use traced::Traceless;
+pub(crate) use traced::NodesWithoutTracing;
 
 use crate::audit;
-use crate::encoded::{self, Encoded};
-use crate::machine::{Author, KvMachine};
-use crate::refusal::{lost, not_leader, within};
+use crate::encoded::{self, EncodedReply};
+use crate::machine::{KvMachine, WriteAuthor};
+use crate::refusal::{check_size_limits, lost_reply_error, not_leader};
 use crate::replica::{LocalReplicas, Replica};
-use crate::request::{ITEMS_MAX, RequestOptions, Routed};
-use crate::routing::routes::Routes;
+use crate::request::{ITEMS_MAX, RequestOptions, RoutedReplies};
+use crate::routing::routes::RoutingTable;
 use crate::routing::shard_traffic::ShardTraffic;
 use crate::routing::spaces::{SpaceDirectory, SpaceRules};
-use crate::stages::{SlowLog, Stages};
+use crate::stages::{SlowLog, StageTimings};
 use access::Authenticator;
 use bytes::Bytes;
-use envelope::Envelope;
+use envelope::ForwardedBatch;
 use futures_util::future::join_all;
 use proto::{
     BatchRequest, ClusterMap, Code, Consistency, ControllerError, Error, GroupId, Item, Level, Limits,
@@ -52,8 +52,8 @@ use tracing::Instrument;
 const ARRIVAL_WAIT: Duration = Duration::from_millis(200);
 
 /// The backoff, before jitter, for redirected items from the second redirect on.
-const REROUTE_PAUSE_MIN: Duration = Duration::from_millis(1);
-const REROUTE_PAUSE_MAX: Duration = Duration::from_millis(50);
+const REROUTE_BACKOFF_MIN: Duration = Duration::from_millis(1);
+const REROUTE_BACKOFF_MAX: Duration = Duration::from_millis(50);
 
 /// How long redirects are followed before the caller gets the error.
 const REROUTE_TIME_MAX: Duration = Duration::from_secs(1);
@@ -62,9 +62,13 @@ const REROUTE_TIME_MAX: Duration = Duration::from_secs(1);
 const REROUTE_TIME_SHARED: Duration = Duration::from_millis(100);
 
 /// Executes batches: the router, or a test's stub.
-pub(crate) trait Route: Sync {
+pub(crate) trait BatchRouter: Sync {
     /// Executes each item independently and once; retries are up to the caller.
-    fn route(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> impl Future<Output = Routed> + Send;
+    fn route(
+        &self,
+        items: &[Item<'_>],
+        terms: RequestOptions<'_>,
+    ) -> impl Future<Output = RoutedReplies> + Send;
 }
 
 /// Routes requests to the groups on this node and on all others.
@@ -72,7 +76,7 @@ pub(crate) struct Router {
     pub(crate) host: Arc<Host>,
     /// The replicas on this node.
     pub(crate) replicas: Arc<LocalReplicas>,
-    pub(crate) routes: Routes,
+    pub(crate) routes: RoutingTable,
     pub(crate) spaces: SpaceDirectory,
     /// The cluster's format level.
     pub(crate) level: watch::Receiver<Level>,
@@ -81,7 +85,7 @@ pub(crate) struct Router {
     pub(crate) traffic: ShardTraffic,
     pub(crate) slow_log: SlowLog,
     pub(crate) tracer: Tracer,
-    pub(crate) traceless: Traceless,
+    pub(crate) traceless: NodesWithoutTracing,
     /// Knows which spaces are audited, and the time of day for their records.
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) limits: Limits,
@@ -94,33 +98,33 @@ pub(crate) struct Router {
     pub(crate) stopping: AtomicBool,
 }
 
-impl Route for Router {
-    async fn route(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> Routed {
+impl BatchRouter for Router {
+    async fn route(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> RoutedReplies {
         self.route_counted(items, terms).await.0
     }
 }
 
 /// The result of one routing attempt.
-struct Attempt {
-    routed: Routed,
+struct RoutingAttempt {
+    routed: RoutedReplies,
     /// For each item, whether it was forwarded to its group's leader on another node. Never for a scan.
-    sent_on: Vec<bool>,
+    forwarded: Vec<bool>,
 }
 
-impl Attempt {
-    fn unsent(routed: Routed) -> Self {
+impl RoutingAttempt {
+    fn not_forwarded(routed: RoutedReplies) -> Self {
         let sent_on = vec![false; routed.answers.len()];
-        Self { routed, sent_on }
+        Self { routed, forwarded: sent_on }
     }
 
-    fn take(&mut self, at: usize, answer: Encoded, sent_on: bool) {
-        (self.routed.answers[at], self.sent_on[at]) = (answer, sent_on);
+    fn set_reply(&mut self, at: usize, answer: EncodedReply, sent_on: bool) {
+        (self.routed.answers[at], self.forwarded[at]) = (answer, sent_on);
     }
 
-    fn take_all(&mut self, at: Vec<usize>, routed: Routed, sent_on: bool) {
+    fn set_replies(&mut self, at: Vec<usize>, routed: RoutedReplies, sent_on: bool) {
         assert_eq!(at.len(), routed.answers.len(), "every item is answered");
         self.routed.lag = self.routed.lag.max(routed.lag);
-        at.into_iter().zip(routed.answers).for_each(|(at, answer)| self.take(at, answer, sent_on));
+        at.into_iter().zip(routed.answers).for_each(|(at, answer)| self.set_reply(at, answer, sent_on));
     }
 }
 
@@ -130,36 +134,36 @@ impl Router {
         &self,
         items: &[Item<'_>],
         terms: RequestOptions<'_>,
-    ) -> (Routed, usize) {
+    ) -> (RoutedReplies, usize) {
         let began = Instant::now();
         let author = self.author_of(items, terms.space);
         let terms = RequestOptions { author: author.as_deref(), ..terms };
-        let mut all = self.attempt(items, terms).await;
+        let mut all = self.route_once(items, terms).await;
         let mut pause = Duration::ZERO;
         loop {
             let comes_again = |at: &usize| {
                 let answer = &all.routed.answers[*at];
-                terms.forward && (self.is_misdirected(answer) || is_held_up(&items[*at], answer))
+                terms.forward && (self.is_misdirected(answer) || is_blocked_by_lock(&items[*at], answer))
             };
             let at: Vec<usize> = (0..items.len()).filter(comes_again).collect();
             let patience = if at.len() < items.len() { REROUTE_TIME_SHARED } else { REROUTE_TIME_MAX };
-            if at.is_empty() || terms.left() <= pause || began.elapsed() >= patience {
+            if at.is_empty() || terms.time_left() <= pause || began.elapsed() >= patience {
                 break;
             }
             tokio::time::sleep(pause.mul_f64(random().random_range(0.5..=1.0))).await;
-            pause = (pause * 2).clamp(REROUTE_PAUSE_MIN, REROUTE_PAUSE_MAX);
+            pause = (pause * 2).clamp(REROUTE_BACKOFF_MIN, REROUTE_BACKOFF_MAX);
             let again: Vec<Item<'_>> = at.iter().map(|&at| items[at].clone()).collect();
-            let more = self.attempt(&again, terms).await;
+            let more = self.route_once(&again, terms).await;
             all.routed.lag = all.routed.lag.max(more.routed.lag);
-            let more = more.routed.answers.into_iter().zip(more.sent_on);
-            at.into_iter().zip(more).for_each(|(at, (answer, sent_on))| all.take(at, answer, sent_on));
+            let more = more.routed.answers.into_iter().zip(more.forwarded);
+            at.into_iter().zip(more).for_each(|(at, (answer, sent_on))| all.set_reply(at, answer, sent_on));
         }
-        self.bound(items, &mut all.routed.answers);
-        (all.routed, all.sent_on.into_iter().filter(|sent_on| *sent_on).count())
+        self.limit_reply_bytes(items, &mut all.routed.answers);
+        (all.routed, all.forwarded.into_iter().filter(|sent_on| *sent_on).count())
     }
 
     /// The author of `items`, where they change an audited space and all nodes can read one.
-    fn author_of(&self, items: &[Item<'_>], space: SpaceId) -> Option<Box<Author>> {
+    fn author_of(&self, items: &[Item<'_>], space: SpaceId) -> Option<Box<WriteAuthor>> {
         let audited = self.authenticator.audited_spaces().filter(|_| self.level() >= Level::AUDIT)?;
         let spaces = (&*audited, &*self.spaces.list());
         audit::author_of((items, space), spaces, &self.authenticator, || self.host.clock_ms()).map(Box::new)
@@ -167,8 +171,8 @@ impl Router {
 
     /// Whether a reply is a redirect without effect: a shard has moved, or a group without a local replica has another
     /// leader.
-    fn is_misdirected(&self, answer: &Encoded) -> bool {
-        match answer.refusal().map(|error| error.code) {
+    fn is_misdirected(&self, answer: &EncodedReply) -> bool {
+        match answer.error().map(|error| error.code) {
             Some(Code::WrongGroup { .. }) => true,
             Some(Code::NotLeader { group, .. }) => self.replica_of(group).is_none(),
             _ => false,
@@ -177,7 +181,7 @@ impl Router {
 
     /// This node's replica of a group, if it is a member.
     pub(crate) fn replica_of(&self, group: GroupId) -> Option<Arc<Replica>> {
-        self.replicas.get(group).filter(|replica| !replica.waits())
+        self.replicas.get(group).filter(|replica| !replica.is_awaiting_membership())
     }
 
     /// The cluster's format level, as far as this node knows.
@@ -187,7 +191,7 @@ impl Router {
 
     /// Rejects a feature above the cluster's level, at which a node of an earlier build would stop. Retrying is useless
     /// until an operator raises the level.
-    pub(crate) fn all_read(&self, needed: Level) -> Result<(), Error> {
+    pub(crate) fn require_level(&self, needed: Level) -> Result<(), Error> {
         let level = self.level();
         match level < needed {
             true => {
@@ -198,37 +202,39 @@ impl Router {
     }
 
     /// What may be done in a space; `default` has no rules of its own.
-    pub(crate) fn rules(&self, space: SpaceId) -> Result<Option<SpaceRules>, Error> {
+    pub(crate) fn space_rules(&self, space: SpaceId) -> Result<Option<SpaceRules>, Error> {
         if space == SpaceId::DEFAULT { Ok(None) } else { self.spaces.rules(space).map(Some) }
     }
 
     /// Routes each item once, by the current routes.
-    async fn attempt(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> Attempt {
-        let known = self.routes.map().and_then(|map| Ok((map, self.rules(terms.space)?)));
+    async fn route_once(&self, items: &[Item<'_>], terms: RequestOptions<'_>) -> RoutingAttempt {
+        let known = self.routes.map().and_then(|map| Ok((map, self.space_rules(terms.space)?)));
         let (map, rules) = match known {
             Ok(known) => known,
             Err(error) => {
                 let items: Vec<&Item<'_>> = items.iter().collect();
-                return Attempt::unsent(Routed::refused(&items, |_| error.clone()));
+                return RoutingAttempt::not_forwarded(RoutedReplies::from_errors(&items, |_| error.clone()));
             }
         };
         let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         let mut scans = Vec::new();
-        let answers = vec![Encoded::default(); items.len()];
-        let mut all = Attempt::unsent(Routed { answers, lag: Duration::ZERO });
+        let answers = vec![EncodedReply::default(); items.len()];
+        let mut all = RoutingAttempt::not_forwarded(RoutedReplies { answers, lag: Duration::ZERO });
         for (at, item) in items.iter().enumerate() {
-            let admitted = within(&self.limits, &item.operation);
+            let admitted = check_size_limits(&self.limits, &item.operation);
             // Its sender may have learned of a raised level just before this node.
             let soon = |error| Error { code: Code::Unavailable, ..error };
-            let admitted = admitted.and_then(|()| self.all_read(item.operation.level()).map_err(soon));
+            let admitted = admitted.and_then(|()| self.require_level(item.operation.level()).map_err(soon));
             let admitted = admitted.and_then(|()| rules.map_or(Ok(()), |rules| rules.admit(&item.operation)));
             match (admitted, item.operation.key()) {
-                (Err(error), _) => all.take(at, Encoded::refused(error), false),
+                (Err(error), _) => all.set_reply(at, EncodedReply::from_error(error), false),
                 (Ok(()), Some(key)) => {
                     let shard = proto::shard_of(key, self.shards);
                     match self.routes.group_of(&map, shard) {
                         Some(group) => by_group.entry(group).or_default().push(at),
-                        None => all.take(at, Encoded::refused(unmapped(shard)), false),
+                        None => {
+                            all.set_reply(at, EncodedReply::from_error(unmapped_shard_error(shard)), false)
+                        }
                     }
                 }
                 (Ok(()), None) => scans.push(at),
@@ -240,102 +246,102 @@ impl Router {
             && let Some((group, at)) = by_group.pop_first()
         {
             let of_group: Vec<&Item<'_>> = at.iter().map(|&at| &items[at]).collect();
-            let (routed, sent_on) = self.group(map, group, &of_group, terms).await;
-            all.take_all(at, routed, sent_on);
+            let (routed, sent_on) = self.route_to_group(map, group, &of_group, terms).await;
+            all.set_replies(at, routed, sent_on);
             return all;
         }
         // Fan-out is rare, and its future is larger than all others together.
-        Box::pin(self.spread(map, items, by_group, scans, terms, all)).await
+        Box::pin(self.fan_out(map, items, by_group, scans, terms, all)).await
     }
 
     /// Sends items to several groups concurrently, and scans to all of them.
-    async fn spread(
+    async fn fan_out(
         &self,
         map: &ClusterMap,
         items: &[Item<'_>],
         by_group: BTreeMap<GroupId, Vec<usize>>,
         scans: Vec<usize>,
         terms: RequestOptions<'_>,
-        mut all: Attempt,
-    ) -> Attempt {
+        mut all: RoutingAttempt,
+    ) -> RoutingAttempt {
         let groups = by_group.into_iter().map(|(group, at)| async move {
             let of_group: Vec<&Item<'_>> = at.iter().map(|&at| &items[at]).collect();
-            (at, self.group(map, group, &of_group, terms).await)
+            (at, self.route_to_group(map, group, &of_group, terms).await)
         });
-        let scanning = self.scans(map, items, &scans, terms);
+        let scanning = self.route_scans(map, items, &scans, terms);
         let (groups, (scanned, lag)) = tokio::join!(join_all(groups), scanning);
         all.routed.lag = lag;
-        scans.into_iter().zip(scanned).for_each(|(at, answer)| all.take(at, answer, false));
-        groups.into_iter().for_each(|(at, (routed, sent_on))| all.take_all(at, routed, sent_on));
+        scans.into_iter().zip(scanned).for_each(|(at, answer)| all.set_reply(at, answer, false));
+        groups.into_iter().for_each(|(at, (routed, sent_on))| all.set_replies(at, routed, sent_on));
         all
     }
 
     /// Each group respects the reply limit; this applies it to all of them together, except for a single larger reply. A
     /// write's reply is never withheld.
-    fn bound(&self, items: &[Item<'_>], answers: &mut [Encoded]) {
+    fn limit_reply_bytes(&self, items: &[Item<'_>], answers: &mut [EncodedReply]) {
         let mut left = self.payload_bytes_max;
         for (_, answer) in items.iter().zip(answers).filter(|(item, _)| item.operation.is_read()) {
             match left.checked_sub(answer.len()) {
                 Some(rest) => left = rest,
                 None if left == self.payload_bytes_max => left = 0,
-                None => *answer = spent(),
+                None => *answer = reply_limit_error(),
             }
         }
     }
 
     /// Executes items of one group, and returns whether they were forwarded. A scan gets this group's share.
-    async fn group(
+    async fn route_to_group(
         &self,
         map: &ClusterMap,
         id: GroupId,
         items: &[&Item<'_>],
         terms: RequestOptions<'_>,
-    ) -> (Routed, bool) {
+    ) -> (RoutedReplies, bool) {
         let (routed, sent_on) = match self.replica_of(id) {
-            Some(replica) => self.resident(map, &replica, items, terms).await,
-            None if terms.forward => (self.ask(map, id, None, items, terms).await, true),
-            None => (Routed::refused(items, |_| not_leader(id, None)), false),
+            Some(replica) => self.route_with_local_replica(map, &replica, items, terms).await,
+            None if terms.forward => (self.forward_to_leader(map, id, None, items, terms).await, true),
+            None => (RoutedReplies::from_errors(items, |_| not_leader(id, None)), false),
         };
-        for error in routed.answers.iter().filter_map(Encoded::refusal) {
-            self.routes.learn(id, &error.code);
+        for error in routed.answers.iter().filter_map(EncodedReply::error) {
+            self.routes.learn_from_error(id, &error.code);
         }
         (routed, sent_on)
     }
 
     /// Routes items of a group that has a local replica.
-    async fn resident(
+    async fn route_with_local_replica(
         &self,
         map: &ClusterMap,
         replica: &Replica,
         items: &[&Item<'_>],
         terms: RequestOptions<'_>,
-    ) -> (Routed, bool) {
+    ) -> (RoutedReplies, bool) {
         let (id, node) = (replica.group.id(), self.host.node());
         // A replica that is catching up cannot serve reads, for as long as a snapshot takes.
         let local_reads = terms.consistency != Consistency::Linearizable && replica.group.has_recovered();
         let leader = replica.group.leader();
         if local_reads && items.iter().all(|item| item.operation.is_read()) {
-            return (self.here(map, replica, items, terms).await, false);
+            return (self.execute_locally(map, replica, items, terms).await, false);
         }
         if leader == Some(node) && !(terms.forward && self.has_lost_quorum(replica)) {
             let routed = tokio::select! {
                 biased;
-                routed = self.here(map, replica, items, terms) => routed,
-                () = self.quorum_loss(replica), if terms.forward => {
-                    Routed::refused(items, |item| lost(item, format!("no quorum confirms that {node} leads {id}")))
+                routed = self.execute_locally(map, replica, items, terms) => routed,
+                () = self.wait_for_quorum_loss(replica), if terms.forward => {
+                    RoutedReplies::from_errors(items, |item| lost_reply_error(item, format!("no quorum confirms that {node} leads {id}")))
                 }
             };
             return (routed, false);
         }
         // A removed replica learns of no leader after its last one.
-        if !terms.forward || (leader.is_none() && Routes::is_member(map, id, node)) {
-            return (Routed::refused(items, |_| not_leader(id, leader)), false);
+        if !terms.forward || (leader.is_none() && RoutingTable::is_member(map, id, node)) {
+            return (RoutedReplies::from_errors(items, |_| not_leader(id, leader)), false);
         }
         let leader = leader.filter(|leader| *leader != node);
         let address = leader.and_then(|leader| replica.group.address_of(leader));
         let first = leader.zip(address.map(|address| address.peer));
-        let routed = self.ask(map, id, first, items, terms).await;
-        (here_instead(replica, items, routed, terms).await, true)
+        let routed = self.forward_to_leader(map, id, first, items, terms).await;
+        (read_oversized_locally(replica, items, routed, terms).await, true)
     }
 
     /// Whether a leader may have been replaced. One whose disk stalls cannot store its successor's vote, and never finds out.
@@ -345,7 +351,7 @@ impl Router {
     }
 
     /// Resolves once a leader [has lost its quorum](Self::has_lost_quorum).
-    async fn quorum_loss(&self, replica: &Replica) {
+    async fn wait_for_quorum_loss(&self, replica: &Replica) {
         loop {
             tokio::time::sleep(self.touch_max / 4).await;
             if self.has_lost_quorum(replica) {
@@ -355,71 +361,72 @@ impl Router {
     }
 
     /// Executes items at a local replica.
-    async fn here(
+    async fn execute_locally(
         &self,
         map: &ClusterMap,
         replica: &Replica,
         items: &[&Item<'_>],
         terms: RequestOptions<'_>,
-    ) -> Routed {
+    ) -> RoutedReplies {
         if terms.space != SpaceId::DEFAULT {
-            return Box::pin(self.in_space(map, replica, items, terms)).await;
+            return Box::pin(self.execute_in_space(map, replica, items, terms)).await;
         }
-        self.by_shard(map, replica, items, terms).await
+        self.execute_by_shard(map, replica, items, terms).await
     }
 
     /// Executes items at a local replica. Items for shards that its group does not serve are rejected without a log entry;
     /// those for arriving shards wait.
-    async fn by_shard(
+    async fn execute_by_shard(
         &self,
         map: &ClusterMap,
         replica: &Replica,
         items: &[&Item<'_>],
         terms: RequestOptions<'_>,
-    ) -> Routed {
+    ) -> RoutedReplies {
         let group = replica.group.id();
         let shards: Vec<Option<ShardId>> =
             items.iter().map(|item| shard_of(&item.operation, self.shards)).collect();
         for (item, shard) in items.iter().zip(&shards) {
-            shard.iter().for_each(|shard| self.traffic.count(*shard, item.operation.is_read()));
+            shard.iter().for_each(|shard| self.traffic.record_operation(*shard, item.operation.is_read()));
         }
         let is_expected = |shard: &ShardId| self.routes.group_of(map, *shard) == Some(group);
         if !self.routes.is_moving(map) && shards.iter().flatten().all(is_expected) {
-            return replica.answer(items, terms).await;
+            return replica.execute_batch(items, terms).await;
         }
-        Box::pin(self.while_moving(replica, items, shards, terms)).await
+        Box::pin(self.execute_during_move(replica, items, shards, terms)).await
     }
 
     /// Executes items at a replica while shards are moving.
-    async fn while_moving(
+    async fn execute_during_move(
         &self,
         replica: &Replica,
         items: &[&Item<'_>],
         shards: Vec<Option<ShardId>>,
         terms: RequestOptions<'_>,
-    ) -> Routed {
-        let states = states_of(replica, &shards);
+    ) -> RoutedReplies {
+        let states = shard_states(replica, &shards);
         let (now, later): (Vec<usize>, Vec<usize>) =
             (0..items.len()).partition(|&at| !matches!(states[at], Some((_, ShardState::Importing { .. }))));
         let of = |at: &[usize]| -> Vec<&Item<'_>> { at.iter().map(|&at| items[at]).collect() };
         let waiting = async {
             let shards: BTreeSet<ShardId> = later.iter().filter_map(|&at| shards[at]).collect();
             if !shards.is_empty() {
-                self.arrival(replica, &shards, terms.deadline).await;
+                self.wait_for_shards(replica, &shards, terms.deadline).await;
             }
-            served(replica, &of(&later), self.shards, terms).await
+            execute_on_served_shards(replica, &of(&later), self.shards, terms).await
         };
         let of_now = of(&now);
-        let (at_once, waited) = tokio::join!(served(replica, &of_now, self.shards, terms), waiting);
-        let mut answers = vec![Encoded::default(); items.len()];
+        let (at_once, waited) =
+            tokio::join!(execute_on_served_shards(replica, &of_now, self.shards, terms), waiting);
+        let mut answers = vec![EncodedReply::default(); items.len()];
         now.into_iter().zip(at_once.answers).for_each(|(at, answer)| answers[at] = answer);
         later.into_iter().zip(waited.answers).for_each(|(at, answer)| answers[at] = answer);
-        Routed { answers, lag: at_once.lag.max(waited.lag) }
+        RoutedReplies { answers, lag: at_once.lag.max(waited.lag) }
     }
 
     /// Waits briefly until the replica's group is importing none of `shards`.
-    async fn arrival(&self, replica: &Replica, shards: &BTreeSet<ShardId>, deadline: Instant) {
-        let Some(_place) = self.routes.waiting_place() else { return };
+    async fn wait_for_shards(&self, replica: &Replica, shards: &BTreeSet<ShardId>, deadline: Instant) {
+        let Some(_place) = self.routes.try_acquire_wait_permit() else { return };
         let until = deadline.min(Instant::now() + ARRIVAL_WAIT);
         let has_arrived = |machine: &KvMachine| {
             !shards.iter().any(|shard| matches!(machine.lifecycle(*shard), ShardState::Importing { .. }))
@@ -432,7 +439,7 @@ impl Router {
     ///
     /// # Errors
     /// [`CallRejection::Unsupported`], without effect, if the sender uses another format.
-    pub(crate) async fn serve(
+    pub(crate) async fn serve_forwarded_batch(
         &self,
         service: u8,
         body: &[u8],
@@ -440,8 +447,8 @@ impl Router {
     ) -> Result<Bytes, CallRejection> {
         let malformed =
             || CallRejection::Unsupported(format!("message for service {service} holds no batch"));
-        let Envelope { trace, author, space, group, batch } =
-            Envelope::decode(service, body).ok_or_else(malformed)?;
+        let ForwardedBatch { trace, author, space, group, batch } =
+            ForwardedBatch::decode(service, body).ok_or_else(malformed)?;
         let request: BatchRequest<'_> =
             proto::decode(batch).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         if request.items.len() > ITEMS_MAX {
@@ -459,8 +466,8 @@ impl Router {
         let items: Vec<&Item<'_>> = request.items.iter().collect();
         let answering = async {
             match self.routes.map() {
-                Ok(map) => self.group(&map, group, &items, terms).await.0,
-                Err(error) => Routed::refused(&items, |_| error.clone()),
+                Ok(map) => self.route_to_group(&map, group, &items, terms).await.0,
+                Err(error) => RoutedReplies::from_errors(&items, |_| error.clone()),
             }
         };
         let span = tracing::debug_span!("forwarded", id = %format_args!("{:032x}", terms.request_id), %group);
@@ -470,25 +477,25 @@ impl Router {
             span.set("flotilla.group", group.0);
             span.set("flotilla.request_id", format!("{:032x}", terms.request_id));
         }
-        let (routed, stages) = Stages::of(traced, answering.instrument(span)).await;
+        let (routed, stages) = StageTimings::measure(traced, answering.instrument(span)).await;
         let took = began.elapsed();
-        if let Some(unsaid) = self.slow_log.names(took) {
+        if let Some(unsaid) = self.slow_log.should_log(took) {
             let (id, took_ms) = (format_args!("{:032x}", terms.request_id), took.as_millis());
             let operations = items.len();
             tracing::warn!(%id, %group, operations, took_ms, %stages, unsaid, "request of another node was slow");
         }
         let mut answers = routed.answers;
         if self.level() < Level::SPACES {
-            answers.iter_mut().for_each(for_first_release);
+            answers.iter_mut().for_each(downgrade_error_code);
         }
-        Ok(encoded::join(&answers, routed.lag))
+        Ok(encoded::join_replies(&answers, routed.lag))
     }
 }
 
 /// Whether a plain write hit a transaction's lock, which ends soon. Transactions do not wait like this, because they could
 /// deadlock.
-fn is_held_up(item: &Item<'_>, answer: &Encoded) -> bool {
-    !item.operation.is_internal() && answer.refusal().is_some_and(|error| error.code == Code::Contended)
+fn is_blocked_by_lock(item: &Item<'_>, answer: &EncodedReply) -> bool {
+    !item.operation.is_internal() && answer.error().is_some_and(|error| error.code == Code::Contended)
 }
 
 /// The one shard that an operation concerns; none for a scan over several.
@@ -500,46 +507,53 @@ fn shard_of(operation: &Operation<'_>, shards: u32) -> Option<ShardId> {
 }
 
 /// What a replica knows of each of `shards`.
-fn states_of(replica: &Replica, shards: &[Option<ShardId>]) -> Vec<Option<(ShardId, ShardState)>> {
+fn shard_states(replica: &Replica, shards: &[Option<ShardId>]) -> Vec<Option<(ShardId, ShardState)>> {
     replica.group.read_stale(|machine| {
         shards.iter().map(|shard| shard.map(|shard| (shard, machine.lifecycle(shard)))).collect()
     })
 }
 
 /// Executes items at a replica, and rejects those for unserved shards without a useless log entry.
-async fn served(replica: &Replica, items: &[&Item<'_>], shards: u32, terms: RequestOptions<'_>) -> Routed {
+async fn execute_on_served_shards(
+    replica: &Replica,
+    items: &[&Item<'_>],
+    shards: u32,
+    terms: RequestOptions<'_>,
+) -> RoutedReplies {
     let of_items: Vec<Option<ShardId>> = items.iter().map(|item| shard_of(&item.operation, shards)).collect();
-    let refusals: Vec<Option<Error>> = states_of(replica, &of_items).into_iter().map(not_served).collect();
+    let refusals: Vec<Option<Error>> =
+        shard_states(replica, &of_items).into_iter().map(wrong_group_error).collect();
     if refusals.iter().all(Option::is_none) {
-        return replica.answer(items, terms).await;
+        return replica.execute_batch(items, terms).await;
     }
-    let routed = replica.answer(&rest_of(items, &refusals), terms).await;
-    by_refusal(refusals, routed)
+    let routed = replica.execute_batch(&admitted_items(items, &refusals), terms).await;
+    merge_rejections(refusals, routed)
 }
 
 /// Reports insufficient storage as `overloaded`, because a node of the first release treats an unknown code as corruption.
-fn for_first_release(answer: &mut Encoded) {
-    if let Some(error) = answer.refusal().filter(|error| error.code == Code::InsufficientStorage) {
-        *answer = Encoded::refused(Error { code: Code::Overloaded, ..error });
+fn downgrade_error_code(answer: &mut EncodedReply) {
+    if let Some(error) = answer.error().filter(|error| error.code == Code::InsufficientStorage) {
+        *answer = EncodedReply::from_error(Error { code: Code::Overloaded, ..error });
     }
 }
 
 /// The items that are not refused.
-fn rest_of<'i, 'a>(items: &[&'i Item<'a>], refusals: &[Option<Error>]) -> Vec<&'i Item<'a>> {
+fn admitted_items<'i, 'a>(items: &[&'i Item<'a>], refusals: &[Option<Error>]) -> Vec<&'i Item<'a>> {
     let kept = items.iter().zip(refusals).filter(|(_, refusal)| refusal.is_none());
     kept.map(|(item, _)| *item).collect()
 }
 
 /// Merges the rejections and the replies to the other items, in item order.
-fn by_refusal(refusals: Vec<Option<Error>>, rest: Routed) -> Routed {
+fn merge_rejections(refusals: Vec<Option<Error>>, rest: RoutedReplies) -> RoutedReplies {
     let mut answered = rest.answers.into_iter();
     let mut next = || answered.next().expect("every item that is not refused is answered");
-    let answers = refusals.into_iter().map(|refusal| refusal.map_or_else(&mut next, Encoded::refused));
-    Routed { answers: answers.collect(), lag: rest.lag }
+    let answers =
+        refusals.into_iter().map(|refusal| refusal.map_or_else(&mut next, EncodedReply::from_error));
+    RoutedReplies { answers: answers.collect(), lag: rest.lag }
 }
 
 /// The machine's error for a shard that it does not serve.
-fn not_served(of: Option<(ShardId, ShardState)>) -> Option<Error> {
+fn wrong_group_error(of: Option<(ShardId, ShardState)>) -> Option<Error> {
     let (shard, state) = of?;
     let code = Code::WrongGroup { shard, to: state.moved_to(), epoch: state.epoch() };
     let reads_on = is_on(Mutation::ServeReadsAfterFreeze) && matches!(state, ShardState::Frozen { .. });
@@ -549,29 +563,33 @@ fn not_served(of: Option<(ShardId, ShardState)>) -> Option<Error> {
 
 /// Reads locally what the leader could not send because it exceeds a message between nodes: the value was written under
 /// higher limits, or outgrew them during a leader change.
-async fn here_instead(
+async fn read_oversized_locally(
     replica: &Replica,
     items: &[&Item<'_>],
-    mut routed: Routed,
+    mut routed: RoutedReplies,
     terms: RequestOptions<'_>,
-) -> Routed {
+) -> RoutedReplies {
     let too_large =
-        |answer: &Encoded| answer.refusal().is_some_and(|error| error.code == Code::ValueTooLarge);
+        |answer: &EncodedReply| answer.error().is_some_and(|error| error.code == Code::ValueTooLarge);
     let unsent = |at: &usize| items[*at].operation.is_read() && too_large(&routed.answers[*at]);
     let at: Vec<usize> = (0..items.len()).filter(unsent).collect();
     if !at.is_empty() {
         let reads: Vec<&Item<'_>> = at.iter().map(|&at| items[at]).collect();
-        let here =
-            replica.answer(&reads, RequestOptions { consistency: Consistency::Follower, ..terms }).await;
+        let here = replica
+            .execute_batch(&reads, RequestOptions { consistency: Consistency::Follower, ..terms })
+            .await;
         at.into_iter().zip(here.answers).for_each(|(at, answer)| routed.answers[at] = answer);
     }
     routed
 }
 
-fn unmapped(shard: ShardId) -> Error {
+fn unmapped_shard_error(shard: ShardId) -> Error {
     Error::new(Code::Internal, format!("the cluster's map has no {shard}"))
 }
 
-fn spent() -> Encoded {
-    Encoded::refused(Error::new(Code::Overloaded, "answers of the batch reach their limit: ask again"))
+fn reply_limit_error() -> EncodedReply {
+    EncodedReply::from_error(Error::new(
+        Code::Overloaded,
+        "answers of the batch reach their limit: ask again",
+    ))
 }

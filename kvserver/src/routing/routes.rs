@@ -13,15 +13,15 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 const WAITING_MAX: usize = 4_096;
 
 /// See the [module](self).
-pub(crate) struct Routes {
+pub(crate) struct RoutingTable {
     map: watch::Receiver<Option<Arc<ClusterMap>>>,
-    learnt: Mutex<Learnt>,
+    hints: Mutex<RouteHints>,
     /// One permit for each message that may wait for a shard to arrive.
     waiting: Semaphore,
 }
 
 #[derive(Default)]
-struct Learnt {
+struct RouteHints {
     /// Each moved shard's destination, as reported by its former group.
     moved: BTreeMap<ShardId, (Epoch, GroupId)>,
     leaders: BTreeMap<GroupId, NodeId>,
@@ -29,25 +29,25 @@ struct Learnt {
     answering: BTreeMap<GroupId, NodeId>,
     /// The node that was last asked as a group's leader and did not confirm it; cleared when another node names
     /// it again.
-    doubted: BTreeMap<GroupId, NodeId>,
+    suspected: BTreeMap<GroupId, NodeId>,
 }
 
-impl Learnt {
-    fn led_by(&mut self, group: GroupId, leader: NodeId) {
+impl RouteHints {
+    fn set_leader(&mut self, group: GroupId, leader: NodeId) {
         self.leaders.insert(group, leader);
-        if self.doubted.get(&group) == Some(&leader) {
-            self.doubted.remove(&group);
+        if self.suspected.get(&group) == Some(&leader) {
+            self.suspected.remove(&group);
         }
     }
 }
 
-impl Routes {
+impl RoutingTable {
     pub(crate) fn new(map: watch::Receiver<Option<Arc<ClusterMap>>>) -> Self {
-        Self { map, learnt: Mutex::default(), waiting: Semaphore::new(WAITING_MAX) }
+        Self { map, hints: Mutex::default(), waiting: Semaphore::new(WAITING_MAX) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Learnt> {
-        self.learnt.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, RouteHints> {
+        self.hints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The map, as it is known here.
@@ -71,7 +71,7 @@ impl Routes {
     pub(crate) fn group_of(&self, map: &ClusterMap, shard: ShardId) -> Option<GroupId> {
         let mut learnt = self.lock();
         if let Some(&(epoch, to)) = learnt.moved.get(&shard) {
-            if is_news(map, shard, epoch) {
+            if is_hint_newer_than_map(map, shard, epoch) {
                 return Some(to);
             }
             learnt.moved.remove(&shard);
@@ -83,7 +83,7 @@ impl Routes {
     /// moves.
     pub(crate) fn groups(&self, map: &ClusterMap) -> BTreeMap<GroupId, bool> {
         let mut learnt = self.lock();
-        learnt.moved.retain(|&shard, &mut (epoch, _)| is_news(map, shard, epoch));
+        learnt.moved.retain(|&shard, &mut (epoch, _)| is_hint_newer_than_map(map, shard, epoch));
         let moved = learnt.moved.values().map(|&(_, to)| (to, false));
         let moving = map.moves.iter().map(|moving| (moving.to, false));
         let owners = map.shard_map.runs.iter().map(|run| (run.owner, true));
@@ -96,12 +96,12 @@ impl Routes {
     }
 
     /// A permit to wait for a shard, if one is available.
-    pub(crate) fn waiting_place(&self) -> Option<SemaphorePermit<'_>> {
+    pub(crate) fn try_acquire_wait_permit(&self) -> Option<SemaphorePermit<'_>> {
         self.waiting.try_acquire().ok()
     }
 
     /// Updates the hints from an error of `group`.
-    pub(crate) fn learn(&self, group: GroupId, code: &Code) {
+    pub(crate) fn learn_from_error(&self, group: GroupId, code: &Code) {
         let mut learnt = self.lock();
         let known = |shard: &ShardId| learnt.moved.get(shard).copied();
         match *code {
@@ -116,7 +116,7 @@ impl Routes {
             {
                 learnt.moved.remove(&shard);
             }
-            Code::NotLeader { group, leader: Some(leader) } => learnt.led_by(group, leader),
+            Code::NotLeader { group, leader: Some(leader) } => learnt.set_leader(group, leader),
             Code::NotLeader { group, leader: None } => drop(learnt.leaders.remove(&group)),
             Code::NoLeader => drop(learnt.leaders.remove(&group)),
             _ => {}
@@ -125,7 +125,7 @@ impl Routes {
 
     /// The next node to try for a group that this node does not lead, excluding `asked`: the last known leader, then the
     /// member that answered last, then the other members. A suspect node comes last.
-    pub(crate) fn next_to_ask(
+    pub(crate) fn next_node_to_try(
         &self,
         map: &ClusterMap,
         group: GroupId,
@@ -134,7 +134,7 @@ impl Routes {
         let (known, answering, doubted) = {
             let learnt = self.lock();
             let of_group = |nodes: &BTreeMap<GroupId, NodeId>| nodes.get(&group).copied();
-            (of_group(&learnt.leaders), of_group(&learnt.answering), of_group(&learnt.doubted))
+            (of_group(&learnt.leaders), of_group(&learnt.answering), of_group(&learnt.suspected))
         };
         let view = map.groups.iter().find(|view| view.group == group);
         let leader = view.and_then(|view| view.leader);
@@ -154,42 +154,42 @@ impl Routes {
     }
 
     /// Records a reply that only a leader confirmed by a quorum can give.
-    pub(crate) fn led_by(&self, group: GroupId, leader: NodeId) {
-        self.lock().led_by(group, leader);
+    pub(crate) fn record_leader(&self, group: GroupId, leader: NodeId) {
+        self.lock().set_leader(group, leader);
     }
 
     /// Records a reply that any member can give.
-    pub(crate) fn answered(&self, group: GroupId, member: NodeId) {
+    pub(crate) fn record_responsive_member(&self, group: GroupId, member: NodeId) {
         self.lock().answering.insert(group, member);
     }
 
     /// Marks a supposed leader as suspect: it was unreachable or did not confirm its leadership in time. It may be
     /// partitioned and still believe that it leads, so the other members are tried first, whatever the map says, until one
     /// of them names it again.
-    pub(crate) fn doubt(&self, group: GroupId, leader: NodeId) {
+    pub(crate) fn suspect_leader(&self, group: GroupId, leader: NodeId) {
         let mut learnt = self.lock();
         if learnt.answering.get(&group) == Some(&leader) {
             learnt.answering.remove(&group);
         }
         if learnt.leaders.get(&group).is_none_or(|known| *known == leader) {
             learnt.leaders.remove(&group);
-            learnt.doubted.insert(group, leader);
+            learnt.suspected.insert(group, leader);
         }
     }
 
     /// Whether this node asks `node` for a group only after all others.
-    pub(crate) fn is_doubted(&self, group: GroupId, node: NodeId) -> bool {
-        self.lock().doubted.get(&group) == Some(&node)
+    pub(crate) fn is_suspected(&self, group: GroupId, node: NodeId) -> bool {
+        self.lock().suspected.get(&group) == Some(&node)
     }
 
     /// A node's peer address.
-    pub(crate) fn peer_of(map: &ClusterMap, node: NodeId) -> Option<String> {
+    pub(crate) fn peer_address(map: &ClusterMap, node: NodeId) -> Option<String> {
         map.nodes.iter().find(|view| view.node == node).map(|view| view.spec.peer.clone())
     }
 }
 
 /// Whether the map does not yet show how a shard's move ended, so that its former group's hint is newer.
-fn is_news(map: &ClusterMap, shard: ShardId, epoch: Epoch) -> bool {
+fn is_hint_newer_than_map(map: &ClusterMap, shard: ShardId, epoch: Epoch) -> bool {
     let under_way = map.moves.iter().any(|moving| moving.shard == shard && moving.id == epoch);
     under_way || map.shard_map.epoch < epoch
 }
@@ -232,17 +232,17 @@ mod tests {
     /// A former group's hint holds until the map shows how the move ended.
     #[test]
     fn moves_are_followed_before_the_map_knows() {
-        let routes = Routes::new(watch::Sender::new(None).subscribe());
+        let routes = RoutingTable::new(watch::Sender::new(None).subscribe());
         let group = |map: ClusterMap| routes.group_of(&map, SHARD).map(|group| group.0);
         assert_eq!(group(map(4, 1, None)), Some(1));
-        routes.learn(GroupId(1), &wrong(Some(2), 5));
+        routes.learn_from_error(GroupId(1), &wrong(Some(2), 5));
         assert_eq!(group(map(4, 1, None)), Some(2), "the map is older than the move");
         assert_eq!(group(map(6, 1, Some(5))), Some(2), "the move goes on, the shard is frozen");
         assert_eq!(group(map(7, 1, None)), Some(1), "it was given up");
-        routes.learn(GroupId(1), &wrong(Some(2), 8));
-        routes.learn(GroupId(1), &wrong(Some(3), 7));
+        routes.learn_from_error(GroupId(1), &wrong(Some(2), 8));
+        routes.learn_from_error(GroupId(1), &wrong(Some(3), 7));
         assert_eq!(group(map(8, 1, Some(8))), Some(2), "an older move is no news");
-        routes.learn(GroupId(2), &wrong(None, 8));
+        routes.learn_from_error(GroupId(2), &wrong(None, 8));
         assert_eq!(group(map(8, 1, Some(8))), Some(1), "it is not there yet");
     }
 
@@ -250,11 +250,11 @@ mod tests {
     /// no node would answer for it.
     #[test]
     fn groups_of_past_moves_are_not_asked() {
-        let routes = Routes::new(watch::Sender::new(None).subscribe());
+        let routes = RoutingTable::new(watch::Sender::new(None).subscribe());
         let groups = |map: ClusterMap| routes.groups(&map);
         assert_eq!(groups(map(4, 1, None)), [(GroupId(1), true)].into());
         assert_eq!(groups(map(4, 1, Some(4))), [(GroupId(1), true), (GroupId(2), false)].into());
-        routes.learn(GroupId(1), &wrong(Some(3), 5));
+        routes.learn_from_error(GroupId(1), &wrong(Some(3), 5));
         assert_eq!(groups(map(4, 1, None)), [(GroupId(1), true), (GroupId(3), false)].into());
         assert_eq!(groups(map(6, 1, None)), [(GroupId(1), true)].into());
         assert_eq!(groups(map(4, 1, None)), [(GroupId(1), true)].into(), "it was forgotten");
@@ -263,11 +263,11 @@ mod tests {
     /// The supposed leader comes first, then the members, each of them once.
     #[test]
     fn leaders_are_learnt() {
-        let routes = Routes::new(watch::Sender::new(None).subscribe());
+        let routes = RoutingTable::new(watch::Sender::new(None).subscribe());
         let (mut map, group) = (map(1, 1, None), GroupId(1));
         let ask = |map: &ClusterMap, asked: &[u64]| {
             let asked = asked.iter().map(|&node| NodeId(node)).collect();
-            routes.next_to_ask(map, group, &asked).map(|node| node.0)
+            routes.next_node_to_try(map, group, &asked).map(|node| node.0)
         };
         assert_eq!(ask(&map, &[]), None);
         let members = |nodes: &[u64]| nodes.iter().map(|&node| (NodeId(node), Incarnation(1))).collect();
@@ -284,20 +284,23 @@ mod tests {
         });
         assert_eq!((ask(&map, &[]), ask(&map, &[2]), ask(&map, &[1, 2])), (Some(2), Some(1), Some(4)));
         assert_eq!(ask(&map, &[1, 2, 4]), None);
-        routes.learn(group, &Code::NotLeader { group, leader: Some(NodeId(3)) });
+        routes.learn_from_error(group, &Code::NotLeader { group, leader: Some(NodeId(3)) });
         assert_eq!((ask(&map, &[]), ask(&map, &[3])), (Some(3), Some(2)));
-        routes.learn(group, &Code::NoLeader);
+        routes.learn_from_error(group, &Code::NoLeader);
         assert_eq!(ask(&map, &[]), Some(2), "it does not know");
-        routes.led_by(group, NodeId(3));
+        routes.record_leader(group, NodeId(3));
         assert_eq!(ask(&map, &[]), Some(3));
-        routes.doubt(group, NodeId(3));
+        routes.suspect_leader(group, NodeId(3));
         assert_eq!(ask(&map, &[]), Some(2));
-        assert!(Routes::is_member(&map, group, NodeId(4)) && !Routes::is_member(&map, group, NodeId(3)));
+        assert!(
+            RoutingTable::is_member(&map, group, NodeId(4))
+                && !RoutingTable::is_member(&map, group, NodeId(3))
+        );
         assert!(routes.map().is_err());
     }
 
     /// In which order three members are asked for their group, of which the map says that the first leads.
-    fn order(routes: &Routes, group: GroupId) -> Vec<u64> {
+    fn order(routes: &RoutingTable, group: GroupId) -> Vec<u64> {
         let mut map = map(1, 1, None);
         let members: BTreeMap<_, _> = [1, 2, 3].map(|node| (NodeId(node), Incarnation(1))).into();
         map.groups.push(GroupView {
@@ -313,7 +316,7 @@ mod tests {
         });
         let mut asked = BTreeSet::new();
         std::iter::from_fn(|| {
-            let next = routes.next_to_ask(&map, group, &asked)?;
+            let next = routes.next_node_to_try(&map, group, &asked)?;
             asked.insert(next).then_some(next.0)
         })
         .collect()
@@ -322,47 +325,48 @@ mod tests {
     /// A node that did not confirm that it leads comes after all others, also where the map names it, until
     /// another node names it or it answers.
     #[test]
-    fn the_doubted_are_asked_last() {
-        let (routes, group) = (Routes::new(watch::Sender::new(None).subscribe()), GroupId(1));
+    fn suspected_leaders_are_tried_last() {
+        let (routes, group) = (RoutingTable::new(watch::Sender::new(None).subscribe()), GroupId(1));
         let order = || order(&routes, group);
         assert_eq!(order(), [1, 2, 3]);
-        routes.led_by(group, NodeId(1));
-        routes.doubt(group, NodeId(1));
+        routes.record_leader(group, NodeId(1));
+        routes.suspect_leader(group, NodeId(1));
         assert_eq!(order(), [2, 3, 1]);
-        assert!(routes.is_doubted(group, NodeId(1)) && !routes.is_doubted(GroupId(2), NodeId(1)));
-        routes.learn(group, &Code::NotLeader { group, leader: Some(NodeId(3)) });
+        assert!(routes.is_suspected(group, NodeId(1)) && !routes.is_suspected(GroupId(2), NodeId(1)));
+        routes.learn_from_error(group, &Code::NotLeader { group, leader: Some(NodeId(3)) });
         assert_eq!(order(), [3, 2, 1]);
-        routes.doubt(group, NodeId(1));
+        routes.suspect_leader(group, NodeId(1));
         assert_eq!(order(), [3, 2, 1], "a leader named since is not forgotten");
-        routes.learn(group, &Code::NotLeader { group, leader: Some(NodeId(1)) });
+        routes.learn_from_error(group, &Code::NotLeader { group, leader: Some(NodeId(1)) });
         assert_eq!(order(), [1, 2, 3]);
     }
 
     /// The member that answered last comes before those that did not, however many those are, until it does not either.
     #[test]
-    fn who_answered_is_asked_again() {
-        let (routes, group) = (Routes::new(watch::Sender::new(None).subscribe()), GroupId(1));
+    fn the_last_responsive_member_is_preferred() {
+        let (routes, group) = (RoutingTable::new(watch::Sender::new(None).subscribe()), GroupId(1));
         let order = || order(&routes, group);
-        routes.doubt(group, NodeId(1));
-        routes.doubt(group, NodeId(2));
-        routes.answered(group, NodeId(3));
+        routes.suspect_leader(group, NodeId(1));
+        routes.suspect_leader(group, NodeId(2));
+        routes.record_responsive_member(group, NodeId(3));
         assert_eq!(order(), [1, 3, 2], "the map's leader has another chance");
-        routes.doubt(group, NodeId(1));
+        routes.suspect_leader(group, NodeId(1));
         assert_eq!(order(), [3, 2, 1]);
-        routes.doubt(group, NodeId(3));
+        routes.suspect_leader(group, NodeId(3));
         assert_eq!(order(), [1, 2, 3]);
-        routes.answered(group, NodeId(3));
-        routes.led_by(group, NodeId(2));
+        routes.record_responsive_member(group, NodeId(3));
+        routes.record_leader(group, NodeId(2));
         assert_eq!(order(), [2, 1, 3], "a leader comes first");
     }
 
     /// The number of waiting requests is bounded.
     #[test]
-    fn those_who_wait_are_bounded() {
-        let routes = Routes::new(watch::Sender::new(None).subscribe());
-        let mut places: Vec<_> = (0..WAITING_MAX).map(|_| routes.waiting_place().unwrap()).collect();
-        assert!(routes.waiting_place().is_none());
+    fn waiting_requests_are_bounded() {
+        let routes = RoutingTable::new(watch::Sender::new(None).subscribe());
+        let mut places: Vec<_> =
+            (0..WAITING_MAX).map(|_| routes.try_acquire_wait_permit().unwrap()).collect();
+        assert!(routes.try_acquire_wait_permit().is_none());
         places.pop();
-        assert!(routes.waiting_place().is_some());
+        assert!(routes.try_acquire_wait_permit().is_some());
     }
 }

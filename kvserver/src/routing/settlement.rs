@@ -5,11 +5,11 @@
 //! Relies on the router to report whether each attempt may have taken effect, and on machines to deduplicate stamps. Must
 //! never restamp a write once an attempt may have taken effect, nor report "no effect" in that case.
 
-use crate::encoded::Encoded;
+use crate::encoded::EncodedReply;
 use crate::request::{ReadAfterWrite, RequestOptions};
-use crate::routing::router::Route;
-use crate::routing::stamps::{Stamps, Ticket, Turn};
-use crate::service::{Answer, Call, IdempotencyKey, Operation, Reply};
+use crate::routing::router::BatchRouter;
+use crate::routing::stamps::{OpenStampGuard, StampAllocator, StampPermit};
+use crate::service::{Answer, BatchCall, IdempotencyKey, Operation, Reply};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::FuturesUnordered;
@@ -29,21 +29,21 @@ const RETRY_MIN: Duration = Duration::from_millis(5);
 const RETRY_MAX: Duration = Duration::from_millis(100);
 
 /// Where a write's stamp comes from.
-enum Stamped {
+enum StampSource {
     /// Reads have none.
-    Not,
+    Unstamped,
     /// It waits for a stamp of the front end's own session with this shard; no attempt so far took effect.
     Waiting(ShardId),
     /// A stamp of the front end's own session; open until dropped.
-    Own(ShardId, Ticket),
+    Own(ShardId, OpenStampGuard),
     /// A stamp of a single-write session derived from the caller's idempotency key.
     Keyed(SessionStamp),
 }
 
-impl Stamped {
+impl StampSource {
     fn stamp(&self) -> Option<SessionStamp> {
         match self {
-            Self::Not => None,
+            Self::Unstamped => None,
             Self::Waiting(shard) => unreachable!("a write to {shard} that waits for its stamp is not sent"),
             Self::Own(_, ticket) => Some(ticket.stamp()),
             Self::Keyed(stamp) => Some(*stamp),
@@ -59,9 +59,9 @@ impl Stamped {
 }
 
 /// An operation of a call that has no final reply yet.
-struct Pending {
+struct PendingOperation {
     at: usize,
-    stamped: Stamped,
+    stamped: StampSource,
     /// Whether any attempt so far may have taken effect; never cleared.
     unknown: bool,
     /// Whether the last attempt hit a moving shard, for which the router has already waited.
@@ -69,20 +69,20 @@ struct Pending {
 }
 
 /// Whether to retry after an error.
-enum Verdict {
+enum RetryDecision {
     /// Retry until the deadline.
-    Again(Error),
+    Retry(Error),
     /// The error is final.
     Final(Error),
 }
 
-struct Settlement<'a> {
-    stamps: &'a Stamps,
-    call: &'a Call,
+struct CallRetryState<'a> {
+    stamps: &'a StampAllocator,
+    call: &'a BatchCall,
     /// One future for each shard in `turns` that still waits for its permit.
-    queue: FuturesUnordered<BoxFuture<'a, (ShardId, Turn)>>,
+    queue: FuturesUnordered<BoxFuture<'a, (ShardId, StampPermit)>>,
     /// The shards for which writes await stamps, each with its permit once granted.
-    turns: BTreeMap<ShardId, Option<Turn>>,
+    turns: BTreeMap<ShardId, Option<StampPermit>>,
     answers: Vec<Option<Answer>>,
     /// The remaining budget for values; `None` once one did not fit, which makes further reads pointless.
     bytes_left: Option<usize>,
@@ -90,28 +90,28 @@ struct Settlement<'a> {
 
 /// Returns the reply to each operation of `call` in `space`, in order, and the largest lag of any replica read. Stale reads
 /// see the writes of `after`.
-pub(crate) async fn settle(
-    route: &impl Route,
-    stamps: &Stamps,
+pub(crate) async fn execute_with_retries(
+    route: &impl BatchRouter,
+    stamps: &StampAllocator,
     shards: u32,
     space: SpaceId,
-    call: &Call,
+    call: &BatchCall,
     after: Option<&ReadAfterWrite>,
 ) -> (Vec<Answer>, Duration) {
     let terms = RequestOptions::new(space, call.deadline, call.request_id);
     let terms = RequestOptions { consistency: call.consistency, after, ..terms };
-    let (mut settlement, mut pending) = Settlement::begin(space, stamps, shards, call);
+    let (mut settlement, mut pending) = CallRetryState::begin(space, stamps, shards, call);
     let (mut lag, mut pause) = (Duration::ZERO, RETRY_MIN);
     while !pending.is_empty() {
-        let (ready, waiting) = settlement.stamped(pending);
+        let (ready, waiting) = settlement.assign_stamps(pending);
         if ready.is_empty() {
-            settlement.wait_for_turn(terms.deadline).await;
+            settlement.wait_for_permit(terms.deadline).await;
         }
-        let (mut again, of) = settlement.attempt(route, ready, terms, pause).await;
+        let (mut again, of) = settlement.send_once(route, ready, terms, pause).await;
         lag = lag.max(of);
         // If everything sent is answered, waiting writes may get stamps at once.
         let at_once = again.is_empty();
-        again.extend(settlement.go_on_waiting(waiting, terms.left() <= pause));
+        again.extend(settlement.keep_waiting(waiting, terms.time_left() <= pause));
         pending = again;
         if !pending.is_empty() && !at_once {
             if pending.iter().all(|open| open.moving) {
@@ -125,19 +125,26 @@ pub(crate) async fn settle(
     (settlement.answers.into_iter().map(answer).collect(), lag)
 }
 
-impl<'a> Settlement<'a> {
+impl<'a> CallRetryState<'a> {
     /// Starts with no replies; writes under the front end's own sessions await their stamps.
-    fn begin(space: SpaceId, stamps: &'a Stamps, shards: u32, call: &'a Call) -> (Self, Vec<Pending>) {
+    fn begin(
+        space: SpaceId,
+        stamps: &'a StampAllocator,
+        shards: u32,
+        call: &'a BatchCall,
+    ) -> (Self, Vec<PendingOperation>) {
         let stamped =
             |at: usize, operation: &Operation| match (operation.to_wire().key(), &call.idempotency_key) {
                 (Some(_), Some(key)) if !operation.is_read() => {
-                    Stamped::Keyed(keyed(key, space, at, operation))
+                    StampSource::Keyed(idempotency_stamp(key, space, at, operation))
                 }
-                (Some(key), None) if !operation.is_read() => Stamped::Waiting(proto::shard_of(key, shards)),
-                _ => Stamped::Not,
+                (Some(key), None) if !operation.is_read() => {
+                    StampSource::Waiting(proto::shard_of(key, shards))
+                }
+                _ => StampSource::Unstamped,
             };
         let pending = call.operations.iter().enumerate();
-        let pending = pending.map(|(at, operation)| Pending {
+        let pending = pending.map(|(at, operation)| PendingOperation {
             at,
             stamped: stamped(at, operation),
             unknown: false,
@@ -150,16 +157,19 @@ impl<'a> Settlement<'a> {
     }
 
     /// Stamps waiting writes as far as the windows allow; returns those ready to send and those still waiting.
-    fn stamped(&mut self, pending: Vec<Pending>) -> (Vec<Pending>, Vec<Pending>) {
-        self.note_turns();
+    fn assign_stamps(
+        &mut self,
+        pending: Vec<PendingOperation>,
+    ) -> (Vec<PendingOperation>, Vec<PendingOperation>) {
+        self.collect_permits();
         let (mut ready, mut waiting) = (Vec::with_capacity(pending.len()), Vec::new());
         for mut open in pending {
-            if let Stamped::Waiting(shard) = open.stamped {
-                let Some(ticket) = self.ticket(shard) else {
+            if let StampSource::Waiting(shard) = open.stamped {
+                let Some(ticket) = self.acquire_stamp(shard) else {
                     waiting.push(open);
                     continue;
                 };
-                open.stamped = Stamped::Own(shard, ticket);
+                open.stamped = StampSource::Own(shard, ticket);
             }
             ready.push(open);
         }
@@ -167,27 +177,27 @@ impl<'a> Settlement<'a> {
     }
 
     /// Takes a stamp from the session with `shard`, or joins its queue.
-    fn ticket(&mut self, shard: ShardId) -> Option<Ticket> {
+    fn acquire_stamp(&mut self, shard: ShardId) -> Option<OpenStampGuard> {
         let turn = match self.turns.get_mut(&shard) {
             Some(turn) => Some(turn.take()?),
             None => None,
         };
         self.turns.remove(&shard);
-        let ticket = turn.and_then(|turn| self.stamps.take(shard, turn));
-        let ticket = ticket.or_else(|| self.stamps.open(shard));
+        let ticket = turn.and_then(|turn| self.stamps.redeem_permit(shard, turn));
+        let ticket = ticket.or_else(|| self.stamps.try_issue_stamp(shard));
         if ticket.is_none() {
             let stamps = self.stamps;
             // Otherwise tokio may defer a task that has used its budget, before it has even joined the queue.
-            let turn = unconstrained(async move { (shard, stamps.turn(shard).await) });
+            let turn = unconstrained(async move { (shard, stamps.acquire_permit(shard).await) });
             self.queue.push(turn.boxed());
             self.turns.insert(shard, None);
-            self.note_turns();
+            self.collect_permits();
         }
         ticket
     }
 
     /// Collects the granted permits, and joins each new queue.
-    fn note_turns(&mut self) {
+    fn collect_permits(&mut self) {
         while let Some(Some((shard, turn))) = self.queue.next().now_or_never() {
             self.turns.insert(shard, Some(turn));
         }
@@ -195,7 +205,7 @@ impl<'a> Settlement<'a> {
 
     /// Waits for a permit or until `deadline`. A permit that has already arrived is used first, because it blocks others
     /// until then.
-    async fn wait_for_turn(&mut self, deadline: Instant) {
+    async fn wait_for_permit(&mut self, deadline: Instant) {
         if self.turns.values().any(Option::is_some) {
             return;
         }
@@ -205,13 +215,13 @@ impl<'a> Settlement<'a> {
     }
 
     /// Sends all of `ready` once; returns those to send again, and the largest lag.
-    async fn attempt(
+    async fn send_once(
         &mut self,
-        route: &impl Route,
-        ready: Vec<Pending>,
+        route: &impl BatchRouter,
+        ready: Vec<PendingOperation>,
         terms: RequestOptions<'_>,
         pause: Duration,
-    ) -> (Vec<Pending>, Duration) {
+    ) -> (Vec<PendingOperation>, Duration) {
         if ready.is_empty() {
             return (ready, Duration::ZERO);
         }
@@ -222,15 +232,15 @@ impl<'a> Settlement<'a> {
             .collect();
         let routed = route.route(&items, terms).await;
         assert_eq!(routed.answers.len(), ready.len(), "every item is answered");
-        let last = terms.left() <= pause;
+        let last = terms.time_left() <= pause;
         let judged = ready.into_iter().zip(routed.answers);
-        let mut again = judged.filter_map(|(open, answer)| self.judge(open, &answer, last)).collect();
-        self.give_up_reads(&mut again);
+        let mut again = judged.filter_map(|(open, answer)| self.handle_reply(open, &answer, last)).collect();
+        self.fail_pending_reads(&mut again);
         (again, routed.lag)
     }
 
     /// Keeps unstamped writes waiting or, if it is too late, fails them without effect.
-    fn go_on_waiting(&mut self, waiting: Vec<Pending>, last: bool) -> Vec<Pending> {
+    fn keep_waiting(&mut self, waiting: Vec<PendingOperation>, last: bool) -> Vec<PendingOperation> {
         if !last {
             return waiting;
         }
@@ -242,15 +252,20 @@ impl<'a> Settlement<'a> {
     }
 
     /// Stores a final reply, or returns the operation for a retry.
-    fn judge(&mut self, mut open: Pending, encoded: &Encoded, last: bool) -> Option<Pending> {
-        let answer = match encoded.answer() {
+    fn handle_reply(
+        &mut self,
+        mut open: PendingOperation,
+        encoded: &EncodedReply,
+        last: bool,
+    ) -> Option<PendingOperation> {
+        let answer = match encoded.decode() {
             Ok(reply) => {
                 open.stamped.confirm();
-                self.bounded(Reply::from_wire(encoded.bytes(), &reply))
+                self.charge_reply(Reply::from_wire(encoded.bytes(), &reply))
             }
-            Err(error) => match self.verdict(&mut open, error) {
-                Verdict::Again(_) if !last => return Some(open),
-                Verdict::Again(error) | Verdict::Final(error) => Err(error),
+            Err(error) => match self.classify_error(&mut open, error) {
+                RetryDecision::Retry(_) if !last => return Some(open),
+                RetryDecision::Retry(error) | RetryDecision::Final(error) => Err(error),
             },
         };
         self.answers[open.at] = Some(answer);
@@ -258,7 +273,7 @@ impl<'a> Settlement<'a> {
     }
 
     /// Classifies one attempt's error in the light of all attempts of the operation.
-    fn verdict(&self, open: &mut Pending, error: Error) -> Verdict {
+    fn classify_error(&self, open: &mut PendingOperation, error: Error) -> RetryDecision {
         let is_read = self.call.operations[open.at].is_read();
         open.moving = matches!(error.code, Code::WrongGroup { .. });
         match error.code {
@@ -268,9 +283,9 @@ impl<'a> Settlement<'a> {
                 if error.outcome == FailureOutcome::None =>
             {
                 open.stamped.confirm();
-                Verdict::Final(error)
+                RetryDecision::Final(error)
             }
-            Code::SessionExpired if !is_read => self.renew(open),
+            Code::SessionExpired if !is_read => self.renew_session(open),
             _ => {
                 open.unknown |= !is_read && error.outcome == FailureOutcome::Unknown;
                 // That the last attempt had no effect says nothing about earlier ones.
@@ -283,50 +298,50 @@ impl<'a> Settlement<'a> {
                     _ => error.retryable(),
                 };
                 let error = Error { outcome, ..error };
-                if again { Verdict::Again(error) } else { Verdict::Final(error) }
+                if again { RetryDecision::Retry(error) } else { RetryDecision::Final(error) }
             }
         }
     }
 
     /// Replaces a session that the machine has expired; this attempt had no effect. If an earlier attempt may have had one,
     /// that can no longer be detected, so the write is not retried.
-    fn renew(&self, open: &mut Pending) -> Verdict {
+    fn renew_session(&self, open: &mut PendingOperation) -> RetryDecision {
         let forgotten = "the session that the write was sent under is forgotten";
         if open.unknown {
             let why = format!("{forgotten}, and an earlier attempt was not answered");
-            return Verdict::Final(Error::unknown(Code::Unavailable, why));
+            return RetryDecision::Final(Error::unknown(Code::Unavailable, why));
         }
-        let Stamped::Own(shard, ticket) = &open.stamped else {
-            return Verdict::Final(Error::new(Code::SessionExpired, forgotten));
+        let StampSource::Own(shard, ticket) = &open.stamped else {
+            return RetryDecision::Final(Error::new(Code::SessionExpired, forgotten));
         };
         let shard = *shard;
-        self.stamps.replace(shard, ticket.stamp());
-        open.stamped = Stamped::Waiting(shard);
-        Verdict::Again(Error::new(Code::Unavailable, forgotten))
+        self.stamps.replace_session(shard, ticket.stamp());
+        open.stamped = StampSource::Waiting(shard);
+        RetryDecision::Retry(Error::new(Code::Unavailable, forgotten))
     }
 
     /// `reply`, unless its value exceeds the remaining budget.
-    fn bounded(&mut self, reply: Reply) -> Answer {
+    fn charge_reply(&mut self, reply: Reply) -> Answer {
         let Reply::Value { value, .. } = &reply else { return Ok(reply) };
         let left = self.bytes_left.and_then(|left| left.checked_sub(value.len()));
         self.bytes_left = left;
         match left {
             Some(_) => Ok(reply),
-            None => Err(self.too_large()),
+            None => Err(self.too_large_error()),
         }
     }
 
-    fn too_large(&self) -> Error {
+    fn too_large_error(&self) -> Error {
         let most = self.call.answer_bytes_max;
         Error::new(Code::BatchTooLarge, format!("values of the answer exceed its limit of {most} bytes"))
     }
 
     /// Fails the pending reads once the budget is exhausted.
-    fn give_up_reads(&mut self, pending: &mut Vec<Pending>) {
+    fn fail_pending_reads(&mut self, pending: &mut Vec<PendingOperation>) {
         if self.bytes_left.is_some() {
             return;
         }
-        let error = self.too_large();
+        let error = self.too_large_error();
         pending.retain(|open| {
             let give_up = self.call.operations[open.at].is_read();
             if give_up {
@@ -340,7 +355,12 @@ impl<'a> Settlement<'a> {
 /// The stamp for an idempotency key, identical on every node. The session derives from that name, the position in the
 /// request and the written key; the sequence from the whole operation. The written key is included because another key may
 /// live in a group that does not know this one.
-fn keyed(name: &IdempotencyKey, space: SpaceId, at: usize, operation: &Operation) -> SessionStamp {
+fn idempotency_stamp(
+    name: &IdempotencyKey,
+    space: SpaceId,
+    at: usize,
+    operation: &Operation,
+) -> SessionStamp {
     let operation = operation.to_wire();
     let named = Sha256::new().chain_update(name.as_str());
     // No idempotency key contains a byte 0 or 1.

@@ -5,23 +5,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// One shard's counters.
 #[derive(Debug, Default)]
-struct Counts {
+struct ShardOperationCounts {
     reads: AtomicU64,
     writes: AtomicU64,
 }
 
 /// See the module. Only grows while the process lives.
 #[derive(Debug)]
-pub(crate) struct ShardTraffic(Vec<Counts>);
+pub(crate) struct ShardTraffic(Vec<ShardOperationCounts>);
 
 impl ShardTraffic {
     /// Creates counters for `shards` shards.
     pub(crate) fn new(shards: u32) -> Self {
-        Self((0..shards).map(|_| Counts::default()).collect())
+        Self((0..shards).map(|_| ShardOperationCounts::default()).collect())
     }
 
     /// Counts an operation.
-    pub(crate) fn count(&self, shard: ShardId, is_read: bool) {
+    pub(crate) fn record_operation(&self, shard: ShardId, is_read: bool) {
         if let Some(counts) = self.0.get(shard.0 as usize) {
             let counter = if is_read { &counts.reads } else { &counts.writes };
             counter.fetch_add(1, Ordering::Relaxed);
@@ -29,7 +29,7 @@ impl ShardTraffic {
     }
 
     /// Each shard with its reads and writes, in order.
-    pub(crate) fn each(&self) -> impl Iterator<Item = (ShardId, u64, u64)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ShardId, u64, u64)> {
         let counts = self
             .0
             .iter()

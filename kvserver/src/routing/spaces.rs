@@ -23,20 +23,20 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The timeout for a node's usage report. Writes to a nearly full space wait for it.
-const ANSWER_TIME: Duration = Duration::from_millis(250);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A space with fewer keys or bytes left is nearly full: one second's writes might far exceed its limit.
-const LITTLE: SpaceUsage = SpaceUsage { keys: 1 << 10, bytes: 1 << 20 };
+const NEARLY_FULL_MARGIN: SpaceUsage = SpaceUsage { keys: 1 << 10, bytes: 1 << 20 };
 
 /// How much each space holds, `default` included.
-pub(crate) type Usages = BTreeMap<SpaceId, SpaceUsage>;
+pub(crate) type UsageBySpace = BTreeMap<SpaceId, SpaceUsage>;
 
 /// A group leader's report on spaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct GroupSpaces {
+pub(crate) struct GroupSpaceReport {
     /// The spaces that its machine knows.
     known: KnownSpaces,
-    held: Usages,
+    held: UsageBySpace,
 }
 
 /// What a request may do in a space.
@@ -59,13 +59,15 @@ impl SpaceRules {
             }
         })?;
         match operation {
-            Operation::Put { value, .. } | Operation::Append { value, .. } => self.fits(value.len()),
+            Operation::Put { value, .. } | Operation::Append { value, .. } => {
+                self.check_value_size(value.len())
+            }
             _ => Ok(()),
         }
     }
 
     /// Refuses a value of `length` bytes that is too long for the space.
-    pub(crate) fn fits(&self, length: usize) -> Result<(), Error> {
+    pub(crate) fn check_value_size(&self, length: usize) -> Result<(), Error> {
         match self.limits.value_bytes_max.filter(|most| length as u64 > *most) {
             Some(most) => {
                 let why = format!("value is {length} bytes long, limit of the space is {most}");
@@ -76,7 +78,7 @@ impl SpaceRules {
     }
 
     /// Rejects an addition that would take a space at usage `held` beyond its limits. Adding nothing always passes.
-    pub(crate) fn has_room(&self, held: SpaceUsage, adds: SpaceUsage) -> Result<(), Error> {
+    pub(crate) fn check_quota(&self, held: SpaceUsage, adds: SpaceUsage) -> Result<(), Error> {
         let SpaceLimits { keys_max, bytes_max, .. } = self.limits;
         let keys = ("keys", held.keys, adds.keys, keys_max);
         for (what, held, adds, most) in [keys, ("bytes", held.bytes, adds.bytes, bytes_max)] {
@@ -89,8 +91,8 @@ impl SpaceRules {
     }
 
     /// Whether a space at usage `held` is so full that cached figures are not enough.
-    pub(crate) fn has_little_room(&self, held: SpaceUsage) -> bool {
-        self.has_room(held, LITTLE).is_err()
+    pub(crate) fn is_nearly_full(&self, held: SpaceUsage) -> bool {
+        self.check_quota(held, NEARLY_FULL_MARGIN).is_err()
     }
 }
 
@@ -98,14 +100,14 @@ impl SpaceRules {
 pub(crate) struct SpaceDirectory {
     list: watch::Receiver<Arc<Spaces>>,
     /// The latest report of each group's leader.
-    groups: Mutex<BTreeMap<GroupId, GroupSpaces>>,
+    groups: Mutex<BTreeMap<GroupId, GroupSpaceReport>>,
     /// Locked during a refresh.
-    asked: tokio::sync::Mutex<Asked>,
+    last_refresh: tokio::sync::Mutex<UsageRefreshState>,
 }
 
 /// The result of the last refresh.
 #[derive(Default)]
-struct Asked {
+struct UsageRefreshState {
     /// When it began.
     at: Option<Instant>,
     /// The nodes that did not answer.
@@ -114,16 +116,16 @@ struct Asked {
 
 /// Which nodes a refresh waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum RefreshScope {
     /// All nodes.
-    Full,
+    AllNodes,
     /// Those that answered last time; the others are polled about once a second in the background.
-    NoneForTheSilent,
+    ResponsiveNodes,
 }
 
 impl SpaceDirectory {
     pub(crate) fn new(list: watch::Receiver<Arc<Spaces>>) -> Self {
-        Self { list, groups: Mutex::default(), asked: tokio::sync::Mutex::default() }
+        Self { list, groups: Mutex::default(), last_refresh: tokio::sync::Mutex::default() }
     }
 
     /// The list as it is known here.
@@ -153,7 +155,7 @@ impl SpaceDirectory {
     }
 
     /// How much a space holds in all groups but `own`, as far as is known here.
-    pub(crate) fn held_beside(&self, own: GroupId, space: SpaceId) -> SpaceUsage {
+    pub(crate) fn usage_excluding(&self, own: GroupId, space: SpaceId) -> SpaceUsage {
         let mut held = SpaceUsage::default();
         let groups = self.lock();
         let others = groups.iter().filter(|(group, _)| **group != own);
@@ -162,8 +164,8 @@ impl SpaceDirectory {
     }
 
     /// How much each space holds in all groups, as far as is known here.
-    pub(crate) fn all_held(&self) -> Usages {
-        let mut all = Usages::new();
+    pub(crate) fn total_usage(&self) -> UsageBySpace {
+        let mut all = UsageBySpace::new();
         for (space, held) in self.lock().values().flat_map(|group| &group.held) {
             *all.entry(*space).or_default() += *held;
         }
@@ -171,7 +173,7 @@ impl SpaceDirectory {
     }
 
     /// Whether all these groups last reported `standing` for a space.
-    pub(crate) fn all_know(
+    pub(crate) fn all_groups_report(
         &self,
         space: SpaceId,
         standing: SpaceStatus,
@@ -183,28 +185,29 @@ impl SpaceDirectory {
 
     /// Fetches reports from all groups' leaders, once for all concurrent callers. A group whose leader does not answer keeps
     /// its last report.
-    pub(crate) async fn refresh(
+    pub(crate) async fn refresh_usage(
         &self,
         host: &Host,
         replicas: &LocalReplicas,
         map: &ClusterMap,
-        patience: Patience,
+        patience: RefreshScope,
     ) {
         let wanted = Instant::now();
-        let mut asked = self.asked.lock().await;
-        if patience == Patience::NoneForTheSilent && asked.at.is_some_and(|at| at > wanted) {
+        let mut asked = self.last_refresh.lock().await;
+        if patience == RefreshScope::ResponsiveNodes && asked.at.is_some_and(|at| at > wanted) {
             return;
         }
         let began = Instant::now();
-        let spared = |node: NodeId| patience == Patience::NoneForTheSilent && asked.silent.contains(&node);
+        let spared = |node: NodeId| patience == RefreshScope::ResponsiveNodes && asked.silent.contains(&node);
         let others = map
             .nodes
             .iter()
             .filter(|view| view.node != host.node() && view.state != NodeState::Dead && !spared(view.node));
-        let told = join_all(
-            others.map(|view| async { (view.node, led_by(host, view.node, &view.spec.peer).await) }),
-        )
-        .await;
+        let told =
+            join_all(others.map(|view| async {
+                (view.node, fetch_space_reports(host, view.node, &view.spec.peer).await)
+            }))
+            .await;
         let mut groups = self.lock();
         for (node, told) in told {
             match told {
@@ -215,7 +218,7 @@ impl SpaceDirectory {
                 None => drop(asked.silent.insert(node)),
             }
         }
-        groups.extend(led_here(replicas));
+        groups.extend(local_space_reports(replicas));
         groups.retain(|group, _| map.groups.iter().any(|view| view.group == *group));
         asked.silent.retain(|node| map.nodes.iter().any(|view| view.node == *node));
         // Set only now, so that a cancelled caller leaves the refresh to the next.
@@ -223,19 +226,23 @@ impl SpaceDirectory {
     }
 
     /// Whether any space has a key or byte limit.
-    pub(crate) fn are_limited(&self) -> bool {
+    pub(crate) fn has_quotas(&self) -> bool {
         let is_limited = |limits: &SpaceLimits| limits.keys_max.is_some() || limits.bytes_max.is_some();
         self.list.borrow().live.values().any(|space| is_limited(&space.limits))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, GroupSpaces>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, GroupSpaceReport>> {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Fetches another node's reports for the groups that it leads; `None` if it does not answer.
-async fn led_by(host: &Host, node: NodeId, address: &str) -> Option<BTreeMap<GroupId, GroupSpaces>> {
-    let answer = host.call(node, address, SPACE_USAGE_SERVICE, Bytes::new(), ANSWER_TIME).await;
+async fn fetch_space_reports(
+    host: &Host,
+    node: NodeId,
+    address: &str,
+) -> Option<BTreeMap<GroupId, GroupSpaceReport>> {
+    let answer = host.call(node, address, SPACE_USAGE_SERVICE, Bytes::new(), REPORT_TIMEOUT).await;
     let told = answer.map_err(|error| error.to_string());
     match told.and_then(|told| proto::decode(&told).map_err(|error| error.to_string())) {
         Ok(told) => Some(told),
@@ -247,10 +254,12 @@ async fn led_by(host: &Host, node: NodeId, address: &str) -> Option<BTreeMap<Gro
 }
 
 /// The reports for the groups that this node leads.
-pub(crate) fn led_here(replicas: &LocalReplicas) -> BTreeMap<GroupId, GroupSpaces> {
-    let of =
-        |machine: &KvMachine| GroupSpaces { known: machine.spaces().clone(), held: machine.space_usage() };
-    replicas.led().map(|replica| (replica.group.id(), replica.group.read_stale(of))).collect()
+pub(crate) fn local_space_reports(replicas: &LocalReplicas) -> BTreeMap<GroupId, GroupSpaceReport> {
+    let of = |machine: &KvMachine| GroupSpaceReport {
+        known: machine.spaces().clone(),
+        held: machine.space_usage(),
+    };
+    replicas.leaders().map(|replica| (replica.group.id(), replica.group.read_stale(of))).collect()
 }
 
 #[cfg(test)]
@@ -293,16 +302,16 @@ mod tests {
         let directory = directory(Access::Full, limits);
         let usage = |keys, bytes| SpaceUsage { keys, bytes };
         let hold = |group, of| {
-            let told = GroupSpaces { held: [(SpaceId(2), of)].into(), ..GroupSpaces::default() };
+            let told = GroupSpaceReport { held: [(SpaceId(2), of)].into(), ..GroupSpaceReport::default() };
             directory.lock().insert(GroupId(group), told);
         };
         let rules = directory.rules(SpaceId(2)).unwrap();
-        let takes = |adds| rules.has_room(directory.held_beside(GroupId(9), SpaceId(2)), adds).is_ok();
+        let takes = |adds| rules.check_quota(directory.usage_excluding(GroupId(9), SpaceId(2)), adds).is_ok();
         assert!(takes(usage(5, 100)) && !takes(usage(6, 0)) && !takes(usage(0, 101)));
         hold(1, usage(2, 50));
         hold(2, usage(2, 49));
         assert!(takes(usage(1, 1)) && !takes(usage(2, 1)) && !takes(usage(1, 2)));
-        assert_eq!(directory.all_held(), [(SpaceId(2), usage(4, 99))].into());
+        assert_eq!(directory.total_usage(), [(SpaceId(2), usage(4, 99))].into());
         hold(2, usage(9, 60));
         assert!(takes(usage(0, 0)) && !takes(usage(1, 0)) && !takes(usage(0, 1)));
     }
@@ -313,16 +322,16 @@ mod tests {
         let limits = SpaceLimits { keys_max: Some(10_000), ..SpaceLimits::default() };
         let rules = SpaceRules { limits, access: Access::Full };
         let held = |keys| SpaceUsage { keys, bytes: u64::MAX / 2 };
-        assert!(!rules.has_little_room(held(8_000)) && rules.has_little_room(held(9_000)));
-        assert!(!SpaceRules::default().has_little_room(held(9_000)));
+        assert!(!rules.is_nearly_full(held(8_000)) && rules.is_nearly_full(held(9_000)));
+        assert!(!SpaceRules::default().is_nearly_full(held(9_000)));
     }
 
     /// What goes over the wire does not drift.
     #[test]
     fn golden_usages() {
-        let held = Usages::from([(SpaceId(2), SpaceUsage { keys: 3, bytes: 4 })]);
+        let held = UsageBySpace::from([(SpaceId(2), SpaceUsage { keys: 3, bytes: 4 })]);
         let known = KnownSpaces { last: SpaceId(5), live: [SpaceId(2)].into() };
-        let told = BTreeMap::from([(GroupId(1), GroupSpaces { known, held })]);
+        let told = BTreeMap::from([(GroupId(1), GroupSpaceReport { known, held })]);
         assert_eq!(proto::encode(&told), [1, 1, 1, 5, 1, 2, 1, 2, 3, 4]);
         assert_eq!(proto::decode(&[1, 1, 1, 5, 1, 2, 1, 2, 3, 4]), Ok(told));
     }

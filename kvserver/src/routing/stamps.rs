@@ -6,7 +6,7 @@
 //! Only a stamp whose lowest open sequence is 1 opens a session in a machine. Until a machine has answered a stamp of the
 //! session, every stamp therefore says 1, whatever is closed.
 //!
-//! A session is replaced when no machine has answered in it for [`IDLE_MAX`], when all stamps that may say 1 are issued and
+//! A session is replaced when no machine has answered in it for [`IDLE_TIMEOUT`], when all stamps that may say 1 are issued and
 //! closed, or when a machine reports it expired. Its open writes keep their stamps: none is retried for longer than
 //! [`TIMEOUT_MAX`], and no machine drops a session within that time.
 //!
@@ -29,21 +29,21 @@ const WINDOW: usize = 512;
 
 /// A session is replaced after this long without a reply. Its last write ends within [`TIMEOUT_MAX`], before a machine can
 /// evict the session.
-const IDLE_MAX: Duration = Duration::from_secs(4 * 60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60);
 
 const _: () = assert!(
-    IDLE_MAX.as_millis() + TIMEOUT_MAX.as_millis() < SESSION_IDLE_MIN_MS as u128,
+    IDLE_TIMEOUT.as_millis() + TIMEOUT_MAX.as_millis() < SESSION_IDLE_MIN_MS as u128,
     "no write may be sent, nor a session be continued, when a machine may have forgotten it"
 );
 
 /// The sessions of one front end.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stamps {
-    sessions: Arc<Mutex<BTreeMap<ShardId, Session>>>,
+pub(crate) struct StampAllocator {
+    sessions: Arc<Mutex<BTreeMap<ShardId, FrontendSession>>>,
 }
 
 #[derive(Debug)]
-struct Session {
+struct FrontendSession {
     client: ClientId,
     /// The next sequence to hand out; from 1, never goes back.
     next: u64,
@@ -58,7 +58,7 @@ struct Session {
     window: Arc<Semaphore>,
 }
 
-impl Session {
+impl FrontendSession {
     fn new() -> Self {
         let client = ClientId(u128::from(random().next_u64()) << 64 | u128::from(random().next_u64()));
         Self {
@@ -72,14 +72,14 @@ impl Session {
     }
 
     /// Whether the session can still issue a stamp, now or later, that a machine would accept.
-    fn continues(&self) -> bool {
+    fn is_usable(&self) -> bool {
         match self.confirmed {
-            Some(at) => at.elapsed() < IDLE_MAX,
+            Some(at) => at.elapsed() < IDLE_TIMEOUT,
             None => self.next <= WINDOW as u64 || !self.open.is_empty(),
         }
     }
 
-    fn begin(&mut self, turn: OwnedSemaphorePermit) -> SessionStamp {
+    fn issue_stamp(&mut self, turn: OwnedSemaphorePermit) -> SessionStamp {
         turn.forget();
         let sequence = self.next;
         self.next += 1;
@@ -89,26 +89,26 @@ impl Session {
 
     fn confirm(&mut self, opened_at: Instant) {
         self.confirmed = self.confirmed.max(Some(opened_at));
-        self.advance();
+        self.advance_window();
     }
 
-    fn end(&mut self, sequence: Sequence) {
+    fn close_sequence(&mut self, sequence: Sequence) {
         self.open.remove(&sequence.0);
         if self.confirmed.is_some() {
-            self.advance();
+            self.advance_window();
         }
     }
 
     /// Moves the window up to the oldest sequence that is open.
-    fn advance(&mut self) {
+    fn advance_window(&mut self) {
         let lowest = self.open.first().copied().unwrap_or(self.next);
         let moved = usize::try_from(lowest - self.lowest).expect("the window is at most WINDOW long");
         self.lowest = lowest;
         self.window.add_permits(moved);
     }
 
-    fn replace_if_past(&mut self) {
-        if !self.continues() {
+    fn replace_if_unusable(&mut self) {
+        if !self.is_usable() {
             self.replace();
         }
     }
@@ -122,62 +122,62 @@ impl Session {
 
 /// The right to open one sequence of a session; given back when dropped.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct StampPermit {
     client: ClientId,
     permit: OwnedSemaphorePermit,
 }
 
 /// An open sequence; closed when dropped.
 #[derive(Debug)]
-pub(crate) struct Ticket {
-    sessions: Arc<Mutex<BTreeMap<ShardId, Session>>>,
+pub(crate) struct OpenStampGuard {
+    sessions: Arc<Mutex<BTreeMap<ShardId, FrontendSession>>>,
     shard: ShardId,
     stamp: SessionStamp,
     opened_at: Instant,
 }
 
-impl Stamps {
+impl StampAllocator {
     /// Opens the next sequence with `shard`; `None` while the window is full or others wait.
-    pub(crate) fn open(&self, shard: ShardId) -> Option<Ticket> {
+    pub(crate) fn try_issue_stamp(&self, shard: ShardId) -> Option<OpenStampGuard> {
         let mut sessions = lock(&self.sessions);
-        let session = continuing(&mut sessions, shard);
+        let session = current_session(&mut sessions, shard);
         let turn = session.window.clone().try_acquire_owned().ok()?;
-        let stamp = session.begin(turn);
+        let stamp = session.issue_stamp(turn);
         drop(sessions);
         Some(self.ticket(shard, stamp))
     }
 
     /// Waits for a permit for `shard`, behind all who queued before the first poll.
-    pub(crate) async fn turn(&self, shard: ShardId) -> Turn {
+    pub(crate) async fn acquire_permit(&self, shard: ShardId) -> StampPermit {
         loop {
             let (client, window) = {
                 let mut sessions = lock(&self.sessions);
-                let session = continuing(&mut sessions, shard);
+                let session = current_session(&mut sessions, shard);
                 (session.client, session.window.clone())
             };
             // An error says that the session was replaced: the new one has a queue of its own.
             if let Ok(permit) = window.acquire_owned().await {
-                return Turn { client, permit };
+                return StampPermit { client, permit };
             }
         }
     }
 
     /// Opens a sequence with the permit `turn`; `None` if its session has been replaced.
-    pub(crate) fn take(&self, shard: ShardId, turn: Turn) -> Option<Ticket> {
+    pub(crate) fn redeem_permit(&self, shard: ShardId, turn: StampPermit) -> Option<OpenStampGuard> {
         let mut sessions = lock(&self.sessions);
         let session =
-            Some(continuing(&mut sessions, shard)).filter(|session| session.client == turn.client)?;
-        let stamp = session.begin(turn.permit);
+            Some(current_session(&mut sessions, shard)).filter(|session| session.client == turn.client)?;
+        let stamp = session.issue_stamp(turn.permit);
         drop(sessions);
         Some(self.ticket(shard, stamp))
     }
 
-    fn ticket(&self, shard: ShardId, stamp: SessionStamp) -> Ticket {
-        Ticket { sessions: self.sessions.clone(), shard, stamp, opened_at: Instant::now() }
+    fn ticket(&self, shard: ShardId, stamp: SessionStamp) -> OpenStampGuard {
+        OpenStampGuard { sessions: self.sessions.clone(), shard, stamp, opened_at: Instant::now() }
     }
 
     /// Replaces the session of `stamp`, which a machine has expired.
-    pub(crate) fn replace(&self, shard: ShardId, stamp: SessionStamp) {
+    pub(crate) fn replace_session(&self, shard: ShardId, stamp: SessionStamp) {
         let mut sessions = lock(&self.sessions);
         if let Some(session) = sessions.get_mut(&shard).filter(|session| session.client == stamp.client) {
             session.replace();
@@ -186,13 +186,16 @@ impl Stamps {
 }
 
 /// The shard's current session, created or replaced if necessary.
-fn continuing(sessions: &mut BTreeMap<ShardId, Session>, shard: ShardId) -> &mut Session {
-    let session = sessions.entry(shard).or_insert_with(Session::new);
-    session.replace_if_past();
+fn current_session(
+    sessions: &mut BTreeMap<ShardId, FrontendSession>,
+    shard: ShardId,
+) -> &mut FrontendSession {
+    let session = sessions.entry(shard).or_insert_with(FrontendSession::new);
+    session.replace_if_unusable();
     session
 }
 
-impl Ticket {
+impl OpenStampGuard {
     /// The stamp to send, the same at every attempt.
     pub(crate) fn stamp(&self) -> SessionStamp {
         self.stamp
@@ -207,23 +210,28 @@ impl Ticket {
     }
 
     /// The ticket's session, unless that has been replaced.
-    fn session<'a>(&self, sessions: &'a mut BTreeMap<ShardId, Session>) -> Option<&'a mut Session> {
+    fn session<'a>(
+        &self,
+        sessions: &'a mut BTreeMap<ShardId, FrontendSession>,
+    ) -> Option<&'a mut FrontendSession> {
         sessions.get_mut(&self.shard).filter(|session| session.client == self.stamp.client)
     }
 }
 
-impl Drop for Ticket {
+impl Drop for OpenStampGuard {
     fn drop(&mut self) {
         let mut sessions = lock(&self.sessions);
         if let Some(session) = self.session(&mut sessions) {
-            session.end(self.stamp.sequence);
+            session.close_sequence(self.stamp.sequence);
             // Otherwise a waiter for the old session would never get a permit.
-            session.replace_if_past();
+            session.replace_if_unusable();
         }
     }
 }
 
-fn lock(sessions: &Mutex<BTreeMap<ShardId, Session>>) -> MutexGuard<'_, BTreeMap<ShardId, Session>> {
+fn lock(
+    sessions: &Mutex<BTreeMap<ShardId, FrontendSession>>,
+) -> MutexGuard<'_, BTreeMap<ShardId, FrontendSession>> {
     sessions.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -236,8 +244,8 @@ mod tests {
     /// The lowest open sequence follows the oldest ticket that lives.
     #[test]
     fn lowest_open_follows_the_tickets() {
-        let stamps = Stamps::default();
-        let open = || stamps.open(ShardId(1)).unwrap();
+        let stamps = StampAllocator::default();
+        let open = || stamps.try_issue_stamp(ShardId(1)).unwrap();
         let (first, second) = (open(), open());
         assert_eq!((first.stamp().sequence.0, second.stamp().lowest_open.0), (1, 1));
         second.confirm();
@@ -251,8 +259,9 @@ mod tests {
     /// Other shards count for themselves, under another client id.
     #[test]
     fn shards_have_sessions_of_their_own() {
-        let stamps = Stamps::default();
-        let (one, two) = (stamps.open(ShardId(1)).unwrap(), stamps.open(ShardId(2)).unwrap());
+        let stamps = StampAllocator::default();
+        let (one, two) =
+            (stamps.try_issue_stamp(ShardId(1)).unwrap(), stamps.try_issue_stamp(ShardId(2)).unwrap());
         assert_eq!(two.stamp().sequence.0, 1);
         assert_ne!(one.stamp().client, two.stamp().client);
     }
@@ -260,34 +269,34 @@ mod tests {
     /// The window is bounded by the oldest open ticket, and moves with it.
     #[test]
     fn the_window_is_bounded() {
-        let stamps = Stamps::default();
-        let mut tickets: Vec<_> = (0..WINDOW).map(|_| stamps.open(ShardId(1)).unwrap()).collect();
+        let stamps = StampAllocator::default();
+        let mut tickets: Vec<_> = (0..WINDOW).map(|_| stamps.try_issue_stamp(ShardId(1)).unwrap()).collect();
         tickets[1].confirm();
-        assert!(stamps.open(ShardId(1)).is_none());
+        assert!(stamps.try_issue_stamp(ShardId(1)).is_none());
         tickets.remove(1);
-        assert!(stamps.open(ShardId(1)).is_none());
+        assert!(stamps.try_issue_stamp(ShardId(1)).is_none());
         tickets.remove(0);
-        assert!(stamps.open(ShardId(1)).is_some());
+        assert!(stamps.try_issue_stamp(ShardId(1)).is_some());
     }
 
     /// Permits are granted in request order, whichever waiter polls first; a call that does not wait gets only what waiters
     /// leave, and a dropped permit goes to the next waiter.
     #[tokio::test]
     async fn turns_come_in_order() {
-        let stamps = Stamps::default();
-        let mut open: VecDeque<_> = std::iter::from_fn(|| stamps.open(ShardId(1))).collect();
-        let mut turns: Vec<_> = (0..4).map(|_| Box::pin(stamps.turn(ShardId(1)))).collect();
+        let stamps = StampAllocator::default();
+        let mut open: VecDeque<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
+        let mut turns: Vec<_> = (0..4).map(|_| Box::pin(stamps.acquire_permit(ShardId(1)))).collect();
         for turn in &mut turns {
             assert!(poll!(turn).is_pending());
         }
         open[0].confirm();
         let [first, mut second, third, mut fourth] = turns.try_into().ok().unwrap();
         open.pop_front();
-        assert!(stamps.open(ShardId(1)).is_none(), "a waiter is not overtaken");
+        assert!(stamps.try_issue_stamp(ShardId(1)).is_none(), "a waiter is not overtaken");
         assert!(poll!(&mut fourth).is_pending() && poll!(&mut second).is_pending());
         let turn = first.await;
-        let sequence = |ticket: Ticket| ticket.stamp().sequence.0;
-        assert_eq!(stamps.take(ShardId(1), turn).map(sequence), Some(WINDOW as u64 + 1));
+        let sequence = |ticket: OpenStampGuard| ticket.stamp().sequence.0;
+        assert_eq!(stamps.redeem_permit(ShardId(1), turn).map(sequence), Some(WINDOW as u64 + 1));
         assert!(poll!(&mut second).is_pending(), "the window follows the oldest");
         open.pop_front();
         drop(second);
@@ -295,24 +304,28 @@ mod tests {
         drop(third.await);
         open.drain(..3);
         drop(fourth.await);
-        assert!(stamps.open(ShardId(1)).is_some(), "all who waited have had their turn");
-        assert!(poll!(&mut Box::pin(stamps.turn(ShardId(2)))).is_ready(), "other shards have other queues");
+        assert!(stamps.try_issue_stamp(ShardId(1)).is_some(), "all who waited have had their turn");
+        assert!(
+            poll!(&mut Box::pin(stamps.acquire_permit(ShardId(2)))).is_ready(),
+            "other shards have other queues"
+        );
     }
 
     /// When a session is replaced, its waiters get permits of the new one, and its old permits are void.
     #[tokio::test]
     async fn turns_outlive_a_session() {
-        let stamps = Stamps::default();
-        let mut open: Vec<_> = std::iter::from_fn(|| stamps.open(ShardId(1))).collect();
+        let stamps = StampAllocator::default();
+        let mut open: Vec<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
         open[0].confirm();
         let old = open[0].stamp();
-        let (mut came, mut waits) = (Box::pin(stamps.turn(ShardId(1))), Box::pin(stamps.turn(ShardId(1))));
+        let (mut came, mut waits) =
+            (Box::pin(stamps.acquire_permit(ShardId(1))), Box::pin(stamps.acquire_permit(ShardId(1))));
         assert!(poll!(&mut came).is_pending() && poll!(&mut waits).is_pending());
         drop(open.remove(0));
         let came = came.await;
-        stamps.replace(ShardId(1), old);
-        assert!(stamps.take(ShardId(1), came).is_none());
-        let next = stamps.take(ShardId(1), waits.await).unwrap();
+        stamps.replace_session(ShardId(1), old);
+        assert!(stamps.redeem_permit(ShardId(1), came).is_none());
+        let next = stamps.redeem_permit(ShardId(1), waits.await).unwrap();
         assert_ne!(next.stamp().client, old.client);
         assert_eq!(next.stamp().sequence, Sequence(1));
     }
@@ -320,9 +333,9 @@ mod tests {
     /// Until a machine has answered, every stamp may be the first that it sees of the session.
     #[test]
     fn unconfirmed_stamps_begin_a_session() {
-        let stamps = Stamps::default();
-        let open = || stamps.open(ShardId(1)).unwrap();
-        let numbers = |ticket: &Ticket| (ticket.stamp().sequence.0, ticket.stamp().lowest_open.0);
+        let stamps = StampAllocator::default();
+        let open = || stamps.try_issue_stamp(ShardId(1)).unwrap();
+        let numbers = |ticket: &OpenStampGuard| (ticket.stamp().sequence.0, ticket.stamp().lowest_open.0);
         drop(open());
         let (second, third) = (open(), open());
         assert_eq!((numbers(&second), numbers(&third)), ((2, 1), (3, 1)));
@@ -334,13 +347,13 @@ mod tests {
     /// its permits.
     #[tokio::test]
     async fn an_unconfirmed_session_is_replaced() {
-        let stamps = Stamps::default();
-        let mut open: Vec<_> = std::iter::from_fn(|| stamps.open(ShardId(1))).collect();
-        let (old, mut waits) = (open[0].stamp(), Box::pin(stamps.turn(ShardId(1))));
+        let stamps = StampAllocator::default();
+        let mut open: Vec<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
+        let (old, mut waits) = (open[0].stamp(), Box::pin(stamps.acquire_permit(ShardId(1))));
         open.truncate(1);
-        assert!(poll!(&mut waits).is_pending() && stamps.open(ShardId(1)).is_none());
+        assert!(poll!(&mut waits).is_pending() && stamps.try_issue_stamp(ShardId(1)).is_none());
         open.clear();
-        let next = stamps.take(ShardId(1), waits.await).unwrap();
+        let next = stamps.redeem_permit(ShardId(1), waits.await).unwrap();
         assert_ne!(next.stamp().client, old.client);
         assert_eq!((next.stamp().sequence.0, next.stamp().lowest_open.0), (1, 1));
     }
@@ -348,13 +361,13 @@ mod tests {
     /// A reply to the last open stamp frees the whole window.
     #[test]
     fn a_late_answer_confirms() {
-        let stamps = Stamps::default();
-        let mut open: Vec<_> = std::iter::from_fn(|| stamps.open(ShardId(1))).collect();
+        let stamps = StampAllocator::default();
+        let mut open: Vec<_> = std::iter::from_fn(|| stamps.try_issue_stamp(ShardId(1))).collect();
         let last = open.pop().unwrap();
         drop(open);
-        assert!(stamps.open(ShardId(1)).is_none());
+        assert!(stamps.try_issue_stamp(ShardId(1)).is_none());
         last.confirm();
-        let next = stamps.open(ShardId(1)).unwrap();
+        let next = stamps.try_issue_stamp(ShardId(1)).unwrap();
         assert_eq!(next.stamp().client, last.stamp().client);
         assert_eq!((next.stamp().sequence.0, next.stamp().lowest_open.0), (WINDOW as u64 + 1, WINDOW as u64));
     }
@@ -362,17 +375,17 @@ mod tests {
     /// A session that has had no answer for long is replaced before machines forget it.
     #[tokio::test(start_paused = true)]
     async fn an_idle_session_is_replaced() {
-        let stamps = Stamps::default();
+        let stamps = StampAllocator::default();
         let answered = || {
-            let ticket = stamps.open(ShardId(1)).unwrap();
+            let ticket = stamps.try_issue_stamp(ShardId(1)).unwrap();
             ticket.confirm();
             ticket.stamp()
         };
         let first = answered();
-        tokio::time::advance(IDLE_MAX - Duration::from_secs(1)).await;
+        tokio::time::advance(IDLE_TIMEOUT - Duration::from_secs(1)).await;
         let second = answered();
         assert_eq!((second.client, second.sequence.0, second.lowest_open.0), (first.client, 2, 2));
-        tokio::time::advance(IDLE_MAX).await;
+        tokio::time::advance(IDLE_TIMEOUT).await;
         let third = answered();
         assert_ne!(third.client, first.client);
         assert_eq!((third.sequence.0, third.lowest_open.0), (1, 1));
@@ -381,13 +394,13 @@ mod tests {
     /// An expired session is replaced once, however many of its writes learn of it.
     #[test]
     fn a_forgotten_session_is_replaced() {
-        let stamps = Stamps::default();
-        let old = stamps.open(ShardId(1)).unwrap();
-        stamps.replace(ShardId(1), old.stamp());
-        let new = stamps.open(ShardId(1)).unwrap();
-        stamps.replace(ShardId(1), old.stamp());
+        let stamps = StampAllocator::default();
+        let old = stamps.try_issue_stamp(ShardId(1)).unwrap();
+        stamps.replace_session(ShardId(1), old.stamp());
+        let new = stamps.try_issue_stamp(ShardId(1)).unwrap();
+        stamps.replace_session(ShardId(1), old.stamp());
         drop(old);
-        let next = stamps.open(ShardId(1)).unwrap();
+        let next = stamps.try_issue_stamp(ShardId(1)).unwrap();
         assert_eq!(next.stamp().client, new.stamp().client);
         assert_eq!((next.stamp().sequence.0, next.stamp().lowest_open.0), (2, 1));
     }

@@ -19,18 +19,18 @@ pub const BACKUP_PIECE_BYTES_MAX: u32 = 1 << 20;
 
 /// A request to one replica, which any node forwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct BackupQuestion {
+pub struct ReplicaBackupRequest {
     /// The node of the replica.
     pub node: NodeId,
     /// Its group.
     pub group: GroupId,
     /// The operation.
-    pub ask: BackupAsk,
+    pub ask: BackupOperation,
 }
 
 /// A backup operation. Each is idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum BackupAsk {
+pub enum BackupOperation {
     /// Begins a copy of all keys, under a token that the caller chooses.
     Begin(ShardCopyId),
     /// Returns a chunk of a copy.
@@ -59,7 +59,7 @@ pub enum BackupAsk {
 
 /// A replica's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum BackupWord {
+pub enum BackupReply {
     /// The copy runs.
     Begun {
         /// The approximate number of bytes to copy.
@@ -95,26 +95,26 @@ mod tests {
     #[test]
     fn golden_messages() {
         let copy = ShardCopyId(3);
-        let question = |ask| BackupQuestion { node: NodeId(1), group: GroupId(2), ask };
-        let next = BackupAsk::Next { copy, number: 4, bytes_max: 5, is_exact: true };
+        let question = |ask| ReplicaBackupRequest { node: NodeId(1), group: GroupId(2), ask };
+        let next = BackupOperation::Next { copy, number: 4, bytes_max: 5, is_exact: true };
         for (ask, bytes) in [
-            (BackupAsk::Begin(copy), vec![1, 1, 2, 0, 3]),
+            (BackupOperation::Begin(copy), vec![1, 1, 2, 0, 3]),
             (next, vec![1, 1, 2, 1, 3, 4, 5, 1]),
-            (BackupAsk::End(copy), vec![1, 1, 2, 2, 3]),
-            (BackupAsk::Hold { hold: 6, time_ms: 7 }, vec![1, 1, 2, 3, 6, 7]),
-            (BackupAsk::Release(6), vec![1, 1, 2, 4, 6]),
+            (BackupOperation::End(copy), vec![1, 1, 2, 2, 3]),
+            (BackupOperation::Hold { hold: 6, time_ms: 7 }, vec![1, 1, 2, 3, 6, 7]),
+            (BackupOperation::Release(6), vec![1, 1, 2, 4, 6]),
         ] {
             assert_eq!(proto::encode(&question(ask)), bytes, "{ask:?}");
             assert_eq!(proto::decode(&bytes), Ok(question(ask)));
         }
         for (word, bytes) in [
-            (BackupWord::Begun { bytes: 9 }, vec![1, 0, 9]),
-            (BackupWord::Piece { bytes: vec![8, 9], remaining: 1 }, vec![1, 1, 2, 8, 9, 1]),
-            (BackupWord::Ended, vec![1, 2]),
-            (BackupWord::Held, vec![1, 3]),
-            (BackupWord::Released { was_still: true }, vec![1, 4, 1]),
-            (BackupWord::Done, vec![1, 5]),
-            (BackupWord::Refused("n".into()), vec![1, 6, 1, b'n']),
+            (BackupReply::Begun { bytes: 9 }, vec![1, 0, 9]),
+            (BackupReply::Piece { bytes: vec![8, 9], remaining: 1 }, vec![1, 1, 2, 8, 9, 1]),
+            (BackupReply::Ended, vec![1, 2]),
+            (BackupReply::Held, vec![1, 3]),
+            (BackupReply::Released { was_still: true }, vec![1, 4, 1]),
+            (BackupReply::Done, vec![1, 5]),
+            (BackupReply::Refused("n".into()), vec![1, 6, 1, b'n']),
         ] {
             assert_eq!(proto::encode(&word), bytes, "{word:?}");
             assert_eq!(proto::decode(&bytes), Ok(word));

@@ -14,7 +14,7 @@ pub enum MetricKind {
 }
 
 /// A hook that appends extra metrics to a node's page.
-pub type MoreMetrics = Box<dyn Fn(&mut MetricsText) + Send + Sync>;
+pub type ExtraMetricsHook = Box<dyn Fn(&mut MetricsText) + Send + Sync>;
 
 /// A page of metrics under construction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -30,7 +30,7 @@ pub struct NewTokenJson {
 /// A new token. Its secret is returned only this once.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "MadeToken")]
-pub struct MadeTokenJson {
+pub struct IssuedTokenJson {
     /// The full token, including its secret.
     pub token: String,
     /// What it allows.
@@ -69,13 +69,13 @@ pub struct TokensJson {
 #[schemars(rename = "Audit")]
 pub struct AuditJson {
     /// The entries, oldest first.
-    pub deeds: Vec<DeedJson>,
+    pub deeds: Vec<AuditEntryJson>,
 }
 
 /// An entry of the audit log.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "AuditEntry")]
-pub struct DeedJson {
+pub struct AuditEntryJson {
     /// When, in milliseconds since 1970.
     pub at_ms: u64,
     /// The token's name.

@@ -34,7 +34,7 @@ pub struct NodeBuildJson {
 }
 
 impl UpgradeJson {
-    pub(crate) fn of(map: &ClusterMap, level: Level, builds: &NodeBuilds) -> Self {
+    pub(crate) fn from_builds(map: &ClusterMap, level: Level, builds: &NodeBuilds) -> Self {
         let hindrance =
             check_all_support_level(builds, Level::LATEST).err().filter(|_| level < Level::LATEST);
         let nodes = builds.iter().map(|(node, build)| NodeBuildJson {

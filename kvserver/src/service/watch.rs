@@ -14,7 +14,7 @@ const BEHIND: &str = "no replica has told in time what has changed since the tok
 
 /// A watch to open. It converts into the [`Operation`] that opens it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted<'a> {
+pub struct WatchOptions<'a> {
     /// The keys.
     pub watched: WatchTarget,
     /// Whether the caller wants values.
@@ -23,14 +23,14 @@ pub struct Wanted<'a> {
     pub token: Option<&'a [u8]>,
 }
 
-impl From<Wanted<'_>> for Operation {
-    fn from(Wanted { watched, values, token }: Wanted<'_>) -> Self {
+impl From<WatchOptions<'_>> for Operation {
+    fn from(WatchOptions { watched, values, token }: WatchOptions<'_>) -> Self {
         Self::Watch(WatchRequest { watched, values, token: token.map(Bytes::copy_from_slice), wait: None })
     }
 }
 
 /// The answer to a long poll: the first changes, or none after `wait`. A watch with a token begins `is_behind`.
-pub(crate) async fn first_changes(
+pub(crate) async fn wait_for_changes(
     mut watch: Box<dyn Watch>,
     began: Instant,
     wait: Duration,

@@ -5,7 +5,7 @@
 //! cell "shard_map"   version u8 (1) · shards u32 · groups u32, 0 on a node that joined; little-endian
 //! ```
 
-use super::disk_cell::offloaded;
+use super::disk_cell::run_disk_task;
 use crate::error::StartError;
 use raftstore::{Disk, DiskError, Fatal};
 use std::sync::Arc;
@@ -27,29 +27,29 @@ pub(crate) struct ClusterShape {
 ///
 /// # Errors
 /// [`StartError::Config`] naming the field that differs; [`StartError::Host`] if the disk fails.
-pub(crate) async fn remember(disk: &Arc<dyn Disk>, told: ClusterShape) -> Result<(), StartError> {
-    compare(offloaded(disk, move |disk| remembered(disk, told)).await?, told)
+pub(crate) async fn check_or_store_shape(disk: &Arc<dyn Disk>, told: ClusterShape) -> Result<(), StartError> {
+    check_shape_unchanged(run_disk_task(disk, move |disk| load_or_store_shape(disk, told)).await?, told)
 }
 
 /// The stored shape, if any.
 ///
 /// # Errors
 /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
-pub(crate) async fn recall(disk: &Arc<dyn Disk>) -> Result<Option<ClusterShape>, Fatal> {
-    offloaded(disk, |disk| disk.read_cell(CELL)?.map(|cell| read(&cell)).transpose()).await
+pub(crate) async fn load_shape(disk: &Arc<dyn Disk>) -> Result<Option<ClusterShape>, Fatal> {
+    run_disk_task(disk, |disk| disk.read_cell(CELL)?.map(|cell| parse_shape_cell(&cell)).transpose()).await
 }
 
 /// Returns the stored shape, or stores and returns `told` on a new disk. A disk also counts as new if its node was to be an
-/// initial member but joins another cluster first: see `node::Recalled`.
-fn remembered(disk: &dyn Disk, told: ClusterShape) -> Result<ClusterShape, DiskError> {
-    let known = disk.read_cell(CELL)?.map(|cell| read(&cell)).transpose()?;
+/// initial member but joins another cluster first: see `node::RecoveredClusterState`.
+fn load_or_store_shape(disk: &dyn Disk, told: ClusterShape) -> Result<ClusterShape, DiskError> {
+    let known = disk.read_cell(CELL)?.map(|cell| parse_shape_cell(&cell)).transpose()?;
     match known.filter(|known| known.groups == 0 || told.groups > 0) {
         None => disk.write_cell(CELL, &encode(told)).map(|()| told),
         Some(known) => Ok(known),
     }
 }
 
-fn read(cell: &[u8]) -> Result<ClusterShape, DiskError> {
+fn parse_shape_cell(cell: &[u8]) -> Result<ClusterShape, DiskError> {
     let unread = |why: String| DiskError::Damaged { what: format!("cell {CELL}"), why };
     match cell.first() {
         Some(&version) if version > VERSION => {
@@ -59,7 +59,7 @@ fn read(cell: &[u8]) -> Result<ClusterShape, DiskError> {
     }
 }
 
-fn compare(born: ClusterShape, told: ClusterShape) -> Result<(), StartError> {
+fn check_shape_unchanged(born: ClusterShape, told: ClusterShape) -> Result<(), StartError> {
     for (field, born, told) in [("shards", born.shards, told.shards), ("groups", born.groups, told.groups)] {
         if born != told {
             let why =
@@ -91,7 +91,7 @@ mod tests {
     fn golden_cell() {
         let born = ClusterShape { shards: 256, groups: 3 };
         assert_eq!(encode(born), [1, 0, 1, 0, 0, 3, 0, 0, 0]);
-        assert_eq!(read(&encode(born)).unwrap(), born);
+        assert_eq!(parse_shape_cell(&encode(born)).unwrap(), born);
         for bad in [&[][..], &[1, 0, 1, 0, 0, 3, 0, 0], &[0, 0, 1, 0, 0, 3, 0, 0, 0]] {
             assert_eq!(decode(bad), None);
         }
@@ -100,7 +100,7 @@ mod tests {
     /// A cell from a later build is distinguished from a corrupt one.
     #[test]
     fn a_later_format_is_named() {
-        let why = read(&[2, 0, 1, 0, 0, 3, 0, 0, 0, 7]).unwrap_err().to_string();
+        let why = parse_shape_cell(&[2, 0, 1, 0, 0, 3, 0, 0, 0, 7]).unwrap_err().to_string();
         assert!(why.contains("format version 2, this build reads 1"), "{why}");
     }
 
@@ -109,12 +109,12 @@ mod tests {
     async fn a_disk_remembers() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         let born = ClusterShape { shards: 16, groups: 2 };
-        remember(&disk, born).await.unwrap();
-        remember(&disk, born).await.unwrap();
+        check_or_store_shape(&disk, born).await.unwrap();
+        check_or_store_shape(&disk, born).await.unwrap();
         for (told, field) in
             [(ClusterShape { shards: 32, ..born }, "shards"), (ClusterShape { groups: 3, ..born }, "groups")]
         {
-            let error = remember(&disk, told).await.unwrap_err().to_string();
+            let error = check_or_store_shape(&disk, told).await.unwrap_err().to_string();
             assert!(error.contains(field), "{error}");
         }
     }

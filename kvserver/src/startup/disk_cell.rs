@@ -14,7 +14,7 @@ const VERSION: u8 = 1;
 const OVER: &[u8] = b"over";
 
 /// Runs `work` where disk I/O may block.
-pub(super) async fn offloaded<T: Send + 'static>(
+pub(super) async fn run_disk_task<T: Send + 'static>(
     disk: &Arc<dyn Disk>,
     work: impl FnOnce(&dyn Disk) -> Result<T, DiskError> + Send + 'static,
 ) -> Result<T, Fatal> {
@@ -26,13 +26,16 @@ pub(super) async fn offloaded<T: Send + 'static>(
 }
 
 /// Encodes `message` as a checksummed cell.
-pub(super) fn checked(message: &impl Encode) -> Vec<u8> {
+pub(super) fn encode_checksummed(message: &impl Encode) -> Vec<u8> {
     let message = proto::encode(message);
     [&crc32fast::hash(&message).to_le_bytes()[..], &message].concat()
 }
 
 /// Verifies and decodes the checksummed cell `name`.
-pub(super) fn read_checked<M: for<'a> BorrowDecode<'a, ()>>(name: &str, cell: &[u8]) -> Result<M, DiskError> {
+pub(super) fn decode_checksummed<M: for<'a> BorrowDecode<'a, ()>>(
+    name: &str,
+    cell: &[u8],
+) -> Result<M, DiskError> {
     let damaged = |why: String| DiskError::Damaged { what: format!("cell {name}"), why };
     let (crc, message) = cell.split_first_chunk().ok_or_else(|| damaged("it is too short".into()))?;
     if u32::from_le_bytes(*crc) != crc32fast::hash(message) {
@@ -43,20 +46,20 @@ pub(super) fn read_checked<M: for<'a> BorrowDecode<'a, ()>>(name: &str, cell: &[
 
 /// A durable boolean, stored as a word so that no flipped bit can change its value.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Flag {
+pub(super) struct DurableFlag {
     /// The cell's name.
     pub(super) cell: &'static str,
     /// The cell's content while the flag is set.
     pub(super) word: &'static [u8],
 }
 
-impl Flag {
+impl DurableFlag {
     /// Whether the flag is set on disk.
     ///
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails or the cell is damaged.
-    pub(super) async fn is_raised(self, disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
-        offloaded(disk, move |disk| {
+    pub(super) async fn is_set(self, disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
+        run_disk_task(disk, move |disk| {
             let raised = disk.read_cell(self.cell)?.map(|cell| self.decode(&cell)).transpose()?;
             Ok(raised.unwrap_or(false))
         })
@@ -67,8 +70,8 @@ impl Flag {
     ///
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails.
-    pub(super) async fn is_known(self, disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
-        offloaded(disk, move |disk| Ok(disk.read_cell(self.cell)?.is_some())).await
+    pub(super) async fn is_stored(self, disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
+        run_disk_task(disk, move |disk| Ok(disk.read_cell(self.cell)?.is_some())).await
     }
 
     /// Stores the flag.
@@ -76,7 +79,7 @@ impl Flag {
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails.
     pub(super) async fn set(self, disk: &Arc<dyn Disk>, raised: bool) -> Result<(), Fatal> {
-        offloaded(disk, move |disk| disk.write_cell(self.cell, &self.encode(raised))).await
+        run_disk_task(disk, move |disk| disk.write_cell(self.cell, &self.encode(raised))).await
     }
 
     fn encode(self, raised: bool) -> Vec<u8> {
@@ -133,9 +136,9 @@ mod tests {
     #[test]
     fn golden_checked_cell() {
         let (groups, cell) = (vec![GroupId(0), GroupId(3)], [173, 61, 117, 3, 1, 2, 0, 3]);
-        assert_eq!(checked(&groups), cell);
-        assert_eq!(read_checked::<Vec<GroupId>>("a", &cell).unwrap(), groups);
-        let why = read_checked::<Vec<GroupId>>("a", &cell[1..]).unwrap_err().to_string();
+        assert_eq!(encode_checksummed(&groups), cell);
+        assert_eq!(decode_checksummed::<Vec<GroupId>>("a", &cell).unwrap(), groups);
+        let why = decode_checksummed::<Vec<GroupId>>("a", &cell[1..]).unwrap_err().to_string();
         assert!(why.contains("cell a") && why.contains("checksum"), "{why}");
     }
 
@@ -143,10 +146,10 @@ mod tests {
     #[tokio::test]
     async fn a_disk_remembers() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        assert!(!renewal::DUE.is_raised(&disk).await.unwrap());
+        assert!(!renewal::DUE.is_set(&disk).await.unwrap());
         for raised in [true, false] {
             renewal::DUE.set(&disk, raised).await.unwrap();
-            assert_eq!(renewal::DUE.is_raised(&disk).await.unwrap(), raised);
+            assert_eq!(renewal::DUE.is_set(&disk).await.unwrap(), raised);
         }
     }
 }

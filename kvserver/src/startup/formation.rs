@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// Meets the others and gives the controller's group its members, where it has none. A failure is the host's,
 /// which stops the node.
-pub(crate) async fn form(
+pub(crate) async fn form_cluster(
     host: Arc<Host>,
     controller: Arc<ControllerHandle>,
     group: Group<ControllerMachine>,
@@ -25,7 +25,7 @@ pub(crate) async fn form(
     let formed = match formed {
         Err(Fatal::Amnesia { node, by }) => {
             tracing::warn!(%node, %by, "the cluster knows this node by a disk that is lost: it joins anew");
-            begin_anew(&host, &controller, group).await
+            reopen_as_learner(&host, &controller, group).await
         }
         formed => formed,
     };
@@ -36,7 +36,7 @@ pub(crate) async fn form(
 
 /// Reopens the replica as a learner: its votes and log were lost with the disk, so it is no longer an initial member. It has
 /// sent nothing yet.
-async fn begin_anew(
+async fn reopen_as_learner(
     host: &Host,
     controller: &ControllerHandle,
     group: Group<ControllerMachine>,

@@ -4,7 +4,7 @@
 //! All checks run on an in-memory host before anything is stored: a directory must not belong to a node that failed to join.
 //! Must never take over the id of a live node.
 
-use crate::config::{Join, NodeConfig};
+use crate::config::{JoinConfig, NodeConfig};
 use crate::error::{NO_SEED_ANSWERED, StartError};
 use crate::startup::cluster_shape::ClusterShape;
 use crate::startup::known_peers::KnownPeers;
@@ -17,85 +17,93 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long seeds may take to answer: they may be starting, too.
-const SEEDS_TIME: Duration = Duration::from_secs(10);
+const SEEDS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often the wait for seeds is logged.
-const SEEDS_NOTICE: Duration = Duration::from_secs(3);
+const SEEDS_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The pause before seeds are asked again.
-const SEEDS_PACE: Duration = Duration::from_millis(200);
+const SEEDS_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// How often a node asks its seeds while it has no contact with the controller's leader.
-const SEEK_PACE: Duration = Duration::from_secs(1);
+const SEED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many times a seed's map may share no member with this node's before it counts as another cluster's.
-const STRANGE_LOOKS: u32 = 3;
+const FOREIGN_MAPS_MAX: u32 = 3;
 
 /// How often the node checks whether the former node with its id is dead yet.
-const DEATH_PACE: Duration = Duration::from_millis(500);
+const DEATH_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A heartbeat this long after the first check cannot be a late one from a node that had already died.
 const STRAGGLER_TIME: Duration = Duration::from_secs(1);
 
 /// The id of a node that only queries; no cluster has that many nodes.
-const STRANGER: NodeId = NodeId(u64::MAX);
+const ANONYMOUS_NODE: NodeId = NodeId(u64::MAX);
 
 /// What a node knows of its cluster before it has joined.
-pub(crate) struct Introduction {
-    pub(crate) born: ClusterShape,
-    pub(crate) known: KnownPeers,
+pub(crate) struct JoinClusterInfo {
+    pub(crate) shape: ClusterShape,
+    pub(crate) peers: KnownPeers,
 }
 
 /// Fetches the cluster's shape and peers from the seeds.
 ///
 /// # Errors
 /// [`StartError::Join`] with the reason why the node cannot join.
-pub(crate) async fn introduce(
+pub(crate) async fn discover_cluster(
     config: &NodeConfig,
-    join: &Join,
+    join: &JoinConfig,
     host_config: HostConfig,
     network: Arc<dyn Network>,
     clock: Arc<dyn Clock>,
-) -> Result<Introduction, StartError> {
-    let seeds = join.others().collect::<Vec<_>>().join(", ");
+) -> Result<JoinClusterInfo, StartError> {
+    let seeds = join.other_seeds().collect::<Vec<_>>().join(", ");
     tracing::info!(node = %config.node, %seeds, "node asks for the map of the cluster that it is to join");
     let (stranger, again) =
-        (HostConfig { node: STRANGER, ..host_config.clone() }, (network.clone(), clock.clone()));
+        (HostConfig { node: ANONYMOUS_NODE, ..host_config.clone() }, (network.clone(), clock.clone()));
     let host = Host::start(host_config, Arc::new(SimulatedDisk::new()), network, clock).await?;
-    let found = find(&host, config, join).await;
+    let found = wait_until_joinable(&host, config, join).await;
     host.shutdown().await?;
     let map = match found {
         Ok(map) => map,
-        Err(Hindrance::Other(why)) => return Err(StartError::Join(why)),
+        Err(JoinRejection::Other(why)) => return Err(StartError::Join(why)),
         // Under its own id the node cannot learn which ids are free.
-        Err(Hindrance::NumberInUse(why)) => {
+        Err(JoinRejection::IdInUse(why)) => {
             let host = Host::start(stranger, Arc::new(SimulatedDisk::new()), again.0, again.1).await?;
-            let free = first_map(&host, join).await.map(|map| format!("; {}", free_number(&map)));
+            let free =
+                fetch_map_from_seeds(&host, join).await.map(|map| format!("; {}", suggest_free_id(&map)));
             host.shutdown().await?;
             return Err(StartError::Join(why + &free.unwrap_or_default()));
         }
     };
     // The groups were bootstrapped long ago, without this node.
     let born = ClusterShape { shards: map.shard_map.shards, groups: 0 };
-    Ok(Introduction { born, known: KnownPeers::default().after(&map, config.node, Epoch(0)) })
+    Ok(JoinClusterInfo {
+        shape: born,
+        peers: KnownPeers::default().updated_from(&map, config.node, Epoch(0)),
+    })
 }
 
 /// Why a node cannot join.
-enum Hindrance {
+enum JoinRejection {
     /// The seed itself has this node's id.
-    NumberInUse(String),
+    IdInUse(String),
     Other(String),
 }
 
 /// Suggests a free node id, as a command-line option.
-fn free_number(map: &ClusterMap) -> String {
+fn suggest_free_id(map: &ClusterMap) -> String {
     let is_taken = |id: &u64| map.nodes.iter().any(|view| view.node.0 == *id);
     let free = (1..).find(|id| !is_taken(id)).unwrap_or_default();
     format!("--node {free} is free")
 }
 
-async fn find(host: &Host, config: &NodeConfig, join: &Join) -> Result<ClusterMap, Hindrance> {
-    let mut map = first_map(host, join).await?;
+async fn wait_until_joinable(
+    host: &Host,
+    config: &NodeConfig,
+    join: &JoinConfig,
+) -> Result<ClusterMap, JoinRejection> {
+    let mut map = fetch_map_from_seeds(host, join).await?;
     let node = config.node;
     for other in map.nodes.iter().filter(|view| view.node != node && view.state != NodeState::Dead) {
         let Address { peer, http } = &join.address;
@@ -104,7 +112,7 @@ async fn find(host: &Host, config: &NodeConfig, join: &Join) -> Result<ClusterMa
         if let Some((address, _, flag)) = addresses.into_iter().find(|(own, its, _)| own == its) {
             let why =
                 format!("the address {address} is that of {} already; {flag} takes another", other.node);
-            return Err(Hindrance::Other(why));
+            return Err(JoinRejection::Other(why));
         }
     }
     let began = Instant::now();
@@ -116,11 +124,11 @@ async fn find(host: &Host, config: &NodeConfig, join: &Join) -> Result<ClusterMa
         let looked_for = began.elapsed();
         let silence = fetch_heartbeat_age(host, &map, node, former.spec.incarnation).await;
         if silence.is_some_and(|silence| silence + STRAGGLER_TIME < looked_for) {
-            return Err(Hindrance::Other(format!(
+            return Err(JoinRejection::Other(format!(
                 "{node} is in use: the cluster hears of it at {}, on another disk. Choose another id ({}), or stop that \
                  node and wait until the cluster counts it as dead",
                 former.spec.peer,
-                free_number(&map)
+                suggest_free_id(&map)
             )));
         }
         if !told {
@@ -128,50 +136,50 @@ async fn find(host: &Host, config: &NodeConfig, join: &Join) -> Result<ClusterMa
             tracing::warn!(%node, dead_after_ms, "the cluster knows this node by another disk; waits until it counts as dead");
             told = true;
         }
-        sleep(DEATH_PACE).await;
-        if let Ok(later) = first_map(host, join).await {
+        sleep(DEATH_POLL_INTERVAL).await;
+        if let Ok(later) = fetch_map_from_seeds(host, join).await {
             map = later;
         }
     }
 }
 
 /// The map of the first seed that answers. If none does, the reasons are logged at once.
-async fn first_map(host: &Host, join: &Join) -> Result<ClusterMap, Hindrance> {
+async fn fetch_map_from_seeds(host: &Host, join: &JoinConfig) -> Result<ClusterMap, JoinRejection> {
     let began = Instant::now();
     let mut notice = began;
     loop {
         let mut unreached: BTreeMap<&str, String> = BTreeMap::new();
-        for seed in join.others() {
+        for seed in join.other_seeds() {
             match fetch_cluster_map(host, seed).await {
                 Ok(map) => return Ok(map),
-                Err(SeedError::Refused(why)) => return Err(Hindrance::Other(why)),
-                Err(SeedError::NumberInUse(why)) => return Err(Hindrance::NumberInUse(why)),
+                Err(SeedError::Refused(why)) => return Err(JoinRejection::Other(why)),
+                Err(SeedError::NumberInUse(why)) => return Err(JoinRejection::IdInUse(why)),
                 Err(SeedError::Unreached(why)) => drop(unreached.insert(seed, why)),
             }
         }
         let why = unreached.into_values().collect::<Vec<_>>().join("; ");
-        let left = SEEDS_TIME.saturating_sub(began.elapsed());
+        let left = SEEDS_TIMEOUT.saturating_sub(began.elapsed());
         if left.is_zero() {
-            return Err(Hindrance::Other(format!("{NO_SEED_ANSWERED}: {why}")));
+            return Err(JoinRejection::Other(format!("{NO_SEED_ANSWERED}: {why}")));
         }
         if Instant::now() >= notice {
             let (node, left) = (host.node(), left.as_secs_f64().ceil());
             tracing::warn!(%node, "no seed has answered yet, goes on asking for {left} s: {why}");
-            notice = Instant::now() + SEEDS_NOTICE;
+            notice = Instant::now() + SEEDS_LOG_INTERVAL;
         }
-        sleep(SEEDS_PACE).await;
+        sleep(SEEDS_RETRY_DELAY).await;
     }
 }
 
 /// Compares the map of the first seed that answers with this node's: `Some(Some(seed))` if they share no member,
 /// `Some(None)` if they do, `None` if no seed answers.
-async fn strange_seed<'a>(
+async fn find_foreign_seed<'a>(
     host: &Host,
     controller: &ControllerHandle,
-    join: &'a Join,
+    join: &'a JoinConfig,
 ) -> Option<Option<&'a str>> {
     let ours = controller.map().borrow().clone()?;
-    for seed in join.others() {
+    for seed in join.other_seeds() {
         let Ok(theirs) = fetch_cluster_map(host, seed).await else { continue };
         let disks = |map: &ClusterMap| -> BTreeSet<_> {
             map.nodes.iter().map(|view| (view.node, view.spec.incarnation)).collect()
@@ -186,21 +194,21 @@ async fn strange_seed<'a>(
 ///
 /// A node with contact polls until a seed proves to be of the same cluster. The directory may hold a separate cluster of the
 /// same name, which would look healthy while the operator waits for the node elsewhere.
-pub(crate) async fn seek(host: Arc<Host>, controller: Arc<ControllerHandle>, join: Join) {
+pub(crate) async fn poll_seeds(host: Arc<Host>, controller: Arc<ControllerHandle>, join: JoinConfig) {
     let mut told: BTreeMap<&str, SeedError> = BTreeMap::new();
     let (mut is_known, mut strange) = (false, 0);
     loop {
-        sleep(SEEK_PACE).await;
+        sleep(SEED_POLL_INTERVAL).await;
         if controller.is_in_touch() {
             told.clear();
             if is_known {
                 continue;
             }
-            match strange_seed(&host, &controller, &join).await {
+            match find_foreign_seed(&host, &controller, &join).await {
                 None => {}
                 Some(None) => is_known = true,
                 // A map may be stale.
-                Some(Some(_)) if strange < STRANGE_LOOKS => strange += 1,
+                Some(Some(_)) if strange < FOREIGN_MAPS_MAX => strange += 1,
                 Some(Some(seed)) => {
                     return host.fail(Fatal::Config(format!(
                         "join: {seed} is of another cluster by the same name, and the data directory holds one of its own; to \
@@ -210,7 +218,7 @@ pub(crate) async fn seek(host: Arc<Host>, controller: Arc<ControllerHandle>, joi
             }
             continue;
         }
-        for seed in join.others() {
+        for seed in join.other_seeds() {
             match fetch_extended_map(&host, seed).await {
                 Ok((map, extension)) => controller.learn_extended(map, extension),
                 Err(error) if told.get(seed) == Some(&error) => {}

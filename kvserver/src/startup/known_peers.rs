@@ -6,7 +6,7 @@
 //!                               its peer address
 //! ```
 
-use super::disk_cell::{checked, offloaded, read_checked};
+use super::disk_cell::{decode_checksummed, encode_checksummed, run_disk_task};
 use bincode::{Decode, Encode};
 use proto::{ClusterMap, Epoch, NodeId};
 use raftstore::{Disk, DiskError, Fatal};
@@ -30,7 +30,7 @@ impl KnownPeers {
     /// # Errors
     /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
     pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Option<Self>, Fatal> {
-        offloaded(disk, |disk| disk.read_cell(CELL)?.map(|cell| Self::decode(&cell)).transpose()).await
+        run_disk_task(disk, |disk| disk.read_cell(CELL)?.map(|cell| Self::decode(&cell)).transpose()).await
     }
 
     /// Stores the peers.
@@ -39,12 +39,12 @@ impl KnownPeers {
     /// [`Fatal::Storage`] where the disk fails.
     pub(crate) async fn save(&self, disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
         let cell = self.encode();
-        offloaded(disk, move |disk| disk.write_cell(CELL, &cell)).await
+        run_disk_task(disk, move |disk| disk.write_cell(CELL, &cell)).await
     }
 
     /// The peers according to `map`; `named` is the epoch of a map that lists `node`. The result changes only if a node
     /// came, left or moved, so frequent map changes cause no disk writes.
-    pub(crate) fn after(&self, map: &ClusterMap, node: NodeId, named: Epoch) -> Self {
+    pub(crate) fn updated_from(&self, map: &ClusterMap, node: NodeId, named: Epoch) -> Self {
         let others = map.nodes.iter().filter(|view| view.node != node);
         let peers = others.map(|view| (view.node, view.spec.peer.clone())).collect();
         let first = self.named == Epoch(0);
@@ -52,11 +52,11 @@ impl KnownPeers {
     }
 
     fn encode(&self) -> Vec<u8> {
-        checked(self)
+        encode_checksummed(self)
     }
 
     fn decode(cell: &[u8]) -> Result<Self, DiskError> {
-        read_checked(CELL, cell)
+        decode_checksummed(CELL, cell)
     }
 }
 

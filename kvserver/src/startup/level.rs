@@ -10,12 +10,12 @@
 //! Relies on a cell that each of those builds wrote at startup and the first release never did. That is only a hint: one
 //! node may have run such a build for a while beside nodes of the first release.
 
-use super::disk_cell::{Flag, offloaded};
+use super::disk_cell::{DurableFlag, run_disk_task};
 use proto::Level;
 use raftstore::{Disk, Fatal};
 use std::sync::Arc;
 
-pub(super) const IMPLIED: Flag = Flag { cell: "levels", word: b"implied" };
+pub(super) const IMPLIED: DurableFlag = DurableFlag { cell: "levels", word: b"implied" };
 
 /// Where builds after the first release count a disk's starts.
 const STARTS: &str = "position";
@@ -24,19 +24,19 @@ const STARTS: &str = "position";
 ///
 /// # Errors
 /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
-pub(crate) async fn vouched(disk: &Arc<dyn Disk>) -> Result<Level, Fatal> {
-    if !IMPLIED.is_known(disk).await? {
-        let had_starts = offloaded(disk, |disk| Ok(disk.read_cell(STARTS)?.is_some())).await?;
+pub(crate) async fn implied_level(disk: &Arc<dyn Disk>) -> Result<Level, Fatal> {
+    if !IMPLIED.is_stored(disk).await? {
+        let had_starts = run_disk_task(disk, |disk| Ok(disk.read_cell(STARTS)?.is_some())).await?;
         IMPLIED.set(disk, had_starts).await?;
     }
-    Ok(if IMPLIED.is_raised(disk).await? { Level::SPACES } else { Level::FIRST })
+    Ok(if IMPLIED.is_set(disk).await? { Level::SPACES } else { Level::FIRST })
 }
 
 /// Stores the cluster's level once it is known.
-pub(crate) async fn keep(disk: Arc<dyn Disk>, found: impl Future<Output = Level>) {
+pub(crate) async fn persist_level(disk: Arc<dyn Disk>, found: impl Future<Output = Level>) {
     let is_there = found.await >= Level::SPACES;
     let kept = async {
-        if IMPLIED.is_raised(&disk).await? != is_there {
+        if IMPLIED.is_set(&disk).await? != is_there {
             IMPLIED.set(&disk, is_there).await?;
         }
         Ok::<_, Fatal>(())
@@ -60,12 +60,12 @@ mod tests {
             if had_starts {
                 disk.write_cell(STARTS, b"1").unwrap();
             }
-            assert_eq!(vouched(&disk).await.unwrap(), level);
+            assert_eq!(implied_level(&disk).await.unwrap(), level);
             disk.write_cell(STARTS, b"2").unwrap();
-            assert_eq!(vouched(&disk).await.unwrap(), level);
+            assert_eq!(implied_level(&disk).await.unwrap(), level);
             for found in [Level::SPACES, Level::FIRST] {
-                keep(disk.clone(), async move { found }).await;
-                assert_eq!(vouched(&disk).await.unwrap(), found);
+                persist_level(disk.clone(), async move { found }).await;
+                assert_eq!(implied_level(&disk).await.unwrap(), found);
             }
         }
     }

@@ -22,6 +22,6 @@ pub async fn configured_members(probe: &Probe, node: NodeId, address: &str) -> O
     proto::decode::<Vec<NodeId>>(&reply).ok().filter(|members| !members.is_empty())
 }
 
-pub(crate) fn reply(members: Vec<NodeId>) -> Bytes {
+pub(crate) fn encode_member_list(members: Vec<NodeId>) -> Bytes {
     proto::encode(&members).into()
 }

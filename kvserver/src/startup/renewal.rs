@@ -11,7 +11,7 @@
 //! checked cell "renewal_groups"   the groups that must have a leader then; none once the directory is being emptied
 //! ```
 
-use super::disk_cell::{Flag, checked, offloaded, read_checked};
+use super::disk_cell::{DurableFlag, decode_checksummed, encode_checksummed, run_disk_task};
 use super::known_peers::KnownPeers;
 use crate::replica::LocalReplicas;
 use proto::{Epoch, GroupId, NodeId};
@@ -21,14 +21,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-pub(super) const DUE: Flag = Flag { cell: "renewal", word: b"due" };
+pub(super) const DUE: DurableFlag = DurableFlag { cell: "renewal", word: b"due" };
 
 /// The delay before the groups are checked again, and the timeout for a leader's confirmation.
-const PACE: Duration = Duration::from_secs(1);
-const ASK_TIME: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node that starts waits for the groups' leaders: there may be an election.
-const CONFIRM_TIME: Duration = Duration::from_secs(10);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 const GROUPS: &str = "renewal_groups";
 
@@ -36,33 +36,33 @@ const GROUPS: &str = "renewal_groups";
 ///
 /// # Errors
 /// [`Fatal`] where the disk fails or a cell is damaged, or the node cannot listen for others.
-pub(crate) async fn reconsider(
+pub(crate) async fn recheck_pending_wipe(
     disk: &Arc<dyn Disk>,
     config: &HostConfig,
     network: &Arc<dyn Network>,
     clock: &Arc<dyn Clock>,
 ) -> Result<(), Fatal> {
     let groups = load_groups(disk).await?;
-    if groups.is_empty() || !DUE.is_raised(disk).await? {
+    if groups.is_empty() || !DUE.is_set(disk).await? {
         return Ok(());
     }
     let known = KnownPeers::load(disk).await?.unwrap_or_default();
     let (memory, network, clock) = (Arc::new(SimulatedDisk::new()), network.clone(), clock.clone());
     let host = Host::start(config.clone(), memory, network, clock).await?;
-    let leaderless = leaderless(&host, &known, groups).await;
+    let leaderless = leaderless_groups(&host, &known, groups).await;
     host.shutdown().await?;
     if leaderless.is_empty() {
         // From here on, the remains of an interrupted wipe are useless.
         return save_groups(disk, leaderless).await;
     }
-    let (node, groups) = (config.node, list(&leaderless));
+    let (node, groups) = (config.node, format_group_ids(&leaderless));
     tracing::warn!(%node, "the data directory is an older copy, and is kept: {groups} may have no other");
     DUE.set(disk, false).await
 }
 
 /// Those of `groups` that have no leader among the known nodes, even after waiting for an election.
-async fn leaderless(host: &Host, known: &KnownPeers, mut groups: Vec<GroupId>) -> Vec<GroupId> {
-    let until = Instant::now() + CONFIRM_TIME;
+async fn leaderless_groups(host: &Host, known: &KnownPeers, mut groups: Vec<GroupId>) -> Vec<GroupId> {
+    let until = Instant::now() + CONFIRM_TIMEOUT;
     loop {
         for address in known.peers.values() {
             let Ok(map) = fetch_cluster_map(host, address).await else { continue };
@@ -77,20 +77,21 @@ async fn leaderless(host: &Host, known: &KnownPeers, mut groups: Vec<GroupId>) -
         if groups.is_empty() || Instant::now() >= until {
             return groups;
         }
-        sleep(PACE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn load_groups(disk: &Arc<dyn Disk>) -> Result<Vec<GroupId>, Fatal> {
-    let read = |disk: &dyn Disk| disk.read_cell(GROUPS)?.map(|cell| read_checked(GROUPS, &cell)).transpose();
-    Ok(offloaded(disk, read).await?.unwrap_or_default())
+    let read =
+        |disk: &dyn Disk| disk.read_cell(GROUPS)?.map(|cell| decode_checksummed(GROUPS, &cell)).transpose();
+    Ok(run_disk_task(disk, read).await?.unwrap_or_default())
 }
 
 async fn save_groups(disk: &Arc<dyn Disk>, groups: Vec<GroupId>) -> Result<(), Fatal> {
-    offloaded(disk, move |disk| disk.write_cell(GROUPS, &checked(&groups))).await
+    run_disk_task(disk, move |disk| disk.write_cell(GROUPS, &encode_checksummed(&groups))).await
 }
 
-fn list(groups: &[GroupId]) -> String {
+fn format_group_ids(groups: &[GroupId]) -> String {
     groups.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -99,8 +100,8 @@ fn list(groups: &[GroupId]) -> String {
 ///
 /// # Errors
 /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
-pub(crate) async fn carry_out(disk: &Arc<dyn Disk>, node: NodeId) -> Result<bool, Fatal> {
-    if !DUE.is_raised(disk).await? {
+pub(crate) async fn wipe_if_pending(disk: &Arc<dyn Disk>, node: NodeId) -> Result<bool, Fatal> {
+    if !DUE.is_set(disk).await? {
         return Ok(false);
     }
     raftstore::reset_disk(disk).await?;
@@ -112,30 +113,30 @@ pub(crate) async fn carry_out(disk: &Arc<dyn Disk>, node: NodeId) -> Result<bool
 }
 
 /// The task that schedules the wipe once it is necessary and safe.
-pub(crate) struct Renewal {
+pub(crate) struct StaleDiskMonitor {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) disk: Arc<dyn Disk>,
 }
 
-impl Renewal {
+impl StaleDiskMonitor {
     /// Runs until it is dropped or stops the node.
     pub(crate) async fn run(self) {
         self.host.disproved().await;
         let node = self.host.node();
         let mut told = Vec::new();
         loop {
-            let needing = self.needing().await;
+            let needing = self.unconfirmed_groups().await;
             if needing.is_empty() {
                 break;
             }
             if needing != told {
-                let groups = list(&needing);
+                let groups = format_group_ids(&needing);
                 tracing::warn!(%node, "the old data stays as long as {groups} has no leader without this node");
                 told = needing;
             }
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
         }
         let saved = match save_groups(&self.disk, self.host.stored_groups()).await {
             Ok(()) => DUE.set(&self.disk, true).await,
@@ -146,7 +147,7 @@ impl Renewal {
     }
 
     /// The groups that are not known to work without this node.
-    async fn needing(&self) -> Vec<GroupId> {
+    async fn unconfirmed_groups(&self) -> Vec<GroupId> {
         let mut needing = Vec::new();
         for group in self.host.stored_groups() {
             let status = match group {
@@ -154,9 +155,9 @@ impl Renewal {
                 group => self.replicas.get(group).map(|replica| replica.group.status()),
             };
             let voters = status.map(|status| status.voters).unwrap_or_default();
-            let named = self.named_voters(group);
+            let named = self.voters_on_map(group);
             let others = voters.iter().chain(&named).filter(|voter| **voter != self.host.node());
-            if self.controller.is_member(group, self.host.node(), others, ASK_TIME).await.is_none() {
+            if self.controller.is_member(group, self.host.node(), others, REQUEST_TIMEOUT).await.is_none() {
                 needing.push(group);
             }
         }
@@ -164,7 +165,7 @@ impl Renewal {
     }
 
     /// The voters of a group by the latest map.
-    fn named_voters(&self, group: GroupId) -> Vec<NodeId> {
+    fn voters_on_map(&self, group: GroupId) -> Vec<NodeId> {
         let map = self.controller.map();
         let map = map.borrow();
         let view = map.iter().flat_map(|map| &map.groups).find(|view| view.group == group);
@@ -187,13 +188,13 @@ mod tests {
         disk.create("log-1", SyncFrequency::Often).unwrap();
         let peers = BTreeMap::from([(NodeId(2), "a:1".to_owned())]);
         KnownPeers { named: Epoch(7), peers: peers.clone() }.save(&disk).await.unwrap();
-        assert!(!carry_out(&disk, NodeId(1)).await.unwrap());
+        assert!(!wipe_if_pending(&disk, NodeId(1)).await.unwrap());
         assert_eq!(disk.tables().unwrap().len(), 1);
         DUE.set(&disk, true).await.unwrap();
-        assert!(carry_out(&disk, NodeId(1)).await.unwrap());
+        assert!(wipe_if_pending(&disk, NodeId(1)).await.unwrap());
         assert_eq!(disk.tables().unwrap().len(), 0);
         assert_eq!(KnownPeers::load(&disk).await.unwrap(), Some(KnownPeers { named: Epoch(0), peers }));
-        assert!(!carry_out(&disk, NodeId(1)).await.unwrap());
+        assert!(!wipe_if_pending(&disk, NodeId(1)).await.unwrap());
     }
 
     /// A pending wipe is cancelled if no node confirms that the groups work without the disk, and proceeds unchecked if that
@@ -215,8 +216,8 @@ mod tests {
         for (groups, is_due) in [(vec![GroupId(1)], false), (vec![], true)] {
             save_groups(&disk, groups).await.unwrap();
             DUE.set(&disk, true).await.unwrap();
-            reconsider(&disk, &config, &network, &clock).await.unwrap();
-            assert_eq!(DUE.is_raised(&disk).await.unwrap(), is_due);
+            recheck_pending_wipe(&disk, &config, &network, &clock).await.unwrap();
+            assert_eq!(DUE.is_set(&disk).await.unwrap(), is_due);
         }
     }
 }

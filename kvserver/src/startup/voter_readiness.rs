@@ -12,7 +12,7 @@
 //! flag "restoration"   "waits" from the first start on a disk that is new to its cluster until nothing is lacking
 //! ```
 
-use super::disk_cell::Flag;
+use super::disk_cell::DurableFlag;
 use proto::{ClusterMap, GroupId, Incarnation, NodeId};
 use raftstore::Fatal;
 use shardctrler::{NodeDiskStatus, has_quorum};
@@ -21,7 +21,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-pub(super) const WAITS: Flag = Flag { cell: "restoration", word: b"waits" };
+pub(super) const WAITS: DurableFlag = DurableFlag { cell: "restoration", word: b"waits" };
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -33,11 +33,11 @@ pub(crate) struct VoterReadiness {
     is_new: bool,
     is_done: AtomicBool,
     /// Whether the waiting state is stored on disk.
-    is_noted: AtomicBool,
+    is_persisted: AtomicBool,
 }
 
 /// A group that has fewer voters than wanted, and none here.
-struct Lack {
+struct VoterShortfall {
     group: GroupId,
     voters: usize,
     wanted: usize,
@@ -45,7 +45,7 @@ struct Lack {
     has_quorum: bool,
 }
 
-impl fmt::Display for Lack {
+impl fmt::Display for VoterShortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} has {} of {} voters", self.group, self.voters, self.wanted)
     }
@@ -53,7 +53,7 @@ impl fmt::Display for Lack {
 
 impl VoterReadiness {
     pub(crate) fn new(node: NodeId, disk: Incarnation, is_new: bool) -> Self {
-        Self { node, disk, is_new, is_done: AtomicBool::new(false), is_noted: AtomicBool::new(false) }
+        Self { node, disk, is_new, is_done: AtomicBool::new(false), is_persisted: AtomicBool::new(false) }
     }
 
     /// Loads the state at startup; `is_new` says that no map has listed this disk before.
@@ -66,8 +66,8 @@ impl VoterReadiness {
         disk: Incarnation,
         is_new: bool,
     ) -> Result<Self, Fatal> {
-        let waits = WAITS.is_raised(of).await?;
-        Ok(Self { is_noted: AtomicBool::new(waits), ..Self::new(node, disk, is_new || waits) })
+        let waits = WAITS.is_set(of).await?;
+        Ok(Self { is_persisted: AtomicBool::new(waits), ..Self::new(node, disk, is_new || waits) })
     }
 
     /// Stores whether the node waits. Must be called before the disk stores that a map has listed it: after that, nothing
@@ -77,9 +77,9 @@ impl VoterReadiness {
     /// [`Fatal::Storage`] where the disk fails.
     pub(crate) async fn save(&self, to: &Arc<dyn raftstore::Disk>) -> Result<(), Fatal> {
         let waits = self.is_new && !self.is_done();
-        if waits != self.is_noted.load(Ordering::Relaxed) {
+        if waits != self.is_persisted.load(Ordering::Relaxed) {
             WAITS.set(to, waits).await?;
-            self.is_noted.store(waits, Ordering::Relaxed);
+            self.is_persisted.store(waits, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -90,12 +90,12 @@ impl VoterReadiness {
 
     /// Marks the node ready for the rest of this process if the map shows nothing lacking. Ignores a map that does not know
     /// this disk yet.
-    pub(crate) fn follow(&self, map: &ClusterMap) {
-        let is_known = disks(map).get(&self.node).is_some_and(|disk| disk.incarnation == self.disk);
+    pub(crate) fn observe_map(&self, map: &ClusterMap) {
+        let is_known = node_disks(map).get(&self.node).is_some_and(|disk| disk.incarnation == self.disk);
         if !is_known || self.is_done() {
             return;
         }
-        let lacking = self.lacking(map);
+        let lacking = self.shortfalls(map);
         if lacking.iter().any(|lack| lack.has_quorum) {
             return;
         }
@@ -108,16 +108,16 @@ impl VoterReadiness {
 
     /// Describes the missing voters per group, by a map that knows this disk. Groups without a quorum are left out: their
     /// remaining voters report themselves as not serving.
-    pub(crate) fn missing(&self, map: &ClusterMap) -> Vec<String> {
+    pub(crate) fn describe_shortfalls(&self, map: &ClusterMap) -> Vec<String> {
         if self.is_done() {
             return Vec::new();
         }
-        let lacking = self.lacking(map).into_iter().filter(|lack| lack.has_quorum);
+        let lacking = self.shortfalls(map).into_iter().filter(|lack| lack.has_quorum);
         lacking.map(|lack| lack.to_string()).collect()
     }
 
-    fn lacking(&self, map: &ClusterMap) -> Vec<Lack> {
-        let disks = disks(map);
+    fn shortfalls(&self, map: &ClusterMap) -> Vec<VoterShortfall> {
+        let disks = node_disks(map);
         let spent: Vec<GroupId> = shardctrler::drained_groups(map).collect();
         let groups = map.groups.iter().filter(|view| !spent.contains(&view.group));
         let lacking = groups.filter_map(|view| {
@@ -131,14 +131,14 @@ impl VoterReadiness {
             let wanted = view.replicas.len();
             let is_lacking = !has_vote && (self.is_new || is_here) && voters < wanted;
             let has_quorum = has_quorum(&view.voters, &disks);
-            is_lacking.then_some(Lack { group: view.group, voters, wanted, has_quorum })
+            is_lacking.then_some(VoterShortfall { group: view.group, voters, wanted, has_quorum })
         });
         lacking.collect()
     }
 }
 
 /// Each node's disk. A temporarily dead node still has its disk.
-fn disks(map: &ClusterMap) -> BTreeMap<NodeId, NodeDiskStatus> {
+fn node_disks(map: &ClusterMap) -> BTreeMap<NodeId, NodeDiskStatus> {
     let disk = |incarnation| NodeDiskStatus { incarnation, live: true };
     map.nodes.iter().map(|view| (view.node, disk(view.spec.incarnation))).collect()
 }
@@ -146,7 +146,7 @@ fn disks(map: &ClusterMap) -> BTreeMap<NodeId, NodeDiskStatus> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routing::router::tests::Log;
+    use crate::routing::router::tests::LogCapture;
     use proto::{ClusterSettings, Epoch, GroupState, GroupView, NodeSpec, NodeState, NodeView, ShardMap};
     use raftstore::SimulatedDisk;
 
@@ -216,15 +216,15 @@ mod tests {
         let removed = map(WIPED, vec![group(0, WIPED, &[(1, 1), (2, 1)]), group(1, WIPED, WIPED)]);
         for is_new in [true, false] {
             let wiped = node(3, 2, is_new);
-            wiped.follow(&map(BEFORE, vec![group(0, BEFORE, BEFORE)]));
+            wiped.observe_map(&map(BEFORE, vec![group(0, BEFORE, BEFORE)]));
             for short in [&lost, &removed] {
-                wiped.follow(short);
-                assert_eq!(wiped.missing(short), ["g0 has 2 of 3 voters"]);
+                wiped.observe_map(short);
+                assert_eq!(wiped.describe_shortfalls(short), ["g0 has 2 of 3 voters"]);
             }
         }
-        assert!(node(1, 1, false).missing(&removed).is_empty());
+        assert!(node(1, 1, false).describe_shortfalls(&removed).is_empty());
         let wiped = node(3, 2, true);
-        assert!(wiped.missing(&map(WIPED, vec![group(0, WIPED, WIPED)])).is_empty());
+        assert!(wiped.describe_shortfalls(&map(WIPED, vec![group(0, WIPED, WIPED)])).is_empty());
     }
 
     /// If a lost replica is rebuilt on another node, the node that lost it waits for that too: its readiness alone permits
@@ -235,9 +235,12 @@ mod tests {
         let elsewhere: Members<'_> = &[(1, 1), (2, 1), (4, 1)];
         let short = map(nodes, vec![group(1, elsewhere, &[(1, 1), (2, 1)])]);
         let whole = map(nodes, vec![group(1, elsewhere, elsewhere)]);
-        assert_eq!(node(3, 2, true).missing(&short), ["g1 has 2 of 3 voters"]);
-        assert!(node(3, 2, true).missing(&whole).is_empty());
-        assert!(node(3, 2, false).missing(&short).is_empty(), "an old disk has no part in the group");
+        assert_eq!(node(3, 2, true).describe_shortfalls(&short), ["g1 has 2 of 3 voters"]);
+        assert!(node(3, 2, true).describe_shortfalls(&whole).is_empty());
+        assert!(
+            node(3, 2, false).describe_shortfalls(&short).is_empty(),
+            "an old disk has no part in the group"
+        );
     }
 
     /// A node on a new disk keeps waiting for replicas rebuilt elsewhere across any number of restarts, until nothing is
@@ -254,15 +257,15 @@ mod tests {
         };
         for is_new in [true, false, false] {
             let waits = start(is_new).await;
-            waits.follow(&short);
+            waits.observe_map(&short);
             waits.save(&disk).await.expect("the disk is written");
-            assert_eq!(waits.missing(&short), ["g1 has 2 of 3 voters"]);
+            assert_eq!(waits.describe_shortfalls(&short), ["g1 has 2 of 3 voters"]);
         }
         let waits = start(false).await;
-        waits.follow(&whole);
+        waits.observe_map(&whole);
         waits.save(&disk).await.expect("the disk is written");
-        assert!(waits.missing(&short).is_empty(), "it is in service");
-        assert!(start(false).await.missing(&short).is_empty(), "it was in service");
+        assert!(waits.describe_shortfalls(&short).is_empty(), "it is in service");
+        assert!(start(false).await.describe_shortfalls(&short).is_empty(), "it was in service");
     }
 
     /// A node that finds nothing lacking writes no cell.
@@ -272,7 +275,7 @@ mod tests {
         let of: Arc<dyn raftstore::Disk> = Arc::new(disk.clone());
         let comes =
             VoterReadiness::load(&of, NodeId(1), Incarnation(1), true).await.expect("the disk is read");
-        comes.follow(&map(BEFORE, vec![group(0, BEFORE, BEFORE)]));
+        comes.observe_map(&map(BEFORE, vec![group(0, BEFORE, BEFORE)]));
         comes.save(&of).await.expect("nothing is written");
         assert_eq!(disk.counters().operations, 0);
     }
@@ -288,17 +291,17 @@ mod tests {
         for is_new in [true, false] {
             let wiped = node(3, 2, is_new);
             let short = map(nodes, vec![gone.clone(), halved.clone(), asleep.clone()]);
-            wiped.follow(&short);
-            assert_eq!(wiped.missing(&short), ["g3 has 2 of 3 voters"]);
+            wiped.observe_map(&short);
+            assert_eq!(wiped.describe_shortfalls(&short), ["g3 has 2 of 3 voters"]);
             let lost = map(nodes, vec![gone.clone(), halved.clone()]);
-            assert!(wiped.missing(&lost).is_empty());
-            let (log, _ends) = Log::start();
-            wiped.follow(&lost);
+            assert!(wiped.describe_shortfalls(&lost).is_empty());
+            let (log, _ends) = LogCapture::start();
+            wiped.observe_map(&lost);
             let text = log.text();
             for left in ["g1 has 1 of 3 voters left, no quorum", "g2 has 1 of 3 voters left, no quorum"] {
                 assert!(text.contains(left), "{text}");
             }
-            assert!(wiped.missing(&short).is_empty(), "it is in service");
+            assert!(wiped.describe_shortfalls(&short).is_empty(), "it is in service");
         }
     }
 
@@ -310,10 +313,14 @@ mod tests {
         let (old, new): (Members<'_>, Members<'_>) = (&[(1, 1), (2, 1), (9, 1)], &[(1, 1), (2, 1), (4, 1)]);
         let moving = map(nodes, vec![group(1, new, old)]);
         let comes = node(4, 1, true);
-        assert!(comes.missing(&moving).is_empty());
-        comes.follow(&moving);
+        assert!(comes.describe_shortfalls(&moving).is_empty());
+        comes.observe_map(&moving);
         let short = map(nodes, vec![group(1, new, &[(1, 1), (2, 1)])]);
-        assert!(comes.missing(&short).is_empty(), "it was in service before");
-        assert_eq!(node(4, 1, false).missing(&short), ["g1 has 2 of 3 voters"], "it starts only now");
+        assert!(comes.describe_shortfalls(&short).is_empty(), "it was in service before");
+        assert_eq!(
+            node(4, 1, false).describe_shortfalls(&short),
+            ["g1 has 2 of 3 voters"],
+            "it starts only now"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps this node's token cache in sync with the cluster.
 
-use super::store::{Store, TOKENS};
-use crate::service::{Wanted, Watch, WatchNotification, WatchTarget};
+use super::store::{TOKENS, TokenStore};
+use crate::service::{Watch, WatchNotification, WatchOptions, WatchTarget};
 use access::{Authenticator, Deed, Grant, Mode, Record, Role, SPACE, Token};
 use bytes::Bytes;
 use proto::request::Request;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The timeout of each request to the cluster.
-const ASKING_TIME: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay after a failed request.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -34,11 +34,11 @@ const CONFIRMING_TIME: Duration = Duration::from_secs(1);
 const FIRST_TOKEN_TIME: Duration = Duration::from_secs(10);
 
 /// The status in the first token's audit entry.
-const TAKEN_IN: u16 = 201;
+const IMPORTED_STATUS: u16 = 201;
 
 /// See the module.
-pub(crate) struct Follower {
-    pub(crate) store: Store,
+pub(crate) struct TokenSyncTask {
+    pub(crate) store: TokenStore,
     pub(crate) authenticator: Arc<Authenticator>,
     /// The first token, which an operator gave this node.
     pub(crate) first: Option<Token>,
@@ -46,23 +46,23 @@ pub(crate) struct Follower {
     pub(crate) controller: Arc<ControllerHandle>,
 }
 
-impl Follower {
+impl TokenSyncTask {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
         let deeds = self.authenticator.deeds();
         let noting = async {
             let Some(mut deeds) = deeds else { return };
             while let Some(deed) = deeds.recv().await {
-                if let Err(error) = self.store.note(deed.clone(), soon()).await {
+                if let Err(error) = self.store.append_audit_entry(deed.clone(), request_deadline()).await {
                     tracing::warn!(who = deed.who, what = deed.what, %error, "could not write an entry to the audit log");
                 }
             }
         };
-        tokio::join!(self.follow(), self.expire(), self.miss_admin(), noting);
+        tokio::join!(self.sync_with_retry(), self.expire_secrets(), self.warn_if_no_admin(), noting);
     }
 
     /// Logs a warning if tokens are required and no admin token exists.
-    async fn miss_admin(&self) {
+    async fn warn_if_no_admin(&self) {
         if self.authenticator.mode() != Mode::Required {
             return;
         }
@@ -77,7 +77,7 @@ impl Follower {
     }
 
     /// Expires secrets on time, even if the cluster's tokens cannot be read.
-    async fn expire(&self) {
+    async fn expire_secrets(&self) {
         let mut changes = self.authenticator.changes();
         loop {
             changes.borrow_and_update();
@@ -93,9 +93,9 @@ impl Follower {
         }
     }
 
-    async fn follow(&self) {
+    async fn sync_with_retry(&self) {
         loop {
-            match self.round().await {
+            match self.watch_tokens().await {
                 Ok(never) => match never {},
                 Err(error) => tracing::debug!(%error, "token sync failed, retrying"),
             }
@@ -103,19 +103,19 @@ impl Follower {
         }
     }
 
-    async fn round(&self) -> Result<Infallible, Error> {
+    async fn watch_tokens(&self) -> Result<Infallible, Error> {
         self.wait_for_upgrade().await;
-        self.store.found(soon()).await?;
+        self.store.ensure_space(request_deadline()).await?;
         let mut map = self.controller.map();
-        let mut is_written = self.write_own().await?;
+        let mut is_written = self.try_register_tokens().await?;
         let watched = WatchTarget::Prefix(Bytes::from_static(TOKENS.as_bytes()));
-        let wanted = Wanted { watched, values: false, token: None };
+        let wanted = WatchOptions { watched, values: false, token: None };
         // Begun before the tokens are read: no change falls in between.
         let mut watch: Box<dyn Watch> =
-            self.store.service.call(Request::new(SPACE, soon(), 0, wanted.into())).await?;
+            self.store.service.call(Request::new(SPACE, request_deadline(), 0, wanted.into())).await?;
         loop {
-            let records = self.store.list(soon()).await?;
-            if is_written && !self.is_own_among(&records) {
+            let records = self.store.list(request_deadline()).await?;
+            if is_written && !self.contains_own_token(&records) {
                 tracing::warn!(
                     "the record of this node's token was replaced or removed, and is written again"
                 );
@@ -124,11 +124,11 @@ impl Follower {
             self.authenticator.learn(records, self.store.now_ms());
             if !is_written {
                 map.mark_unchanged();
-                is_written = self.write_own().await?;
+                is_written = self.try_register_tokens().await?;
             }
             let until = Instant::now() + if is_written { REFRESH } else { REFRESH_UNWRITTEN };
             tokio::select! {
-                changed = changed(&mut *watch, until) => changed?,
+                changed = wait_for_token_change(&mut *watch, until) => changed?,
                 // The node may have been admitted. The sender is the controller's, and outlasts this.
                 _ = map.changed(), if !is_written => {}
             }
@@ -137,8 +137,8 @@ impl Follower {
 
     /// Stores this node's token and the first token; returns whether this node's was stored. A cluster that rejects new data
     /// stores neither, but its tokens must still be read.
-    async fn write_own(&self) -> Result<bool, Error> {
-        match self.introduce().await {
+    async fn try_register_tokens(&self) -> Result<bool, Error> {
+        match self.register_tokens().await {
             Ok(is_written) => Ok(is_written),
             Err(error) if error.retryable() => Err(error),
             Err(error) => {
@@ -150,17 +150,17 @@ impl Follower {
 
     /// Writes both tokens, but this node's only if it is a member: a node started with an id in use would lock out the real
     /// node's services. Returns whether this node's was written.
-    async fn introduce(&self) -> Result<bool, Error> {
+    async fn register_tokens(&self) -> Result<bool, Error> {
         let (own, is_member) = (self.authenticator.own(), self.is_member().await);
         if let Some(own) = own.filter(|_| is_member) {
-            self.store.register(own, Grant::everything(Role::Write), soon()).await?;
+            self.store.register(own, Grant::everything(Role::Write), request_deadline()).await?;
         }
         let Some(first) = &self.first else { return Ok(is_member) };
-        if self.store.take_in(first, Grant::everything(Role::Admin), soon()).await? {
+        if self.store.import_first_token(first, Grant::everything(Role::Admin), request_deadline()).await? {
             let who = own.map_or("a node", Token::name).to_owned();
             let what = format!("access.first_token_file: {} --role {}", first.name(), Role::Admin);
-            let deed = Deed { who, what, status: TAKEN_IN };
-            if let Err(error) = self.store.note(deed, soon()).await {
+            let deed = Deed { who, what, status: IMPORTED_STATUS };
+            if let Err(error) = self.store.append_audit_entry(deed, request_deadline()).await {
                 tracing::warn!(%error, "the audit log lacks the first token");
             }
         }
@@ -180,14 +180,14 @@ impl Follower {
     }
 
     /// Whether the stored record matches this node's current token, and not an earlier one, as after a restore.
-    fn is_own_among(&self, records: &[(String, Record)]) -> bool {
+    fn contains_own_token(&self, records: &[(String, Record)]) -> bool {
         let Some(own) = self.authenticator.own() else { return true };
         let record = records.iter().find(|(name, _)| name == own.name());
         record.is_some_and(|(_, record)| record.secrets.iter().any(|secret| secret.sha256.is(&own.digest())))
     }
 }
 
-impl Follower {
+impl TokenSyncTask {
     /// Waits while the cluster's level is too low to store tokens. Meanwhile the tokens given to this node are valid, so
     /// that an admin can finish the upgrade.
     async fn wait_for_upgrade(&self) {
@@ -197,7 +197,8 @@ impl Follower {
             if !std::mem::replace(&mut is_told, true) {
                 let own = self.authenticator.own().map(|own| (own, Role::Write));
                 let given = own.into_iter().chain(self.first.iter().map(|first| (first, Role::Admin)));
-                let records = given.map(|(token, role)| self.store.record(token, Grant::everything(role)));
+                let records =
+                    given.map(|(token, role)| self.store.named_record(token, Grant::everything(role)));
                 self.authenticator.learn(records, self.store.now_ms());
                 tracing::warn!(
                     "only the first token is known until the upgrade is finished, see `flotilla upgrade`"
@@ -209,7 +210,7 @@ impl Follower {
 }
 
 /// Waits for a token change, at most until `until`.
-async fn changed(watch: &mut dyn Watch, until: Instant) -> Result<(), Error> {
+async fn wait_for_token_change(watch: &mut dyn Watch, until: Instant) -> Result<(), Error> {
     while let Ok(told) = timeout_at(until, watch.next()).await {
         if !matches!(told?, WatchNotification::Progress) {
             break;
@@ -218,6 +219,6 @@ async fn changed(watch: &mut dyn Watch, until: Instant) -> Result<(), Error> {
     Ok(())
 }
 
-fn soon() -> Instant {
-    Instant::now() + ASKING_TIME
+fn request_deadline() -> Instant {
+    Instant::now() + REQUEST_TIMEOUT
 }

@@ -4,7 +4,7 @@
 //! lease's shard that is attached to the lease and expires with it. No owner is recorded for tokens that may write all keys,
 //! nor by nodes of an earlier build.
 //!
-//! A lease that holds a key of a protected space has the note [`Leases::PROTECTED`] instead: ending it deletes that key.
+//! A lease that holds a key of a protected space has the note [`LeaseOwnerKeys::PROTECTED`] instead: ending it deletes that key.
 
 use crate::service::QualifiedKey;
 use access::SPACE;
@@ -16,13 +16,13 @@ use std::sync::OnceLock;
 const LEASES: &str = "leases/";
 
 /// See the module.
-pub(crate) struct Leases {
+pub(crate) struct LeaseOwnerKeys {
     shards: u32,
     /// For each shard, a hash tag that maps to it.
     tags: OnceLock<Vec<Vec<u8>>>,
 }
 
-impl Leases {
+impl LeaseOwnerKeys {
     /// The owner of a lease that only admins may end. No token can have this name.
     pub(crate) const PROTECTED: &str = "*admins";
 
@@ -32,12 +32,12 @@ impl Leases {
     }
 
     /// Whether a key is an owner record.
-    pub(crate) fn is_note(place: &QualifiedKey<String>) -> bool {
+    pub(crate) fn is_owner_record(place: &QualifiedKey<String>) -> bool {
         place.space == SPACE && place.key.starts_with(LEASES.as_bytes())
     }
 
     /// The key of a lease's owner record.
-    pub(crate) fn key(&self, lease: LeaseId) -> Bytes {
+    pub(crate) fn owner_key(&self, lease: LeaseId) -> Bytes {
         let tags = self.tags.get_or_init(|| proto::keys_of_shards(self.shards));
         // A nonexistent shard has no leases and no owner records.
         let tag = tags.get(lease.shard().0 as usize).map_or(&b"0"[..], Vec::as_slice);
@@ -53,13 +53,13 @@ mod tests {
     /// An owner record is in its lease's shard, so that both expire together, and names the lease.
     #[test]
     fn notes_are_beside_their_leases() {
-        let leases = Leases::new(16);
+        let leases = LeaseOwnerKeys::new(16);
         for shard in (0..16).map(ShardId) {
             let lease = LeaseId::new(shard, 3);
-            let key = leases.key(lease);
+            let key = leases.owner_key(lease);
             assert_eq!(proto::shard_of(&key, 16), shard);
             assert!(key.ends_with(format!("/{}", lease.0).as_bytes()), "{key:?}");
-            assert!(Leases::is_note(&QualifiedKey { space: SPACE.to_owned(), key }));
+            assert!(LeaseOwnerKeys::is_owner_record(&QualifiedKey { space: SPACE.to_owned(), key }));
         }
     }
 }

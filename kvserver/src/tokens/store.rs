@@ -19,13 +19,13 @@ pub(super) const TOKENS: &str = "{tokens}/";
 
 /// The key prefix that marks imported first tokens, and issued ones that could pass for one, so that none is imported again
 /// after it is revoked.
-const FOUNDED: &str = "founded/";
+const IMPORTED_PREFIX: &str = "founded/";
 
 /// The key prefix of the numbered audit entries.
 const AUDIT: &str = "audit/";
 
 /// The most audit entries kept; older ones are deleted.
-const DEEDS_MAX: u64 = 10_000;
+const AUDIT_ENTRIES_MAX: u64 = 10_000;
 
 /// The most tokens that there are.
 const TOKENS_MAX: usize = 10_000;
@@ -35,13 +35,13 @@ const PAGE: u32 = 1_000;
 const PAGE_BYTES: u32 = 1 << 20;
 
 pub(crate) const NAME_USED: &str = "there is a token of this name: revoke it first, or rotate it";
-pub(crate) const NOBODY: &str = "there is no token of this name";
+pub(crate) const NO_SUCH_TOKEN: &str = "there is no token of this name";
 const LAST_ADMIN: &str = "this is the last admin's token, and without it nobody can make tokens: make another first, or say --yes, in \
                           the API last-admin=true";
 
 /// See the module.
 #[derive(Clone)]
-pub(crate) struct Store {
+pub(crate) struct TokenStore {
     pub(crate) service: Arc<dyn Service>,
     /// This machine's wall clock. Read it through [`now_ms`](Self::now_ms).
     pub(crate) clock: Arc<dyn Clock>,
@@ -49,28 +49,28 @@ pub(crate) struct Store {
 }
 
 /// A newly issued token with its secret.
-pub(crate) struct Made {
+pub(crate) struct IssuedToken {
     pub(crate) token: Token,
     pub(crate) record: Record,
 }
 
 /// A stored audit entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Noted {
+pub(crate) struct StoredAuditEntry {
     pub(crate) at_ms: u64,
     pub(crate) who: String,
     pub(crate) what: String,
     pub(crate) status: u16,
 }
 
-impl Store {
+impl TokenStore {
     /// The time of day that most nodes agree on, in milliseconds since 1970.
     pub(super) fn now_ms(&self) -> u64 {
         self.authenticator.corrected_time_ms(self.clock.now_ms())
     }
 
     /// Creates the space if it does not exist.
-    pub(super) async fn found(&self, deadline: Instant) -> Result<(), Error> {
+    pub(super) async fn ensure_space(&self, deadline: Instant) -> Result<(), Error> {
         let resolve =
             || self.service.send(Request::new(SPACE, deadline, 0, request::Operation::ResolveSpace));
         match resolve().await {
@@ -93,7 +93,7 @@ impl Store {
         let mut records = Vec::new();
         let mut after = None;
         loop {
-            let (page, more) = self.page(TOKENS, Bytes::new(), after.take(), deadline).await?;
+            let (page, more) = self.scan_page(TOKENS, Bytes::new(), after.take(), deadline).await?;
             after = page.last().map(|(key, _)| key.clone());
             records.extend(page.iter().filter_map(|(key, value)| {
                 let name = std::str::from_utf8(key.strip_prefix(TOKENS.as_bytes())?).ok()?;
@@ -118,8 +118,8 @@ impl Store {
         grant: Grant,
         lasts: Option<Duration>,
         deadline: Instant,
-    ) -> Result<Made, Error> {
-        self.found(deadline).await?;
+    ) -> Result<IssuedToken, Error> {
+        self.ensure_space(deadline).await?;
         if self.list(deadline).await?.len() >= TOKENS_MAX {
             return Err(Error::new(
                 Code::BadRequest,
@@ -128,9 +128,9 @@ impl Store {
         }
         let token = fresh_token(name);
         let record = self.fresh_record(&token, grant, lasts);
-        self.mark(&token, &record.grant, deadline).await?;
+        self.mark_imported(&token, &record.grant, deadline).await?;
         self.put(name, &record, WritePrecondition::Absent, deadline).await?;
-        Ok(Made { token, record })
+        Ok(IssuedToken { token, record })
     }
 
     /// Gives a token a new secret. The old one stays valid for `keeps`, so that clients can switch. The new one is valid for
@@ -141,7 +141,7 @@ impl Store {
         keeps: Duration,
         lasts: Option<Duration>,
         deadline: Instant,
-    ) -> Result<Made, Error> {
+    ) -> Result<IssuedToken, Error> {
         loop {
             let (mut record, version) = self.read(name, deadline).await?;
             let (token, now_ms) = (fresh_token(name), self.now_ms());
@@ -154,11 +154,11 @@ impl Store {
                 secret.until_ms = Some(secret.until_ms.map_or(ends_ms, |until| until.min(ends_ms)));
             }
             record.secrets.retain(|secret| secret.is_good(now_ms));
-            record.secrets.push(secret(&token, now_ms, lasts_ms));
+            record.secrets.push(secret_record(&token, now_ms, lasts_ms));
             record.created_ms = now_ms;
-            self.mark(&token, &record.grant, deadline).await?;
+            self.mark_imported(&token, &record.grant, deadline).await?;
             match self.put(name, &record, WritePrecondition::Version(version), deadline).await {
-                Ok(()) => return Ok(Made { token, record }),
+                Ok(()) => return Ok(IssuedToken { token, record }),
                 // Another admin changed it in between.
                 Err(Error { code: Code::VersionMismatch { .. }, .. }) => {}
                 Err(error) => return Err(error),
@@ -167,7 +167,7 @@ impl Store {
     }
 
     /// Fails if this is the last token that can create others.
-    pub(crate) async fn check_not_last(&self, name: &str, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn check_not_last_admin(&self, name: &str, deadline: Instant) -> Result<(), Error> {
         match is_last_admin(name, &self.list(deadline).await?, self.now_ms()) {
             true => Err(Error::new(Code::BadRequest, LAST_ADMIN)),
             false => Ok(()),
@@ -176,34 +176,34 @@ impl Store {
 
     /// Deletes a token.
     pub(crate) async fn revoke(&self, name: &str, deadline: Instant) -> Result<(), Error> {
-        let delete = Operation::Delete { key: key(TOKENS, name), expect: WritePrecondition::Any };
-        self.carry_out(delete, deadline).await.map(drop)
+        let delete = Operation::Delete { key: prefixed_key(TOKENS, name), expect: WritePrecondition::Any };
+        self.execute(delete, deadline).await.map(drop)
     }
 
     /// Stores this node's token, replacing that of its previous run.
     pub(super) async fn register(&self, token: &Token, grant: Grant, deadline: Instant) -> Result<(), Error> {
-        let (name, record) = self.record(token, grant);
+        let (name, record) = self.named_record(token, grant);
         self.put(&name, &record, WritePrecondition::Any, deadline).await
     }
 
     /// The record of a token as if the cluster kept it.
-    pub(super) fn record(&self, token: &Token, grant: Grant) -> (String, Record) {
+    pub(super) fn named_record(&self, token: &Token, grant: Grant) -> (String, Record) {
         (token.name().to_owned(), self.fresh_record(token, grant, None))
     }
 
     fn fresh_record(&self, token: &Token, grant: Grant, lasts: Option<Duration>) -> Record {
         let created_ms = self.now_ms();
-        Record { grant, secrets: vec![secret(token, created_ms, lasts.map(millis))], created_ms }
+        Record { grant, secrets: vec![secret_record(token, created_ms, lasts.map(millis))], created_ms }
     }
 
     /// Imports an operator's first token once; it can be revoked like any other. Returns whether this call imported it.
-    pub(super) async fn take_in(
+    pub(super) async fn import_first_token(
         &self,
         token: &Token,
         grant: Grant,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        match self.carry_out(Operation::Get { key: founded(token) }, deadline).await {
+        match self.execute(Operation::Get { key: imported_marker_key(token) }, deadline).await {
             Err(error) if error.code == Code::NotFound => {}
             found => return found.map(|_| false),
         }
@@ -223,44 +223,60 @@ impl Store {
             }
             Err(error) => return Err(error),
         };
-        let put = Operation::Put { key: founded(token), value: Bytes::new(), expect: WritePrecondition::Any };
-        self.carry_out(put, deadline).await.map(|_| is_new)
+        let put = Operation::Put {
+            key: imported_marker_key(token),
+            value: Bytes::new(),
+            expect: WritePrecondition::Any,
+        };
+        self.execute(put, deadline).await.map(|_| is_new)
     }
 
     /// Marks a new admin secret as imported, so that a first-token file cannot restore it after it is revoked.
-    async fn mark(&self, token: &Token, grant: &Grant, deadline: Instant) -> Result<(), Error> {
+    async fn mark_imported(&self, token: &Token, grant: &Grant, deadline: Instant) -> Result<(), Error> {
         if grant.role != Role::Admin {
             return Ok(());
         }
-        let put = Operation::Put { key: founded(token), value: Bytes::new(), expect: WritePrecondition::Any };
-        self.carry_out(put, deadline).await.map(drop)
+        let put = Operation::Put {
+            key: imported_marker_key(token),
+            value: Bytes::new(),
+            expect: WritePrecondition::Any,
+        };
+        self.execute(put, deadline).await.map(drop)
     }
 
     /// Appends an audit entry, and deletes the oldest beyond the limit.
-    pub(super) async fn note(&self, deed: Deed, deadline: Instant) -> Result<(), Error> {
+    pub(super) async fn append_audit_entry(&self, deed: Deed, deadline: Instant) -> Result<(), Error> {
         let Deed { who, what, status } = deed;
-        let noted = Noted { at_ms: self.now_ms(), who, what, status };
+        let noted = StoredAuditEntry { at_ms: self.now_ms(), who, what, status };
         let value = serde_json::to_vec(&noted).expect("text and numbers are JSON").into();
         let put =
             request::Operation::PutNext { prefix: AUDIT.into(), value, terms: WriteLeaseOptions::default() };
         let written: SequencedKey =
             self.service.call(Request::new(SPACE, deadline, request_id(), put)).await?;
-        let Some(old) = written.number.checked_sub(DEEDS_MAX).filter(|old| *old > 0) else { return Ok(()) };
+        let Some(old) = written.number.checked_sub(AUDIT_ENTRIES_MAX).filter(|old| *old > 0) else {
+            return Ok(());
+        };
         let digits = written.key.len() - AUDIT.len();
-        let delete =
-            Operation::Delete { key: key(AUDIT, &format!("{old:0digits$}")), expect: WritePrecondition::Any };
-        match self.carry_out(delete, deadline).await {
+        let delete = Operation::Delete {
+            key: prefixed_key(AUDIT, &format!("{old:0digits$}")),
+            expect: WritePrecondition::Any,
+        };
+        match self.execute(delete, deadline).await {
             Err(error) if error.code != Code::NotFound => Err(error),
             _ => Ok(()),
         }
     }
 
     /// The last `count` audit entries, oldest first.
-    pub(crate) async fn deeds(&self, count: usize, deadline: Instant) -> Result<Vec<Noted>, Error> {
-        let mut noted: Vec<Noted> = Vec::new();
+    pub(crate) async fn audit_entries(
+        &self,
+        count: usize,
+        deadline: Instant,
+    ) -> Result<Vec<StoredAuditEntry>, Error> {
+        let mut noted: Vec<StoredAuditEntry> = Vec::new();
         let mut after = None;
         loop {
-            let (page, more) = self.page(AUDIT, Bytes::new(), after.take(), deadline).await?;
+            let (page, more) = self.scan_page(AUDIT, Bytes::new(), after.take(), deadline).await?;
             after = page.last().map(|(key, _)| key.clone());
             noted.extend(page.iter().filter_map(|(_, value)| serde_json::from_slice(value).ok()));
             noted.drain(..noted.len().saturating_sub(count));
@@ -271,12 +287,12 @@ impl Store {
     }
 
     async fn read(&self, name: &str, deadline: Instant) -> Result<(Record, Version), Error> {
-        match self.carry_out(Operation::Get { key: key(TOKENS, name) }, deadline).await? {
+        match self.execute(Operation::Get { key: prefixed_key(TOKENS, name) }, deadline).await? {
             Reply::Value { value, version, .. } => {
                 let why = |error| Error::new(Code::Internal, format!("malformed token record: {error}"));
                 Ok((serde_json::from_slice(&value).map_err(why)?, version))
             }
-            _ => Err(senseless()),
+            _ => Err(unexpected_reply()),
         }
     }
 
@@ -288,10 +304,12 @@ impl Store {
         deadline: Instant,
     ) -> Result<(), Error> {
         let value = serde_json::to_vec(record).expect("a record is JSON").into();
-        self.carry_out(Operation::Put { key: key(TOKENS, name), value, expect }, deadline).await.map(drop)
+        self.execute(Operation::Put { key: prefixed_key(TOKENS, name), value, expect }, deadline)
+            .await
+            .map(drop)
     }
 
-    async fn page(
+    async fn scan_page(
         &self,
         prefix: &'static str,
         start: Bytes,
@@ -300,36 +318,36 @@ impl Store {
     ) -> Result<(Vec<(Bytes, Bytes)>, bool), Error> {
         let prefix = Bytes::from_static(prefix.as_bytes());
         let scan = Operation::Scan { prefix, after, start, limit: PAGE, bytes_max: PAGE_BYTES };
-        match self.carry_out(scan, deadline).await? {
+        match self.execute(scan, deadline).await? {
             Reply::Page { records, more } => {
                 Ok((records.into_iter().map(|record| (record.key, record.value)).collect(), more))
             }
-            _ => Err(senseless()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    async fn carry_out(&self, operation: Operation, deadline: Instant) -> Result<Reply, Error> {
+    async fn execute(&self, operation: Operation, deadline: Instant) -> Result<Reply, Error> {
         self.service.execute(SPACE, operation, deadline, request_id()).await
     }
 }
 
 /// The stored digest and expiry of a secret created at `now_ms`.
-fn secret(token: &Token, now_ms: u64, lasts_ms: Option<u64>) -> Secret {
+fn secret_record(token: &Token, now_ms: u64, lasts_ms: Option<u64>) -> Secret {
     let until_ms = lasts_ms.map(|lasts_ms| now_ms.saturating_add(lasts_ms));
     Secret { sha256: token.digest(), until_ms }
 }
 
-fn senseless() -> Error {
+fn unexpected_reply() -> Error {
     Error::unknown(Code::Internal, "unexpected reply type")
 }
 
 /// The key that marks a secret as imported.
-fn founded(token: &Token) -> Bytes {
+fn imported_marker_key(token: &Token) -> Bytes {
     let digest = serde_json::to_string(&token.digest()).expect("a digest is text");
-    key(FOUNDED, digest.trim_matches('"'))
+    prefixed_key(IMPORTED_PREFIX, digest.trim_matches('"'))
 }
 
-fn key(prefix: &str, name: &str) -> Bytes {
+fn prefixed_key(prefix: &str, name: &str) -> Bytes {
     format!("{prefix}{name}").into()
 }
 

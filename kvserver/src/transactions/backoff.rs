@@ -24,7 +24,7 @@ impl Backoff {
     ///
     /// # Errors
     /// That attempt's error, if no time is left for another.
-    pub(super) async fn after(&mut self, error: Error) -> Result<(), Error> {
+    pub(super) async fn wait_or_fail(&mut self, error: Error) -> Result<(), Error> {
         if self.deadline.saturating_duration_since(Instant::now()) <= self.pause {
             return Err(error);
         }

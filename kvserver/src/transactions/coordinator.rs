@@ -5,17 +5,17 @@
 //! that shard went unanswered.
 
 use super::backoff::Backoff;
-use super::numbers::Numbers;
-use super::plan::{Change, Key, Plan, changes};
-use super::{Shards, draw, standing};
-use crate::audit::Writer;
-use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, holds};
-use crate::moves::failpoint::{Failpoint, reach};
-use crate::refusal::within;
-use crate::routing::spaces::Patience;
+use super::numbers::SequenceCache;
+use super::plan::{PlannedWrite, SpaceKey, TransactionPlan, planned_writes};
+use super::{ShardClient, random_transaction_id, transaction_status};
+use crate::audit::WriterIdentity;
+use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
+use crate::moves::failpoint::{Failpoint, hit_failpoint};
+use crate::refusal::check_size_limits;
+use crate::routing::spaces::RefreshScope;
 use crate::service::{
-    Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, Call, KeyAction, KeyCondition, KeyReadResult, Operation, Reply,
-    TRANSACTION_ACTIONS_MAX, Transaction, TransactionResult,
+    Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, BatchCall, KeyAction, KeyCondition, KeyReadResult, Operation,
+    Reply, TRANSACTION_ACTIONS_MAX, Transaction, TransactionResult,
 };
 use futures_util::future::join_all;
 use proto::{
@@ -30,65 +30,65 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// How long a shard may take to prepare, while the others hold their locks.
-const PREPARE_TIME: Duration = Duration::from_secs(1);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The same where the parts together exceed one log entry, or every shard has a part.
-const BULK_PREPARE_TIME: Duration = Duration::from_millis(BULK_PREPARE_MS);
+const BULK_PREPARE_TIMEOUT: Duration = Duration::from_millis(BULK_PREPARE_MS);
 
 /// After this many failed attempts, a read-only transaction locks its keys while it reads.
-const ATTEMPTS_FREE: u32 = 3;
+const LOCK_FREE_ATTEMPTS: u32 = 3;
 
 /// Which limits apply to a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SizeClass {
+pub(crate) enum TransactionSizeClass {
     Ordinary,
     /// For the services in a node: [`BULK_ACTIONS_MAX`] and [`BULK_BYTES_MAX`].
     Bulk,
 }
 
 /// The value read for each key.
-pub(super) type Seen = BTreeMap<Key, Option<KeyReadResult>>;
+pub(super) type ReadSet = BTreeMap<SpaceKey, Option<KeyReadResult>>;
 
 /// Runs transactions to completion, whether or not their callers wait.
-pub(crate) struct Coordinator {
-    shards: Shards,
-    pub(super) numbers: Numbers,
+pub(crate) struct TransactionCoordinator {
+    shards: ShardClient,
+    pub(super) numbers: SequenceCache,
     tasks: Mutex<JoinSet<()>>,
 }
 
 /// The execution of one transaction.
-pub(super) struct Run {
-    pub(super) shards: Shards,
+pub(super) struct TransactionExecution {
+    pub(super) shards: ShardClient,
     pub(super) transaction: Transaction<SpaceId>,
-    class: SizeClass,
+    class: TransactionSizeClass,
 }
 
 /// Why an attempt failed. It had no effect, unless the error says otherwise.
-pub(super) enum Setback {
+pub(super) enum AttemptFailure {
     /// An immediate retry may succeed.
-    Again(Error),
+    Retryable(Error),
     Final(Error),
 }
 
 /// The result of committing a plan.
-pub(super) enum Committed {
+pub(super) enum CommitOutcome {
     /// It committed, at this revision of the deciding shard.
-    Yes(Revision, Rest),
+    Committed(Revision, PendingNotification),
     /// No effect: a guard failed.
-    No,
+    GuardFailed,
     /// No effect: a sequence is at this number.
-    Overtaken(u64),
+    SequenceMismatch(u64),
 }
 
 /// The shards to notify after the reply: the prepared ones, then the deciding one.
-pub(super) type Rest = Option<(TransactionId, Vec<ShardId>, ShardId)>;
+pub(super) type PendingNotification = Option<(TransactionId, Vec<ShardId>, ShardId)>;
 
-impl Coordinator {
-    pub(crate) fn new(shards: Shards) -> Self {
-        Self { shards, numbers: Numbers::default(), tasks: Mutex::default() }
+impl TransactionCoordinator {
+    pub(crate) fn new(shards: ShardClient) -> Self {
+        Self { shards, numbers: SequenceCache::default(), tasks: Mutex::default() }
     }
 
-    pub(super) fn shards(&self) -> &Shards {
+    pub(super) fn shards(&self) -> &ShardClient {
         &self.shards
     }
 
@@ -96,26 +96,30 @@ impl Coordinator {
     pub(crate) async fn execute(
         &self,
         transaction: Transaction<SpaceId>,
-        class: SizeClass,
+        class: TransactionSizeClass,
     ) -> Result<TransactionResult, Error> {
-        check(&transaction, class)?;
-        let run = Run { shards: self.shards.clone(), transaction, class };
-        self.see_through(async move { run.finish().await }).await
+        validate_transaction(&transaction, class)?;
+        let run = TransactionExecution { shards: self.shards.clone(), transaction, class };
+        self.run_to_completion(async move { run.execute().await }).await
     }
 
     /// Creates an empty transaction for reading and committing plans.
-    pub(super) fn run(&self, deadline: Instant, request_id: u128) -> Run {
+    pub(super) fn new_execution(&self, deadline: Instant, request_id: u128) -> TransactionExecution {
         let (conditions, then, otherwise) = (Vec::new(), Vec::new(), Vec::new());
         let transaction =
             Transaction { leases: Vec::new(), conditions, then, otherwise, deadline, request_id };
-        Run { shards: self.shards.clone(), transaction, class: SizeClass::Ordinary }
+        TransactionExecution {
+            shards: self.shards.clone(),
+            transaction,
+            class: TransactionSizeClass::Ordinary,
+        }
     }
 
     /// Runs `work` to completion, whether or not the caller waits. Replies as soon as it has taken effect, and notifies the
     /// other shards afterwards.
-    pub(super) async fn see_through<T: Send + 'static>(
+    pub(super) async fn run_to_completion<T: Send + 'static>(
         &self,
-        work: impl Future<Output = Result<(T, Rest), Error>> + Send + 'static,
+        work: impl Future<Output = Result<(T, PendingNotification), Error>> + Send + 'static,
     ) -> Result<T, Error> {
         let (tell, hear) = oneshot::channel();
         let shards = self.shards.clone();
@@ -128,13 +132,13 @@ impl Coordinator {
                 tracing::debug!("a transaction has ended, but its caller did not wait for it");
             }
             if let Some((transaction, others, decider)) = rest {
-                shards.conclude(transaction, &others, Some(decider)).await;
+                shards.finish_transaction(transaction, &others, Some(decider)).await;
             }
         };
         {
             let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(Writer::scope(Writer::current(), task));
+            tasks.spawn(WriterIdentity::scope(WriterIdentity::current(), task));
         }
         let stopped =
             || Error::unknown(Code::Unavailable, "the node stopped in the middle of the transaction");
@@ -143,7 +147,10 @@ impl Coordinator {
 }
 
 /// Rejects a transaction that is invalid in any cluster.
-pub(super) fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Result<(), Error> {
+pub(super) fn validate_transaction(
+    transaction: &Transaction<SpaceId>,
+    class: TransactionSizeClass,
+) -> Result<(), Error> {
     let Transaction { leases, conditions, then, otherwise, .. } = transaction;
     let lists = [
         ("leases", leases.len()),
@@ -152,8 +159,8 @@ pub(super) fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Res
         ("actions in else", otherwise.len()),
     ];
     let most = match class {
-        SizeClass::Ordinary => TRANSACTION_ACTIONS_MAX,
-        SizeClass::Bulk => BULK_ACTIONS_MAX,
+        TransactionSizeClass::Ordinary => TRANSACTION_ACTIONS_MAX,
+        TransactionSizeClass::Bulk => BULK_ACTIONS_MAX,
     };
     if let Some((what, count)) = lists.into_iter().find(|(_, count)| *count > most) {
         let why = format!("transaction has {count} {what}, limit is {most}");
@@ -161,7 +168,7 @@ pub(super) fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Res
     }
     for actions in [then, otherwise] {
         let changes = actions.iter().filter(|action| !matches!(action, KeyAction::Get(_)));
-        let mut changed: Vec<&Key> = changes.map(KeyAction::qualified_key).collect();
+        let mut changed: Vec<&SpaceKey> = changes.map(KeyAction::qualified_key).collect();
         // The stable sort takes linear time for the few sorted runs that large transactions consist of.
         changed.sort();
         if let Some([twice, _]) = changed.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -172,14 +179,14 @@ pub(super) fn check(transaction: &Transaction<SpaceId>, class: SizeClass) -> Res
     Ok(())
 }
 
-impl Run {
-    async fn finish(self) -> Result<(TransactionResult, Rest), Error> {
+impl TransactionExecution {
+    async fn execute(self) -> Result<(TransactionResult, PendingNotification), Error> {
         self.admit()?;
         self.retry(|attempt| self.attempt(attempt)).await
     }
 
     /// Repeats `attempt`, which gets its number, until it succeeds, fails for good or has no time left.
-    pub(super) async fn retry<T, F: Future<Output = Result<T, Setback>>>(
+    pub(super) async fn retry<T, F: Future<Output = Result<T, AttemptFailure>>>(
         &self,
         attempt: impl Fn(u32) -> F,
     ) -> Result<T, Error> {
@@ -187,7 +194,7 @@ impl Run {
         for number in 0.. {
             match attempt(number).await {
                 Ok(done) => return Ok(done),
-                Err(setback) => setback.wait_out(&mut backoff).await?,
+                Err(setback) => setback.back_off(&mut backoff).await?,
             }
         }
         unreachable!("there is always another attempt, until the deadline")
@@ -212,8 +219,8 @@ impl Run {
             total += operation.payload_bytes();
         }
         let most = match self.class {
-            SizeClass::Ordinary => router.limits.batch_bytes_max,
-            SizeClass::Bulk => router.limits.batch_bytes_max.max(BULK_BYTES_MAX),
+            TransactionSizeClass::Ordinary => router.limits.batch_bytes_max,
+            TransactionSizeClass::Bulk => router.limits.batch_bytes_max.max(BULK_BYTES_MAX),
         };
         if total > most {
             let why = format!("transaction has {total} bytes of keys and values, limit is {most}");
@@ -223,48 +230,59 @@ impl Run {
     }
 
     /// Checks one operation's sizes and the rules of its space.
-    pub(super) fn admit_operation(&self, place: &Key, operation: &proto::Operation<'_>) -> Result<(), Error> {
+    pub(super) fn admit_operation(
+        &self,
+        place: &SpaceKey,
+        operation: &proto::Operation<'_>,
+    ) -> Result<(), Error> {
         let router = &self.shards.router;
-        within(&router.limits, operation)?;
-        router.rules(place.space)?.map_or(Ok(()), |rules| rules.admit(operation))
+        check_size_limits(&router.limits, operation)?;
+        router.space_rules(place.space)?.map_or(Ok(()), |rules| rules.admit(operation))
     }
 
-    async fn attempt(&self, attempt: u32) -> Result<(TransactionResult, Rest), Setback> {
-        if let Some(plan) = self.plan_at_once() {
+    async fn attempt(
+        &self,
+        attempt: u32,
+    ) -> Result<(TransactionResult, PendingNotification), AttemptFailure> {
+        if let Some(plan) = self.plan_without_reads() {
             return Ok(match self.commit(&plan, None).await? {
-                Committed::Yes(_, rest) => {
+                CommitOutcome::Committed(_, rest) => {
                     (TransactionResult { held: true, results: vec![None; self.transaction.then.len()] }, rest)
                 }
-                Committed::No | Committed::Overtaken(_) => (TransactionResult::default(), None),
+                CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => {
+                    (TransactionResult::default(), None)
+                }
             });
         }
         let keys = self.keys_to_read();
         let seen = match attempt {
-            0..=ATTEMPTS_FREE => self.read(&keys).await?,
-            _ => self.read_held(&keys).await?,
+            0..=LOCK_FREE_ATTEMPTS => self.read_keys(&keys).await?,
+            _ => self.read_locked(&keys).await?,
         };
-        let (answer, plan) = self.decide(&seen);
+        let (answer, plan) = self.evaluate(&seen);
         if plan.changes.is_empty() && plan.leases.is_empty() {
             // A single read is atomic. Several are a snapshot if the keys were locked, or if a second read finds no change.
             // A key created and deleted in between is absent both times, though, so if any key was absent the shards must
             // validate all of them.
-            if plan.guards.len() < 2 || attempt > ATTEMPTS_FREE {
+            if plan.guards.len() < 2 || attempt > LOCK_FREE_ATTEMPTS {
                 return Ok((answer, None));
             }
             if plan.guards.iter().all(|(_, expect)| *expect != WritePrecondition::Absent) {
-                let is_snapshot = self.read(&keys).await? == seen;
-                return if is_snapshot { Ok((answer, None)) } else { Err(Setback::changed()) };
+                let is_snapshot = self.read_keys(&keys).await? == seen;
+                return if is_snapshot { Ok((answer, None)) } else { Err(AttemptFailure::read_conflict()) };
             }
         }
-        self.has_room(&plan.changes, &seen).await?;
+        self.check_quota(&plan.changes, &seen).await?;
         match self.commit(&plan, None).await? {
-            Committed::Yes(_, rest) => Ok((answer, rest)),
-            Committed::No | Committed::Overtaken(_) => Err(Setback::changed()),
+            CommitOutcome::Committed(_, rest) => Ok((answer, rest)),
+            CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => {
+                Err(AttemptFailure::read_conflict())
+            }
         }
     }
 
     /// A plan that needs no reads, if the shards can check all conditions and the reply is only whether they held.
-    fn plan_at_once(&self) -> Option<Plan> {
+    fn plan_without_reads(&self) -> Option<TransactionPlan> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let guards = conditions.iter().map(|(place, test)| match test {
             KeyCondition::Is(expect) => Some((place.clone(), *expect)),
@@ -276,63 +294,67 @@ impl Run {
             || reads
             || then
                 .chunk_by(|one, next| one.qualified_key().space == next.qualified_key().space)
-                .any(|of_space| self.is_limited(of_space[0].qualified_key()))
+                .any(|of_space| self.has_space_limits(of_space[0].qualified_key()))
         {
             return None;
         }
         let leases = self.transaction.leases.clone();
-        Some(Plan {
+        Some(TransactionPlan {
             guards: guards.collect::<Option<_>>()?,
-            changes: changes(then),
+            changes: planned_writes(then),
             leases,
-            ..Plan::default()
+            ..TransactionPlan::default()
         })
     }
 
     /// Whether a key's space has limits.
-    pub(super) fn is_limited(&self, place: &Key) -> bool {
-        let rules = self.shards.router.rules(place.space).ok().flatten();
+    pub(super) fn has_space_limits(&self, place: &SpaceKey) -> bool {
+        let rules = self.shards.router.space_rules(place.space).ok().flatten();
         rules.is_some_and(|rules| rules.limits != SpaceLimits::default())
     }
 
     /// The keys to read before it is known which branch runs.
-    fn keys_to_read(&self) -> BTreeSet<Key> {
+    fn keys_to_read(&self) -> BTreeSet<SpaceKey> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let read = |action: &&KeyAction<SpaceId>| {
-            matches!(action, KeyAction::Get(_)) || self.is_limited(action.qualified_key())
+            matches!(action, KeyAction::Get(_)) || self.has_space_limits(action.qualified_key())
         };
         let actions = then.iter().chain(otherwise).filter(read).map(KeyAction::qualified_key);
         conditions.iter().map(|(place, _)| place).chain(actions).cloned().collect()
     }
 
     /// Reads keys linearizably.
-    pub(super) async fn read(&self, keys: &BTreeSet<Key>) -> Result<Seen, Setback> {
-        let mut by_space: BTreeMap<SpaceId, Vec<&Key>> = BTreeMap::new();
+    pub(super) async fn read_keys(&self, keys: &BTreeSet<SpaceKey>) -> Result<ReadSet, AttemptFailure> {
+        let mut by_space: BTreeMap<SpaceId, Vec<&SpaceKey>> = BTreeMap::new();
         keys.iter().for_each(|key| by_space.entry(key.space).or_default().push(key));
         let reads = by_space.into_iter().map(|(space, keys)| async move {
             let gets = keys.iter().map(|key| Operation::Get { key: key.key.clone() }).collect();
-            let answers = self.read_in(space, gets).await;
+            let answers = self.read_in_space(space, gets).await;
             let seen = keys.into_iter().zip(answers);
-            seen.map(|(key, answer)| Ok((key.clone(), found(answer)?))).collect::<Result<Vec<_>, Error>>()
+            seen.map(|(key, answer)| Ok((key.clone(), parse_get_reply(answer)?)))
+                .collect::<Result<Vec<_>, Error>>()
         });
         let read: Result<Vec<_>, Error> = join_all(reads).await.into_iter().collect();
         Ok(read?.into_iter().flatten().collect())
     }
 
     /// Executes linearizable reads, whose answers may take as many bytes as one message between nodes.
-    pub(super) async fn read_in(&self, space: SpaceId, reads: Vec<Operation>) -> Vec<Answer> {
-        let call = Call::new(reads, self.transaction.deadline, self.transaction.request_id);
+    pub(super) async fn read_in_space(&self, space: SpaceId, reads: Vec<Operation>) -> Vec<Answer> {
+        let call = BatchCall::new(reads, self.transaction.deadline, self.transaction.request_id);
         self.shards
-            .ask_in(space, &Call { answer_bytes_max: self.shards.router.payload_bytes_max, ..call })
+            .execute_in_space(
+                space,
+                &BatchCall { answer_bytes_max: self.shards.router.payload_bytes_max, ..call },
+            )
             .await
     }
 
     /// The transaction's reply and plan for the values in `seen`.
-    fn decide(&self, seen: &Seen) -> (TransactionResult, Plan) {
+    fn evaluate(&self, seen: &ReadSet) -> (TransactionResult, TransactionPlan) {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
-        let holds = |(place, test): &(Key, KeyCondition)| match test {
+        let holds = |(place, test): &(SpaceKey, KeyCondition)| match test {
             KeyCondition::Holds(value) => seen[place].as_ref().is_some_and(|found| found.value == value),
-            KeyCondition::Is(expect) => meets(seen[place].as_ref(), *expect),
+            KeyCondition::Is(expect) => meets_expectation(seen[place].as_ref(), *expect),
         };
         let held = conditions.iter().all(holds);
         let actions = if held { then } else { otherwise };
@@ -343,21 +365,26 @@ impl Run {
         let results = results.collect();
         let read =
             actions.iter().filter(|action| matches!(action, KeyAction::Get(_))).map(KeyAction::qualified_key);
-        let rests_on: BTreeSet<&Key> = conditions.iter().map(|(place, _)| place).chain(read).collect();
-        let guard = |place: &Key| (place.clone(), as_seen(seen[place].as_ref()));
+        let rests_on: BTreeSet<&SpaceKey> = conditions.iter().map(|(place, _)| place).chain(read).collect();
+        let guard = |place: &SpaceKey| (place.clone(), expect_unchanged(seen[place].as_ref()));
         let guards = rests_on.into_iter().map(guard).collect();
         let leases = self.transaction.leases.clone();
         (
             TransactionResult { held, results },
-            Plan { guards, changes: changes(actions), leases, ..Plan::default() },
+            TransactionPlan {
+                guards,
+                changes: planned_writes(actions),
+                leases,
+                ..TransactionPlan::default()
+            },
         )
     }
 
     /// Refuses changes that would take a space beyond its limits.
-    pub(super) async fn has_room(&self, changes: &[Change], seen: &Seen) -> Result<(), Error> {
+    pub(super) async fn check_quota(&self, changes: &[PlannedWrite], seen: &ReadSet) -> Result<(), Error> {
         let router = &self.shards.router;
         let mut adds = BTreeMap::new();
-        for (place, value, _) in changes.iter().filter(|(place, ..)| self.is_limited(place)) {
+        for (place, value, _) in changes.iter().filter(|(place, ..)| self.has_space_limits(place)) {
             let Some(value) = value else { continue };
             // A key in a space that has got limits since was not read, and counts as new.
             let found = seen.get(place).and_then(Option::as_ref);
@@ -366,129 +393,148 @@ impl Run {
             let added = SpaceUsage { keys: u64::from(before.is_none()), bytes: more as u64 };
             *adds.entry(place.space).or_insert_with(SpaceUsage::default) += added;
         }
-        let held = |space| router.spaces.all_held().get(&space).copied().unwrap_or_default();
+        let held = |space| router.spaces.total_usage().get(&space).copied().unwrap_or_default();
         for (space, adds) in adds {
-            let Some(rules) = router.rules(space)? else { continue };
-            if rules.has_little_room(held(space)) {
+            let Some(rules) = router.space_rules(space)? else { continue };
+            if rules.is_nearly_full(held(space)) {
                 let map = router.routes.map()?;
-                router.spaces.refresh(&router.host, &router.replicas, &map, Patience::NoneForTheSilent).await;
+                router
+                    .spaces
+                    .refresh_usage(&router.host, &router.replicas, &map, RefreshScope::ResponsiveNodes)
+                    .await;
             }
-            rules.has_room(held(space), adds)?;
+            rules.check_quota(held(space), adds)?;
         }
         Ok(())
     }
 
     /// Commits a plan if all its guards hold; `decider` selects the deciding shard if that matters.
-    pub(super) async fn commit(&self, plan: &Plan, decider: Option<ShardId>) -> Result<Committed, Setback> {
+    pub(super) async fn commit(
+        &self,
+        plan: &TransactionPlan,
+        decider: Option<ShardId>,
+    ) -> Result<CommitOutcome, AttemptFailure> {
         let (shards, request_id) = (&self.shards, self.transaction.request_id);
         let began_ms = shards.router.host.clock_ms();
-        let mut parts = plan.parts(shards.router.shards);
+        let mut parts = plan.split_by_shard(shards.router.shards);
         if let Some(lease) = parts.last_key_value().filter(|(last, _)| last.0 >= shards.router.shards) {
             let why = format!("there is no such lease: it would be in {}", lease.0);
-            return Err(Setback::Final(Error::new(Code::LeaseEnded, why)));
+            return Err(AttemptFailure::Final(Error::new(Code::LeaseEnded, why)));
         }
         let decided = decider.and_then(|shard| parts.remove_entry(&shard)).or_else(|| parts.pop_last());
         let (decider, last) = decided.expect("a plan changes something");
         let others: Vec<ShardId> = parts.keys().copied().collect();
         // A bulk transaction that is too large for one log entry prepares each shard in an entry of its own.
-        let fits_one_entry =
-            self.class == SizeClass::Ordinary || plan.encoded_bytes() <= shards.router.limits.batch_bytes_max;
+        let fits_one_entry = self.class == TransactionSizeClass::Ordinary
+            || plan.encoded_bytes() <= shards.router.limits.batch_bytes_max;
         let is_quick = fits_one_entry && !plan.is_gated;
-        let transaction = if is_quick { draw() } else { TransactionId(draw().0 | BULK_ID_BITS) };
+        let transaction = if is_quick {
+            random_transaction_id()
+        } else {
+            TransactionId(random_transaction_id().0 | BULK_ID_BITS)
+        };
         if !others.is_empty()
             && fits_one_entry
-            && shards.are_together(others.iter().copied().chain([decider]))
+            && shards.are_in_one_group(others.iter().copied().chain([decider]))
         {
-            let commit = last.commit_together(shards, decider, &parts);
+            let commit = last.commit_together_operation(shards, decider, &parts);
             // An abort here means that one of the shards has moved.
-            if let Some(committed) = self.ask_to_commit(commit, began_ms, (transaction, &[], decider)).await?
+            if let Some(committed) =
+                self.commit_at_decider(commit, began_ms, (transaction, &[], decider)).await?
             {
                 return Ok(committed);
             }
         }
         if !others.is_empty() {
-            let time = if is_quick { PREPARE_TIME } else { BULK_PREPARE_TIME };
+            let time = if is_quick { PREPARE_TIMEOUT } else { BULK_PREPARE_TIMEOUT };
             let until = self.transaction.deadline.min(Instant::now() + time);
-            let mut prepares = parts.iter().map(|(at, part)| part.prepare(shards, *at, transaction, decider));
+            let mut prepares =
+                parts.iter().map(|(at, part)| part.prepare_operation(shards, *at, transaction, decider));
             let mut answers = Vec::new();
             if plan.is_gated {
-                answers = shards.ask(prepares.by_ref().take(1).collect(), until, request_id).await;
+                answers = shards.execute_all(prepares.by_ref().take(1).collect(), until, request_id).await;
             }
             if answers.iter().all(Result::is_ok) {
-                answers.extend(shards.ask(prepares.collect(), until, request_id).await);
+                answers.extend(shards.execute_all(prepares.collect(), until, request_id).await);
             }
             let asked = &others[..answers.len()];
             let answers: Vec<Result<ShardTransactionStatus, Error>> =
-                answers.into_iter().map(|answer| Ok(standing(answer)?.0)).collect();
+                answers.into_iter().map(|answer| Ok(transaction_status(answer)?.0)).collect();
             let overtaken = answers.iter().find_map(|answer| match answer {
                 Ok(ShardTransactionStatus::Overtaken { last }) => Some(*last),
                 _ => None,
             });
             let refused = answers.into_iter().find_map(Result::err);
             if overtaken.is_some() || refused.is_some() {
-                shards.conclude(transaction, asked, None).await;
+                shards.finish_transaction(transaction, asked, None).await;
             }
             if let Some(last) = overtaken {
-                return Ok(Committed::Overtaken(last));
+                return Ok(CommitOutcome::SequenceMismatch(last));
             }
             if let Some(refused) = refused {
-                return not_committed(Error { outcome: FailureOutcome::None, ..refused });
+                return classify_rejection(Error { outcome: FailureOutcome::None, ..refused });
             }
-            reach(shards.router.host.node(), decider, Failpoint::TransactionPrepared).await;
+            hit_failpoint(shards.router.host.node(), decider, Failpoint::TransactionPrepared).await;
         }
-        let commit = last.commit(shards, decider, transaction, &others);
+        let commit = last.commit_operation(shards, decider, transaction, &others);
         let called_off = || Error::new(Code::Contended, "the transaction took too long and was called off");
-        let decided = self.ask_to_commit(commit, began_ms, (transaction, &others, decider)).await?;
-        decided.ok_or_else(|| Setback::Again(called_off()))
+        let decided = self.commit_at_decider(commit, began_ms, (transaction, &others, decider)).await?;
+        decided.ok_or_else(|| AttemptFailure::Retryable(called_off()))
     }
 
     /// Asks the last shard to decide; the others have prepared since `began_ms`. `None` if it has aborted the transaction.
-    async fn ask_to_commit(
+    async fn commit_at_decider(
         &self,
         commit: Operation,
         began_ms: u64,
         (transaction, others, decider): (TransactionId, &[ShardId], ShardId),
-    ) -> Result<Option<Committed>, Setback> {
+    ) -> Result<Option<CommitOutcome>, AttemptFailure> {
         let (shards, Transaction { deadline, request_id, .. }) = (&self.shards, &self.transaction);
-        let decided = match standing(shards.ask_to_commit(commit, began_ms, *deadline, *request_id).await) {
-            Ok((ShardTransactionStatus::Committed, revision)) => {
-                let rest = (!others.is_empty()).then(|| (transaction, others.to_vec(), decider));
-                if rest.is_some() {
-                    reach(shards.router.host.node(), decider, Failpoint::TransactionCommitted).await;
+        let decided =
+            match transaction_status(shards.send_commit(commit, began_ms, *deadline, *request_id).await) {
+                Ok((ShardTransactionStatus::Committed, revision)) => {
+                    let rest = (!others.is_empty()).then(|| (transaction, others.to_vec(), decider));
+                    if rest.is_some() {
+                        hit_failpoint(shards.router.host.node(), decider, Failpoint::TransactionCommitted)
+                            .await;
+                    }
+                    return Ok(Some(CommitOutcome::Committed(revision, rest)));
                 }
-                return Ok(Some(Committed::Yes(revision, rest)));
-            }
-            // It may have committed; the other shards will ask the deciding one.
-            Err(error) if error.outcome == FailureOutcome::Unknown => return Err(Setback::Final(error)),
-            Ok((ShardTransactionStatus::Overtaken { last }, _)) => Ok(Some(Committed::Overtaken(last))),
-            Ok(_) => Ok(None),
-            Err(error) => not_committed(error).map(Some),
-        };
-        shards.conclude(transaction, others, None).await;
+                // It may have committed; the other shards will ask the deciding one.
+                Err(error) if error.outcome == FailureOutcome::Unknown => {
+                    return Err(AttemptFailure::Final(error));
+                }
+                Ok((ShardTransactionStatus::Overtaken { last }, _)) => {
+                    Ok(Some(CommitOutcome::SequenceMismatch(last)))
+                }
+                Ok(_) => Ok(None),
+                Err(error) => classify_rejection(error).map(Some),
+            };
+        shards.finish_transaction(transaction, others, None).await;
         decided
     }
 }
 
-impl From<Error> for Setback {
+impl From<Error> for AttemptFailure {
     fn from(error: Error) -> Self {
         Self::Final(error)
     }
 }
 
-impl Setback {
+impl AttemptFailure {
     /// Waits before the next attempt.
     ///
     /// # Errors
     /// This attempt's error, if it is final or no time is left.
-    pub(super) async fn wait_out(self, backoff: &mut Backoff) -> Result<(), Error> {
+    pub(super) async fn back_off(self, backoff: &mut Backoff) -> Result<(), Error> {
         match self {
-            Self::Again(error) => backoff.after(error).await,
+            Self::Retryable(error) => backoff.wait_or_fail(error).await,
             Self::Final(error) => Err(error),
         }
     }
 
-    pub(super) fn changed() -> Self {
-        Self::Again(Error::new(
+    pub(super) fn read_conflict() -> Self {
+        Self::Retryable(Error::new(
             Code::Contended,
             "other writers kept changing the keys that the transaction read",
         ))
@@ -496,20 +542,20 @@ impl Setback {
 }
 
 /// Classifies a shard's rejection of a transaction that had no effect.
-fn not_committed(error: Error) -> Result<Committed, Setback> {
+fn classify_rejection(error: Error) -> Result<CommitOutcome, AttemptFailure> {
     match error.code {
-        Code::VersionMismatch { .. } => Ok(Committed::No),
+        Code::VersionMismatch { .. } => Ok(CommitOutcome::GuardFailed),
         Code::Contended
         | Code::Unavailable
         | Code::Timeout
         | Code::NoLeader
         | Code::NotLeader { .. }
-        | Code::WrongGroup { .. } => Err(Setback::Again(error)),
-        _ => Err(Setback::Final(error)),
+        | Code::WrongGroup { .. } => Err(AttemptFailure::Retryable(error)),
+        _ => Err(AttemptFailure::Final(error)),
     }
 }
 
-fn found(answer: Answer) -> Result<Option<KeyReadResult>, Error> {
+fn parse_get_reply(answer: Answer) -> Result<Option<KeyReadResult>, Error> {
     match answer {
         Ok(Reply::Value { value, version, revision }) => Ok(Some(KeyReadResult { value, version, revision })),
         Ok(other) => unreachable!("a read of a key is answered with its value, not {other:?}"),
@@ -519,7 +565,7 @@ fn found(answer: Answer) -> Result<Option<KeyReadResult>, Error> {
 }
 
 /// The condition that a key is unchanged since it was read.
-pub(super) fn as_seen(found: Option<&KeyReadResult>) -> WritePrecondition {
+pub(super) fn expect_unchanged(found: Option<&KeyReadResult>) -> WritePrecondition {
     found.map_or(WritePrecondition::Absent, |found| WritePrecondition::Exactly {
         version: found.version,
         revision: found.revision,
@@ -527,7 +573,7 @@ pub(super) fn as_seen(found: Option<&KeyReadResult>) -> WritePrecondition {
 }
 
 /// Whether a key as read meets a condition.
-pub(super) fn meets(found: Option<&KeyReadResult>, expect: WritePrecondition) -> bool {
+pub(super) fn meets_expectation(found: Option<&KeyReadResult>, expect: WritePrecondition) -> bool {
     let (version, revision) = found.map_or_else(Default::default, |found| (found.version, found.revision));
-    holds(expect, version, revision)
+    meets_condition(expect, version, revision)
 }

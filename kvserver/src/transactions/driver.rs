@@ -4,8 +4,8 @@
 //! others, and deletes its record once all have answered. Any number of nodes may do this at once, because every message is
 //! idempotent.
 
-use super::Shards;
-use crate::machine::{Errand, KvMachine};
+use super::ShardClient;
+use crate::machine::{KvMachine, RecoveryTask};
 use crate::replica::Replica;
 use futures_util::{StreamExt, stream};
 use proto::{GroupId, ShardId, ShardTransactionStatus, TransactionMessage};
@@ -18,44 +18,44 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// How often the driver checks for work.
-const PACE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The greatest age of the last command in a group with expiring leases or keys. They may last this much longer if a leader
 /// fails and a freshly started replica takes over.
 const TIME_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// The most recovery tasks per shard in one round, and per group at a time.
-const OF_SHARD_MAX: usize = 64;
-const AT_ONCE_MAX: usize = 256;
+const TASKS_PER_SHARD_MAX: usize = 64;
+const CONCURRENT_TASKS_MAX: usize = 256;
 
 /// The two kinds of round, kept apart so that expiry does not wait for recovery, which waits for other groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Round {
-    Due,
-    Errands,
+enum MaintenanceRound {
+    Expiry,
+    Recovery,
 }
 
 /// See the [module](self).
-pub(crate) struct TransactionDriver {
-    pub(crate) shards: Shards,
+pub(crate) struct TransactionRecoveryDriver {
+    pub(crate) shards: ShardClient,
 }
 
-impl TransactionDriver {
+impl TransactionRecoveryDriver {
     /// Runs until it is dropped. A group that waits for another delays only itself.
     pub(crate) async fn run(self) {
         let (mut rounds, mut at_work) = (JoinSet::new(), BTreeSet::new());
         loop {
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
             while let Some(ended) = rounds.try_join_next() {
                 match ended {
                     Ok(done) => drop(at_work.remove(&done)),
                     Err(error) => std::panic::resume_unwind(error.into_panic()),
                 }
             }
-            for replica in self.shards.router.replicas.led() {
-                for round in [Round::Due, Round::Errands] {
+            for replica in self.shards.router.replicas.leaders() {
+                for round in [MaintenanceRound::Expiry, MaintenanceRound::Recovery] {
                     if at_work.insert((replica.group.id(), round)) {
-                        rounds.spawn(tend(self.shards.clone(), replica.clone(), round));
+                        rounds.spawn(run_maintenance_round(self.shards.clone(), replica.clone(), round));
                     }
                 }
             }
@@ -64,23 +64,27 @@ impl TransactionDriver {
 }
 
 /// One round for a group that this node leads.
-async fn tend(shards: Shards, replica: Arc<Replica>, round: Round) -> (GroupId, Round) {
+async fn run_maintenance_round(
+    shards: ShardClient,
+    replica: Arc<Replica>,
+    round: MaintenanceRound,
+) -> (GroupId, MaintenanceRound) {
     let now_ms = replica.group.time_ms();
     match round {
-        Round::Due => {
+        MaintenanceRound::Expiry => {
             let due = replica.group.read_stale(|machine: &KvMachine| machine.due_shards(now_ms));
-            shards.expire(&due).await;
+            shards.expire_due(&due).await;
             if let Err(error) = replica.group.propose_time(TIME_LAG_MAX).await {
                 tracing::debug!(group = %replica.group.id(), %error, "cannot log the current time");
             }
         }
-        Round::Errands => {
+        MaintenanceRound::Recovery => {
             let draw = random().random_range(0.0..1.0);
-            let errands = |machine: &KvMachine| machine.errands(now_ms, OF_SHARD_MAX, draw);
+            let errands = |machine: &KvMachine| machine.errands(now_ms, TASKS_PER_SHARD_MAX, draw);
             let errands = replica.group.read_stale(errands);
-            let round = DriverPass { shards, silent: Mutex::default() };
-            let run = |(shard, errand)| round.run(shard, errand);
-            stream::iter(errands).for_each_concurrent(AT_ONCE_MAX, run).await;
+            let round = RecoveryPass { shards, silent: Mutex::default() };
+            let run = |(shard, errand)| round.run_task(shard, errand);
+            stream::iter(errands).for_each_concurrent(CONCURRENT_TASKS_MAX, run).await;
         }
     }
     (replica.group.id(), round)
@@ -88,50 +92,57 @@ async fn tend(shards: Shards, replica: Arc<Replica>, round: Round) -> (GroupId, 
 
 /// One round of a group's recovery tasks. It waits for an unresponsive group only once, because that would delay all tasks
 /// queued behind.
-struct DriverPass {
-    shards: Shards,
+struct RecoveryPass {
+    shards: ShardClient,
     /// The groups that have not answered.
     silent: Mutex<BTreeSet<GroupId>>,
 }
 
-impl DriverPass {
+impl RecoveryPass {
     /// Runs one recovery task, as far as other shards answer.
-    async fn run(&self, shard: ShardId, errand: Errand) {
+    async fn run_task(&self, shard: ShardId, errand: RecoveryTask) {
         let shards = &self.shards;
         match errand {
-            Errand::Ask { transaction, decider } if !self.is_silent(decider) => {
-                let committed = match shards.say(transaction, TransactionMessage::Ask, &[decider]).await.pop()
+            RecoveryTask::Ask { transaction, decider } if !self.is_unresponsive(decider) => {
+                let committed = match shards
+                    .send_decision_message(transaction, TransactionMessage::Ask, &[decider])
+                    .await
+                    .pop()
                 {
                     Some(Ok(standing)) => standing == ShardTransactionStatus::Committed,
                     Some(Err(error)) => {
                         tracing::debug!(%transaction, %error, "a transaction's decision is not known yet");
-                        return self.note_silent(&[decider]);
+                        return self.mark_unresponsive(&[decider]);
                     }
                     None => return,
                 };
                 tracing::info!(%transaction, committed, "finishing a transaction that its coordinator has left");
-                shards.say(transaction, TransactionMessage::Finish { committed }, &[shard]).await;
+                shards
+                    .send_decision_message(transaction, TransactionMessage::Finish { committed }, &[shard])
+                    .await;
             }
             // If one of them is unresponsive, the other shards' leaders ask for the decision themselves.
-            Errand::Tell { transaction, others } if !others.iter().any(|other| self.is_silent(*other)) => {
-                self.note_silent(&shards.conclude(transaction, &others, Some(shard)).await);
+            RecoveryTask::Tell { transaction, others }
+                if !others.iter().any(|other| self.is_unresponsive(*other)) =>
+            {
+                self.mark_unresponsive(&shards.finish_transaction(transaction, &others, Some(shard)).await);
             }
-            Errand::Release { lease, homes } => {
+            RecoveryTask::Release { lease, homes } => {
                 let (silent, answering): (Vec<_>, Vec<_>) =
-                    homes.into_iter().partition(|home| self.is_silent(*home));
-                self.note_silent(&shards.end_lease(lease, &answering, silent.is_empty()).await);
+                    homes.into_iter().partition(|home| self.is_unresponsive(*home));
+                self.mark_unresponsive(&shards.end_lease(lease, &answering, silent.is_empty()).await);
             }
-            Errand::Ask { .. } | Errand::Tell { .. } => {}
+            RecoveryTask::Ask { .. } | RecoveryTask::Tell { .. } => {}
         }
     }
 
-    fn is_silent(&self, shard: ShardId) -> bool {
+    fn is_unresponsive(&self, shard: ShardId) -> bool {
         let silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
         !silent.is_empty() && self.shards.group_of(shard).is_some_and(|group| silent.contains(&group))
     }
 
     /// Notes that the groups of these shards have not answered.
-    fn note_silent(&self, shards: &[ShardId]) {
+    fn mark_unresponsive(&self, shards: &[ShardId]) {
         let groups = shards.iter().filter_map(|shard| self.shards.group_of(*shard));
         self.silent.lock().unwrap_or_else(PoisonError::into_inner).extend(groups);
     }
@@ -140,29 +151,31 @@ impl DriverPass {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::routing::router::tests::{Bench, SOURCE};
-    use crate::transactions::CONCLUDE_TIME;
+    use crate::routing::router::tests::{RouterHarness, SOURCE};
+    use crate::transactions::CONCLUDE_TIMEOUT;
     use proto::{Code, Epoch, LeaseId, TransactionId};
     use tokio::time::Instant;
 
     /// However many tasks need an unresponsive group, it is waited for once, and all other tasks finish.
     #[tokio::test]
     async fn a_silent_group_is_waited_for_once() {
-        let bench = Bench::start().await;
+        let bench = RouterHarness::start().await;
         let (here, other, silent) = (ShardId(0), ShardId(2), ShardId(3));
         let moved = Code::WrongGroup { shard: silent, to: Some(GroupId(9)), epoch: Epoch(9) };
-        bench.router.routes.learn(SOURCE, &moved);
-        let round = DriverPass { shards: Shards::new(bench.router.clone()), silent: Mutex::default() };
-        let ask = |number, decider| Errand::Ask { transaction: TransactionId(number), decider };
-        round.run(here, ask(0, silent)).await;
+        bench.router.routes.learn_from_error(SOURCE, &moved);
+        let round = RecoveryPass { shards: ShardClient::new(bench.router.clone()), silent: Mutex::default() };
+        let ask = |number, decider| RecoveryTask::Ask { transaction: TransactionId(number), decider };
+        round.run_task(here, ask(0, silent)).await;
         let begun = Instant::now();
         for number in 1..10 {
-            round.run(here, ask(number, silent)).await;
+            round.run_task(here, ask(number, silent)).await;
         }
-        round.run(here, Errand::Tell { transaction: TransactionId(10), others: vec![silent] }).await;
-        round.run(here, Errand::Release { lease: LeaseId(1), homes: vec![silent] }).await;
-        round.run(here, ask(11, other)).await;
-        assert!(begun.elapsed() < CONCLUDE_TIME, "{:?}", begun.elapsed());
+        round
+            .run_task(here, RecoveryTask::Tell { transaction: TransactionId(10), others: vec![silent] })
+            .await;
+        round.run_task(here, RecoveryTask::Release { lease: LeaseId(1), homes: vec![silent] }).await;
+        round.run_task(here, ask(11, other)).await;
+        assert!(begun.elapsed() < CONCLUDE_TIMEOUT, "{:?}", begun.elapsed());
         let asked = bench.replica(SOURCE).group.read_stale(|machine| machine.due_shards(u64::MAX));
         assert_eq!(asked, [other], "it remembers what it was asked of");
     }

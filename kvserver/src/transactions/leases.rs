@@ -1,9 +1,12 @@
 //! Lease operations, and writes that attach to or depend on a lease.
 
 use super::backoff::Backoff;
-use super::coordinator::{Committed, Coordinator, Rest, Run, Setback, as_seen, meets};
-use super::plan::{Key, Plan};
-use super::{CONCLUDE_TIME, Shards};
+use super::coordinator::{
+    AttemptFailure, CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution,
+    expect_unchanged, meets_expectation,
+};
+use super::plan::{SpaceKey, TransactionPlan};
+use super::{CONCLUDE_TIMEOUT, ShardClient};
 use crate::request::RequestScope;
 use crate::service::{Answer, KeyReadResult, LeaseRequest, LeaseView, Operation, Reply, WriteLeaseOptions};
 use bytes::Bytes;
@@ -13,9 +16,9 @@ use rand::RngExt;
 use std::collections::BTreeSet;
 use tokio::time::Instant;
 
-impl Coordinator {
+impl TransactionCoordinator {
     /// Grants, renews, reads or revokes a lease.
-    pub(crate) async fn lease(
+    pub(crate) async fn execute_lease_request(
         &self,
         ask: LeaseRequest,
         deadline: Instant,
@@ -33,7 +36,7 @@ impl Coordinator {
             LeaseRequest::Look(lease) => (lease.shard(), LeaseCommand::Look(lease)),
             LeaseRequest::Revoke(lease) => (lease.shard(), LeaseCommand::End(lease)),
         };
-        shards.lease(shard, word, deadline, request_id).await
+        shards.send_lease_operation(shard, word, deadline, request_id).await
     }
 
     /// Executes a single-key write that involves a lease or a TTL.
@@ -43,20 +46,22 @@ impl Coordinator {
         operation: Operation,
         terms: WriteLeaseOptions,
     ) -> Answer {
-        let run = self.run(scope.deadline, scope.request_id);
-        self.see_through(async move { run.retry(|_| run.write_once(scope.space, &operation, terms)).await })
-            .await
+        let run = self.new_execution(scope.deadline, scope.request_id);
+        self.run_to_completion(
+            async move { run.retry(|_| run.write_once(scope.space, &operation, terms)).await },
+        )
+        .await
     }
 }
 
-impl Run {
+impl TransactionExecution {
     /// Writes a key if it is unchanged since it was read and the lease is alive.
     async fn write_once(
         &self,
         space: SpaceId,
         operation: &Operation,
         terms: WriteLeaseOptions,
-    ) -> Result<(Reply, Rest), Setback> {
+    ) -> Result<(Reply, PendingNotification), AttemptFailure> {
         let (key, expect, value) = match operation {
             Operation::Put { key, value, expect } | Operation::Append { key, value, expect } => {
                 (key, *expect, Some(value))
@@ -64,21 +69,21 @@ impl Run {
             Operation::Delete { key, expect } => (key, *expect, None),
             _ => return Err(Error::new(Code::BadRequest, "only writes rest on leases").into()),
         };
-        let place = Key { space, key: key.clone() };
+        let place = SpaceKey { space, key: key.clone() };
         self.admit_operation(&place, &operation.to_wire())?;
-        let seen = self.read(&BTreeSet::from([place.clone()])).await?;
+        let seen = self.read_keys(&BTreeSet::from([place.clone()])).await?;
         let found = seen[&place].as_ref();
         let (value, stay) = match (value, operation) {
             (Some(more), Operation::Append { .. }) => {
                 // An append keeps the key's expiry.
                 let stay = if terms.stay == KeyExpiry::Forever { KeyExpiry::AsBefore } else { terms.stay };
-                (Some(extended(found, more)), stay)
+                (Some(appended_value(found, more)), stay)
             }
             (Some(value), _) => (Some(value.clone()), terms.stay),
             (None, _) => (None, KeyExpiry::Forever),
         };
         let current = found.map_or(Version(0), |found| found.version);
-        if !meets(found, expect) {
+        if !meets_expectation(found, expect) {
             let why = format!("condition does not hold, the key is at version {current}");
             return Err(Error::new(Code::VersionMismatch { current }, why).into());
         }
@@ -91,13 +96,13 @@ impl Run {
             return Err(Error::new(Code::ValueTooLarge, why).into());
         }
         let shard = proto::shard_of(&place.key, self.shards.router.shards);
-        let guard: (Key, WritePrecondition) = (place.clone(), as_seen(found));
+        let guard: (SpaceKey, WritePrecondition) = (place.clone(), expect_unchanged(found));
         let changes = vec![(place, value, stay)];
-        self.has_room(&changes, &seen).await?;
+        self.check_quota(&changes, &seen).await?;
         let leases = terms.demands.into_iter().collect();
-        let plan = Plan { guards: vec![guard], changes, leases, ..Plan::default() };
+        let plan = TransactionPlan { guards: vec![guard], changes, leases, ..TransactionPlan::default() };
         match self.commit(&plan, Some(shard)).await? {
-            Committed::Yes(revision, rest) => {
+            CommitOutcome::Committed(revision, rest) => {
                 let reply = match length {
                     Some(length) => {
                         Reply::Written { version: Version(current.0 + 1), revision, length: length as u64 }
@@ -106,7 +111,9 @@ impl Run {
                 };
                 Ok((reply, rest))
             }
-            Committed::No | Committed::Overtaken(_) => Err(Setback::changed()),
+            CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => {
+                Err(AttemptFailure::read_conflict())
+            }
         }
     }
 }
@@ -119,16 +126,16 @@ struct LeaseReleaseProgress {
     silent: Vec<ShardId>,
 }
 
-fn extended(found: Option<&KeyReadResult>, more: &Bytes) -> Bytes {
+fn appended_value(found: Option<&KeyReadResult>, more: &Bytes) -> Bytes {
     match found {
         Some(found) => [&found.value[..], more].concat().into(),
         None => more.clone(),
     }
 }
 
-impl Shards {
+impl ShardClient {
     /// Sends a lease operation to a shard, and retries while a transaction relies on the lease.
-    async fn lease(
+    async fn send_lease_operation(
         &self,
         shard: ShardId,
         word: LeaseCommand,
@@ -142,23 +149,23 @@ impl Shards {
         let mut backoff = Backoff::until(deadline);
         loop {
             let ask = Operation::Lease { key: self.key_of(shard), word };
-            match self.ask_one(ask, deadline, request_id).await {
+            match self.execute_one(ask, deadline, request_id).await {
                 Ok(Reply::Lease(view)) => return Ok(view),
                 Ok(other) => unreachable!("a lease is answered with how it stands, not {other:?}"),
                 Err(error) if error.code == Code::NotFound => return Err(unknown()),
-                Err(error) if error.code == Code::Contended => backoff.after(error).await?,
+                Err(error) if error.code == Code::Contended => backoff.wait_or_fail(error).await?,
                 Err(error) => return Err(error),
             }
         }
     }
 
     /// Applies the due expirations in these shards. Failures are retried later.
-    pub(super) async fn expire(&self, due: &[ShardId]) {
+    pub(super) async fn expire_due(&self, due: &[ShardId]) {
         if due.is_empty() {
             return;
         }
         let expire = due.iter().map(|shard| Operation::Expire { key: self.key_of(*shard) });
-        let answers = self.ask(expire.collect(), Instant::now() + CONCLUDE_TIME, 0).await;
+        let answers = self.execute_all(expire.collect(), Instant::now() + CONCLUDE_TIMEOUT, 0).await;
         for (shard, error) in
             due.iter().zip(answers).filter_map(|(shard, answer)| Some((shard, answer.err()?)))
         {
@@ -169,12 +176,12 @@ impl Shards {
     /// Removes an ended lease's keys from these shards, and deletes the lease if they `are_all` that have any. Failures are
     /// retried later. Returns the shards that did not answer.
     pub(super) async fn end_lease(&self, lease: LeaseId, homes: &[ShardId], are_all: bool) -> Vec<ShardId> {
-        let until = Instant::now() + CONCLUDE_TIME;
-        let LeaseReleaseProgress { is_done, silent } = self.release(lease, homes, until).await;
+        let until = Instant::now() + CONCLUDE_TIMEOUT;
+        let LeaseReleaseProgress { is_done, silent } = self.remove_lease_keys(lease, homes, until).await;
         if is_done && are_all {
             let forget =
                 Operation::Lease { key: self.key_of(lease.shard()), word: LeaseCommand::Forget(lease) };
-            if let Err(error) = self.ask_one(forget, until, u128::from(lease.0)).await {
+            if let Err(error) = self.execute_one(forget, until, u128::from(lease.0)).await {
                 tracing::debug!(%lease, %error, "a lease has ended but cannot be deleted yet");
             }
         }
@@ -182,18 +189,23 @@ impl Shards {
     }
 
     /// Removes the keys of a lease that has ended from these shards.
-    async fn release(&self, lease: LeaseId, homes: &[ShardId], until: Instant) -> LeaseReleaseProgress {
+    async fn remove_lease_keys(
+        &self,
+        lease: LeaseId,
+        homes: &[ShardId],
+        until: Instant,
+    ) -> LeaseReleaseProgress {
         let (mut left, mut backoff) = (homes.to_vec(), Backoff::until(until));
         loop {
             let word = LeaseCommand::Release(lease);
             let release = left.iter().map(|home| Operation::Lease { key: self.key_of(*home), word });
-            let answers = self.ask(release.collect(), until, u128::from(lease.0)).await;
+            let answers = self.execute_all(release.collect(), until, u128::from(lease.0)).await;
             let is_done = |answer: &Answer| matches!(answer, Ok(Reply::Released { more: false }));
             let open = left.into_iter().zip(answers).filter(|(_, answer)| !is_done(answer));
             let open: Vec<(ShardId, Answer)> = open.collect();
             left = open.iter().map(|(home, _)| *home).collect();
             let more = || Error::new(Code::Contended, "a transaction under way holds a key of the lease");
-            if left.is_empty() || backoff.after(more()).await.is_err() {
+            if left.is_empty() || backoff.wait_or_fail(more()).await.is_err() {
                 let silent = open.into_iter().filter(|(_, answer)| answer.is_err()).map(|(home, _)| home);
                 return LeaseReleaseProgress { is_done: left.is_empty(), silent: silent.collect() };
             }

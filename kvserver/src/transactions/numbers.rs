@@ -1,23 +1,23 @@
 //! Caches the last number of each sequence that this node writes to; its lock serializes the writers.
 
-use super::plan::Key;
+use super::plan::SpaceKey;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The most cached sequences.
-const REMEMBERED_MAX: usize = 1 << 12;
+const CACHED_MAX: usize = 1 << 12;
 
 /// A sequence's last known number; locked by the write that takes the next.
-pub(super) type Last = Arc<tokio::sync::Mutex<u64>>;
+pub(super) type LastSequenceNumber = Arc<tokio::sync::Mutex<u64>>;
 
 /// The sequences that this node writes to.
 #[derive(Default)]
-pub(super) struct Numbers(Mutex<BTreeMap<Key, Last>>);
+pub(super) struct SequenceCache(Mutex<BTreeMap<SpaceKey, LastSequenceNumber>>);
 
-impl Numbers {
-    pub(super) fn of(&self, sequence: &Key) -> Last {
+impl SequenceCache {
+    pub(super) fn last_number(&self, sequence: &SpaceKey) -> LastSequenceNumber {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= REMEMBERED_MAX {
+        if known.len() >= CACHED_MAX {
             known.retain(|_, last| Arc::strong_count(last) > 1);
         }
         known.entry(sequence.clone()).or_default().clone()

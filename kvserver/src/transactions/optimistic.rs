@@ -1,8 +1,11 @@
 //! Commits a transaction that relies on scans and sequences. The client has done the reading, so the shards judge every condition: a
 //! range becomes a guard in each shard that may hold its keys, and a claim a tally in the shard of its prefix.
 
-use super::coordinator::{Committed, Coordinator, Rest, Run, Setback, SizeClass, check};
-use super::plan::{Key, Plan, changes};
+use super::coordinator::{
+    AttemptFailure, CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution,
+    TransactionSizeClass, validate_transaction,
+};
+use super::plan::{SpaceKey, TransactionPlan, planned_writes};
 use crate::machine::KeyRange;
 use crate::service::{KeyAction, KeyCondition, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 use bytes::Bytes;
@@ -13,7 +16,7 @@ use std::collections::BTreeMap;
 /// What a range guard takes in a log entry beside its key, with its shard's part, rounded up.
 const RANGE_GUARD_BYTES: usize = 32;
 
-impl Coordinator {
+impl TransactionCoordinator {
     /// `id` maps the names of the spaces in `reliance`.
     pub(crate) async fn commit_extended(
         &self,
@@ -21,7 +24,7 @@ impl Coordinator {
         reliance: TransactionDependencies,
         id: &(impl Fn(Option<String>) -> SpaceId + Sync),
     ) -> Result<ExtendedReply, Error> {
-        check(&transaction, SizeClass::Ordinary)?;
+        validate_transaction(&transaction, TransactionSizeClass::Ordinary)?;
         check_extension(&transaction, &reliance)?;
         let range = |ScannedRange { prefix, start, last, digests }: ScannedRange| ScannedRange {
             prefix: prefix.map_space(id),
@@ -31,15 +34,16 @@ impl Coordinator {
         };
         let claim = |claim: NumberClaim| (claim.prefix.map_space(id), claim.last, claim.taken);
         let ranges: Vec<_> = reliance.ranges.into_iter().map(range).collect();
-        let sequences: Vec<Key> = reliance.sequences.into_iter().map(|prefix| prefix.map_space(id)).collect();
-        let mut run = self.run(transaction.deadline, transaction.request_id);
+        let sequences: Vec<SpaceKey> =
+            reliance.sequences.into_iter().map(|prefix| prefix.map_space(id)).collect();
+        let mut run = self.new_execution(transaction.deadline, transaction.request_id);
         run.transaction = transaction;
         run.admit()?;
-        let plan = run.plan_of(&ranges, reliance.claims.into_iter().map(claim).collect())?;
-        self.see_through(async move {
+        let plan = run.build_plan(&ranges, reliance.claims.into_iter().map(claim).collect())?;
+        self.run_to_completion(async move {
             let mut positions = Vec::new();
             for sequence in &sequences {
-                positions.push(run.position(sequence).await?);
+                positions.push(run.sequence_position(sequence).await?);
             }
             let (held, rest) = run.retry(|_| run.commit_plan(&plan, &ranges)).await?;
             Ok((ExtendedReply { held, positions }, rest))
@@ -82,12 +86,12 @@ fn check_extension(
     Ok(())
 }
 
-impl Run {
-    fn plan_of(
+impl TransactionExecution {
+    fn build_plan(
         &self,
         ranges: &[ScannedRange<SpaceId>],
-        numbers: Vec<(Key, u64, u64)>,
-    ) -> Result<Plan, Error> {
+        numbers: Vec<(SpaceKey, u64, u64)>,
+    ) -> Result<TransactionPlan, Error> {
         let Transaction { conditions, then, leases, .. } = &self.transaction;
         let guards = conditions.iter().map(|(place, test)| match test {
             KeyCondition::Is(expect) => Ok((place.clone(), *expect)),
@@ -96,12 +100,12 @@ impl Run {
             }
         });
         numbers.iter().try_for_each(|(prefix, ..)| self.admit_sequence(prefix))?;
-        let mut plan = Plan {
+        let mut plan = TransactionPlan {
             guards: guards.collect::<Result<_, _>>()?,
-            changes: changes(then),
+            changes: planned_writes(then),
             leases: leases.clone(),
             numbers,
-            ..Plan::default()
+            ..TransactionPlan::default()
         };
         let mut bytes = plan.encoded_bytes();
         for range in ranges {
@@ -129,36 +133,37 @@ impl Run {
         let is_everywhere =
             |range: &ScannedRange<SpaceId>| proto::shard_of_prefix(&range.prefix.key, shards).is_none();
         plan.is_gated =
-            ranges.iter().any(is_everywhere) && !self.shards.are_together((0..shards).map(ShardId));
+            ranges.iter().any(is_everywhere) && !self.shards.are_in_one_group((0..shards).map(ShardId));
         Ok(plan)
     }
 
     /// One attempt: whether the plan's conditions held, so that it took effect.
     async fn commit_plan(
         &self,
-        plan: &Plan,
+        plan: &TransactionPlan,
         ranges: &[ScannedRange<SpaceId>],
-    ) -> Result<(bool, Rest), Setback> {
+    ) -> Result<(bool, PendingNotification), AttemptFailure> {
         if plan.is_empty() {
             return Ok((true, None));
         }
         // Preparing every shard costs far more than a scan, and holds the gate.
         for range in ranges.iter().filter(|_| plan.is_gated) {
-            if self.has_changed(range).await? {
+            if self.has_range_changed(range).await? {
                 return Ok((false, None));
             }
         }
         let places = plan.changes.iter().map(|(place, ..)| place);
-        let seen = self.read(&places.filter(|place| self.is_limited(place)).cloned().collect()).await?;
-        self.has_room(&plan.changes, &seen).await?;
+        let seen =
+            self.read_keys(&places.filter(|place| self.has_space_limits(place)).cloned().collect()).await?;
+        self.check_quota(&plan.changes, &seen).await?;
         Ok(match self.commit(plan, None).await? {
-            Committed::Yes(_, rest) => (true, rest),
-            Committed::No | Committed::Overtaken(_) => (false, None),
+            CommitOutcome::Committed(_, rest) => (true, rest),
+            CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => (false, None),
         })
     }
 
     /// Whether a new scan of a range differs from the client's. Only the shards can say that it is unchanged at the commit.
-    async fn has_changed(&self, range: &ScannedRange<SpaceId>) -> Result<bool, Error> {
+    async fn has_range_changed(&self, range: &ScannedRange<SpaceId>) -> Result<bool, Error> {
         let expected: BTreeMap<_, _> = range.digests.iter().copied().collect();
         let (mut found, mut after) = (BTreeMap::<ShardId, RangeDigest>::new(), None);
         // One key more than expected shows an insert.
@@ -179,13 +184,14 @@ impl Run {
 }
 
 /// A guard for each shard that may hold a key of the range.
-fn range_guards(range: &ScannedRange<SpaceId>, shards: u32) -> Vec<(ShardId, Key, WritePrecondition)> {
+fn range_guards(range: &ScannedRange<SpaceId>, shards: u32) -> Vec<(ShardId, SpaceKey, WritePrecondition)> {
     let ScannedRange { prefix, start, last, digests } = range;
     let key = KeyRange { space: prefix.space, prefix: &prefix.key, start, last: last.as_deref() }.guard_key();
-    let place = Key { space: SpaceId::SYSTEM, key: Bytes::from(key) };
+    let place = SpaceKey { space: SpaceId::SYSTEM, key: Bytes::from(key) };
     let digests: BTreeMap<_, _> = digests.iter().copied().collect();
     let concerned = proto::shard_of_prefix(&prefix.key, shards).map_or(0..shards, |only| only.0..only.0 + 1);
-    let guard =
-        |shard| (shard, place.clone(), KeyRange::expect(digests.get(&shard).copied().unwrap_or_default()));
+    let guard = |shard| {
+        (shard, place.clone(), KeyRange::condition_for(digests.get(&shard).copied().unwrap_or_default()))
+    };
     concerned.map(ShardId).map(guard).collect()
 }

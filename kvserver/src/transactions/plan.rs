@@ -1,6 +1,6 @@
 //! A transaction's commit plan, and each shard's part of it.
 
-use super::Shards;
+use super::ShardClient;
 use crate::service::{KeyAction, Operation, QualifiedKey};
 use bytes::Bytes;
 use proto::{
@@ -10,22 +10,22 @@ use proto::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A key of a known space.
-pub(super) type Key = QualifiedKey<SpaceId>;
+pub(super) type SpaceKey = QualifiedKey<SpaceId>;
 
 /// A key with its new value, if any, and its expiry.
-pub(super) type Change = (Key, Option<Bytes>, KeyExpiry);
+pub(super) type PlannedWrite = (SpaceKey, Option<Bytes>, KeyExpiry);
 
 /// A transaction's changes and the conditions that they rely on.
 #[derive(Default)]
-pub(super) struct Plan {
-    pub(super) guards: Vec<(Key, WritePrecondition)>,
-    pub(super) changes: Vec<Change>,
+pub(super) struct TransactionPlan {
+    pub(super) guards: Vec<(SpaceKey, WritePrecondition)>,
+    pub(super) changes: Vec<PlannedWrite>,
     /// Leases that must be alive.
     pub(super) leases: Vec<LeaseId>,
     /// The sequence numbers that it takes: the prefix, the previous number and the new one.
-    pub(super) numbers: Vec<(Key, u64, u64)>,
+    pub(super) numbers: Vec<(SpaceKey, u64, u64)>,
     /// Range guards, each with the shard that checks it.
-    pub(super) ranges: Vec<(ShardId, Key, WritePrecondition)>,
+    pub(super) ranges: Vec<(ShardId, SpaceKey, WritePrecondition)>,
     /// Whether it locks a range in every shard of several groups. Two such plans that prepare at the same time keep aborting each
     /// other, so each first takes an exclusive lock in the lowest shard, the gate.
     pub(super) is_gated: bool,
@@ -33,15 +33,15 @@ pub(super) struct Plan {
 
 /// A shard's part of a plan.
 #[derive(Default)]
-pub(super) struct ShardPlan {
-    guards: Vec<(Key, WritePrecondition)>,
-    changes: Vec<Change>,
+pub(super) struct ShardTransactionPlan {
+    guards: Vec<(SpaceKey, WritePrecondition)>,
+    changes: Vec<PlannedWrite>,
     ties: BTreeSet<LeaseDependency>,
-    numbers: Vec<(Key, u64, u64)>,
+    numbers: Vec<(SpaceKey, u64, u64)>,
 }
 
 /// The changes that actions make.
-pub(super) fn changes(actions: &[KeyAction<SpaceId>]) -> Vec<Change> {
+pub(super) fn planned_writes(actions: &[KeyAction<SpaceId>]) -> Vec<PlannedWrite> {
     let change = |action: &KeyAction<SpaceId>| match action {
         KeyAction::Get(_) => None,
         KeyAction::Put(place, value, stay) => Some((place.clone(), Some(value.clone()), *stay)),
@@ -50,7 +50,7 @@ pub(super) fn changes(actions: &[KeyAction<SpaceId>]) -> Vec<Change> {
     actions.iter().filter_map(change).collect()
 }
 
-impl Plan {
+impl TransactionPlan {
     /// Whether it concerns no shard.
     pub(super) fn is_empty(&self) -> bool {
         let Self { guards, changes, leases, numbers, ranges, .. } = self;
@@ -73,9 +73,9 @@ impl Plan {
     }
 
     /// Splits the plan by shard, in a cluster of `shards` shards.
-    pub(super) fn parts(&self, shards: u32) -> BTreeMap<ShardId, ShardPlan> {
-        let mut parts = BTreeMap::<ShardId, ShardPlan>::new();
-        let shard = |place: &Key| proto::shard_of(&place.key, shards);
+    pub(super) fn split_by_shard(&self, shards: u32) -> BTreeMap<ShardId, ShardTransactionPlan> {
+        let mut parts = BTreeMap::<ShardId, ShardTransactionPlan>::new();
+        let shard = |place: &SpaceKey| proto::shard_of(&place.key, shards);
         for guard in &self.guards {
             parts.entry(shard(&guard.0)).or_default().guards.push(guard.clone());
         }
@@ -98,7 +98,7 @@ impl Plan {
         }
         if self.is_gated {
             // A tally from 0 to 0 locks its sequence and changes nothing. No caller has a sequence in this space.
-            let gate = Key { space: SpaceId::SYSTEM, key: Bytes::new() };
+            let gate = SpaceKey { space: SpaceId::SYSTEM, key: Bytes::new() };
             parts.entry(ShardId(0)).or_default().numbers.push((gate, 0, 0));
         }
         for &lease in &self.leases {
@@ -108,8 +108,8 @@ impl Plan {
     }
 }
 
-impl ShardPlan {
-    fn part(&self) -> ShardTransactionPart<'_> {
+impl ShardTransactionPlan {
+    fn to_wire_part(&self) -> ShardTransactionPart<'_> {
         let guards = self.guards.iter();
         let guards = guards.map(|(place, expect)| KeyPrecondition {
             space: place.space,
@@ -136,46 +136,51 @@ impl ShardPlan {
         }
     }
 
-    pub(super) fn prepare(
+    pub(super) fn prepare_operation(
         &self,
-        shards: &Shards,
+        shards: &ShardClient,
         at: ShardId,
         transaction: TransactionId,
         decider: ShardId,
     ) -> Operation {
-        operation(
+        transact_operation(
             shards,
             at,
             self.adds_data(),
-            &TransactionStep::Prepare { transaction, part: self.part(), decider },
+            &TransactionStep::Prepare { transaction, part: self.to_wire_part(), decider },
         )
     }
 
-    pub(super) fn commit(
+    pub(super) fn commit_operation(
         &self,
-        shards: &Shards,
+        shards: &ShardClient,
         at: ShardId,
         transaction: TransactionId,
         others: &[ShardId],
     ) -> Operation {
-        operation(
+        transact_operation(
             shards,
             at,
             self.adds_data(),
-            &TransactionStep::Commit { transaction, part: self.part(), others: others.to_vec() },
+            &TransactionStep::Commit { transaction, part: self.to_wire_part(), others: others.to_vec() },
         )
     }
 
     /// Commits in several shards of one group.
-    pub(super) fn commit_together(
+    pub(super) fn commit_together_operation(
         &self,
-        shards: &Shards,
+        shards: &ShardClient,
         at: ShardId,
         others: &BTreeMap<ShardId, Self>,
     ) -> Operation {
         let adds_data = others.values().chain([self]).any(Self::adds_data);
-        let others = others.iter().map(|(at, plan)| (*at, plan.part())).collect();
-        operation(shards, at, adds_data, &TransactionStep::CommitTogether { part: self.part(), others })
+        let others = others.iter().map(|(at, plan)| (*at, plan.to_wire_part())).collect();
+        transact_operation(
+            shards,
+            at,
+            adds_data,
+            &TransactionStep::CommitTogether { part: self.to_wire_part(), others },
+        )
     }
 
     fn adds_data(&self) -> bool {
@@ -183,6 +188,11 @@ impl ShardPlan {
     }
 }
 
-fn operation(shards: &Shards, at: ShardId, adds_data: bool, step: &TransactionStep<'_>) -> Operation {
+fn transact_operation(
+    shards: &ShardClient,
+    at: ShardId,
+    adds_data: bool,
+    step: &TransactionStep<'_>,
+) -> Operation {
     Operation::Transact { key: shards.key_of(at), adds_data, step: proto::encode(step).into() }
 }

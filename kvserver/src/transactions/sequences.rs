@@ -5,8 +5,8 @@
 //! the current number. An unknown sequence continues after the existing keys.
 
 use super::backoff::Backoff;
-use super::coordinator::{Committed, Coordinator, Rest, Run};
-use super::plan::{Key, Plan};
+use super::coordinator::{CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution};
+use super::plan::{SpaceKey, TransactionPlan};
 use crate::request::RequestScope;
 use crate::service::{Operation, Record, Reply, SEQUENCE_NUMBER_MAX, SequencedKey, WriteLeaseOptions};
 use bytes::Bytes;
@@ -21,12 +21,12 @@ const DIGITS: usize = 10;
 const PAGE: u32 = 1_000;
 const PAGE_BYTES: u32 = 256 << 10;
 
-fn numbered(prefix: &Bytes, number: u64) -> Bytes {
+fn sequence_key_for(prefix: &Bytes, number: u64) -> Bytes {
     proto::numbered_key(prefix, number).into()
 }
 
 /// The number that follows the prefix in a key; any suffix is ignored.
-fn number_of(prefix: &Bytes, key: &[u8]) -> Option<u64> {
+fn parse_sequence_number(prefix: &Bytes, key: &[u8]) -> Option<u64> {
     let digits = key.strip_prefix(&prefix[..])?.first_chunk::<DIGITS>()?;
     std::str::from_utf8(digits)
         .ok()
@@ -35,7 +35,7 @@ fn number_of(prefix: &Bytes, key: &[u8]) -> Option<u64> {
         .ok()
 }
 
-impl Coordinator {
+impl TransactionCoordinator {
     /// Writes a value under a prefix and the next number.
     pub(crate) async fn put_next(
         &self,
@@ -45,33 +45,36 @@ impl Coordinator {
         terms: WriteLeaseOptions,
     ) -> Result<SequencedKey, Error> {
         let RequestScope { space, deadline, request_id } = scope;
-        let (run, sequence) = (self.run(deadline, request_id), Key { space, key: prefix });
-        let longest = Key { space, key: numbered(&sequence.key, 0) };
+        let (run, sequence) = (self.new_execution(deadline, request_id), SpaceKey { space, key: prefix });
+        let longest = SpaceKey { space, key: sequence_key_for(&sequence.key, 0) };
         let put = proto::Operation::Put { key: &longest.key, value: &value, expect: WritePrecondition::Any };
         run.admit_operation(&longest, &put)?;
-        let last = self.numbers.of(&sequence);
+        let last = self.numbers.last_number(&sequence);
         let work = async move {
             let late = |_| Error::new(Code::Timeout, "too many others write to the sequence");
             let mut last = timeout_at(deadline, last.lock_owned()).await.map_err(late)?;
-            run.take_number(&sequence, &value, terms, &mut last).await
+            run.write_next_number(&sequence, &value, terms, &mut last).await
         };
-        self.see_through(work).await
+        self.run_to_completion(work).await
     }
 
     /// Deletes a sequence; the next number then follows the existing keys.
     pub(crate) async fn forget_sequence(&self, scope: RequestScope, prefix: Bytes) -> Result<(), Error> {
-        let (run, sequence) =
-            (self.run(scope.deadline, scope.request_id), Key { space: scope.space, key: prefix });
+        let (run, sequence) = (
+            self.new_execution(scope.deadline, scope.request_id),
+            SpaceKey { space: scope.space, key: prefix },
+        );
         run.admit_operation(
             &sequence,
             &proto::Operation::Delete { key: &sequence.key, expect: WritePrecondition::Any },
         )?;
-        let mut last = run.last_taken(&sequence).await?;
+        let mut last = run.last_allocated_number(&sequence).await?;
         while last > 0 {
-            let plan = Plan { numbers: vec![(sequence.clone(), last, 0)], ..Plan::default() };
-            match run.commit_patiently(&plan).await? {
-                Committed::Overtaken(at) => last = at,
-                Committed::Yes(..) | Committed::No => break,
+            let plan =
+                TransactionPlan { numbers: vec![(sequence.clone(), last, 0)], ..TransactionPlan::default() };
+            match run.commit_with_retries(&plan).await? {
+                CommitOutcome::SequenceMismatch(at) => last = at,
+                CommitOutcome::Committed(..) | CommitOutcome::GuardFailed => break,
             }
         }
         Ok(())
@@ -84,32 +87,41 @@ impl Coordinator {
         prefix: Bytes,
         number: u64,
     ) -> Result<u64, Error> {
-        let (run, sequence) =
-            (self.run(scope.deadline, scope.request_id), Key { space: scope.space, key: prefix });
+        let (run, sequence) = (
+            self.new_execution(scope.deadline, scope.request_id),
+            SpaceKey { space: scope.space, key: prefix },
+        );
         run.admit_sequence(&sequence)?;
-        let mut last = run.last_taken(&sequence).await?;
+        let mut last = run.last_allocated_number(&sequence).await?;
         loop {
             // The first number depends on the existing keys. Usually none is higher.
-            let next = if last == 0 { run.last_written(&sequence, number).await? } else { number.max(last) };
+            let next = if last == 0 {
+                run.highest_written_number(&sequence, number).await?
+            } else {
+                number.max(last)
+            };
             if next == last {
                 return Ok(last);
             }
-            let plan = Plan { numbers: vec![(sequence.clone(), last, next)], ..Plan::default() };
-            match run.commit_patiently(&plan).await? {
-                Committed::Overtaken(at) => last = at,
-                Committed::Yes(..) | Committed::No => return Ok(next),
+            let plan = TransactionPlan {
+                numbers: vec![(sequence.clone(), last, next)],
+                ..TransactionPlan::default()
+            };
+            match run.commit_with_retries(&plan).await? {
+                CommitOutcome::SequenceMismatch(at) => last = at,
+                CommitOutcome::Committed(..) | CommitOutcome::GuardFailed => return Ok(next),
             }
         }
     }
 }
 
-impl Run {
+impl TransactionExecution {
     /// Refuses a sequence whose keys could not be written.
-    pub(super) fn admit_sequence(&self, sequence: &Key) -> Result<(), Error> {
+    pub(super) fn admit_sequence(&self, sequence: &SpaceKey) -> Result<(), Error> {
         if sequence.key.is_empty() {
             return Err(Error::new(Code::BadRequest, "prefix is empty"));
         }
-        let key = numbered(&sequence.key, 0);
+        let key = sequence_key_for(&sequence.key, 0);
         self.admit_operation(
             sequence,
             &proto::Operation::Put { key: &key, value: &[], expect: WritePrecondition::Any },
@@ -117,85 +129,86 @@ impl Run {
     }
 
     /// The last number of a sequence, and the one that a write would take now.
-    pub(super) async fn position(&self, sequence: &Key) -> Result<SequencePosition, Error> {
+    pub(super) async fn sequence_position(&self, sequence: &SpaceKey) -> Result<SequencePosition, Error> {
         self.admit_sequence(sequence)?;
-        let last = self.last_taken(sequence).await?;
-        let next = self.free_from(sequence, self.next_after(sequence, last).await?).await?;
+        let last = self.last_allocated_number(sequence).await?;
+        let next = self.first_free_number(sequence, self.next_number_after(sequence, last).await?).await?;
         Ok(SequencePosition { last, next })
     }
 
     /// Writes a value under the next number; `last` is the last number known from the prefix's shard.
-    async fn take_number(
+    async fn write_next_number(
         &self,
-        sequence: &Key,
+        sequence: &SpaceKey,
         value: &Bytes,
         terms: WriteLeaseOptions,
         last: &mut u64,
-    ) -> Result<(SequencedKey, Rest), Error> {
+    ) -> Result<(SequencedKey, PendingNotification), Error> {
         if *last == 0 {
-            *last = self.last_taken(sequence).await?;
+            *last = self.last_allocated_number(sequence).await?;
         }
         let (space, length) = (sequence.space, value.len() as u64);
-        let mut number = self.next_after(sequence, *last).await?;
+        let mut number = self.next_number_after(sequence, *last).await?;
         let mut backoff = Backoff::until(self.transaction.deadline);
         loop {
             if number > SEQUENCE_NUMBER_MAX {
                 let why = format!("the sequence has come to its last number, {SEQUENCE_NUMBER_MAX}");
                 return Err(Error::new(Code::BadRequest, why));
             }
-            let place = Key { space, key: numbered(&sequence.key, number) };
+            let place = SpaceKey { space, key: sequence_key_for(&sequence.key, number) };
             let home = proto::shard_of(&place.key, self.shards.router.shards);
             let changes = vec![(place.clone(), Some(value.clone()), terms.stay)];
-            self.has_room(&changes, &BTreeMap::from([(place.clone(), None)])).await?;
-            let plan = Plan {
+            self.check_quota(&changes, &BTreeMap::from([(place.clone(), None)])).await?;
+            let plan = TransactionPlan {
                 guards: vec![(place.clone(), WritePrecondition::Absent)],
                 changes,
                 leases: terms.demands.into_iter().collect(),
                 numbers: vec![(sequence.clone(), *last, number)],
-                ..Plan::default()
+                ..TransactionPlan::default()
             };
             match self.commit(&plan, Some(home)).await {
-                Ok(Committed::Yes(revision, rest)) => {
+                Ok(CommitOutcome::Committed(revision, rest)) => {
                     *last = number;
                     return Ok((SequencedKey { key: place.key, number, revision, length }, rest));
                 }
-                Ok(Committed::Overtaken(at)) => {
+                Ok(CommitOutcome::SequenceMismatch(at)) => {
                     *last = at;
-                    number = self.next_after(sequence, at).await?;
+                    number = self.next_number_after(sequence, at).await?;
                 }
                 // A client has written that key directly.
-                Ok(Committed::No) => number = self.free_from(sequence, number).await?,
-                Err(setback) => setback.wait_out(&mut backoff).await?,
+                Ok(CommitOutcome::GuardFailed) => number = self.first_free_number(sequence, number).await?,
+                Err(setback) => setback.back_off(&mut backoff).await?,
             }
         }
     }
 
     /// The last number taken, according to the prefix's shard; 0 for none.
-    async fn last_taken(&self, sequence: &Key) -> Result<u64, Error> {
+    async fn last_allocated_number(&self, sequence: &SpaceKey) -> Result<u64, Error> {
         // No sequence reaches this number, so the shard replies with the current one.
-        let plan = Plan { numbers: vec![(sequence.clone(), u64::MAX, 0)], ..Plan::default() };
-        match self.commit_patiently(&plan).await? {
-            Committed::Overtaken(last) => Ok(last),
-            Committed::Yes(..) | Committed::No => {
+        let plan =
+            TransactionPlan { numbers: vec![(sequence.clone(), u64::MAX, 0)], ..TransactionPlan::default() };
+        match self.commit_with_retries(&plan).await? {
+            CommitOutcome::SequenceMismatch(last) => Ok(last),
+            CommitOutcome::Committed(..) | CommitOutcome::GuardFailed => {
                 unreachable!("a number that no sequence reaches was the last one")
             }
         }
     }
 
     /// The number to try after the last one that was taken.
-    async fn next_after(&self, sequence: &Key, last: u64) -> Result<u64, Error> {
-        Ok(if last == 0 { self.last_written(sequence, 0).await? + 1 } else { last + 1 })
+    async fn next_number_after(&self, sequence: &SpaceKey, last: u64) -> Result<u64, Error> {
+        Ok(if last == 0 { self.highest_written_number(sequence, 0).await? + 1 } else { last + 1 })
     }
 
     /// The highest number above `least` that has a key, or else `least`.
     ///
     /// Any number of non-numeric keys may lie among the numbers. Each round searches only between the highest hit and the
     /// range known to be empty, so such keys are scanned once in total.
-    async fn last_written(&self, sequence: &Key, least: u64) -> Result<u64, Error> {
+    async fn highest_written_number(&self, sequence: &SpaceKey, least: u64) -> Result<u64, Error> {
         let (mut last, mut most) = (least, SEQUENCE_NUMBER_MAX);
         while last < most {
             let middle = if last == least { least + 1 } else { last + (most - last).div_ceil(2) };
-            match self.first_between(sequence, middle, most).await? {
+            match self.first_number_between(sequence, middle, most).await? {
                 Some(found) => last = found,
                 None => most = middle - 1,
             }
@@ -204,14 +217,20 @@ impl Run {
     }
 
     /// The first number from `number` on that has a key; none is beyond `most`.
-    async fn first_between(&self, sequence: &Key, number: u64, most: u64) -> Result<Option<u64>, Error> {
+    async fn first_number_between(
+        &self,
+        sequence: &SpaceKey,
+        number: u64,
+        most: u64,
+    ) -> Result<Option<u64>, Error> {
         let prefix = &sequence.key;
-        let (start, end) = (numbered(prefix, number), numbered(prefix, most));
+        let (start, end) = (sequence_key_for(prefix, number), sequence_key_for(prefix, most));
         // The first key is enough, unless there are non-numeric keys.
         let (mut after, mut limit) = (None, 1);
         loop {
             let (records, more) = self.scan_page(sequence, (start.clone(), after), limit).await?;
-            if let Some(found) = records.iter().find_map(|record| number_of(prefix, &record.key)) {
+            if let Some(found) = records.iter().find_map(|record| parse_sequence_number(prefix, &record.key))
+            {
                 return Ok(Some(found));
             }
             after = records.last().map(|last| last.key.clone()).filter(|last| more && *last <= end);
@@ -223,13 +242,13 @@ impl Run {
     }
 
     /// The first number from `number` on that no key has.
-    async fn free_from(&self, sequence: &Key, mut number: u64) -> Result<u64, Error> {
+    async fn first_free_number(&self, sequence: &SpaceKey, mut number: u64) -> Result<u64, Error> {
         let prefix = &sequence.key;
-        let (start, mut after) = (numbered(prefix, number), None);
+        let (start, mut after) = (sequence_key_for(prefix, number), None);
         loop {
             let (records, more) = self.scan_page(sequence, (start.clone(), after), PAGE).await?;
             for Record { key, .. } in &records {
-                let next = numbered(prefix, number);
+                let next = sequence_key_for(prefix, number);
                 if *key > next {
                     return Ok(number);
                 }
@@ -245,12 +264,12 @@ impl Run {
     /// One linearizable page of the keys under a prefix, from one key on or after another; whether there are more.
     pub(super) async fn scan_page(
         &self,
-        Key { space, key: prefix }: &Key,
+        SpaceKey { space, key: prefix }: &SpaceKey,
         (start, after): (Bytes, Option<Bytes>),
         limit: u32,
     ) -> Result<(Vec<Record>, bool), Error> {
         let scan = Operation::Scan { prefix: prefix.clone(), after, start, limit, bytes_max: PAGE_BYTES };
-        let answers = self.read_in(*space, vec![scan]).await;
+        let answers = self.read_in_space(*space, vec![scan]).await;
         match answers.into_iter().next().expect("there is an answer for each question")? {
             Reply::Page { records, more } => Ok((records, more)),
             other => unreachable!("a scan is answered with a page, not {other:?}"),
@@ -258,7 +277,7 @@ impl Run {
     }
 
     /// Commits a plan, retrying conflicts.
-    async fn commit_patiently(&self, plan: &Plan) -> Result<Committed, Error> {
+    async fn commit_with_retries(&self, plan: &TransactionPlan) -> Result<CommitOutcome, Error> {
         self.retry(|_| self.commit(plan, None)).await
     }
 }
@@ -271,13 +290,13 @@ mod tests {
     #[test]
     fn keys_have_their_numbers() {
         let prefix = Bytes::from_static(b"jobs/");
-        let key = numbered(&prefix, 42);
+        let key = sequence_key_for(&prefix, 42);
         assert_eq!(key, "jobs/0000000042");
-        assert_eq!(numbered(&prefix, SEQUENCE_NUMBER_MAX), "jobs/9999999999");
-        assert_eq!(number_of(&prefix, &key), Some(42));
-        assert_eq!(number_of(&prefix, b"jobs/0000000042/owner"), Some(42));
+        assert_eq!(sequence_key_for(&prefix, SEQUENCE_NUMBER_MAX), "jobs/9999999999");
+        assert_eq!(parse_sequence_number(&prefix, &key), Some(42));
+        assert_eq!(parse_sequence_number(&prefix, b"jobs/0000000042/owner"), Some(42));
         for other in [&b"jobs/42"[..], b"jobs/+000000042", b"jobs/settings-of", b"job"] {
-            assert_eq!(number_of(&prefix, other), None, "{other:?}");
+            assert_eq!(parse_sequence_number(&prefix, other), None, "{other:?}");
         }
     }
 }

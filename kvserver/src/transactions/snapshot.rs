@@ -4,54 +4,58 @@
 //! that concurrent readers queue and cannot deadlock.
 
 use super::backoff::Backoff;
-use super::coordinator::{Run, Seen, Setback};
-use super::plan::{Key, Plan, ShardPlan};
-use super::{draw, standing};
+use super::coordinator::{AttemptFailure, ReadSet, TransactionExecution};
+use super::plan::{ShardTransactionPlan, SpaceKey, TransactionPlan};
+use super::{random_transaction_id, transaction_status};
 use crate::service::Operation;
 use proto::{Code, Error, FailureOutcome, ShardTransactionStatus, WritePrecondition};
 use std::collections::BTreeSet;
 
-impl Run {
+impl TransactionExecution {
     /// Reads keys while they are locked.
-    pub(super) async fn read_held(&self, keys: &BTreeSet<Key>) -> Result<Seen, Setback> {
-        let (shards, transaction) = (&self.shards, draw());
+    pub(super) async fn read_locked(&self, keys: &BTreeSet<SpaceKey>) -> Result<ReadSet, AttemptFailure> {
+        let (shards, transaction) = (&self.shards, random_transaction_id());
         let began_ms = shards.router.host.clock_ms();
         let guards = keys.iter().map(|key| (key.clone(), WritePrecondition::Any)).collect();
-        let parts = Plan { guards, ..Plan::default() }.parts(shards.router.shards);
-        let Some(&decider) = parts.keys().next_back() else { return Ok(Seen::new()) };
+        let parts =
+            TransactionPlan { guards, ..TransactionPlan::default() }.split_by_shard(shards.router.shards);
+        let Some(&decider) = parts.keys().next_back() else { return Ok(ReadSet::new()) };
         let mut held = Vec::new();
         let read = async {
             for (&at, part) in &parts {
                 held.push(at);
-                self.hold(part.prepare(shards, at, transaction, decider)).await?;
+                self.lock_keys(part.prepare_operation(shards, at, transaction, decider)).await?;
             }
-            let seen = self.read(keys).await?;
+            let seen = self.read_keys(keys).await?;
             // A shard that released its locks meanwhile has asked the deciding shard first, which then rejects this commit.
-            let commit = ShardPlan::default().commit(shards, decider, transaction, &held);
+            let commit =
+                ShardTransactionPlan::default().commit_operation(shards, decider, transaction, &held);
             let (deadline, request_id) = (self.transaction.deadline, self.transaction.request_id);
-            let answer = shards.ask_to_commit(commit, began_ms, deadline, request_id).await;
-            match standing(answer) {
+            let answer = shards.send_commit(commit, began_ms, deadline, request_id).await;
+            match transaction_status(answer) {
                 Ok((ShardTransactionStatus::Committed, _)) => Ok(seen),
-                _ => Err(Setback::changed()),
+                _ => Err(AttemptFailure::read_conflict()),
             }
         };
         let read = read.await;
         // The transaction changes nothing, whatever its decision.
-        shards.conclude(transaction, &held, read.is_ok().then_some(decider)).await;
+        shards.finish_transaction(transaction, &held, read.is_ok().then_some(decider)).await;
         read
     }
 
     /// Locks the keys of a shard's part, retrying until others release them.
-    async fn hold(&self, prepare: Operation) -> Result<(), Setback> {
+    async fn lock_keys(&self, prepare: Operation) -> Result<(), AttemptFailure> {
         let (deadline, request_id) = (self.transaction.deadline, self.transaction.request_id);
         let mut backoff = Backoff::until(deadline);
         loop {
-            match standing(self.shards.ask_one(prepare.clone(), deadline, request_id).await) {
+            match transaction_status(self.shards.execute_one(prepare.clone(), deadline, request_id).await) {
                 Ok(_) => return Ok(()),
                 Err(error) if error.code == Code::Contended => {
-                    backoff.after(error).await?;
+                    backoff.wait_or_fail(error).await?;
                 }
-                Err(error) => return Err(Setback::Final(Error { outcome: FailureOutcome::None, ..error })),
+                Err(error) => {
+                    return Err(AttemptFailure::Final(Error { outcome: FailureOutcome::None, ..error }));
+                }
             }
         }
     }

@@ -7,12 +7,12 @@
 //! Pure except for the queues: it produces requests for replicas and consumes their replies. A watcher drops duplicates, so
 //! delivering a change twice is safe; skipping one is not.
 
-use crate::machine::Change;
+use crate::machine::KeyEventKind;
 use crate::service::{KeyChange, WatchTarget};
-use crate::watching::filter::{Filter, Pattern};
-use crate::watching::news::{Cursor, Found, ToldChange};
-use crate::watching::selection::Selection;
-use crate::watching::token::Positions;
+use crate::watching::filter::{WatchKeyFilter, WatchKeyPattern};
+use crate::watching::news::{ReportedChange, ShardWatchCursor, WatchPollResult};
+use crate::watching::selection::WatchSelection;
+use crate::watching::token::WatchPositions;
 use bytes::Bytes;
 use proto::{GroupId, Revision, ShardId, SpaceId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,30 +23,30 @@ use tokio::sync::mpsc;
 const QUEUE_MAX: usize = 16;
 
 /// The filter is rebuilt after one request per this many watchers, which amortizes the cost.
-const GATHERED_EACH: usize = 64;
+const WATCHERS_PER_REBUILD_STEP: usize = 64;
 
 /// A batch of changes for one watcher.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct News {
+pub(crate) struct ChangeBatch {
     /// In order within each shard.
     pub(crate) changes: Vec<Arc<KeyChange>>,
     /// These shards are delivered completely up to these revisions.
-    pub(crate) reached: Positions,
+    pub(crate) reached: WatchPositions,
     /// The shards in which the watcher has caught up with everything that existed at its start.
     pub(crate) joined: Vec<ShardId>,
 }
 
 /// A message in a watcher's queue.
 #[derive(Clone, Debug)]
-pub(crate) enum Message {
+pub(crate) enum WatcherMessage {
     /// Boxed, because each queue preallocates space for many messages.
-    News(Box<News>),
+    Changes(Box<ChangeBatch>),
     /// Everything is delivered up to these revisions.
-    Reached(Arc<Positions>),
+    Progress(Arc<WatchPositions>),
     /// Some changes have been compacted.
-    Forgotten,
+    Compacted,
     /// No current replica of this group has answered for a while.
-    Unanswered(GroupId),
+    GroupUnavailable(GroupId),
 }
 
 /// Identifies a registered watcher.
@@ -54,10 +54,10 @@ pub(crate) enum Message {
 pub(crate) struct WatcherId(u64);
 
 #[derive(Debug)]
-struct Member {
-    selection: Selection,
+struct RegisteredWatcher {
+    selection: WatchSelection,
     shards: Vec<ShardId>,
-    queue: mpsc::Sender<Message>,
+    queue: mpsc::Sender<WatcherMessage>,
 }
 
 /// A position in the order of a group's queries; the lowest comes first.
@@ -67,33 +67,33 @@ struct Member {
 /// rest keep their positions. New queries join at the back, and the first query always has its turn. No query therefore
 /// waits for more replies than there were queries ahead of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn(u64);
+struct QueryOrder(u64);
 
 #[derive(Debug)]
-struct Front {
+struct ShardWatchProgress {
     /// The group that is polled.
-    home: GroupId,
+    group: GroupId,
     /// `None` until a replica has reported the shard's revision.
-    told: Option<Revision>,
+    delivered: Option<Revision>,
     members: usize,
     /// How many of them want values.
     values: usize,
-    turn: Turn,
+    turn: QueryOrder,
 }
 
 /// A watcher that has not reached a shard's front yet.
 #[derive(Debug)]
-struct Joining {
-    told: Option<Revision>,
+struct CatchUpState {
+    delivered: Option<Revision>,
     /// The shard's revision at the watcher's first query. The watcher catches up separately at least to there, because a
     /// reply may be truncated.
     goal: Option<Revision>,
-    turn: Turn,
+    turn: QueryOrder,
 }
 
 /// The watchers of one space.
 #[derive(Debug, Default)]
-struct Index {
+struct WatcherKeyIndex {
     keys: HashMap<Bytes, BTreeSet<WatcherId>>,
     prefixes: HashMap<Bytes, BTreeSet<WatcherId>>,
     /// How many prefixes there are of each length.
@@ -102,37 +102,37 @@ struct Index {
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(crate) struct Audience {
+pub(crate) struct WatcherRegistry {
     last: u64,
-    members: BTreeMap<WatcherId, Member>,
-    fronts: BTreeMap<ShardId, Front>,
-    joining: BTreeMap<(ShardId, WatcherId), Joining>,
+    members: BTreeMap<WatcherId, RegisteredWatcher>,
+    fronts: BTreeMap<ShardId, ShardWatchProgress>,
+    joining: BTreeMap<(ShardId, WatcherId), CatchUpState>,
     /// The last assigned position.
-    turn: Turn,
-    spaces: HashMap<SpaceId, Index>,
+    turn: QueryOrder,
+    spaces: HashMap<SpaceId, WatcherKeyIndex>,
     /// Matches everything that any watcher wants.
-    wanted: Arc<Filter>,
+    filter: Arc<WatchKeyFilter>,
     /// The number of requests since a watcher left and `wanted` became possibly too wide.
     outdated: Option<usize>,
     /// The groups that have a reader task.
-    asked: BTreeSet<GroupId>,
+    polled_groups: BTreeSet<GroupId>,
     is_closed: bool,
 }
 
 /// The queries for a group, each for all watchers of a shard or for one that is catching up.
-pub(crate) type Questions = Vec<(Option<WatcherId>, Cursor)>;
+pub(crate) type WatchQueries = Vec<(Option<WatcherId>, ShardWatchCursor)>;
 
 /// A query with its result.
-type Answered = ((Option<WatcherId>, Cursor), Found);
+type AnsweredWatchQuery = ((Option<WatcherId>, ShardWatchCursor), WatchPollResult);
 
-impl Audience {
+impl WatcherRegistry {
     /// Adds a watcher that starts in each shard after a revision, or from now. `home` maps a shard to its group.
-    pub(crate) fn enter(
+    pub(crate) fn register(
         &mut self,
-        selection: Selection,
+        selection: WatchSelection,
         from: Vec<(ShardId, Option<Revision>)>,
         home: impl Fn(ShardId) -> GroupId,
-    ) -> (WatcherId, mpsc::Receiver<Message>) {
+    ) -> (WatcherId, mpsc::Receiver<WatcherMessage>) {
         let (queue, messages) = mpsc::channel(QUEUE_MAX);
         self.last += 1;
         let id = WatcherId(self.last);
@@ -147,23 +147,24 @@ impl Audience {
                 of_prefix.insert(id);
             }
         }
-        let turn = self.last_turn();
+        let turn = self.next_query_order();
         for (shard, after) in &from {
-            let new = || Front { home: home(*shard), told: None, members: 0, values: 0, turn };
+            let new =
+                || ShardWatchProgress { group: home(*shard), delivered: None, members: 0, values: 0, turn };
             let front = self.fronts.entry(*shard).or_insert_with(new);
             front.members += 1;
             front.values += usize::from(selection.values);
-            self.joining.insert((*shard, id), Joining { told: *after, goal: None, turn });
+            self.joining.insert((*shard, id), CatchUpState { delivered: *after, goal: None, turn });
         }
-        Arc::make_mut(&mut self.wanted).add(Pattern::from(&selection));
+        Arc::make_mut(&mut self.filter).add(WatchKeyPattern::from(&selection));
         let shards = from.into_iter().map(|(shard, _)| shard).collect();
-        self.members.insert(id, Member { selection, shards, queue });
+        self.members.insert(id, RegisteredWatcher { selection, shards, queue });
         (id, messages)
     }
 
     /// At most `most` watched keys and prefixes, with their watcher counts.
     pub(crate) fn selections(&self, most: usize) -> Vec<(SpaceId, WatchTarget, usize)> {
-        let of_space = |(space, index): (&SpaceId, &Index)| {
+        let of_space = |(space, index): (&SpaceId, &WatcherKeyIndex)| {
             let space = *space;
             let keys = index.keys.iter().map(|(key, of)| (WatchTarget::Key(key.clone()), of.len()));
             let prefixes =
@@ -177,8 +178,8 @@ impl Audience {
     }
 
     /// Removes a watcher; its queue ends.
-    pub(crate) fn leave(&mut self, id: WatcherId) {
-        let Some(Member { selection, shards, .. }) = self.members.remove(&id) else { return };
+    pub(crate) fn unregister(&mut self, id: WatcherId) {
+        let Some(RegisteredWatcher { selection, shards, .. }) = self.members.remove(&id) else { return };
         self.outdated.get_or_insert(0);
         for shard in shards {
             self.joining.remove(&(shard, id));
@@ -192,9 +193,9 @@ impl Audience {
         }
         let Some(index) = self.spaces.get_mut(&selection.space) else { return };
         match &selection.watched {
-            WatchTarget::Key(key) => drop(without(&mut index.keys, key, id)),
+            WatchTarget::Key(key) => drop(remove_from_index(&mut index.keys, key, id)),
             WatchTarget::Prefix(prefix) => {
-                if without(&mut index.prefixes, prefix, id)
+                if remove_from_index(&mut index.prefixes, prefix, id)
                     && let Some(count) = index.lengths.get_mut(&prefix.len())
                 {
                     *count -= 1;
@@ -224,67 +225,67 @@ impl Audience {
     }
 
     /// The watched groups without a reader task; the caller must start one for each.
-    pub(crate) fn take_unasked(&mut self) -> Vec<GroupId> {
-        let homes: BTreeSet<GroupId> = self.fronts.values().map(|front| front.home).collect();
-        let new: Vec<GroupId> = homes.difference(&self.asked).copied().collect();
-        self.asked.extend(&new);
+    pub(crate) fn take_unpolled_groups(&mut self) -> Vec<GroupId> {
+        let homes: BTreeSet<GroupId> = self.fronts.values().map(|front| front.group).collect();
+        let new: Vec<GroupId> = homes.difference(&self.polled_groups).copied().collect();
+        self.polled_groups.extend(&new);
         new
     }
 
     /// The groups that are polled for these shards.
-    pub(crate) fn homes(&self, shards: &[ShardId]) -> BTreeSet<GroupId> {
-        shards.iter().filter_map(|shard| Some(self.fronts.get(shard)?.home)).collect()
+    pub(crate) fn groups_of_shards(&self, shards: &[ShardId]) -> BTreeSet<GroupId> {
+        shards.iter().filter_map(|shard| Some(self.fronts.get(shard)?.group)).collect()
     }
 
     /// The queries for a group, in order. If there are none, its reader task ends.
-    pub(crate) fn questions(&mut self, group: GroupId) -> Questions {
+    pub(crate) fn pending_queries(&mut self, group: GroupId) -> WatchQueries {
         let mut questions = Vec::new();
-        for (&shard, front) in self.fronts.iter().filter(|(_, front)| front.home == group) {
-            let cursor = |after| Cursor { shard, after, values: front.values > 0 };
-            if front.told.is_some() {
-                questions.push((front.turn, (None, cursor(front.told))));
+        for (&shard, front) in self.fronts.iter().filter(|(_, front)| front.group == group) {
+            let cursor = |after| ShardWatchCursor { shard, after, values: front.values > 0 };
+            if front.delivered.is_some() {
+                questions.push((front.turn, (None, cursor(front.delivered))));
             }
             let joining = self.joining.range((shard, WatcherId(0))..=(shard, WatcherId(u64::MAX)));
             for ((_, id), one) in joining {
                 // A query without a revision returns the shard's current one.
-                let goal = (one.goal.is_none() && one.told.is_some()).then_some(None);
-                let asked = goal.into_iter().chain([one.told]);
+                let goal = (one.goal.is_none() && one.delivered.is_some()).then_some(None);
+                let asked = goal.into_iter().chain([one.delivered]);
                 questions.extend(asked.map(|after| (one.turn, (Some(*id), cursor(after)))));
             }
         }
         if questions.is_empty() {
-            self.asked.remove(&group);
+            self.polled_groups.remove(&group);
         }
         questions.sort_by_key(|(turn, _)| *turn);
         questions.into_iter().map(|(_, question)| question).collect()
     }
 
-    /// The filter for all watchers. Callers take it together with the [queries](Self::questions), because shared results go
+    /// The filter for all watchers. Callers take it together with the [queries](Self::pending_queries), because shared results go
     /// only to the watchers registered at that moment.
-    pub(crate) fn wanted(&mut self) -> Arc<Filter> {
+    pub(crate) fn filter(&mut self) -> Arc<WatchKeyFilter> {
         if let Some(questions) = &mut self.outdated {
             *questions += 1;
-            if *questions * GATHERED_EACH >= self.members.len() {
-                let selections = self.members.values().map(|member| Pattern::from(&member.selection));
-                self.wanted = Arc::new(selections.collect());
+            if *questions * WATCHERS_PER_REBUILD_STEP >= self.members.len() {
+                let selections = self.members.values().map(|member| WatchKeyPattern::from(&member.selection));
+                self.filter = Arc::new(selections.collect());
                 self.outdated = None;
             }
         }
-        self.wanted.clone()
+        self.filter.clone()
     }
 
     /// A new position at the back.
-    fn last_turn(&mut self) -> Turn {
+    fn next_query_order(&mut self) -> QueryOrder {
         self.turn.0 += 1;
         self.turn
     }
 
     /// Moves the queries that had their turn in a reply to the back.
-    fn queue_again(&mut self, answered: &[Answered]) {
-        let turn = self.last_turn();
+    fn requeue_answered(&mut self, answered: &[AnsweredWatchQuery]) {
+        let turn = self.next_query_order();
         let mut has_told = false;
-        for ((whom, Cursor { shard, .. }), found) in answered {
-            let is_told = matches!(found, Found::Changes { changes, .. } if !changes.is_empty());
+        for ((whom, ShardWatchCursor { shard, .. }), found) in answered {
+            let is_told = matches!(found, WatchPollResult::Changes { changes, .. } if !changes.is_empty());
             if has_told && !is_told {
                 continue;
             }
@@ -300,101 +301,103 @@ impl Audience {
         }
     }
 
-    /// Delivers one consistent reply of a replica of `group` to its first [queries](Self::questions), in order. Returns the
+    /// Delivers one consistent reply of a replica of `group` to its first [queries](Self::pending_queries), in order. Returns the
     /// shards that the group does not serve, with their destinations if known.
-    pub(crate) fn take(
+    pub(crate) fn dispatch_results(
         &mut self,
         group: GroupId,
-        answered: impl IntoIterator<Item = Answered>,
+        answered: impl IntoIterator<Item = AnsweredWatchQuery>,
     ) -> BTreeMap<ShardId, Option<GroupId>> {
-        let mut answered: Vec<Answered> = answered.into_iter().collect();
-        self.queue_again(&answered);
+        let mut answered: Vec<AnsweredWatchQuery> = answered.into_iter().collect();
+        self.requeue_answered(&answered);
         // Shared changes come before a watcher joins, which would otherwise get them twice.
         answered.sort_by_key(|((whom, cursor), _)| (cursor.shard, *whom));
         let mut astray = BTreeMap::new();
         let mut news = BTreeMap::new();
         let mut lost = BTreeSet::new();
-        for ((whom, Cursor { shard, after, .. }), found) in answered {
+        for ((whom, ShardWatchCursor { shard, after, .. }), found) in answered {
             // The shard may have moved or lost all its watchers since.
-            let Some(front) = self.fronts.get_mut(&shard).filter(|front| front.home == group) else {
+            let Some(front) = self.fronts.get_mut(&shard).filter(|front| front.group == group) else {
                 continue;
             };
             match (found, whom) {
-                (Found::Elsewhere { to }, _) => drop(astray.insert(shard, to)),
-                (Found::Changes { revision, changes }, None) => {
-                    front.told = front.told.max(Some(revision));
-                    self.tell_all(shard, revision, changes, &mut news);
+                (WatchPollResult::Elsewhere { to }, _) => drop(astray.insert(shard, to)),
+                (WatchPollResult::Changes { revision, changes }, None) => {
+                    front.delivered = front.delivered.max(Some(revision));
+                    self.deliver_to_all(shard, revision, changes, &mut news);
                 }
-                (Found::Forgotten { revision }, None) => {
-                    front.told = front.told.max(Some(revision));
+                (WatchPollResult::Forgotten { revision }, None) => {
+                    front.delivered = front.delivered.max(Some(revision));
                     let of_shard = self.members.iter().filter(|(id, member)| {
                         member.shards.binary_search(&shard).is_ok()
                             && !self.joining.contains_key(&(shard, **id))
                     });
                     lost.extend(of_shard.map(|(id, _)| *id));
                 }
-                (Found::Changes { revision, changes }, Some(id)) => {
-                    let front = *front.told.get_or_insert(revision);
+                (WatchPollResult::Changes { revision, changes }, Some(id)) => {
+                    let front = *front.delivered.get_or_insert(revision);
                     // The watcher may have left since the query.
                     let Some(joining) = self.joining.get_mut(&(shard, id)) else { continue };
                     if after.is_none() {
                         joining.goal = Some(revision);
-                        if joining.told.is_some() {
+                        if joining.delivered.is_some() {
                             continue;
                         }
                     }
                     let known = revision.max(after.unwrap_or_default());
                     // A replica that is behind the watcher cannot tell what the watcher lacks.
                     let has_joined = Some(revision) >= joining.goal.max(Some(front)).max(after);
-                    joining.told = Some(known);
+                    joining.delivered = Some(known);
                     if has_joined || after < Some(known) {
-                        self.tell_one(id, shard, known, changes, &mut news);
+                        self.deliver_to_watcher(id, shard, known, changes, &mut news);
                     }
                     if has_joined {
                         self.joining.remove(&(shard, id));
                         news.entry(id).or_default().joined.push(shard);
                     }
                 }
-                (Found::Forgotten { .. }, Some(id)) => drop(lost.insert(id)),
+                (WatchPollResult::Forgotten { .. }, Some(id)) => drop(lost.insert(id)),
             }
         }
-        lost.into_iter().for_each(|id| self.dismiss(id, Message::Forgotten));
+        lost.into_iter().for_each(|id| self.unregister_with_message(id, WatcherMessage::Compacted));
         for (id, news) in news {
             let Some(member) = self.members.get(&id) else { continue };
-            if member.queue.try_send(Message::News(Box::new(news))).is_err() {
-                self.leave(id);
+            if member.queue.try_send(WatcherMessage::Changes(Box::new(news))).is_err() {
+                self.unregister(id);
             }
         }
         astray
     }
 
     /// Removes all watchers of an unresponsive group's shards.
-    pub(crate) fn give_up(&mut self, group: GroupId) {
-        let is_asked = |shard: &ShardId| self.fronts.get(shard).is_some_and(|front| front.home == group);
+    pub(crate) fn fail_group_watchers(&mut self, group: GroupId) {
+        let is_asked = |shard: &ShardId| self.fronts.get(shard).is_some_and(|front| front.group == group);
         let watching = self.members.iter().filter(|(_, member)| member.shards.iter().any(is_asked));
         let watching: Vec<WatcherId> = watching.map(|(id, _)| *id).collect();
-        watching.into_iter().for_each(|id| self.dismiss(id, Message::Unanswered(group)));
+        watching
+            .into_iter()
+            .for_each(|id| self.unregister_with_message(id, WatcherMessage::GroupUnavailable(group)));
     }
 
     /// Removes a watcher with a final message.
-    fn dismiss(&mut self, id: WatcherId, last: Message) {
+    fn unregister_with_message(&mut self, id: WatcherId, last: WatcherMessage) {
         if let Some(member) = self.members.get(&id) {
             // A full queue closes without it, and its watcher resumes from its position.
             drop(member.queue.try_send(last));
         }
-        self.leave(id);
+        self.unregister(id);
     }
 
     /// Sets the group that is polled for a shard; returns whether it changed.
-    pub(crate) fn move_to(&mut self, shard: ShardId, home: GroupId) -> bool {
+    pub(crate) fn set_shard_group(&mut self, shard: ShardId, home: GroupId) -> bool {
         let front = self.fronts.get_mut(&shard);
-        front.is_some_and(|front| std::mem::replace(&mut front.home, home) != home)
+        front.is_some_and(|front| std::mem::replace(&mut front.group, home) != home)
     }
 
     /// Sends the shards' progress to all caught-up watchers, so that they can resume from there.
-    pub(crate) fn tell_progress(&self) {
-        let told = self.fronts.iter().filter_map(|(shard, front)| Some((*shard, front.told?)));
-        let all: Arc<Positions> = Arc::new(told.collect());
+    pub(crate) fn send_progress(&self) {
+        let told = self.fronts.iter().filter_map(|(shard, front)| Some((*shard, front.delivered?)));
+        let all: Arc<WatchPositions> = Arc::new(told.collect());
         let joining: BTreeSet<WatcherId> = self.joining.keys().map(|(_, id)| *id).collect();
         for (_, member) in self.members.iter().filter(|(id, _)| !joining.contains(id)) {
             let of_member = match &member.shards[..] {
@@ -405,33 +408,33 @@ impl Audience {
                 _ => all.clone(),
             };
             // A watcher with a full queue needs no progress mark.
-            drop(member.queue.try_send(Message::Reached(of_member)));
+            drop(member.queue.try_send(WatcherMessage::Progress(of_member)));
         }
     }
 
     /// Delivers a shard's changes to a watcher that is catching up; even without changes it learns its position.
-    fn tell_one(
+    fn deliver_to_watcher(
         &self,
         id: WatcherId,
         shard: ShardId,
         revision: Revision,
-        changes: Vec<ToldChange>,
-        news: &mut BTreeMap<WatcherId, News>,
+        changes: Vec<ReportedChange>,
+        news: &mut BTreeMap<WatcherId, ChangeBatch>,
     ) {
         let Some(member) = self.members.get(&id) else { return };
         let news = news.entry(id).or_default();
-        let wanted = changes.into_iter().filter(|change| member.selection.wants(change));
-        news.changes.extend(wanted.map(|change| Arc::new(shared(shard, change))));
+        let wanted = changes.into_iter().filter(|change| member.selection.matches(change));
+        news.changes.extend(wanted.map(|change| Arc::new(to_key_change(shard, change))));
         news.reached.push((shard, revision));
     }
 
     /// Delivers changes to the matching watchers that have caught up.
-    fn tell_all(
+    fn deliver_to_all(
         &self,
         shard: ShardId,
         revision: Revision,
-        changes: Vec<ToldChange>,
-        news: &mut BTreeMap<WatcherId, News>,
+        changes: Vec<ReportedChange>,
+        news: &mut BTreeMap<WatcherId, ChangeBatch>,
     ) {
         let mut told = BTreeSet::new();
         for change in changes {
@@ -445,7 +448,7 @@ impl Audience {
             if watchers.is_empty() {
                 continue;
             }
-            let change = Arc::new(shared(shard, change));
+            let change = Arc::new(to_key_change(shard, change));
             for id in watchers {
                 news.entry(id).or_default().changes.push(change.clone());
                 told.insert(id);
@@ -457,8 +460,8 @@ impl Audience {
     }
 }
 
-impl Selection {
-    fn wants(&self, change: &ToldChange) -> bool {
+impl WatchSelection {
+    fn matches(&self, change: &ReportedChange) -> bool {
         let is_watched = match &self.watched {
             WatchTarget::Key(key) => change.key == key[..],
             WatchTarget::Prefix(prefix) => change.key.starts_with(prefix),
@@ -467,21 +470,21 @@ impl Selection {
     }
 }
 
-fn shared(shard: ShardId, change: ToldChange) -> KeyChange {
-    let ToldChange { revision, change, key, now, .. } = change;
+fn to_key_change(shard: ShardId, change: ReportedChange) -> KeyChange {
+    let ReportedChange { revision, change, key, now, .. } = change;
     let (version, value) = now.map_or((None, None), |(version, value)| (Some(version), value));
     KeyChange {
         shard,
         revision,
         key: key.into(),
-        deleted: change == Change::Deleted,
+        deleted: change == KeyEventKind::Deleted,
         version,
         value: value.map(Bytes::from),
     }
 }
 
 /// Removes a watcher of `name`; returns whether it was the last.
-fn without(by_name: &mut HashMap<Bytes, BTreeSet<WatcherId>>, name: &Bytes, id: WatcherId) -> bool {
+fn remove_from_index(by_name: &mut HashMap<Bytes, BTreeSet<WatcherId>>, name: &Bytes, id: WatcherId) -> bool {
     let Some(ids) = by_name.get_mut(name) else { return false };
     ids.remove(&id);
     let is_last = ids.is_empty();

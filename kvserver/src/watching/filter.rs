@@ -1,56 +1,56 @@
 //! A bounded summary of the keys that a node's watchers want, which is sent to the polled replicas.
 //!
 //! It matches everything that any watcher wants, and possibly more: if there are too many patterns, the most similar ones
-//! merge into a shorter prefix, at worst a whole space. The [`audience`](super::audience) filters the results exactly.
+//! merge into a shorter prefix, at worst a whole space. The [`registry`](super::audience) filters the results exactly.
 
 use crate::service::WatchTarget;
-use crate::watching::selection::Selection;
+use crate::watching::selection::WatchSelection;
 use bincode::{Decode, Encode};
 use proto::SpaceId;
 
 /// The most patterns, except that each space keeps one.
-const TEXTS_MAX: usize = 64;
+const PATTERNS_MAX: usize = 64;
 
 /// The longest pattern; a longer one is truncated to a prefix.
-const TEXT_BYTES_MAX: usize = 128;
+const PATTERN_BYTES_MAX: usize = 128;
 
 /// One key or a prefix in a space.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct Pattern {
+pub(crate) struct WatchKeyPattern {
     space: SpaceId,
     text: Vec<u8>,
     is_prefix: bool,
 }
 
-impl Pattern {
+impl WatchKeyPattern {
     fn prefix(space: SpaceId, text: &[u8]) -> Self {
         Self { space, text: text.to_vec(), is_prefix: true }
     }
 
     /// Whether it matches every key that `other` matches.
     fn covers(&self, other: &Self) -> bool {
-        self.has(other.space, &other.text) && (self.is_prefix || !other.is_prefix)
+        self.matches(other.space, &other.text) && (self.is_prefix || !other.is_prefix)
     }
 
-    fn has(&self, space: SpaceId, key: &[u8]) -> bool {
+    fn matches(&self, space: SpaceId, key: &[u8]) -> bool {
         self.space == space && if self.is_prefix { key.starts_with(&self.text) } else { self.text == key }
     }
 
     /// The length of the common prefix; `None` for different spaces.
-    fn alike(&self, other: &Self) -> Option<usize> {
+    fn common_prefix_len(&self, other: &Self) -> Option<usize> {
         let same = self.text.iter().zip(&other.text).take_while(|(one, other)| one == other).count();
         (self.space == other.space).then_some(same)
     }
 }
 
-impl From<&Selection> for Pattern {
-    fn from(selection: &Selection) -> Self {
+impl From<&WatchSelection> for WatchKeyPattern {
+    fn from(selection: &WatchSelection) -> Self {
         let (text, is_prefix) = match &selection.watched {
             WatchTarget::Key(key) => (key, false),
             WatchTarget::Prefix(prefix) => (prefix, true),
         };
-        if text.len() > TEXT_BYTES_MAX {
-            return Self::prefix(selection.space, &text[..TEXT_BYTES_MAX]);
+        if text.len() > PATTERN_BYTES_MAX {
+            return Self::prefix(selection.space, &text[..PATTERN_BYTES_MAX]);
         }
         Self { space: selection.space, text: text.to_vec(), is_prefix }
     }
@@ -59,49 +59,50 @@ impl From<&Selection> for Pattern {
 /// See the [module](self). The patterns are sorted and none covers another, so only the last one at or before a key can
 /// match it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Filter(Vec<Pattern>);
+pub(crate) struct WatchKeyFilter(Vec<WatchKeyPattern>);
 
-impl Filter {
+impl WatchKeyFilter {
     /// Adds a pattern.
-    pub(crate) fn add(&mut self, pattern: Pattern) {
+    pub(crate) fn add(&mut self, pattern: WatchKeyPattern) {
         let mut next = Some(pattern);
         while let Some(pattern) = next {
-            if self.at(pattern.space, &pattern.text).is_some_and(|known| known.covers(&pattern)) {
+            if self.floor_pattern(pattern.space, &pattern.text).is_some_and(|known| known.covers(&pattern)) {
                 return;
             }
             self.0.retain(|known| !pattern.covers(known));
             let at = self.0.partition_point(|known| *known < pattern);
             self.0.insert(at, pattern);
-            next = if self.0.len() > TEXTS_MAX { self.most_alike() } else { None };
+            next = if self.0.len() > PATTERNS_MAX { self.longest_common_prefix() } else { None };
         }
     }
 
     /// Whether any watcher may want this key.
-    pub(crate) fn wants(&self, space: SpaceId, key: &[u8]) -> bool {
-        self.at(space, key).is_some_and(|pattern| pattern.has(space, key))
+    pub(crate) fn matches(&self, space: SpaceId, key: &[u8]) -> bool {
+        self.floor_pattern(space, key).is_some_and(|pattern| pattern.matches(space, key))
     }
 
     /// The patterns, as sent to another node, which [collects](FromIterator) them again.
-    pub(crate) fn patterns(&self) -> &[Pattern] {
+    pub(crate) fn patterns(&self) -> &[WatchKeyPattern] {
         &self.0
     }
 
     /// The last pattern at or before `text`.
-    fn at(&self, space: SpaceId, text: &[u8]) -> Option<&Pattern> {
+    fn floor_pattern(&self, space: SpaceId, text: &[u8]) -> Option<&WatchKeyPattern> {
         let behind = self.0.partition_point(|known| (known.space, &known.text[..]) <= (space, text));
         self.0[..behind].last()
     }
 
     /// The common prefix of the two most similar patterns of one space; `None` if each space has only one.
-    fn most_alike(&self) -> Option<Pattern> {
-        let pairs = self.0.windows(2).filter_map(|pair| Some((pair[0].alike(&pair[1])?, &pair[0])));
+    fn longest_common_prefix(&self) -> Option<WatchKeyPattern> {
+        let pairs =
+            self.0.windows(2).filter_map(|pair| Some((pair[0].common_prefix_len(&pair[1])?, &pair[0])));
         let (length, pattern) = pairs.max_by_key(|(length, _)| *length)?;
-        Some(Pattern::prefix(pattern.space, &pattern.text[..length]))
+        Some(WatchKeyPattern::prefix(pattern.space, &pattern.text[..length]))
     }
 }
 
-impl FromIterator<Pattern> for Filter {
-    fn from_iter<T: IntoIterator<Item = Pattern>>(patterns: T) -> Self {
+impl FromIterator<WatchKeyPattern> for WatchKeyFilter {
+    fn from_iter<T: IntoIterator<Item = WatchKeyPattern>>(patterns: T) -> Self {
         let mut filter = Self::default();
         patterns.into_iter().for_each(|pattern| filter.add(pattern));
         filter
@@ -114,22 +115,22 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
 
-    fn pattern(space: u32, watched: WatchTarget) -> Pattern {
-        Pattern::from(&Selection { space: SpaceId(space), watched, values: false })
+    fn pattern(space: u32, watched: WatchTarget) -> WatchKeyPattern {
+        WatchKeyPattern::from(&WatchSelection { space: SpaceId(space), watched, values: false })
     }
 
-    fn key(space: u32, key: &str) -> Pattern {
+    fn key(space: u32, key: &str) -> WatchKeyPattern {
         pattern(space, WatchTarget::Key(Bytes::copy_from_slice(key.as_bytes())))
     }
 
-    fn prefix(space: u32, prefix: &str) -> Pattern {
+    fn prefix(space: u32, prefix: &str) -> WatchKeyPattern {
         pattern(space, WatchTarget::Prefix(Bytes::copy_from_slice(prefix.as_bytes())))
     }
 
     /// A few patterns match exactly, and only in their space.
     #[test]
     fn few_are_exact() {
-        let filter: Filter =
+        let filter: WatchKeyFilter =
             [key(0, "job"), prefix(0, "jobs/"), key(0, "jobs/1"), prefix(2, ""), key(2, "x")]
                 .into_iter()
                 .collect();
@@ -145,7 +146,7 @@ mod tests {
             (2, "anything", true),
             (3, "jobs/7", false),
         ] {
-            assert_eq!(filter.wants(SpaceId(space), text.as_bytes()), is_wanted, "{space} {text}");
+            assert_eq!(filter.matches(SpaceId(space), text.as_bytes()), is_wanted, "{space} {text}");
         }
     }
 
@@ -153,20 +154,20 @@ mod tests {
     #[test]
     fn many_are_folded() {
         let locks = (0..10_000).map(|number| key(0, &format!("locks/{number:05}")));
-        let filter: Filter = locks.chain([prefix(0, "a/"), key(1, "b")]).collect();
-        assert!(filter.patterns().len() <= TEXTS_MAX);
-        let wants = |space, text: &str| filter.wants(SpaceId(space), text.as_bytes());
+        let filter: WatchKeyFilter = locks.chain([prefix(0, "a/"), key(1, "b")]).collect();
+        assert!(filter.patterns().len() <= PATTERNS_MAX);
+        let wants = |space, text: &str| filter.matches(SpaceId(space), text.as_bytes());
         assert!(wants(0, "locks/00000") && wants(0, "locks/09999") && wants(0, "a/1") && wants(1, "b"));
         assert!(!wants(0, "lock") && !wants(0, "jobs") && !wants(1, "locks/00000"));
-        let spaces: Filter = (0..200).flat_map(|space| [key(space, "a"), key(space, "b")]).collect();
+        let spaces: WatchKeyFilter = (0..200).flat_map(|space| [key(space, "a"), key(space, "b")]).collect();
         assert_eq!(spaces.patterns().len(), 200);
-        let long = "k".repeat(TEXT_BYTES_MAX + 1);
-        assert_eq!(key(0, &long), prefix(0, &long[..TEXT_BYTES_MAX]));
+        let long = "k".repeat(PATTERN_BYTES_MAX + 1);
+        assert_eq!(key(0, &long), prefix(0, &long[..PATTERN_BYTES_MAX]));
     }
 
-    fn any_pattern() -> impl Strategy<Value = Pattern> {
+    fn any_pattern() -> impl Strategy<Value = WatchKeyPattern> {
         let text = prop::collection::vec(0_u8..3, 0..6);
-        (0_u32..3, text, any::<bool>()).prop_map(|(space, text, is_prefix)| Pattern {
+        (0_u32..3, text, any::<bool>()).prop_map(|(space, text, is_prefix)| WatchKeyPattern {
             space: SpaceId(space),
             text,
             is_prefix,
@@ -180,15 +181,15 @@ mod tests {
             patterns in prop::collection::vec(any_pattern(), 0..200),
             keys in prop::collection::vec((0_u32..3, prop::collection::vec(0_u8..3, 0..7)), 50),
         ) {
-            let filter: Filter = patterns.iter().cloned().collect();
-            prop_assert!(filter.patterns().len() <= TEXTS_MAX);
+            let filter: WatchKeyFilter = patterns.iter().cloned().collect();
+            prop_assert!(filter.patterns().len() <= PATTERNS_MAX);
             prop_assert!(filter.patterns().is_sorted());
-            let again: Filter = filter.patterns().iter().cloned().collect();
+            let again: WatchKeyFilter = filter.patterns().iter().cloned().collect();
             prop_assert_eq!(&again, &filter);
             for (space, key) in keys {
                 let space = SpaceId(space);
-                let is_wanted = patterns.iter().any(|pattern| pattern.has(space, &key));
-                prop_assert!(filter.wants(space, &key) || !is_wanted, "{:?} {:?}", space, key);
+                let is_wanted = patterns.iter().any(|pattern| pattern.matches(space, &key));
+                prop_assert!(filter.matches(space, &key) || !is_wanted, "{:?} {:?}", space, key);
             }
         }
     }

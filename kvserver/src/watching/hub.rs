@@ -2,18 +2,20 @@
 //!
 //! A local replica is read whenever it applies something. Without one, the hub long-polls a member on another node. Any
 //! replica in contact with its leader will do: all report the same changes at the same revisions, some a little later. One
-//! that is catching up or partitioned is skipped. The router's [`Routes`] remember which member answers, across watches.
+//! that is catching up or partitioned is skipped. The router's [`RoutingTable`] remember which member answers, across watches.
 
 use crate::machine::KvMachine;
 use crate::replica::Replica;
-use crate::request::FRAME_ROOM;
+use crate::request::FRAME_RESERVED_BYTES;
 use crate::routing::router::Router;
-use crate::routing::routes::Routes;
+use crate::routing::routes::RoutingTable;
 use crate::service::WatchTarget;
-use crate::watching::audience::{Audience, Message, Questions, WatcherId};
-use crate::watching::filter::Filter;
-use crate::watching::news::{Cursor, Found, NarrowQuestion, Question, tell};
-use crate::watching::selection::Selection;
+use crate::watching::audience::{WatchQueries, WatcherId, WatcherMessage, WatcherRegistry};
+use crate::watching::filter::WatchKeyFilter;
+use crate::watching::news::{
+    FilteredWatchPollRequest, ShardWatchCursor, WatchPollRequest, WatchPollResult, collect_changes,
+};
+use crate::watching::selection::WatchSelection;
 use bytes::Bytes;
 use proto::{Code, Error, GroupId, NodeId, Revision, ShardId, SpaceId};
 use raftstore::{CallError, CallRejection, Group};
@@ -28,14 +30,14 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 pub(crate) const WATCH_SERVICE: u8 = 21;
 
 /// The service number for polling filtered changes. A build without it is polled for all changes.
-pub(crate) const NARROW_WATCH_SERVICE: u8 = 23;
+pub(crate) const FILTERED_WATCH_SERVICE: u8 = 23;
 
 /// The delay after a delivery, which batches the writes in between.
-const PACE: Duration = Duration::from_millis(1);
+const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 /// The delays before a shard is sought in another group, and before an unresponsive node is retried.
-const SEARCH_PACE: Duration = Duration::from_millis(10);
-const RETRY_PACE: Duration = Duration::from_millis(100);
+const REDIRECT_DELAY: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The longest idle poll, after which the replica is polled again, or another one if it is partitioned.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -44,7 +46,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const JOIN_WAIT: Duration = Duration::from_millis(10);
 
 /// How long a remote poll continues once there are new queries.
-const GATHER_PACE: Duration = Duration::from_millis(50);
+const QUERY_BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The extra time allowed for its reply.
 const WAIT_GRACE: Duration = Duration::from_secs(1);
@@ -53,40 +55,40 @@ const WAIT_GRACE: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The timeout for finding out why a replica is behind a watcher.
-const CONFIRM_TIME: Duration = Duration::from_millis(500);
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often watchers get a progress notification.
-const PROGRESS_PACE: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The most queries per message, such that they and their results, without keys and values, fit a frame. The rest go first
 /// next time.
-const QUESTIONS_MAX: usize = FRAME_ROOM / 32;
+const QUERIES_MAX: usize = FRAME_RESERVED_BYTES / 32;
 
 /// The most watchers per node.
 const WATCHERS_MAX: usize = 100_000;
 
 /// See the [module](self).
-pub(crate) struct Hub {
+pub(crate) struct WatchDispatcher {
     router: Arc<Router>,
-    audience: Mutex<Audience>,
+    registry: Mutex<WatcherRegistry>,
     /// Signals that there are new queries.
-    asks: watch::Sender<()>,
+    queries_changed: watch::Sender<()>,
     /// When another node last answered for each group that is watched.
     remote_answers: Mutex<BTreeMap<GroupId, Instant>>,
 }
 
-impl Hub {
+impl WatchDispatcher {
     pub(crate) fn new(router: Arc<Router>) -> Self {
         Self {
             router,
-            audience: Mutex::default(),
-            asks: watch::Sender::new(()),
+            registry: Mutex::default(),
+            queries_changed: watch::Sender::new(()),
             remote_answers: Mutex::default(),
         }
     }
 
     /// The number of watchers at this node.
-    pub(crate) fn watchers(&self) -> usize {
+    pub(crate) fn watcher_count(&self) -> usize {
         self.lock().len()
     }
 
@@ -96,7 +98,7 @@ impl Hub {
     }
 
     /// How many shards the cluster has.
-    pub(crate) fn shards(&self) -> u32 {
+    pub(crate) fn shard_count(&self) -> u32 {
         self.router.shards
     }
 
@@ -104,8 +106,8 @@ impl Hub {
     ///
     /// # Errors
     /// Why it is not, or no longer, allowed.
-    pub(crate) fn permit(&self, selection: &Selection) -> Result<(), Error> {
-        self.router.permit_read(selection.space)
+    pub(crate) fn check_allowed(&self, selection: &WatchSelection) -> Result<(), Error> {
+        self.router.check_read_allowed(selection.space)
     }
 
     /// Whether changes of `shards` reach this node: each group has a replica here that is well in touch with its leader, or another
@@ -113,23 +115,23 @@ impl Hub {
     pub(super) fn is_current(&self, shards: &[ShardId], since: Instant) -> bool {
         // Well before the replica is skipped, so that a caller's timeout starts early.
         let lag_max = self.router.touch_max * 2 / 3;
-        let homes = self.lock().homes(shards);
+        let homes = self.lock().groups_of_shards(shards);
         homes.into_iter().all(|group| {
-            let lag = replica_of(&self.router, group).and_then(|replica| replica.group.lag());
+            let lag = current_local_replica(&self.router, group).and_then(|replica| replica.group.lag());
             lag.is_some_and(|lag| lag <= lag_max)
                 || self.remote_answers().get(&group).is_some_and(|at| *at > since)
         })
     }
 
-    /// Adds a watcher; see [`Audience::enter`].
+    /// Adds a watcher; see [`WatcherRegistry::register`].
     ///
     /// # Errors
     /// [`Code::Overloaded`] with too many watchers, [`Code::Unavailable`] if a shard's group is unknown.
-    pub(super) fn enter(
+    pub(super) fn register(
         &self,
-        selection: Selection,
+        selection: WatchSelection,
         from: Vec<(ShardId, Option<Revision>)>,
-    ) -> Result<(WatcherId, mpsc::Receiver<Message>), Error> {
+    ) -> Result<(WatcherId, mpsc::Receiver<WatcherMessage>), Error> {
         let map = self.router.routes.map()?;
         let home = |shard| self.router.routes.group_of(&map, shard);
         if let Some((shard, _)) = from.iter().find(|(shard, _)| home(*shard).is_none()) {
@@ -145,18 +147,18 @@ impl Hub {
                 format!("this node already has {WATCHERS_MAX} watchers"),
             ));
         }
-        let entered = audience.enter(selection, from, |shard| home(shard).unwrap_or_default());
+        let entered = audience.register(selection, from, |shard| home(shard).unwrap_or_default());
         drop(audience);
-        self.asks.send_replace(());
+        self.queries_changed.send_replace(());
         Ok(entered)
     }
 
-    pub(super) fn leave(&self, id: WatcherId) {
-        self.lock().leave(id);
+    pub(super) fn unregister(&self, id: WatcherId) {
+        self.lock().unregister(id);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Audience> {
-        self.audience.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, WatcherRegistry> {
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn remote_answers(&self) -> MutexGuard<'_, BTreeMap<GroupId, Instant>> {
@@ -165,21 +167,21 @@ impl Hub {
 
     /// Runs a reader task for every watched group until it is dropped, which ends all watches.
     pub(crate) async fn run(self: Arc<Self>) {
-        let _open = Open(self.clone());
+        let _open = CloseWatchesGuard(self.clone());
         let mut readers = JoinSet::new();
-        let mut asks = self.asks.subscribe();
-        let mut due = Instant::now() + PROGRESS_PACE;
+        let mut asks = self.queries_changed.subscribe();
+        let mut due = Instant::now() + PROGRESS_INTERVAL;
         loop {
             asks.borrow_and_update();
-            for group in self.lock().take_unasked() {
-                readers.spawn(self.clone().read(group));
+            for group in self.lock().take_unpolled_groups() {
+                readers.spawn(self.clone().poll_group(group));
             }
-            let is_watched = self.watchers() > 0;
+            let is_watched = self.watcher_count() > 0;
             tokio::select! {
                 changed = asks.changed() => changed.expect("the sender is this hub's own"),
                 () = sleep_until(due), if is_watched => {
-                    self.lock().tell_progress();
-                    due = Instant::now() + PROGRESS_PACE;
+                    self.lock().send_progress();
+                    due = Instant::now() + PROGRESS_INTERVAL;
                 }
                 Some(ended) = readers.join_next() => ended.expect("a reader of changes does not panic"),
             }
@@ -187,43 +189,45 @@ impl Hub {
     }
 
     /// Polls one group for as long as it has watchers.
-    async fn read(self: Arc<Self>, group: GroupId) {
-        let mut asks = self.asks.subscribe();
+    async fn poll_group(self: Arc<Self>, group: GroupId) {
+        let mut asks = self.queries_changed.subscribe();
         let mut was_given_up = false;
         let mut answered = Instant::now();
         loop {
             asks.borrow_and_update();
             let (questions, wanted) = {
                 let mut audience = self.lock();
-                (audience.questions(group), audience.wanted())
+                (audience.pending_queries(group), audience.filter())
             };
             if questions.is_empty() {
                 self.remote_answers().remove(&group);
                 return;
             }
-            match replica_of(&self.router, group) {
+            match current_local_replica(&self.router, group) {
                 Some(replica) => {
-                    let cursors: Vec<Cursor> = questions.iter().map(|(_, cursor)| *cursor).collect();
+                    let cursors: Vec<ShardWatchCursor> =
+                        questions.iter().map(|(_, cursor)| *cursor).collect();
                     let mut applied = replica.group.applied();
                     applied.borrow_and_update();
-                    let found = look_at(&replica.group, &cursors, Some(&wanted), usize::MAX).await;
+                    let found =
+                        read_replica_changes(&replica.group, &cursors, Some(&wanted), usize::MAX).await;
                     answered = Instant::now();
                     // A replica whose disk stalls applies nothing, so only a timer shows that it has fallen behind.
                     let fresh_for =
                         self.router.touch_max.saturating_sub(replica.group.lag().unwrap_or_default());
                     // Holding the replica would hide its shutdown from this task.
                     drop(replica);
-                    if self.take(group, questions, found).await {
-                        sleep(PACE).await;
+                    if self.dispatch_results(group, questions, found).await {
+                        sleep(BATCH_DELAY).await;
                         continue;
                     }
                     tokio::select! {
                         applied = applied.changed() => if applied.is_err() {
                             // The replica has ended; another takes its place, here or elsewhere.
-                            sleep(RETRY_PACE).await;
+                            sleep(RETRY_DELAY).await;
                         },
                         _ = asks.changed() => {}
-                        () = sleep(WAIT_MAX.min(fresh_for + PACE)) => {}
+                        () = sleep(WAIT_MAX.min(fresh_for + BATCH_DELAY)) => {}
                     }
                 }
                 None => {
@@ -234,10 +238,10 @@ impl Hub {
                     let is_urgent = joins || was_given_up;
                     let wait = if is_urgent { JOIN_WAIT } else { WAIT_MAX };
                     let asked = tokio::select! {
-                        is_answered = self.ask_elsewhere(group, questions, &wanted, wait) => Some(is_answered),
-                        () = more_to_ask(&mut asks), if !is_urgent => None,
+                        is_answered = self.poll_remote(group, questions, &wanted, wait) => Some(is_answered),
+                        () = wait_for_new_queries(&mut asks), if !is_urgent => None,
                         // After an election the node that is asked may be the former leader, which hangs.
-                        () = local_replica_is_current(&self.router, group) => None,
+                        () = wait_for_current_replica(&self.router, group) => None,
                     };
                     was_given_up = asked.is_none();
                     match asked {
@@ -245,7 +249,9 @@ impl Hub {
                             answered = Instant::now();
                             self.remote_answers().insert(group, answered);
                         }
-                        Some(false) if answered.elapsed() >= SILENCE_MAX => self.lock().give_up(group),
+                        Some(false) if answered.elapsed() >= SILENCE_MAX => {
+                            self.lock().fail_group_watchers(group)
+                        }
                         Some(false) | None => {}
                     }
                 }
@@ -254,78 +260,85 @@ impl Hub {
     }
 
     /// Polls a group on other nodes and dispatches the results; returns whether any node answered.
-    async fn ask_elsewhere(
+    async fn poll_remote(
         &self,
         group: GroupId,
-        mut questions: Questions,
-        wanted: &Filter,
+        mut questions: WatchQueries,
+        wanted: &WatchKeyFilter,
         wait: Duration,
     ) -> bool {
-        questions.truncate(QUESTIONS_MAX);
+        questions.truncate(QUERIES_MAX);
         let cursors = questions.iter().map(|(_, cursor)| *cursor).collect();
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-        let question = Question { group, cursors, wait_ms };
-        let found = self.ask(NarrowQuestion { question, wanted: wanted.patterns().to_vec() }).await;
+        let question = WatchPollRequest { group, cursors, wait_ms };
+        let found = self
+            .poll_members(FilteredWatchPollRequest { question, wanted: wanted.patterns().to_vec() })
+            .await;
         let is_answered = found.is_some();
         match found {
-            Some(found) => drop(self.take(group, questions, found).await),
+            Some(found) => drop(self.dispatch_results(group, questions, found).await),
             None => {
-                sleep(RETRY_PACE).await;
+                sleep(RETRY_DELAY).await;
                 // The group may be gone, with no member left to say where its shards went.
                 let asked = questions.iter().map(|(_, cursor)| (cursor.shard, None));
-                self.look_elsewhere(group, asked.collect());
+                self.redirect_shards(group, asked.collect());
             }
         }
         is_answered
     }
 
     /// Dispatches the results; returns whether any was new.
-    async fn take(&self, group: GroupId, questions: Questions, found: Vec<Found>) -> bool {
-        let is_news = questions.iter().zip(&found).any(|((_, cursor), found)| found.is_news(cursor));
-        let astray = self.lock().take(group, questions.into_iter().zip(found));
+    async fn dispatch_results(
+        &self,
+        group: GroupId,
+        questions: WatchQueries,
+        found: Vec<WatchPollResult>,
+    ) -> bool {
+        let is_news = questions.iter().zip(&found).any(|((_, cursor), found)| found.has_progress(cursor));
+        let astray = self.lock().dispatch_results(group, questions.into_iter().zip(found));
         if !astray.is_empty() {
-            sleep(SEARCH_PACE).await;
-            self.look_elsewhere(group, astray);
+            sleep(REDIRECT_DELAY).await;
+            self.redirect_shards(group, astray);
         }
         is_news
     }
 
     /// Redirects the shards that `group` does not serve to their new groups.
-    fn look_elsewhere(&self, group: GroupId, astray: BTreeMap<ShardId, Option<GroupId>>) {
+    fn redirect_shards(&self, group: GroupId, astray: BTreeMap<ShardId, Option<GroupId>>) {
         let Ok(map) = self.router.routes.map() else { return };
         let mut audience = self.lock();
         let mut has_moved = false;
         for (shard, to) in astray {
             let known = to.or_else(|| self.router.routes.group_of(&map, shard));
-            has_moved |= audience.move_to(shard, known.unwrap_or(group));
+            has_moved |= audience.set_shard_group(shard, known.unwrap_or(group));
         }
         drop(audience);
         if has_moved {
-            self.asks.send_replace(());
+            self.queries_changed.send_replace(());
         }
     }
 
     /// Tries a group's members on other nodes in turn, the most likely first; `None` if none answers.
-    async fn ask(&self, mut question: NarrowQuestion) -> Option<Vec<Found>> {
+    async fn poll_members(&self, mut question: FilteredWatchPollRequest) -> Option<Vec<WatchPollResult>> {
         let map = self.router.routes.map().ok()?;
         let (group, count) = (question.question.group, question.question.cursors.len());
         let mut asked = BTreeSet::from([self.router.host.node()]);
         let mut time = WAIT_MAX + WAIT_GRACE;
-        while let Some(node) = self.router.routes.next_to_ask(&map, group, &asked) {
+        while let Some(node) = self.router.routes.next_node_to_try(&map, group, &asked) {
             asked.insert(node);
-            let Some(address) = Routes::peer_of(&map, node) else { continue };
-            let found = match self.call(node, &address, &question, time).await {
-                Ok(found) => proto::decode::<Vec<Found>>(&found).map_err(|error| error.to_string()),
+            let Some(address) = RoutingTable::peer_address(&map, node) else { continue };
+            let found = match self.poll_node(node, &address, &question, time).await {
+                Ok(found) => proto::decode::<Vec<WatchPollResult>>(&found).map_err(|error| error.to_string()),
                 Err(error) => {
                     if !matches!(error, CallError::Refused(CallRejection::Overloaded(_))) {
-                        self.router.routes.doubt(group, node);
+                        self.router.routes.suspect_leader(group, node);
                     }
                     Err(error.to_string())
                 }
             };
             match found {
                 Ok(found) if found.len() == count => {
-                    self.router.routes.answered(group, node);
+                    self.router.routes.record_responsive_member(group, node);
                     return Some(found);
                 }
                 Ok(_) => tracing::debug!(%group, %node, "cannot fetch changes: the answer does not fit"),
@@ -338,16 +351,16 @@ impl Hub {
     }
 
     /// Polls one node, without the filter if it does not support one.
-    async fn call(
+    async fn poll_node(
         &self,
         node: NodeId,
         address: &str,
-        asked: &NarrowQuestion,
+        asked: &FilteredWatchPollRequest,
         time: Duration,
     ) -> Result<Bytes, CallError> {
         let send =
             |service, body: Vec<u8>| self.router.host.call(node, address, service, Bytes::from(body), time);
-        match send(NARROW_WATCH_SERVICE, proto::encode(asked)).await {
+        match send(FILTERED_WATCH_SERVICE, proto::encode(asked)).await {
             Err(CallError::Refused(CallRejection::Unsupported(_))) => {
                 send(WATCH_SERVICE, proto::encode(&asked.question)).await
             }
@@ -358,34 +371,34 @@ impl Hub {
 
 /// Waits for new queries, and then a little longer to batch them: another node keeps working on each poll until it has
 /// changes, even on one that was cancelled here.
-async fn more_to_ask(asks: &mut watch::Receiver<()>) {
+async fn wait_for_new_queries(asks: &mut watch::Receiver<()>) {
     // The sender is the hub's own, which outlives its readers.
     if asks.changed().await.is_ok() {
-        sleep(GATHER_PACE).await;
+        sleep(QUERY_BATCH_DELAY).await;
     }
 }
 
 /// Resolves once this node has a replica of `group` that is up to date.
-async fn local_replica_is_current(router: &Router, group: GroupId) {
+async fn wait_for_current_replica(router: &Router, group: GroupId) {
     loop {
-        sleep(RETRY_PACE).await;
-        if replica_of(router, group).is_some() {
+        sleep(RETRY_DELAY).await;
+        if current_local_replica(router, group).is_some() {
             return;
         }
     }
 }
 
 /// Closes all watches when it is dropped.
-struct Open(Arc<Hub>);
+struct CloseWatchesGuard(Arc<WatchDispatcher>);
 
-impl Drop for Open {
+impl Drop for CloseWatchesGuard {
     fn drop(&mut self) {
         self.0.lock().close();
     }
 }
 
 /// This node's replica of a group, unless it is catching up or partitioned and so sees changes late or never.
-fn replica_of(router: &Router, group: GroupId) -> Option<Arc<Replica>> {
+fn current_local_replica(router: &Router, group: GroupId) -> Option<Arc<Replica>> {
     let is_up_to_date = |replica: &Arc<Replica>| {
         let lag = replica.group.lag();
         replica.group.has_recovered() && lag.is_some_and(|lag| lag <= router.touch_max)
@@ -397,24 +410,24 @@ fn replica_of(router: &Router, group: GroupId) -> Option<Arc<Replica>> {
 ///
 /// If a watcher is ahead of the replica, the replica first catches up to the leader's read index. If the watcher is still
 /// ahead, the cluster was restored and its revisions restarted, so the watcher's position is lost.
-async fn look_at(
+async fn read_replica_changes(
     group: &Group<KvMachine>,
-    cursors: &[Cursor],
-    wanted: Option<&Filter>,
+    cursors: &[ShardWatchCursor],
+    wanted: Option<&WatchKeyFilter>,
     payload_bytes_max: usize,
-) -> Vec<Found> {
-    let look = |machine: &KvMachine| tell(machine, cursors, wanted, payload_bytes_max);
+) -> Vec<WatchPollResult> {
+    let look = |machine: &KvMachine| collect_changes(machine, cursors, wanted, payload_bytes_max);
     let found = group.read_stale(look);
     if !cursors.iter().zip(&found).any(|(cursor, found)| found.is_behind(cursor)) {
         return found;
     }
-    let confirmed = timeout(CONFIRM_TIME, group.read_following(CONFIRM_TIME, look)).await;
+    let confirmed = timeout(CONFIRM_TIMEOUT, group.read_following(CONFIRM_TIMEOUT, look)).await;
     let Ok(Ok(mut confirmed)) = confirmed else { return found };
     for (cursor, found) in cursors.iter().zip(&mut confirmed) {
         if found.is_behind(cursor)
-            && let Found::Changes { revision, .. } = *found
+            && let WatchPollResult::Changes { revision, .. } = *found
         {
-            *found = Found::Forgotten { revision };
+            *found = WatchPollResult::Forgotten { revision };
         }
     }
     confirmed
@@ -424,32 +437,36 @@ async fn look_at(
 ///
 /// # Errors
 /// [`CallRejection`]; another replica may answer.
-pub(crate) async fn serve(router: &Router, body: &[u8], deadline: Duration) -> Result<Bytes, CallRejection> {
+pub(crate) async fn serve_watch_poll(
+    router: &Router,
+    body: &[u8],
+    deadline: Duration,
+) -> Result<Bytes, CallRejection> {
     let question = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
-    answer(router, question, None, deadline).await
+    long_poll_changes(router, question, None, deadline).await
 }
 
 /// Answers another node's poll once there are matching changes, or many others.
 ///
 /// # Errors
 /// [`CallRejection`]; another replica may answer.
-pub(crate) async fn serve_narrow(
+pub(crate) async fn serve_filtered_watch_poll(
     router: &Router,
     body: &[u8],
     deadline: Duration,
 ) -> Result<Bytes, CallRejection> {
-    let NarrowQuestion { question, wanted } =
+    let FilteredWatchPollRequest { question, wanted } =
         proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
-    answer(router, question, Some(wanted.into_iter().collect()), deadline).await
+    long_poll_changes(router, question, Some(wanted.into_iter().collect()), deadline).await
 }
 
-async fn answer(
+async fn long_poll_changes(
     router: &Router,
-    Question { group, cursors: asked, wait_ms }: Question,
-    wanted: Option<Filter>,
+    WatchPollRequest { group, cursors: asked, wait_ms }: WatchPollRequest,
+    wanted: Option<WatchKeyFilter>,
     deadline: Duration,
 ) -> Result<Bytes, CallRejection> {
-    let replica = replica_of(router, group);
+    let replica = current_local_replica(router, group);
     let missing = || CallRejection::Unavailable(format!("no replica of {group} that is up to date is here"));
     let replica = replica.ok_or_else(missing)?;
     let until = Instant::now() + deadline.min(Duration::from_millis(u64::from(wait_ms)));
@@ -457,18 +474,19 @@ async fn answer(
     let mut cursors = asked.clone();
     loop {
         applied.borrow_and_update();
-        let found = look_at(&replica.group, &cursors, wanted.as_ref(), router.payload_bytes_max).await;
-        let is_due = asked.iter().zip(&found).any(|(cursor, found)| found.is_due(cursor));
+        let found =
+            read_replica_changes(&replica.group, &cursors, wanted.as_ref(), router.payload_bytes_max).await;
+        let is_due = asked.iter().zip(&found).any(|(cursor, found)| found.should_reply_now(cursor));
         if is_due || !matches!(timeout_at(until, applied.changed()).await, Ok(Ok(()))) {
             return Ok(Bytes::from(proto::encode(&found)));
         }
         // Unwanted changes are scanned only once.
         for (cursor, found) in cursors.iter_mut().zip(&found) {
-            if let Found::Changes { revision, .. } = found {
+            if let WatchPollResult::Changes { revision, .. } = found {
                 cursor.after = cursor.after.max(Some(*revision));
             }
         }
-        sleep(PACE).await;
+        sleep(BATCH_DELAY).await;
     }
 }
 

@@ -1,7 +1,7 @@
 //! The changes that a replica reports to watchers, locally or on another node.
 
-use crate::machine::{Change, KvMachine};
-use crate::watching::filter::{Filter, Pattern};
+use crate::machine::{KeyEventKind, KvMachine};
+use crate::watching::filter::{WatchKeyFilter, WatchKeyPattern};
 use bincode::{Decode, Encode};
 use proto::{GroupId, Revision, ShardId, ShardState, SpaceId, Version};
 
@@ -15,11 +15,11 @@ const CHANGE_BYTES: usize = 32;
 
 /// Another node gets a shard's progress after at most this many unwanted changes: half of every replica's window, so that it
 /// can resume at any of them.
-const PASSED_MAX: u64 = 128;
+const SKIPPED_MAX: u64 = 128;
 
 /// A watch's position in one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Cursor {
+pub(crate) struct ShardWatchCursor {
     pub(crate) shard: ShardId,
     /// Everything up to this revision is known; `None` means from now on.
     pub(crate) after: Option<Revision>,
@@ -29,25 +29,25 @@ pub(crate) struct Cursor {
 
 /// A poll of a group's replica on another node, for all changes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Question {
+pub(crate) struct WatchPollRequest {
     pub(crate) group: GroupId,
-    pub(crate) cursors: Vec<Cursor>,
+    pub(crate) cursors: Vec<ShardWatchCursor>,
     /// How long to wait for changes.
     pub(crate) wait_ms: u32,
 }
 
 /// A poll for only the changes that match one of `wanted`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct NarrowQuestion {
-    pub(crate) question: Question,
-    pub(crate) wanted: Vec<Pattern>,
+pub(crate) struct FilteredWatchPollRequest {
+    pub(crate) question: WatchPollRequest,
+    pub(crate) wanted: Vec<WatchKeyPattern>,
 }
 
 /// The result for one cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Found {
+pub(crate) enum WatchPollResult {
     /// All wanted changes from the cursor up to this revision, which is the shard's own unless the result was truncated.
-    Changes { revision: Revision, changes: Vec<ToldChange> },
+    Changes { revision: Revision, changes: Vec<ReportedChange> },
     /// Some changes after the cursor are compacted or cannot be sent; the shard is at this revision.
     Forgotten { revision: Revision },
     /// The group does not serve the shard; its destination, if the replica knows it.
@@ -56,18 +56,18 @@ pub(crate) enum Found {
 
 /// A change of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ToldChange {
+pub(crate) struct ReportedChange {
     pub(crate) revision: Revision,
-    pub(crate) change: Change,
+    pub(crate) change: KeyEventKind,
     pub(crate) space: SpaceId,
     pub(crate) key: Vec<u8>,
     /// The key's version and value after the change; `None` for a deletion, or if a later change has replaced it.
     pub(crate) now: Option<(Version, Option<Vec<u8>>)>,
 }
 
-impl Found {
+impl WatchPollResult {
     /// Whether the result holds anything beyond the cursor.
-    pub(crate) fn is_news(&self, cursor: &Cursor) -> bool {
+    pub(crate) fn has_progress(&self, cursor: &ShardWatchCursor) -> bool {
         match self {
             Self::Changes { revision, .. } => cursor.after.is_none_or(|after| *revision > after),
             Self::Forgotten { .. } | Self::Elsewhere { .. } => true,
@@ -75,16 +75,16 @@ impl Found {
     }
 
     /// Whether the replica's revision of the shard is below `cursor`.
-    pub(crate) fn is_behind(&self, cursor: &Cursor) -> bool {
+    pub(crate) fn is_behind(&self, cursor: &ShardWatchCursor) -> bool {
         matches!(self, Self::Changes { revision, .. } if cursor.after > Some(*revision))
     }
 
     /// Whether a node that polled from `cursor` should get this result at once.
-    pub(crate) fn is_due(&self, cursor: &Cursor) -> bool {
+    pub(crate) fn should_reply_now(&self, cursor: &ShardWatchCursor) -> bool {
         match self {
             Self::Changes { revision, changes } => {
                 !changes.is_empty()
-                    || cursor.after.is_none_or(|after| revision.0.saturating_sub(after.0) >= PASSED_MAX)
+                    || cursor.after.is_none_or(|after| revision.0.saturating_sub(after.0) >= SKIPPED_MAX)
             }
             Self::Forgotten { .. } | Self::Elsewhere { .. } => true,
         }
@@ -95,64 +95,68 @@ impl Found {
 ///
 /// A key and its value may exceed a message between nodes if limits were higher when it was written. Beyond
 /// `payload_bytes_max` they count as compacted: no replica could ever send them, nor anything after them.
-pub(crate) fn tell(
+pub(crate) fn collect_changes(
     machine: &KvMachine,
-    cursors: &[Cursor],
-    wanted: Option<&Filter>,
+    cursors: &[ShardWatchCursor],
+    wanted: Option<&WatchKeyFilter>,
     payload_bytes_max: usize,
-) -> Vec<Found> {
+) -> Vec<WatchPollResult> {
     let mut bytes_left = BYTES_MAX;
-    let found = |cursor| found(machine, cursor, wanted, payload_bytes_max, &mut bytes_left);
+    let found = |cursor| collect_shard_changes(machine, cursor, wanted, payload_bytes_max, &mut bytes_left);
     cursors.iter().map(found).collect()
 }
 
-fn found(
+fn collect_shard_changes(
     machine: &KvMachine,
-    cursor: &Cursor,
-    wanted: Option<&Filter>,
+    cursor: &ShardWatchCursor,
+    wanted: Option<&WatchKeyFilter>,
     payload_bytes_max: usize,
     bytes_left: &mut usize,
-) -> Found {
+) -> WatchPollResult {
     let shard = cursor.shard;
-    let revision = match machine.told_revision(shard) {
+    let revision = match machine.watchable_revision(shard) {
         Ok(revision) => revision,
         Err(state) => {
             let to = if let ShardState::Dropped { to, .. } = state { Some(to) } else { None };
-            return Found::Elsewhere { to };
+            return WatchPollResult::Elsewhere { to };
         }
     };
     // A replica may be behind what others have reported; the caller finds out why.
     let Some(after) = cursor.after.filter(|after| *after < revision) else {
         return match machine.lifecycle(shard) {
             // The shard no longer changes here, and a group that has lost its quorum never drops it.
-            ShardState::Frozen { to, .. } if cursor.after.is_some() => Found::Elsewhere { to: Some(to) },
-            _ => Found::Changes { revision, changes: Vec::new() },
+            ShardState::Frozen { to, .. } if cursor.after.is_some() => {
+                WatchPollResult::Elsewhere { to: Some(to) }
+            }
+            _ => WatchPollResult::Changes { revision, changes: Vec::new() },
         };
     };
-    let Some(events) = machine.history_after(shard, after) else { return Found::Forgotten { revision } };
+    let Some(events) = machine.history_after(shard, after) else {
+        return WatchPollResult::Forgotten { revision };
+    };
     let (mut told, mut changes) = (after, Vec::new());
     for (passed, event) in events.enumerate() {
         if passed == CHANGES_MAX {
-            return Found::Changes { revision: told, changes };
+            return WatchPollResult::Changes { revision: told, changes };
         }
-        if wanted.is_some_and(|wanted| !wanted.wants(event.space, event.key)) {
+        if wanted.is_some_and(|wanted| !wanted.matches(event.space, event.key)) {
             told = event.revision;
             continue;
         }
-        let record = machine.told_record(shard, event.space, event.key);
+        let record = machine.watchable_record(shard, event.space, event.key);
         let record = record.filter(|record| record.revision == event.revision);
         let value = record.as_ref().filter(|_| cursor.values).map(|record| record.value);
         let payload = event.key.len() + value.map_or(0, <[u8]>::len);
         if payload > payload_bytes_max {
-            return Found::Forgotten { revision };
+            return WatchPollResult::Forgotten { revision };
         }
         let bytes = payload + CHANGE_BYTES;
         if bytes > *bytes_left && *bytes_left < BYTES_MAX {
-            return Found::Changes { revision: told, changes };
+            return WatchPollResult::Changes { revision: told, changes };
         }
         *bytes_left = bytes_left.saturating_sub(bytes);
         told = event.revision;
-        changes.push(ToldChange {
+        changes.push(ReportedChange {
             revision: event.revision,
             change: event.change,
             space: event.space,
@@ -160,14 +164,14 @@ fn found(
             now: record.map(|record| (record.version, value.map(<[u8]>::to_vec))),
         });
     }
-    Found::Changes { revision, changes }
+    WatchPollResult::Changes { revision, changes }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
     use crate::service::WatchTarget;
-    use crate::watching::selection::Selection;
+    use crate::watching::selection::WatchSelection;
     use bytes::Bytes;
     use proto::{Command, Epoch, KnownSpaces, Operation, Write, WritePrecondition};
     use raftstore::{ApplyContext, Machine};
@@ -198,24 +202,26 @@ pub(crate) mod tests {
         apply(machine, &command);
     }
 
-    fn cursor(shard: u32, after: u64) -> Cursor {
-        Cursor { shard: ShardId(shard), after: Some(Revision(after)), values: true }
+    fn cursor(shard: u32, after: u64) -> ShardWatchCursor {
+        ShardWatchCursor { shard: ShardId(shard), after: Some(Revision(after)), values: true }
     }
 
-    fn jobs() -> Filter {
+    fn jobs() -> WatchKeyFilter {
         let watched = WatchTarget::Prefix(Bytes::from_static(b"jobs/"));
-        [Pattern::from(&Selection { space: SpaceId::DEFAULT, watched, values: true })].into_iter().collect()
+        [WatchKeyPattern::from(&WatchSelection { space: SpaceId::DEFAULT, watched, values: true })]
+            .into_iter()
+            .collect()
     }
 
     /// The reported revisions, and the revision up to which the result is complete.
-    fn told(found: &Found) -> (Vec<u64>, u64) {
-        let Found::Changes { revision, changes } = found else { panic!("changes, not {found:?}") };
+    fn reported_revisions(found: &WatchPollResult) -> (Vec<u64>, u64) {
+        let WatchPollResult::Changes { revision, changes } = found else { panic!("changes, not {found:?}") };
         (changes.iter().map(|change| change.revision.0).collect(), revision.0)
     }
 
     /// Unwanted changes are skipped, and the next poll starts after them.
     #[test]
-    fn only_what_is_wanted_is_told() {
+    fn only_matching_changes_are_reported() {
         let mut machine = machine();
         let changes = [
             (SpaceId::DEFAULT, "jobs/1"),
@@ -225,13 +231,13 @@ pub(crate) mod tests {
         ];
         changes.into_iter().for_each(|(space, key)| put(&mut machine, 0, space, key, b"v"));
         put(&mut machine, 0, OTHER, "last", b"v");
-        let look = |after, wanted: Option<&Filter>| {
-            told(&tell(&machine, &[cursor(0, after)], wanted, usize::MAX)[0])
+        let look = |after, wanted: Option<&WatchKeyFilter>| {
+            reported_revisions(&collect_changes(&machine, &[cursor(0, after)], wanted, usize::MAX)[0])
         };
         assert_eq!(look(0, None), (vec![1, 2, 3, 4, 5], 5));
         assert_eq!(look(0, Some(&jobs())), (vec![1, 4], 5));
         assert_eq!(look(4, Some(&jobs())), (vec![], 5));
-        assert_eq!(look(0, Some(&Filter::default())), (vec![], 5));
+        assert_eq!(look(0, Some(&WatchKeyFilter::default())), (vec![], 5));
     }
 
     /// A poll is bounded even if nothing matches, and later polls reach the matches.
@@ -242,7 +248,9 @@ pub(crate) mod tests {
         put(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
         let (mut after, mut looks) = (0, Vec::new());
         while after <= 2 * CHANGES_MAX as u64 {
-            let (changes, reached) = told(&tell(&machine, &[cursor(0, after)], Some(&jobs()), usize::MAX)[0]);
+            let (changes, reached) = reported_revisions(
+                &collect_changes(&machine, &[cursor(0, after)], Some(&jobs()), usize::MAX)[0],
+            );
             looks.push(changes);
             after = reached;
         }
@@ -252,14 +260,23 @@ pub(crate) mod tests {
     /// Another node gets wanted changes at once, and progress past the rest before any replica compacts it.
     #[test]
     fn what_is_not_wanted_can_wait() {
-        let passed = |revision| Found::Changes { revision: Revision(revision), changes: vec![] };
-        assert!(!passed(7).is_due(&cursor(0, 7)) && !passed(6 + PASSED_MAX).is_due(&cursor(0, 7)));
-        assert!(passed(7 + PASSED_MAX).is_due(&cursor(0, 7)) && !passed(3).is_due(&cursor(0, 7)));
-        assert!(passed(7).is_due(&Cursor { after: None, ..cursor(0, 0) }));
-        assert!(Found::Elsewhere { to: None }.is_due(&cursor(0, 7)));
+        let passed = |revision| WatchPollResult::Changes { revision: Revision(revision), changes: vec![] };
+        assert!(
+            !passed(7).should_reply_now(&cursor(0, 7))
+                && !passed(6 + SKIPPED_MAX).should_reply_now(&cursor(0, 7))
+        );
+        assert!(
+            passed(7 + SKIPPED_MAX).should_reply_now(&cursor(0, 7))
+                && !passed(3).should_reply_now(&cursor(0, 7))
+        );
+        assert!(passed(7).should_reply_now(&ShardWatchCursor { after: None, ..cursor(0, 0) }));
+        assert!(WatchPollResult::Elsewhere { to: None }.should_reply_now(&cursor(0, 7)));
         let mut machine = machine();
         put(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
-        assert!(tell(&machine, &[cursor(0, 0)], Some(&jobs()), usize::MAX)[0].is_due(&cursor(0, 0)));
+        assert!(
+            collect_changes(&machine, &[cursor(0, 0)], Some(&jobs()), usize::MAX)[0]
+                .should_reply_now(&cursor(0, 0))
+        );
     }
 
     /// A value that fits no message is skipped and later changes are reported; locally, or without values, it is reported
@@ -269,33 +286,38 @@ pub(crate) mod tests {
         let mut machine = machine();
         put(&mut machine, 0, SpaceId::DEFAULT, "large", &[0; 100]);
         put(&mut machine, 0, SpaceId::DEFAULT, "small", b"v");
-        let look = |cursor, payload_bytes_max| tell(&machine, &[cursor], None, payload_bytes_max).remove(0);
-        assert_eq!(look(cursor(0, 0), 104), Found::Forgotten { revision: Revision(2) });
-        assert_eq!(told(&look(cursor(0, 1), 104)), (vec![2], 2));
-        assert_eq!(told(&look(cursor(0, 0), 105)), (vec![1, 2], 2));
-        assert_eq!(told(&look(Cursor { values: false, ..cursor(0, 0) }, 104)), (vec![1, 2], 2));
+        let look = |cursor, payload_bytes_max| {
+            collect_changes(&machine, &[cursor], None, payload_bytes_max).remove(0)
+        };
+        assert_eq!(look(cursor(0, 0), 104), WatchPollResult::Forgotten { revision: Revision(2) });
+        assert_eq!(reported_revisions(&look(cursor(0, 1), 104)), (vec![2], 2));
+        assert_eq!(reported_revisions(&look(cursor(0, 0), 105)), (vec![1, 2], 2));
+        assert_eq!(
+            reported_revisions(&look(ShardWatchCursor { values: false, ..cursor(0, 0) }, 104)),
+            (vec![1, 2], 2)
+        );
     }
 
     /// The bytes of the watch messages do not drift.
     #[test]
     fn golden_messages() {
-        let question = Question { group: GroupId(4), cursors: vec![cursor(2, 7)], wait_ms: 9 };
+        let question = WatchPollRequest { group: GroupId(4), cursors: vec![cursor(2, 7)], wait_ms: 9 };
         let bytes = vec![1, 4, 1, 2, 1, 7, 1, 9];
         assert_eq!(proto::encode(&question), bytes);
-        let narrow = NarrowQuestion { question, wanted: jobs().patterns().to_vec() };
+        let narrow = FilteredWatchPollRequest { question, wanted: jobs().patterns().to_vec() };
         let bytes = [&bytes[..], &[1, 0, 5], b"jobs/", &[1]].concat();
         assert_eq!((proto::encode(&narrow), proto::decode(&bytes)), (bytes.clone(), Ok(narrow)));
-        let change = ToldChange {
+        let change = ReportedChange {
             revision: Revision(8),
-            change: Change::Written,
+            change: KeyEventKind::Written,
             space: OTHER,
             key: b"k".to_vec(),
             now: Some((Version(3), Some(b"v".to_vec()))),
         };
         let found = vec![
-            Found::Changes { revision: Revision(9), changes: vec![change] },
-            Found::Forgotten { revision: Revision(9) },
-            Found::Elsewhere { to: Some(GroupId(5)) },
+            WatchPollResult::Changes { revision: Revision(9), changes: vec![change] },
+            WatchPollResult::Forgotten { revision: Revision(9) },
+            WatchPollResult::Elsewhere { to: Some(GroupId(5)) },
         ];
         let bytes = vec![1, 3, 0, 9, 1, 8, 0, 1, 1, b'k', 1, 3, 1, 1, b'v', 1, 9, 2, 1, 5];
         assert_eq!((proto::encode(&found), proto::decode(&bytes)), (bytes.clone(), Ok(found)));

@@ -5,14 +5,14 @@ use proto::{ShardId, SpaceId, shard_of, shard_of_prefix};
 
 /// What is watched, and whether with values.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Selection {
+pub(crate) struct WatchSelection {
     pub(crate) space: SpaceId,
     pub(crate) watched: WatchTarget,
     /// Whether values are included.
     pub(crate) values: bool,
 }
 
-impl Selection {
+impl WatchSelection {
     /// The shards that may hold such keys, in order, in a cluster of `shards` shards.
     pub(crate) fn shards(&self, shards: u32) -> Vec<ShardId> {
         let one = match &self.watched {

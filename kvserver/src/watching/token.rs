@@ -11,7 +11,7 @@
 //! ```
 
 use crate::service::WatchTarget;
-use crate::watching::selection::Selection;
+use crate::watching::selection::WatchSelection;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use proto::{Revision, ShardId};
@@ -22,20 +22,20 @@ const VERSION: u8 = 1;
 const REVISION_BYTES_MAX: usize = 10;
 
 /// For each shard of a watch, in order, the revision up to which everything was delivered.
-pub(crate) type Positions = Vec<(ShardId, Revision)>;
+pub(crate) type WatchPositions = Vec<(ShardId, Revision)>;
 
 /// Encodes and decodes the tokens of one watch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Tokens<'a> {
+pub(crate) struct ResumeTokenCodec<'a> {
     /// The cluster's name.
     pub(crate) cluster: &'a str,
-    pub(crate) selection: &'a Selection,
+    pub(crate) selection: &'a WatchSelection,
 }
 
-impl Tokens<'_> {
-    pub(crate) fn write(&self, positions: &[(ShardId, Revision)]) -> String {
+impl ResumeTokenCodec<'_> {
+    pub(crate) fn encode(&self, positions: &[(ShardId, Revision)]) -> String {
         let mut revisions = Vec::with_capacity(3 * positions.len());
-        positions.iter().for_each(|(_, revision)| push(&mut revisions, revision.0));
+        positions.iter().for_each(|(_, revision)| write_varint(&mut revisions, revision.0));
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&self.checksum(&revisions).to_le_bytes());
         bytes.extend_from_slice(&revisions);
@@ -46,7 +46,7 @@ impl Tokens<'_> {
     ///
     /// # Errors
     /// Why the text is not a token of this watch.
-    pub(crate) fn read(&self, token: &[u8], shards: &[ShardId]) -> Result<Positions, &'static str> {
+    pub(crate) fn decode(&self, token: &[u8], shards: &[ShardId]) -> Result<WatchPositions, &'static str> {
         let bytes_max = 5 + REVISION_BYTES_MAX * shards.len();
         if token.len() > bytes_max.div_ceil(3) * 4 {
             return Err("token is too long for this watch");
@@ -61,8 +61,8 @@ impl Tokens<'_> {
         if self.checksum(rest) != u32::from_le_bytes([a, b, c, d]) {
             return Err("token is damaged or belongs to another watch");
         }
-        let read = shards.iter().map(|shard| Some((*shard, Revision(pop(&mut rest)?))));
-        let positions: Option<Positions> = read.collect();
+        let read = shards.iter().map(|shard| Some((*shard, Revision(read_varint(&mut rest)?))));
+        let positions: Option<WatchPositions> = read.collect();
         positions.filter(|_| rest.is_empty()).ok_or("token is of a cluster with other shards")
     }
 
@@ -85,7 +85,7 @@ impl Tokens<'_> {
     }
 }
 
-fn push(bytes: &mut Vec<u8>, mut number: u64) {
+fn write_varint(bytes: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         bytes.push(number.to_le_bytes()[0] | 0x80);
         number >>= 7;
@@ -93,7 +93,7 @@ fn push(bytes: &mut Vec<u8>, mut number: u64) {
     bytes.push(number.to_le_bytes()[0]);
 }
 
-fn pop(bytes: &mut &[u8]) -> Option<u64> {
+fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0_u64;
     for shift in (0..u64::BITS).step_by(7) {
         let (&byte, rest) = bytes.split_first()?;
@@ -117,31 +117,37 @@ mod tests {
     use proptest::prelude::*;
     use proto::SpaceId;
 
-    fn selection(space: u32, watched: WatchTarget) -> Selection {
-        Selection { space: SpaceId(space), watched, values: false }
+    fn selection(space: u32, watched: WatchTarget) -> WatchSelection {
+        WatchSelection { space: SpaceId(space), watched, values: false }
     }
 
     /// The layout does not drift, and a token of another watch is refused.
     #[test]
     fn golden_token() {
         let jobs = selection(0, WatchTarget::Prefix(Bytes::from_static(b"{jobs}/")));
-        let tokens = Tokens { cluster: "home", selection: &jobs };
-        let token = tokens.write(&[(ShardId(7), Revision(300))]);
-        assert_eq!(tokens.read(token.as_bytes(), &[ShardId(7)]), Ok(vec![(ShardId(7), Revision(300))]));
+        let tokens = ResumeTokenCodec { cluster: "home", selection: &jobs };
+        let token = tokens.encode(&[(ShardId(7), Revision(300))]);
+        assert_eq!(tokens.decode(token.as_bytes(), &[ShardId(7)]), Ok(vec![(ShardId(7), Revision(300))]));
         assert_eq!(URL_SAFE_NO_PAD.decode(&token).unwrap()[5..], [0xac, 2]);
         for other in [
             selection(1, jobs.watched.clone()),
             selection(0, WatchTarget::Key(Bytes::from_static(b"{jobs}/"))),
             selection(0, WatchTarget::Prefix(Bytes::from_static(b"{jobs}"))),
         ] {
-            let other = Tokens { cluster: "home", selection: &other };
-            assert!(other.read(token.as_bytes(), &[ShardId(7)]).is_err());
+            let other = ResumeTokenCodec { cluster: "home", selection: &other };
+            assert!(other.decode(token.as_bytes(), &[ShardId(7)]).is_err());
         }
-        assert!(Tokens { cluster: "work", ..tokens }.read(token.as_bytes(), &[ShardId(7)]).is_err());
-        assert!(tokens.read(token.as_bytes(), &[ShardId(7), ShardId(8)]).is_err());
+        assert!(
+            ResumeTokenCodec { cluster: "work", ..tokens }.decode(token.as_bytes(), &[ShardId(7)]).is_err()
+        );
+        assert!(tokens.decode(token.as_bytes(), &[ShardId(7), ShardId(8)]).is_err());
         // How much is told does not matter.
-        let values = Selection { values: true, ..jobs.clone() };
-        assert!(Tokens { cluster: "home", selection: &values }.read(token.as_bytes(), &[ShardId(7)]).is_ok());
+        let values = WatchSelection { values: true, ..jobs.clone() };
+        assert!(
+            ResumeTokenCodec { cluster: "home", selection: &values }
+                .decode(token.as_bytes(), &[ShardId(7)])
+                .is_ok()
+        );
     }
 
     proptest! {
@@ -149,24 +155,24 @@ mod tests {
         #[test]
         fn round_trip(revisions in prop::collection::vec(any::<u64>(), 1..40), at in any::<prop::sample::Index>()) {
             let all = selection(3, WatchTarget::Prefix(Bytes::new()));
-            let tokens = Tokens { cluster: "home", selection: &all };
+            let tokens = ResumeTokenCodec { cluster: "home", selection: &all };
             let shards: Vec<ShardId> = (0..40).map(ShardId).take(revisions.len()).collect();
-            let positions: Positions =
+            let positions: WatchPositions =
                 shards.iter().copied().zip(revisions.into_iter().map(Revision)).collect();
-            let token = tokens.write(&positions);
-            prop_assert_eq!(tokens.read(token.as_bytes(), &shards), Ok(positions));
+            let token = tokens.encode(&positions);
+            prop_assert_eq!(tokens.decode(token.as_bytes(), &shards), Ok(positions));
             let mut damaged = token.into_bytes();
             let at = at.index(damaged.len());
             damaged[at] = if damaged[at] == b'A' { b'B' } else { b'A' };
-            prop_assert!(tokens.read(&damaged, &shards).is_err());
+            prop_assert!(tokens.decode(&damaged, &shards).is_err());
         }
 
         /// Hostile text is refused, never a panic.
         #[test]
         fn any_text(text in prop::collection::vec(any::<u8>(), 0..60)) {
             let all = selection(3, WatchTarget::Prefix(Bytes::new()));
-            let tokens = Tokens { cluster: "home", selection: &all };
-            prop_assert!(tokens.read(&text, &[ShardId(0), ShardId(1)]).is_err());
+            let tokens = ResumeTokenCodec { cluster: "home", selection: &all };
+            prop_assert!(tokens.decode(&text, &[ShardId(0), ShardId(1)]).is_err());
         }
     }
 }

@@ -4,11 +4,11 @@
 //! position. The caller notices only if the missing changes have been compacted by then.
 
 use crate::service::{FreshnessCheck, KeyChange, Watch, WatchNotification};
-use crate::stages::Idle;
-use crate::watching::audience::{Message, News, WatcherId};
-use crate::watching::hub::Hub;
-use crate::watching::selection::Selection;
-use crate::watching::token::{Positions, Tokens};
+use crate::stages::IdleTimeGuard;
+use crate::watching::audience::{ChangeBatch, WatcherId, WatcherMessage};
+use crate::watching::hub::WatchDispatcher;
+use crate::watching::selection::WatchSelection;
+use crate::watching::token::{ResumeTokenCodec, WatchPositions};
 use futures_util::future::BoxFuture;
 use proto::{Code, Error, GroupId, Revision, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,36 +21,36 @@ const CHANGES_MAX: usize = 1_000;
 
 /// See the [module](self).
 pub(crate) struct Watcher {
-    hub: Arc<Hub>,
+    hub: Arc<WatchDispatcher>,
     cluster: String,
-    selection: Selection,
-    positions: Positions,
+    selection: WatchSelection,
+    positions: WatchPositions,
     /// The shards that have not yet delivered all changes since the watch's token.
     behind: BTreeSet<ShardId>,
-    entry: Entry,
+    entry: WatchRegistration,
 }
 
 /// A watcher's registration, removed when it is dropped.
-struct Entry {
-    hub: Arc<Hub>,
+struct WatchRegistration {
+    hub: Arc<WatchDispatcher>,
     id: WatcherId,
-    messages: mpsc::Receiver<Message>,
+    messages: mpsc::Receiver<WatcherMessage>,
     /// A message that was taken from the queue too early.
-    put_back: Option<Message>,
+    put_back: Option<WatcherMessage>,
 }
 
-impl Entry {
+impl WatchRegistration {
     fn new(
-        hub: &Arc<Hub>,
-        selection: &Selection,
+        hub: &Arc<WatchDispatcher>,
+        selection: &WatchSelection,
         from: Vec<(ShardId, Option<Revision>)>,
     ) -> Result<Self, Error> {
-        let (id, messages) = hub.enter(selection.clone(), from)?;
+        let (id, messages) = hub.register(selection.clone(), from)?;
         Ok(Self { hub: hub.clone(), id, messages, put_back: None })
     }
 
     /// The next message; `None` if the watcher was too slow or has had its last one.
-    async fn next(&mut self) -> Option<Message> {
+    async fn next(&mut self) -> Option<WatcherMessage> {
         match self.put_back.take() {
             Some(message) => Some(message),
             None => self.messages.recv().await,
@@ -58,9 +58,9 @@ impl Entry {
     }
 
     /// The next message, if it is already queued and holds changes.
-    fn more_news(&mut self) -> Option<News> {
+    fn try_next_batch(&mut self) -> Option<ChangeBatch> {
         match self.put_back.take().or_else(|| self.messages.try_recv().ok())? {
-            Message::News(news) => Some(*news),
+            WatcherMessage::Changes(news) => Some(*news),
             other => {
                 self.put_back = Some(other);
                 None
@@ -69,9 +69,9 @@ impl Entry {
     }
 }
 
-impl Drop for Entry {
+impl Drop for WatchRegistration {
     fn drop(&mut self) {
-        self.hub.leave(self.id);
+        self.hub.unregister(self.id);
     }
 }
 
@@ -81,27 +81,27 @@ impl Watcher {
     /// # Errors
     /// [`Code::BadRequest`] for a token of another watch; [`Code::Unavailable`] if the shards' revisions are not known by
     /// `deadline`; or the space's error.
-    pub(crate) async fn begin(
-        hub: Arc<Hub>,
+    pub(crate) async fn start(
+        hub: Arc<WatchDispatcher>,
         cluster: String,
-        selection: Selection,
+        selection: WatchSelection,
         token: Option<&[u8]>,
         deadline: Instant,
     ) -> Result<Self, Error> {
-        hub.permit(&selection)?;
-        let shards = selection.shards(hub.shards());
-        let tokens = Tokens { cluster: &cluster, selection: &selection };
-        let positions = token.map(|token| tokens.read(token, &shards)).transpose();
+        hub.check_allowed(&selection)?;
+        let shards = selection.shards(hub.shard_count());
+        let tokens = ResumeTokenCodec { cluster: &cluster, selection: &selection };
+        let positions = token.map(|token| tokens.decode(token, &shards)).transpose();
         let positions = positions.map_err(|why| Error::new(Code::BadRequest, why))?;
         let mut behind = BTreeSet::new();
         let (positions, entry) = match positions {
             Some(positions) => {
-                let entry = Entry::new(&hub, &selection, known(&positions))?;
+                let entry = WatchRegistration::new(&hub, &selection, resume_positions(&positions))?;
                 behind.extend(shards);
                 (positions, entry)
             }
             None => {
-                let begun = timeout_at(deadline, from_now(&hub, &selection, &shards)).await;
+                let begun = timeout_at(deadline, register_from_now(&hub, &selection, &shards)).await;
                 let late =
                     || Error::new(Code::Unavailable, "no replica reported its shards' revisions in time");
                 begun.map_err(|_| late())??
@@ -111,34 +111,34 @@ impl Watcher {
     }
 
     /// Adds the new changes to `told`.
-    fn take_in(&mut self, news: News, told: &mut Vec<Arc<KeyChange>>) {
+    fn apply_batch(&mut self, news: ChangeBatch, told: &mut Vec<Arc<KeyChange>>) {
         let positions = &mut self.positions;
         let is_new = |change: &Arc<KeyChange>| {
             let known = positions.binary_search_by_key(&change.shard, |(shard, _)| *shard);
             known.is_ok_and(|at| positions[at].1 < change.revision)
         };
         told.extend(news.changes.into_iter().filter(is_new));
-        reach(positions, &news.reached);
+        advance_positions(positions, &news.reached);
         for shard in &news.joined {
             self.behind.remove(shard);
         }
     }
 
-    async fn tell(&mut self) -> Result<WatchNotification, Error> {
+    async fn next_event(&mut self) -> Result<WatchNotification, Error> {
         loop {
             // A watch that is behind waits for existing changes; any other is idle.
-            let idle = self.behind.is_empty().then(Idle::begin);
+            let idle = self.behind.is_empty().then(IdleTimeGuard::begin);
             let message = self.entry.next().await;
             drop(idle);
             match message {
-                Some(Message::News(news)) => {
+                Some(WatcherMessage::Changes(news)) => {
                     let was_behind = !self.behind.is_empty();
                     let mut told = Vec::new();
-                    self.take_in(*news, &mut told);
+                    self.apply_batch(*news, &mut told);
                     while told.len() < CHANGES_MAX
-                        && let Some(news) = self.entry.more_news()
+                        && let Some(news) = self.entry.try_next_batch()
                     {
-                        self.take_in(news, &mut told);
+                        self.apply_batch(news, &mut told);
                     }
                     if !told.is_empty() {
                         return Ok(WatchNotification::Changes(told));
@@ -147,20 +147,24 @@ impl Watcher {
                         return Ok(WatchNotification::Progress);
                     }
                 }
-                Some(Message::Reached(reached)) => {
-                    self.hub.permit(&self.selection)?;
-                    reach(&mut self.positions, &reached);
+                Some(WatcherMessage::Progress(reached)) => {
+                    self.hub.check_allowed(&self.selection)?;
+                    advance_positions(&mut self.positions, &reached);
                     return Ok(WatchNotification::Progress);
                 }
-                Some(Message::Forgotten) => {
+                Some(WatcherMessage::Compacted) => {
                     let shards: Vec<ShardId> = self.positions.iter().map(|(shard, _)| *shard).collect();
-                    (self.positions, self.entry) = from_now(&self.hub, &self.selection, &shards).await?;
+                    (self.positions, self.entry) =
+                        register_from_now(&self.hub, &self.selection, &shards).await?;
                     self.behind.clear();
                     return Ok(WatchNotification::Compacted);
                 }
-                Some(Message::Unanswered(group)) => return Err(unanswered(group)),
+                Some(WatcherMessage::GroupUnavailable(group)) => return Err(group_unavailable_error(group)),
                 // It was too slow, and resumes from its position.
-                None => self.entry = Entry::new(&self.hub, &self.selection, known(&self.positions))?,
+                None => {
+                    self.entry =
+                        WatchRegistration::new(&self.hub, &self.selection, resume_positions(&self.positions))?
+                }
             }
         }
     }
@@ -168,11 +172,11 @@ impl Watcher {
 
 impl Watch for Watcher {
     fn next(&mut self) -> BoxFuture<'_, Result<WatchNotification, Error>> {
-        Box::pin(self.tell())
+        Box::pin(self.next_event())
     }
 
     fn token(&self) -> String {
-        Tokens { cluster: &self.cluster, selection: &self.selection }.write(&self.positions)
+        ResumeTokenCodec { cluster: &self.cluster, selection: &self.selection }.encode(&self.positions)
     }
 
     fn freshness_check(&self) -> Option<FreshnessCheck> {
@@ -182,31 +186,31 @@ impl Watch for Watcher {
     }
 }
 
-fn known(positions: &Positions) -> Vec<(ShardId, Option<Revision>)> {
+fn resume_positions(positions: &WatchPositions) -> Vec<(ShardId, Option<Revision>)> {
     positions.iter().map(|(shard, revision)| (*shard, Some(*revision))).collect()
 }
 
 /// Starts at each shard's current revision. Changes made until all revisions are known count as earlier.
-async fn from_now(
-    hub: &Arc<Hub>,
-    selection: &Selection,
+async fn register_from_now(
+    hub: &Arc<WatchDispatcher>,
+    selection: &WatchSelection,
     shards: &[ShardId],
-) -> Result<(Positions, Entry), Error> {
-    let new = || Entry::new(hub, selection, shards.iter().map(|shard| (*shard, None)).collect());
+) -> Result<(WatchPositions, WatchRegistration), Error> {
+    let new = || WatchRegistration::new(hub, selection, shards.iter().map(|shard| (*shard, None)).collect());
     let mut entry = new()?;
     let mut reached = BTreeMap::new();
     while reached.len() < shards.len() {
         match entry.next().await {
-            Some(Message::News(news)) => {
+            Some(WatcherMessage::Changes(news)) => {
                 for (shard, revision) in news.reached {
                     let known = reached.entry(shard).or_insert(revision);
                     *known = revision.max(*known);
                 }
             }
             // Arrives only after a batch for every shard.
-            Some(Message::Reached(_)) => {}
-            Some(Message::Unanswered(group)) => return Err(unanswered(group)),
-            Some(Message::Forgotten) | None => {
+            Some(WatcherMessage::Progress(_)) => {}
+            Some(WatcherMessage::GroupUnavailable(group)) => return Err(group_unavailable_error(group)),
+            Some(WatcherMessage::Compacted) | None => {
                 entry = new()?;
                 reached.clear();
             }
@@ -215,11 +219,11 @@ async fn from_now(
     Ok((reached.into_iter().collect(), entry))
 }
 
-fn unanswered(group: GroupId) -> Error {
+fn group_unavailable_error(group: GroupId) -> Error {
     Error::new(Code::Unavailable, format!("no replica of {group} that is up to date has answered"))
 }
 
-fn reach(positions: &mut Positions, reached: &Positions) {
+fn advance_positions(positions: &mut WatchPositions, reached: &WatchPositions) {
     for (shard, revision) in reached {
         if let Ok(at) = positions.binary_search_by_key(shard, |(shard, _)| *shard) {
             positions[at].1 = positions[at].1.max(*revision);

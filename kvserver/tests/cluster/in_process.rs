@@ -2,7 +2,7 @@
 
 use crate::fleet::{SHARDS, Settings, eventually};
 use bytes::Bytes;
-use kvserver::{Node, Parts, Service, send_from_service};
+use kvserver::{Node, NodeDependencies, Service, send_from_service};
 use proto::request::{
     LeaseRequest, Operation, Request, SequencedKey, WatchPollResult, WatchRequest, WatchTarget,
     WriteLeaseOptions,
@@ -22,14 +22,14 @@ const TIME: Duration = Duration::from_secs(60);
 async fn start() -> (Node, Arc<dyn Service>) {
     let (sender, receiver) = mpsc::channel();
     let config = Settings::default().node_config(1, [1], SHARDS);
-    let parts = Parts {
+    let parts = NodeDependencies {
         disk: Some(Arc::new(SimulatedDisk::new())),
         network: SimulatedNetwork::new().host(config.peer_listen.split(':').next().unwrap()),
         mount: Some(Box::new(move |service| {
             sender.send(service).unwrap();
             axum::Router::new()
         })),
-        ..Parts::default()
+        ..NodeDependencies::default()
     };
     let node = Node::start_from(config, parts).await.unwrap();
     let service: Arc<dyn Service> = receiver.recv().unwrap();

@@ -3,7 +3,7 @@
 use crate::door::Door;
 use crate::fleet::{Fleet, NODES, SHARDS, Settings, address, at, eventually};
 use crate::watching::event;
-use kvserver::{Join, NodeConfig, StartError};
+use kvserver::{JoinConfig, NodeConfig, StartError};
 use proto::NodeId;
 use raftstore::SimulatedDisk;
 use reqwest::Method;
@@ -24,7 +24,7 @@ fn joiner(fleet: &Fleet, node: u64, seeds: &[u64]) -> NodeConfig {
     // What the cluster was born with is the others' to say.
     NodeConfig {
         members: BTreeMap::new(),
-        join: Some(Join { seeds, address: address(node) }),
+        join: Some(JoinConfig { seeds, address: address(node) }),
         groups: 1,
         shards: 7,
         ..fleet.config(node)
@@ -307,7 +307,7 @@ async fn a_node_that_was_replaced_stops() {
     let old = fleet.take(3);
     fleet.disks.insert(3, SimulatedDisk::new());
     let elsewhere = at("elsewhere");
-    let join = Some(Join { seeds: vec![address(1).peer], address: elsewhere.clone() });
+    let join = Some(JoinConfig { seeds: vec![address(1).peer], address: elsewhere.clone() });
     let config = NodeConfig { peer_listen: elsewhere.peer, join, ..joiner(&fleet, 3, &[1]) };
     fleet.try_start(3, config).await.unwrap();
     fleet.node(3).ready(Duration::from_secs(60)).await.unwrap();
@@ -561,7 +561,7 @@ async fn all_nodes_come_back_elsewhere_with_new_members() {
 async fn all_nodes_come_back_elsewhere_with_seeds() {
     let seeds = vec![at("m2").peer, at("m3").peer];
     all_come_back(["m1", "m2", "m3"], |config| {
-        let join = Some(Join { seeds: seeds.clone(), address: config.members[&config.node].clone() });
+        let join = Some(JoinConfig { seeds: seeds.clone(), address: config.members[&config.node].clone() });
         NodeConfig { members: BTreeMap::new(), join, ..config }
     })
     .await;

@@ -2,7 +2,7 @@
 
 use crate::fleet::{SHARDS, Settings, at, eventually};
 use access::{Authenticator, Mode, Token};
-use kvserver::{Node, NodeConfig, Parts, fresh_token};
+use kvserver::{Node, NodeConfig, NodeDependencies, fresh_token};
 use proto::Code;
 use raftstore::{SimulatedDisk, SimulatedNetwork};
 use reqwest::{Method, StatusCode};
@@ -34,13 +34,13 @@ impl Machine {
     async fn begin(&self, config: NodeConfig, first: &Token) -> (Node, Arc<Authenticator>) {
         let own = fresh_token(&format!("node-{}", config.node.0));
         let authenticator = Arc::new(Authenticator::new(Mode::Required, Some(own)));
-        let parts = Parts {
+        let parts = NodeDependencies {
             disk: Some(Arc::new(self.disk.clone())),
             // It is on the host on which it listens.
             network: self.network.host(config.peer_listen.split(':').next().unwrap()),
             authenticator: authenticator.clone(),
             first_token: Some(first.clone()),
-            ..Parts::default()
+            ..NodeDependencies::default()
         };
         (Node::start_from(config, parts).await.unwrap(), authenticator)
     }

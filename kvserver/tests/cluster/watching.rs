@@ -2,7 +2,7 @@
 
 use crate::door::{Answer, Door};
 use crate::fleet::{Fleet, NODES, SHARDS, Settings, address, eventually, host, others};
-use kvserver::{Join, NodeConfig};
+use kvserver::{JoinConfig, NodeConfig};
 use raftstore::LinkConfig;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -247,7 +247,7 @@ async fn a_watch_passes_by_a_replica_that_is_cut_off() {
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_go_on_while_a_replica_arrives() {
     let mut fleet = Fleet::start(Settings::default()).await;
-    let join = Some(Join { seeds: vec![address(1).peer], address: address(4) });
+    let join = Some(JoinConfig { seeds: vec![address(1).peer], address: address(4) });
     fleet.disks.entry(4).or_default();
     fleet.try_start(4, NodeConfig { members: BTreeMap::new(), join, ..fleet.config(4) }).await.unwrap();
     fleet.node(4).ready(Duration::from_secs(60)).await.unwrap();

@@ -5,7 +5,7 @@ use crate::wire::{Answer, patiently};
 use ::access::{Authenticator, Grant, Mode, Record, Role, SECRET_BYTES, Secret, Token};
 use axum::Router;
 use axum::routing::get;
-use kvserver::http::Beside;
+use kvserver::http::ServerExtensions;
 use proto::{BatchRequest, Consistency, Item, LeaseCommand, LeaseId, Operation, WritePrecondition};
 use serde_json::Value;
 use std::sync::Arc;
@@ -286,7 +286,8 @@ async fn what_waits_ends_with_its_token() {
         std::future::pending::<()>().await;
     });
     let (mounted, known) = (Some(Router::new().route("/wait", wait)), Arc::clone(&authenticator));
-    let stand = Stand::beside(Beside { mounted, authenticator, ..Beside::default() }).await;
+    let stand =
+        Stand::beside(ServerExtensions { mounted, authenticator, ..ServerExtensions::default() }).await;
     let ask = async |line| patiently(stand.ask_as("app", line, b"")).await.status;
     let revoke = async |begun: &mut (dyn Future<Output = ()> + Unpin)| {
         begun.await;

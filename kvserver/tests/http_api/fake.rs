@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use kvserver::service::{
-    Answer, BatchResults, Call, ClusterView, EncodedBatchReply, LeaseRequest, LeaseView, MetricKind,
+    Answer, BatchCall, BatchResults, ClusterView, EncodedBatchReply, LeaseRequest, LeaseView, MetricKind,
     MetricsText, NodeStatus, Operation, QualifiedKey, Record, Reply, SequencedKey, Service, SpacesJson,
     TransactionResult, TransferError, UpgradeJson, Watch, WatchNotification,
 };
@@ -34,7 +34,7 @@ pub(crate) struct State {
     pub(crate) keys: BTreeMap<Bytes, Entry>,
     /// What hangs on the one lease that there is.
     pub(crate) leased: Vec<QualifiedKey<String>>,
-    pub(crate) calls: Vec<Call>,
+    pub(crate) calls: Vec<BatchCall>,
     pub(crate) batches: Vec<Bytes>,
     /// What every call answers instead of being carried out.
     pub(crate) failure: Option<Error>,
@@ -141,7 +141,7 @@ impl Fake {
         self.state.lock().unwrap().calls.len()
     }
 
-    pub(crate) fn last_call(&self) -> Call {
+    pub(crate) fn last_call(&self) -> BatchCall {
         self.state.lock().unwrap().calls.last().unwrap().clone()
     }
 
@@ -282,7 +282,7 @@ impl Fake {
         Ok(EncodedBatchReply { reply, epoch: Some(Epoch(7)), forwarded: decoded.items.len() / 2 })
     }
 
-    async fn execute(&self, call: Call) -> Result<BatchResults, Error> {
+    async fn execute(&self, call: BatchCall) -> Result<BatchResults, Error> {
         self.passage().await;
         assert!(call.operations[0] != Operation::Get { key: Bytes::from_static(b"panic") }, "as asked");
         let mut state = self.state.lock().unwrap();
@@ -368,8 +368,14 @@ impl Service for Fake {
                 ..
             }) => {
                 let deadline = deadline.into();
-                let call =
-                    Call { operations, consistency, deadline, request_id, idempotency_key, answer_bytes_max };
+                let call = BatchCall {
+                    operations,
+                    consistency,
+                    deadline,
+                    request_id,
+                    idempotency_key,
+                    answer_bytes_max,
+                };
                 self.execute(call).map_ok(request::Reply::Items).boxed()
             }
             other => async move { self.reply(space, other) }.boxed(),

@@ -3,7 +3,7 @@
 use crate::Stand;
 use crate::wire::{Wire, patiently};
 use kvserver::HttpConfig;
-use kvserver::http::Beside;
+use kvserver::http::ServerExtensions;
 use raftstore::{Clock, SystemClock};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -268,7 +268,7 @@ impl Clock for SkewedClock {
 #[tokio::test]
 async fn nothing_outlives_a_sleep() {
     let clock = Arc::new(SkewedClock::default());
-    let stand = Stand::beside(Beside { clock: clock.clone(), ..Beside::default() }).await;
+    let stand = Stand::beside(ServerExtensions { clock: clock.clone(), ..ServerExtensions::default() }).await;
     let (mut idle, mut writing) = (Wire::connect(stand.address).await, Wire::connect(stand.address).await);
     assert_eq!(idle.ask("PUT /v1/kv/k", &[], b"new").await.status, 201);
     writing.send("PUT /v1/kv/k HTTP/1.1\r\nhost: test\r\ncontent-length: 3\r\n\r\nol").await;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use hyper_util::rt::TokioIo;
 use kvserver::HttpConfig;
-use kvserver::http::Drained;
+use kvserver::http::DrainOutcome;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -188,7 +188,7 @@ async fn streams_end_with_the_front_end() {
     let (mut line, _) = open(&stand, "GET /echo", SWITCH).await;
     let senders = said.lock().unwrap().clone();
     let drained = patiently(stand.server.shutdown(Duration::from_secs(3_600))).await;
-    assert_eq!(drained, Drained::All);
+    assert_eq!(drained, DrainOutcome::All);
     assert_eq!(words.until("0\r\n\r\n").await, "0\r\n\r\n");
     words.closed().await;
     lines.closed().await;

@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures_util::stream;
-use kvserver::http::Beside;
+use kvserver::http::ServerExtensions;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -29,7 +29,11 @@ fn restore(tokens: &Authenticator) {
 
 async fn stand(router: Router) -> (Stand, Arc<Authenticator>) {
     let tokens = authenticator();
-    let beside = Beside { mounted: Some(router), authenticator: Arc::clone(&tokens), ..Beside::default() };
+    let beside = ServerExtensions {
+        mounted: Some(router),
+        authenticator: Arc::clone(&tokens),
+        ..ServerExtensions::default()
+    };
     (Stand::beside(beside).await, tokens)
 }
 

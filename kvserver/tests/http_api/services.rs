@@ -10,7 +10,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use http_routes::{Permission, Problem, Route, RouteDoc};
 use kvserver::HttpConfig;
-use kvserver::http::{Beside, Server};
+use kvserver::http::{Server, ServerExtensions};
 use proto::Right;
 use raftstore::TcpNetwork;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ async fn stand() -> Stand {
     let route = Route::new(&[Method::GET], ROOM, permission, Router::new().route(ROOM, get(room)))
         .doc(RouteDoc::new("chatRoom", "Enter a room").tag("chat"));
     let (fake, network) = (Arc::new(Fake::default()), TcpNetwork::default());
-    let served = (Beside { authenticator: authenticator(), ..Beside::default() }, vec![route]);
+    let served =
+        (ServerExtensions { authenticator: authenticator(), ..ServerExtensions::default() }, vec![route]);
     let (config, service) = (HttpConfig::default(), Arc::clone(&fake) as _);
     let server = Server::bind_with_services(&network, "127.0.0.1:0", config, service, served).await;
     let server = server.expect("a free port");

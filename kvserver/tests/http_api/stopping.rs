@@ -4,7 +4,7 @@ use crate::Stand;
 use crate::fake::Fake;
 use crate::wire::{Wire, patiently};
 use kvserver::HttpConfig;
-use kvserver::http::{BindError, Drained, Server};
+use kvserver::http::{BindError, DrainOutcome, Server};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -30,7 +30,7 @@ async fn requests_in_flight_are_finished() {
     fake.release();
     let answer = busy.answer(false).await;
     assert_eq!((answer.status, answer.header("connection")), (201, Some("close")));
-    assert_eq!(patiently(stopping).await.unwrap(), Drained::All);
+    assert_eq!(patiently(stopping).await.unwrap(), DrainOutcome::All);
     assert_eq!(fake.keys(), ["k"]);
 }
 
@@ -43,7 +43,7 @@ async fn time_runs_out() {
     busy.send(Wire::request("PUT /v1/kv/k", &[], b"x")).await;
     stand.fake.holds(1).await;
     let drained = patiently(stand.server.shutdown(Duration::from_millis(10))).await;
-    assert_eq!(drained, Drained::CutOff(1));
+    assert_eq!(drained, DrainOutcome::CutOff(1));
     busy.closed().await;
     assert_eq!(stand.fake.calls(), 0);
 }

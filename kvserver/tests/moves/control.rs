@@ -2,7 +2,7 @@
 
 use crate::fleet::eventually;
 use crate::world::World;
-use kvserver::machine::{ShardView, Usage};
+use kvserver::machine::{ShardSummary, StoreUsage};
 use kvserver::moves::failpoint::Failpoint;
 use kvserver::moves::progress::MovePhase;
 use proto::ShardState;
@@ -34,10 +34,10 @@ async fn a_cancel_before_the_freeze_thaws_nothing() {
         gate.open();
         world.arrived(route.shard, route.from).await;
         // A thaw would have raised the fence.
-        let is_as_before = |view: &ShardView| view.state == before;
+        let is_as_before = |view: &ShardSummary| view.state == before;
         world.all_hold(route.from, route.shard, "the source is as it was", is_as_before).await;
-        let is_gone = |view: &ShardView| {
-            matches!(view.state, ShardState::Aborted { .. }) && view.usage == Usage::default()
+        let is_gone = |view: &ShardSummary| {
+            matches!(view.state, ShardState::Aborted { .. }) && view.usage == StoreUsage::default()
         };
         world.all_hold(route.to, route.shard, "the destination holds nothing", is_gone).await;
         println!("{point:?}: {route:?}");

@@ -1,7 +1,7 @@
 //! A node loses its power while a move stands at one of its steps.
 
 use crate::world::{Role, World};
-use kvserver::machine::ShardView;
+use kvserver::machine::ShardSummary;
 use kvserver::moves::failpoint::Failpoint;
 use proto::{GroupId, ShardState};
 
@@ -79,7 +79,7 @@ async fn cancelled_moves_survive_as_well() {
             world.all_know_of_the_cancel(route.shard).await;
             // Nothing but the destination's word lets it thaw: it stays as it is for as long as there is
             // none.
-            let is_frozen = |view: &ShardView| matches!(view.state, ShardState::Frozen { .. });
+            let is_frozen = |view: &ShardSummary| matches!(view.state, ShardState::Frozen { .. });
             world.all_hold(route.from, route.shard, "it is frozen", is_frozen).await;
             let mut gate = world.gate(point, route.shard);
             frozen.open();
@@ -95,7 +95,7 @@ async fn cancelled_moves_survive_as_well() {
             gate.open();
             world.arrived(route.shard, route.from).await;
             world.revive(killed).await;
-            let serves = |view: &ShardView| matches!(view.state, ShardState::Serving { .. });
+            let serves = |view: &ShardSummary| matches!(view.state, ShardState::Serving { .. });
             world.all_hold(route.from, route.shard, "it is served where it was", serves).await;
             world.served(20).await;
         }

@@ -2,7 +2,7 @@
 
 use crate::fleet::{Settings, eventually};
 use crate::world::{GROUPS, World};
-use kvserver::machine::{ShardView, Usage};
+use kvserver::machine::{ShardSummary, StoreUsage};
 use proto::{GroupId, ShardState};
 use raftstore::{GroupStatus, RaftConfig};
 
@@ -26,8 +26,9 @@ async fn a_shard_that_left_takes_no_memory() {
     assert!(bytes(route.from).into_iter().max().unwrap() >= filled);
     world.move_shard(route.shard, route.to).await;
     world.arrived(route.shard, route.to).await;
-    let is_gone =
-        |view: &ShardView| matches!(view.state, ShardState::Dropped { .. }) && view.usage == Usage::default();
+    let is_gone = |view: &ShardSummary| {
+        matches!(view.state, ShardState::Dropped { .. }) && view.usage == StoreUsage::default()
+    };
     world.all_hold(route.from, route.shard, "nothing is held where it left", is_gone).await;
     eventually("its memory is freed", async || {
         let left = bytes(route.from);

@@ -5,10 +5,10 @@ use crate::clients::{Clients, Doors};
 use crate::fleet::{Fleet, SHARDS, Settings, eventually};
 use crate::sentinel::{Sentinel, Watches};
 use futures_util::future::FutureExt;
-use kvserver::machine::ShardView;
+use kvserver::machine::ShardSummary;
 use kvserver::moves::failpoint::{Failpoint, FailpointHook, set_hook};
 use kvserver::moves::progress::{EndedMove, MoveProgress};
-use kvserver::moves::watch::Watch;
+use kvserver::moves::watch::ReplicaInspector;
 use proto::{GroupId, NodeId, ShardId};
 use reqwest::Method;
 use serde_json::Value;
@@ -193,7 +193,7 @@ impl World {
         Gate { reached, open }
     }
 
-    pub(crate) fn watch(&self, node: u64) -> Option<Watch> {
+    pub(crate) fn watch(&self, node: u64) -> Option<ReplicaInspector> {
         self.watches.lock().unwrap().get(&node).cloned()
     }
 
@@ -240,9 +240,9 @@ impl World {
     }
 
     /// What the replicas of a group hold of a shard, by node.
-    pub(crate) fn views(&self, group: u64, shard: u32) -> BTreeMap<u64, ShardView> {
+    pub(crate) fn views(&self, group: u64, shard: u32) -> BTreeMap<u64, ShardSummary> {
         let watches = self.watches.lock().unwrap();
-        let view = |watch: &Watch| {
+        let view = |watch: &ReplicaInspector| {
             let seen = watch.replicas().into_iter().find(|seen| seen.group == GroupId(group))?;
             seen.shards.into_iter().find(|view| view.shard == ShardId(shard))
         };
@@ -250,7 +250,13 @@ impl World {
     }
 
     /// Waits until all replicas of a group hold a shard in a state that is as wanted.
-    pub(crate) async fn all_hold(&self, group: u64, shard: u32, what: &str, is: impl Fn(&ShardView) -> bool) {
+    pub(crate) async fn all_hold(
+        &self,
+        group: u64,
+        shard: u32,
+        what: &str,
+        is: impl Fn(&ShardSummary) -> bool,
+    ) {
         eventually(what, async || {
             let views = self.views(group, shard);
             (views.len() == self.live().len() && views.values().all(&is)).then_some(())
@@ -295,8 +301,9 @@ impl World {
     /// The leader of a group, as it says itself.
     pub(crate) fn leader(&self, group: u64) -> Option<u64> {
         let watches = self.watches.lock().unwrap();
-        let leads =
-            |watch: &Watch| watch.replicas().iter().any(|seen| seen.group == GroupId(group) && seen.leads);
+        let leads = |watch: &ReplicaInspector| {
+            watch.replicas().iter().any(|seen| seen.group == GroupId(group) && seen.leads)
+        };
         watches.iter().find(|(_, watch)| leads(watch)).map(|(node, _)| *node)
     }
 

@@ -4,7 +4,7 @@
 //! The rows of the replicated state machine submit commands to the replicas themselves, which run the
 //! key/value machine on simulated disks and a simulated network, in virtual time (see [`replicas`]). Those of
 //! the service ask whole nodes through their front ends, over real HTTP and in real time, whose disks and
-//! peer network are simulated (see [`cluster`]); a node of them has one replica of the only group of data,
+//! peer network are simulated (see [`get_cluster`]); a node of them has one replica of the only group of data,
 //! and one of the controller's. How long a request takes is measured in virtual time too, for a machine that
 //! is busy otherwise says nothing of it ([`speed`]).
 //!

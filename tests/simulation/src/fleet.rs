@@ -9,8 +9,8 @@ use crate::report::{Check, Tally, Violations};
 use crate::trace::Trace;
 use crate::wire::{Detail, Plug, Wire};
 use futures_util::FutureExt;
-use kvserver::moves::watch::Watch;
-use kvserver::{Join, Node, NodeConfig, StartError};
+use kvserver::moves::watch::ReplicaInspector;
+use kvserver::{JoinConfig, Node, NodeConfig, StartError};
 use proto::NodeId;
 use raftstore::{Address, Disk, GroupStatus, SimulatedDisk, SimulatedNetwork};
 use std::collections::BTreeMap;
@@ -173,7 +173,7 @@ impl Fleet {
     }
 
     /// The running nodes' replicas.
-    pub fn watches(&self) -> BTreeMap<u64, Watch> {
+    pub fn watches(&self) -> BTreeMap<u64, ReplicaInspector> {
         let slots = lock(&self.slots);
         let up = slots.iter().filter_map(|(node, slot)| match &slot.presence {
             Presence::Up(running) => Some((*node, running.node.watch().clone())),
@@ -206,7 +206,7 @@ impl Fleet {
         let (members, join) = match first.contains(&node) {
             true => (first.map(|node| (NodeId(node), address(node))).collect(), None),
             false => {
-                let join = Join { seeds: first.map(peer_address).collect(), address: address(node) };
+                let join = JoinConfig { seeds: first.map(peer_address).collect(), address: address(node) };
                 (BTreeMap::new(), Some(join))
             }
         };

@@ -15,7 +15,8 @@ fn entry(
     stamp: Option<SessionStamp>,
     operation: Operation<'_>,
 ) -> Vec<u8> {
-    let (author, mut entry) = (Author { token: token.into(), at_ms: 5, spaces: vec![audited] }, Vec::new());
+    let (author, mut entry) =
+        (WriteAuthor { token: token.into(), at_ms: 5, spaces: vec![audited] }, Vec::new());
     encode_authored(
         &author,
         &Command::WriteIn { space, write: Write { shard: S0, stamp, operation } },
@@ -28,7 +29,7 @@ fn set(space: SpaceId, key: &[u8]) -> KeyMutation<'_> {
     KeyMutation { space, key, value: Some(b"v"), stay: KeyExpiry::Forever }
 }
 
-impl Rig {
+impl MachineHarness {
     fn write_by(&mut self, token: &str, stamp: Option<SessionStamp>, operation: Operation<'_>) {
         self.apply_bytes(&entry(token, (DEFAULT, DEFAULT), stamp, operation));
     }
@@ -43,20 +44,20 @@ impl Rig {
 
     /// The token and the version in the record of a key.
     fn author(&self, shard: ShardId, space: SpaceId, key: &[u8]) -> Option<(String, Option<u64>)> {
-        let record = self.machine.shards[&shard].own(&last_change_key(space, key))?;
+        let record = self.machine.shards[&shard].system_record(&last_change_key(space, key))?;
         let LastChange { token, version, .. } = proto::decode(record).expect("a record");
         Some((token, version.map(|version| version.0)))
     }
 
     fn own_records(&self) -> usize {
-        self.machine.shards[&S0].own_records_of(b"").count()
+        self.machine.shards[&S0].system_records_under(b"").count()
     }
 }
 
 /// Neither a refused write nor a replay of another caller's stamp takes the credit, and a change without an author leaves no record.
 #[test]
 fn only_a_write_that_takes_effect_is_recorded() {
-    let (mut rig, once) = (Rig::new(), Some(stamp(1, 1, 1)));
+    let (mut rig, once) = (MachineHarness::new(), Some(stamp(1, 1, 1)));
     rig.write_by("ada", once, put(b"k", b"v"));
     rig.write_by("eve", once, put(b"k", b"v"));
     rig.write_by("eve", None, Operation::Put { key: b"k", value: b"", expect: WritePrecondition::Absent });
@@ -75,7 +76,7 @@ fn only_a_write_that_takes_effect_is_recorded() {
 /// A copy with an author has a version that builds without the audit refuse, instead of taking the record for damage.
 #[test]
 fn copies_with_authors_have_a_version_of_their_own() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.write_by("ada", None, put(b"k", b"v"));
     rig.machine.backup_begin(proto::ShardCopyId(1)).unwrap();
     let piece = rig.machine.backup_next(proto::ShardCopyId(1), 1 << 20).unwrap();
@@ -85,8 +86,8 @@ fn copies_with_authors_have_a_version_of_their_own() {
 /// A transaction is recorded in each shard and audited space that it changes, also where another command finishes it.
 #[test]
 fn transactions_keep_their_author() {
-    let mut rig = Rig::new();
-    rig.tell(1, &[1]);
+    let mut rig = MachineHarness::new();
+    rig.announce_spaces(1, &[1]);
     let part = |effects| ShardTransactionPart { effects, ..ShardTransactionPart::default() };
     let others = vec![(ShardId(1), part(vec![set(DEFAULT, b"b")]))];
     rig.step_by(
@@ -111,7 +112,7 @@ fn transactions_keep_their_author() {
 /// The author of a key is not blamed for its expiry, and a dropped space takes its records along.
 #[test]
 fn records_end_with_their_keys() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let part = ShardTransactionPart {
         effects: vec![KeyMutation { stay: KeyExpiry::For(10), ..set(DEFAULT, b"k") }],
         ..ShardTransactionPart::default()
@@ -120,19 +121,19 @@ fn records_end_with_their_keys() {
     assert!(rig.author(S0, DEFAULT, b"k").is_some());
     rig.time_ms += 10;
     rig.write(Operation::Expire { key: b"own" });
-    rig.tell(1, &[1]);
+    rig.announce_spaces(1, &[1]);
     for operation in [put(b"a", b"v"), put(b"b", b"v"), delete(b"b")] {
         rig.apply_bytes(&entry("ada", (OTHER, OTHER), None, operation));
     }
     assert_eq!(rig.own_records(), 2);
-    rig.tell(1, &[]);
+    rig.announce_spaces(1, &[]);
     assert_eq!(rig.own_records(), 0);
 }
 
 /// A shard keeps the latest deletions only, and all records of keys that exist.
 #[test]
 fn deletions_are_bounded() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.write_by("ada", None, put(b"stays", b"v"));
     for key in (0..DELETIONS_AUDITED_MAX + 2).map(usize::to_be_bytes) {
         for operation in [put(&key, b"v"), delete(&key)] {

@@ -1,7 +1,7 @@
 //! Copies made while the machine works.
 
 use super::super::bounds::{EVENTS_MAX, KEY_BYTES_MAX, SESSION_TTL_MS, VALUE_BYTES_MAX};
-use super::super::piece::{StateRecord, records};
+use super::super::piece::{StateRecord, decode_records};
 use super::*;
 
 fn assert_equal(copy: &KvMachine, machine: &KvMachine) {
@@ -11,12 +11,12 @@ fn assert_equal(copy: &KvMachine, machine: &KvMachine) {
 
 /// The records of some chunks.
 pub(super) fn records_of(pieces: &[Vec<u8>]) -> Vec<StateRecord<'_>> {
-    pieces.iter().flat_map(|piece| records(piece).unwrap()).map(|record| record.unwrap().1).collect()
+    pieces.iter().flat_map(|piece| decode_records(piece).unwrap()).map(|record| record.unwrap().1).collect()
 }
 
 /// A machine with 100 keys and 10 sessions over 4 shards.
-fn filled() -> Rig {
-    let mut rig = Rig::new();
+fn filled() -> MachineHarness {
+    let mut rig = MachineHarness::new();
     for number in 0..100_u64 {
         let stamp = (number < 10).then(|| stamp(u128::from(number), 1, 1));
         let key = format!("key{number:03}").into_bytes();
@@ -40,7 +40,7 @@ fn an_empty_machine_copies() {
 /// The longest key with the longest value fits into one snapshot chunk.
 #[test]
 fn the_longest_value_fits_a_piece() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.apply(ShardId(0), None, put(&[b'k'; KEY_BYTES_MAX], &vec![7; VALUE_BYTES_MAX]));
     let copy = rig.machine.copy_begin();
     let mut longest = 0;
@@ -97,7 +97,7 @@ fn changes_behind_the_copy_follow() {
     rig.apply(ShardId(3), None, put(b"key003", b"ahead"));
     let behind = [put(b"key000", b"behind"), delete(b"key004"), put(b"key0", b"new")];
     behind.iter().for_each(|operation| drop(rig.apply(S0, None, operation.clone())));
-    pieces.extend(rest_of(&mut rig.machine, copy, 1000));
+    pieces.extend(remaining_chunks(&mut rig.machine, copy, 1000));
     assert_equal(&loaded(&pieces), &rig.machine);
     let records = records_of(&pieces);
     let times = |wanted: &[u8]| {
@@ -113,12 +113,12 @@ fn changes_behind_the_copy_follow() {
 fn what_comes_and_goes_is_forgotten() {
     let mut rig = filled();
     let copy = rig.machine.copy_begin();
-    let mut pieces = rest_of(&mut rig.machine, copy, 1000);
+    let mut pieces = remaining_chunks(&mut rig.machine, copy, 1000);
     for number in 0..1000_u32 {
         rig.write(put(&number.to_be_bytes(), b"v"));
         rig.write(delete(&number.to_be_bytes()));
     }
-    let rest = rest_of(&mut rig.machine, copy, usize::MAX);
+    let rest = remaining_chunks(&mut rig.machine, copy, usize::MAX);
     assert!(records_of(&rest).iter().all(|record| !matches!(record, StateRecord::KeyGone { .. })));
     let events =
         records_of(&rest).iter().filter(|record| matches!(record, StateRecord::Event { .. })).count();
@@ -132,11 +132,11 @@ fn what_comes_and_goes_is_forgotten() {
 fn quiet_changes_reach_the_copy() {
     let mut rig = filled();
     let copy = rig.machine.copy_begin();
-    let mut pieces = rest_of(&mut rig.machine, copy, 500);
-    let follow = |rig: &mut Rig, pieces: &mut Vec<Vec<u8>>| {
+    let mut pieces = remaining_chunks(&mut rig.machine, copy, 500);
+    let follow = |rig: &mut MachineHarness, pieces: &mut Vec<Vec<u8>>| {
         let before = loaded(pieces).digest();
         assert_ne!(before, rig.machine.digest(), "something changed");
-        pieces.extend(rest_of(&mut rig.machine, copy, 500));
+        pieces.extend(remaining_chunks(&mut rig.machine, copy, 500));
         assert_equal(&loaded(pieces), &rig.machine);
     };
     rig.time_ms += 5000;
@@ -167,8 +167,8 @@ fn copies_run_side_by_side() {
     rig.machine.copy_end(three);
     rig.write(delete(b"key000"));
     rig.apply(ShardId(9), None, put(b"a new shard", b""));
-    first.extend(rest_of(&mut rig.machine, one, 700));
-    second.extend(rest_of(&mut rig.machine, two, 3000));
+    first.extend(remaining_chunks(&mut rig.machine, one, 700));
+    second.extend(remaining_chunks(&mut rig.machine, two, 3000));
     assert_equal(&loaded(&first), &rig.machine);
     assert_equal(&loaded(&second), &rig.machine);
 }
@@ -177,8 +177,8 @@ fn copies_run_side_by_side() {
 #[test]
 fn a_copy_goes_on_as_the_original() {
     let mut rig = filled();
-    let mut twin = Rig::over(loaded(&pieces(&mut rig.machine, 300)));
-    twin = Rig::over(loaded(&pieces(&mut twin.machine, 900)));
+    let mut twin = MachineHarness::over(loaded(&copy_chunks(&mut rig.machine, 300)));
+    twin = MachineHarness::over(loaded(&copy_chunks(&mut twin.machine, 900)));
     for round in 0..20_u128 {
         rig.time_ms += SESSION_TTL_MS / 10;
         twin.time_ms = rig.time_ms;
@@ -190,7 +190,7 @@ fn a_copy_goes_on_as_the_original() {
 }
 
 /// A write to shard 0 that takes effect; unlike the rig's, it does not check the whole machine.
-fn quick(rig: &mut Rig, operation: &Operation<'_>) {
+fn quick(rig: &mut MachineHarness, operation: &Operation<'_>) {
     assert!(rig.machine.execute_unstamped(S0, SpaceId::DEFAULT, operation).is_ok(), "{operation:?}");
 }
 
@@ -200,22 +200,23 @@ fn quick(rig: &mut Rig, operation: &Operation<'_>) {
 fn what_remains_is_not_understated() {
     const MIB: usize = 1 << 20;
     let large = vec![7; MIB];
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     (0..4_u32).for_each(|number| drop(rig.write(put(&number.to_be_bytes(), &large))));
     let small = |number: u32| format!("small{number:05}").into_bytes();
     (0..20_000).for_each(|number| quick(&mut rig, &put(&small(number), b"v")));
     let copy = rig.machine.copy_begin();
-    rest_of(&mut rig.machine, copy, usize::MAX);
-    let remaining = |rig: &mut Rig| usize::try_from(rig.machine.copy_next(copy, 0).remaining).unwrap();
-    let check_rest = |rig: &mut Rig, most: usize| {
+    remaining_chunks(&mut rig.machine, copy, usize::MAX);
+    let remaining =
+        |rig: &mut MachineHarness| usize::try_from(rig.machine.copy_next(copy, 0).remaining).unwrap();
+    let check_rest = |rig: &mut MachineHarness, most: usize| {
         let told = remaining(rig);
-        let bytes = rest_of(&mut rig.machine, copy, usize::MAX).concat().len();
+        let bytes = remaining_chunks(&mut rig.machine, copy, usize::MAX).concat().len();
         assert!(bytes <= told && told <= most, "{bytes} bytes, {told} were told");
     };
     // Four records of an average of some 250 bytes.
     (0..4_u32).for_each(|number| drop(rig.write(append(&number.to_be_bytes(), b"more"))));
     assert!(remaining(&mut rig) > MIB);
-    rest_of(&mut rig.machine, copy, usize::MAX);
+    remaining_chunks(&mut rig.machine, copy, usize::MAX);
     // One large record among a hundred small ones, in any order, then small ones alone.
     (0..100).for_each(|number| quick(&mut rig, &put(&small(number), b"w")));
     check_rest(&mut rig, 64 << 10);
@@ -232,7 +233,7 @@ fn what_remains_is_not_understated() {
 #[test]
 fn no_loading_while_copying() {
     let mut rig = filled();
-    let pieces = pieces(&mut rig.machine, 1000);
+    let pieces = copy_chunks(&mut rig.machine, 1000);
     let mut machine = KvMachine::new();
     machine.copy_begin();
     assert!(machine.load(&pieces[0]).is_err());

@@ -11,7 +11,7 @@ use proto::{
 /// The exact layout of a chunk, which is stored on disk.
 #[test]
 fn golden_piece() {
-    let mut rig = Rig::over(owning(KvMachine::new(), [2]));
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), [2]));
     rig.time_ms = 300_000;
     rig.apply(ShardId(2), Some(stamp(0xAB, 1, 1)), put(b"key", b"value"));
     rig.apply(ShardId(2), Some(stamp(0xAB, 2, 1)), delete(b"absent"));
@@ -30,7 +30,7 @@ fn golden_piece() {
         b"\x05\x02\x03\x01\x01a",                // event: revision 3, deleted
         b"\x06\x02\x00\x03",                     // tail: shard, floor, revision
     ];
-    assert_eq!(pieces(&mut rig.machine, usize::MAX), [golden.concat()]);
+    assert_eq!(copy_chunks(&mut rig.machine, usize::MAX), [golden.concat()]);
     let copy = rig.machine.copy_begin();
     let before = rig.machine.copy_next(copy, usize::MAX).bytes;
     rig.apply(ShardId(2), None, delete(b"key"));
@@ -52,7 +52,7 @@ fn golden_piece() {
 /// A cleared shard produces one record for the clearing and one for its state.
 #[test]
 fn golden_lifecycle() {
-    let mut rig = Rig::over(owning(KvMachine::new(), [2]));
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), [2]));
     rig.time_ms = 300_000;
     let copy = rig.machine.copy_begin();
     rig.machine.copy_next(copy, usize::MAX);
@@ -74,7 +74,7 @@ fn golden_lifecycle() {
 #[test]
 fn golden_takeover() {
     let shard = ShardId(2);
-    let mut rig = Rig::over(owning(KvMachine::new(), [2]));
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), [2]));
     rig.time_ms = 300_000;
     let command = Command::Move(MoveCommand { shard, epoch: Epoch(9), step: MoveStep::Export });
     rig.apply_bytes(&proto::encode(&command));
@@ -82,7 +82,7 @@ fn golden_takeover() {
     rig.apply(shard, None, put(b"a", b"1"));
     rig.apply(shard, None, delete(b"a"));
     rig.apply(shard, None, put(b"z", b"2"));
-    let held = Held { key: Some(b"k".to_vec()), ..Held::default() };
+    let held = CopyResumePoint { key: Some(b"k".to_vec()), ..CopyResumePoint::default() };
     rig.machine.shard_copy_resume(shard, copy, &held).unwrap();
     let golden: &[&[u8]] = &[
         b"\x02",
@@ -103,9 +103,9 @@ fn golden_takeover() {
 #[test]
 fn golden_spaces() {
     let shard = ShardId(2);
-    let mut rig = Rig::over(owning(KvMachine::new(), [2]));
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), [2]));
     rig.time_ms = 300_000;
-    rig.tell(9, &[5, 7]);
+    rig.announce_spaces(9, &[5, 7]);
     rig.apply(shard, None, put(b"key", b"value"));
     rig.apply_in(SpaceId(5), shard, None, put(b"key", b"other"));
     rig.apply_in(SpaceId(7), shard, None, put(b"a", b"1"));
@@ -131,7 +131,7 @@ fn golden_spaces() {
         b"\x05\x02\x04\x00\x01z",
         b"\x06\x02\x00\x04",
     ];
-    let pieces = pieces(&mut rig.machine, usize::MAX);
+    let pieces = copy_chunks(&mut rig.machine, usize::MAX);
     assert_eq!(pieces, [golden.concat()]);
     assert_eq!(loaded(&pieces).digest(), rig.machine.digest());
     let mut older = golden.concat();
@@ -144,7 +144,7 @@ fn golden_spaces() {
 #[test]
 fn golden_own_records() {
     let shard = ShardId(2);
-    let mut rig = Rig::over(owning(KvMachine::new(), [2]));
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), [2]));
     rig.time_ms = 300_000;
     let word = LeaseCommand::Grant { ttl_ms: 10_000 };
     rig.apply(shard, None, Operation::Lease { key: b"own", word });
@@ -168,7 +168,7 @@ fn golden_own_records() {
         b"\x01\x01\x07\x00\x01\x00\x01k\x01\x01v\x00\x00\x00\x03\x01\x01\x01", // and what
         b"\x06\x02\x00\x00",                     // tail
     ];
-    let pieces = pieces(&mut rig.machine, usize::MAX);
+    let pieces = copy_chunks(&mut rig.machine, usize::MAX);
     assert_eq!(pieces, [golden.concat()]);
     assert_eq!(loaded(&pieces).digest(), rig.machine.digest());
     let mut older = golden.concat();
@@ -182,18 +182,18 @@ fn golden_own_records() {
 fn golden_outcomes() {
     let (version, revision) = (Version(1), Revision(2));
     let (lease, standing) = (LeaseId(9), ShardTransactionStatus::CalledOff);
-    let golden: [(Outcome, &[u8]); 11] = [
-        (Outcome::Written { version, revision, length: 3 }, b"\x00\x01\x02\x03"),
-        (Outcome::Deleted { revision }, b"\x01\x02"),
-        (Outcome::NotFound, b"\x02"),
-        (Outcome::VersionMismatch { current: version }, b"\x03\x01"),
-        (Outcome::KeyTooLarge { length: 4 }, b"\x04\x04"),
-        (Outcome::ValueTooLarge { length: 5 }, b"\x05\x05"),
-        (Outcome::NotAWrite, b"\x06"),
-        (Outcome::Transaction { standing, revision }, b"\x07\x02\x02"),
-        (Outcome::Lease { lease, ttl_ms: 3, left_ms: 4 }, b"\x08\x09\x03\x04"),
-        (Outcome::LeaseEnded { lease }, b"\x09\x09"),
-        (Outcome::Released { more: true }, b"\x0a\x01"),
+    let golden: [(WriteOutcome, &[u8]); 11] = [
+        (WriteOutcome::Written { version, revision, length: 3 }, b"\x00\x01\x02\x03"),
+        (WriteOutcome::Deleted { revision }, b"\x01\x02"),
+        (WriteOutcome::NotFound, b"\x02"),
+        (WriteOutcome::VersionMismatch { current: version }, b"\x03\x01"),
+        (WriteOutcome::KeyTooLarge { length: 4 }, b"\x04\x04"),
+        (WriteOutcome::ValueTooLarge { length: 5 }, b"\x05\x05"),
+        (WriteOutcome::NotAWrite, b"\x06"),
+        (WriteOutcome::Transaction { standing, revision }, b"\x07\x02\x02"),
+        (WriteOutcome::Lease { lease, ttl_ms: 3, left_ms: 4 }, b"\x08\x09\x03\x04"),
+        (WriteOutcome::LeaseEnded { lease }, b"\x09\x09"),
+        (WriteOutcome::Released { more: true }, b"\x0a\x01"),
     ];
     for (outcome, bytes) in golden {
         let encoded = bincode::encode_to_vec(outcome, bincode::config::standard()).unwrap();
@@ -234,7 +234,7 @@ fn impossible_records_are_refused() {
     let event = |revision| StateRecord::Event {
         shard: S0,
         revision: Revision(revision),
-        change: Change::Written,
+        change: KeyEventKind::Written,
         key: b"",
     };
     assert_eq!(
@@ -285,9 +285,9 @@ fn impossible_records_are_refused() {
 /// Unknown versions and chunks truncated inside a record are rejected.
 #[test]
 fn damaged_pieces_are_refused() {
-    let mut rig = Rig::over(owning(KvMachine::new(), [0]));
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), [0]));
     rig.stamped(u128::MAX, 1, 1);
-    let pieces = pieces(&mut rig.machine, usize::MAX);
+    let pieces = copy_chunks(&mut rig.machine, usize::MAX);
     let [piece] = &pieces[..] else { panic!("one piece") };
     for version in [0, 1, 6, 255] {
         let mut other = piece.clone();

@@ -1,7 +1,7 @@
 //! Leases by replicated time: attached keys expire with them, and nothing that relies on one outlives it.
 
-use super::super::Errand;
-use super::super::records::rebased;
+use super::super::RecoveryTask;
+use super::super::records::rebase_record_time;
 use super::*;
 use proto::{
     KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, ShardTransactionPart,
@@ -10,7 +10,7 @@ use proto::{
 
 const TTL_MS: u64 = 10_000;
 
-impl Rig {
+impl MachineHarness {
     /// The lease, and how much time it has left.
     fn of_lease(&mut self, word: LeaseCommand) -> Result<(LeaseId, u64), Code> {
         match proto::decode::<OperationResult<'_>>(&self.write(Operation::Lease { key: b"own", word }))
@@ -90,7 +90,7 @@ fn staying(key: &[u8], stay: KeyExpiry) -> ShardTransactionPart<'_> {
 /// A lease lasts its TTL from the last renewal, and its id is never reused.
 #[test]
 fn leases_last_their_time() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let (first, second) = (rig.grant(), rig.grant());
     assert!(second > first && first.shard() == S0);
     rig.time_ms += TTL_MS - 1;
@@ -110,7 +110,7 @@ fn leases_last_their_time() {
 /// Attached keys expire with their lease and produce events; a later put detaches a key, an append does not.
 #[test]
 fn attached_keys_go_with_their_lease() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let lease = rig.grant();
     for key in [&b"a"[..], b"b", b"c", b"d"] {
         rig.put_until(key, KeyExpiry::WithLease(lease)).unwrap();
@@ -129,7 +129,7 @@ fn attached_keys_go_with_their_lease() {
 /// A key expires after its TTL unless it was written again.
 #[test]
 fn keys_go_by_themselves() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     for key in [&b"a"[..], b"b", b"c", b"d"] {
         rig.put_until(key, KeyExpiry::For(TTL_MS)).unwrap();
     }
@@ -143,13 +143,13 @@ fn keys_go_by_themselves() {
     assert_eq!([b"a", b"b", b"c", b"d"].map(|key| rig.value(key).is_some()), [false, true, false, true]);
     rig.time_ms += TTL_MS / 2;
     rig.expire();
-    assert_eq!(rig.machine.usage(), Usage { keys: 1, bytes: 5, ..Usage::default() });
+    assert_eq!(rig.machine.usage(), StoreUsage { keys: 1, bytes: 5, ..StoreUsage::default() });
 }
 
 /// One command does a bounded part of what is due.
 #[test]
 fn many_keys_go_bit_by_bit() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let lease = rig.grant();
     let count = 2 * bounds::FREED_PER_COMMAND_MAX;
     for number in 0..count {
@@ -172,7 +172,11 @@ fn many_keys_go_bit_by_bit() {
     rig.expire();
     assert!(!rig.expire());
     let left = rig.machine.errands(u64::MAX, 9, 0.0);
-    assert_eq!(left, [(S0, Errand::Release { lease, homes: vec![S0] })], "it had too many for one command");
+    assert_eq!(
+        left,
+        [(S0, RecoveryTask::Release { lease, homes: vec![S0] })],
+        "it had too many for one command"
+    );
     while rig.release(lease) {}
     rig.write(Operation::Lease { key: b"own", word: LeaseCommand::Forget(lease) });
     assert_eq!(rig.machine.usage().keys, 1, "how many leases there were");
@@ -181,7 +185,7 @@ fn many_keys_go_bit_by_bit() {
 /// A lease does not end while an in-flight transaction relies on it, and its locked keys wait for their transactions.
 #[test]
 fn transactions_rest_on_leases() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let (lease, transaction) = (rig.grant(), TransactionId(5));
     rig.prepare_until(
         transaction,
@@ -204,28 +208,28 @@ fn transactions_rest_on_leases() {
 /// has been written and removed.
 #[test]
 fn late_keys_go_with_their_lease() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let (lease, transaction) = (LeaseId::new(ShardId(9), 1), TransactionId(5));
     rig.prepare_until(transaction, b"k", KeyExpiry::WithLease(lease), vec![]);
     assert!(rig.release(lease), "one is still to come");
     rig.finish(transaction);
     assert_eq!(rig.value(b"k"), Some(&b"v"[..]));
     assert!(!rig.release(lease));
-    assert_eq!((rig.value(b"k"), rig.machine.usage()), (None, Usage::default()));
+    assert_eq!((rig.value(b"k"), rig.machine.usage()), (None, StoreUsage::default()));
 }
 
 /// Dropping a space frees the system records about its keys.
 #[test]
 fn dropped_spaces_leave_no_records() {
-    let mut rig = Rig::new();
-    rig.tell(6, &[5, 6]);
+    let mut rig = MachineHarness::new();
+    rig.announce_spaces(6, &[5, 6]);
     for (space, left) in [(SpaceId(5), &[6][..]), (SpaceId(6), &[])] {
         drop_with_records(&mut rig, space, left);
     }
 }
 
 /// Writes a key in a space, deletes it if other spaces remain, and drops the space.
-fn drop_with_records(rig: &mut Rig, space: SpaceId, left: &[u32]) {
+fn drop_with_records(rig: &mut MachineHarness, space: SpaceId, left: &[u32]) {
     let effect = KeyMutation { space, key: b"k", value: Some(b"v"), stay: KeyExpiry::For(TTL_MS) };
     let tallies = vec![proto::SequenceAdvance { space, prefix: b"jobs/", last: 0, next: 7 }];
     let part = ShardTransactionPart { effects: vec![effect], tallies, ..ShardTransactionPart::default() };
@@ -235,30 +239,30 @@ fn drop_with_records(rig: &mut Rig, space: SpaceId, left: &[u32]) {
     if !left.is_empty() {
         rig.apply_in(space, S0, None, delete(b"k"));
     }
-    rig.tell(6, left);
+    rig.announce_spaces(6, left);
     assert!(!rig.machine.holds_dropped());
-    assert_eq!(rig.machine.usage(), Usage::default());
+    assert_eq!(rig.machine.usage(), StoreUsage::default());
 }
 
 /// Moved records keep their remaining time, whatever the destination's clock.
 #[test]
 fn records_move_with_their_time() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let lease = rig.grant();
     rig.put_until(b"k", KeyExpiry::WithLease(lease)).unwrap();
     rig.put_until(b"ttl", KeyExpiry::For(TTL_MS)).unwrap();
     rig.prepare_until(TransactionId(3), b"held", KeyExpiry::Forever, vec![]);
     rig.time_ms += 4_000;
     rig.pass_time();
-    let mut copy = Rig::over(loaded(&pieces(&mut rig.machine, 0)));
+    let mut copy = MachineHarness::over(loaded(&copy_chunks(&mut rig.machine, 0)));
     copy.time_ms = rig.time_ms;
     assert_eq!(copy.of_lease(LeaseCommand::Look(lease)), Ok((lease, TTL_MS - 4_000)));
     let (there_ms, here_ms) = (rig.time_ms, 50_000);
     let own = rig.machine.shards[&S0].keys(SpaceId::SYSTEM).unwrap().entries();
     let times = own.iter().filter_map(|(key, entry)| {
-        let before = super::super::records::timed(key, &entry.value)?.0;
-        let record = rebased(key, &entry.value, there_ms, here_ms).unwrap();
-        let after = super::super::records::timed(key, &record).unwrap().0;
+        let before = super::super::records::scheduled_action(key, &entry.value)?.0;
+        let record = rebase_record_time(key, &entry.value, there_ms, here_ms).unwrap();
+        let after = super::super::records::scheduled_action(key, &record).unwrap().0;
         Some((before as i64 - there_ms as i64, after as i64 - here_ms as i64))
     });
     let times: Vec<(i64, i64)> = times.collect();

@@ -15,7 +15,7 @@ const THERE: GroupId = GroupId(2);
 const ONE: ShardCopyId = ShardCopyId(1);
 const TWO: ShardCopyId = ShardCopyId(2);
 
-impl Rig {
+impl MachineHarness {
     /// A machine that knows of no shard.
     fn empty() -> Self {
         Self::over(KvMachine::new())
@@ -44,7 +44,7 @@ impl Rig {
     }
 
     /// Moves shard 0 to another machine, from freezing it to serving it there.
-    fn hand_over(&mut self, to: &mut Rig, epoch: u64) {
+    fn hand_over(&mut self, to: &mut MachineHarness, epoch: u64) {
         let copy = ShardCopyId(epoch);
         self.step(epoch, MoveStep::Freeze { to: THERE }).unwrap();
         self.machine.shard_copy_begin(S0, copy).unwrap();
@@ -68,8 +68,8 @@ fn piece(copy: ShardCopyId, number: u64, end: PieceContinuation, bytes: &[u8]) -
 }
 
 /// A machine whose shard 0 is in the state of that name since move 5.
-fn in_state(name: &str) -> Rig {
-    let mut rig = Rig::empty();
+fn in_state(name: &str) -> MachineHarness {
+    let mut rig = MachineHarness::empty();
     if ["frozen", "dropped", "thawed"].contains(&name) {
         rig.machine = owning(KvMachine::new(), [0]);
     }
@@ -94,17 +94,17 @@ fn in_state(name: &str) -> Rig {
 /// Named sessions count against the limit of the group that has their shard, and in every copy. They cannot be evicted while
 /// the shard is frozen.
 #[test]
-fn names_count_where_their_shard_is() {
-    let bounds = SessionBounds { sessions_max_for_named: 2, ..SessionBounds::FORMAT };
-    let mut here = Rig::over(owning(KvMachine::with_bounds(bounds), [0, 1]));
-    let mut there = Rig::over(owning(KvMachine::with_bounds(bounds), [2]));
-    let ask = |rig: &mut Rig, shard, number| {
+fn named_sessions_count_in_their_shards_group() {
+    let bounds = SessionLimits { sessions_max_for_named: 2, ..SessionLimits::FORMAT };
+    let mut here = MachineHarness::over(owning(KvMachine::with_bounds(bounds), [0, 1]));
+    let mut there = MachineHarness::over(owning(KvMachine::with_bounds(bounds), [2]));
+    let ask = |rig: &mut MachineHarness, shard, number| {
         rig.apply(ShardId(shard), Some(stamp(ClientId::named(number).0, 50, 50)), append(b"k", b"x"))
     };
     for number in 1..=2 {
         written(&ask(&mut here, 0, number));
     }
-    assert_eq!(loaded(&pieces(&mut here.machine, 10)).usage(), here.machine.usage());
+    assert_eq!(loaded(&copy_chunks(&mut here.machine, 10)).usage(), here.machine.usage());
     here.time_ms += SESSION_IDLE_MIN_MS + 1000;
     here.step(5, MoveStep::Freeze { to: THERE }).unwrap();
     assert_eq!(refused(&ask(&mut here, 1, 3)).code, Code::Overloaded, "a frozen shard forgets no session");
@@ -214,10 +214,10 @@ fn what_is_not_served_is_refused() {
 
 /// A scan names the shards it covers: all served ones, including empty ones.
 #[test]
-fn shares_name_their_shards() {
-    let mut rig = Rig::over(owning(KvMachine::new(), [0, 1, 70]));
+fn partial_scans_name_their_shards() {
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), [0, 1, 70]));
     rig.write(put(b"k", b"v"));
-    let share = |rig: &Rig| {
+    let share = |rig: &MachineHarness| {
         let all = ScanRange { prefix: b"", after: None, start: b"", limit: 9, bytes_max: 9 };
         let Reply::Share { shards, records, .. } = rig.machine.scan(&all) else { panic!("a share") };
         (shards.iter().map(|shard| shard.0).collect::<Vec<_>>(), records.len())
@@ -231,19 +231,19 @@ fn shares_name_their_shards() {
 
 /// Bootstrap leaves every shard that was ever here unchanged.
 #[test]
-fn births_never_resurrect() {
+fn bootstrap_never_resurrects_a_shard() {
     for name in ["importing", "complete", "arrived", "frozen", "dropped", "aborted", "thawed"] {
         let rig = in_state(name);
         let before = rig.machine.digest();
         assert_eq!(owning(rig.machine, [0]).digest(), before, "{name}");
     }
-    let mut rig = Rig::over(owning(KvMachine::new(), [0, 9]));
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), [0, 9]));
     rig.write(put(b"k", b"v"));
     let before = rig.machine.digest();
     assert_eq!(owning(rig.machine, [9, 0]).digest(), before);
     let far = [ShardId(3), ShardId(SHARDS_MAX)];
     let command = Command::Own { shards: far.into_iter().collect(), epoch: Epoch(1) };
-    let mut rig = Rig::empty();
+    let mut rig = MachineHarness::empty();
     let answer = rig.apply_bytes(&proto::encode(&command));
     let invalid = Err(ShardLifecycleError::Invalid { shard: far[1] });
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(invalid.clone()));
@@ -258,7 +258,7 @@ fn births_never_resurrect() {
 /// Chunks must be consecutive and of one copy; a new copy starts empty.
 #[test]
 fn pieces_come_in_order() {
-    let mut source = Rig::over(owning(KvMachine::new(), [0]));
+    let mut source = MachineHarness::over(owning(KvMachine::new(), [0]));
     (0..20_u8).for_each(|number| drop(source.write(put(&[number], &[7; 50]))));
     source.step(5, MoveStep::Freeze { to: THERE }).unwrap();
     source.machine.shard_copy_begin(S0, ONE).unwrap();
@@ -266,7 +266,7 @@ fn pieces_come_in_order() {
     let last = pieces.len() as u64 - 1;
     assert!(last > 3);
     let mut rig = in_state("importing");
-    let next = |rig: &Rig| match rig.state() {
+    let next = |rig: &MachineHarness| match rig.state() {
         ShardState::Importing { next, complete, .. } => (next, complete),
         other => panic!("{other:?}"),
     };
@@ -287,7 +287,7 @@ fn pieces_come_in_order() {
     assert_eq!(rig.step(5, piece(ONE, last + 1, PieceContinuation::More, b"")), out_of_order(last + 1));
     assert_eq!(rig.machine.usage().keys, 20);
     // The last piece again, now to be served with it.
-    let mut served = Rig::over(loaded(&super::pieces(&mut rig.machine, 500)));
+    let mut served = MachineHarness::over(loaded(&super::copy_chunks(&mut rig.machine, 500)));
     served.step(5, piece(ONE, last, PieceContinuation::Activate, b"")).unwrap();
     rig.step(5, MoveStep::Activate { copy: ONE }).unwrap();
     assert_eq!(served.machine.digest(), rig.machine.digest());
@@ -295,7 +295,7 @@ fn pieces_come_in_order() {
     rig.step(5, piece(ONE, 0, PieceContinuation::More, &pieces[0])).unwrap();
     assert!(rig.machine.usage().keys > 0);
     rig.step(5, MoveStep::ImportBegin { from: THERE, copy: TWO }).unwrap();
-    assert_eq!((rig.machine.usage(), next(&rig)), (Usage::default(), (0, false)));
+    assert_eq!((rig.machine.usage(), next(&rig)), (StoreUsage::default(), (0, false)));
     assert!(!rig.machine.take_garbage().is_empty());
 }
 
@@ -303,11 +303,11 @@ fn pieces_come_in_order() {
 /// copy may restart from its first chunk.
 #[test]
 fn a_malformed_piece_voids_the_copy() {
-    let mut other = Rig::over(owning(KvMachine::new(), [0, 1]));
+    let mut other = MachineHarness::over(owning(KvMachine::new(), [0, 1]));
     other.apply(ShardId(1), None, put(b"k", b"v"));
     other.machine.shard_copy_begin(ShardId(1), TWO).unwrap();
     let of_another = other.machine.shard_copy_next(TWO, 1000).unwrap().bytes;
-    let whole = super::pieces(&mut other.machine, usize::MAX).concat();
+    let whole = super::copy_chunks(&mut other.machine, usize::MAX).concat();
     let session = StateRecord::Session {
         shard: S0,
         client: ClientId(1),
@@ -335,7 +335,7 @@ fn a_malformed_piece_voids_the_copy() {
                 refused,
                 Err(ShardLifecycleError::Piece { .. } | ShardLifecycleError::Copy { copy: ONE, next: 0 })
             ));
-            assert_eq!(rig.machine.usage(), Usage::default());
+            assert_eq!(rig.machine.usage(), StoreUsage::default());
         }
         rig.step(5, piece(ONE, 0, PieceContinuation::Activate, &good)).unwrap();
         assert_eq!(rig.machine.usage().sessions, 1);
@@ -346,8 +346,8 @@ fn a_malformed_piece_voids_the_copy() {
 /// shard's counters.
 #[test]
 fn retries_are_answered_by_the_new_owner() {
-    let mut source = Rig::over(owning(KvMachine::new(), [0]));
-    let mut there = Rig::empty();
+    let mut source = MachineHarness::over(owning(KvMachine::new(), [0]));
+    let mut there = MachineHarness::empty();
     there.time_ms = 40_000;
     let first: Vec<Bytes> = (1..=3).map(|sequence| source.stamped(1, sequence, 1)).collect();
     let named = source.stamped(ClientId::named(7).0, 99, 99);
@@ -363,15 +363,15 @@ fn retries_are_answered_by_the_new_owner() {
     assert_eq!(written(&source.stamped(1, 5, 4)), (6, 6, 6));
     assert_eq!(written(&source.stamped(1, 4, 4)), (5, 5, 5));
     assert_eq!(source.value(b"k"), Some(&b"xxxxxx"[..]));
-    assert_eq!(there.machine.usage(), Usage::default());
+    assert_eq!(there.machine.usage(), StoreUsage::default());
 }
 
 /// A moved session keeps its idle time, whatever the destination's clock.
 #[test]
 fn idleness_travels() {
     for clock_ms in [SESSION_TTL_MS, 40_000_000_000] {
-        let mut source = Rig::over(owning(KvMachine::new(), [0]));
-        let mut there = Rig::empty();
+        let mut source = MachineHarness::over(owning(KvMachine::new(), [0]));
+        let mut there = MachineHarness::empty();
         there.time_ms = clock_ms;
         source.stamped(1, 1, 1);
         source.time_ms += SESSION_TTL_MS / 2;
@@ -379,7 +379,7 @@ fn idleness_travels() {
         source.hand_over(&mut there, 5);
         there.time_ms += SESSION_TTL_MS / 2;
         assert_eq!(written(&there.stamped(1, 1, 1)).0, 1, "not forgotten too early");
-        source = Rig::empty();
+        source = MachineHarness::empty();
         there.time_ms += 10_000;
         there.hand_over(&mut source, 6);
         source.time_ms += SESSION_TTL_MS / 2 - 10_000;
@@ -394,8 +394,8 @@ fn idleness_travels() {
 /// A frozen shard's sessions neither expire nor are evicted until it thaws.
 #[test]
 fn frozen_shards_keep_still() {
-    let bounds = SessionBounds { sessions_max: 2, answers_max: 100, ..SessionBounds::FORMAT };
-    let mut rig = Rig::over(owning(KvMachine::with_bounds(bounds), 0..2));
+    let bounds = SessionLimits { sessions_max: 2, answers_max: 100, ..SessionLimits::FORMAT };
+    let mut rig = MachineHarness::over(owning(KvMachine::with_bounds(bounds), 0..2));
     (1..=2).for_each(|client| drop(rig.stamped(client, 1, 1)));
     rig.machine.shard_copy_begin(S0, ONE).unwrap();
     rig.step(5, MoveStep::Freeze { to: THERE }).unwrap();
@@ -416,8 +416,8 @@ fn frozen_shards_keep_still() {
 /// second session.
 #[test]
 fn sessions_may_expire_on_their_way() {
-    let mut source = Rig::over(owning(KvMachine::new(), [0]));
-    let mut there = Rig::empty();
+    let mut source = MachineHarness::over(owning(KvMachine::new(), [0]));
+    let mut there = MachineHarness::empty();
     source.stamped(1, 1, 1);
     source.machine.shard_copy_begin(S0, ONE).unwrap();
     there.step(5, MoveStep::ImportBegin { from: HERE, copy: ONE }).unwrap();
@@ -438,31 +438,31 @@ fn sessions_may_expire_on_their_way() {
 /// Dropped data leaves the counters, copies and digest at once, and is set aside to be freed.
 #[test]
 fn what_is_dropped_is_set_aside() {
-    let mut rig = Rig::over(owning(KvMachine::new(), 0..2));
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), 0..2));
     (0..100_u8).for_each(|number| drop(rig.write(put(&[number], &[7; 1000]))));
     rig.stamped(1, 1, 1);
     assert!(rig.machine.take_garbage().is_empty());
     rig.step(5, MoveStep::Freeze { to: THERE }).unwrap();
     rig.step(5, MoveStep::Drop).unwrap();
-    assert_eq!(rig.machine.usage(), Usage::default());
-    assert!(super::pieces(&mut rig.machine, usize::MAX).concat().len() < 100);
+    assert_eq!(rig.machine.usage(), StoreUsage::default());
+    assert!(super::copy_chunks(&mut rig.machine, usize::MAX).concat().len() < 100);
     let digest = rig.machine.digest();
-    assert_eq!(loaded(&super::pieces(&mut rig.machine, 10)).digest(), digest);
+    assert_eq!(loaded(&super::copy_chunks(&mut rig.machine, 10)).digest(), digest);
     assert!(!rig.machine.take_garbage().is_empty());
     assert!(rig.machine.take_garbage().is_empty());
     assert_eq!(rig.machine.digest(), digest);
     rig.time_ms += SESSION_IDLE_MIN_MS;
     rig.pass_time();
     let views: Vec<_> = rig.machine.shards().collect();
-    let (state, usage) = (ShardState::Dropped { to: THERE, epoch: Epoch(5) }, Usage::default());
-    assert_eq!(views[0], ShardView { shard: S0, state, revision: Revision(0), usage });
+    let (state, usage) = (ShardState::Dropped { to: THERE, epoch: Epoch(5) }, StoreUsage::default());
+    assert_eq!(views[0], ShardSummary { shard: S0, state, revision: Revision(0), usage });
     assert!(matches!(views[1].state, ShardState::Serving { .. }));
 }
 
 /// A shard copy contains only that shard, follows its writes and ends with it; the number of copies is bounded.
 #[test]
 fn copies_of_one_shard() {
-    let mut rig = Rig::over(owning(KvMachine::new(), 0..3));
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), 0..3));
     for shard in [0, 1, 2] {
         (0..30_u8).for_each(|number| drop(rig.apply(ShardId(shard), None, put(&[number], b"value"))));
     }
@@ -508,18 +508,18 @@ fn copies_of_one_shard() {
 /// A whole-machine copy follows shards that are cleared, imported or bootstrapped, at any point of its progress.
 #[test]
 fn copies_follow_shards() {
-    let mut source = Rig::over(owning(KvMachine::new(), [0]));
+    let mut source = MachineHarness::over(owning(KvMachine::new(), [0]));
     (0..20_u8).for_each(|number| drop(source.write(put(&[number], &[8; 30]))));
     source.stamped(9, 1, 1);
     source.machine.shard_copy_begin(S0, ONE).unwrap();
     let incoming = source.rest_of_shard(ONE, 200);
     for steps_before in 0..14 {
-        let mut rig = Rig::over(owning(KvMachine::new(), [0, 1]));
+        let mut rig = MachineHarness::over(owning(KvMachine::new(), [0, 1]));
         (0..20_u8).for_each(|number| drop(rig.write(put(&[number * 2], &[7; 30]))));
         rig.stamped(1, 1, 1);
         let copy = rig.machine.copy_begin();
         let mut pieces = Vec::new();
-        let next = |rig: &mut Rig, pieces: &mut Vec<Vec<u8>>| {
+        let next = |rig: &mut MachineHarness, pieces: &mut Vec<Vec<u8>>| {
             pieces.push(rig.machine.copy_next(copy, 200).bytes);
         };
         (0..steps_before).for_each(|_| next(&mut rig, &mut pieces));
@@ -535,7 +535,7 @@ fn copies_follow_shards() {
             next(&mut rig, &mut pieces);
         }
         rig.machine = owning(rig.machine, [2]);
-        pieces.extend(rest_of(&mut rig.machine, copy, 200));
+        pieces.extend(remaining_chunks(&mut rig.machine, copy, 200));
         let twin = loaded(&pieces);
         assert_eq!((twin.digest(), twin.usage()), (rig.machine.digest(), rig.machine.usage()));
         assert_eq!(twin.usage(), source.machine.usage());
@@ -567,14 +567,16 @@ fn the_largest_record_travels() {
 /// shard, a thaw or the next export.
 #[test]
 fn exports_are_bounded_and_end() {
-    let exported =
-        |rig: &Rig| rig.machine.exports().into_iter().map(|(_, epoch, _)| epoch.0).collect::<Vec<_>>();
-    let mut rig = Rig::over(owning(KvMachine::new(), [0]));
+    let exported = |rig: &MachineHarness| {
+        rig.machine.exports().into_iter().map(|(_, epoch, _)| epoch.0).collect::<Vec<_>>()
+    };
+    let mut rig = MachineHarness::over(owning(KvMachine::new(), [0]));
     rig.step(5, MoveStep::Export).unwrap();
     let [(_, _, first)] = rig.machine.exports()[..] else { panic!("one shard is exported") };
     rig.step(5, MoveStep::Export).unwrap();
     let [(_, _, second)] = rig.machine.exports()[..] else { panic!("one shard is exported") };
-    let (not_exported, held) = (Err(ShardCopyRefused::NotExported { copy: first }), Held::default());
+    let (not_exported, held) =
+        (Err(ShardCopyRefused::NotExported { copy: first }), CopyResumePoint::default());
     assert_ne!(first, second, "a step that is taken again begins another copy");
     assert_eq!(rig.machine.shard_copy_resume(S0, first, &held), not_exported);
     assert_eq!(rig.machine.shard_copy_resume(S0, second, &held), Ok(()));
@@ -586,7 +588,7 @@ fn exports_are_bounded_and_end() {
     }
     assert_eq!(exported(&rig), [0_u64; 0]);
     for (end, at) in [(MoveStep::Thaw, "thaw"), (MoveStep::Drop, "drop")] {
-        let mut rig = Rig::over(owning(KvMachine::new(), [0]));
+        let mut rig = MachineHarness::over(owning(KvMachine::new(), [0]));
         rig.step(5, MoveStep::Export).unwrap();
         rig.step(5, MoveStep::Freeze { to: THERE }).unwrap();
         assert_eq!(exported(&rig), [5], "before {at}");

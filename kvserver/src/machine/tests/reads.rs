@@ -5,7 +5,7 @@ use super::*;
 
 /// 64 keys over 8 shards: `a/00` to `a/31`, then `b/00` to `b/31`, each with a value of 10 bytes.
 fn filled() -> (KvMachine, Vec<Vec<u8>>) {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let keys = |prefix: &'static str| (0..32).map(move |n| format!("{prefix}/{n:02}").into_bytes());
     let keys: Vec<_> = keys("a").chain(keys("b")).collect();
     for key in &keys {
@@ -79,7 +79,7 @@ fn pages_are_bounded() {
 /// A prefix that decides the shard by its braces finds what a scan of all shards finds.
 #[test]
 fn braces_confine_a_scan() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let keys: [&[u8]; 4] = [b"x{room1}/a", b"x{room1}/b", b"x{room10}/a", b"x{room2}/a"];
     keys.iter().for_each(|key| drop(rig.apply(proto::shard_of(key, 8), None, put(key, b"v"))));
     let of = |prefix| {
@@ -94,7 +94,7 @@ fn braces_confine_a_scan() {
 /// Keys of one shard are listed backwards, within prefix and cursor, and pages are cut as they are the other way.
 #[test]
 fn the_last_come_first() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let keys: [&[u8]; 5] = [b"{r}", b"{r}/a", b"{r}/b", b"{r}/b\xff", b"{r}0"];
     keys.iter().for_each(|key| drop(rig.apply(proto::shard_of(key, 8), None, put(key, b"v"))));
     let of = |prefix, before, limit, bytes_max| {

@@ -9,7 +9,7 @@ use proto::FailureOutcome as Effect;
 /// A retry gets the first reply byte for byte, including rejections, and takes effect once.
 #[test]
 fn retries_get_the_first_answer() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let operations = [
         append(b"k", b"x"),
         Operation::Put { key: b"k", value: b"y", expect: WritePrecondition::Absent },
@@ -19,7 +19,7 @@ fn retries_get_the_first_answer() {
         Operation::Get { key: b"k" },
     ]
     .map(|operation| operation.clone());
-    let send = |rig: &mut Rig| -> Vec<Bytes> {
+    let send = |rig: &mut MachineHarness| -> Vec<Bytes> {
         let stamped = operations.iter().zip(1..);
         stamped.map(|(operation, n)| rig.apply(S0, Some(stamp(1, n, 1)), operation.clone())).collect()
     };
@@ -38,7 +38,7 @@ fn retries_get_the_first_answer() {
 /// Requests in flight may arrive in any order, and sessions of different clients and shards are apart.
 #[test]
 fn sequences_arrive_in_any_order() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     for sequence in [3, 1, 4, 2, 3, 1] {
         rig.stamped(1, sequence, 1);
     }
@@ -53,7 +53,7 @@ fn sequences_arrive_in_any_order() {
 /// stamp says.
 #[test]
 fn the_lowest_open_sequence_frees() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     (1..=10).for_each(|sequence| drop(rig.stamped(1, sequence, 1)));
     assert_eq!(rig.machine.usage().answers, 10);
     rig.stamped(1, 11, 10);
@@ -67,7 +67,7 @@ fn the_lowest_open_sequence_frees() {
 /// The window is as wide as promised and no wider, and a session never keeps more answers.
 #[test]
 fn the_window_is_bounded() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.stamped(1, 1 + WINDOW, 1);
     let far = refused(&rig.stamped(1, 2 + WINDOW, 1));
     assert_eq!((far.code, far.outcome), (Code::SequenceOutOfWindow, Effect::None));
@@ -80,17 +80,17 @@ fn the_window_is_bounded() {
 /// Stamps that break their invariant are refused and open no session.
 #[test]
 fn bad_stamps_are_refused() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     for (sequence, lowest_open) in [(0, 0), (1, 0), (1, 2), (0, 1)] {
         assert_eq!(refused(&rig.stamped(1, sequence, lowest_open)).code, Code::BadRequest);
     }
-    assert_eq!(rig.machine.usage(), Usage::default());
+    assert_eq!(rig.machine.usage(), StoreUsage::default());
 }
 
 /// Only a client that has seen no reply opens a session; any other gets `session_expired`.
 #[test]
 fn unknown_sessions_have_expired() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let expired = refused(&rig.stamped(1, 2, 2));
     assert_eq!((expired.code, expired.outcome), (Code::SessionExpired, Effect::Unknown));
     assert_eq!(rig.machine.usage().sessions, 0);
@@ -101,7 +101,7 @@ fn unknown_sessions_have_expired() {
 /// A session survives idleness up to its TTL and expires soon after, by replicated time.
 #[test]
 fn idle_sessions_expire() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.stamped(1, 1, 1);
     rig.time_ms += SESSION_TTL_MS;
     assert_eq!(written(&rig.stamped(1, 1, 1)).0, 1);
@@ -115,7 +115,7 @@ fn idle_sessions_expire() {
 /// Time never goes back inside the machine, so a session does not live longer for a clock that does.
 #[test]
 fn time_never_goes_back() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.stamped(1, 1, 1);
     rig.time_ms += SESSION_TTL_MS;
     rig.write(put(b"other", b""));
@@ -135,7 +135,7 @@ fn time_never_goes_back() {
 /// One command expires a bounded number of sessions, longest idle first.
 #[test]
 fn expiry_is_amortised() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let sessions = 3 * EXPIRED_PER_COMMAND_MAX as u64;
     for client in 0..sessions {
         rig.time_ms += 1000;
@@ -153,9 +153,9 @@ fn expiry_is_amortised() {
 
 /// At the session limit, a new session evicts the longest-idle one, but never one that may still retry its first request.
 #[test]
-fn eviction_spares_whoever_may_retry() {
-    let bounds = SessionBounds { sessions_max: 2, answers_max: 100, ..SessionBounds::FORMAT };
-    let mut rig = Rig::over(owning(KvMachine::with_bounds(bounds), 0..4));
+fn eviction_spares_clients_that_may_retry() {
+    let bounds = SessionLimits { sessions_max: 2, answers_max: 100, ..SessionLimits::FORMAT };
+    let mut rig = MachineHarness::over(owning(KvMachine::with_bounds(bounds), 0..4));
     rig.stamped(1, 1, 1);
     rig.time_ms += 1000;
     rig.stamped(2, 1, 1);
@@ -175,15 +175,15 @@ fn eviction_spares_whoever_may_retry() {
 /// session was copied.
 #[test]
 fn a_name_is_for_one_request() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let name = ClientId::named(7).0;
     for (digest, shard) in [(1, ShardId(0)), (5_000, ShardId(1)), (u64::MAX, ShardId(2))] {
-        let ask = |rig: &mut Rig, digest: u64, operation| {
+        let ask = |rig: &mut MachineHarness, digest: u64, operation| {
             rig.apply(shard, Some(stamp(name, digest, digest)), operation)
         };
         let first = ask(&mut rig, digest, append(b"k", b"x"));
         assert_eq!(written(&first), (1, 1, 1));
-        rig = Rig::over(loaded(&pieces(&mut rig.machine, 10)));
+        rig = MachineHarness::over(loaded(&copy_chunks(&mut rig.machine, 10)));
         assert_eq!(ask(&mut rig, digest, append(b"k", b"x")), first);
         let before = rig.machine.digest();
         for other in [digest - 1, digest.wrapping_add(1), digest / 2].into_iter().filter(|other| *other > 0) {
@@ -200,13 +200,13 @@ fn a_name_is_for_one_request() {
 }
 
 /// A machine limited to four sessions, two of them named.
-fn with_few_places() -> Rig {
-    let bounds = SessionBounds { sessions_max: 4, sessions_max_for_named: 2, answers_max: 100 };
-    Rig::over(owning(KvMachine::with_bounds(bounds), 0..4))
+fn with_few_places() -> MachineHarness {
+    let bounds = SessionLimits { sessions_max: 4, sessions_max_for_named: 2, answers_max: 100 };
+    MachineHarness::over(owning(KvMachine::with_bounds(bounds), 0..4))
 }
 
 /// A request named by `number`.
-fn ask(rig: &mut Rig, number: u128) -> Bytes {
+fn ask(rig: &mut MachineHarness, number: u128) -> Bytes {
     rig.stamped(ClientId::named(number).0, 50, 50)
 }
 
@@ -216,7 +216,7 @@ fn assert_full(answer: &[u8]) {
 }
 
 /// The names and the other clients that have a session with shard 0.
-fn present(rig: &Rig) -> (Vec<u128>, Vec<u128>) {
+fn present(rig: &MachineHarness) -> (Vec<u128>, Vec<u128>) {
     let (named, others): (Vec<ClientId>, Vec<ClientId>) =
         rig.machine.shards[&S0].sessions.keys().partition(|client| client.is_named());
     let number = |client: &ClientId| client.0 ^ ClientId::named(0).0;
@@ -259,7 +259,7 @@ fn others_leave_room_for_names() {
 /// At the named limit, a new named session evicts only the longest-idle named one, never an unnamed one, even at the overall
 /// limit.
 #[test]
-fn a_name_takes_the_place_of_a_name() {
+fn a_named_session_evicts_only_named_sessions() {
     let mut rig = with_few_places();
     written(&rig.stamped(1, 1, 1));
     for number in 1..=2 {
@@ -280,7 +280,7 @@ fn a_name_takes_the_place_of_a_name() {
 
 /// At the overall limit but below the named limit, a new session of either kind evicts the longest-idle one of either kind.
 #[test]
-fn a_full_house_forgets_the_idlest_of_all() {
+fn the_session_limit_evicts_the_idlest_of_any_kind() {
     let mut rig = with_few_places();
     written(&rig.stamped(1, 1, 1));
     rig.time_ms += 1000;
@@ -302,8 +302,8 @@ fn a_full_house_forgets_the_idlest_of_all() {
 /// With a full reply cache, writes that would add a reply are rejected without effect, and those that free some are not.
 #[test]
 fn answers_are_bounded() {
-    let bounds = SessionBounds { sessions_max: 10, answers_max: 3, ..SessionBounds::FORMAT };
-    let mut rig = Rig::over(owning(KvMachine::with_bounds(bounds), 0..4));
+    let bounds = SessionLimits { sessions_max: 10, answers_max: 3, ..SessionLimits::FORMAT };
+    let mut rig = MachineHarness::over(owning(KvMachine::with_bounds(bounds), 0..4));
     (1..=3).for_each(|sequence| drop(rig.stamped(1, sequence, 1)));
     for (client, sequence) in [(1, 4), (2, 1)] {
         let full = refused(&rig.stamped(client, sequence, 1));
@@ -314,7 +314,7 @@ fn answers_are_bounded() {
     assert_eq!(written(&rig.stamped(2, 1, 1)).0, 5);
     assert_eq!(
         rig.machine.usage(),
-        Usage { keys: 1, bytes: 6, sessions: 2, named_sessions: 0, answers: 3, held: 0 }
+        StoreUsage { keys: 1, bytes: 6, sessions: 2, named_sessions: 0, answers: 3, held: 0 }
     );
 }
 
@@ -323,8 +323,8 @@ fn answers_are_bounded() {
 #[test]
 fn full_answers_evict_the_idle() {
     const SESSIONS: u64 = 2 + 2 * EVICTED_PER_COMMAND_MAX as u64;
-    let bounds = SessionBounds { sessions_max: 100, answers_max: SESSIONS, ..SessionBounds::FORMAT };
-    let mut rig = Rig::over(owning(KvMachine::with_bounds(bounds), 0..4));
+    let bounds = SessionLimits { sessions_max: 100, answers_max: SESSIONS, ..SessionLimits::FORMAT };
+    let mut rig = MachineHarness::over(owning(KvMachine::with_bounds(bounds), 0..4));
     (1..=SESSIONS).for_each(|client| drop(rig.stamped(u128::from(client), 1, 1)));
     rig.time_ms += 1000;
     rig.stamped(3, 1, 1);
@@ -334,13 +334,14 @@ fn full_answers_evict_the_idle() {
     assert_eq!(refused(&rig.stamped(1, 2, 2)).code, Code::SessionExpired, "of equals, the first went");
     written(&rig.stamped(50, 2, 1));
     written(&rig.stamped(51, 1, 1));
-    let clients = |rig: &Rig| rig.machine.shards[&S0].sessions.keys().map(|id| id.0).collect::<Vec<_>>();
+    let clients =
+        |rig: &MachineHarness| rig.machine.shards[&S0].sessions.keys().map(|id| id.0).collect::<Vec<_>>();
     assert_eq!(clients(&rig), [3, 5, 6, 7, 8, 9, 10, 50, 51]);
     // Far over its bound, a command evicts its share and no more.
     rig.machine.bounds.answers_max = 1;
     assert_eq!(refused(&rig.stamped(51, 2, 1)).code, Code::Overloaded);
     assert_eq!(clients(&rig), [3, 9, 10, 50, 51]);
-    let twin = loaded(&pieces(&mut rig.machine, 300));
+    let twin = loaded(&copy_chunks(&mut rig.machine, 300));
     assert_eq!(twin.digest(), rig.machine.digest());
 }
 
@@ -363,10 +364,10 @@ fn sessions_are_small() {
     assert_eq!(machine.usage().sessions, 100_000);
     assert_eq!(machine.usage().answers, 100_000);
     let mut without = KvMachine::new();
-    pieces(&mut machine, usize::MAX).iter().for_each(|piece| without.load(piece).unwrap());
+    copy_chunks(&mut machine, usize::MAX).iter().for_each(|piece| without.load(piece).unwrap());
     without.shards.values_mut().for_each(|shard| shard.sessions.clear());
-    let with = pieces(&mut machine, usize::MAX).concat().len();
-    let bytes = with - pieces(&mut without, usize::MAX).concat().len();
+    let with = copy_chunks(&mut machine, usize::MAX).concat().len();
+    let bytes = with - copy_chunks(&mut without, usize::MAX).concat().len();
     println!("{} bytes a session", bytes as f64 / SESSIONS as f64);
     assert!(bytes as u128 <= 200 * SESSIONS, "{bytes}");
 }

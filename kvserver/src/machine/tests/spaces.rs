@@ -8,13 +8,13 @@ const ONE: SpaceId = SpaceId(1);
 const TWO: SpaceId = SpaceId(2);
 
 /// A machine that knows of two spaces.
-fn told() -> Rig {
-    let mut rig = Rig::new();
-    rig.tell(2, &[1, 2]);
+fn told() -> MachineHarness {
+    let mut rig = MachineHarness::new();
+    rig.announce_spaces(2, &[1, 2]);
     rig
 }
 
-fn get(rig: &Rig, space: SpaceId, key: &[u8]) -> Result<Vec<u8>, Code> {
+fn get(rig: &MachineHarness, space: SpaceId, key: &[u8]) -> Result<Vec<u8>, Code> {
     match rig.machine.query_in(space, &Operation::Get { key }, 1) {
         Ok(Reply::Value { value, .. }) => Ok(value.to_vec()),
         Ok(other) => panic!("not a value: {other:?}"),
@@ -22,7 +22,7 @@ fn get(rig: &Rig, space: SpaceId, key: &[u8]) -> Result<Vec<u8>, Code> {
     }
 }
 
-fn step(rig: &mut Rig, epoch: u64, step: MoveStep<'_>) {
+fn step(rig: &mut MachineHarness, epoch: u64, step: MoveStep<'_>) {
     let command = Command::Move(MoveCommand { shard: S0, epoch: Epoch(epoch), step });
     let answer = rig.apply_bytes(&proto::encode(&command));
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
@@ -81,7 +81,7 @@ fn an_unheard_space_takes_no_write() {
     let error = refused(&rig.apply_in(SpaceId(3), S0, None, put(b"k", b"v")));
     assert_eq!((error.code.clone(), error.retryable()), (Code::Unavailable, true));
     assert_eq!(get(&rig, SpaceId(3), b"k"), Err(Code::NotFound));
-    rig.tell(3, &[1, 2, 3]);
+    rig.announce_spaces(3, &[1, 2, 3]);
     rig.apply_in(SpaceId(3), S0, None, put(b"k", b"v"));
     assert_eq!(get(&rig, SpaceId(3), b"k").as_deref(), Ok(&b"v"[..]));
 }
@@ -100,23 +100,23 @@ fn a_dropped_space_is_freed_in_steps() {
     rig.apply_in(TWO, S0, None, put(b"k", b"two"));
     rig.write(put(b"k", b"default"));
     let copy = rig.machine.copy_begin();
-    let mut pieces = rest_of(&mut rig.machine, copy, 5_000);
-    let left = |rig: &Rig| rig.machine.space_usage().get(&ONE).map_or(0, |usage| usage.keys);
+    let mut pieces = remaining_chunks(&mut rig.machine, copy, 5_000);
+    let left = |rig: &MachineHarness| rig.machine.space_usage().get(&ONE).map_or(0, |usage| usage.keys);
     assert!(!rig.machine.holds_dropped());
-    rig.tell(2, &[2]);
+    rig.announce_spaces(2, &[2]);
     assert_eq!(left(&rig), u64::from(KEYS) - FREED_PER_COMMAND_MAX as u64);
     let last = (KEYS - 1).to_be_bytes();
     assert_eq!(get(&rig, ONE, &last), Err(Code::UnknownSpace));
     assert_eq!(refused(&rig.apply_in(ONE, S0, None, put(b"k", b"v"))).code, Code::UnknownSpace);
     pieces.push(rig.machine.copy_next(copy, 700).bytes);
     // What was told before the drop comes once more.
-    rig.tell(1, &[1]);
+    rig.announce_spaces(1, &[1]);
     assert_eq!(refused(&rig.apply_in(ONE, S0, None, put(b"k", b"v"))).code, Code::UnknownSpace);
     assert_eq!((left(&rig), rig.machine.holds_dropped()), (100, true));
     pieces.push(rig.machine.copy_next(copy, 700).bytes);
-    rig.tell(2, &[2]);
+    rig.announce_spaces(2, &[2]);
     assert_eq!((left(&rig), rig.machine.holds_dropped()), (0, false));
-    pieces.extend(rest_of(&mut rig.machine, copy, 5_000));
+    pieces.extend(remaining_chunks(&mut rig.machine, copy, 5_000));
     let twin = loaded(&pieces);
     assert_eq!((twin.digest(), twin.usage()), (rig.machine.digest(), rig.machine.usage()));
     assert_eq!((rig.value(b"k"), rig.machine.usage().keys), (Some(&b"default"[..]), 2));
@@ -130,12 +130,12 @@ fn a_frozen_shard_is_not_freed() {
     let mut rig = told();
     rig.apply_in(ONE, S0, None, put(b"k", b"v"));
     step(&mut rig, 9, MoveStep::Freeze { to: GroupId(2) });
-    rig.tell(2, &[2]);
+    rig.announce_spaces(2, &[2]);
     assert_eq!((rig.machine.usage().keys, rig.machine.holds_dropped()), (1, false));
     step(&mut rig, 9, MoveStep::Thaw);
     assert!(rig.machine.holds_dropped());
     assert_eq!(get(&rig, ONE, b"k"), Err(Code::UnknownSpace));
-    rig.tell(2, &[2]);
+    rig.announce_spaces(2, &[2]);
     assert_eq!((rig.machine.usage().keys, rig.machine.holds_dropped()), (0, false));
 }
 

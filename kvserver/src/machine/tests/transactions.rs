@@ -1,7 +1,7 @@
 //! Transactions in one shard: a part applies atomically, its keys stay locked until the shard learns the decision, and
 //! copies preserve all of it.
 
-use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, Errand, KeyRange};
+use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, KeyRange, RecoveryTask};
 use super::*;
 use proto::{
     KeyExpiry, KeyMutation, KeyPrecondition, RangeDigest, SequenceAdvance, ShardTransactionPart,
@@ -28,7 +28,7 @@ fn part<'a>(guards: &[KeyPrecondition<'a>], effects: &[KeyMutation<'a>]) -> Shar
     ShardTransactionPart { guards: guards.to_vec(), effects: effects.to_vec(), ties: vec![], tallies: vec![] }
 }
 
-impl Rig {
+impl MachineHarness {
     fn take(&mut self, step: &TransactionStep<'_>) -> Result<ShardTransactionStatus, Code> {
         let step = proto::encode(step);
         self.stands(Operation::Transact { key: b"own", adds_data: true, step: &step })
@@ -64,7 +64,7 @@ impl Rig {
     }
 
     /// The leader's pending work after the coordinator's grace period.
-    fn errands(&self) -> Vec<Errand> {
+    fn errands(&self) -> Vec<RecoveryTask> {
         let errands = |now_ms| self.machine.errands(now_ms, 9, 0.0).into_iter().map(|(_, errand)| errand);
         assert_eq!(errands(self.time_ms).count(), 0, "it is the coordinator's for a while");
         errands(self.time_ms + 1_000).collect()
@@ -74,7 +74,7 @@ impl Rig {
 /// The leader does not abort a bulk transaction while its coordinator may still be preparing other shards.
 #[test]
 fn a_bulk_transaction_has_time_to_prepare() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.prepare(TransactionId(ID.0 | BULK_ID_BITS), part(&[], &[set(b"a", b"1")])).unwrap();
     let errands_after = |ms| rig.machine.errands(rig.time_ms + ms, 9, 0.0).len();
     assert_eq!((errands_after(BULK_PREPARE_MS), errands_after(BULK_PREPARE_MS + 1_000)), (0, 1));
@@ -83,7 +83,7 @@ fn a_bulk_transaction_has_time_to_prepare() {
 /// All of a part takes effect where all its guards hold, and nothing otherwise. Each change has its event.
 #[test]
 fn a_part_is_carried_out_whole() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.write(put(b"a", b"1"));
     let changes = [set(b"b", b"2"), unset(b"a"), unset(b"none")];
     let stale =
@@ -103,7 +103,7 @@ fn a_part_is_carried_out_whole() {
 /// A prepared transaction has shared locks on the keys it relies on and exclusive locks on those it changes.
 #[test]
 fn prepared_keys_are_held() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.write(put(b"read", b"1"));
     let held = part(&[guard(b"read", WritePrecondition::Present)], &[set(b"written", b"2")]);
     assert_eq!(rig.prepare(ID, held), Ok(ShardTransactionStatus::Prepared));
@@ -142,11 +142,11 @@ const RANGE: KeyRange<'static> =
     KeyRange { space: DEFAULT, prefix: b"r/", start: b"r/b", last: Some(b"r/m") };
 
 /// A shard with `r/c` in [`RANGE`], and the guard's key and expectation after a scan of it.
-fn scanned() -> (Rig, Vec<u8>, WritePrecondition) {
-    let (mut rig, mut digest) = (Rig::new(), RangeDigest::default());
+fn scanned() -> (MachineHarness, Vec<u8>, WritePrecondition) {
+    let (mut rig, mut digest) = (MachineHarness::new(), RangeDigest::default());
     rig.write(put(b"r/c", b"1"));
     digest.add(b"r/c", Revision(1));
-    (rig, RANGE.guard_key(), KeyRange::expect(digest))
+    (rig, RANGE.guard_key(), KeyRange::condition_for(digest))
 }
 
 /// A range guard fails after an insert, an update or a delete within its bounds, and after no other write.
@@ -171,7 +171,7 @@ fn a_prepared_range_is_locked() {
     let (mut rig, key, expect) = scanned();
     let guarded = || part(&[KeyPrecondition { space: SpaceId::SYSTEM, key: &key, expect }], &[]);
     assert_eq!(rig.prepare(ID, guarded()), Ok(ShardTransactionStatus::Prepared));
-    let mut rig = Rig::over(loaded(&pieces(&mut rig.machine, 1 << 20)));
+    let mut rig = MachineHarness::over(loaded(&copy_chunks(&mut rig.machine, 1 << 20)));
     assert_eq!(refused(&rig.write(put(b"r/d", b""))).code, Code::Contended);
     assert_eq!(rig.commit(TransactionId(8), part(&[], &[set(b"r/d", b"")]), &[]), Err(Code::Contended));
     assert_eq!(
@@ -191,20 +191,20 @@ fn a_prepared_range_is_locked() {
 /// An aborted transaction leaves nothing behind.
 #[test]
 fn what_is_called_off_leaves_nothing() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.prepare(ID, part(&[], &[set(b"k", b"v")])).unwrap();
     assert_eq!(
         rig.say(TransactionMessage::Finish { committed: false }),
         Ok(ShardTransactionStatus::CalledOff)
     );
-    assert_eq!((rig.value(b"k"), rig.machine.usage()), (None, Usage::default()));
+    assert_eq!((rig.value(b"k"), rig.machine.usage()), (None, StoreUsage::default()));
     written(&rig.write(put(b"k", b"v")));
 }
 
 /// A retried step gets its cached reply, even while it holds the locks it asks for.
 #[test]
 fn steps_take_effect_once() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let prepare = TransactionStep::Prepare {
         transaction: ID,
         part: part(&[], &[set(b"k", b"v")]),
@@ -223,12 +223,12 @@ fn steps_take_effect_once() {
 #[test]
 fn shards_commit_together() {
     const OTHER: ShardId = ShardId(5);
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let step = |shard, guards: &[KeyPrecondition<'static>]| {
         let others = vec![(shard, part(guards, &[set(b"there", b"1")]))];
         proto::encode(&TransactionStep::CommitTogether { part: part(&[], &[set(b"here", b"1")]), others })
     };
-    let take = |rig: &mut Rig, sequence, step: &[u8]| {
+    let take = |rig: &mut MachineHarness, sequence, step: &[u8]| {
         let operation = Operation::Transact { key: b"own", adds_data: true, step };
         rig.apply(S0, Some(stamp(1, sequence, 1)), operation)
     };
@@ -236,7 +236,7 @@ fn shards_commit_together() {
         Ok(Reply::Transaction { standing, .. }) => standing,
         other => panic!("no transaction: {other:?}"),
     };
-    let values = |rig: &Rig| {
+    let values = |rig: &MachineHarness| {
         let there = rig.machine.get(OTHER, b"there").map(|record| record.value.to_vec());
         (rig.value(b"here").map(<[u8]>::to_vec), there)
     };
@@ -265,10 +265,10 @@ fn shards_commit_together() {
 /// before it commits.
 #[test]
 fn the_decision_is_remembered() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let others = [ShardId(3)];
     assert_eq!(rig.commit(ID, part(&[], &[set(b"k", b"v")]), &others), Ok(ShardTransactionStatus::Committed));
-    assert_eq!(rig.errands(), [Errand::Tell { transaction: ID, others: others.to_vec() }]);
+    assert_eq!(rig.errands(), [RecoveryTask::Tell { transaction: ID, others: others.to_vec() }]);
     assert_eq!(rig.say(TransactionMessage::Ask), Ok(ShardTransactionStatus::Committed));
     rig.say(TransactionMessage::Forget).unwrap();
     assert!(rig.errands().is_empty());
@@ -294,11 +294,11 @@ fn the_decision_is_remembered() {
 /// Copies hold what has prepared and what was decided: another replica, and another group, go on from there.
 #[test]
 fn copies_hold_transactions() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.prepare(ID, part(&[guard(b"read", WritePrecondition::Absent)], &[set(b"k", b"v")])).unwrap();
     rig.commit(TransactionId(8), part(&[], &[set(b"other", b"v")]), &[ShardId(3)]).unwrap();
     for bytes_max in [0, 1 << 20] {
-        let mut copy = Rig::over(loaded(&pieces(&mut rig.machine, bytes_max)));
+        let mut copy = MachineHarness::over(loaded(&copy_chunks(&mut rig.machine, bytes_max)));
         assert_eq!(copy.machine.digest(), rig.machine.digest());
         assert_eq!(copy.errands(), rig.errands());
         assert_eq!(refused(&copy.write(put(b"read", b"x"))).code, Code::Contended);
@@ -310,7 +310,7 @@ fn copies_hold_transactions() {
 /// A sequence number is allocated once. A stale writer learns the current number, and the sequence can be deleted.
 #[test]
 fn numbers_are_taken_once() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let take = |last, next| {
         let tallies = vec![SequenceAdvance { space: DEFAULT, prefix: b"jobs/", last, next }];
         ShardTransactionPart { tallies, ..part(&[], &[set(b"k", b"v")]) }
@@ -339,24 +339,24 @@ fn numbers_are_taken_once() {
 
 /// Blocked work starves no other work: the leader may start anywhere, even among transactions prepared at the same time.
 #[test]
-fn errands_take_turns() {
-    let mut at_once = Rig::new();
+fn recovery_tasks_take_turns() {
+    let mut at_once = MachineHarness::new();
     for number in 0..10_u8 {
         at_once.prepare(TransactionId(number.into()), part(&[], &[set(&[number], b"v")])).unwrap();
     }
     let reached = [0.0, 0.35, 0.7].map(|draw| at_once.machine.errands(at_once.time_ms + 1_000, 4, draw));
     let reached = reached.into_iter().flatten().map(|(_, errand)| match errand {
-        Errand::Ask { transaction, .. } => transaction.0,
+        RecoveryTask::Ask { transaction, .. } => transaction.0,
         other => panic!("nothing else is left: {other:?}"),
     });
     assert_eq!(reached.collect::<BTreeSet<_>>(), (0..10).collect());
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     for number in 0..10_u8 {
         rig.prepare(TransactionId(number.into()), part(&[], &[set(&[number], b"v")])).unwrap();
         rig.time_ms += 100;
     }
     let first = |draw| match rig.machine.errands(rig.time_ms + 1_000, 3, draw).as_slice() {
-        [(S0, Errand::Ask { transaction, decider: ShardId(9) }), _, _] => transaction.0,
+        [(S0, RecoveryTask::Ask { transaction, decider: ShardId(9) }), _, _] => transaction.0,
         other => panic!("three are wanted: {other:?}"),
     };
     assert_eq!([first(0.0), first(0.45), first(0.99)], [0, 5, 0], "from the oldest on, and round");
@@ -365,7 +365,7 @@ fn errands_take_turns() {
 /// Changes to unknown spaces and oversized changes are rejected.
 #[test]
 fn senseless_steps_are_refused() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let elsewhere = |space| ShardTransactionPart {
         effects: vec![KeyMutation { space, ..set(b"k", b"v") }],
         ..ShardTransactionPart::default()
@@ -373,7 +373,7 @@ fn senseless_steps_are_refused() {
     for space in [SpaceId(5), SpaceId::SYSTEM] {
         assert_eq!(rig.commit(ID, elsewhere(space), &[]), Err(Code::Unavailable));
     }
-    rig.tell(5, &[5]);
+    rig.announce_spaces(5, &[5]);
     assert_eq!(rig.commit(ID, elsewhere(SpaceId(5)), &[]), Ok(ShardTransactionStatus::Committed));
     let long = vec![0; bounds::KEY_BYTES_MAX + 1];
     assert_eq!(rig.commit(ID, part(&[], &[set(&long, b"v")]), &[]), Err(Code::KeyTooLarge));

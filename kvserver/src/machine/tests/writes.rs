@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// A key's version counts its changes from its creation, a shard's revision all of the shard's.
 #[test]
 fn versions_and_revisions_count() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     assert_eq!(written(&rig.write(put(b"a", b"one"))), (1, 1, 3));
     assert_eq!(written(&rig.write(put(b"b", b""))), (1, 2, 0));
     assert_eq!(written(&rig.write(append(b"a", b"+two"))), (2, 3, 7));
@@ -20,7 +20,7 @@ fn versions_and_revisions_count() {
 /// A deleted key is gone; deleted again it is not found; created again it counts from 1.
 #[test]
 fn deletes() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.write(put(b"a", b"one"));
     rig.write(put(b"a", b"two"));
     let answer = rig.write(delete(b"a"));
@@ -31,7 +31,7 @@ fn deletes() {
     assert_eq!(rig.value(b"a"), None);
     assert_eq!(refused(&rig.write(delete(b"a"))).code, Code::NotFound);
     assert_eq!(written(&rig.write(append(b"a", b"3"))), (1, 4, 1));
-    assert_eq!(rig.machine.usage(), Usage { keys: 1, bytes: 2, ..Usage::default() });
+    assert_eq!(rig.machine.usage(), StoreUsage { keys: 1, bytes: 2, ..StoreUsage::default() });
 }
 
 /// Every condition holds or fails on present and absent keys as documented, for every kind of write, and a
@@ -58,7 +58,7 @@ fn conditions() {
                 Operation::Delete { key: b"k", expect },
             ];
             for operation in operations {
-                let mut rig = Rig::new();
+                let mut rig = MachineHarness::new();
                 rig.write(put(b"other", b""));
                 if present {
                     (0..2).for_each(|_| drop(rig.write(put(b"k", b"before"))));
@@ -84,7 +84,7 @@ fn conditions() {
 /// Keys and values beyond the format's maximum are refused, also where an append would grow beyond it.
 #[test]
 fn sizes_are_bounded() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     let value = vec![7; VALUE_BYTES_MAX];
     let key = vec![7; KEY_BYTES_MAX + 1];
     assert_eq!(refused(&rig.write(put(&key, b""))).code, Code::KeyTooLarge);
@@ -100,7 +100,7 @@ fn sizes_are_bounded() {
 /// a build that can read it would go on otherwise.
 #[test]
 fn what_cannot_be_read_stops_the_machine() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.write(put(b"k", b"v"));
     let before = (rig.machine.digest(), rig.machine.time_ms());
     rig.time_ms += 3_600_000;
@@ -132,7 +132,7 @@ fn what_cannot_be_read_stops_the_machine() {
 /// Invalid commands get an error and change nothing.
 #[test]
 fn nonsense_is_answered() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.write(put(b"k", b"v"));
     let before = rig.machine.digest();
     assert_eq!(refused(&rig.write(Operation::Get { key: b"k" })).code, Code::BadRequest);
@@ -144,17 +144,17 @@ fn nonsense_is_answered() {
 /// Watches can resume from any revision in the window, and learn when theirs is outside it.
 #[test]
 fn events_resume() {
-    let mut rig = Rig::new();
+    let mut rig = MachineHarness::new();
     rig.write(put(b"a", b"1"));
     rig.write(append(b"b", b"2"));
     rig.write(delete(b"a"));
-    let seen = |rig: &Rig, after| -> Option<Vec<(u64, Change, Vec<u8>)>> {
+    let seen = |rig: &MachineHarness, after| -> Option<Vec<(u64, KeyEventKind, Vec<u8>)>> {
         let events = rig.machine.events_after(S0, Revision(after))?;
         Some(events.map(|event| (event.revision.0, event.change, event.key.to_vec())).collect())
     };
-    let all = [(1, Change::Written, b"a".to_vec()), (2, Change::Written, b"b".to_vec())];
+    let all = [(1, KeyEventKind::Written, b"a".to_vec()), (2, KeyEventKind::Written, b"b".to_vec())];
     assert_eq!(seen(&rig, 0).unwrap()[..2], all);
-    assert_eq!(seen(&rig, 2).unwrap(), [(3, Change::Deleted, b"a".to_vec())]);
+    assert_eq!(seen(&rig, 2).unwrap(), [(3, KeyEventKind::Deleted, b"a".to_vec())]);
     assert_eq!(seen(&rig, 3).unwrap(), []);
     (0..bounds::EVENTS_MAX).for_each(|_| drop(rig.write(put(b"c", b""))));
     assert_eq!(seen(&rig, 2), None);

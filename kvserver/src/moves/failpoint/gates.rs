@@ -16,33 +16,37 @@ use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::sleep;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{closed_gate_path as shut, held_gate_path as held};
+
 /// The variable that names the directory.
 pub const VARIABLE: &str = "FAILPOINT_GATES";
 
 /// How often a paused process checks its gate.
-const PACE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 static DIRECTORY: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::var_os(VARIABLE).map(PathBuf::from));
 
 /// The file that shuts the gate at a point for a shard.
-pub fn shut(directory: &Path, shard: ShardId, point: Failpoint) -> PathBuf {
+pub fn closed_gate_path(directory: &Path, shard: ShardId, point: Failpoint) -> PathBuf {
     directory.join(format!("{point:?}-{shard}"))
 }
 
 /// The file that shows that the gate has paused a node.
-pub fn held(directory: &Path, shard: ShardId, point: Failpoint, node: NodeId) -> PathBuf {
+pub fn held_gate_path(directory: &Path, shard: ShardId, point: Failpoint, node: NodeId) -> PathBuf {
     directory.join(format!("{point:?}-{shard}.held-by-{node}"))
 }
 
 /// Waits at the gate, if there is one and no other node waits there.
-pub(super) async fn pass(node: NodeId, shard: ShardId, point: Failpoint) {
+pub(super) async fn wait_at_gate(node: NodeId, shard: ShardId, point: Failpoint) {
     let Some(directory) = &*DIRECTORY else { return };
-    let held = held(directory, shard, point, node);
-    match std::fs::rename(shut(directory, shard, point), &held) {
+    let held = held_gate_path(directory, shard, point, node);
+    match std::fs::rename(closed_gate_path(directory, shard, point), &held) {
         Ok(()) => {
             tracing::info!(%node, %shard, ?point, "held at a gate");
             while held.exists() {
-                sleep(PACE).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {}

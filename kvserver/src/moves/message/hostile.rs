@@ -7,8 +7,8 @@ mod memory;
 #[path = "../../../../proto/tests/hostile/read_back.rs"]
 mod read_back;
 
-use super::{Question, Word};
-use crate::machine::Held;
+use super::{MoveReply, MoveRequest};
+use crate::machine::CopyResumePoint;
 use damage::damaged;
 use memory::Bound;
 use proptest::prelude::*;
@@ -21,30 +21,30 @@ const BOUND: Bound = Bound { own: 1 << 10, each: 64 };
 fn samples() -> Vec<Vec<u8>> {
     let (group, shard, copy, epoch) = (GroupId(1), ShardId(2), ShardCopyId(300), Epoch(5));
     let (key, session) = (Some(b"key".to_vec()), Some(ClientId(9 << 64)));
-    let held = Held { space: SpaceId(3), key, session, revision: Revision(7), bytes: 8 };
+    let held = CopyResumePoint { space: SpaceId(3), key, session, revision: Revision(7), bytes: 8 };
     let questions = [
-        Question::Begin { group, shard, epoch },
-        Question::Next { copy, number: 6, bytes_max: 70_000 },
-        Question::Freeze { group, shard, to: GroupId(4), epoch },
-        Question::End { copy },
-        Question::Resume { group, shard, copy, number: 6, held },
-        Question::State { group, shard },
+        MoveRequest::Begin { group, shard, epoch },
+        MoveRequest::Next { copy, number: 6, bytes_max: 70_000 },
+        MoveRequest::Freeze { group, shard, to: GroupId(4), epoch },
+        MoveRequest::End { copy },
+        MoveRequest::Resume { group, shard, copy, number: 6, held },
+        MoveRequest::State { group, shard },
     ];
     let words = [
-        Word::Begun { bytes: 9, frozen: Some(epoch), copy },
-        Word::Piece { bytes: b"piece".to_vec(), remaining: 1, frozen: None },
-        Word::Taken(Err(ShardLifecycleError::Piece { why: "why".into() })),
-        Word::NotLeader(Some(NodeId(2))),
-        Word::Busy("why".into()),
-        Word::State { frozen: Some(epoch) },
+        MoveReply::Begun { bytes: 9, frozen: Some(epoch), copy },
+        MoveReply::Piece { bytes: b"piece".to_vec(), remaining: 1, frozen: None },
+        MoveReply::Taken(Err(ShardLifecycleError::Piece { why: "why".into() })),
+        MoveReply::NotLeader(Some(NodeId(2))),
+        MoveReply::Busy("why".into()),
+        MoveReply::State { frozen: Some(epoch) },
     ];
     questions.iter().map(proto::encode).chain(words.iter().map(proto::encode)).collect()
 }
 
 /// Reads `bytes` as either.
 fn read(bytes: &[u8]) {
-    read_back::<Question>(bytes, BOUND);
-    read_back::<Word>(bytes, BOUND);
+    read_back::<MoveRequest>(bytes, BOUND);
+    read_back::<MoveReply>(bytes, BOUND);
 }
 
 proptest! {

@@ -3,7 +3,7 @@
 //!
 //! Cgroups count the page cache as used, but the kernel reclaims it before killing a process, so it is subtracted here.
 
-use super::room::Bound;
+use super::room::MemoryLimit;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -11,34 +11,34 @@ use std::path::{Path, PathBuf};
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
 /// The file and field names of one cgroup version.
-struct Version {
+struct CgroupVersion {
     /// The controller's name in `/proc/self/cgroup`; empty in version 2.
     controller: &'static str,
     limits: &'static [&'static str],
-    taken: &'static str,
+    usage: &'static str,
     /// The reclaimable fields of `memory.stat`, including child cgroups.
-    given_back: &'static [&'static str],
+    reclaimable: &'static [&'static str],
 }
 
 /// Above `memory.high` the kernel does not kill a process, but throttles it until it stalls.
-const V2: Version = Version {
+const V2: CgroupVersion = CgroupVersion {
     controller: "",
     limits: &["memory.max", "memory.high"],
-    taken: "memory.current",
-    given_back: &["active_file", "inactive_file", "slab_reclaimable"],
+    usage: "memory.current",
+    reclaimable: &["active_file", "inactive_file", "slab_reclaimable"],
 };
 
-const V1: Version = Version {
+const V1: CgroupVersion = CgroupVersion {
     controller: "memory",
     limits: &["memory.limit_in_bytes"],
-    taken: "memory.usage_in_bytes",
-    given_back: &["total_active_file", "total_inactive_file"],
+    usage: "memory.usage_in_bytes",
+    reclaimable: &["total_active_file", "total_inactive_file"],
 };
 
 /// A group that holds this process.
 pub(super) struct Cgroup {
     folder: PathBuf,
-    version: &'static Version,
+    version: &'static CgroupVersion,
 }
 
 impl Cgroup {
@@ -47,7 +47,7 @@ impl Cgroup {
         let read = |name: &str| fs::read_to_string(root.join("proc/self").join(name)).unwrap_or_default();
         let (mounts, own) = (read("mountinfo"), read("cgroup"));
         let mut groups = Vec::new();
-        for mount in mounts.lines().filter_map(Mount::parse) {
+        for mount in mounts.lines().filter_map(CgroupMount::parse) {
             let Some(path) = own.lines().find_map(|line| mount.path_in(line)) else { continue };
             let top = root.join(mount.point.trim_start_matches('/'));
             // A path outside the mount's root belongs to another view of the tree; only the top is known then.
@@ -60,33 +60,33 @@ impl Cgroup {
     }
 
     /// This cgroup's limit and usage, if it has a limit.
-    pub(super) fn look(&self) -> Option<Bound> {
-        let limits = self.version.limits.iter().filter_map(|name| self.number(name));
+    pub(super) fn read_limit(&self) -> Option<MemoryLimit> {
+        let limits = self.version.limits.iter().filter_map(|name| self.read_number(name));
         let limit = limits.min().filter(|limit| *limit < UNLIMITED_BYTES)?;
-        let taken = self.number(self.version.taken)?;
+        let taken = self.read_number(self.version.usage)?;
         let stat = fs::read_to_string(self.folder.join("memory.stat")).ok()?;
         let given_back = stat.lines().filter_map(|line| {
             let (name, bytes) = line.split_once(' ')?;
-            self.version.given_back.contains(&name).then(|| bytes.trim().parse::<u64>().ok())?
+            self.version.reclaimable.contains(&name).then(|| bytes.trim().parse::<u64>().ok())?
         });
-        Some(Bound { what: "container", limit, taken: taken.saturating_sub(given_back.sum()) })
+        Some(MemoryLimit { what: "container", limit, taken: taken.saturating_sub(given_back.sum()) })
     }
 
     /// Version 2 says `max` where there is no limit.
-    fn number(&self, name: &str) -> Option<u64> {
+    fn read_number(&self, name: &str) -> Option<u64> {
         fs::read_to_string(self.folder.join(name)).ok()?.trim().parse().ok()
     }
 }
 
 /// A mount of a cgroup hierarchy with the memory controller.
-struct Mount<'a> {
+struct CgroupMount<'a> {
     /// The group at the top of what is seen there.
     root: &'a str,
     point: &'a str,
-    version: &'static Version,
+    version: &'static CgroupVersion,
 }
 
-impl<'a> Mount<'a> {
+impl<'a> CgroupMount<'a> {
     /// `36 32 0:33 / /sys/fs/cgroup/memory rw,relatime shared:9 - cgroup cgroup rw,memory`
     fn parse(line: &'a str) -> Option<Self> {
         let (place, kind) = line.split_once(" - ")?;
@@ -128,7 +128,7 @@ mod tests {
     fn bounds(files: &[(&str, &str)]) -> Vec<(u64, u64)> {
         let root = system(files);
         let groups = Cgroup::find(root.path());
-        groups.iter().filter_map(Cgroup::look).map(|bound| (bound.limit, bound.taken)).collect()
+        groups.iter().filter_map(Cgroup::read_limit).map(|bound| (bound.limit, bound.taken)).collect()
     }
 
     /// In a container with version 2 the limit stands at the top of what is seen, and files' pages are not counted.

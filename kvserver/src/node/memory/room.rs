@@ -11,7 +11,7 @@ const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 /// One memory limit on this process, with its usage, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Bound {
+pub(super) struct MemoryLimit {
     /// The limit's source, for messages.
     pub(super) what: &'static str,
     pub(super) limit: u64,
@@ -19,7 +19,7 @@ pub(super) struct Bound {
     pub(super) taken: u64,
 }
 
-impl Bound {
+impl MemoryLimit {
     /// The memory withheld from new data: a quarter. Queues and caches may still grow after data is first rejected, deletes
     /// pass through them too, and the next snapshot needs memory.
     pub(super) fn reserve(&self) -> u64 {
@@ -28,12 +28,12 @@ impl Bound {
         if self.what == "machine" { reserve / 4 } else { reserve }
     }
 
-    pub(super) fn left(&self) -> u64 {
+    pub(super) fn free_bytes(&self) -> u64 {
         self.limit.saturating_sub(self.taken)
     }
 }
 
-impl fmt::Display for Bound {
+impl fmt::Display for MemoryLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { what, limit, taken } = self;
         write!(f, "{} MiB of {} MiB of memory are taken ({what})", taken >> 20, limit >> 20)
@@ -42,7 +42,7 @@ impl fmt::Display for Bound {
 
 /// How much memory is left for new data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum MemoryHeadroom {
     /// New data is accepted.
     #[default]
     Plenty,
@@ -54,39 +54,40 @@ pub(super) enum Room {
 
 /// Tracks a node's memory pressure.
 #[derive(Debug, Default)]
-pub(super) struct Stand {
-    room: Room,
+pub(super) struct MemoryPressureTracker {
+    room: MemoryHeadroom,
     /// The non-data usage when new data was first rejected; cleared once the kernel also reports plenty of free memory.
-    beside: Option<u64>,
+    overhead_bytes: Option<u64>,
 }
 
-impl Stand {
+impl MemoryPressureTracker {
     /// Processes a usage sample, of which `data` bytes are data. Hysteresis keeps the node from switching between accepting
     /// and rejecting with every key.
-    pub(super) fn look(&mut self, bound: &Bound, data: u64) -> Room {
-        let (left, reserve) = (bound.left(), bound.reserve());
+    pub(super) fn update(&mut self, bound: &MemoryLimit, data: u64) -> MemoryHeadroom {
+        let (left, reserve) = (bound.free_bytes(), bound.reserve());
         let reusable =
-            self.beside.map_or(0, |beside| bound.taken.saturating_sub(beside.saturating_add(data)));
-        let room = room(self.room, left.saturating_add(reusable), reserve);
+            self.overhead_bytes.map_or(0, |beside| bound.taken.saturating_sub(beside.saturating_add(data)));
+        let room = classify_headroom(self.room, left.saturating_add(reusable), reserve);
         // However much is reusable, the real usage must not reach the limit.
-        let is_at_the_limit = left < if self.room == Room::None { reserve / 2 } else { reserve / 4 };
-        self.room = if is_at_the_limit { Room::None } else { room };
-        if self.room == Room::None {
-            self.beside = self.beside.or(Some(bound.taken.saturating_sub(data)));
+        let is_at_the_limit =
+            left < if self.room == MemoryHeadroom::None { reserve / 2 } else { reserve / 4 };
+        self.room = if is_at_the_limit { MemoryHeadroom::None } else { room };
+        if self.room == MemoryHeadroom::None {
+            self.overhead_bytes = self.overhead_bytes.or(Some(bound.taken.saturating_sub(data)));
         } else if left >= 2 * reserve {
-            self.beside = None;
+            self.overhead_bytes = None;
         }
         self.room
     }
 }
 
-fn room(before: Room, left: u64, reserve: u64) -> Room {
+fn classify_headroom(before: MemoryHeadroom, left: u64, reserve: u64) -> MemoryHeadroom {
     match before {
-        _ if left < reserve => Room::None,
-        Room::None if left < reserve + reserve / 4 => Room::None,
-        Room::Scarce if left < 2 * reserve => Room::Scarce,
-        _ if left < reserve + reserve / 2 => Room::Scarce,
-        _ => Room::Plenty,
+        _ if left < reserve => MemoryHeadroom::None,
+        MemoryHeadroom::None if left < reserve + reserve / 4 => MemoryHeadroom::None,
+        MemoryHeadroom::Scarce if left < 2 * reserve => MemoryHeadroom::Scarce,
+        _ if left < reserve + reserve / 2 => MemoryHeadroom::Scarce,
+        _ => MemoryHeadroom::Plenty,
     }
 }
 
@@ -95,46 +96,46 @@ mod tests {
     use super::*;
 
     /// What a node makes of its memory, of which there are 256 MiB, as it and its data grow and shrink.
-    fn course(steps: &[(u64, u64, Room)]) {
-        let mut stand = Stand::default();
+    fn assert_headroom_steps(steps: &[(u64, u64, MemoryHeadroom)]) {
+        let mut stand = MemoryPressureTracker::default();
         for &(taken, data, room) in steps {
-            let bound = Bound { what: "test", limit: 256 << 20, taken: taken << 20 };
-            assert_eq!(stand.look(&bound, data << 20), room, "{taken} MiB, {data} of them data");
+            let bound = MemoryLimit { what: "test", limit: 256 << 20, taken: taken << 20 };
+            assert_eq!(stand.update(&bound, data << 20), room, "{taken} MiB, {data} of them data");
         }
     }
 
     /// A node warns before it refuses, and takes new data again only once there is room for some.
     #[test]
     fn room_ends_and_comes_back() {
-        course(&[
-            (100, 50, Room::Plenty),
-            (161, 110, Room::Scarce),
-            (140, 90, Room::Scarce),
-            (193, 140, Room::None),
-            (185, 132, Room::None),
-            (175, 122, Room::Scarce),
-            (120, 70, Room::Plenty),
+        assert_headroom_steps(&[
+            (100, 50, MemoryHeadroom::Plenty),
+            (161, 110, MemoryHeadroom::Scarce),
+            (140, 90, MemoryHeadroom::Scarce),
+            (193, 140, MemoryHeadroom::None),
+            (185, 132, MemoryHeadroom::None),
+            (175, 122, MemoryHeadroom::Scarce),
+            (120, 70, MemoryHeadroom::Plenty),
         ]);
     }
 
     /// What deleted keys took is there for new ones, also where the allocator has kept it; but not beyond the limit.
     #[test]
     fn kept_memory_is_used_again() {
-        course(&[
-            (193, 100, Room::None),
-            (205, 60, Room::Plenty),
-            (207, 100, Room::None),
-            (206, 60, Room::Plenty),
-            (241, 60, Room::None),
-            (230, 10, Room::None),
-            (220, 10, Room::Plenty),
+        assert_headroom_steps(&[
+            (193, 100, MemoryHeadroom::None),
+            (205, 60, MemoryHeadroom::Plenty),
+            (207, 100, MemoryHeadroom::None),
+            (206, 60, MemoryHeadroom::Plenty),
+            (241, 60, MemoryHeadroom::None),
+            (230, 10, MemoryHeadroom::None),
+            (220, 10, MemoryHeadroom::Plenty),
         ]);
     }
 
     /// A large node keeps no more room than it can need.
     #[test]
     fn large_nodes_waste_none() {
-        let bound = Bound { what: "test", limit: 64 << 30, taken: 63 << 30 };
-        assert_eq!(Stand::default().look(&bound, 60 << 30), Room::Plenty);
+        let bound = MemoryLimit { what: "test", limit: 64 << 30, taken: 63 << 30 };
+        assert_eq!(MemoryPressureTracker::default().update(&bound, 60 << 30), MemoryHeadroom::Plenty);
     }
 }

@@ -15,9 +15,9 @@ const SHARDS: u32 = 4;
 const GROUP: GroupId = GroupId(9);
 
 /// A generous timeout for expected events.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Bench {
+struct ReconcilerHarness {
     reconciler: ReplicaReconciler,
     /// What the controller says.
     map: Arc<ClusterMap>,
@@ -25,7 +25,7 @@ struct Bench {
     _tasks: JoinSet<()>,
 }
 
-impl Bench {
+impl ReconcilerHarness {
     async fn start() -> Self {
         let config = HostConfig {
             cluster: "test".into(),
@@ -49,21 +49,21 @@ impl Bench {
         let settings = ControllerHandleConfig { seeds: BTreeMap::new(), named: Epoch(0), spec, birth };
         let (controller, tasks) = ControllerHandle::start(host.clone(), Some(own), settings);
         let mut map = controller.map();
-        let born = timeout(PATIENCE, map.wait_for(Option::is_some)).await.unwrap().unwrap().clone();
+        let born = timeout(TIMEOUT, map.wait_for(Option::is_some)).await.unwrap().unwrap().clone();
         let voter_readiness = VoterReadiness::new(NodeId(1), host.incarnation(), true);
         let reconciler = ReplicaReconciler {
             host,
             controller,
             replicas: Arc::default(),
             voter_readiness: Arc::new(voter_readiness),
-            bounds: Bounds {
+            bounds: ReplicaLimits {
                 shards: SHARDS,
                 value_bytes_max: 100,
                 answer_bytes_max: 1_000,
                 history_bytes_max: 1_000,
             },
-            born: ClusterShape { shards: SHARDS, groups: 1 },
-            known: None,
+            initial_shape: ClusterShape { shards: SHARDS, groups: 1 },
+            known_peers: None,
             disk,
         };
         Self { reconciler, map: born.unwrap(), births: JoinSet::new(), _tasks: tasks }
@@ -92,7 +92,7 @@ impl Bench {
     }
 
     async fn settle(&mut self, map: &ClusterMap) -> bool {
-        self.reconciler.settle(map, &mut self.births).await
+        self.reconciler.reconcile(map, &mut self.births).await
     }
 
     fn replica(&self) -> Option<Arc<Replica>> {
@@ -104,10 +104,10 @@ impl Bench {
 /// other, though the disk holds nothing of it.
 #[tokio::test]
 async fn a_replica_that_was_never_added_is_dropped() {
-    let mut bench = Bench::start().await;
+    let mut bench = ReconcilerHarness::start().await;
     let (wanted, unwanted) = (bench.map_with(&[2, 3], &[2, 3]), bench.map.clone());
     assert!(bench.settle(&wanted).await);
-    assert!(bench.replica().expect("it is open").waits());
+    assert!(bench.replica().expect("it is open").is_awaiting_membership());
     assert!(!bench.reconciler.host.stored_groups().contains(&GROUP));
     assert!(bench.settle(&unwanted).await);
     assert!(bench.replica().is_none());
@@ -118,13 +118,13 @@ async fn a_replica_that_was_never_added_is_dropped() {
 /// group nor waits for a restart.
 #[tokio::test]
 async fn a_disk_that_had_a_replica_before_opens_one_that_waits() {
-    let mut bench = Bench::start().await;
+    let mut bench = ReconcilerHarness::start().await;
     let host = bench.reconciler.host.clone();
     host.open_group(GROUP, KvMachine::new).await.unwrap();
     host.drop_group(GROUP).await.unwrap();
     let map = bench.map_with(&[1, 2], &[1, 2]);
     assert!(bench.settle(&map).await);
-    assert!(bench.replica().expect("it is open").waits());
+    assert!(bench.replica().expect("it is open").is_awaiting_membership());
     assert!(bench.settle(&map).await);
 }
 
@@ -132,7 +132,7 @@ async fn a_disk_that_had_a_replica_before_opens_one_that_waits() {
 /// wait is over.
 #[tokio::test]
 async fn a_disk_knows_that_it_waits_before_it_knows_its_name() {
-    let mut bench = Bench::start().await;
+    let mut bench = ReconcilerHarness::start().await;
     let own = bench.reconciler.host.incarnation();
     let mut lacking = bench.map_with(&[1, 2, 3], &[2, 3]);
     for node in [2, 3] {
@@ -156,10 +156,10 @@ async fn a_disk_knows_that_it_waits_before_it_knows_its_name() {
         let disk = SimulatedDisk::new();
         disk.die_at(written, effect);
         bench.reconciler.disk = Arc::new(disk.clone());
-        bench.reconciler.known = None;
+        bench.reconciler.known_peers = None;
         bench.reconciler.voter_readiness = start(&bench.reconciler.disk).await.1;
-        bench.reconciler.voter_readiness.follow(&lacking);
-        bench.reconciler.note(&lacking).await.unwrap_err();
+        bench.reconciler.voter_readiness.observe_map(&lacking);
+        bench.reconciler.persist_peers(&lacking).await.unwrap_err();
         let after: Arc<dyn Disk> = Arc::new(disk.crash(0));
         let (is_new, voter_readiness) = start(&after).await;
         assert_eq!(
@@ -167,16 +167,20 @@ async fn a_disk_knows_that_it_waits_before_it_knows_its_name() {
             (written, effect) != (1, PowerLossEffect::Done),
             "two cells, and its name in the second"
         );
-        assert_eq!(voter_readiness.missing(&lacking), ["g9 has 2 of 3 voters"], "{written} {effect:?}");
+        assert_eq!(
+            voter_readiness.describe_shortfalls(&lacking),
+            ["g9 has 2 of 3 voters"],
+            "{written} {effect:?}"
+        );
         if !is_new {
             (bench.reconciler.disk, bench.reconciler.voter_readiness) = (after, voter_readiness);
         }
     }
     let whole = bench.map.clone();
-    bench.reconciler.voter_readiness.follow(&whole);
-    bench.reconciler.note(&whole).await.unwrap();
+    bench.reconciler.voter_readiness.observe_map(&whole);
+    bench.reconciler.persist_peers(&whole).await.unwrap();
     let (is_new, voter_readiness) = start(&bench.reconciler.disk).await;
-    assert!(!is_new && voter_readiness.missing(&elsewhere(lacking)).is_empty());
+    assert!(!is_new && voter_readiness.describe_shortfalls(&elsewhere(lacking)).is_empty());
 }
 
 /// The same without a part for this node in the last group.
@@ -189,9 +193,9 @@ fn elsewhere(mut map: ClusterMap) -> ClusterMap {
 
 /// A node whose shard or group count differs from the cluster's initial one must stop; a joined node has no group count.
 #[tokio::test]
-async fn births_are_compared() {
-    let bench = Bench::start().await;
-    let told = |shards, groups| check_birth(ClusterShape { shards, groups }, &bench.map);
+async fn cluster_shapes_must_match() {
+    let bench = ReconcilerHarness::start().await;
+    let told = |shards, groups| check_cluster_shape(ClusterShape { shards, groups }, &bench.map);
     let why = |shards, groups| told(shards, groups).unwrap_err().to_string();
     assert!(told(SHARDS, 1).is_ok() && told(SHARDS, 0).is_ok());
     assert!(why(SHARDS, 2).contains("groups is 2 here, the cluster was born with 1"));
@@ -200,8 +204,8 @@ async fn births_are_compared() {
 
 /// A group's initial shards are exactly those on the map, whatever the node's settings; a group added later has none.
 #[tokio::test]
-async fn shards_are_born_where_the_map_has_them() {
-    let mut map = ClusterMap::clone(&Bench::start().await.map);
+async fn initial_shards_follow_the_map() {
+    let mut map = ClusterMap::clone(&ReconcilerHarness::start().await.map);
     let run = |first: u32, count, owner| {
         let owner = GroupId(owner);
         ShardRange { first: ShardId(first), count, owner, target: owner }
@@ -209,6 +213,6 @@ async fn shards_are_born_where_the_map_has_them() {
     let runs = vec![run(0, 1, 1), run(1, 1, 2), run(2, 1, 3), run(3, 1, 1)];
     map.shard_map = ShardMap { runs, ..map.shard_map };
     map.groups_at_birth = 2;
-    let born = |group| born_with(&map, GroupId(group)).iter().map(|shard| shard.0).collect::<Vec<_>>();
+    let born = |group| initial_shards(&map, GroupId(group)).iter().map(|shard| shard.0).collect::<Vec<_>>();
     assert_eq!([born(1), born(2), born(3), born(4)], [vec![0, 3], vec![1], vec![], vec![]]);
 }

@@ -8,7 +8,7 @@
 //!   TRACED_SERVICE            format u8 · service u8 · traceparent, 55 bytes · length u16 · tracestate · one of the above
 //! ```
 
-use crate::machine::Author;
+use crate::machine::WriteAuthor;
 use bytes::Bytes;
 use proto::{GroupId, SpaceId, VERSION};
 use traces::TraceContext;
@@ -33,23 +33,23 @@ const TRACEPARENT_BYTES: usize = 55;
 
 /// A batch that another node has forwarded.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Envelope<'a> {
+pub(super) struct ForwardedBatch<'a> {
     pub(super) trace: Option<TraceContext>,
-    pub(super) author: Option<Author>,
+    pub(super) author: Option<WriteAuthor>,
     pub(super) space: SpaceId,
     pub(super) group: GroupId,
     pub(super) batch: &'a [u8],
 }
 
-impl<'a> Envelope<'a> {
+impl<'a> ForwardedBatch<'a> {
     /// `None` if `body` is not a message of `service` in a format that this build reads.
     pub(super) fn decode(mut service: u8, mut body: &'a [u8]) -> Option<Self> {
         let (mut trace, mut author, mut space) = (None, None, SpaceId::DEFAULT);
         if service == TRACED_SERVICE {
-            let [TRACE_FORMAT, inner] = take(&mut body)? else { return None };
+            let [TRACE_FORMAT, inner] = take_array(&mut body)? else { return None };
             let parent: TraceContext =
                 str::from_utf8(body.split_off(..TRACEPARENT_BYTES)?).ok()?.parse().ok()?;
-            let state_bytes = usize::from(u16::from_le_bytes(take(&mut body)?));
+            let state_bytes = usize::from(u16::from_le_bytes(take_array(&mut body)?));
             let state = str::from_utf8(body.split_off(..state_bytes)?).ok()?;
             (trace, service) = (Some(parent.with_state(state)), inner);
         }
@@ -61,17 +61,22 @@ impl<'a> Envelope<'a> {
         match service {
             BATCH_SERVICE => {}
             SPACE_BATCH_SERVICE | AUTHORED_BATCH_SERVICE => {
-                space = SpaceId(u32::from_le_bytes(take(&mut body)?))
+                space = SpaceId(u32::from_le_bytes(take_array(&mut body)?))
             }
             _ => return None,
         }
-        let group = GroupId(u64::from_le_bytes(take(&mut body)?));
+        let group = GroupId(u64::from_le_bytes(take_array(&mut body)?));
         Some(Self { trace, author, space, group, batch: body })
     }
 }
 
 /// The service and the message for a batch, in the oldest layout that holds its fields.
-pub(super) fn encode(author: Option<&Author>, space: SpaceId, group: GroupId, batch: &[u8]) -> (u8, Bytes) {
+pub(super) fn encode(
+    author: Option<&WriteAuthor>,
+    space: SpaceId,
+    group: GroupId,
+    batch: &[u8],
+) -> (u8, Bytes) {
     let (space_bytes, group) = (&space.0.to_le_bytes()[..], &group.0.to_le_bytes()[..]);
     let (service, message) = match (author, space) {
         (Some(author), _) => {
@@ -91,7 +96,7 @@ pub(super) fn with_trace(context: &TraceContext, service: u8, message: &[u8]) ->
     [&[TRACE_FORMAT, service][..], parent.as_bytes(), &state_bytes, state.as_bytes(), message].concat().into()
 }
 
-fn take<const N: usize>(body: &mut &[u8]) -> Option<[u8; N]> {
+fn take_array<const N: usize>(body: &mut &[u8]) -> Option<[u8; N]> {
     body.split_off(..N)?.try_into().ok()
 }
 
@@ -105,7 +110,7 @@ mod tests {
     /// The four layouts do not drift, and a message that ends before its batch is refused.
     #[test]
     fn golden_envelopes() {
-        let author = Author { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };
+        let author = WriteAuthor { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };
         let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let context = parent.parse::<TraceContext>().unwrap().with_state("a=1");
         for (author, space, service, head) in [
@@ -118,10 +123,15 @@ mod tests {
             let traced = [&[1, service], parent.as_bytes(), b"\x03\x00a=1", &plain].concat();
             assert_eq!(with_trace(&context, service, &plain), traced);
             for (service, message, trace) in [(service, plain, None), (24, traced, Some(context.clone()))] {
-                let expected = Envelope { trace, author: author.clone(), space, group: GROUP, batch: b"x" };
-                assert_eq!(Envelope::decode(service, &message), Some(expected));
+                let expected =
+                    ForwardedBatch { trace, author: author.clone(), space, group: GROUP, batch: b"x" };
+                assert_eq!(ForwardedBatch::decode(service, &message), Some(expected));
                 for length in 0..message.len() - 1 {
-                    assert_eq!(Envelope::decode(service, &message[..length]), None, "{service}: {length}");
+                    assert_eq!(
+                        ForwardedBatch::decode(service, &message[..length]),
+                        None,
+                        "{service}: {length}"
+                    );
                 }
             }
         }
@@ -135,7 +145,7 @@ mod tests {
         for (at, byte) in [(0, 2), (1, TRACED_SERVICE), (1, 21), (5, b'x'), (6, b'A')] {
             let mut damaged = message.to_vec();
             damaged[at] = byte;
-            assert_eq!(Envelope::decode(TRACED_SERVICE, &damaged), None, "{at}");
+            assert_eq!(ForwardedBatch::decode(TRACED_SERVICE, &damaged), None, "{at}");
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Forwards items to the node that leads their group.
 
 use super::{Router, envelope};
-use crate::encoded::{self, Encoded};
-use crate::refusal::{lost, not_leader, unanswered};
+use crate::encoded::{self, EncodedReply};
+use crate::refusal::{from_call_error, lost_reply_error, not_leader};
 use crate::replica::Replica;
-use crate::request::{ITEMS_MAX, RequestOptions, Routed};
-use crate::routing::routes::Routes;
-use crate::stages::{self, Stage};
+use crate::request::{ITEMS_MAX, RequestOptions, RoutedReplies};
+use crate::routing::routes::RoutingTable;
+use crate::stages::{self, RequestStage};
 use futures_util::future::join_all;
 use proto::{BatchRequest, ClusterMap, Code, Consistency, FailureOutcome, GroupId, Item, NodeId};
 use raftstore::{CallError, CallRejection};
@@ -23,45 +23,45 @@ const HOP_GRACE: Duration = Duration::from_millis(100);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The most nodes that the router asks in turn for a group's leader.
-const ASKED_MAX: usize = 5;
+const NODES_TRIED_MAX: usize = 5;
 
 impl Router {
     /// Forwards items to their group's leader: first to `first`, the last known one, then after a redirect to the named
     /// leader or to other members. No node is asked twice.
-    pub(super) async fn ask(
+    pub(super) async fn forward_to_leader(
         &self,
         map: &ClusterMap,
         group: GroupId,
         mut first: Option<(NodeId, String)>,
         items: &[&Item<'_>],
         terms: RequestOptions<'_>,
-    ) -> Routed {
+    ) -> RoutedReplies {
         let terms = terms.for_leader();
         let mut asked = BTreeSet::from([self.host.node()]);
-        let mut all = Routed::refused(items, |_| not_leader(group, None));
+        let mut all = RoutedReplies::from_errors(items, |_| not_leader(group, None));
         let mut open: Vec<usize> = (0..items.len()).collect();
-        while asked.len() <= ASKED_MAX && !terms.left().is_zero() {
-            let first = first.take().filter(|(leader, _)| !self.routes.is_doubted(group, *leader));
+        while asked.len() <= NODES_TRIED_MAX && !terms.time_left().is_zero() {
+            let first = first.take().filter(|(leader, _)| !self.routes.is_suspected(group, *leader));
             let (leader, address) = match first {
                 Some((leader, address)) => (leader, Some(address)),
-                None => match self.routes.next_to_ask(map, group, &asked) {
-                    Some(leader) => (leader, Routes::peer_of(map, leader)),
+                None => match self.routes.next_node_to_try(map, group, &asked) {
+                    Some(leader) => (leader, RoutingTable::peer_address(map, leader)),
                     None => break,
                 },
             };
             asked.insert(leader);
             let Some(address) = address else { continue };
             let of: Vec<&Item<'_>> = open.iter().map(|&at| items[at]).collect();
-            let (routed, word) = self.there(group, leader, &address, &of, terms).await;
+            let (routed, word) = self.forward_to_node(group, leader, &address, &of, terms).await;
             all.lag = all.lag.max(routed.lag);
             // The leader may have become suspect meanwhile, because it did not answer one part.
-            if word == Word::Leads {
-                self.routes.led_by(group, leader);
+            if word == LeadershipEvidence::Confirmed {
+                self.routes.record_leader(group, leader);
             }
             let mut declined = Vec::new();
             for (at, answer) in open.into_iter().zip(routed.answers) {
-                if let Some(code) = led_elsewhere(&answer) {
-                    self.routes.learn(group, &code);
+                if let Some(code) = redirect_code(&answer) {
+                    self.routes.learn_from_error(group, &code);
                     declined.push(at);
                 }
                 all.answers[at] = answer;
@@ -76,21 +76,21 @@ impl Router {
 
     /// Sends items to one node in as many messages as they need; returns the replies and what they show about its
     /// leadership.
-    async fn there(
+    async fn forward_to_node(
         &self,
         group: GroupId,
         leader: NodeId,
         address: &str,
         items: &[&Item<'_>],
         terms: RequestOptions<'_>,
-    ) -> (Routed, Word) {
-        let messages = messages(items, self.payload_bytes_max);
+    ) -> (RoutedReplies, LeadershipEvidence) {
+        let messages = split_into_messages(items, self.payload_bytes_max);
         if let [all] = messages[..] {
-            return self.sent(group, leader, address, all, terms).await;
+            return self.send_batch(group, leader, address, all, terms).await;
         }
-        let sent = messages.iter().map(|items| self.sent(group, leader, address, items, terms));
-        let mut routed = Routed { answers: Vec::with_capacity(items.len()), lag: Duration::ZERO };
-        let mut last = Word::Nothing;
+        let sent = messages.iter().map(|items| self.send_batch(group, leader, address, items, terms));
+        let mut routed = RoutedReplies { answers: Vec::with_capacity(items.len()), lag: Duration::ZERO };
+        let mut last = LeadershipEvidence::Inconclusive;
         for (part, word) in join_all(sent).await {
             routed.answers.extend(part.answers);
             routed.lag = routed.lag.max(part.lag);
@@ -101,15 +101,15 @@ impl Router {
 
     /// Sends one message and returns its replies. A node that does not answer becomes suspect at once: other parts may wait
     /// until the batch's deadline, and the caller may leave before that.
-    async fn sent(
+    async fn send_batch(
         &self,
         group: GroupId,
         leader: NodeId,
         address: &str,
         items: &[&Item<'_>],
         terms: RequestOptions<'_>,
-    ) -> (Routed, Word) {
-        let left = terms.left();
+    ) -> (RoutedReplies, LeadershipEvidence) {
+        let left = terms.time_left();
         let request = BatchRequest {
             deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
             consistency: terms.consistency,
@@ -119,7 +119,7 @@ impl Router {
         let (service, body) = envelope::encode(terms.author, terms.space, group, &proto::encode(&request));
         let (began, time) = (Instant::now(), left + HOP_GRACE);
         let call = async {
-            match stages::ask_other_node(group, leader) {
+            match stages::begin_forward_span(group, leader) {
                 None => self.host.call(leader, address, service, body, time).await,
                 // Rare, so it is kept out of every request's future.
                 Some(mut span) => {
@@ -132,39 +132,41 @@ impl Router {
         let called = tokio::select! {
             biased;
             called = call => called,
-            successor = self.successor_of(group, leader) => {
+            successor = self.wait_for_successor(group, leader) => {
                 Err(CallError::MaybeDelivered(format!("no answer, and {successor} leads now")))
             }
         };
-        stages::note(Stage::OtherNode, began.elapsed());
+        stages::record_stage(RequestStage::OtherNode, began.elapsed());
         let (routed, word) = match called {
             Ok(reply) => {
-                let routed = match encoded::split(&reply, items.len()) {
-                    Some((answers, lag)) => Routed { answers, lag },
+                let routed = match encoded::split_replies(&reply, items.len()) {
+                    Some((answers, lag)) => RoutedReplies { answers, lag },
                     None => {
                         let why = || format!("leader {leader}: reply is malformed");
-                        Routed::refused(items, |item| lost(item, why()))
+                        RoutedReplies::from_errors(items, |item| lost_reply_error(item, why()))
                     }
                 };
                 let words = items.iter().zip(&routed.answers);
-                let last = words.map(|(item, answer)| word(item, answer, terms.consistency)).max();
-                (routed, last.unwrap_or(Word::Nothing))
+                let last =
+                    words.map(|(item, answer)| leadership_evidence(item, answer, terms.consistency)).max();
+                (routed, last.unwrap_or(LeadershipEvidence::Inconclusive))
             }
             Err(error) => {
                 let is_full = matches!(error, CallError::Refused(CallRejection::Overloaded(_)));
-                let word = if is_full { Word::Nothing } else { Word::Silence };
-                (Routed::refused(items, |item| unanswered(leader, item, &error)), word)
+                let word =
+                    if is_full { LeadershipEvidence::Inconclusive } else { LeadershipEvidence::Unconfirmed };
+                (RoutedReplies::from_errors(items, |item| from_call_error(leader, item, &error)), word)
             }
         };
-        if word == Word::Silence {
-            self.routes.doubt(group, leader);
+        if word == LeadershipEvidence::Unconfirmed {
+            self.routes.suspect_leader(group, leader);
         }
         (routed, word)
     }
 
     /// Resolves with the node that has replaced `former` as leader of `group`, according to the local replica. It takes two
     /// consecutive checks, so that a responsive former leader has time to report each write's outcome.
-    async fn successor_of(&self, group: GroupId, former: NodeId) -> NodeId {
+    async fn wait_for_successor(&self, group: GroupId, former: NodeId) -> NodeId {
         let mut was_replaced = false;
         loop {
             sleep(LEADER_CHECK_INTERVAL).await;
@@ -182,22 +184,26 @@ impl Router {
 
 /// What a reply shows about its sender's leadership; among several, the greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Word {
-    Nothing,
+enum LeadershipEvidence {
+    Inconclusive,
     /// The node may only believe that it leads.
-    Silence,
+    Unconfirmed,
     /// A quorum has confirmed it.
-    Leads,
+    Confirmed,
 }
 
-fn word(item: &Item<'_>, answer: &Encoded, consistency: Consistency) -> Word {
+fn leadership_evidence(
+    item: &Item<'_>,
+    answer: &EncodedReply,
+    consistency: Consistency,
+) -> LeadershipEvidence {
     let is_confirmed = consistency == Consistency::Linearizable || !item.operation.is_read();
-    let Some(refusal) = answer.refusal() else {
-        return if is_confirmed { Word::Leads } else { Word::Nothing };
+    let Some(refusal) = answer.error() else {
+        return if is_confirmed { LeadershipEvidence::Confirmed } else { LeadershipEvidence::Inconclusive };
     };
     match refusal.code {
-        _ if refusal.outcome == FailureOutcome::Unknown => Word::Silence,
-        Code::Timeout => Word::Silence,
+        _ if refusal.outcome == FailureOutcome::Unknown => LeadershipEvidence::Unconfirmed,
+        Code::Timeout => LeadershipEvidence::Unconfirmed,
         // Only the machine returns these.
         Code::NotFound
         | Code::VersionMismatch { .. }
@@ -206,21 +212,21 @@ fn word(item: &Item<'_>, answer: &Encoded, consistency: Consistency) -> Word {
         | Code::IdempotencyKeyReused
             if is_confirmed =>
         {
-            Word::Leads
+            LeadershipEvidence::Confirmed
         }
-        _ => Word::Nothing,
+        _ => LeadershipEvidence::Inconclusive,
     }
 }
 
 /// The error code, if the node does not lead the group or was not reached, so that another may answer.
-fn led_elsewhere(answer: &Encoded) -> Option<Code> {
-    let refusal = answer.refusal().filter(|error| error.outcome == FailureOutcome::None)?;
+fn redirect_code(answer: &EncodedReply) -> Option<Code> {
+    let refusal = answer.error().filter(|error| error.outcome == FailureOutcome::None)?;
     let declines = matches!(refusal.code, Code::NotLeader { .. } | Code::NoLeader | Code::Unavailable);
     declines.then_some(refusal.code)
 }
 
 /// Cuts items into messages of at most `bytes_max` of keys and values; a larger item travels alone.
-fn messages<'i, 'a>(items: &'i [&'a Item<'a>], bytes_max: usize) -> Vec<&'i [&'a Item<'a>]> {
+fn split_into_messages<'i, 'a>(items: &'i [&'a Item<'a>], bytes_max: usize) -> Vec<&'i [&'a Item<'a>]> {
     let mut messages = Vec::with_capacity(1);
     let (mut from, mut bytes) = (0, 0);
     for (at, item) in items.iter().enumerate() {
@@ -238,7 +244,7 @@ fn messages<'i, 'a>(items: &'i [&'a Item<'a>], bytes_max: usize) -> Vec<&'i [&'a
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::FRAME_ROOM;
+    use crate::request::FRAME_RESERVED_BYTES;
     use proto::{
         ClientId, Error, Operation, Reply, Sequence, SessionStamp, SpaceId, Version, WritePrecondition,
     };
@@ -262,7 +268,7 @@ mod tests {
         let value = [0; 100];
         let [small, large] = [put(b""), put(&value)];
         let lengths = |items: &[&Item<'_>], bytes_max| -> Vec<usize> {
-            let messages = messages(items, bytes_max);
+            let messages = split_into_messages(items, bytes_max);
             assert_eq!(messages.concat(), items);
             messages.iter().map(|items| items.len()).collect()
         };
@@ -285,36 +291,43 @@ mod tests {
             items,
         };
         let (_, message) = envelope::encode(None, SpaceId::DEFAULT, GroupId(1), &proto::encode(&request));
-        assert!(message.len() + 64 <= FRAME_ROOM);
+        assert!(message.len() + 64 <= FRAME_RESERVED_BYTES);
     }
 
     /// Only what a quorum has confirmed shows that a node leads; one that was silent is not remembered as a leader.
     #[test]
     fn leaders_are_known_by_their_answers() {
         let read = Item { stamp: None, operation: Operation::Get { key: b"key" } };
-        let of =
-            |item: &Item<'_>, error: Error, consistency| word(item, &Encoded::refused(error), consistency);
+        let of = |item: &Item<'_>, error: Error, consistency| {
+            leadership_evidence(item, &EncodedReply::from_error(error), consistency)
+        };
         let (now, stale) = (Consistency::Linearizable, Consistency::Stale { lag_ms_max: None });
-        let deleted = Encoded::of(&Ok(Reply::Deleted { revision: Default::default() }));
-        assert_eq!(word(&put(b""), &deleted, stale), Word::Leads);
-        assert_eq!((word(&read, &deleted, now), word(&read, &deleted, stale)), (Word::Leads, Word::Nothing));
+        let deleted = EncodedReply::encode(&Ok(Reply::Deleted { revision: Default::default() }));
+        assert_eq!(leadership_evidence(&put(b""), &deleted, stale), LeadershipEvidence::Confirmed);
+        assert_eq!(
+            (leadership_evidence(&read, &deleted, now), leadership_evidence(&read, &deleted, stale)),
+            (LeadershipEvidence::Confirmed, LeadershipEvidence::Inconclusive)
+        );
         let mismatch = Code::VersionMismatch { current: Version(7) };
-        assert_eq!(of(&put(b""), Error::new(mismatch, ""), now), Word::Leads);
-        assert_eq!(of(&read, Error::new(Code::NotFound, ""), now), Word::Leads);
-        assert_eq!(of(&read, Error::new(Code::NotFound, ""), stale), Word::Nothing);
+        assert_eq!(of(&put(b""), Error::new(mismatch, ""), now), LeadershipEvidence::Confirmed);
+        assert_eq!(of(&read, Error::new(Code::NotFound, ""), now), LeadershipEvidence::Confirmed);
+        assert_eq!(of(&read, Error::new(Code::NotFound, ""), stale), LeadershipEvidence::Inconclusive);
         for silent in [Error::unknown(Code::Timeout, ""), Error::unknown(Code::Unavailable, "")] {
-            assert_eq!(of(&put(b""), silent, now), Word::Silence);
+            assert_eq!(of(&put(b""), silent, now), LeadershipEvidence::Unconfirmed);
         }
-        assert_eq!(of(&read, Error::new(Code::Timeout, ""), now), Word::Silence);
-        assert_eq!(of(&put(b""), Error::new(Code::Overloaded, ""), now), Word::Nothing);
-        assert!(Word::Leads > Word::Silence && Word::Silence > Word::Nothing);
+        assert_eq!(of(&read, Error::new(Code::Timeout, ""), now), LeadershipEvidence::Unconfirmed);
+        assert_eq!(of(&put(b""), Error::new(Code::Overloaded, ""), now), LeadershipEvidence::Inconclusive);
+        assert!(
+            LeadershipEvidence::Confirmed > LeadershipEvidence::Unconfirmed
+                && LeadershipEvidence::Unconfirmed > LeadershipEvidence::Inconclusive
+        );
     }
 
     /// Only items that certainly had no effect are sent to another node.
     #[test]
     fn others_are_asked_where_nothing_was_done() {
         let group = GroupId(1);
-        let code = |error: Error| led_elsewhere(&Encoded::refused(error));
+        let code = |error: Error| redirect_code(&EncodedReply::from_error(error));
         let hint = Code::NotLeader { group, leader: Some(NodeId(2)) };
         assert_eq!(code(Error::new(hint.clone(), "")), Some(hint));
         assert_eq!(code(Error::new(Code::NoLeader, "")), Some(Code::NoLeader));

@@ -3,80 +3,80 @@
 //! A space is usable through any node as soon as it is created: a write waits here until the group knows it, as it would for
 //! a moving shard.
 
-use super::{ARRIVAL_WAIT, Router, by_refusal, rest_of};
+use super::{ARRIVAL_WAIT, Router, admitted_items, merge_rejections};
 use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::Replica;
-use crate::request::{RequestOptions, Routed};
-use crate::routing::spaces::{Patience, SpaceRules};
+use crate::request::{RequestOptions, RoutedReplies};
+use crate::routing::spaces::{RefreshScope, SpaceRules};
 use proto::{ClusterMap, Code, Error, Item, Operation, ShardState, SpaceId, SpaceLimits, SpaceStatus};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How often a node polls the usage of limited spaces.
-const USAGE_PACE: Duration = Duration::from_secs(1);
+const USAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Router {
     /// Fetches the usage of spaces from all groups' leaders.
-    pub(crate) async fn refresh_spaces(&self, map: &ClusterMap) {
-        self.spaces.refresh(&self.host, &self.replicas, map, Patience::Full).await;
+    pub(crate) async fn refresh_space_usage(&self, map: &ClusterMap) {
+        self.spaces.refresh_usage(&self.host, &self.replicas, map, RefreshScope::AllNodes).await;
     }
 
     /// Rejects reads of a space that does not allow them.
-    pub(crate) fn permit_read(&self, space: SpaceId) -> Result<(), Error> {
-        self.rules(space)?.map_or(Ok(()), |rules| rules.admit(&Operation::Get { key: b"" }))
+    pub(crate) fn check_read_allowed(&self, space: SpaceId) -> Result<(), Error> {
+        self.space_rules(space)?.map_or(Ok(()), |rules| rules.admit(&Operation::Get { key: b"" }))
     }
 
     /// Refreshes the usage while any space is limited; runs until it is dropped.
-    pub(crate) async fn follow_spaces(self: Arc<Self>) {
+    pub(crate) async fn poll_space_usage(self: Arc<Self>) {
         loop {
-            if let (true, Ok(map)) = (self.spaces.are_limited(), self.routes.map()) {
-                self.refresh_spaces(&map).await;
+            if let (true, Ok(map)) = (self.spaces.has_quotas(), self.routes.map()) {
+                self.refresh_space_usage(&map).await;
             }
-            sleep(USAGE_PACE).await;
+            sleep(USAGE_POLL_INTERVAL).await;
         }
     }
 
     /// Executes items of one space at a local replica.
-    pub(super) async fn in_space(
+    pub(super) async fn execute_in_space(
         &self,
         map: &ClusterMap,
         replica: &Replica,
         items: &[&Item<'_>],
         terms: RequestOptions<'_>,
-    ) -> Routed {
+    ) -> RoutedReplies {
         let is_read = items.iter().all(|item| item.operation.is_read());
         let rules = match self.spaces.rules(terms.space) {
-            Ok(rules) if is_read || heard_of(replica, terms).await => rules,
+            Ok(rules) if is_read || wait_for_space(replica, terms).await => rules,
             Ok(_) => {
                 let why = format!("{} has not heard of {} yet", replica.group.id(), terms.space);
-                return Routed::refused(items, |_| Error::new(Code::Unavailable, why.clone()));
+                return RoutedReplies::from_errors(items, |_| Error::new(Code::Unavailable, why.clone()));
             }
-            Err(error) => return Routed::refused(items, |_| error.clone()),
+            Err(error) => return RoutedReplies::from_errors(items, |_| error.clone()),
         };
         // Checked again, because the forwarding node may have an older map.
         let refusals = match rules.limits != SpaceLimits::default()
             && items.iter().any(|item| item.operation.adds_data())
         {
             true => {
-                let elsewhere = self.held_elsewhere(map, replica, rules, terms.space).await;
+                let elsewhere = self.usage_in_other_groups(map, replica, rules, terms.space).await;
                 let judge = |machine: &KvMachine| {
-                    refusals(machine, items, self.shards, terms.space, rules, elsewhere)
+                    check_space_limits(machine, items, self.shards, terms.space, rules, elsewhere)
                 };
                 replica.group.read_stale(judge)
             }
             false => items.iter().map(|item| rules.admit(&item.operation).err()).collect(),
         };
         if refusals.iter().all(Option::is_none) {
-            return self.by_shard(map, replica, items, terms).await;
+            return self.execute_by_shard(map, replica, items, terms).await;
         }
-        let rest = rest_of(items, &refusals);
-        let routed = self.by_shard(map, replica, &rest, terms).await;
-        by_refusal(refusals, routed)
+        let rest = admitted_items(items, &refusals);
+        let routed = self.execute_by_shard(map, replica, &rest, terms).await;
+        merge_rejections(refusals, routed)
     }
 
     /// A space's usage in all groups but the replica's own; refreshed first if the space is nearly full.
-    async fn held_elsewhere(
+    async fn usage_in_other_groups(
         &self,
         map: &ClusterMap,
         replica: &Replica,
@@ -85,18 +85,18 @@ impl Router {
     ) -> SpaceUsage {
         let own = replica.group.id();
         let mut held = replica.group.read_stale(|machine| machine.usage_in(space));
-        held += self.spaces.held_beside(own, space);
-        if rules.has_little_room(held) {
-            self.spaces.refresh(&self.host, &self.replicas, map, Patience::NoneForTheSilent).await;
+        held += self.spaces.usage_excluding(own, space);
+        if rules.is_nearly_full(held) {
+            self.spaces.refresh_usage(&self.host, &self.replicas, map, RefreshScope::ResponsiveNodes).await;
         }
-        self.spaces.held_beside(own, space)
+        self.spaces.usage_excluding(own, space)
     }
 }
 
 /// For each item, the error if it is not allowed in the space or would exceed its limits. An append is checked against the
 /// current value, so in-flight appends may overshoot. A retry of an executed write adds nothing, and a write to an unserved
 /// shard is checked where that is served.
-fn refusals(
+fn check_space_limits(
     machine: &KvMachine,
     items: &[&Item<'_>],
     shards: u32,
@@ -120,11 +120,11 @@ fn refusals(
         }
         let present = machine.get_in(shard, space, key).map(|record| record.value.len());
         let length = value.len() + present.filter(|_| grows).unwrap_or_default();
-        rules.fits(length)?;
+        rules.check_value_size(length)?;
         let (before, after) = (present.map_or(0, |length| key.len() + length), key.len() + length);
         let adds =
             SpaceUsage { keys: u64::from(present.is_none()), bytes: after.saturating_sub(before) as u64 };
-        rules.has_room(held, adds)?;
+        rules.check_quota(held, adds)?;
         held += adds;
         Ok(())
     };
@@ -133,7 +133,7 @@ fn refusals(
 
 /// Waits briefly until a replica's group knows a space; returns whether it does. A dropped space is known, and the machine
 /// rejects it.
-async fn heard_of(replica: &Replica, terms: RequestOptions<'_>) -> bool {
+async fn wait_for_space(replica: &Replica, terms: RequestOptions<'_>) -> bool {
     let until = terms.deadline.min(Instant::now() + ARRIVAL_WAIT);
     replica.wait_until(until, |machine| machine.spaces().standing(terms.space) != SpaceStatus::Unheard).await
 }

@@ -1,8 +1,8 @@
 //! Routes scans: to one group if the prefix selects it, otherwise to all groups, merging their results.
 
-use super::{Router, spent, unmapped};
-use crate::encoded::{ANSWER_OVERHEAD, Encoded};
-use crate::request::{RequestOptions, Routed};
+use super::{Router, reply_limit_error, unmapped_shard_error};
+use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
+use crate::request::{RequestOptions, RoutedReplies};
 use crate::routing::merge;
 use futures_util::future::join_all;
 use proto::{ClusterMap, Code, Error, Item, Operation};
@@ -13,20 +13,20 @@ const PAGE_RECORDS_MAX: usize = 16 << 10;
 
 impl Router {
     /// Runs scans one after another until the deadline or the reply limit: each may fetch a page from every group.
-    pub(super) async fn scans(
+    pub(super) async fn route_scans(
         &self,
         map: &ClusterMap,
         items: &[Item<'_>],
         at: &[usize],
         terms: RequestOptions<'_>,
-    ) -> (Vec<Encoded>, Duration) {
+    ) -> (Vec<EncodedReply>, Duration) {
         let mut bytes_left = self.payload_bytes_max;
         let (mut answers, mut lag) = (Vec::with_capacity(at.len()), Duration::ZERO);
         for &at in at {
-            let answer = match turn(bytes_left, terms).await {
+            let answer = match admit_next_scan(bytes_left, terms).await {
                 Err(refused) => refused,
                 Ok(()) => {
-                    let (answer, of) = self.scan(map, &items[at], terms).await;
+                    let (answer, of) = self.route_scan(map, &items[at], terms).await;
                     lag = lag.max(of);
                     bytes_left = bytes_left.saturating_sub(answer.len());
                     answer
@@ -39,24 +39,24 @@ impl Router {
 
     /// Scans the one group of the prefix, or else every group, and merges the shares. A group that should not serve anything
     /// yet need not answer; if it does serve a shard, the merge notices the gap and fails.
-    async fn scan(
+    async fn route_scan(
         &self,
         map: &ClusterMap,
         item: &Item<'_>,
         terms: RequestOptions<'_>,
-    ) -> (Encoded, Duration) {
-        let item = &self.page_of(item);
+    ) -> (EncodedReply, Duration) {
+        let item = &self.clamp_scan(item);
         let Operation::Scan { prefix, .. } = item.operation else { unreachable!("only scans have no key") };
         if let Some(shard) = proto::shard_of_prefix(prefix, self.shards) {
             let Some(group) = self.routes.group_of(map, shard) else {
-                return (Encoded::refused(unmapped(shard)), Duration::ZERO);
+                return (EncodedReply::from_error(unmapped_shard_error(shard)), Duration::ZERO);
             };
-            let (mut routed, _) = self.group(map, group, &[item], terms).await;
+            let (mut routed, _) = self.route_to_group(map, group, &[item], terms).await;
             return (routed.answers.remove(0), routed.lag);
         }
         let asked = self.routes.groups(map).into_iter().map(|(group, serves)| async move {
-            let (Routed { answers, lag }, _) = self.group(map, group, &[item], terms).await;
-            let share = answers.into_iter().find(|answer| serves || answer.refusal().is_none());
+            let (RoutedReplies { answers, lag }, _) = self.route_to_group(map, group, &[item], terms).await;
+            let share = answers.into_iter().find(|answer| serves || answer.error().is_none());
             (share, lag)
         });
         let mut lag = Duration::ZERO;
@@ -65,11 +65,11 @@ impl Router {
             lag = lag.max(of);
             shares.extend(share);
         }
-        (merge::shares(&item.operation, &shares, self.shards), lag)
+        (merge::merge_shares(&item.operation, &shares, self.shards), lag)
     }
 
     /// The same scan, limited to what fits a reply with a margin.
-    fn page_of<'a>(&self, scan: &Item<'a>) -> Item<'a> {
+    fn clamp_scan<'a>(&self, scan: &Item<'a>) -> Item<'a> {
         let half = self.payload_bytes_max / 2;
         let most = |bound: usize| u32::try_from(bound).unwrap_or(u32::MAX);
         let mut page = scan.clone();
@@ -83,12 +83,15 @@ impl Router {
 }
 
 /// Checks that another scan may run, and yields first: a stale scan never awaits anything.
-async fn turn(bytes_left: usize, terms: RequestOptions<'_>) -> Result<(), Encoded> {
+async fn admit_next_scan(bytes_left: usize, terms: RequestOptions<'_>) -> Result<(), EncodedReply> {
     if bytes_left == 0 {
-        return Err(spent());
+        return Err(reply_limit_error());
     }
-    if terms.left().is_zero() {
-        return Err(Encoded::refused(Error::new(Code::Timeout, "deadline passed before the scan was made")));
+    if terms.time_left().is_zero() {
+        return Err(EncodedReply::from_error(Error::new(
+            Code::Timeout,
+            "deadline passed before the scan was made",
+        )));
     }
     tokio::task::yield_now().await;
     Ok(())
@@ -106,16 +109,22 @@ mod tests {
     async fn scans_take_turns() {
         let deadline = Instant::now() + Duration::from_millis(10);
         let terms = RequestOptions::new(SpaceId::DEFAULT, deadline, 7);
-        let mut first = std::pin::pin!(turn(1, terms));
+        let mut first = std::pin::pin!(admit_next_scan(1, terms));
         assert!(futures_util::poll!(first.as_mut()).is_pending());
         assert_eq!(first.await, Ok(()));
-        let told = |refused: Result<(), Encoded>| {
+        let told = |refused: Result<(), EncodedReply>| {
             let refused = refused.unwrap_err();
-            let error = refused.answer().unwrap_err();
+            let error = refused.decode().unwrap_err();
             (error.code, error.outcome)
         };
-        assert_eq!(turn(0, terms).now_or_never().map(told), Some((Code::Overloaded, FailureOutcome::None)));
+        assert_eq!(
+            admit_next_scan(0, terms).now_or_never().map(told),
+            Some((Code::Overloaded, FailureOutcome::None))
+        );
         tokio::time::advance(Duration::from_millis(10)).await;
-        assert_eq!(turn(1, terms).now_or_never().map(told), Some((Code::Timeout, FailureOutcome::None)));
+        assert_eq!(
+            admit_next_scan(1, terms).now_or_never().map(told),
+            Some((Code::Timeout, FailureOutcome::None))
+        );
     }
 }

@@ -5,9 +5,9 @@ mod spaces;
 
 use super::*;
 use crate::machine::bounds::KEY_BYTES_MAX;
-use crate::replica::Bounds;
+use crate::replica::ReplicaLimits;
 use crate::routing::shard_traffic::ShardTraffic;
-use crate::watching::hub::{NARROW_WATCH_SERVICE, serve_narrow};
+use crate::watching::hub::{FILTERED_WATCH_SERVICE, serve_filtered_watch_poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use proto::{
@@ -36,12 +36,12 @@ const MOVE: Epoch = Epoch(5);
 const SHARD: ShardId = ShardId(1);
 
 /// A generous timeout for expected events.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a test waits to see that something does not happen.
 const A_WHILE: Duration = Duration::from_millis(30);
 
-pub(crate) struct Bench {
+pub(crate) struct RouterHarness {
     pub(crate) router: Arc<Router>,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     spaces: watch::Sender<Arc<Spaces>>,
@@ -49,9 +49,9 @@ pub(crate) struct Bench {
 }
 
 /// Answers batches of other nodes, and what they watch.
-struct Peer(Arc<Router>);
+struct RouterPeerService(Arc<Router>);
 
-impl PeerServices for Peer {
+impl PeerServices for RouterPeerService {
     fn call(
         &self,
         _from: NodeId,
@@ -64,8 +64,8 @@ impl PeerServices for Peer {
             match service {
                 // A node without a tracer answers like a build without tracing.
                 TRACED_SERVICE if !router.tracer.is_on() => Err(CallRejection::Unsupported("unknown".into())),
-                NARROW_WATCH_SERVICE => serve_narrow(&router, &body, deadline).await,
-                _ => router.serve(service, &body, deadline).await,
+                FILTERED_WATCH_SERVICE => serve_filtered_watch_poll(&router, &body, deadline).await,
+                _ => router.serve_forwarded_batch(service, &body, deadline).await,
             }
         })
     }
@@ -95,26 +95,30 @@ async fn node(
     let router = Arc::new(Router {
         host: host(network, node).await,
         replicas: Arc::default(),
-        routes: Routes::new(map),
+        routes: RoutingTable::new(map),
         spaces: SpaceDirectory::new(spaces),
         level: watch::Sender::new(Level::LATEST).subscribe(),
         shards: SHARDS,
         traffic: ShardTraffic::new(SHARDS),
         slow_log: SlowLog::new(Duration::ZERO),
         tracer,
-        traceless: Traceless::default(),
+        traceless: NodesWithoutTracing::default(),
         authenticator: Arc::default(),
         limits: Limits { key_bytes_max: KEY_BYTES_MAX, value_bytes_max: 100, batch_bytes_max: 1_000 },
         payload_bytes_max: 1 << 20,
         touch_max: Duration::from_millis(1_500),
         stopping: AtomicBool::new(false),
     });
-    router.host.set_services(Arc::new(Peer(router.clone())));
+    router.host.set_services(Arc::new(RouterPeerService(router.clone())));
     router
 }
 
-const BOUNDS: Bounds =
-    Bounds { shards: SHARDS, value_bytes_max: 100, answer_bytes_max: 1 << 20, history_bytes_max: 1 << 10 };
+const BOUNDS: ReplicaLimits = ReplicaLimits {
+    shards: SHARDS,
+    value_bytes_max: 100,
+    answer_bytes_max: 1 << 20,
+    history_bytes_max: 1 << 10,
+};
 
 /// The map at `epoch`, with the shard at `owner` and moving or not.
 fn map(epoch: Epoch, under_way: bool, owner: GroupId) -> Arc<ClusterMap> {
@@ -142,7 +146,7 @@ fn map(epoch: Epoch, under_way: bool, owner: GroupId) -> Arc<ClusterMap> {
     })
 }
 
-impl Bench {
+impl RouterHarness {
     pub(crate) async fn start() -> Self {
         Self::start_with(Tracer::default()).await
     }
@@ -161,8 +165,8 @@ impl Bench {
             group.bootstrap(&members).await.unwrap();
             let all = (0..SHARDS).map(ShardId).filter(|_| id == SOURCE).collect::<ShardSet>();
             let replica = Arc::new(Replica::new(group, all, BOUNDS));
-            replica.give_birth().await;
-            replica.ready(PATIENCE).await.unwrap();
+            replica.bootstrap_shards().await;
+            replica.wait_until_ready(TIMEOUT).await.unwrap();
             router.replicas.insert(replica);
         }
         Self { router, map: before, spaces, network }
@@ -242,12 +246,12 @@ impl Bench {
         }
     }
 
-    async fn ask(&self, items: &[Item<'_>]) -> Vec<Encoded> {
-        self.ask_within(items, PATIENCE).await
+    async fn ask(&self, items: &[Item<'_>]) -> Vec<EncodedReply> {
+        self.ask_within(items, TIMEOUT).await
     }
 
-    async fn ask_within(&self, items: &[Item<'_>], time: Duration) -> Vec<Encoded> {
-        self.router.route(items, terms(time, Consistency::Linearizable)).await.answers
+    async fn ask_within(&self, items: &[Item<'_>], time: Duration) -> Vec<EncodedReply> {
+        self.router.route(items, request_options(time, Consistency::Linearizable)).await.answers
     }
 
     fn log_of(&self, group: GroupId) -> Option<u64> {
@@ -255,7 +259,7 @@ impl Bench {
     }
 }
 
-fn terms(time: Duration, consistency: Consistency) -> RequestOptions<'static> {
+fn request_options(time: Duration, consistency: Consistency) -> RequestOptions<'static> {
     let (deadline, space) = (Instant::now() + time, SpaceId::DEFAULT);
     RequestOptions { deadline, consistency, request_id: 7, space, forward: true, after: None, author: None }
 }
@@ -283,8 +287,8 @@ fn scan() -> Item<'static> {
 }
 
 /// The version after a write, or of what was read; or a refusal's code and outcome.
-fn told(answer: &Encoded) -> Result<u64, (Code, FailureOutcome)> {
-    match answer.answer() {
+fn version_or_error(answer: &EncodedReply) -> Result<u64, (Code, FailureOutcome)> {
+    match answer.decode() {
         Ok(
             Reply::Written { version: Version(version), .. } | Reply::Value { version: Version(version), .. },
         ) => Ok(version),
@@ -296,8 +300,8 @@ fn told(answer: &Encoded) -> Result<u64, (Code, FailureOutcome)> {
 /// A request for a frozen shard waits, without a log entry, until the new group has the shard and answers.
 #[tokio::test]
 async fn requests_wait_for_the_arrival() {
-    let bench = Bench::start().await;
-    assert_eq!(told(&bench.ask(&[append(SHARD, 1)]).await[0]), Ok(1));
+    let bench = RouterHarness::start().await;
+    assert_eq!(version_or_error(&bench.ask(&[append(SHARD, 1)]).await[0]), Ok(1));
     bench.freeze().await;
     let logs = [SOURCE, DESTINATION].map(|group| bench.log_of(group));
     let items = [append(SHARD, 2), get(SHARD)];
@@ -305,22 +309,31 @@ async fn requests_wait_for_the_arrival() {
     tokio::time::timeout(A_WHILE, &mut asked).await.unwrap_err();
     assert_eq!([SOURCE, DESTINATION].map(|group| bench.log_of(group)), logs);
     let (answers, ()) = tokio::join!(asked, bench.arrive());
-    assert_eq!(told(&answers[0]), Ok(2));
-    assert!(matches!(told(&answers[1]), Ok(1 | 2)), "they are carried out in any order: {answers:?}");
+    assert_eq!(version_or_error(&answers[0]), Ok(2));
+    assert!(
+        matches!(version_or_error(&answers[1]), Ok(1 | 2)),
+        "they are carried out in any order: {answers:?}"
+    );
     bench.map.send_replace(Some(map(Epoch(6), false, DESTINATION)));
-    assert_eq!(told(&bench.ask(&[get(SHARD)]).await[0]), Ok(2));
+    assert_eq!(version_or_error(&bench.ask(&[get(SHARD)]).await[0]), Ok(2));
 }
 
 /// A batch for unserved shards is rejected without contacting any node or quorum.
 #[tokio::test]
 async fn what_is_not_served_is_refused_at_once() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     bench.freeze().await;
     let items = [get(SHARD), append(SHARD, 1)];
     let (replica, items) = (bench.replica(SOURCE), items.each_ref());
-    let routed = served(&replica, &items, SHARDS, terms(PATIENCE, Consistency::Linearizable)).now_or_never();
+    let routed = execute_on_served_shards(
+        &replica,
+        &items,
+        SHARDS,
+        request_options(TIMEOUT, Consistency::Linearizable),
+    )
+    .now_or_never();
     for answer in &routed.expect("nothing is waited for").answers {
-        let told = told(answer);
+        let told = version_or_error(answer);
         assert!(
             matches!(told, Err((Code::WrongGroup { shard: SHARD, .. }, FailureOutcome::None))),
             "{told:?}"
@@ -331,7 +344,7 @@ async fn what_is_not_served_is_refused_at_once() {
 /// A stamped retry gets its cached reply and is not executed again, whether the shard has moved or is frozen.
 #[tokio::test]
 async fn a_write_takes_effect_once_over_a_move() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     let first = bench.ask(&[append(SHARD, 1)]).await;
     bench.freeze().await;
     let again = [append(SHARD, 1)];
@@ -342,13 +355,13 @@ async fn a_write_takes_effect_once_over_a_move() {
     assert_eq!(bench.ask(&again).await, first);
     bench.map.send_replace(Some(map(Epoch(6), false, DESTINATION)));
     assert_eq!(bench.ask(&again).await, first);
-    assert_eq!(told(&bench.ask(&[append(SHARD, 2)]).await[0]), Ok(2), "the session goes on");
+    assert_eq!(version_or_error(&bench.ask(&[append(SHARD, 2)]).await[0]), Ok(2), "the session goes on");
 }
 
 /// If the move is aborted, the old group answers the waiting requests.
 #[tokio::test]
 async fn requests_outlive_a_move_that_is_given_up() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     bench.ask(&[append(SHARD, 1)]).await;
     bench.freeze().await;
     let items = [append(SHARD, 2)];
@@ -360,19 +373,19 @@ async fn requests_outlive_a_move_that_is_given_up() {
         bench.step(SOURCE, MoveStep::Thaw).await;
     };
     let (answers, ()) = tokio::join!(asked, give_up);
-    assert_eq!(told(&answers[0]), Ok(2));
+    assert_eq!(version_or_error(&answers[0]), Ok(2));
 }
 
 /// A shard stuck between groups delays a batch only briefly: other items are answered, and its own fail without effect.
 #[tokio::test]
 async fn other_items_do_not_wait_for_a_shard_that_hangs() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     bench.freeze().await;
     let (near, far) = (ShardId(0), ShardId(3));
     let answers = bench.ask(&[append(near, 1), append(SHARD, 1), append(far, 1), get(SHARD)]).await;
-    assert_eq!((told(&answers[0]), told(&answers[2])), (Ok(1), Ok(1)));
+    assert_eq!((version_or_error(&answers[0]), version_or_error(&answers[2])), (Ok(1), Ok(1)));
     for at in [1, 3] {
-        let told = told(&answers[at]);
+        let told = version_or_error(&answers[at]);
         assert!(
             matches!(told, Err((Code::WrongGroup { shard: SHARD, .. }, FailureOutcome::None))),
             "{told:?}"
@@ -380,21 +393,24 @@ async fn other_items_do_not_wait_for_a_shard_that_hangs() {
     }
     // Alone it waits longer, but not beyond its deadline.
     let alone = bench.ask_within(&[append(SHARD, 1)], A_WHILE).await;
-    assert!(matches!(told(&alone[0]), Err((Code::WrongGroup { .. }, FailureOutcome::None))), "{alone:?}");
+    assert!(
+        matches!(version_or_error(&alone[0]), Err((Code::WrongGroup { .. }, FailureOutcome::None))),
+        "{alone:?}"
+    );
     bench.arrive().await;
-    let told_of = |answer: Vec<Encoded>| told(&answer[0]);
+    let told_of = |answer: Vec<EncodedReply>| version_or_error(&answer[0]);
     assert_eq!(told_of(bench.ask(&[append(SHARD, 1)]).await), Ok(1), "nothing of it was carried out before");
 }
 
 /// A scan of all shards waits for a frozen one and returns every key once, even if the map does not yet show the new owner.
 #[tokio::test]
 async fn pages_wait_for_a_shard_on_its_way() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     for shard in (0..SHARDS).map(ShardId) {
         bench.ask(&[append(shard, 1)]).await;
     }
-    let keys = |answers: &[Encoded]| -> Vec<Vec<u8>> {
-        let answer: OperationResult<'_> = answers[0].answer();
+    let keys = |answers: &[EncodedReply]| -> Vec<Vec<u8>> {
+        let answer: OperationResult<'_> = answers[0].decode();
         let Ok(Reply::Page { records, more: false }) = answer else { panic!("{answer:?}") };
         records.iter().map(|record| record.key.to_vec()).collect()
     };
@@ -414,47 +430,47 @@ async fn pages_wait_for_a_shard_on_its_way() {
 /// A scan needs replies only from the groups that own shards on the map.
 #[tokio::test]
 async fn groups_that_serve_nothing_yet_do_not_hold_pages_up() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     let mut early = ClusterMap::clone(&map(MOVE, true, SOURCE));
     early.moves[0].to = GroupId(9);
     bench.map.send_replace(Some(Arc::new(early)));
     let page = bench.ask(&[scan()]).await;
-    assert!(matches!(page[0].answer(), Ok(Reply::Page { .. })), "{page:?}");
+    assert!(matches!(page[0].decode(), Ok(Reply::Page { .. })), "{page:?}");
     bench.map.send_replace(Some(map(Epoch(6), false, GroupId(9))));
     let page = bench.ask_within(&[scan()], A_WHILE).await;
-    assert_eq!(told(&page[0]), Err((Code::NoLeader, FailureOutcome::None)));
+    assert_eq!(version_or_error(&page[0]), Err((Code::NoLeader, FailureOutcome::None)));
 }
 
 /// A node whose replica waits to be added forwards to the leader, even for reads that any replica may answer.
 #[tokio::test]
 async fn a_replica_that_waits_is_passed_over() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     let neighbour = bench.neighbour().await;
-    assert!(neighbour.replicas.get(SOURCE).is_some_and(|replica| replica.waits()));
+    assert!(neighbour.replicas.get(SOURCE).is_some_and(|replica| replica.is_awaiting_membership()));
     for (sequence, consistency) in [
         (1, Consistency::Linearizable),
         (2, Consistency::Follower),
         (3, Consistency::Stale { lag_ms_max: None }),
     ] {
         let items = [append(SHARD, sequence), get(SHARD)];
-        let answers = neighbour.route(&items, terms(PATIENCE, consistency)).await.answers;
-        assert_eq!(told(&answers[0]), Ok(sequence), "{consistency:?}");
-        let read = neighbour.route(&items[1..], terms(PATIENCE, consistency)).await.answers;
-        assert_eq!(told(&read[0]), Ok(sequence), "{consistency:?}");
+        let answers = neighbour.route(&items, request_options(TIMEOUT, consistency)).await.answers;
+        assert_eq!(version_or_error(&answers[0]), Ok(sequence), "{consistency:?}");
+        let read = neighbour.route(&items[1..], request_options(TIMEOUT, consistency)).await.answers;
+        assert_eq!(version_or_error(&read[0]), Ok(sequence), "{consistency:?}");
     }
     // What was sent to it as the leader's node is not sent on.
-    let sent = RequestOptions { forward: false, ..terms(PATIENCE, Consistency::Linearizable) };
+    let sent = RequestOptions { forward: false, ..request_options(TIMEOUT, Consistency::Linearizable) };
     let answers = neighbour.route(&[get(SHARD)], sent).await.answers;
-    assert_eq!(told(&answers[0]), Err((Code::NoLeader, FailureOutcome::None)));
+    assert_eq!(version_or_error(&answers[0]), Err((Code::NoLeader, FailureOutcome::None)));
 }
 
 /// A stub leader that fails single-item batches, and answers larger ones only if `answers_more` is set.
-struct Uneven {
+struct PartlyFailingLeader {
     leader: Arc<Router>,
     answers_more: bool,
 }
 
-impl PeerServices for Uneven {
+impl PeerServices for PartlyFailingLeader {
     fn call(
         &self,
         _from: NodeId,
@@ -462,13 +478,14 @@ impl PeerServices for Uneven {
         body: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
-        let Envelope { batch, .. } = Envelope::decode(service, &body).expect("it names its group");
+        let ForwardedBatch { batch, .. } =
+            ForwardedBatch::decode(service, &body).expect("it names its group");
         let is_single = proto::decode::<BatchRequest<'_>>(batch).expect("it is a batch").items.len() == 1;
         let (leader, answers_more) = (self.leader.clone(), self.answers_more);
         Box::pin(async move {
             match is_single {
                 true => Err(CallRejection::Unavailable("it answers no single items".into())),
-                false if answers_more => leader.serve(service, &body, deadline).await,
+                false if answers_more => leader.serve_forwarded_batch(service, &body, deadline).await,
                 false => std::future::pending().await,
             }
         })
@@ -478,9 +495,9 @@ impl PeerServices for Uneven {
 /// The node that the map wrongly names as leader.
 const UNEVEN: NodeId = NodeId(3);
 
-impl Bench {
+impl RouterHarness {
     async fn uneven(&self, answers_more: bool) -> (Arc<Router>, Arc<Host>) {
-        self.misled(Arc::new(Uneven { leader: self.router.clone(), answers_more })).await
+        self.misled(Arc::new(PartlyFailingLeader { leader: self.router.clone(), answers_more })).await
     }
 
     /// A neighbour, and a third node that is said to lead the first group and answers as `services` do; the latter is there
@@ -506,12 +523,12 @@ fn two_parts() -> Vec<Item<'static>> {
 /// A leader that fails one part of a batch becomes suspect at once, while other parts wait and even if the caller leaves.
 #[tokio::test]
 async fn a_leader_is_doubted_before_the_last_part_is_back() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     let (neighbour, _third) = bench.uneven(false).await;
     let items = two_parts();
-    let asked = neighbour.route(&items, terms(PATIENCE, Consistency::Linearizable));
+    let asked = neighbour.route(&items, request_options(TIMEOUT, Consistency::Linearizable));
     let doubted = async {
-        while !neighbour.routes.is_doubted(SOURCE, UNEVEN) {
+        while !neighbour.routes.is_suspected(SOURCE, UNEVEN) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -524,21 +541,22 @@ async fn a_leader_is_doubted_before_the_last_part_is_back() {
 /// If another part confirms its leadership, it is no longer suspect when the batch completes.
 #[tokio::test]
 async fn a_leader_that_answers_a_part_is_not_doubted_in_the_end() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     let (neighbour, _third) = bench.uneven(true).await;
-    let answers = neighbour.route(&two_parts(), terms(PATIENCE, Consistency::Linearizable)).await.answers;
+    let answers =
+        neighbour.route(&two_parts(), request_options(TIMEOUT, Consistency::Linearizable)).await.answers;
     // The part that it did not answer went to another node next, which answered it.
     for answer in [answers.first(), answers.last()] {
-        assert_eq!(told(answer.unwrap()), Err((Code::NotFound, FailureOutcome::None)));
+        assert_eq!(version_or_error(answer.unwrap()), Err((Code::NotFound, FailureOutcome::None)));
     }
-    assert!(!neighbour.routes.is_doubted(SOURCE, UNEVEN));
+    assert!(!neighbour.routes.is_suspected(SOURCE, UNEVEN));
 }
 
 /// What a node logs, as text.
 #[derive(Clone, Default)]
-pub(crate) struct Log(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct LogCapture(Arc<Mutex<Vec<u8>>>);
 
-impl io::Write for Log {
+impl io::Write for LogCapture {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -549,7 +567,7 @@ impl io::Write for Log {
     }
 }
 
-impl Log {
+impl LogCapture {
     /// Everything that is logged on this thread, until the guard is dropped.
     pub(crate) fn start() -> (Self, DefaultGuard) {
         let log = Self::default();
@@ -571,12 +589,12 @@ impl Log {
 /// A request's id appears in the logs of the node to which it was forwarded.
 #[tokio::test]
 async fn request_ids_travel() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     let neighbour = bench.neighbour().await;
-    let (log, _ends) = Log::start();
+    let (log, _ends) = LogCapture::start();
     let id = 0x0123_4567_89ab_cdef_u128;
-    let terms = RequestOptions { request_id: id, ..terms(PATIENCE, Consistency::Linearizable) };
-    assert_eq!(told(&neighbour.route(&[append(SHARD, 1)], terms).await.answers[0]), Ok(1));
+    let terms = RequestOptions { request_id: id, ..request_options(TIMEOUT, Consistency::Linearizable) };
+    assert_eq!(version_or_error(&neighbour.route(&[append(SHARD, 1)], terms).await.answers[0]), Ok(1));
     let text = log.text();
     assert!(text.contains("forwarded{id=00000000000000000123456789abcdef group=g1}"), "{text}");
 }
@@ -585,7 +603,7 @@ async fn request_ids_travel() {
 /// because another build may have executed it.
 #[tokio::test]
 async fn only_what_was_read_is_proposed() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     let before = bench.log_of(SOURCE);
     let group = SOURCE.0.to_le_bytes();
     let request = BatchRequest {
@@ -597,13 +615,14 @@ async fn only_what_was_read_is_proposed() {
     let good = proto::encode(&request);
     let later = [&[2][..], &good[1..]].concat();
     for bad in [&b""[..], b"\x01", &good[..good.len() - 1], &later] {
-        let served = bench.router.serve(BATCH_SERVICE, &[&group, bad].concat(), PATIENCE).await;
+        let served =
+            bench.router.serve_forwarded_batch(BATCH_SERVICE, &[&group, bad].concat(), TIMEOUT).await;
         assert!(matches!(served, Err(CallRejection::Unsupported(_))), "{served:?} to {bad:?}");
     }
     assert_eq!(bench.log_of(SOURCE), before);
     let lost = bench.replica(SOURCE).group.propose(Bytes::from_static(b"\x02\x00")).await;
     assert!(matches!(lost, Err(raftstore::ProposeError::Unknown { .. })), "{lost:?}");
-    let why = tokio::time::timeout(PATIENCE, bench.router.host.failed()).await.unwrap().to_string();
+    let why = tokio::time::timeout(TIMEOUT, bench.router.host.failed()).await.unwrap().to_string();
     let expected = "cannot be read by this build: message has format version 2, this build reads 1";
     assert!(why.starts_with("g1 stopped") && why.contains(expected), "{why}");
 }

@@ -14,21 +14,21 @@ use tokio::time::Instant;
 use traces::Span;
 
 /// For how long a node is sent no traces after it has refused one: it may come back with another build.
-const REFUSED_TIME: Duration = Duration::from_secs(60);
+const TRACE_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The nodes that reject traces, and until when that is assumed.
 #[derive(Default)]
-pub(crate) struct Traceless(Mutex<BTreeMap<NodeId, Instant>>);
+pub(crate) struct NodesWithoutTracing(Mutex<BTreeMap<NodeId, Instant>>);
 
-impl Traceless {
-    pub(super) fn has(&self, node: NodeId) -> bool {
+impl NodesWithoutTracing {
+    pub(super) fn contains(&self, node: NodeId) -> bool {
         let nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         nodes.get(&node).is_some_and(|until| Instant::now() < *until)
     }
 
     fn add(&self, node: NodeId) {
         let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        nodes.insert(node, Instant::now() + REFUSED_TIME);
+        nodes.insert(node, Instant::now() + TRACE_RETRY_DELAY);
     }
 }
 
@@ -42,7 +42,7 @@ impl Router {
         span: &Span,
     ) -> Result<Bytes, CallError> {
         let until = Instant::now() + deadline;
-        if !self.traceless.has(node) {
+        if !self.traceless.contains(node) {
             let message = with_trace(&span.context(), service, &body);
             match self.host.call(node, address, TRACED_SERVICE, message, deadline).await {
                 Err(CallError::Refused(CallRejection::Unsupported(why))) => {

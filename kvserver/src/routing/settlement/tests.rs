@@ -1,7 +1,7 @@
 //! Replies after scripted attempts, for cases that a real cluster cannot produce on demand.
 
 use super::*;
-use crate::request::Routed;
+use crate::request::RoutedReplies;
 use bytes::Bytes;
 use proto::{Epoch, GroupId, OperationResult as Wire, Revision, Version, WritePrecondition};
 use std::collections::VecDeque;
@@ -11,12 +11,12 @@ use std::task::Poll;
 type Attempt = Vec<Wire<'static>>;
 
 /// A stub router that replays scripted replies, repeating the last, and records its requests.
-struct Script {
+struct ScriptedRouter {
     answers: Mutex<VecDeque<Attempt>>,
     sent: Mutex<Vec<Vec<Option<SessionStamp>>>>,
 }
 
-impl Script {
+impl ScriptedRouter {
     fn new(answers: impl IntoIterator<Item = Attempt>) -> Self {
         Self { answers: Mutex::new(answers.into_iter().collect()), sent: Mutex::default() }
     }
@@ -26,13 +26,13 @@ impl Script {
     }
 }
 
-impl Route for Script {
-    async fn route(&self, items: &[Item<'_>], _terms: RequestOptions<'_>) -> Routed {
+impl BatchRouter for ScriptedRouter {
+    async fn route(&self, items: &[Item<'_>], _terms: RequestOptions<'_>) -> RoutedReplies {
         self.sent.lock().unwrap().push(items.iter().map(|item| item.stamp).collect());
         let mut answers = self.answers.lock().unwrap();
         let attempt = if answers.len() > 1 { answers.pop_front().unwrap() } else { answers[0].clone() };
-        let answers = attempt.iter().map(Encoded::of).collect();
-        Routed { answers, lag: Duration::ZERO }
+        let answers = attempt.iter().map(EncodedReply::encode).collect();
+        RoutedReplies { answers, lag: Duration::ZERO }
     }
 }
 
@@ -45,12 +45,17 @@ fn get(key: &'static str) -> Operation {
 }
 
 /// Executes a call in the default space.
-async fn settle(script: &Script, stamps: &Stamps, shards: u32, call: &Call) -> (Vec<Answer>, Duration) {
-    super::settle(script, stamps, shards, SpaceId::DEFAULT, call, None).await
+async fn settle(
+    script: &ScriptedRouter,
+    stamps: &StampAllocator,
+    shards: u32,
+    call: &BatchCall,
+) -> (Vec<Answer>, Duration) {
+    super::execute_with_retries(script, stamps, shards, SpaceId::DEFAULT, call, None).await
 }
 
-fn call(operations: Vec<Operation>) -> Call {
-    Call {
+fn call(operations: Vec<Operation>) -> BatchCall {
+    BatchCall {
         operations,
         consistency: proto::Consistency::Linearizable,
         deadline: Instant::now() + Duration::from_secs(1),
@@ -76,12 +81,15 @@ fn unknown(code: Code) -> Wire<'static> {
     Err(Error::unknown(code, "scripted"))
 }
 
-async fn settled(script: &Script, call: &Call) -> Vec<Answer> {
-    settle(script, &Stamps::default(), 256, call).await.0
+async fn settled(script: &ScriptedRouter, call: &BatchCall) -> Vec<Answer> {
+    settle(script, &StampAllocator::default(), 256, call).await.0
 }
 
 /// The only answer's code and outcome.
-async fn told(script: &Script, operation: Operation) -> Result<Reply, (Code, FailureOutcome)> {
+async fn single_reply(
+    script: &ScriptedRouter,
+    operation: Operation,
+) -> Result<Reply, (Code, FailureOutcome)> {
     let mut answers = settled(script, &call(vec![operation])).await;
     assert_eq!(answers.len(), 1);
     answers.remove(0).map_err(|error| (error.code, error.outcome))
@@ -90,14 +98,14 @@ async fn told(script: &Script, operation: Operation) -> Result<Reply, (Code, Fai
 /// A write keeps one stamp through every kind of failed attempt, until the machine answers.
 #[tokio::test(start_paused = true)]
 async fn a_write_keeps_its_stamp() {
-    let script = Script::new([
+    let script = ScriptedRouter::new([
         vec![none(Code::NoLeader)],
         vec![unknown(Code::Unavailable)],
         vec![none(Code::Unavailable)],
         vec![unknown(Code::Timeout)],
         vec![written()],
     ]);
-    assert!(told(&script, put("k")).await.is_ok());
+    assert!(single_reply(&script, put("k")).await.is_ok());
     let sent = script.sent();
     assert_eq!(sent.len(), 5);
     assert!(sent[0][0].is_some() && sent.iter().all(|stamps| *stamps == sent[0]), "{sent:?}");
@@ -107,44 +115,44 @@ async fn a_write_keeps_its_stamp() {
 #[tokio::test(start_paused = true)]
 async fn unknown_stays_unknown() {
     for code in [Code::ValueTooLarge, Code::BatchTooLarge, Code::BadRequest, Code::SequenceOutOfWindow] {
-        let script = Script::new([vec![unknown(Code::Unavailable)], vec![none(code.clone())]]);
-        assert_eq!(told(&script, put("k")).await, Err((code, FailureOutcome::Unknown)));
+        let script = ScriptedRouter::new([vec![unknown(Code::Unavailable)], vec![none(code.clone())]]);
+        assert_eq!(single_reply(&script, put("k")).await, Err((code, FailureOutcome::Unknown)));
         assert_eq!(script.sent().len(), 2);
     }
-    let script = Script::new([vec![unknown(Code::Unavailable)], vec![none(Code::NoLeader)]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::NoLeader, FailureOutcome::Unknown)));
+    let script = ScriptedRouter::new([vec![unknown(Code::Unavailable)], vec![none(Code::NoLeader)]]);
+    assert_eq!(single_reply(&script, put("k")).await, Err((Code::NoLeader, FailureOutcome::Unknown)));
 }
 
 /// The machine's reply is final, whatever happened to earlier attempts.
 #[tokio::test(start_paused = true)]
-async fn the_machines_word_is_final() {
+async fn the_machines_reply_is_final() {
     for code in [Code::NotFound, Code::VersionMismatch { current: Version(3) }] {
-        let script = Script::new([vec![unknown(Code::Unavailable)], vec![none(code.clone())]]);
-        assert_eq!(told(&script, put("k")).await, Err((code, FailureOutcome::None)));
+        let script = ScriptedRouter::new([vec![unknown(Code::Unavailable)], vec![none(code.clone())]]);
+        assert_eq!(single_reply(&script, put("k")).await, Err((code, FailureOutcome::None)));
     }
 }
 
 /// A write that no attempt can have executed is reported as without effect, and so is every read.
 #[tokio::test(start_paused = true)]
-async fn none_is_told_where_it_is_true() {
-    let script = Script::new([vec![none(Code::NoLeader)], vec![none(Code::Overloaded)]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::Overloaded, FailureOutcome::None)));
-    let script = Script::new([vec![unknown(Code::Unavailable)], vec![unknown(Code::Timeout)]]);
-    assert_eq!(told(&script, get("k")).await, Err((Code::Timeout, FailureOutcome::None)));
+async fn no_effect_is_reported_when_certain() {
+    let script = ScriptedRouter::new([vec![none(Code::NoLeader)], vec![none(Code::Overloaded)]]);
+    assert_eq!(single_reply(&script, put("k")).await, Err((Code::Overloaded, FailureOutcome::None)));
+    let script = ScriptedRouter::new([vec![unknown(Code::Unavailable)], vec![unknown(Code::Timeout)]]);
+    assert_eq!(single_reply(&script, get("k")).await, Err((Code::Timeout, FailureOutcome::None)));
 }
 
 /// A write that meets a full queue fails at once; a read is retried.
 #[tokio::test(start_paused = true)]
 async fn overloaded_is_final_for_writes() {
     let started = Instant::now();
-    let script = Script::new([vec![none(Code::Overloaded)]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::Overloaded, FailureOutcome::None)));
+    let script = ScriptedRouter::new([vec![none(Code::Overloaded)]]);
+    assert_eq!(single_reply(&script, put("k")).await, Err((Code::Overloaded, FailureOutcome::None)));
     assert_eq!((script.sent().len(), started.elapsed()), (1, Duration::ZERO));
-    let script = Script::new([vec![unknown(Code::Timeout)], vec![none(Code::Overloaded)]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::Overloaded, FailureOutcome::Unknown)));
+    let script = ScriptedRouter::new([vec![unknown(Code::Timeout)], vec![none(Code::Overloaded)]]);
+    assert_eq!(single_reply(&script, put("k")).await, Err((Code::Overloaded, FailureOutcome::Unknown)));
     assert_eq!(script.sent().len(), 2);
-    let script = Script::new([vec![none(Code::Overloaded)], vec![value(b"v")]]);
-    assert!(told(&script, get("k")).await.is_ok());
+    let script = ScriptedRouter::new([vec![none(Code::Overloaded)], vec![value(b"v")]]);
+    assert!(single_reply(&script, get("k")).await.is_ok());
 }
 
 /// More writes to one shard than its session may have open all take effect, in rounds without a pause, each under
@@ -152,7 +160,7 @@ async fn overloaded_is_final_for_writes() {
 #[tokio::test(start_paused = true)]
 async fn writes_wait_for_their_stamps() {
     let started = Instant::now();
-    let script = Script::new([vec![written(); 512], vec![written(); 488]]);
+    let script = ScriptedRouter::new([vec![written(); 512], vec![written(); 488]]);
     let answers = settled(&script, &call(vec![put("{room1}/k"); 1_000])).await;
     assert!(answers.iter().all(Result::is_ok));
     let sent = script.sent();
@@ -166,10 +174,10 @@ async fn writes_wait_for_their_stamps() {
 /// A write proceeds once the window has capacity; otherwise it fails at its deadline without effect.
 #[tokio::test(start_paused = true)]
 async fn waiting_for_a_stamp_ends() {
-    let stamps = Stamps::default();
+    let stamps = StampAllocator::default();
     let shard = proto::shard_of(b"k", 256);
-    let full: Vec<Ticket> = std::iter::from_fn(|| stamps.open(shard)).collect();
-    let script = Script::new([vec![written()]]);
+    let full: Vec<OpenStampGuard> = std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect();
+    let script = ScriptedRouter::new([vec![written()]]);
     let mut answers = settle(&script, &stamps, 256, &call(vec![put("k")])).await.0;
     let refused = answers.remove(0).unwrap_err();
     assert_eq!((refused.code, refused.outcome), (Code::Overloaded, FailureOutcome::None));
@@ -188,11 +196,11 @@ async fn waiting_for_a_stamp_ends() {
 /// ones nor is overtaken by later ones.
 #[tokio::test(start_paused = true)]
 async fn calls_take_turns() {
-    let stamps = Stamps::default();
+    let stamps = StampAllocator::default();
     let shard = proto::shard_of(b"k", 256);
-    let mut full: VecDeque<Ticket> = std::iter::from_fn(|| stamps.open(shard)).collect();
+    let mut full: VecDeque<OpenStampGuard> = std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect();
     full[0].confirm();
-    let scripts = [(); 3].map(|()| Script::new([vec![written()]]));
+    let scripts = [(); 3].map(|()| ScriptedRouter::new([vec![written()]]));
     let calls = [3, 1, 1].map(|writes| call(vec![put("k"); writes]));
     let settle = |(script, call)| settle(script, &stamps, 256, call).boxed().fuse();
     let mut settling: Vec<_> = scripts.iter().zip(&calls).map(settle).collect();
@@ -201,7 +209,7 @@ async fn calls_take_turns() {
     }
     for expected in [[1, 0, 0], [1, 1, 0], [1, 1, 1], [2, 1, 1], [3, 1, 1]] {
         full.pop_front();
-        assert!(stamps.open(shard).is_none(), "a later call waits");
+        assert!(stamps.try_issue_stamp(shard).is_none(), "a later call waits");
         for settling in settling.iter_mut().rev() {
             if let Poll::Ready((answers, _)) = futures_util::poll!(settling) {
                 assert!(answers.iter().all(Result::is_ok));
@@ -210,43 +218,43 @@ async fn calls_take_turns() {
         assert_eq!(scripts.each_ref().map(|script| script.sent().len()), expected);
     }
     full.pop_front();
-    assert!(stamps.open(shard).is_some(), "no call waits any more");
+    assert!(stamps.try_issue_stamp(shard).is_some(), "no call waits any more");
 }
 
 /// A write uses a permit that has already arrived, instead of waiting for another shard whose window may never open.
 #[tokio::test(start_paused = true)]
 async fn a_turn_that_came_is_taken_first() {
-    let stamps = Stamps::default();
+    let stamps = StampAllocator::default();
     let keys = ["{a}/k", "{b}/k"];
     let [a, b] = keys.map(|key| proto::shard_of(key.as_bytes(), 256));
     assert_ne!(a, b);
-    let [mut full, _never_leaves] =
-        [a, b].map(|shard| std::iter::from_fn(|| stamps.open(shard)).collect::<Vec<Ticket>>());
+    let [mut full, _never_leaves] = [a, b]
+        .map(|shard| std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect::<Vec<OpenStampGuard>>());
     full[0].confirm();
     let call = call(keys.map(put).into());
-    let (mut settlement, pending) = Settlement::begin(SpaceId::DEFAULT, &stamps, 256, &call);
-    let (ready, waiting) = settlement.stamped(pending);
+    let (mut settlement, pending) = CallRetryState::begin(SpaceId::DEFAULT, &stamps, 256, &call);
+    let (ready, waiting) = settlement.assign_stamps(pending);
     assert_eq!((ready.len(), waiting.len()), (0, 2));
     // Another call ends between two looks at the queue, as it may on another thread.
     full.remove(0);
-    settlement.note_turns();
-    assert!(settlement.wait_for_turn(call.deadline).now_or_never().is_some(), "a turn has come");
-    let (ready, waiting) = settlement.stamped(waiting);
+    settlement.collect_permits();
+    assert!(settlement.wait_for_permit(call.deadline).now_or_never().is_some(), "a turn has come");
+    let (ready, waiting) = settlement.assign_stamps(waiting);
     assert_eq!(ready.iter().map(|open| open.at).collect::<Vec<_>>(), [0]);
     assert_eq!(waiting.len(), 1);
-    assert!(settlement.wait_for_turn(call.deadline).now_or_never().is_none(), "the other has not");
+    assert!(settlement.wait_for_permit(call.deadline).now_or_never().is_none(), "the other has not");
 }
 
 /// An expired session is replaced, and a write without effect is retried under the new one.
 #[tokio::test(start_paused = true)]
 async fn a_forgotten_session_is_renewed() {
-    let script = Script::new([
+    let script = ScriptedRouter::new([
         vec![none(Code::NoLeader)],
         vec![unknown(Code::SessionExpired)],
         vec![none(Code::NoLeader)],
         vec![written()],
     ]);
-    assert!(told(&script, put("k")).await.is_ok());
+    assert!(single_reply(&script, put("k")).await.is_ok());
     let clients: Vec<ClientId> = script.sent().iter().map(|stamps| stamps[0].unwrap().client).collect();
     assert_eq!(clients[0], clients[1]);
     assert_ne!(clients[1], clients[2]);
@@ -258,9 +266,9 @@ async fn a_forgotten_session_is_renewed() {
 async fn what_was_not_answered_makes_no_session() {
     let mismatch = || none(Code::VersionMismatch { current: Version(3) });
     for answer in [written(), none(Code::NotFound), mismatch()] {
-        let stamps = Stamps::default();
+        let stamps = StampAllocator::default();
         let first_sent = async |answer: Wire<'static>| {
-            let script = Script::new([vec![answer]]);
+            let script = ScriptedRouter::new([vec![answer]]);
             settle(&script, &stamps, 256, &call(vec![put("k")])).await;
             let stamp = script.sent()[0][0].unwrap();
             (stamp.sequence.0, stamp.lowest_open.0)
@@ -276,23 +284,26 @@ async fn what_was_not_answered_makes_no_session() {
 /// twice.
 #[tokio::test(start_paused = true)]
 async fn an_unknown_write_is_never_stamped_anew() {
-    let script =
-        Script::new([vec![unknown(Code::Timeout)], vec![unknown(Code::SessionExpired)], vec![written()]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::Unavailable, FailureOutcome::Unknown)));
+    let script = ScriptedRouter::new([
+        vec![unknown(Code::Timeout)],
+        vec![unknown(Code::SessionExpired)],
+        vec![written()],
+    ]);
+    assert_eq!(single_reply(&script, put("k")).await, Err((Code::Unavailable, FailureOutcome::Unknown)));
     assert_eq!(script.sent().len(), 2);
 }
 
 /// If sessions keep expiring, the call ends at its deadline and reports no effect.
 #[tokio::test(start_paused = true)]
 async fn renewing_ends_with_the_deadline() {
-    let script = Script::new([vec![unknown(Code::SessionExpired)]]);
-    assert_eq!(told(&script, put("k")).await, Err((Code::Unavailable, FailureOutcome::None)));
+    let script = ScriptedRouter::new([vec![unknown(Code::SessionExpired)]]);
+    assert_eq!(single_reply(&script, put("k")).await, Err((Code::Unavailable, FailureOutcome::None)));
 }
 
 /// Only what is not answered is sent again, and answers stand in the order of the operations.
 #[tokio::test(start_paused = true)]
 async fn answered_operations_are_not_sent_again() {
-    let script = Script::new([
+    let script = ScriptedRouter::new([
         vec![none(Code::NoLeader), value(b"b"), unknown(Code::Unavailable)],
         vec![written(), none(Code::NoLeader)],
         vec![written()],
@@ -309,7 +320,7 @@ async fn answered_operations_are_not_sent_again() {
 /// them go on.
 #[tokio::test(start_paused = true)]
 async fn answers_are_bounded() {
-    let script = Script::new([
+    let script = ScriptedRouter::new([
         vec![value(b"123456"), value(b"789012"), none(Code::Overloaded), none(Code::NoLeader)],
         vec![written()],
     ]);
@@ -323,8 +334,8 @@ async fn answers_are_bounded() {
 /// A `too_stale` error goes to the caller at once: retrying the same replica would not help.
 #[tokio::test(start_paused = true)]
 async fn too_stale_is_told_at_once() {
-    let script = Script::new([vec![none(Code::TooStale)]]);
-    assert_eq!(told(&script, get("k")).await, Err((Code::TooStale, FailureOutcome::None)));
+    let script = ScriptedRouter::new([vec![none(Code::TooStale)]]);
+    assert_eq!(single_reply(&script, get("k")).await, Err((Code::TooStale, FailureOutcome::None)));
     assert_eq!(script.sent().len(), 1);
 }
 
@@ -334,8 +345,9 @@ async fn a_shard_that_moves_is_asked_for_again() {
     let wrong = Code::WrongGroup { shard: ShardId(3), to: Some(GroupId(2)), epoch: Epoch(9) };
     for operation in [put("k"), get("k")] {
         let answer = if operation.is_read() { value(b"v") } else { written() };
-        let script = Script::new([vec![none(wrong.clone())], vec![none(wrong.clone())], vec![answer]]);
-        assert!(told(&script, operation).await.is_ok());
+        let script =
+            ScriptedRouter::new([vec![none(wrong.clone())], vec![none(wrong.clone())], vec![answer]]);
+        assert!(single_reply(&script, operation).await.is_ok());
         let sent = script.sent();
         assert!(sent.len() == 3 && sent.iter().all(|attempt| *attempt == sent[0]), "{sent:?}");
     }
@@ -346,8 +358,8 @@ async fn a_shard_that_moves_is_asked_for_again() {
 #[tokio::test(start_paused = true)]
 async fn shards_on_their_way_are_asked_for_without_long_pauses() {
     let attempts = async |code: Code| {
-        let script = Script::new([vec![none(code.clone())]]);
-        assert_eq!(told(&script, get("k")).await, Err((code, FailureOutcome::None)));
+        let script = ScriptedRouter::new([vec![none(code.clone())]]);
+        assert_eq!(single_reply(&script, get("k")).await, Err((code, FailureOutcome::None)));
         script.sent().len()
     };
     let moving = attempts(Code::WrongGroup { shard: ShardId(3), to: None, epoch: Epoch(9) }).await;
@@ -363,8 +375,8 @@ async fn keyed_stamps_name_the_request() {
     let stamps = |operations: Vec<Operation>| {
         let key = key.clone();
         async move {
-            let script = Script::new([vec![written(); operations.len()]]);
-            settled(&script, &Call { idempotency_key: Some(key), ..call(operations) }).await;
+            let script = ScriptedRouter::new([vec![written(); operations.len()]]);
+            settled(&script, &BatchCall { idempotency_key: Some(key), ..call(operations) }).await;
             script.sent().remove(0).into_iter().map(Option::unwrap).collect::<Vec<SessionStamp>>()
         }
     };
@@ -390,9 +402,9 @@ async fn keyed_stamps_name_the_request() {
 /// A call holds its sequence number only until it is answered.
 #[tokio::test(start_paused = true)]
 async fn tickets_are_given_back() {
-    let stamps = Stamps::default();
+    let stamps = StampAllocator::default();
     for round in 1..4 {
-        let script = Script::new([vec![written()]]);
+        let script = ScriptedRouter::new([vec![written()]]);
         settle(&script, &stamps, 256, &call(vec![put("k")])).await;
         let stamp = script.sent()[0][0].unwrap();
         assert_eq!((stamp.sequence, stamp.lowest_open), (Sequence(round), Sequence(round)));
@@ -401,12 +413,13 @@ async fn tickets_are_given_back() {
 
 /// An idempotency key is scoped to one space.
 #[tokio::test(start_paused = true)]
-async fn names_hold_in_one_space() {
+async fn idempotency_keys_are_scoped_to_a_space() {
     let key = IdempotencyKey::new(b"order-17");
-    let call = Call { idempotency_key: key, ..call(vec![put("k")]) };
+    let call = BatchCall { idempotency_key: key, ..call(vec![put("k")]) };
     let sent = async |space| {
-        let script = Script::new([vec![written()]]);
-        super::settle(&script, &Stamps::default(), 256, SpaceId(space), &call, None).await;
+        let script = ScriptedRouter::new([vec![written()]]);
+        super::execute_with_retries(&script, &StampAllocator::default(), 256, SpaceId(space), &call, None)
+            .await;
         script.sent()[0][0].expect("writes have stamps").client
     };
     let clients = [sent(0).await, sent(1).await, sent(2).await];

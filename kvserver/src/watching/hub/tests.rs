@@ -1,16 +1,16 @@
 //! Watches at a node without a replica of their group, which depend on the members' replies.
 
 use super::*;
-use crate::routing::router::tests::Bench;
+use crate::routing::router::tests::RouterHarness;
 use futures_util::future::BoxFuture;
 use raftstore::PeerServices;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Counts its requests and never answers.
 #[derive(Default)]
-struct Silent(AtomicUsize);
+struct UnresponsivePeer(AtomicUsize);
 
-impl PeerServices for Silent {
+impl PeerServices for UnresponsivePeer {
     fn call(
         &self,
         _from: NodeId,
@@ -26,15 +26,15 @@ impl PeerServices for Silent {
 /// An unresponsive member blocks no watcher permanently, however many start, and is not polled again for them.
 #[tokio::test]
 async fn the_silent_are_asked_once() {
-    let bench = Bench::start().await;
-    let silent = Arc::new(Silent::default());
+    let bench = RouterHarness::start().await;
+    let silent = Arc::new(UnresponsivePeer::default());
     let (neighbour, _third) = bench.misled(silent.clone()).await;
-    let hub = Arc::new(Hub::new(neighbour));
+    let hub = Arc::new(WatchDispatcher::new(neighbour));
     let running = tokio::spawn(hub.clone().run());
     let enter = || {
         let watched = WatchTarget::Prefix(Bytes::new());
-        let selection = Selection { space: SpaceId::DEFAULT, watched, values: false };
-        hub.enter(selection, vec![(ShardId(0), None)]).unwrap().1
+        let selection = WatchSelection { space: SpaceId::DEFAULT, watched, values: false };
+        hub.register(selection, vec![(ShardId(0), None)]).unwrap().1
     };
     let mut first = enter();
     let mut others = Vec::new();
@@ -42,10 +42,10 @@ async fn the_silent_are_asked_once() {
     while first.try_recv().is_err() {
         assert!(others.len() < 400, "nobody is told anything");
         others.push(enter());
-        sleep(GATHER_PACE / 2).await;
+        sleep(QUERY_BATCH_DELAY / 2).await;
     }
     let told = timeout_at(Instant::now() + WAIT_MAX + WAIT_GRACE, enter().recv()).await.unwrap();
-    assert!(matches!(told, Some(Message::News(_))), "{told:?}");
+    assert!(matches!(told, Some(WatcherMessage::Changes(_))), "{told:?}");
     assert_eq!(silent.0.load(Ordering::Relaxed), 1);
     running.abort();
 }

@@ -17,12 +17,13 @@ impl Gate {
     /// Shuts the gate at `point` for a shard.
     pub(crate) fn shut(directory: &Path, point: Failpoint, shard: u64) -> Self {
         let shard = ShardId(u32::try_from(shard).expect("shards have small numbers"));
-        fs::write(gates::shut(directory, shard, point), []).expect("a directory of the test's own");
+        fs::write(gates::closed_gate_path(directory, shard, point), [])
+            .expect("a directory of the test's own");
         Self { directory: directory.to_owned(), shard, point }
     }
 
     fn held(&self, node: u64) -> PathBuf {
-        gates::held(&self.directory, self.shard, self.point, NodeId(node))
+        gates::held_gate_path(&self.directory, self.shard, self.point, NodeId(node))
     }
 
     /// Waits until one of `nodes` is held; which.

@@ -4,7 +4,7 @@ use super::in_process::InProcessTransport;
 use crate::fleet::{host, http_address, peer_address};
 use client::{Client, Code, Config, Error, Request, Response, Transport, TransportError, Watched};
 use futures_util::future::BoxFuture;
-use kvserver::{Node, NodeConfig, Parts};
+use kvserver::{Node, NodeConfig, NodeDependencies};
 use proto::{Level, NodeId};
 use raftstore::{Address, SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use simulated_http::Http;
@@ -63,7 +63,7 @@ async fn start_node(id: u64, peers: &SimulatedNetwork, clients: &SimulatedNetwor
     let members = (1..=3).map(|id| (NodeId(id), Address { peer: peer_address(id), http: http_address(id) }));
     let config = NodeConfig { shards: 4, ..NodeConfig::founder("test", NodeId(id), members.collect()) };
     let (sender, service) = oneshot::channel();
-    let parts = Parts {
+    let parts = NodeDependencies {
         disk: Some(Arc::new(SimulatedDisk::new())),
         network: peers.host(&host(id)),
         clients: clients.host(&host(id)),
@@ -72,7 +72,7 @@ async fn start_node(id: u64, peers: &SimulatedNetwork, clients: &SimulatedNetwor
             assert!(sender.send(service).is_ok(), "the test waits for the node");
             Default::default()
         })),
-        ..Parts::default()
+        ..NodeDependencies::default()
     };
     let node = Node::start_from(config, parts).await.expect("the node starts");
     let service = service.await.expect("the node has mounted its services");

@@ -5,7 +5,7 @@ use super::in_process::InProcessTransport;
 use super::machine::Machine;
 use super::sockets::{DatagramNetwork, SimulatedSockets};
 use crate::fleet::host;
-use kvserver::{Node, NodeConfig, Parts, ServiceHooks};
+use kvserver::{Node, NodeConfig, NodeDependencies, ServiceHooks};
 use proto::{Level, PROGRAM_HEADER};
 use raftstore::{Clock, Network, SimulatedDisk};
 use service_host::{Access, Environment, Failure, Guard, LogTail, NodeContext, Services};
@@ -30,12 +30,12 @@ pub(super) struct Hardware {
 /// Starts a node, and its services once it is ready. Called on the node's machine.
 pub(super) async fn start(config: NodeConfig, hardware: Hardware) -> Result<(Node, Services), Failure> {
     let (hooks, services) = mount(&config, &hardware)?;
-    let parts = Parts {
+    let parts = NodeDependencies {
         disk: Some(Arc::new(hardware.disk)),
         network: hardware.network.clone(),
         clients: hardware.network,
         clock: Arc::new(hardware.machine),
-        ..Parts::default()
+        ..NodeDependencies::default()
     };
     let node = Node::start_with_services(config, parts, hooks).await?;
     let services = services.await?;
@@ -81,7 +81,7 @@ fn mount(
             let settings = catalog::settings(&*service, &host(node.0));
             (service, settings)
         });
-        let environment = environment.with_guard(guard(kvserver::Guard::new(&http_config, frontend)));
+        let environment = environment.with_guard(guard(kvserver::OriginGuard::new(&http_config, frontend)));
         let (services, routes) = Services::assemble_with(environment, context, enabled);
         // The receiver is gone only if the start was given up.
         drop(sender.send(services));
@@ -90,7 +90,7 @@ fn mount(
     Ok((ServiceHooks::new(mount), receiver))
 }
 
-fn guard(guard: kvserver::Guard) -> Arc<Guard> {
+fn guard(guard: kvserver::OriginGuard) -> Arc<Guard> {
     let guard = Arc::new(guard);
     Arc::new(move |head| {
         let guard = guard.clone();

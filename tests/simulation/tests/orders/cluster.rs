@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use client::{Client, Config};
 use hyper::Method;
-use kvserver::{Join, Node, NodeConfig};
+use kvserver::{JoinConfig, Node, NodeConfig};
 use proto::{NodeId, ShardId, shard_of};
 use raftstore::mutation::Mutation;
 use raftstore::{Address, LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
@@ -112,7 +112,7 @@ impl Cluster {
         let is_founder = FOUNDERS.contains(&node);
         let members = FOUNDERS.into_iter().filter(|_| is_founder).map(|node| (NodeId(node), address(node)));
         let seeds = FOUNDERS.map(|node| address(node).peer).to_vec();
-        let join = (!is_founder).then(|| Join { seeds, address: address(node) });
+        let join = (!is_founder).then(|| JoinConfig { seeds, address: address(node) });
         let Address { peer, http } = address(node);
         let mut config = NodeConfig {
             peer_listen: peer,

@@ -14,16 +14,16 @@ fn tracer(first: u64) -> (Tracer, Ended) {
 async fn appended(router: &Router) -> Result<u64, (Code, FailureOutcome)> {
     let span = router.tracer.begin("request", Kind::Server);
     let items = [Item { stamp: None, ..append(SHARD, 1) }];
-    let asked = router.route(&items, terms(PATIENCE, Consistency::Linearizable));
-    let (routed, _ends) = Stages::of(span, asked).await;
-    told(&routed.answers[0])
+    let asked = router.route(&items, request_options(TIMEOUT, Consistency::Linearizable));
+    let (routed, _ends) = StageTimings::measure(span, asked).await;
+    version_or_error(&routed.answers[0])
 }
 
 /// The leader's stages, its span, the hop and the request nest in one trace.
 #[tokio::test]
 async fn a_trace_goes_on_at_the_leader() {
     let ((leader, mut there), (asked, mut here)) = (tracer(1_000), tracer(1));
-    let bench = Bench::start_with(leader).await;
+    let bench = RouterHarness::start_with(leader).await;
     let neighbour = bench.neighbour_with(asked).await;
     assert_eq!(appended(&neighbour).await, Ok(1));
     let (here, there) = (here.ready(99), there.ready(99));
@@ -48,11 +48,11 @@ async fn a_trace_goes_on_at_the_leader() {
 #[tokio::test]
 async fn earlier_builds_are_asked_without_a_trace() {
     let (asked, mut here) = tracer(1);
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     let neighbour = bench.neighbour_with(asked).await;
     for version in 1..4 {
         assert_eq!(appended(&neighbour).await, Ok(version));
     }
-    assert!(neighbour.traceless.has(bench.router.host.node()));
+    assert!(neighbour.traceless.contains(bench.router.host.node()));
     assert!(here.ready(99).iter().all(|record| record.failure.is_none()));
 }

@@ -15,7 +15,7 @@ fn one_space() -> Spaces {
 }
 
 /// Proposes a list of spaces in a group.
-async fn tell(replica: &Replica, known: KnownSpaces) {
+async fn announce_spaces(replica: &Replica, known: KnownSpaces) {
     let command = Bytes::from(proto::encode(&Command::Spaces(known)));
     let answer = replica.group.propose(command).await.unwrap();
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
@@ -25,12 +25,13 @@ async fn tell(replica: &Replica, known: KnownSpaces) {
 /// key in `default` is separate.
 #[tokio::test]
 async fn a_new_space_is_waited_for() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     let neighbour = bench.neighbour().await;
     let shard = ShardId(0);
-    let in_space = || RequestOptions { space: SpaceId(1), ..terms(PATIENCE, Consistency::Linearizable) };
+    let in_space =
+        || RequestOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
     let told_by = async |router: &Router, item: Item<'_>| {
-        told(&router.route(std::slice::from_ref(&item), in_space()).await.answers[0])
+        version_or_error(&router.route(std::slice::from_ref(&item), in_space()).await.answers[0])
     };
     assert_eq!(told_by(&bench.router, get(shard)).await, Err((Code::Unavailable, FailureOutcome::None)));
     bench.spaces.send_replace(Arc::new(one_space()));
@@ -38,11 +39,14 @@ async fn a_new_space_is_waited_for() {
     let item = || Item { stamp: None, operation: put(shard) };
     let mut write = pin!(told_by(&neighbour, item()));
     assert!(timeout(A_WHILE, write.as_mut()).await.is_err(), "the group has not heard of it");
-    tell(&bench.replica(SOURCE), one_space().known()).await;
+    announce_spaces(&bench.replica(SOURCE), one_space().known()).await;
     assert_eq!(write.await, Ok(1));
     assert_eq!(told_by(&bench.router, get(shard)).await, Ok(1));
-    assert_eq!(told(&bench.ask(&[get(shard)]).await[0]), Err((Code::NotFound, FailureOutcome::None)));
-    assert_eq!(told(&bench.ask(&[item()]).await[0]), Ok(1));
+    assert_eq!(
+        version_or_error(&bench.ask(&[get(shard)]).await[0]),
+        Err((Code::NotFound, FailureOutcome::None))
+    );
+    assert_eq!(version_or_error(&bench.ask(&[item()]).await[0]), Ok(1));
     assert_eq!(told_by(&neighbour, item()).await, Ok(2));
 }
 
@@ -50,16 +54,18 @@ async fn a_new_space_is_waited_for() {
 /// otherwise by the group.
 #[tokio::test]
 async fn a_dropped_space_is_refused() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     bench.spaces.send_replace(Arc::new(one_space()));
     let source = bench.replica(SOURCE);
-    tell(&source, one_space().known()).await;
+    announce_spaces(&source, one_space().known()).await;
     let item = Item { stamp: None, operation: put(ShardId(0)) };
-    let terms = || RequestOptions { space: SpaceId(1), ..terms(PATIENCE, Consistency::Linearizable) };
-    let write = async || told(&bench.router.route(std::slice::from_ref(&item), terms()).await.answers[0]);
+    let terms =
+        || RequestOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
+    let write =
+        async || version_or_error(&bench.router.route(std::slice::from_ref(&item), terms()).await.answers[0]);
     assert_eq!(write().await, Ok(1));
     let dropped = Spaces { live: BTreeMap::new(), ..one_space() };
-    tell(&source, dropped.known()).await;
+    announce_spaces(&source, dropped.known()).await;
     assert_eq!(write().await, Err((Code::UnknownSpace, FailureOutcome::None)));
     let before = bench.log_of(SOURCE);
     bench.spaces.send_replace(Arc::new(dropped));
@@ -70,11 +76,11 @@ async fn a_dropped_space_is_refused() {
 /// A space's limit rejects exactly the writes that would exceed it; writes that add no key pass.
 #[tokio::test]
 async fn a_full_space_takes_no_more() {
-    let bench = Bench::start().await;
+    let bench = RouterHarness::start().await;
     // With the map that names the group, which no other map of these tests does.
     let _neighbour = bench.neighbour().await;
     let source = bench.replica(SOURCE);
-    tell(&source, one_space().known()).await;
+    announce_spaces(&source, one_space().known()).await;
     let limits = SpaceLimits { keys_max: Some(2), bytes_max: None, value_bytes_max: Some(5) };
     let mut spaces = one_space();
     spaces.live.get_mut(&SpaceId(1)).unwrap().limits = limits;
@@ -82,8 +88,9 @@ async fn a_full_space_takes_no_more() {
     let ask = async |operations: &[Operation<'_>]| -> Vec<Result<u64, (Code, FailureOutcome)>> {
         let items = operations.iter().map(|operation| Item { stamp: None, operation: operation.clone() });
         let items: Vec<Item<'_>> = items.collect();
-        let terms = RequestOptions { space: SpaceId(1), ..terms(PATIENCE, Consistency::Linearizable) };
-        bench.router.route(&items, terms).await.answers.iter().map(told).collect()
+        let terms =
+            RequestOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
+        bench.router.route(&items, terms).await.answers.iter().map(version_or_error).collect()
     };
     let [first, second, third] = [0, 2, 3].map(|shard| key_of(ShardId(shard)));
     let expect = WritePrecondition::Any;
@@ -100,7 +107,7 @@ async fn a_full_space_takes_no_more() {
     assert_eq!(ask(&[put(third)]).await, [full]);
     assert_eq!(ask(&[Operation::Get { key: first }]).await, [Ok(2)]);
     let delete = Item { stamp: None, operation: Operation::Delete { key: first, expect } };
-    let terms = RequestOptions { space: SpaceId(1), ..terms(PATIENCE, Consistency::Linearizable) };
-    assert!(bench.router.route(&[delete], terms).await.answers[0].answer().is_ok());
+    let terms = RequestOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
+    assert!(bench.router.route(&[delete], terms).await.answers[0].decode().is_ok());
     assert_eq!(ask(&[put(third)]).await, [Ok(1)]);
 }
