@@ -2,10 +2,10 @@
 
 use crate::NODE_PREFIX;
 use crate::audited_spaces::AuditedSpaces;
-use crate::caller::{Caller, Holder};
+use crate::caller::{Caller, TokenHolder};
 use crate::clock::TokenClock;
 use crate::grant::{CLUSTER, Grant, Role};
-use crate::record::Record;
+use crate::record::TokenRecord;
 use crate::redaction::redact_audit_entry;
 use crate::token::Token;
 use proto::{Code, Error};
@@ -14,12 +14,12 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use tokio::sync::{Notify, mpsc, watch};
 
 /// The most audit events that can wait to be stored.
-const DEEDS_WAITING_MAX: usize = 1_024;
+const AUDIT_QUEUE_LENGTH_MAX: usize = 1_024;
 
 /// Whether callers need a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Mode {
+pub enum TokenMode {
     /// No caller needs a token, and tokens are ignored.
     #[default]
     Off,
@@ -32,7 +32,7 @@ pub enum Mode {
 
 /// An admin's action, for the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Deed {
+pub struct AuditEvent {
     /// The token's name.
     pub who: String,
     /// The request.
@@ -44,43 +44,43 @@ pub struct Deed {
 /// Identifies callers by their tokens.
 #[derive(Debug)]
 pub struct Authenticator {
-    mode: Mode,
+    mode: TokenMode,
     /// The service names that a token may be limited to; `None` allows any.
     services: Option<Box<[String]>>,
     /// This node's own token, which is valid before the other tokens are loaded.
-    own: Option<(Token, Arc<Holder>)>,
+    own: Option<(Token, Arc<TokenHolder>)>,
     /// `None` until the tokens have been loaded.
-    known: RwLock<Option<Known>>,
+    known: RwLock<Option<TokenTable>>,
     /// Counts the updates of the tokens.
     changes: watch::Sender<u64>,
     clock: TokenClock,
     /// Separate from `changes`, which wakes every open connection.
     clock_corrected: Notify,
-    deeds: mpsc::Sender<Deed>,
-    written: Mutex<Option<mpsc::Receiver<Deed>>>,
+    audit_sender: mpsc::Sender<AuditEvent>,
+    audit_receiver: Mutex<Option<mpsc::Receiver<AuditEvent>>>,
     audited_spaces: Arc<AuditedSpaces>,
 }
 
 /// The secrets of all tokens, and the time at which their expiry was last evaluated.
 #[derive(Debug)]
-struct Known {
+struct TokenTable {
     /// By token name. Expired secrets stay: they become valid again if `now_ms` came from a clock that was ahead.
-    secrets: HashMap<Box<str>, Vec<Good>>,
+    secrets: HashMap<Box<str>, Vec<ValidSecret>>,
     now_ms: u64,
 }
 
-impl Known {
+impl TokenTable {
     /// The holders of the valid secrets of the token `name`.
-    fn holders(&self, name: &str) -> impl Iterator<Item = &Arc<Holder>> {
-        let is_valid = |secret: &&Good| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
+    fn holders(&self, name: &str) -> impl Iterator<Item = &Arc<TokenHolder>> {
+        let is_valid = |secret: &&ValidSecret| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
         self.secrets.get(name).into_iter().flatten().filter(is_valid).map(|secret| &secret.holder)
     }
 }
 
 /// A secret with its expiry.
 #[derive(Debug)]
-struct Good {
-    holder: Arc<Holder>,
+struct ValidSecret {
+    holder: Arc<TokenHolder>,
     /// The expiry, in milliseconds since 1970.
     until_ms: Option<u64>,
 }
@@ -88,18 +88,18 @@ struct Good {
 impl Default for Authenticator {
     /// Tokens are off.
     fn default() -> Self {
-        Self::new(Mode::Off, None)
+        Self::new(TokenMode::Off, None)
     }
 }
 
 impl Authenticator {
     /// Creates the authenticator of a node whose services use the token `own`, which may write all data.
-    pub fn new(mode: Mode, own: Option<Token>) -> Self {
+    pub fn new(mode: TokenMode, own: Option<Token>) -> Self {
         let holder = |own: &Token| {
             let (token, grant) = (own.name().into(), Grant::everything(Role::Write));
-            Arc::new(Holder { token, grant, digest: own.digest() })
+            Arc::new(TokenHolder { token, grant, digest: own.digest() })
         };
-        let (deeds, written) = mpsc::channel(DEEDS_WAITING_MAX);
+        let (deeds, written) = mpsc::channel(AUDIT_QUEUE_LENGTH_MAX);
         Self {
             mode,
             services: None,
@@ -108,8 +108,8 @@ impl Authenticator {
             changes: watch::Sender::new(0),
             clock: TokenClock::default(),
             clock_corrected: Notify::new(),
-            deeds,
-            written: Mutex::new(Some(written)),
+            audit_sender: deeds,
+            audit_receiver: Mutex::new(Some(written)),
             audited_spaces: Arc::default(),
         }
     }
@@ -146,7 +146,7 @@ impl Authenticator {
     }
 
     /// Whether callers need a token.
-    pub fn mode(&self) -> Mode {
+    pub fn mode(&self) -> TokenMode {
         self.mode
     }
 
@@ -162,16 +162,16 @@ impl Authenticator {
     /// loaded the tokens yet.
     pub fn identify(&self, token: Option<&str>) -> Result<Caller, Error> {
         match (self.mode, token) {
-            (Mode::Off, _) | (Mode::Optional, None) => Ok(Caller::Anybody),
-            (Mode::Required, None) => Ok(Caller::Nobody),
+            (TokenMode::Off, _) | (TokenMode::Optional, None) => Ok(Caller::Anybody),
+            (TokenMode::Required, None) => Ok(Caller::Nobody),
             (_, Some(token)) => {
                 let token: Token = token.parse().map_err(|why| Error::new(Code::Unauthorized, why))?;
-                self.find(&token).map(Caller::Holder)
+                self.find_holder(&token).map(Caller::Holder)
             }
         }
     }
 
-    fn find(&self, token: &Token) -> Result<Arc<Holder>, Error> {
+    fn find_holder(&self, token: &Token) -> Result<Arc<TokenHolder>, Error> {
         let digest = token.digest();
         if let Some((_, own)) = &self.own
             && own.digest.is(&digest)
@@ -179,8 +179,11 @@ impl Authenticator {
             return Ok(own.clone());
         }
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        let mut holders = known.as_ref().ok_or_else(not_yet)?.holders(token.name());
-        holders.find(|holder| holder.digest.is(&digest)).cloned().ok_or_else(|| unknown(token.name()))
+        let mut holders = known.as_ref().ok_or_else(tokens_not_loaded_error)?.holders(token.name());
+        holders
+            .find(|holder| holder.digest.is(&digest))
+            .cloned()
+            .ok_or_else(|| unknown_token_error(token.name()))
     }
 
     /// Stops callers without a token from managing tokens while tokens are optional: a token that they created would stay
@@ -189,7 +192,7 @@ impl Authenticator {
     /// # Errors
     /// [`Code::Unauthorized`], or [`Code::Unavailable`] if this node has not loaded the tokens yet.
     pub fn check_maker(&self, caller: &Caller) -> Result<(), Error> {
-        if self.mode != Mode::Optional || *caller != Caller::Anybody {
+        if self.mode != TokenMode::Optional || *caller != Caller::Anybody {
             return Ok(());
         }
         match self.knows_admin()? {
@@ -204,23 +207,25 @@ impl Authenticator {
     /// [`Code::Unavailable`] if this node has not loaded the tokens yet.
     pub fn knows_admin(&self) -> Result<bool, Error> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        let known = known.as_ref().ok_or_else(not_yet)?;
+        let known = known.as_ref().ok_or_else(tokens_not_loaded_error)?;
         let mut holders = known.secrets.keys().flat_map(|name| known.holders(name));
         Ok(holders.any(|holder| holder.grant.role == Role::Admin))
     }
 
     /// Replaces all token records, keyed by name, and evaluates their expiry at `now_ms`.
-    pub fn learn(&self, records: impl IntoIterator<Item = (String, Record)>, now_ms: u64) {
-        let entry = |(name, record): (String, Record)| {
+    pub fn learn(&self, records: impl IntoIterator<Item = (String, TokenRecord)>, now_ms: u64) {
+        let entry = |(name, record): (String, TokenRecord)| {
             let name: Box<str> = name.into();
             let good = record.secrets.iter();
-            let holder = |digest| Holder { token: name.clone(), grant: record.grant.clone(), digest };
-            let good = good
-                .map(|secret| Good { holder: Arc::new(holder(secret.sha256)), until_ms: secret.until_ms });
+            let holder = |digest| TokenHolder { token: name.clone(), grant: record.grant.clone(), digest };
+            let good = good.map(|secret| ValidSecret {
+                holder: Arc::new(holder(secret.sha256)),
+                until_ms: secret.until_ms,
+            });
             let good = good.collect();
             (name, good)
         };
-        let known = Known { secrets: records.into_iter().map(entry).collect(), now_ms };
+        let known = TokenTable { secrets: records.into_iter().map(entry).collect(), now_ms };
         *self.known.write().unwrap_or_else(PoisonError::into_inner) = Some(known);
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -244,7 +249,7 @@ impl Authenticator {
     /// Sets what to add to this machine's wall clock to get the time that most nodes agree on. Call it after every measurement,
     /// also with an unchanged offset: for 30 s after a call, steps of the wall clock do not affect tokens.
     pub fn correct_clock(&self, offset_ms: i64) {
-        self.clock.correct(offset_ms);
+        self.clock.set_offset(offset_ms);
         self.clock_corrected.notify_one();
     }
 
@@ -306,12 +311,12 @@ impl Authenticator {
     /// Queues an audit entry, with secrets in `what` redacted. If the queue is full, the entry appears only in the node's
     /// log.
     pub fn note(&self, caller: &Caller, what: String, status: u16) {
-        if self.mode == Mode::Off {
+        if self.mode == TokenMode::Off {
             return;
         }
         let (who, what) = (caller.name().to_owned(), redact_audit_entry(&what).into_owned());
         tracing::info!(who, what, status, "admin");
-        if self.deeds.try_send(Deed { who, what, status }).is_err() {
+        if self.audit_sender.try_send(AuditEvent { who, what, status }).is_err() {
             tracing::warn!(
                 "the audit queue is full: the previous admin action is missing from the audit log"
             );
@@ -319,17 +324,17 @@ impl Authenticator {
     }
 
     /// Takes the queue of audit events. Only the first call gets it.
-    pub fn deeds(&self) -> Option<mpsc::Receiver<Deed>> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner).take()
+    pub fn deeds(&self) -> Option<mpsc::Receiver<AuditEvent>> {
+        self.audit_receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
-fn not_yet() -> Error {
+fn tokens_not_loaded_error() -> Error {
     Error::new(Code::Unavailable, "this node has not read the cluster's tokens yet")
 }
 
 /// A node creates a new token at each start, so it must retry until the other nodes have loaded that token.
-fn unknown(name: &str) -> Error {
+fn unknown_token_error(name: &str) -> Error {
     match name.starts_with(NODE_PREFIX) {
         true => Error::new(Code::Unavailable, format!("this token of {name} is not known here yet")),
         false => {
@@ -342,7 +347,7 @@ fn unknown(name: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::Secret;
+    use crate::record::StoredSecret;
     use crate::token::SECRET_BYTES;
     use futures_util::FutureExt;
 
@@ -350,12 +355,12 @@ mod tests {
         Token::new(name, [secret; SECRET_BYTES])
     }
 
-    fn record(role: Role, secrets: &[(&Token, Option<u64>)]) -> Record {
-        let secret = |(token, until_ms): &(&Token, Option<u64>)| Secret {
+    fn record(role: Role, secrets: &[(&Token, Option<u64>)]) -> TokenRecord {
+        let secret = |(token, until_ms): &(&Token, Option<u64>)| StoredSecret {
             sha256: token.digest(),
             until_ms: *until_ms,
         };
-        Record {
+        TokenRecord {
             grant: Grant::everything(role),
             secrets: secrets.iter().map(secret).collect(),
             created_ms: 0,
@@ -385,7 +390,7 @@ mod tests {
     #[test]
     fn what_is_not_known_is_refused() {
         let (own, app) = (token("node-1", 1), token("app", 2));
-        let authenticator = Authenticator::new(Mode::Required, Some(own.clone()));
+        let authenticator = Authenticator::new(TokenMode::Required, Some(own.clone()));
         assert_eq!(said(&authenticator, &app), Err(Code::Unavailable));
         assert_eq!(said(&authenticator, &own), Ok("node-1".into()));
         assert_eq!(authenticator.identify(None), Ok(Caller::Nobody));
@@ -410,7 +415,7 @@ mod tests {
     /// While tokens are optional, a wrong token is still rejected, so that its holder notices in time.
     #[test]
     fn a_wrong_token_is_never_none() {
-        let authenticator = Authenticator::new(Mode::Optional, None);
+        let authenticator = Authenticator::new(TokenMode::Optional, None);
         authenticator.learn([], 0);
         assert_eq!(authenticator.identify(None), Ok(Caller::Anybody));
         assert_eq!(said(&authenticator, &token("app", 1)), Err(Code::Unauthorized));
@@ -419,7 +424,7 @@ mod tests {
 
     /// While tokens are optional, a caller without one may create the first admin token and no other.
     #[test]
-    fn strangers_make_the_first_admin_alone() {
+    fn anonymous_callers_create_only_the_first_admin() {
         let refused = |mode, role: Option<Role>| {
             let authenticator = Authenticator::new(mode, None);
             let known = role.map(|role| ("app".to_owned(), record(role, &[(&token("app", 1), None)])));
@@ -427,14 +432,14 @@ mod tests {
             authenticator.check_maker(&Caller::Anybody).err().map(|error| error.code)
         };
         for (mode, role, expected) in [
-            (Mode::Off, Some(Role::Admin), None),
-            (Mode::Optional, None, None),
-            (Mode::Optional, Some(Role::Write), None),
-            (Mode::Optional, Some(Role::Admin), Some(Code::Unauthorized)),
+            (TokenMode::Off, Some(Role::Admin), None),
+            (TokenMode::Optional, None, None),
+            (TokenMode::Optional, Some(Role::Write), None),
+            (TokenMode::Optional, Some(Role::Admin), Some(Code::Unauthorized)),
         ] {
             assert_eq!(refused(mode, role), expected, "{mode:?} {role:?}");
         }
-        let unread = Authenticator::new(Mode::Optional, None);
+        let unread = Authenticator::new(TokenMode::Optional, None);
         assert_eq!(unread.check_maker(&Caller::Anybody).expect_err("not yet").code, Code::Unavailable);
     }
 
@@ -442,7 +447,7 @@ mod tests {
     #[test]
     fn secrets_end_by_themselves() {
         let (old, new) = (token("app", 1), token("app", 2));
-        let authenticator = Arc::new(Authenticator::new(Mode::Required, None));
+        let authenticator = Arc::new(Authenticator::new(TokenMode::Required, None));
         assert_eq!(authenticator.expire(0), None);
         let secrets = record(Role::Read, &[(&old, Some(10)), (&new, Some(20))]);
         authenticator.learn([("app".to_owned(), secrets)], 0);
@@ -461,7 +466,7 @@ mod tests {
     /// A secret that expired by a clock that was ahead is valid again once the time is right, without a new read of the records.
     #[test]
     fn a_wrong_clock_expires_nothing_for_good() {
-        let (app, authenticator) = (token("app", 1), Authenticator::new(Mode::Required, None));
+        let (app, authenticator) = (token("app", 1), Authenticator::new(TokenMode::Required, None));
         authenticator.learn([("app".to_owned(), record(Role::Admin, &[(&app, Some(10))]))], 7_200_000);
         assert_eq!(
             (said(&authenticator, &app), authenticator.knows_admin()),
@@ -474,7 +479,7 @@ mod tests {
     /// A node that has just started gets a retryable error, because the others are about to load its token.
     #[test]
     fn nodes_are_known_soon() {
-        let authenticator = Authenticator::new(Mode::Required, None);
+        let authenticator = Authenticator::new(TokenMode::Required, None);
         authenticator.learn([("node-1".to_owned(), record(Role::Write, &[(&token("node-1", 1), None)]))], 0);
         assert_eq!(said(&authenticator, &token("node-1", 2)), Err(Code::Unavailable));
         assert_eq!(said(&authenticator, &token("node-2", 2)), Err(Code::Unavailable));
@@ -482,9 +487,9 @@ mod tests {
 
     /// A caller is notified when its own secret is revoked or its grant changes, and not for other tokens.
     #[test]
-    fn callers_hear_of_their_end() {
+    fn callers_are_notified_of_revocation() {
         let (app, other) = (token("app", 1), token("other", 2));
-        let authenticator = Arc::new(Authenticator::new(Mode::Required, None));
+        let authenticator = Arc::new(Authenticator::new(TokenMode::Required, None));
         let both = |role, secrets: &[_]| {
             [
                 ("app".to_owned(), record(role, secrets)),

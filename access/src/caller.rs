@@ -1,7 +1,7 @@
 //! The caller of a request, and its permissions.
 
 use crate::grant::{CLUSTER, Grant, Role};
-use crate::refusal::{display_key, limits};
+use crate::refusal::{describe_token_limits, display_key};
 use crate::token::Digest;
 use crate::token_role::TokenRole;
 use crate::{NODE_PREFIX, SPACE, is_protected_space};
@@ -17,12 +17,12 @@ pub enum Caller {
     /// A caller without a token, while tokens are not required. It may do everything.
     Anybody,
     /// A caller with a token.
-    Holder(Arc<Holder>),
+    Holder(Arc<TokenHolder>),
 }
 
 /// The holder of a token.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Holder {
+pub struct TokenHolder {
     /// The token's name.
     pub token: Box<str>,
     /// What the token allows.
@@ -33,7 +33,7 @@ pub struct Holder {
 
 /// The resource that a permission check concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What<'a> {
+pub enum AccessTarget<'a> {
     /// Anything that every valid token may access.
     Anything,
     /// One key of a space.
@@ -57,23 +57,23 @@ impl Caller {
     ///
     /// # Errors
     /// [`Code::Unauthorized`] if the token is missing, [`Code::Forbidden`] if it does not allow this.
-    pub fn may(&self, needs: Right, what: What<'_>) -> Result<(), Error> {
+    pub fn may(&self, needs: Right, what: AccessTarget<'_>) -> Result<(), Error> {
         match self {
             Self::Anybody => Ok(()),
-            Self::Nobody => Err(missing()),
-            Self::Holder(holder) => holder.may(needs, what),
+            Self::Nobody => Err(missing_token_error()),
+            Self::Holder(holder) => holder.check_permission(needs, what),
         }
     }
 
     /// Refuses a caller who may not take a backup.
     ///
     /// # Errors
-    /// As [`may`](Self::may).
+    /// As [`check_permission`](Self::check_permission).
     pub fn may_back_up(&self) -> Result<(), Error> {
-        let Self::Holder(holder) = self else { return self.may(Right::Admin, What::Cluster) };
+        let Self::Holder(holder) = self else { return self.may(Right::Admin, AccessTarget::Cluster) };
         match holder.grant.token_role() {
             TokenRole::Backup => Ok(()),
-            TokenRole::Admin => holder.may(Right::Admin, What::Cluster),
+            TokenRole::Admin => holder.check_permission(Right::Admin, AccessTarget::Cluster),
             role @ (TokenRole::Read | TokenRole::Write) => {
                 let token = &holder.token;
                 let why = format!(
@@ -86,7 +86,7 @@ impl Caller {
 
     /// Whether every key may be written, apart from those of [protected spaces](is_protected_space).
     pub fn may_write_all_keys(&self) -> bool {
-        self.may(Right::Write, What::AllKeys).is_ok()
+        self.may(Right::Write, AccessTarget::AllKeys).is_ok()
     }
 
     /// Whether the caller has a node's own token.
@@ -104,72 +104,78 @@ impl Caller {
     }
 }
 
-fn missing() -> Error {
+fn missing_token_error() -> Error {
     Error::new(Code::Unauthorized, "a token is needed, as in Authorization: Bearer fl_name_…")
 }
 
-impl Holder {
+impl TokenHolder {
     fn is_node(&self) -> bool {
         self.token.starts_with(NODE_PREFIX)
     }
 
     /// The right that `needs` becomes in a protected space.
-    fn required_right(&self, needs: Right, what: What<'_>) -> Right {
-        let (What::Key(space, _) | What::Keys(space, _) | What::SomeKeys(space)) = what else { return needs };
+    fn required_right(&self, needs: Right, what: AccessTarget<'_>) -> Right {
+        let (AccessTarget::Key(space, _) | AccessTarget::Keys(space, _) | AccessTarget::SomeKeys(space)) =
+            what
+        else {
+            return needs;
+        };
         let changes_configuration = needs == Right::Write && is_protected_space(space) && !self.is_node();
         if space == SPACE || changes_configuration { Right::Admin } else { needs }
     }
 
-    fn may(&self, needs: Right, what: What<'_>) -> Result<(), Error> {
+    fn check_permission(&self, needs: Right, what: AccessTarget<'_>) -> Result<(), Error> {
         let Self { token, grant, .. } = self;
         let required = self.required_right(needs, what);
         let reason = if required > Right::from(grant.role) {
             let role = if required == Right::Admin { Role::Admin } else { Role::Write };
             format!("that needs the role {role}, and it has the role {}", grant.token_role())
         } else if !self.covers(what) {
-            limits(grant)
+            describe_token_limits(grant)
         } else {
             return Ok(());
         };
         Err(Error::new(
             Code::Forbidden,
-            format!("the token {token} may not {}: {reason}", action(needs, what)),
+            format!("the token {token} may not {}: {reason}", describe_action(needs, what)),
         ))
     }
 
-    fn covers(&self, what: What<'_>) -> bool {
+    fn covers(&self, what: AccessTarget<'_>) -> bool {
         match what {
-            What::Anything => true,
-            What::Key(space, key) | What::Keys(space, key) => self.grant.covers(space, key),
-            What::KeyAnywhere(key) => self.grant.covers_anywhere(key),
-            What::SomeKeys(space) => self.grant.touches(space),
-            What::AllKeys => self.grant.covers_all_keys(),
-            What::Service(name) => self.grant.covers_service(name),
-            What::Cluster => self.grant.covers_service(CLUSTER),
+            AccessTarget::Anything => true,
+            AccessTarget::Key(space, key) | AccessTarget::Keys(space, key) => self.grant.covers(space, key),
+            AccessTarget::KeyAnywhere(key) => self.grant.covers_anywhere(key),
+            AccessTarget::SomeKeys(space) => self.grant.covers_some_keys(space),
+            AccessTarget::AllKeys => self.grant.covers_all_keys(),
+            AccessTarget::Service(name) => self.grant.covers_service(name),
+            AccessTarget::Cluster => self.grant.covers_service(CLUSTER),
         }
     }
 }
 
 /// Describes the rejected action. A key is prefixed by its space, as in `--keys`.
-fn action(needs: Right, what: What<'_>) -> String {
+fn describe_action(needs: Right, what: AccessTarget<'_>) -> String {
     let (verb, on_service) = match needs {
         Right::Read => ("read", "read from"),
         Right::Write => ("write", "write to"),
         Right::Admin => ("administer", "administer"),
     };
     match what {
-        What::Anything => verb.to_owned(),
-        What::Key(space, key) => format!("{verb} the key {space}/{}", display_key(key)),
-        What::Keys(space, []) => format!("{verb} all keys of the space {space}"),
-        What::Keys(space, prefix) => {
+        AccessTarget::Anything => verb.to_owned(),
+        AccessTarget::Key(space, key) => format!("{verb} the key {space}/{}", display_key(key)),
+        AccessTarget::Keys(space, []) => format!("{verb} all keys of the space {space}"),
+        AccessTarget::Keys(space, prefix) => {
             format!("{verb} the keys that begin with {space}/{}", display_key(prefix))
         }
-        What::KeyAnywhere(key) => format!("{verb} the key {} in any space", display_key(key)),
-        What::SomeKeys(space) => format!("{verb} keys of the space {space}"),
-        What::AllKeys => format!("{verb} all keys (--keys '*'), which this request can reach"),
-        What::Service(name) => format!("{on_service} the service {name}"),
-        What::Cluster if needs == Right::Read => "read the cluster's status (--service cluster)".to_owned(),
-        What::Cluster => "administer the cluster".to_owned(),
+        AccessTarget::KeyAnywhere(key) => format!("{verb} the key {} in any space", display_key(key)),
+        AccessTarget::SomeKeys(space) => format!("{verb} keys of the space {space}"),
+        AccessTarget::AllKeys => format!("{verb} all keys (--keys '*'), which this request can reach"),
+        AccessTarget::Service(name) => format!("{on_service} the service {name}"),
+        AccessTarget::Cluster if needs == Right::Read => {
+            "read the cluster's status (--service cluster)".to_owned()
+        }
+        AccessTarget::Cluster => "administer the cluster".to_owned(),
     }
 }
 
@@ -182,17 +188,27 @@ mod tests {
         let digest = Token::new("t", [0; SECRET_BYTES]).digest();
         let keys = keys.iter().map(|keys| keys.parse().expect("keys")).collect();
         let services = services.iter().map(|name| (*name).to_owned()).collect();
-        Caller::Holder(Arc::new(Holder { token: "t".into(), grant: Grant { role, keys, services }, digest }))
+        Caller::Holder(Arc::new(TokenHolder {
+            token: "t".into(),
+            grant: Grant { role, keys, services },
+            digest,
+        }))
     }
 
-    fn refused(caller: &Caller, needs: Right, what: What<'_>) -> Option<Code> {
+    fn refused(caller: &Caller, needs: Right, what: AccessTarget<'_>) -> Option<Code> {
         caller.may(needs, what).err().map(|error| error.code)
     }
 
     /// A caller without a token has no rights, and a role has exactly its own.
     #[test]
     fn roles_bound_rights() {
-        let every = [What::Anything, What::Key("s", b"k"), What::AllKeys, What::Service("x"), What::Cluster];
+        let every = [
+            AccessTarget::Anything,
+            AccessTarget::Key("s", b"k"),
+            AccessTarget::AllKeys,
+            AccessTarget::Service("x"),
+            AccessTarget::Cluster,
+        ];
         for what in every {
             assert_eq!(refused(&Caller::default(), Right::Read, what), Some(Code::Unauthorized), "{what:?}");
             assert_eq!(refused(&Caller::Anybody, Right::Admin, what), None, "{what:?}");
@@ -210,31 +226,34 @@ mod tests {
     fn limits_hold() {
         let caller = holder(Role::Write, &["app", "default/users/"], &["chat"]);
         for (what, is_allowed) in [
-            (What::Key("app", b"k"), true),
-            (What::Keys("app", b""), true),
-            (What::Key("default", b"users/7"), true),
-            (What::Keys("default", b"users/7"), true),
-            (What::Keys("default", b"users"), false),
-            (What::Keys("default", b""), false),
-            (What::Key("default", b"user"), false),
-            (What::Key("apps", b"k"), false),
-            (What::KeyAnywhere(b"users/7"), true),
-            (What::SomeKeys("default"), true),
-            (What::SomeKeys("other"), false),
-            (What::AllKeys, false),
-            (What::Service("chat"), true),
-            (What::Service("redis"), false),
-            (What::Cluster, false),
-            (What::Anything, true),
+            (AccessTarget::Key("app", b"k"), true),
+            (AccessTarget::Keys("app", b""), true),
+            (AccessTarget::Key("default", b"users/7"), true),
+            (AccessTarget::Keys("default", b"users/7"), true),
+            (AccessTarget::Keys("default", b"users"), false),
+            (AccessTarget::Keys("default", b""), false),
+            (AccessTarget::Key("default", b"user"), false),
+            (AccessTarget::Key("apps", b"k"), false),
+            (AccessTarget::KeyAnywhere(b"users/7"), true),
+            (AccessTarget::SomeKeys("default"), true),
+            (AccessTarget::SomeKeys("other"), false),
+            (AccessTarget::AllKeys, false),
+            (AccessTarget::Service("chat"), true),
+            (AccessTarget::Service("redis"), false),
+            (AccessTarget::Cluster, false),
+            (AccessTarget::Anything, true),
         ] {
             assert_eq!(caller.may(Right::Write, what).is_ok(), is_allowed, "{what:?}");
         }
         let narrow = holder(Role::Write, &["default/users/"], &[]);
-        assert_eq!(refused(&narrow, Right::Write, What::KeyAnywhere(b"users/7")), None);
-        assert_eq!(refused(&narrow, Right::Write, What::KeyAnywhere(b"user")), Some(Code::Forbidden));
+        assert_eq!(refused(&narrow, Right::Write, AccessTarget::KeyAnywhere(b"users/7")), None);
+        assert_eq!(refused(&narrow, Right::Write, AccessTarget::KeyAnywhere(b"user")), Some(Code::Forbidden));
         let monitoring = holder(Role::Read, &[], &["cluster"]);
-        assert_eq!(refused(&monitoring, Right::Read, What::Cluster), None);
-        assert_eq!(refused(&monitoring, Right::Read, What::SomeKeys("default")), Some(Code::Forbidden));
+        assert_eq!(refused(&monitoring, Right::Read, AccessTarget::Cluster), None);
+        assert_eq!(
+            refused(&monitoring, Right::Read, AccessTarget::SomeKeys("default")),
+            Some(Code::Forbidden)
+        );
     }
 
     /// A refusal names the token, the key and the missing right.
@@ -242,15 +261,18 @@ mod tests {
     fn refusals_name_the_key_and_the_right() {
         let message = |caller: Caller, what| caller.may(Right::Write, what).unwrap_err().message;
         assert_eq!(
-            message(holder(Role::Write, &["default/stock/"], &["chat"]), What::Key("default", b"locks/a")),
+            message(
+                holder(Role::Write, &["default/stock/"], &["chat"]),
+                AccessTarget::Key("default", b"locks/a")
+            ),
             "the token t may not write the key default/locks/a: it is limited to --keys default/stock/ --service chat"
         );
         assert_eq!(
-            message(holder(Role::Read, &[], &[]), What::Keys("app", b"jobs/")),
+            message(holder(Role::Read, &[], &[]), AccessTarget::Keys("app", b"jobs/")),
             "the token t may not write the keys that begin with app/jobs/: that needs the role write, and it has the role read"
         );
         assert_eq!(
-            message(holder(Role::Write, &[], &[]), What::Key("balancer", b"k")),
+            message(holder(Role::Write, &[], &[]), AccessTarget::Key("balancer", b"k")),
             "the token t may not write the key balancer/k: that needs the role admin, and it has the role write"
         );
     }
@@ -260,9 +282,13 @@ mod tests {
     fn configuration_is_written_by_admins_and_nodes() {
         let digest = Token::new("node-1", [0; SECRET_BYTES]).digest();
         let grant = Grant::everything(Role::Write);
-        let node = Caller::Holder(Arc::new(Holder { token: "node-1".into(), grant, digest }));
+        let node = Caller::Holder(Arc::new(TokenHolder { token: "node-1".into(), grant, digest }));
         for space in ["balancer", "flotilla-clock"] {
-            for what in [What::Key(space, b"k"), What::Keys(space, b""), What::SomeKeys(space)] {
+            for what in [
+                AccessTarget::Key(space, b"k"),
+                AccessTarget::Keys(space, b""),
+                AccessTarget::SomeKeys(space),
+            ] {
                 for keys in [&[][..], &["*"], &[space]] {
                     let writer = holder(Role::Write, keys, &[]);
                     assert_eq!(refused(&writer, Right::Write, what), Some(Code::Forbidden), "{what:?}");
@@ -272,13 +298,17 @@ mod tests {
                 assert_eq!(refused(&node, Right::Write, what), None);
             }
         }
-        assert_eq!(refused(&node, Right::Read, What::SomeKeys(SPACE)), Some(Code::Forbidden));
+        assert_eq!(refused(&node, Right::Read, AccessTarget::SomeKeys(SPACE)), Some(Code::Forbidden));
     }
 
     /// Only admins can access the space of tokens, whatever keys a token covers.
     #[test]
     fn the_clusters_own_space_is_for_admins() {
-        for what in [What::Key(SPACE, b"{tokens}/x"), What::Keys(SPACE, b""), What::SomeKeys(SPACE)] {
+        for what in [
+            AccessTarget::Key(SPACE, b"{tokens}/x"),
+            AccessTarget::Keys(SPACE, b""),
+            AccessTarget::SomeKeys(SPACE),
+        ] {
             for caller in [holder(Role::Write, &[], &[]), holder(Role::Write, &["*"], &[])] {
                 assert_eq!(refused(&caller, Right::Read, what), Some(Code::Forbidden));
             }

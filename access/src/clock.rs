@@ -23,7 +23,7 @@ struct ClockCorrection {
 }
 
 impl TokenClock {
-    pub(crate) fn correct(&self, offset_ms: i64) {
+    pub(crate) fn set_offset(&self, offset_ms: i64) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(ClockCorrection { offset_ms, anchor: None });
     }
@@ -51,11 +51,11 @@ mod tests {
     async fn steps_between_corrections_are_ignored() {
         let clock = TokenClock::default();
         assert_eq!(clock.now_ms(9_000), 9_000);
-        clock.correct(-4_000);
+        clock.set_offset(-4_000);
         assert_eq!(clock.now_ms(9_000), 5_000);
         advance(Duration::from_secs(1)).await;
         assert_eq!((clock.now_ms(7_210_000), clock.now_ms(0)), (6_000, 6_000));
-        clock.correct(-7_204_000);
+        clock.set_offset(-7_204_000);
         assert_eq!(clock.now_ms(7_210_000), 6_000);
     }
 
@@ -63,7 +63,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_last_offset_stays() {
         let clock = TokenClock::default();
-        clock.correct(500);
+        clock.set_offset(500);
         assert_eq!(clock.now_ms(1_000), 1_500);
         advance(ANCHOR_AGE_MAX + Duration::from_millis(1)).await;
         assert_eq!(clock.now_ms(900_000), 900_500);

@@ -19,7 +19,7 @@ pub struct Grant {
     pub role: Role,
     /// The allowed keys. If neither keys nor services are listed, everything is allowed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub keys: Vec<Keys>,
+    pub keys: Vec<KeyScope>,
     /// The allowed services, by name; `cluster` is the cluster's status and metrics.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
@@ -40,7 +40,7 @@ pub enum Role {
 /// A set of keys: `space`, `space/prefix`, or `*` for all spaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Keys {
+pub struct KeyScope {
     space: String,
     prefix: String,
 }
@@ -58,7 +58,8 @@ impl Grant {
 
     /// Whether it covers every key of `space` that begins with `prefix`.
     pub(crate) fn covers(&self, space: &str, prefix: &[u8]) -> bool {
-        let covers = |keys: &Keys| keys.is_of(space) && prefix.starts_with(keys.prefix.as_bytes());
+        let covers =
+            |keys: &KeyScope| keys.matches_space(space) && prefix.starts_with(keys.prefix.as_bytes());
         !self.is_limited() || self.keys.iter().any(covers)
     }
 
@@ -68,8 +69,8 @@ impl Grant {
     }
 
     /// Whether it covers some keys of `space`.
-    pub(crate) fn touches(&self, space: &str) -> bool {
-        !self.is_limited() || self.keys.iter().any(|keys| keys.is_of(space))
+    pub(crate) fn covers_some_keys(&self, space: &str) -> bool {
+        !self.is_limited() || self.keys.iter().any(|keys| keys.matches_space(space))
     }
 
     /// Whether it covers all keys of all spaces.
@@ -115,13 +116,13 @@ impl fmt::Display for Role {
     }
 }
 
-impl Keys {
-    fn is_of(&self, space: &str) -> bool {
+impl KeyScope {
+    fn matches_space(&self, space: &str) -> bool {
         self.space == ALL || self.space == space
     }
 }
 
-impl FromStr for Keys {
+impl FromStr for KeyScope {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -136,7 +137,7 @@ impl FromStr for Keys {
     }
 }
 
-impl TryFrom<String> for Keys {
+impl TryFrom<String> for KeyScope {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -144,13 +145,13 @@ impl TryFrom<String> for Keys {
     }
 }
 
-impl From<Keys> for String {
-    fn from(keys: Keys) -> Self {
+impl From<KeyScope> for String {
+    fn from(keys: KeyScope) -> Self {
         keys.to_string()
     }
 }
 
-impl fmt::Display for Keys {
+impl fmt::Display for KeyScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slash = if self.prefix.is_empty() { "" } else { "/" };
         write!(f, "{}{slash}{}", self.space, self.prefix)

@@ -32,17 +32,25 @@ mod token_role;
 mod witness;
 
 pub use audited_spaces::AuditedSpaces;
-pub use authenticator::{Authenticator, Deed, Mode};
-pub use caller::{Caller, Holder, What};
-pub use grant::{Grant, Keys, Role};
-pub use presented::{COOKIE, token_in};
+pub use authenticator::{AuditEvent, Authenticator, TokenMode};
+pub use caller::{AccessTarget, Caller, TokenHolder};
+pub use grant::{Grant, KeyScope, Role};
+pub use presented::{COOKIE, token_from_headers};
 pub use quota::{StreamOwner, StreamPermit, StreamQuota};
-pub use record::{Record, Secret, is_last_admin};
+pub use record::{StoredSecret, TokenRecord, is_last_admin};
 pub use redaction::{redact_audit_entry, redact_secrets};
 pub use refusal::display_key;
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
 pub use token_role::TokenRole;
-pub use witness::{UNANSWERED, Witness};
+pub use witness::{AuditGuard, UNANSWERED};
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    AccessTarget as What, AuditEvent as Deed, AuditGuard as Witness, KeyScope as Keys,
+    StoredSecret as Secret, TokenHolder as Holder, TokenMode as Mode, TokenRecord as Record,
+    token_from_headers as token_in,
+};
 
 /// The space that holds the token records. Only admins can access it, because a write there changes permissions.
 pub const SPACE: &str = "access";

@@ -4,7 +4,7 @@
 pub const COOKIE: &str = "flotilla_token";
 
 /// Returns the request's bearer token, or the token in the [`COOKIE`]. `header` looks up a header by name.
-pub fn token_in<'a>(header: impl Fn(&'static str) -> Option<&'a [u8]>) -> Option<&'a str> {
+pub fn token_from_headers<'a>(header: impl Fn(&'static str) -> Option<&'a [u8]>) -> Option<&'a str> {
     let text = |name| std::str::from_utf8(header(name)?).ok();
     if let Some(said) = text("authorization") {
         // Another scheme, or none, is rejected as an invalid token.
@@ -33,7 +33,7 @@ mod tests {
             (None, Some("flotilla_token="), None),
         ] {
             let header = |name| if name == "cookie" { cookie } else { authorization }.map(str::as_bytes);
-            assert_eq!(token_in(header), expected, "{authorization:?} {cookie:?}");
+            assert_eq!(token_from_headers(header), expected, "{authorization:?} {cookie:?}");
         }
     }
 }

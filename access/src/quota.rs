@@ -17,12 +17,12 @@ const NODE_WEIGHT: usize = 4;
 /// The caller that a stream is counted against.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StreamOwner {
-    identity: Identity,
+    identity: OwnerIdentity,
     is_node: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Identity {
+enum OwnerIdentity {
     Token(Box<str>),
     /// `None` on a network whose peers have no IP addresses.
     Address(Option<IpAddr>),
@@ -33,11 +33,11 @@ enum Identity {
 pub struct StreamQuota {
     streams_max: usize,
     ratio: usize,
-    usage: Mutex<Usage>,
+    lock_usage: Mutex<StreamUsage>,
 }
 
 #[derive(Debug, Default)]
-struct Usage {
+struct StreamUsage {
     /// The sum of `by_owner`; at most `streams_max`.
     total: usize,
     /// No entry is 0, so there are at most `streams_max` entries.
@@ -55,10 +55,10 @@ impl StreamOwner {
     /// The caller's token, or its IP address where it has none. `claims_to_be_node` keeps a node's services apart from users on
     /// the same machine; it counts only for callers who may do everything without a token.
     pub fn new(caller: &Caller, address: Option<IpAddr>, claims_to_be_node: bool) -> Self {
-        let address = Identity::Address(address.map(|address| address.to_canonical()));
+        let address = OwnerIdentity::Address(address.map(|address| address.to_canonical()));
         match caller {
             Caller::Holder(holder) => {
-                Self { identity: Identity::Token(holder.token.clone()), is_node: caller.is_node() }
+                Self { identity: OwnerIdentity::Token(holder.token.clone()), is_node: caller.is_node() }
             }
             Caller::Anybody => Self { identity: address, is_node: claims_to_be_node },
             Caller::Nobody => Self { identity: address, is_node: false },
@@ -69,9 +69,9 @@ impl StreamOwner {
 impl fmt::Display for StreamOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.identity {
-            Identity::Token(name) => write!(f, "the token {name}"),
-            Identity::Address(Some(address)) => write!(f, "the address {address}"),
-            Identity::Address(None) => f.write_str("this caller"),
+            OwnerIdentity::Token(name) => write!(f, "the token {name}"),
+            OwnerIdentity::Address(Some(address)) => write!(f, "the address {address}"),
+            OwnerIdentity::Address(None) => f.write_str("this caller"),
         }
     }
 }
@@ -80,7 +80,7 @@ impl StreamQuota {
     /// A quota of `streams_max` streams. It refuses a caller that holds `ratio` times as many as are free, so a single caller
     /// gets at most `ratio / (ratio + 1)` of all.
     pub fn new(streams_max: usize, ratio: usize) -> Arc<Self> {
-        Arc::new(Self { streams_max, ratio, usage: Mutex::default() })
+        Arc::new(Self { streams_max, ratio, lock_usage: Mutex::default() })
     }
 
     /// Takes one stream for `owner`.
@@ -88,7 +88,7 @@ impl StreamQuota {
     /// # Errors
     /// [`Code::Overloaded`] if no stream is free, or `owner` holds its share.
     pub fn acquire(self: &Arc<Self>, owner: StreamOwner) -> Result<StreamPermit, Error> {
-        let mut usage = self.usage();
+        let mut usage = self.lock_usage();
         let free = self.streams_max - usage.total;
         if free == 0 {
             let message = format!("streams have reached their limit of {}", self.streams_max);
@@ -109,18 +109,18 @@ impl StreamQuota {
     }
 
     /// How many streams all callers hold.
-    pub fn held(&self) -> usize {
-        self.usage().total
+    pub fn open_streams(&self) -> usize {
+        self.lock_usage().total
     }
 
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_usage(&self) -> MutexGuard<'_, StreamUsage> {
+        self.lock_usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for StreamPermit {
     fn drop(&mut self) {
-        let mut usage = self.quota.usage();
+        let mut usage = self.quota.lock_usage();
         usage.total -= 1;
         match usage.by_owner.get_mut(&self.owner) {
             Some(held @ 2..) => *held -= 1,
@@ -151,7 +151,7 @@ mod tests {
         assert!(refusal.code == Code::Overloaded && refusal.message.contains("10.0.0.1"), "{refusal}");
         assert!(quota.acquire(owner(5, false)).is_ok());
         drop(permits);
-        assert_eq!((quota.held(), quota.usage().by_owner.len()), (0, 0));
+        assert_eq!((quota.open_streams(), quota.lock_usage().by_owner.len()), (0, 0));
     }
 
     /// A user whose every stream costs the node a watch is refused while the node's services still have room.
@@ -170,6 +170,6 @@ mod tests {
     fn the_total_is_a_limit() {
         let quota = StreamQuota::new(3, 2);
         let permits: Vec<_> = (1..=9).filter_map(|host| quota.acquire(owner(host, false)).ok()).collect();
-        assert_eq!((permits.len(), quota.held()), (3, 3));
+        assert_eq!((permits.len(), quota.open_streams()), (3, 3));
     }
 }

@@ -1,23 +1,23 @@
 //! The stored form of a token: a JSON value in the space [`SPACE`](crate::SPACE).
 
 use crate::grant::{Grant, Role};
-use crate::token::{Digest, hex, unhex};
+use crate::token::{Digest, decode_hex, encode_hex};
 use serde::{Deserialize, Serialize};
 
 /// The stored form of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Record {
+pub struct TokenRecord {
     /// What the token allows.
     pub grant: Grant,
     /// The token's secrets, oldest first. During a rotation there are two.
-    pub secrets: Vec<Secret>,
+    pub secrets: Vec<StoredSecret>,
     /// When the latest secret was created, in milliseconds since 1970. Earlier builds leave it at the time of the first
     /// secret.
     pub created_ms: u64,
 }
 
-impl Record {
+impl TokenRecord {
     /// The lifetime of the latest secret in milliseconds, or `None` if it never expires. If an earlier build created that
     /// secret, the result includes the age of the previous ones.
     pub fn lifetime_ms(&self) -> Option<u64> {
@@ -28,7 +28,7 @@ impl Record {
 /// The stored form of a secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Secret {
+pub struct StoredSecret {
     /// Its digest.
     pub sha256: Digest,
     /// The expiry in milliseconds since 1970; absent if the secret never expires.
@@ -37,15 +37,15 @@ pub struct Secret {
 }
 
 /// Whether `name` is the only admin token that is valid at `now_ms`. `records` pairs each record with its token's name.
-pub fn is_last_admin(name: &str, records: &[(String, Record)], now_ms: u64) -> bool {
-    let is_admin = |record: &Record| {
+pub fn is_last_admin(name: &str, records: &[(String, TokenRecord)], now_ms: u64) -> bool {
+    let is_admin = |record: &TokenRecord| {
         record.grant.role == Role::Admin && record.secrets.iter().any(|secret| secret.is_good(now_ms))
     };
     let mut admins = records.iter().filter(|(_, record)| is_admin(record)).map(|(name, _)| name);
     admins.next().is_some_and(|admin| admin == name) && admins.next().is_none()
 }
 
-impl Secret {
+impl StoredSecret {
     /// Whether the secret is valid at `now_ms`.
     pub fn is_good(&self, now_ms: u64) -> bool {
         self.until_ms.is_none_or(|until| now_ms < until)
@@ -54,14 +54,16 @@ impl Secret {
 
 impl Serialize for Digest {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&hex(&self.0))
+        serializer.serialize_str(&encode_hex(&self.0))
     }
 }
 
 impl<'de> Deserialize<'de> for Digest {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        unhex(&text).map(Self).ok_or_else(|| serde::de::Error::custom("a digest has 64 hexadecimal digits"))
+        decode_hex(&text)
+            .map(Self)
+            .ok_or_else(|| serde::de::Error::custom("a digest has 64 hexadecimal digits"))
     }
 }
 
@@ -76,24 +78,25 @@ mod tests {
         let grant =
             Grant { keys: vec!["default/users/".parse().expect("keys")], ..Grant::everything(Role::Write) };
         let sha256 = Token::new("t", [0; 32]).digest();
-        let secrets = vec![Secret { sha256, until_ms: Some(9) }, Secret { sha256, until_ms: None }];
-        let record = Record { grant, secrets, created_ms: 7 };
+        let secrets =
+            vec![StoredSecret { sha256, until_ms: Some(9) }, StoredSecret { sha256, until_ms: None }];
+        let record = TokenRecord { grant, secrets, created_ms: 7 };
         let digest = "66687aadf862bd776c8fc18b8e9f8e20089714856ee233b3902a591d0d5f2925";
         let golden = format!(
             r#"{{"grant":{{"role":"write","keys":["default/users/"]}},"secrets":[{{"sha256":"{digest}","until_ms":9}},{{"sha256":"{digest}"}}],"created_ms":7}}"#
         );
         assert_eq!(serde_json::to_string(&record).expect("JSON"), golden);
-        assert_eq!(serde_json::from_str::<Record>(&golden).expect("a record"), record);
+        assert_eq!(serde_json::from_str::<TokenRecord>(&golden).expect("a record"), record);
         let limited = golden.replace(r#""role""#, r#""only_at_night":true,"role""#);
-        assert!(serde_json::from_str::<Record>(&limited).is_err());
+        assert!(serde_json::from_str::<TokenRecord>(&limited).is_err());
     }
 
     /// The last admin is the only one with a valid secret.
     #[test]
     fn the_last_admin_is_known() {
         let record = |name: &str, role, until_ms| {
-            let secrets = vec![Secret { sha256: Token::new(name, [0; 32]).digest(), until_ms }];
-            (name.to_owned(), Record { grant: Grant::everything(role), secrets, created_ms: 0 })
+            let secrets = vec![StoredSecret { sha256: Token::new(name, [0; 32]).digest(), until_ms }];
+            (name.to_owned(), TokenRecord { grant: Grant::everything(role), secrets, created_ms: 0 })
         };
         let records = [
             record("app", Role::Write, None),
@@ -109,10 +112,10 @@ mod tests {
     /// A record reports the lifetime of its latest secret, independently of the previous one.
     #[test]
     fn lifetimes_are_told() {
-        let secret = |until_ms| Secret { sha256: Token::new("t", [0; 32]).digest(), until_ms };
+        let secret = |until_ms| StoredSecret { sha256: Token::new("t", [0; 32]).digest(), until_ms };
         let of = |secrets: &[Option<u64>]| {
             let secrets = secrets.iter().copied().map(secret).collect();
-            Record { grant: Grant::everything(Role::Read), secrets, created_ms: 7 }.lifetime_ms()
+            TokenRecord { grant: Grant::everything(Role::Read), secrets, created_ms: 7 }.lifetime_ms()
         };
         assert_eq!((of(&[Some(9)]), of(&[Some(8), Some(17)])), (Some(2), Some(10)));
         assert_eq!((of(&[Some(9), None]), of(&[])), (None, None));

@@ -44,17 +44,17 @@ struct DecodedText {
 }
 
 /// Consecutive hexadecimal digits, as positions in [`DecodedText::bytes`].
-type Group = Range<usize>;
+type DigitGroup = Range<usize>;
 
 fn redact(text: &str, digits_min: usize) -> Cow<'_, str> {
-    let DecodedText { bytes, offsets } = decode(text);
-    let groups = groups(&bytes);
-    let is_prefixed = |group: &Group| ends_with_token_prefix(&bytes[..group.start]);
+    let DecodedText { bytes, offsets } = percent_decode_lowercase(text);
+    let groups = find_digit_groups(&bytes);
+    let is_prefixed = |group: &DigitGroup| ends_with_token_prefix(&bytes[..group.start]);
     let (mut redacted, mut copied) = (String::new(), 0);
     for run in groups.chunk_by(|left, right| is_one_run(left, right) && !is_prefixed(right)) {
-        let secret = match is_prefixed(&run[0]) && digits(run) >= PREFIXED_DIGITS_MIN {
+        let secret = match is_prefixed(&run[0]) && count_digits(run) >= PREFIXED_DIGITS_MIN {
             true => run,
-            false if is_secret(&bytes, run, digits_min) => without_edges(run, digits_min),
+            false if is_secret(&bytes, run, digits_min) => trim_edge_groups(run, digits_min),
             false => continue,
         };
         redacted.push_str(&text[copied..offsets[secret[0].start]]);
@@ -64,7 +64,7 @@ fn redact(text: &str, digits_min: usize) -> Cow<'_, str> {
     if redacted.is_empty() { Cow::Borrowed(text) } else { Cow::Owned(redacted + &text[copied..]) }
 }
 
-fn decode(text: &str) -> DecodedText {
+fn percent_decode_lowercase(text: &str) -> DecodedText {
     let mut decoded = DecodedText { bytes: Vec::new(), offsets: Vec::new() };
     let mut rest = text.as_bytes();
     while let Some((&first, tail)) = rest.split_first() {
@@ -84,8 +84,8 @@ fn decode(text: &str) -> DecodedText {
     decoded
 }
 
-fn groups(bytes: &[u8]) -> Vec<Group> {
-    let mut groups: Vec<Group> = Vec::new();
+fn find_digit_groups(bytes: &[u8]) -> Vec<DigitGroup> {
+    let mut groups: Vec<DigitGroup> = Vec::new();
     for at in (0..bytes.len()).filter(|at| bytes[*at].is_ascii_hexdigit()) {
         match groups.last_mut() {
             Some(group) if group.end == at => group.end += 1,
@@ -95,7 +95,7 @@ fn groups(bytes: &[u8]) -> Vec<Group> {
     groups
 }
 
-fn is_one_run(left: &Group, right: &Group) -> bool {
+fn is_one_run(left: &DigitGroup, right: &DigitGroup) -> bool {
     let gap = right.start - left.end;
     gap == 1 || (gap <= WIDE_GAP_MAX && left.len().min(right.len()) >= LONG_GROUP_DIGITS)
 }
@@ -108,20 +108,21 @@ fn ends_with_token_prefix(bytes: &[u8]) -> bool {
     bytes[..bytes.len() - name_bytes].ends_with(PREFIX.as_bytes())
 }
 
-fn digits(run: &[Group]) -> usize {
-    run.iter().map(Group::len).sum()
+fn count_digits(run: &[DigitGroup]) -> usize {
+    run.iter().map(DigitGroup::len).sum()
 }
 
 /// Random digits are a mix of numerals and letters. Lists of numbers and addresses are not, and neither is prose.
-fn is_secret(bytes: &[u8], run: &[Group], digits_min: usize) -> bool {
-    let digits = digits(run);
+fn is_secret(bytes: &[u8], run: &[DigitGroup], digits_min: usize) -> bool {
+    let digits = count_digits(run);
     let numerals = run.iter().cloned().flatten().filter(|at| bytes[*at].is_ascii_digit()).count();
     let is_mixed = numerals.min(digits - numerals) >= digits / 8;
     digits >= digits_min && (is_mixed || run.iter().any(|group| group.len() >= digits_min))
 }
 
-fn without_edges(mut run: &[Group], digits_min: usize) -> &[Group] {
-    let is_edge = |edge: &Group, next: &Group| edge.len() < EDGE_GROUP_DIGITS_MIN && next.len() >= digits_min;
+fn trim_edge_groups(mut run: &[DigitGroup], digits_min: usize) -> &[DigitGroup] {
+    let is_edge =
+        |edge: &DigitGroup, next: &DigitGroup| edge.len() < EDGE_GROUP_DIGITS_MIN && next.len() >= digits_min;
     if let [edge, next, ..] = run
         && is_edge(edge, next)
     {
@@ -138,11 +139,11 @@ fn without_edges(mut run: &[Group], digits_min: usize) -> &[Group] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::token::{SECRET_BYTES, hex};
+    use crate::token::{SECRET_BYTES, encode_hex};
     use sha2::{Digest, Sha256};
 
     fn secrets() -> impl Iterator<Item = String> {
-        (0..200_u8).map(|seed| hex(&Sha256::digest([seed])))
+        (0..200_u8).map(|seed| encode_hex(&Sha256::digest([seed])))
     }
 
     fn in_groups(secret: &str, digits: usize, separator: &str) -> String {

@@ -24,7 +24,7 @@ pub fn display_key(key: &[u8]) -> String {
 }
 
 /// Why a limited token is refused, with its limits as the options of `flotilla token create`.
-pub(crate) fn limits(grant: &Grant) -> String {
+pub(crate) fn describe_token_limits(grant: &Grant) -> String {
     if grant.token_role() == TokenRole::Backup {
         return "it has the role backup, which only takes backups".to_owned();
     }

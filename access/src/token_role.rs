@@ -3,7 +3,7 @@
 //! The role `backup` is stored as a `read` token for the services `cluster` and `role:backup`. A build that does not know the role
 //! therefore accepts the record and lets the token read the cluster's status, and nothing more.
 
-use crate::grant::{CLUSTER, Grant, Keys, Role};
+use crate::grant::{CLUSTER, Grant, KeyScope, Role};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -31,7 +31,7 @@ impl Grant {
     ///
     /// # Errors
     /// If keys or services are given for a role that cannot be limited.
-    pub fn new(role: TokenRole, keys: Vec<Keys>, services: Vec<String>) -> Result<Self, String> {
+    pub fn new(role: TokenRole, keys: Vec<KeyScope>, services: Vec<String>) -> Result<Self, String> {
         let is_limited = !(keys.is_empty() && services.is_empty());
         match role {
             TokenRole::Read => Ok(Self { role: Role::Read, keys, services }),
@@ -93,14 +93,14 @@ mod tests {
         let golden = r#"{"role":"read","services":["cluster","role:backup"]}"#;
         assert_eq!(serde_json::to_string(&grant).unwrap(), golden);
         assert_eq!(serde_json::from_str::<Grant>(golden).unwrap().token_role(), TokenRole::Backup);
-        assert!(!grant.covers_anywhere(b"k") && !grant.touches("default"));
+        assert!(!grant.covers_anywhere(b"k") && !grant.covers_some_keys("default"));
     }
 
     /// No other grant counts as a backup token, and the role takes no limits.
     #[test]
     fn only_the_exact_grant_takes_backups() {
         let backup = Grant::new(TokenRole::Backup, vec![], vec![]).unwrap();
-        let keys: Vec<Keys> = vec!["app".parse().unwrap()];
+        let keys: Vec<KeyScope> = vec!["app".parse().unwrap()];
         for other in [
             Grant::everything(Role::Read),
             Grant { role: Role::Write, ..backup.clone() },

@@ -13,14 +13,14 @@ const WHAT_LENGTH_MAX: usize = 1_000;
 
 /// Writes an audit entry when it is dropped.
 #[derive(Debug)]
-pub struct Witness<'a> {
+pub struct AuditGuard<'a> {
     authenticator: &'a Authenticator,
     caller: Caller,
     what: Mutex<String>,
     status: u16,
 }
 
-impl<'a> Witness<'a> {
+impl<'a> AuditGuard<'a> {
     /// Starts the entry for what `caller` is about to do.
     pub fn new(authenticator: &'a Authenticator, caller: &Caller, what: String) -> Self {
         Self { authenticator, caller: caller.clone(), what: Mutex::new(what), status: UNANSWERED }
@@ -37,7 +37,7 @@ impl<'a> Witness<'a> {
     }
 }
 
-impl Drop for Witness<'_> {
+impl Drop for AuditGuard<'_> {
     fn drop(&mut self) {
         let what = self.what.get_mut().unwrap_or_else(PoisonError::into_inner);
         // A terminal would interpret control characters.
@@ -51,14 +51,14 @@ impl Drop for Witness<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authenticator::Mode;
+    use crate::authenticator::TokenMode;
 
     /// An action is recorded with its status, and as unanswered if its caller disconnected.
     #[test]
-    fn deeds_are_written_down_in_any_case() {
-        let authenticator = Authenticator::new(Mode::Required, None);
+    fn actions_are_always_audited() {
+        let authenticator = Authenticator::new(TokenMode::Required, None);
         let mut deeds = authenticator.deeds().expect("nobody has asked before");
-        let witness = || Witness::new(&authenticator, &Caller::Anybody, "POST /v1/tokens".to_owned());
+        let witness = || AuditGuard::new(&authenticator, &Caller::Anybody, "POST /v1/tokens".to_owned());
         let seen = witness();
         seen.add(" ci\n--role read");
         seen.saw(200);

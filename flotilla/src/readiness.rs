@@ -3,7 +3,7 @@
 //! These conditions delay only the first 200 after a start. Each wait ends by itself or names its cause. Services held back
 //! by an unfinished upgrade, and listeners closed by the access settings, are not awaited.
 
-use access::{Authenticator, Mode};
+use access::{Authenticator, TokenMode};
 use service_host::{PartStatus, Services};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub(crate) struct StartupWaits {
 impl StartupWaits {
     /// Why a request with a valid token would fail.
     pub(crate) fn missing_tokens(&mut self, authenticator: &Authenticator) -> Option<String> {
-        if authenticator.mode() == Mode::Off {
+        if authenticator.mode() == TokenMode::Off {
             return None;
         }
         let has_admin = match authenticator.knows_admin() {
@@ -71,7 +71,7 @@ impl StartupWaits {
             Err(unread) => return Some(unread.message),
         };
         let may_come = self.tokens_read_at.get_or_insert_with(Instant::now).elapsed() < FIRST_TOKEN_WAIT_MAX;
-        (authenticator.mode() == Mode::Required && !has_admin && may_come)
+        (authenticator.mode() == TokenMode::Required && !has_admin && may_come)
             .then(|| "the cluster has no admin token yet".to_owned())
     }
 
@@ -116,7 +116,8 @@ mod tests {
     /// A node waits for the tokens as long as it takes, and for a first admin token only for a while.
     #[tokio::test(start_paused = true)]
     async fn a_cluster_without_an_admin_becomes_ready() {
-        let (mut waits, authenticator) = (StartupWaits::default(), Authenticator::new(Mode::Required, None));
+        let (mut waits, authenticator) =
+            (StartupWaits::default(), Authenticator::new(TokenMode::Required, None));
         assert_eq!(waits.missing_tokens(&Authenticator::default()), None);
         tokio::time::advance(FIRST_TOKEN_WAIT_MAX).await;
         assert!(waits.missing_tokens(&authenticator).is_some_and(|why| why.contains("has not read")));

@@ -11,7 +11,7 @@ use crate::secured::Secured;
 use crate::services::Surroundings;
 use crate::status::survey::HttpReader;
 use crate::supervisor::Supervisor;
-use access::{AuditedSpaces, Authenticator, Mode, NODE_PREFIX, Token};
+use access::{AuditedSpaces, Authenticator, NODE_PREFIX, Token, TokenMode};
 use cluster_health::NodeReader;
 use kvserver::{NodeConfig, NodeDependencies, fresh_token};
 use proto::NodeId;
@@ -220,7 +220,7 @@ async fn serve_once(
 /// The node's authentication settings.
 fn access_of(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) -> Access {
     let mode = config.access.tokens;
-    let own = (mode != Mode::Off).then(|| fresh_token(&format!("{NODE_PREFIX}{}", id.0)));
+    let own = (mode != TokenMode::Off).then(|| fresh_token(&format!("{NODE_PREFIX}{}", id.0)));
     Access {
         authenticator: Arc::new(
             Authenticator::new(mode, own)

@@ -3,7 +3,7 @@
 use crate::admin::{self, AdminArgs, AdminCommand, Asking, EXIT_CODES};
 use crate::ownership::note_required_owner;
 use crate::whole_file::{SECRET, WholeFile};
-use access::{Grant, Keys, NODE_PREFIX, TokenRole, is_token_name};
+use access::{Grant, KeyScope, NODE_PREFIX, TokenRole, is_token_name};
 use clap::Subcommand;
 use kvserver::fresh_token;
 use kvserver::service::{AuditEntryJson, AuditJson, IssuedTokenJson, TokenJson, TokensJson};
@@ -37,7 +37,7 @@ pub(crate) enum Command {
         role: TokenRole,
         /// Restrict it to these keys: a space, a space and key prefix such as default/users/, or *; may be repeated
         #[arg(long, value_name = "KEYS")]
-        keys: Vec<Keys>,
+        keys: Vec<KeyScope>,
         /// Restrict it to this service, besides the keys; cluster covers the cluster's own status; may be repeated
         #[arg(long, value_name = "NAME")]
         service: Vec<String>,

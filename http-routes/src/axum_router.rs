@@ -4,7 +4,7 @@
 use crate::permission::{Permission, sign_in_redirect};
 use crate::problem::Problem;
 use crate::table::{Route, RouteTable};
-use access::{Authenticator, Caller, Witness};
+use access::{AuditGuard, Authenticator, Caller};
 use axum::Router;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
@@ -51,7 +51,7 @@ async fn serve(table: &RouteTable<Router>, authenticator: &Authenticator, reques
         return sign_in_redirect(&head, &denial).unwrap_or_else(|| Problem::from(denial).into_response());
     }
     let witness = (route.permission.is_audited(&head.method))
-        .then(|| Witness::new(authenticator, &caller, format!("{} {}", head.method, head.uri.path())));
+        .then(|| AuditGuard::new(authenticator, &caller, format!("{} {}", head.method, head.uri.path())));
     let Ok(response) = route.handler.clone().call(Request::from_parts(head, body)).await;
     if let Some(witness) = witness {
         witness.saw(response.status().as_u16());

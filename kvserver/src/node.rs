@@ -40,7 +40,7 @@ use crate::transactions::ShardClient;
 use crate::transactions::driver::TransactionRecoveryDriver;
 use crate::watching;
 use crate::watching::hub::{FILTERED_WATCH_SERVICE, WATCH_SERVICE};
-use access::{Authenticator, Mode, Token};
+use access::{Authenticator, Token, TokenMode};
 use bytes::Bytes;
 use frontend::NodeService;
 pub use frontend::ReadinessHook;
@@ -380,7 +380,7 @@ impl Node {
         let beside = (beside, (hooks.routes)(frontend.clone()));
         let server =
             http::Server::bind_with_services(&*clients, address, http, frontend.clone(), beside).await?;
-        if authenticator.mode() != Mode::Off {
+        if authenticator.mode() != TokenMode::Off {
             let controller = controller.clone();
             tasks.spawn(TokenSyncTask { store, authenticator, first, controller }.run());
         }

@@ -6,7 +6,7 @@
 
 use crate::service::Service;
 use crate::tokens::LeaseOwnerKeys;
-use access::{Authenticator, Caller, Mode, SPACE, What, Witness, is_protected_space};
+use access::{AccessTarget, AuditGuard, Authenticator, Caller, SPACE, TokenMode, is_protected_space};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::request::{
@@ -110,7 +110,7 @@ impl<'a> AuthorizedService<'a> {
     ) -> Result<(), Error> {
         match need {
             RequiredPermission::Keys(access) => {
-                let what = if access.is_prefix { What::Keys } else { What::Key };
+                let what = if access.is_prefix { AccessTarget::Keys } else { AccessTarget::Key };
                 deferred.add(&access);
                 self.caller.may(access.right, what(access.space, access.key))
             }
@@ -133,16 +133,16 @@ impl<'a> AuthorizedService<'a> {
                     deferred.lookup = Some((deadline, batch.request_id));
                 }
                 // After the keys, whose refusal says more.
-                self.caller.may(Right::Read, What::SomeKeys(space))
+                self.caller.may(Right::Read, AccessTarget::SomeKeys(space))
             }
             RequiredPermission::NewLease { near } => {
                 deferred.grants_lease = true;
                 // The lease's number tells how many leases there were in the shard of `near`.
-                self.caller.may(Right::Write, near.map_or(What::Anything, What::KeyAnywhere))
+                self.caller.may(Right::Write, near.map_or(AccessTarget::Anything, AccessTarget::KeyAnywhere))
             }
             RequiredPermission::Lease(lease, claim) => {
                 deferred.leases.push((lease, claim));
-                self.caller.may(right_for(claim), What::Anything)
+                self.caller.may(right_for(claim), AccessTarget::Anything)
             }
             RequiredPermission::Backup => self.caller.may_back_up(),
             RequiredPermission::Internal => Err(node_only_error()),
@@ -160,7 +160,7 @@ impl<'a> AuthorizedService<'a> {
         for &(lease, claim) in &deferred.leases {
             self.check_lease(lease, claim, lookup).await?;
             if claim == LeaseAccess::Revoke && self.is_protected_lease(lease, lookup).await? {
-                self.caller.may(Right::Admin, What::Anything)?;
+                self.caller.may(Right::Admin, AccessTarget::Anything)?;
                 entry = Some(format!("revoke the lease {lease}, which holds keys of a protected space"));
             }
         }
@@ -172,7 +172,7 @@ impl<'a> AuthorizedService<'a> {
                 self.set_lease_owner(lease, LeaseOwnerKeys::PROTECTED, lookup).await?;
             }
         }
-        let witness = entry.map(|entry| Witness::new(self.authenticator, self.caller, entry));
+        let witness = entry.map(|entry| AuditGuard::new(self.authenticator, self.caller, entry));
         let reply = self.service.send(request).await;
         if let Some(witness) = witness {
             witness.saw(audit_status(&reply));
@@ -190,7 +190,7 @@ impl<'a> AuthorizedService<'a> {
     /// Whether the caller's writes to protected spaces are audited. A node's are not: the service that received the request has
     /// written the entry, and the cluster's clock would fill the log.
     fn is_audited(&self) -> bool {
-        self.authenticator.mode() != Mode::Off && !self.caller.is_node()
+        self.authenticator.mode() != TokenMode::Off && !self.caller.is_node()
     }
 
     /// Whether the lease is marked as protected. `check_lease` has refused such a lease to tokens for some keys.
@@ -214,7 +214,7 @@ impl<'a> AuthorizedService<'a> {
     ) -> Result<(), Error> {
         let needs = right_for(claim);
         let Caller::Holder(holder) = self.caller else { return Ok(()) };
-        if self.caller.may(needs, What::AllKeys).is_ok() {
+        if self.caller.may(needs, AccessTarget::AllKeys).is_ok() {
             return Ok(());
         }
         let owner = self.lease_owner(lease, lookup).await?;
@@ -225,7 +225,9 @@ impl<'a> AuthorizedService<'a> {
         let list = Operation::LeaseKeys { lease, limit: LEASE_KEYS_MAX + 2 };
         let mut keys: Vec<QualifiedKey<String>> = self.service.call(internal_request(list, lookup)).await?;
         keys.retain(|place| !LeaseOwnerKeys::is_owner_record(place));
-        let may = |place: &QualifiedKey<String>| self.caller.may(needs, What::Key(&place.space, &place.key));
+        let may = |place: &QualifiedKey<String>| {
+            self.caller.may(needs, AccessTarget::Key(&place.space, &place.key))
+        };
         let mays = keys.len() <= LEASE_KEYS_MAX as usize && keys.iter().all(|place| may(place).is_ok());
         if is_open_to_others(claim, owner.is_some(), (!keys.is_empty()).then_some(mays)) {
             return Ok(());

@@ -1,7 +1,7 @@
 //! `[access]`: authentication on this node.
 
 use super::List;
-use access::Mode;
+use access::TokenMode;
 use std::path::PathBuf;
 
 proto::settings! {
@@ -9,7 +9,7 @@ proto::settings! {
     pub(crate) struct Access {
         /// Whether callers need a token: `off`, `optional` or `required`. With `optional`, a token limits its caller, and a
         /// caller without one may do everything but create tokens; use it while a cluster changes over node by node.
-        pub(crate) tokens: Mode = Mode::Off,
+        pub(crate) tokens: TokenMode = TokenMode::Off,
         /// File with the first admin token, from `flotilla token first`. The cluster adopts it once, so it stays revoked
         /// once it is revoked. One node may have it, or all the same.
         pub(crate) first_token_file: PathBuf = PathBuf::new(),
@@ -25,7 +25,7 @@ impl Access {
         &self,
         mut services: impl Iterator<Item = &'a String> + Clone,
     ) -> Result<(), String> {
-        if self.tokens == Mode::Off && !self.first_token_file.as_os_str().is_empty() {
+        if self.tokens == TokenMode::Off && !self.first_token_file.as_os_str().is_empty() {
             return Err(
                 "first_token_file has no effect while tokens is off: set tokens to optional or required"
                     .into(),

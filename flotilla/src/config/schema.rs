@@ -122,7 +122,7 @@ impl Scalar for f64 {}
 impl Scalar for String {}
 impl Scalar for PathBuf {}
 impl Scalar for Members {}
-impl Scalar for access::Mode {}
+impl Scalar for access::TokenMode {}
 impl Scalar for tls::Mode {}
 
 impl<T: Scalar> Slot for T {

@@ -29,7 +29,7 @@ async fn get_metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
         requests: server.requests.held(),
         body_bytes: server.bodies.held(),
         answer_bytes: server.answers.held(),
-        streams: server.streams.held(),
+        streams: server.streams.open_streams(),
     };
     server.traffic.write(&mut page, held);
     let (name, help) = ("flotilla_http_connections_max", "Connections that are served at once.");

@@ -12,7 +12,8 @@ use crate::service::{AuditEntryJson, AuditJson, IssuedTokenJson, NewTokenJson, T
 use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, StoredAuditEntry, TokenStore};
 use crate::whole::whole_or_null;
 use access::{
-    Authenticator, Caller, Grant, Mode, NODE_PREFIX, Record, TokenRole, is_token_name, redact_audit_entry,
+    Authenticator, Caller, Grant, NODE_PREFIX, TokenMode, TokenRecord, TokenRole, is_token_name,
+    redact_audit_entry,
 };
 use http_routes::Permission::Cluster;
 use http_routes::{Content, Parameter, Problem, ResponseDoc, RouteDoc};
@@ -121,7 +122,7 @@ struct TokenRequest {
     lasts_ms: Option<u64>,
 }
 
-fn token_json(name: &str, record: &Record) -> TokenJson {
+fn token_json(name: &str, record: &TokenRecord) -> TokenJson {
     let Grant { role, keys, services } = &record.grant;
     TokenJson {
         name: name.to_owned(),
@@ -217,7 +218,7 @@ fn authorized_token_store(context: &RequestContext<'_>) -> Result<(TokenStore, I
 
 /// Revokes a removed node's token, unless tokens are off.
 pub(super) async fn revoke_node_token(server: &ServerState, node: NodeId) {
-    if server.authenticator.mode() == Mode::Off {
+    if server.authenticator.mode() == TokenMode::Off {
         return;
     }
     let name = format!("{NODE_PREFIX}{}", node.0);

@@ -6,7 +6,7 @@ use crate::http::request_id::RequestId;
 use crate::http::response_body::ResponseBody;
 use crate::http::state::ServerState;
 use crate::http::target::QueryParams;
-use access::{Caller, StreamOwner, StreamPermit, Witness};
+use access::{AuditGuard, Caller, StreamOwner, StreamPermit};
 use futures_util::future::BoxFuture;
 use http_routes::{Lookup, PathEntry, Problem, RouteDoc, RouteTable};
 use hyper::body::Incoming;
@@ -57,7 +57,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) connection: &'a ConnectionState,
     pub(super) lookup: Lookup,
     /// The audit entry of an admin's change.
-    pub(super) witness: Option<&'a Witness<'a>>,
+    pub(super) witness: Option<&'a AuditGuard<'a>>,
     /// `None` for an unknown path.
     entry: Option<&'a PathEntry<Handler>>,
     /// What the request is validated against. `None` for a 404 or 405, whatever the body, and for a service's route, whose

@@ -14,7 +14,7 @@ use crate::http::request_id::{REQUEST_ID, RequestId};
 use crate::http::response_body::{HandlerOutput, ResponseBody};
 use crate::http::{target, traced};
 use crate::stages::StageTimings;
-use access::{What, Witness, redact_secrets};
+use access::{AccessTarget, AuditGuard, redact_secrets};
 use http_routes::{Permission, Problem, sign_in_redirect};
 use hyper::header::{CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode};
@@ -140,7 +140,7 @@ where
     T: HandlerOutput,
 {
     let what = format!("{} {}", context.head.method, context.head.uri.path());
-    let witness = Witness::new(&context.server.authenticator, &context.caller, what);
+    let witness = AuditGuard::new(&context.server.authenticator, &context.caller, what);
     let (activity, is_service) = (&context.connection.activity, context.is_for_service());
     let mut context: RequestContext<'_> = context;
     context.witness = Some(&witness);
@@ -182,9 +182,9 @@ fn denial_for_key(context: &RequestContext<'_>, permission: Permission) -> Optio
         target::percent_decode(context.path_parameter("key"), target::PlusSignMode::Literal).ok()?;
     let key = Some(&*in_path).filter(|key| !key.is_empty()).or_else(|| query.bytes("key"));
     let what = key
-        .map(|key| What::Key(space, key))
-        .or_else(|| query.bytes("prefix").map(|prefix| What::Keys(space, prefix)))
-        .or_else(|| query.bytes("near").map(What::KeyAnywhere));
+        .map(|key| AccessTarget::Key(space, key))
+        .or_else(|| query.bytes("prefix").map(|prefix| AccessTarget::Keys(space, prefix)))
+        .or_else(|| query.bytes("near").map(AccessTarget::KeyAnywhere));
     context.caller.may(right, what?).err()
 }
 

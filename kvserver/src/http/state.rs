@@ -107,8 +107,8 @@ impl ServerState {
     /// 401 if the token is not valid.
     pub(crate) fn identify(&self, head: &Parts) -> Result<Caller, Problem> {
         let token = match self.authenticator.mode() {
-            access::Mode::Off => None,
-            _ => access::token_in(|name| head.headers.get(name).map(|value| value.as_bytes())),
+            access::TokenMode::Off => None,
+            _ => access::token_from_headers(|name| head.headers.get(name).map(|value| value.as_bytes())),
         };
         match self.authenticator.identify(token) {
             // A browser may still send an expired cookie, and must reach the sign-in page.

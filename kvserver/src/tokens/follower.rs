@@ -2,7 +2,7 @@
 
 use super::store::{TOKENS, TokenStore};
 use crate::service::{Watch, WatchNotification, WatchOptions, WatchTarget};
-use access::{Authenticator, Deed, Grant, Mode, Record, Role, SPACE, Token};
+use access::{AuditEvent, Authenticator, Grant, Role, SPACE, Token, TokenMode, TokenRecord};
 use bytes::Bytes;
 use proto::request::Request;
 use proto::{Error, Level};
@@ -63,7 +63,7 @@ impl TokenSyncTask {
 
     /// Logs a warning if tokens are required and no admin token exists.
     async fn warn_if_no_admin(&self) {
-        if self.authenticator.mode() != Mode::Required {
+        if self.authenticator.mode() != TokenMode::Required {
             return;
         }
         self.authenticator.until(|tokens| tokens.knows_admin().is_ok()).await;
@@ -159,7 +159,7 @@ impl TokenSyncTask {
         if self.store.import_first_token(first, Grant::everything(Role::Admin), request_deadline()).await? {
             let who = own.map_or("a node", Token::name).to_owned();
             let what = format!("access.first_token_file: {} --role {}", first.name(), Role::Admin);
-            let deed = Deed { who, what, status: IMPORTED_STATUS };
+            let deed = AuditEvent { who, what, status: IMPORTED_STATUS };
             if let Err(error) = self.store.append_audit_entry(deed, request_deadline()).await {
                 tracing::warn!(%error, "the audit log lacks the first token");
             }
@@ -180,7 +180,7 @@ impl TokenSyncTask {
     }
 
     /// Whether the stored record matches this node's current token, and not an earlier one, as after a restore.
-    fn contains_own_token(&self, records: &[(String, Record)]) -> bool {
+    fn contains_own_token(&self, records: &[(String, TokenRecord)]) -> bool {
         let Some(own) = self.authenticator.own() else { return true };
         let record = records.iter().find(|(name, _)| name == own.name());
         record.is_some_and(|(_, record)| record.secrets.iter().any(|secret| secret.sha256.is(&own.digest())))

@@ -2,7 +2,8 @@
 
 use crate::service::{Operation, Reply, SequencedKey, Service, WriteLeaseOptions};
 use access::{
-    Authenticator, Deed, Grant, NODE_PREFIX, Record, Role, SECRET_BYTES, SPACE, Secret, Token, is_last_admin,
+    AuditEvent, Authenticator, Grant, NODE_PREFIX, Role, SECRET_BYTES, SPACE, StoredSecret, Token,
+    TokenRecord, is_last_admin,
 };
 use bytes::Bytes;
 use proto::request::{self, Request};
@@ -51,7 +52,7 @@ pub(crate) struct TokenStore {
 /// A newly issued token with its secret.
 pub(crate) struct IssuedToken {
     pub(crate) token: Token,
-    pub(crate) record: Record,
+    pub(crate) record: TokenRecord,
 }
 
 /// A stored audit entry.
@@ -89,7 +90,7 @@ impl TokenStore {
     }
 
     /// All records, by token name. A malformed record is skipped, so its token is unknown.
-    pub(crate) async fn list(&self, deadline: Instant) -> Result<Vec<(String, Record)>, Error> {
+    pub(crate) async fn list(&self, deadline: Instant) -> Result<Vec<(String, TokenRecord)>, Error> {
         let mut records = Vec::new();
         let mut after = None;
         loop {
@@ -187,13 +188,13 @@ impl TokenStore {
     }
 
     /// The record of a token as if the cluster kept it.
-    pub(super) fn named_record(&self, token: &Token, grant: Grant) -> (String, Record) {
+    pub(super) fn named_record(&self, token: &Token, grant: Grant) -> (String, TokenRecord) {
         (token.name().to_owned(), self.fresh_record(token, grant, None))
     }
 
-    fn fresh_record(&self, token: &Token, grant: Grant, lasts: Option<Duration>) -> Record {
+    fn fresh_record(&self, token: &Token, grant: Grant, lasts: Option<Duration>) -> TokenRecord {
         let created_ms = self.now_ms();
-        Record { grant, secrets: vec![secret_record(token, created_ms, lasts.map(millis))], created_ms }
+        TokenRecord { grant, secrets: vec![secret_record(token, created_ms, lasts.map(millis))], created_ms }
     }
 
     /// Imports an operator's first token once; it can be revoked like any other. Returns whether this call imported it.
@@ -245,8 +246,8 @@ impl TokenStore {
     }
 
     /// Appends an audit entry, and deletes the oldest beyond the limit.
-    pub(super) async fn append_audit_entry(&self, deed: Deed, deadline: Instant) -> Result<(), Error> {
-        let Deed { who, what, status } = deed;
+    pub(super) async fn append_audit_entry(&self, deed: AuditEvent, deadline: Instant) -> Result<(), Error> {
+        let AuditEvent { who, what, status } = deed;
         let noted = StoredAuditEntry { at_ms: self.now_ms(), who, what, status };
         let value = serde_json::to_vec(&noted).expect("text and numbers are JSON").into();
         let put =
@@ -286,7 +287,7 @@ impl TokenStore {
         }
     }
 
-    async fn read(&self, name: &str, deadline: Instant) -> Result<(Record, Version), Error> {
+    async fn read(&self, name: &str, deadline: Instant) -> Result<(TokenRecord, Version), Error> {
         match self.execute(Operation::Get { key: prefixed_key(TOKENS, name) }, deadline).await? {
             Reply::Value { value, version, .. } => {
                 let why = |error| Error::new(Code::Internal, format!("malformed token record: {error}"));
@@ -299,7 +300,7 @@ impl TokenStore {
     async fn put(
         &self,
         name: &str,
-        record: &Record,
+        record: &TokenRecord,
         expect: WritePrecondition,
         deadline: Instant,
     ) -> Result<(), Error> {
@@ -332,9 +333,9 @@ impl TokenStore {
 }
 
 /// The stored digest and expiry of a secret created at `now_ms`.
-fn secret_record(token: &Token, now_ms: u64, lasts_ms: Option<u64>) -> Secret {
+fn secret_record(token: &Token, now_ms: u64, lasts_ms: Option<u64>) -> StoredSecret {
     let until_ms = lasts_ms.map(|lasts_ms| now_ms.saturating_add(lasts_ms));
-    Secret { sha256: token.digest(), until_ms }
+    StoredSecret { sha256: token.digest(), until_ms }
 }
 
 fn unexpected_reply() -> Error {

@@ -1,7 +1,7 @@
 //! The cluster's tokens, as its nodes write and read them.
 
 use crate::fleet::{SHARDS, Settings, at, eventually};
-use access::{Authenticator, Mode, Token};
+use access::{Authenticator, Token, TokenMode};
 use kvserver::{Node, NodeConfig, NodeDependencies, fresh_token};
 use proto::Code;
 use raftstore::{SimulatedDisk, SimulatedNetwork};
@@ -33,7 +33,7 @@ impl Machine {
     /// Starts a node with a first token.
     async fn begin(&self, config: NodeConfig, first: &Token) -> (Node, Arc<Authenticator>) {
         let own = fresh_token(&format!("node-{}", config.node.0));
-        let authenticator = Arc::new(Authenticator::new(Mode::Required, Some(own)));
+        let authenticator = Arc::new(Authenticator::new(TokenMode::Required, Some(own)));
         let parts = NodeDependencies {
             disk: Some(Arc::new(self.disk.clone())),
             // It is on the host on which it listens.

@@ -2,7 +2,7 @@
 
 use crate::Stand;
 use crate::wire::{Answer, patiently};
-use ::access::{Authenticator, Grant, Mode, Record, Role, SECRET_BYTES, Secret, Token};
+use ::access::{Authenticator, Grant, Role, SECRET_BYTES, StoredSecret, Token, TokenMode, TokenRecord};
 use axum::Router;
 use axum::routing::get;
 use kvserver::http::ServerExtensions;
@@ -29,24 +29,24 @@ pub(crate) fn token(name: &str) -> Token {
 }
 
 pub(crate) fn authenticator() -> Arc<Authenticator> {
-    in_mode(Mode::Required)
+    in_mode(TokenMode::Required)
 }
 
-pub(crate) fn in_mode(mode: Mode) -> Arc<Authenticator> {
+pub(crate) fn in_mode(mode: TokenMode) -> Arc<Authenticator> {
     let authenticator = Authenticator::new(mode, None);
     authenticator.learn(records(), 0);
     Arc::new(authenticator)
 }
 
-pub(crate) fn records() -> Vec<(String, Record)> {
+pub(crate) fn records() -> Vec<(String, TokenRecord)> {
     let records = TOKENS.iter().map(|(name, role, keys, services)| {
         let grant = Grant {
             role: *role,
             keys: keys.iter().map(|keys| keys.parse().unwrap()).collect(),
             services: services.iter().map(|name| (*name).to_owned()).collect(),
         };
-        let secrets = vec![Secret { sha256: token(name).digest(), until_ms: None }];
-        ((*name).to_owned(), Record { grant, secrets, created_ms: 0 })
+        let secrets = vec![StoredSecret { sha256: token(name).digest(), until_ms: None }];
+        ((*name).to_owned(), TokenRecord { grant, secrets, created_ms: 0 })
     });
     records.collect()
 }
@@ -312,7 +312,7 @@ async fn what_waits_ends_with_its_token() {
 /// While tokens are optional, who has none does everything but decide who has one, as soon as there is an admin who has.
 #[tokio::test]
 async fn strangers_make_no_tokens() {
-    let stand = Stand::asking(in_mode(Mode::Optional)).await;
+    let stand = Stand::asking(in_mode(TokenMode::Optional)).await;
     let json = [("content-type", "application/json")];
     for (line, status) in [
         ("PUT /v1/kv/k", 201),

@@ -2,7 +2,7 @@
 
 use crate::Stand;
 use crate::access::{authenticator, batch, in_mode, token};
-use ::access::{Mode, Token};
+use ::access::{Token, TokenMode};
 use proto::{Operation, WritePrecondition};
 
 /// Every way to write the key `k` of `space`: request line, body and audit entry.
@@ -81,7 +81,7 @@ async fn leases_of_protected_keys_need_an_admin() {
 /// While tokens are optional, a caller without one may still configure the balancer, and is audited.
 #[tokio::test]
 async fn optional_tokens_still_audit() {
-    let authenticator = in_mode(Mode::Optional);
+    let authenticator = in_mode(TokenMode::Optional);
     let mut entries = authenticator.deeds().unwrap();
     let stand = Stand::asking(authenticator).await;
     assert_eq!(stand.ask("PUT /v1/spaces/balancer/kv/k", &[], b"v").await.status, 201);

@@ -3,7 +3,7 @@
 use crate::Stand;
 use crate::access::{in_mode, token};
 use crate::mounted::{SWITCH, echo, open};
-use ::access::Mode;
+use ::access::TokenMode;
 use axum::Router;
 use axum::routing::get;
 use kvserver::HttpConfig;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 const CONNECTIONS_MAX: usize = 24;
 const WATCH: &str = "GET /v1/watch?key=app/1";
 
-async fn stand(mode: Mode) -> Stand {
+async fn stand(mode: TokenMode) -> Stand {
     let (fake, network) = (Arc::new(crate::fake::Fake::default()), TcpNetwork::default());
     let config = HttpConfig { connections_max: CONNECTIONS_MAX, ..HttpConfig::default() };
     let mounted = Some(Router::new().route("/echo", get(echo)));
@@ -46,7 +46,7 @@ async fn exhaust(stand: &Stand, headers: &[(&str, &str)], caller: &str) -> Vec<c
 /// A token that holds all the streams it may locks out neither other tokens nor the node, and cannot pass for the node.
 #[tokio::test]
 async fn one_token_leaves_streams_to_others() {
-    let stand = stand(Mode::Required).await;
+    let stand = stand(TokenMode::Required).await;
     let bearer = |name| format!("Bearer {}", token(name).reveal());
     let app = bearer("app");
     let _watches = exhaust(&stand, &[("authorization", &app)], "the token app").await;
@@ -61,7 +61,7 @@ async fn one_token_leaves_streams_to_others() {
 /// Without tokens a caller is an IP address, and the node's services at the same address are another caller.
 #[tokio::test]
 async fn one_address_leaves_streams_to_the_node() {
-    let stand = stand(Mode::Off).await;
+    let stand = stand(TokenMode::Off).await;
     let _watches = exhaust(&stand, &[], "the address 127.0.0.1").await;
     let (_, head) = open(&stand, WATCH, &[("sec-flotilla", "node")]).await;
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");

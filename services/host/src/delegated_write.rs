@@ -1,7 +1,7 @@
 //! Writes that a service makes for a caller, who has named the key.
 
 use crate::host::Host;
-use access::{Caller, What, Witness, is_protected_space};
+use access::{AccessTarget, AuditGuard, Caller, is_protected_space};
 use axum::http::{Method, StatusCode};
 use client::Principal;
 use proto::{Error, Right};
@@ -32,12 +32,13 @@ impl Host {
         write: impl Future<Output = T>,
         status: impl FnOnce(&T) -> StatusCode,
     ) -> Result<T, Error> {
-        caller.may(Right::Write, What::Key(space, key))?;
+        caller.may(Right::Write, AccessTarget::Key(space, key))?;
         if !is_protected_space(space) {
             return Ok(write.await);
         }
         let authenticator = self.entrance(Right::Write).access.authenticator;
-        let witness = Witness::new(&authenticator, caller, format!("{verb} {space}/{}", key.escape_ascii()));
+        let witness =
+            AuditGuard::new(&authenticator, caller, format!("{verb} {space}/{}", key.escape_ascii()));
         let written = write.await;
         witness.saw(status(&written).as_u16());
         Ok(written)

@@ -83,7 +83,7 @@ impl Pass {
 
     /// Whether this node checks tokens.
     pub fn is_asked(&self) -> bool {
-        self.entrance.access.authenticator.mode() != access::Mode::Off
+        self.entrance.access.authenticator.mode() != access::TokenMode::Off
     }
 
     /// The authenticated caller.

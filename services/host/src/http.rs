@@ -232,6 +232,6 @@ fn identify(pass: &Pass, head: &Parts) -> Result<Caller, Error> {
         let mut parameters = head.uri.query()?.split('&').filter_map(|part| part.split_once('='));
         parameters.find(|(name, _)| *name == "token").map(|(_, token)| token)
     };
-    let token = access::token_in(header).or_else(of_consul).or_else(in_query);
+    let token = access::token_from_headers(header).or_else(of_consul).or_else(in_query);
     pass.identify(token.filter(|token| !token.is_empty()))
 }

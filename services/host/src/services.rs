@@ -12,7 +12,7 @@ use crate::settings::{DoorSettings, Settings};
 use crate::status::{Part, PartStatus, metrics};
 use crate::supervisor::supervise;
 use crate::task::Task;
-use access::{Caller, What};
+use access::{AccessTarget, Caller};
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::{Extension, Json, Router};
@@ -287,6 +287,6 @@ struct Time(#[schemars(with = "BTreeMap<String, i64>")] ClusterTime);
 
 /// For every valid token, however narrow, since every client of a service needs it.
 async fn cluster_time(State(host): State<Host>, caller: Extension<Caller>) -> Result<Json<Time>, Problem> {
-    caller.may(Read, What::Anything)?;
+    caller.may(Read, AccessTarget::Anything)?;
     Ok(Json(Time(host.fresh_time().await?)))
 }

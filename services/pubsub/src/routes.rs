@@ -9,7 +9,7 @@ use crate::socket;
 use crate::subscription::begin;
 use crate::talk::Talk;
 use crate::topics::{Published, Said, Topics};
-use access::What;
+use access::AccessTarget;
 use axum::extract::{Path, Query, State};
 use axum::http::HeaderMap;
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -151,7 +151,7 @@ async fn subscribe(
     }
     if query.group.is_some() {
         // A member takes messages from the group's other members.
-        caller.may(Write, What::Service(host.name()))?;
+        caller.may(Write, AccessTarget::Service(host.name()))?;
     }
     let mut wanted = query.wanted();
     let position = start_position(&topics, &wanted, last_event_id(&headers)?).await?;

@@ -2,7 +2,7 @@
 
 use crate::network::Network;
 use crate::rig::{Node, eventually};
-use access::{Authenticator, Grant, Mode, Record, Role, SECRET_BYTES, Secret, Token};
+use access::{Authenticator, Grant, Role, SECRET_BYTES, StoredSecret, Token, TokenMode, TokenRecord};
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -21,18 +21,21 @@ fn token(name: &str) -> Token {
     Token::new(name, [u8::try_from(name.len()).expect("short"); SECRET_BYTES])
 }
 
-fn records(names: &[&str]) -> Vec<(String, Record)> {
+fn records(names: &[&str]) -> Vec<(String, TokenRecord)> {
     let record = |name: &&str| {
         let services = vec![if *name == "other" { "chat".to_owned() } else { "madeup".to_owned() }];
         let role = if *name == "reader" { Role::Read } else { Role::Write };
-        let secrets = vec![Secret { sha256: token(name).digest(), until_ms: None }];
-        ((*name).to_owned(), Record { grant: Grant { role, keys: vec![], services }, secrets, created_ms: 0 })
+        let secrets = vec![StoredSecret { sha256: token(name).digest(), until_ms: None }];
+        (
+            (*name).to_owned(),
+            TokenRecord { grant: Grant { role, keys: vec![], services }, secrets, created_ms: 0 },
+        )
     };
     names.iter().map(record).collect()
 }
 
 fn access(public: &[&str]) -> Access {
-    let authenticator = Authenticator::new(Mode::Required, None);
+    let authenticator = Authenticator::new(TokenMode::Required, None);
     authenticator.learn(records(&NAMES), 0);
     Access {
         authenticator: Arc::new(authenticator),
