@@ -58,7 +58,7 @@ impl Credentials {
     #[cfg(feature = "tls")]
     pub fn with_authority(self, file: &Path) -> Result<Self, Error> {
         let refused = |error: tls::Error| Error::Config { field: "authority", reason: error.to_string() };
-        let config = tls::trusting(file).map_err(refused)?;
+        let config = tls::client_config_with_ca(file).map_err(refused)?;
         Ok(Self { encryption: Encryption::Trusting(Arc::new(config)), ..self })
     }
 
@@ -105,7 +105,7 @@ impl Credentials {
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy();
         match &self.encryption {
-            Encryption::Off => builder.tls_backend_preconfigured(tls::plain()),
+            Encryption::Off => builder.tls_backend_preconfigured(tls::plaintext_client_config()),
             Encryption::Trusting(config) => builder.tls_backend_preconfigured(ClientConfig::clone(config)),
             Encryption::OfNode(tls) => builder.tls_backend_preconfigured(tls.client_config()),
         }

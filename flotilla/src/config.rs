@@ -152,7 +152,7 @@ impl Config {
         self.audit.validate().map_err(|what| format!("audit.{what}"))?;
         self.tls.validate().map_err(|what| format!("tls.{what}"))?;
         let is_safe =
-            self.tls.mode == ::tls::Mode::Required && self.access.tokens == ::access::TokenMode::Required;
+            self.tls.mode == ::tls::TlsMode::Required && self.access.tokens == ::access::TokenMode::Required;
         let nodes = [("peer_listen", &self.peer_listen), ("http_listen", &self.http_listen)];
         let nodes = nodes.map(|(field, address)| (field.to_owned(), address.as_str()));
         let services = self.services.addresses();

@@ -8,7 +8,7 @@ use raftstore::{Listener, Network, Stream, TcpNetwork};
 use rustls::pki_types::ServerName;
 use std::io;
 use std::sync::Arc;
-use tls::{Accepted, Audience, Explained, Tls, explained};
+use tls::{ErrorExplainingStream, ListenerAudience, MaybeTlsStream, Tls, explain_tls_error};
 
 /// Separates a resolved address from its host name.
 const FOUND_UNDER: char = '@';
@@ -18,7 +18,7 @@ const FOUND_UNDER: char = '@';
 pub(crate) struct Secured {
     pub(crate) tcp: TcpNetwork,
     pub(crate) tls: Arc<Tls>,
-    pub(crate) audience: Audience,
+    pub(crate) audience: ListenerAudience,
 }
 
 /// Writes the metrics for the validity period of the node's certificates.
@@ -36,7 +36,7 @@ pub(crate) fn metrics(tls: &Tls, into: &mut MetricsText) {
 struct Accepting {
     inner: Box<dyn Listener>,
     tls: Arc<Tls>,
-    audience: Audience,
+    audience: ListenerAudience,
 }
 
 impl Network for Secured {
@@ -58,8 +58,8 @@ impl Network for Secured {
             let Some(connector) = self.tls.connector() else { return Ok(stream) };
             let named = ServerName::try_from(name.to_owned());
             let named = named.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-            let stream = connector.connect(named, stream).await.map_err(explained)?;
-            Ok(Box::new(Explained(stream)) as Box<dyn Stream>)
+            let stream = connector.connect(named, stream).await.map_err(explain_tls_error)?;
+            Ok(Box::new(ErrorExplainingStream(stream)) as Box<dyn Stream>)
         })
     }
 
@@ -76,7 +76,7 @@ impl Listener for Accepting {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>> {
         Box::pin(async move {
             let (stream, peer) = self.inner.accept().await?;
-            let stream = Explained(Accepted::new(stream, &self.tls, self.audience));
+            let stream = ErrorExplainingStream(MaybeTlsStream::new(stream, &self.tls, self.audience));
             Ok((Box::new(stream) as Box<dyn Stream>, peer))
         })
     }

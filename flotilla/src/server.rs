@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::Audience;
+use tls::ListenerAudience;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -172,7 +172,7 @@ async fn serve_once(
     let access = access_of(&config, id, audited_spaces);
     let first_token = first_token(&config)?;
     let secured = |audience| Arc::new(Secured { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
-    let (network, clients) = (secured(Audience::Nodes), secured(Audience::Clients));
+    let (network, clients) = (secured(ListenerAudience::Nodes), secured(ListenerAudience::Clients));
     let peer_check = PeerCheck { config: node_config.clone(), network: network.clone() };
     let parts = NodeDependencies { first_token, network, clients, ..NodeDependencies::default() };
     let traces = config.traces.destination().map_err(|what| Failure::Usage(format!("traces.{what}")))?;

@@ -7,8 +7,8 @@
 //! reconnect. A listener that requires TLS sends nothing before the handshake, except to direct a plain HTTP client to
 //! `https`.
 
-use crate::keeper::{Audience, Tls};
-use crate::plain_http::Rejection;
+use crate::keeper::{ListenerAudience, Tls};
+use crate::plain_http::PlaintextRejection;
 use rustls::ServerConfig;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -25,72 +25,74 @@ const HANDSHAKE: u8 = 0x16;
 
 /// How long a server that speaks first waits for the client's first byte. It allows for a lost handshake, which is
 /// retransmitted after 200 ms and a few round trips.
-const SILENCE_MAX: Duration = Duration::from_millis(300);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// An accepted connection that detects whether its client uses TLS.
-pub struct Accepted<S> {
-    way: Way<S>,
+pub struct MaybeTlsStream<S> {
+    phase: ConnectionPhase<S>,
 }
 
-enum Way<S> {
+enum ConnectionPhase<S> {
     /// Nothing has come yet.
     New {
-        stream: Begun<S>,
+        stream: PeekedStream<S>,
         config: Arc<ServerConfig>,
         /// The timer for the client's first byte; `None` if plain connections are not allowed.
         silence: Option<Pin<Box<Sleep>>>,
-        audience: Audience,
+        audience: ListenerAudience,
     },
-    Shaking(Box<Accept<Begun<S>>>),
-    Secure(Box<TlsStream<Begun<S>>>),
-    Plain(Begun<S>),
+    Handshaking(Box<Accept<PeekedStream<S>>>),
+    Secure(Box<TlsStream<PeekedStream<S>>>),
+    Plain(PeekedStream<S>),
     /// A client connected without TLS, which is required.
-    Rejecting(Begun<S>, Rejection),
+    Rejecting(PeekedStream<S>, PlaintextRejection),
     /// The connection failed, or is between two phases.
     Broken,
 }
 
 /// A stream that replays its already consumed first byte.
-struct Begun<S> {
+struct PeekedStream<S> {
     first: Option<u8>,
     stream: S,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     /// Wraps a connection accepted from `audience`.
-    pub fn new(stream: S, tls: &Tls, audience: Audience) -> Self {
-        let stream = Begun { first: None, stream };
-        let way = match tls.server(audience) {
-            None => Way::Plain(stream),
+    pub fn new(stream: S, tls: &Tls, audience: ListenerAudience) -> Self {
+        let stream = PeekedStream { first: None, stream };
+        let way = match tls.server_config(audience) {
+            None => ConnectionPhase::Plain(stream),
             Some(config) => {
-                let silence = tls.mode().takes_plain().then(|| Box::pin(sleep(SILENCE_MAX)));
-                Way::New { stream, config, silence, audience }
+                let silence = tls.mode().takes_plain().then(|| Box::pin(sleep(FIRST_BYTE_TIMEOUT)));
+                ConnectionPhase::New { stream, config, silence, audience }
             }
         };
-        Self { way }
+        Self { phase: way }
     }
 
     /// The underlying stream; `None` if the handshake failed.
     pub fn stream(&self) -> Option<&S> {
-        match &self.way {
-            Way::New { stream, .. } | Way::Plain(stream) | Way::Rejecting(stream, _) => Some(&stream.stream),
-            Way::Shaking(shaking) => shaking.get_ref().map(|begun| &begun.stream),
-            Way::Secure(secure) => Some(&secure.get_ref().0.stream),
-            Way::Broken => None,
+        match &self.phase {
+            ConnectionPhase::New { stream, .. }
+            | ConnectionPhase::Plain(stream)
+            | ConnectionPhase::Rejecting(stream, _) => Some(&stream.stream),
+            ConnectionPhase::Handshaking(shaking) => shaking.get_ref().map(|begun| &begun.stream),
+            ConnectionPhase::Secure(secure) => Some(&secure.get_ref().0.stream),
+            ConnectionPhase::Broken => None,
         }
     }
 
     /// Whether the connection is encrypted.
     pub fn is_secure(&self) -> bool {
-        matches!(self.way, Way::Secure(_))
+        matches!(self.phase, ConnectionPhase::Secure(_))
     }
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            match &mut self.way {
-                Way::Plain(_) | Way::Secure(_) => return Poll::Ready(Ok(())),
-                Way::Broken => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-                Way::New { stream, silence, audience, .. } => {
+            match &mut self.phase {
+                ConnectionPhase::Plain(_) | ConnectionPhase::Secure(_) => return Poll::Ready(Ok(())),
+                ConnectionPhase::Broken => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
+                ConnectionPhase::New { stream, silence, audience, .. } => {
                     let mut byte = [0];
                     let mut into = ReadBuf::new(&mut byte);
                     ready!(Pin::new(&mut stream.stream).poll_read(cx, &mut into))?;
@@ -99,67 +101,74 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Accepted<S> {
                     let is_plain = first != Some(HANDSHAKE);
                     let is_refused = is_plain && first.is_some() && silence.is_none();
                     // The port for nodes serves no HTTPS either.
-                    if is_refused && *audience == Audience::Nodes {
-                        self.way = Way::Broken;
-                        return Poll::Ready(Err(plain_refused()));
+                    if is_refused && *audience == ListenerAudience::Nodes {
+                        self.phase = ConnectionPhase::Broken;
+                        return Poll::Ready(Err(plaintext_rejected_error()));
                     }
-                    let Way::New { stream, config, .. } = std::mem::replace(&mut self.way, Way::Broken)
+                    let ConnectionPhase::New { stream, config, .. } =
+                        std::mem::replace(&mut self.phase, ConnectionPhase::Broken)
                     else {
                         unreachable!("the phase was just matched")
                     };
-                    self.way = match is_plain {
-                        true if is_refused => Way::Rejecting(stream, Rejection::new()),
-                        true => Way::Plain(stream),
-                        false => Way::Shaking(Box::new(TlsAcceptor::from(config).accept(stream))),
+                    self.phase = match is_plain {
+                        true if is_refused => ConnectionPhase::Rejecting(stream, PlaintextRejection::new()),
+                        true => ConnectionPhase::Plain(stream),
+                        false => {
+                            ConnectionPhase::Handshaking(Box::new(TlsAcceptor::from(config).accept(stream)))
+                        }
                     };
                 }
-                Way::Rejecting(stream, rejection) => {
+                ConnectionPhase::Rejecting(stream, rejection) => {
                     let rejected = ready!(rejection.poll(cx, stream));
-                    self.way = Way::Broken;
-                    return Poll::Ready(rejected.and(Err(plain_refused())));
+                    self.phase = ConnectionPhase::Broken;
+                    return Poll::Ready(rejected.and(Err(plaintext_rejected_error())));
                 }
-                Way::Shaking(shaking) => {
+                ConnectionPhase::Handshaking(shaking) => {
                     let shaken = ready!(Pin::new(shaking).poll(cx));
-                    self.way = Way::Broken;
-                    self.way = Way::Secure(Box::new(shaken?));
+                    self.phase = ConnectionPhase::Broken;
+                    self.phase = ConnectionPhase::Secure(Box::new(shaken?));
                 }
             }
         }
     }
 
     /// Like `poll_ready`, for a server with data to send that the client may be waiting for.
-    fn poll_ready_to_speak(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_ready_to_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Poll::Ready(is_ready) = self.poll_ready(cx) {
             return Poll::Ready(is_ready);
         }
-        let Way::New { silence: Some(silence), .. } = &mut self.way else { return Poll::Pending };
+        let ConnectionPhase::New { silence: Some(silence), .. } = &mut self.phase else {
+            return Poll::Pending;
+        };
         ready!(silence.as_mut().poll(cx));
-        if let Way::New { stream, .. } = std::mem::replace(&mut self.way, Way::Broken) {
-            self.way = Way::Plain(stream);
+        if let ConnectionPhase::New { stream, .. } =
+            std::mem::replace(&mut self.phase, ConnectionPhase::Broken)
+        {
+            self.phase = ConnectionPhase::Plain(stream);
         }
         Poll::Ready(Ok(()))
     }
 }
 
-fn plain_refused() -> io::Error {
+fn plaintext_rejected_error() -> io::Error {
     let why = "rejected a plain connection: this listener requires TLS";
     io::Error::new(io::ErrorKind::ConnectionRefused, why)
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Accepted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for MaybeTlsStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_ready(cx))?;
-        match &mut self.way {
-            Way::Secure(stream) => match ready!(Pin::new(stream).poll_read(cx, into)) {
+        match &mut self.phase {
+            ConnectionPhase::Secure(stream) => match ready!(Pin::new(stream).poll_read(cx, into)) {
                 // Treat a close without `close_notify` as a normal end of stream.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
                 read => Poll::Ready(read),
             },
-            Way::Plain(stream) => Pin::new(stream).poll_read(cx, into),
+            ConnectionPhase::Plain(stream) => Pin::new(stream).poll_read(cx, into),
             _ => unreachable!("a connection that is ready is one or the other"),
         }
     }
@@ -168,13 +177,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Accepted<S> {
 /// Runs `$write` on `$stream`, whether plain or encrypted.
 macro_rules! with {
     ($self:ident, $cx:ident, $stream:ident => $write:expr) => {{
-        ready!($self.poll_ready_to_speak($cx))?;
-        match &mut $self.way {
-            Way::Secure(stream) => {
+        ready!($self.poll_ready_to_write($cx))?;
+        match &mut $self.phase {
+            ConnectionPhase::Secure(stream) => {
                 let $stream = Pin::new(stream);
                 $write
             }
-            Way::Plain(stream) => {
+            ConnectionPhase::Plain(stream) => {
                 let $stream = Pin::new(stream);
                 $write
             }
@@ -183,7 +192,7 @@ macro_rules! with {
     }};
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Accepted<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for MaybeTlsStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
         with!(self, cx, stream => stream.poll_write(cx, from))
     }
@@ -201,26 +210,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Accepted<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.way {
-            Way::Secure(stream) => Pin::new(stream).poll_flush(cx),
-            Way::Plain(stream) => Pin::new(stream).poll_flush(cx),
+        match &mut self.phase {
+            ConnectionPhase::Secure(stream) => Pin::new(stream).poll_flush(cx),
+            ConnectionPhase::Plain(stream) => Pin::new(stream).poll_flush(cx),
             // Nothing was written yet.
             _ => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.way {
-            Way::Secure(stream) => Pin::new(stream).poll_shutdown(cx),
-            Way::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Way::New { stream, .. } => Pin::new(stream).poll_shutdown(cx),
+        match &mut self.phase {
+            ConnectionPhase::Secure(stream) => Pin::new(stream).poll_shutdown(cx),
+            ConnectionPhase::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
+            ConnectionPhase::New { stream, .. } => Pin::new(stream).poll_shutdown(cx),
             // The stream closes when this is dropped.
-            Way::Shaking(_) | Way::Rejecting(..) | Way::Broken => Poll::Ready(Ok(())),
+            ConnectionPhase::Handshaking(_) | ConnectionPhase::Rejecting(..) | ConnectionPhase::Broken => {
+                Poll::Ready(Ok(()))
+            }
         }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Begun<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PeekedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -236,7 +247,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Begun<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Begun<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PeekedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, from)
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// The paths of a node's TLS identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Files {
+pub struct CertificateFiles {
     /// Its certificate, followed by any intermediates.
     pub certificate: PathBuf,
     /// The certificate's key.
@@ -33,20 +33,21 @@ impl Error {
 }
 
 /// All certificates in a file, at least one.
-pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub(crate) fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match found {
         Ok(found) if found.is_empty() => Err(Error::new(path, "there is no certificate in it")),
-        found => found.map_err(|error| Error::new(path, unreadable(error, "certificate"))),
+        found => found.map_err(|error| Error::new(path, describe_pem_error(error, "certificate"))),
     }
 }
 
-pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| Error::new(path, unreadable(error, "private key")))
+pub(crate) fn load_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    PrivateKeyDer::from_pem_file(path)
+        .map_err(|error| Error::new(path, describe_pem_error(error, "private key")))
 }
 
 /// Describes why no `what` could be read from a file, without quoting its contents.
-fn unreadable(error: pem::Error, what: &str) -> String {
+fn describe_pem_error(error: pem::Error, what: &str) -> String {
     let damaged = |how| format!("it is damaged, copy it again: {how}");
     match error {
         pem::Error::MissingSectionEnd { .. } => damaged("a line -----END is missing"),
@@ -59,9 +60,9 @@ fn unreadable(error: pem::Error, what: &str) -> String {
 }
 
 /// Loads the trusted CA certificates from a file.
-pub(crate) fn trusted(path: &Path) -> Result<RootCertStore, Error> {
+pub(crate) fn load_root_store(path: &Path) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
+    for certificate in load_certificates(path)? {
         roots.add(certificate).map_err(|error| Error::new(path, error))?;
     }
     Ok(roots)

@@ -1,12 +1,12 @@
 //! A process's TLS configuration, loaded from files and reloadable at run time.
 
-use crate::files::{Error, Files, certificates, key, trusted};
-use crate::mode::Mode;
-use crate::peers::{PeerVerifier, check};
-use crate::trial::{Flaw, Trial};
-use crate::validity::{Validity, validity};
+use crate::files::{CertificateFiles, Error, load_certificates, load_private_key, load_root_store};
+use crate::mode::TlsMode;
+use crate::peers::{PeerVerifier, check_peer_hostname};
+use crate::trial::{CertificateProblem, CertificateSelfCheck};
+use crate::validity::{ValidityPeriod, parse_validity};
 use crate::verifier::{self, ServerVerifier};
-use crate::{client, provider};
+use crate::{client_config_builder, crypto_provider};
 use rustls::client::WebPkiServerVerifier;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ServerConfig};
@@ -17,7 +17,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 /// Who connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Audience {
+pub enum ListenerAudience {
     /// Clients, which authenticate with a token.
     Clients,
     /// Other nodes, which present a certificate signed by the CA.
@@ -26,55 +26,55 @@ pub enum Audience {
 
 /// A node's identity, and the peers that it accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Settings {
+pub struct TlsSettings {
     /// The paths of its identity.
-    pub files: Files,
+    pub files: CertificateFiles,
     /// A peer's certificate must be valid for one of these names or addresses, such as `n1.example.com` or the wildcard
     /// `*.nodes.example.com`. If empty, any certificate signed by the CA is accepted.
     pub peer_hostnames: Vec<String>,
 }
 
-impl From<Files> for Settings {
-    fn from(files: Files) -> Self {
+impl From<CertificateFiles> for TlsSettings {
+    fn from(files: CertificateFiles) -> Self {
         Self { files, ..Self::default() }
     }
 }
 
 /// A process's reloadable TLS configuration. The default encrypts nothing.
 #[derive(Default)]
-pub struct Tls(RwLock<State>);
+pub struct Tls(RwLock<LoadedTlsState>);
 
 /// The configuration for new connections.
 #[derive(Default)]
-struct State {
-    mode: Mode,
-    settings: Settings,
+struct LoadedTlsState {
+    mode: TlsMode,
+    settings: TlsSettings,
     /// The digest of the settings and files, to detect changes.
     digest: Option<[u8; 32]>,
-    identity: Option<Identity>,
+    identity: Option<TlsIdentity>,
 }
 
 #[derive(Clone)]
-struct Identity {
+struct TlsIdentity {
     for_clients: Arc<ServerConfig>,
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
     trusted: Arc<WebPkiServerVerifier>,
-    trial: Trial,
+    self_check: CertificateSelfCheck,
     /// Whether the certificate passes this node's own peer hostname check.
     is_peer: bool,
     /// Of the first certificate that expires.
-    validity: Option<Validity>,
+    validity: Option<ValidityPeriod>,
 }
 
 impl Tls {
     /// Loads the files if the mode needs them. A certificate that peers would reject is still loaded, as there is no better
-    /// one: see [`flaw`](Self::flaw).
+    /// one: see [`flaw`](Self::certificate_problem).
     ///
     /// # Errors
     /// Which file is wrong.
-    pub fn new(mode: Mode, settings: impl Into<Settings>) -> Result<Self, Error> {
-        Ok(Self(RwLock::new(State::default().next(mode, settings.into())?)))
+    pub fn new(mode: TlsMode, settings: impl Into<TlsSettings>) -> Result<Self, Error> {
+        Ok(Self(RwLock::new(LoadedTlsState::default().load_next(mode, settings.into())?)))
     }
 
     /// Applies the mode, settings and current files; returns whether anything changed. On error nothing changes. It is also
@@ -82,12 +82,12 @@ impl Tls {
     ///
     /// # Errors
     /// Which file is wrong.
-    pub fn reload(&self, mode: Mode, settings: impl Into<Settings>) -> Result<bool, Error> {
-        let next = self.state().next(mode, settings.into())?;
+    pub fn reload(&self, mode: TlsMode, settings: impl Into<TlsSettings>) -> Result<bool, Error> {
+        let next = self.state().load_next(mode, settings.into())?;
         let mut state = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let has_changed = (state.mode, state.digest) != (next.mode, next.digest);
         if state.digest != next.digest {
-            next.check_against(&state)?;
+            next.check_no_regression(&state)?;
         }
         *state = next;
         Ok(has_changed)
@@ -106,7 +106,7 @@ impl Tls {
     }
 
     /// The current TLS mode.
-    pub fn mode(&self) -> Mode {
+    pub fn mode(&self) -> TlsMode {
         self.state().mode
     }
 
@@ -128,23 +128,23 @@ impl Tls {
     /// Why a peer that trusts this process's CA would reject its certificate; `None` if it would not.
     pub fn flaw(&self) -> Option<Error> {
         let state = self.state();
-        Some(state.error(state.flaw()?))
+        Some(state.to_error(state.certificate_problem()?))
     }
 
     /// The `hosts` that this process's certificate does not cover. Clients that connect through them reject it.
     pub fn unnamed<'a>(&self, hosts: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
         let state = self.state();
         let Some(identity) = &state.identity else { return Vec::new() };
-        hosts.into_iter().filter(|host| !identity.trial.is_for(host)).collect()
+        hosts.into_iter().filter(|host| !identity.self_check.covers_host(host)).collect()
     }
 
     /// The configuration for accepting connections; `None` if TLS is off.
-    pub(crate) fn server(&self, audience: Audience) -> Option<Arc<ServerConfig>> {
+    pub(crate) fn server_config(&self, audience: ListenerAudience) -> Option<Arc<ServerConfig>> {
         let state = self.state();
         let identity = state.identity.as_ref()?;
         Some(match audience {
-            Audience::Clients => identity.for_clients.clone(),
-            Audience::Nodes => identity.for_nodes.clone(),
+            ListenerAudience::Clients => identity.for_clients.clone(),
+            ListenerAudience::Nodes => identity.for_nodes.clone(),
         })
     }
 
@@ -158,22 +158,23 @@ impl Tls {
     /// A configuration for an HTTP client that follows reloads.
     pub fn client_config(self: &Arc<Self>) -> ClientConfig {
         let tls = self.clone();
-        verifier::trusting(move || Some(tls.state().identity.as_ref()?.trusted.clone()))
+        verifier::client_config_with_authorities(move || Some(tls.state().identity.as_ref()?.trusted.clone()))
     }
 
-    fn state(&self) -> RwLockReadGuard<'_, State> {
+    fn state(&self) -> RwLockReadGuard<'_, LoadedTlsState> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl LoadedTlsState {
     /// Builds the state from the mode, settings and current files.
-    fn next(&self, mode: Mode, settings: Settings) -> Result<Self, Error> {
+    fn load_next(&self, mode: TlsMode, settings: TlsSettings) -> Result<Self, Error> {
         let (digest, identity) = match mode {
-            Mode::Off => (None, None),
+            TlsMode::Off => (None, None),
             _ => {
-                let digest = digest(&settings)?;
-                let identity = self.known(digest).map_or_else(|| Identity::read(&settings), Ok)?;
+                let digest = settings_digest(&settings)?;
+                let identity =
+                    self.cached_identity(digest).map_or_else(|| TlsIdentity::load(&settings), Ok)?;
                 (Some(digest), Some(identity))
             }
         };
@@ -181,23 +182,25 @@ impl State {
     }
 
     /// Rejects a certificate that more peers would reject than the current one.
-    fn check_against(&self, before: &Self) -> Result<(), Error> {
-        match self.flaw() {
-            Some(flaw) if before.flaw().is_none_or(|known| known.by < flaw.by) => Err(self.error(flaw)),
+    fn check_no_regression(&self, before: &Self) -> Result<(), Error> {
+        match self.certificate_problem() {
+            Some(flaw) if before.certificate_problem().is_none_or(|known| known.by < flaw.by) => {
+                Err(self.to_error(flaw))
+            }
             _ => Ok(()),
         }
     }
 
-    fn flaw(&self) -> Option<Flaw> {
-        self.identity.as_ref()?.trial.flaw(&self.settings.files.authority)
+    fn certificate_problem(&self) -> Option<CertificateProblem> {
+        self.identity.as_ref()?.self_check.find_problem(&self.settings.files.authority)
     }
 
-    fn error(&self, flaw: Flaw) -> Error {
+    fn to_error(&self, flaw: CertificateProblem) -> Error {
         Error::new(&self.settings.files.certificate, flaw.why)
     }
 
     /// The current identity, if it was loaded from files with this digest.
-    fn known(&self, digest: [u8; 32]) -> Option<Identity> {
+    fn cached_identity(&self, digest: [u8; 32]) -> Option<TlsIdentity> {
         self.identity.clone().filter(|_| self.digest == Some(digest))
     }
 }
@@ -206,14 +209,14 @@ impl State {
 ///
 /// # Errors
 /// If the file has no usable certificate.
-pub fn trusting(authority: &Path) -> Result<ClientConfig, Error> {
-    Ok(client().with_root_certificates(trusted(authority)?).with_no_client_auth())
+pub fn client_config_with_ca(authority: &Path) -> Result<ClientConfig, Error> {
+    Ok(client_config_builder().with_root_certificates(load_root_store(authority)?).with_no_client_auth())
 }
 
-impl Identity {
-    fn read(Settings { files, peer_hostnames }: &Settings) -> Result<Self, Error> {
-        let (chain, own) = (certificates(&files.certificate)?, key(&files.key)?);
-        let roots = Arc::new(trusted(&files.authority)?);
+impl TlsIdentity {
+    fn load(TlsSettings { files, peer_hostnames }: &TlsSettings) -> Result<Self, Error> {
+        let (chain, own) = (load_certificates(&files.certificate)?, load_private_key(&files.key)?);
+        let roots = Arc::new(load_root_store(&files.authority)?);
         let mismatch = |error: rustls::Error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 Error::new(&files.certificate, format!("its key is another than {}", files.key.display()))
@@ -223,32 +226,32 @@ impl Identity {
         let unusable = |error: &dyn fmt::Display| Error::new(&files.authority, error);
         let server = || {
             let builder =
-                ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+                ServerConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions();
             builder.expect("it has the ciphers of all versions")
         };
-        let nodes = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build();
+        let nodes = WebPkiClientVerifier::builder_with_provider(roots.clone(), crypto_provider()).build();
         let nodes = nodes.map_err(|error| unusable(&error))?;
-        let trusted = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build();
+        let trusted = WebPkiServerVerifier::builder_with_provider(roots.clone(), crypto_provider()).build();
         let trusted = trusted.map_err(|error| unusable(&error))?;
-        let trial = Trial { chain: chain.clone(), roots, nodes: nodes.clone() };
+        let trial = CertificateSelfCheck { chain: chain.clone(), roots, nodes: nodes.clone() };
         let nodes = Arc::new(PeerVerifier { hostnames: peer_hostnames.clone(), verifier: nodes });
         let own_authorities = trusted.clone();
         let authorities = move || Some(own_authorities.clone());
         let to_nodes = Arc::new(ServerVerifier { authorities, hostnames: peer_hostnames.clone() });
-        let client = client().dangerous().with_custom_certificate_verifier(to_nodes);
+        let client = client_config_builder().dangerous().with_custom_certificate_verifier(to_nodes);
         let for_clients = server().with_no_client_auth().with_single_cert(chain.clone(), own.clone_key());
         let for_nodes =
             server().with_client_cert_verifier(nodes).with_single_cert(chain.clone(), own.clone_key());
         let mut for_clients = for_clients.map_err(mismatch)?;
-        let is_peer = check(&chain[0], peer_hostnames).is_ok();
-        let validity = chain.iter().filter_map(validity).min_by_key(|validity| validity.expires);
+        let is_peer = check_peer_hostname(&chain[0], peer_hostnames).is_ok();
+        let validity = chain.iter().filter_map(parse_validity).min_by_key(|validity| validity.expires);
         for_clients.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self {
             for_clients: Arc::new(for_clients),
             for_nodes: Arc::new(for_nodes.map_err(mismatch)?),
             to_nodes: Arc::new(client.with_client_auth_cert(chain, own).map_err(mismatch)?),
             trusted,
-            trial,
+            self_check: trial,
             is_peer,
             validity,
         })
@@ -256,7 +259,7 @@ impl Identity {
 }
 
 /// The digest of the settings and the files' contents.
-fn digest(Settings { files, peer_hostnames }: &Settings) -> Result<[u8; 32], Error> {
+fn settings_digest(TlsSettings { files, peer_hostnames }: &TlsSettings) -> Result<[u8; 32], Error> {
     let mut sum = Sha256::new();
     sum.update(peer_hostnames.join(","));
     for path in [&files.certificate, &files.key, &files.authority] {

@@ -7,7 +7,7 @@
 //!
 //! # Changing over
 //! A listener can accept both plain and encrypted connections, because no other supported protocol starts with TLS's first
-//! byte. A cluster can therefore migrate through the steps of [`Mode`] without rejecting connections. Files and mode can be
+//! byte. A cluster can therefore migrate through the steps of [`TlsMode`] without rejecting connections. Files and mode can be
 //! [reloaded](Tls::reload) at any time and apply to new connections.
 
 mod accepted;
@@ -23,26 +23,36 @@ mod trial;
 mod validity;
 mod verifier;
 
-pub use accepted::Accepted;
-pub use files::{Error, Files};
-pub use keeper::{Audience, Settings, Tls, trusting};
-pub use meaning::{Explained, explained};
-pub use mode::Mode;
+pub use accepted::MaybeTlsStream;
+pub use files::{CertificateFiles, Error};
+pub use keeper::{ListenerAudience, Tls, TlsSettings, client_config_with_ca};
+pub use meaning::{ErrorExplainingStream, explain_tls_error};
+pub use mode::TlsMode;
 pub use peers::is_peer_hostname;
-pub use verifier::{of_this_machine, plain};
+pub use verifier::{plaintext_client_config, system_roots_client_config};
 
 use rustls::crypto::CryptoProvider;
 use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use std::sync::{Arc, OnceLock};
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    CertificateFiles as Files, ErrorExplainingStream as Explained, ListenerAudience as Audience,
+    MaybeTlsStream as Accepted, TlsMode as Mode, TlsSettings as Settings, client_config_with_ca as trusting,
+    explain_tls_error as explained, plaintext_client_config as plain,
+    system_roots_client_config as of_this_machine,
+};
+
 /// The process-wide crypto provider.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
     static OWN: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     OWN.get_or_init(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider())).clone()
 }
 
 /// The base of every client configuration.
-pub(crate) fn client() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+pub(crate) fn client_config_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder =
+        ClientConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions();
     builder.expect("it has the ciphers of all versions")
 }

@@ -7,15 +7,15 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A stream that translates TLS errors on reads.
-pub struct Explained<S>(pub S);
+pub struct ErrorExplainingStream<S>(pub S);
 
 /// Replaces a known TLS error with an explanation; returns other errors unchanged.
-pub fn explained(error: io::Error) -> io::Error {
-    let meaning = error.get_ref().and_then(|inner| inner.downcast_ref()).and_then(meaning);
+pub fn explain_tls_error(error: io::Error) -> io::Error {
+    let meaning = error.get_ref().and_then(|inner| inner.downcast_ref()).and_then(describe_tls_error);
     meaning.map_or_else(|| error, |meaning| io::Error::new(io::ErrorKind::InvalidData, meaning))
 }
 
-fn meaning(error: &Error) -> Option<&'static str> {
+fn describe_tls_error(error: &Error) -> Option<&'static str> {
     use CertificateError as Of;
     Some(match error {
         Error::InvalidMessage(_) => {
@@ -43,17 +43,17 @@ fn meaning(error: &Error) -> Option<&'static str> {
     })
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Explained<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ErrorExplainingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, into).map_err(explained)
+        Pin::new(&mut self.0).poll_read(cx, into).map_err(explain_tls_error)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Explained<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ErrorExplainingStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, from)
     }

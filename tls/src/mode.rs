@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Each step can be applied or reverted node by node: adjacent modes interoperate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Mode {
+pub enum TlsMode {
     /// Nothing is encrypted.
     #[default]
     Off,
@@ -17,7 +17,7 @@ pub enum Mode {
     Required,
 }
 
-impl Mode {
+impl TlsMode {
     /// Whether plain connections are accepted.
     pub fn takes_plain(self) -> bool {
         self < Self::Required

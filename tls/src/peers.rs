@@ -14,9 +14,9 @@ use webpki::EndEntityCert;
 const ANY_LABEL: &str = "*.";
 
 /// The most certificate names listed in an error; there may be hundreds.
-const TOLD_MAX: usize = 5;
+const REPORTED_NAMES_MAX: usize = 5;
 
-/// Whether a text can be among those that [`Settings::peer_hostnames`](crate::Settings::peer_hostnames) holds.
+/// Whether a text can be among those that [`TlsSettings::peer_hostnames`](crate::TlsSettings::peer_hostnames) holds.
 pub fn is_peer_hostname(name: &str) -> bool {
     match name.strip_prefix(ANY_LABEL) {
         Some(domain) => !domain.ends_with('.') && DnsName::try_from(domain).is_ok(),
@@ -28,23 +28,26 @@ pub fn is_peer_hostname(name: &str) -> bool {
 ///
 /// # Errors
 /// Which names it has instead.
-pub(crate) fn check(certificate: &CertificateDer<'_>, hostnames: &[String]) -> Result<(), Error> {
+pub(crate) fn check_peer_hostname(
+    certificate: &CertificateDer<'_>,
+    hostnames: &[String],
+) -> Result<(), Error> {
     if hostnames.is_empty() {
         return Ok(());
     }
     let certificate =
         EndEntityCert::try_from(certificate).map_err(|error| Error::General(error.to_string()))?;
-    if hostnames.iter().any(|name| has(&certificate, name)) {
+    if hostnames.iter().any(|name| matches_hostname(&certificate, name)) {
         return Ok(());
     }
-    let names: Vec<&str> = certificate.valid_dns_names().take(TOLD_MAX).collect();
+    let names: Vec<&str> = certificate.valid_dns_names().take(REPORTED_NAMES_MAX).collect();
     let names = names.join(", ");
     Err(Error::General(format!(
         "the certificate has no name that tls.peer_allowed_hostnames allows: {names}"
     )))
 }
 
-fn has(certificate: &EndEntityCert<'_>, name: &str) -> bool {
+fn matches_hostname(certificate: &EndEntityCert<'_>, name: &str) -> bool {
     match name.strip_prefix(ANY_LABEL) {
         Some(domain) => certificate
             .valid_dns_names()
@@ -76,7 +79,7 @@ impl ClientCertVerifier for PeerVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.verifier.verify_client_cert(certificate, between, now)?;
-        check(certificate, &self.hostnames).map(|()| verified)
+        check_peer_hostname(certificate, &self.hostnames).map(|()| verified)
     }
 
     fn verify_tls12_signature(

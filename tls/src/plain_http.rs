@@ -26,12 +26,12 @@ const METHODS: [&str; 10] =
 const OWN_CLIENT_HEADER: &[u8] = b"\nsec-flotilla:";
 
 /// The progress of one rejection.
-pub(crate) struct Rejection {
-    phase: Phase,
+pub(crate) struct PlaintextRejection {
+    phase: RejectionPhase,
     deadline: Pin<Box<Sleep>>,
 }
 
-enum Phase {
+enum RejectionPhase {
     /// Holds what has arrived.
     ReadingHead(Vec<u8>),
     /// Holds what is left to send.
@@ -40,10 +40,10 @@ enum Phase {
     Discarding(usize),
 }
 
-impl Rejection {
+impl PlaintextRejection {
     /// Starts the timeout.
     pub(crate) fn new() -> Self {
-        Self { phase: Phase::ReadingHead(Vec::new()), deadline: Box::pin(sleep(REJECTION_TIMEOUT)) }
+        Self { phase: RejectionPhase::ReadingHead(Vec::new()), deadline: Box::pin(sleep(REJECTION_TIMEOUT)) }
     }
 
     /// Ready when `stream` is to be closed.
@@ -56,25 +56,28 @@ impl Rejection {
         while self.deadline.as_mut().poll(cx).is_pending() {
             let (stream, mut input) = (Pin::new(&mut *stream), ReadBuf::new(&mut scratch));
             match &mut self.phase {
-                Phase::ReadingHead(head) => {
+                RejectionPhase::ReadingHead(head) => {
                     ready!(stream.poll_read(cx, &mut input))?;
                     head.extend_from_slice(input.filled());
                     if input.filled().is_empty() || !may_be_http(head) {
                         break;
                     }
-                    if head.len() >= HEAD_BYTES_MAX || contains(head, b"\n\r\n") || contains(head, b"\n\n") {
-                        self.phase = Phase::Responding(response(head));
+                    if head.len() >= HEAD_BYTES_MAX
+                        || contains_ignore_case(head, b"\n\r\n")
+                        || contains_ignore_case(head, b"\n\n")
+                    {
+                        self.phase = RejectionPhase::Responding(https_required_response(head));
                     }
                 }
-                Phase::Responding(rest) if rest.is_empty() => {
+                RejectionPhase::Responding(rest) if rest.is_empty() => {
                     ready!(stream.poll_shutdown(cx))?;
-                    self.phase = Phase::Discarding(0);
+                    self.phase = RejectionPhase::Discarding(0);
                 }
-                Phase::Responding(rest) => match ready!(stream.poll_write(cx, rest))? {
+                RejectionPhase::Responding(rest) => match ready!(stream.poll_write(cx, rest))? {
                     0 => break,
                     written => drop(rest.drain(..written)),
                 },
-                Phase::Discarding(discarded) => {
+                RejectionPhase::Discarding(discarded) => {
                     ready!(stream.poll_read(cx, &mut input))?;
                     *discarded += input.filled().len();
                     if input.filled().is_empty() || *discarded >= DISCARD_BYTES_MAX {
@@ -91,17 +94,17 @@ impl Rejection {
 fn may_be_http(head: &[u8]) -> bool {
     let has_method = METHODS.iter().any(|method| method.bytes().chain(*b" ").zip(head).all(|(a, b)| a == *b));
     let line_end = head.iter().position(|byte| *byte == b'\n');
-    has_method && line_end.is_none_or(|end| contains(&head[..end], b" HTTP/"))
+    has_method && line_end.is_none_or(|end| contains_ignore_case(&head[..end], b" HTTP/"))
 }
 
-fn contains(bytes: &[u8], part: &[u8]) -> bool {
+fn contains_ignore_case(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window.eq_ignore_ascii_case(part))
 }
 
 /// A problem document like those of the HTTP API.
-fn response(head: &[u8]) -> Vec<u8> {
+fn https_required_response(head: &[u8]) -> Vec<u8> {
     // Released clients of ours go on to another node only after an error that is retryable.
-    let retryable = contains(head, OWN_CLIENT_HEADER);
+    let retryable = contains_ignore_case(head, OWN_CLIENT_HEADER);
     let document = format!(
         "{{\"type\":\"urn:flotilla:error:https_required\",\"title\":\"Bad Request\",\"status\":400,\
          \"detail\":\"this port requires TLS, and the request is plain HTTP: use https:// instead of http://\",\
@@ -126,7 +129,7 @@ mod tests {
     async fn reply_to(request: &[u8], pipe_bytes: usize) -> String {
         let (mut client, mut server) = duplex(pipe_bytes);
         let rejecting = async move {
-            let mut rejection = Rejection::new();
+            let mut rejection = PlaintextRejection::new();
             poll_fn(|cx| rejection.poll(cx, &mut server)).await
         };
         let requesting = async move {

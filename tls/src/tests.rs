@@ -1,6 +1,9 @@
 //! Both ends of real handshakes, on streams in memory.
 
-use crate::{Accepted, Audience, Error, Files, Mode, Settings, Tls, explained, trusting};
+use crate::{
+    CertificateFiles, Error, ListenerAudience, MaybeTlsStream, Tls, TlsMode, TlsSettings,
+    client_config_with_ca, explain_tls_error,
+};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use rustls::pki_types::ServerName;
 use std::fs;
@@ -15,16 +18,16 @@ use tokio_rustls::TlsConnector;
 const GOOD: (i32, i32) = (2000, 3000);
 
 /// Makes an authority of that name, and a node's files signed by it.
-fn files(folder: &Path, authority: &str) -> Files {
-    signed(folder, &found(folder, authority), &["node"], GOOD)
+fn create_identity(folder: &Path, authority: &str) -> CertificateFiles {
+    issue_certificate(folder, &create_authority(folder, authority), &["node"], GOOD)
 }
 
 /// The same, where the node's certificate is good from the first of these years up to the second.
-fn files_of_years(folder: &Path, authority: &str, years: (i32, i32)) -> Files {
-    signed(folder, &found(folder, authority), &["node"], years)
+fn create_identity_valid_for(folder: &Path, authority: &str, years: (i32, i32)) -> CertificateFiles {
+    issue_certificate(folder, &create_authority(folder, authority), &["node"], years)
 }
 
-fn found(folder: &Path, authority: &str) -> Issuer<'static, KeyPair> {
+fn create_authority(folder: &Path, authority: &str) -> Issuer<'static, KeyPair> {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, authority);
@@ -34,25 +37,33 @@ fn found(folder: &Path, authority: &str) -> Issuer<'static, KeyPair> {
 }
 
 /// Issues a certificate for these names.
-fn signed(
+fn issue_certificate(
     folder: &Path,
     authority: &Issuer<'static, KeyPair>,
     names: &[&str],
     (from, to): (i32, i32),
-) -> Files {
+) -> CertificateFiles {
     let path = |end: &str| -> PathBuf { folder.join(format!("{}{end}", names.join("-"))) };
     let (own, names) = (KeyPair::generate().unwrap(), names.iter().map(|name| (*name).to_owned()));
     let mut holder = CertificateParams::new(names.collect::<Vec<_>>()).unwrap();
     (holder.not_before, holder.not_after) = (date_time_ymd(from, 1, 1), date_time_ymd(to, 1, 1));
     fs::write(path(".pem"), holder.signed_by(&own, authority).unwrap().pem()).unwrap();
     fs::write(path("-key.pem"), own.serialize_pem()).unwrap();
-    Files { certificate: path(".pem"), key: path("-key.pem"), authority: folder.join("authority.pem") }
+    CertificateFiles {
+        certificate: path(".pem"),
+        key: path("-key.pem"),
+        authority: folder.join("authority.pem"),
+    }
 }
 
 /// The reply of an echo server to a client that uses `connector`, or plaintext.
-async fn echoed(tls: &Tls, audience: Audience, connector: Option<TlsConnector>) -> std::io::Result<String> {
+async fn echo_round_trip(
+    tls: &Tls,
+    audience: ListenerAudience,
+    connector: Option<TlsConnector>,
+) -> std::io::Result<String> {
     let (near, far) = duplex(1 << 16);
-    let mut accepted = Accepted::new(far, tls, audience);
+    let mut accepted = MaybeTlsStream::new(far, tls, audience);
     let serving = async {
         let mut heard = [0; 5];
         accepted.read_exact(&mut heard).await?;
@@ -62,10 +73,13 @@ async fn echoed(tls: &Tls, audience: Audience, connector: Option<TlsConnector>) 
     let asking = async {
         let mut text = String::new();
         match connector {
-            None => talk(near, &mut text).await?,
+            None => send_and_read(near, &mut text).await?,
             Some(connector) => {
-                talk(connector.connect(ServerName::try_from("node").unwrap(), near).await?, &mut text)
-                    .await?;
+                send_and_read(
+                    connector.connect(ServerName::try_from("node").unwrap(), near).await?,
+                    &mut text,
+                )
+                .await?;
             }
         }
         Ok(text)
@@ -75,7 +89,7 @@ async fn echoed(tls: &Tls, audience: Audience, connector: Option<TlsConnector>) 
     served.and(asked)
 }
 
-async fn talk<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
+async fn send_and_read<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     mut stream: S,
     text: &mut String,
 ) -> std::io::Result<()> {
@@ -83,29 +97,33 @@ async fn talk<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     stream.read_to_string(text).await.map(drop)
 }
 
-fn client(files: &Files) -> Option<TlsConnector> {
-    Some(TlsConnector::from(Arc::new(trusting(&files.authority).unwrap())))
+fn client(files: &CertificateFiles) -> Option<TlsConnector> {
+    Some(TlsConnector::from(Arc::new(client_config_with_ca(&files.authority).unwrap())))
 }
 
 /// A listener accepts plain and TLS connections until TLS is required, and adjacent modes interoperate.
 #[tokio::test]
 async fn modes_change_over_step_by_step() {
     let folder = tempfile::tempdir().unwrap();
-    let files = files(folder.path(), "one");
-    let modes = [Mode::Off, Mode::Accept, Mode::Prefer, Mode::Required];
+    let files = create_identity(folder.path(), "one");
+    let modes = [TlsMode::Off, TlsMode::Accept, TlsMode::Prefer, TlsMode::Required];
     let node = |mode| Tls::new(mode, files.clone()).unwrap();
     for mode in modes {
         let tls = node(mode);
-        assert_eq!(echoed(&tls, Audience::Clients, None).await.is_ok(), mode != Mode::Required, "{mode:?}");
         assert_eq!(
-            echoed(&tls, Audience::Clients, client(&files)).await.is_ok(),
-            mode != Mode::Off,
+            echo_round_trip(&tls, ListenerAudience::Clients, None).await.is_ok(),
+            mode != TlsMode::Required,
+            "{mode:?}"
+        );
+        assert_eq!(
+            echo_round_trip(&tls, ListenerAudience::Clients, client(&files)).await.is_ok(),
+            mode != TlsMode::Off,
             "{mode:?}"
         );
     }
     for pair in modes.windows(2) {
         for (from, to) in [(pair[0], pair[1]), (pair[1], pair[0])] {
-            let answer = echoed(&node(to), Audience::Nodes, node(from).connector()).await;
+            let answer = echo_round_trip(&node(to), ListenerAudience::Nodes, node(from).connector()).await;
             assert_eq!(answer.unwrap(), "hello", "{from:?} to {to:?}");
         }
     }
@@ -115,17 +133,23 @@ async fn modes_change_over_step_by_step() {
 #[tokio::test]
 async fn nodes_know_each_other() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (files, others) = (files(folder.path(), "one"), files(other.path(), "two"));
-    let tls = Tls::new(Mode::Required, files.clone()).unwrap();
-    assert_eq!(echoed(&tls, Audience::Nodes, tls.connector()).await.unwrap(), "hello");
-    assert!(echoed(&tls, Audience::Nodes, client(&files)).await.is_err(), "it has no certificate");
-    let stranger = Tls::new(Mode::Required, Files { authority: files.authority.clone(), ..others.clone() });
+    let (files, others) = (create_identity(folder.path(), "one"), create_identity(other.path(), "two"));
+    let tls = Tls::new(TlsMode::Required, files.clone()).unwrap();
+    assert_eq!(echo_round_trip(&tls, ListenerAudience::Nodes, tls.connector()).await.unwrap(), "hello");
     assert!(
-        echoed(&tls, Audience::Nodes, stranger.unwrap().connector()).await.is_err(),
+        echo_round_trip(&tls, ListenerAudience::Nodes, client(&files)).await.is_err(),
+        "it has no certificate"
+    );
+    let stranger = Tls::new(
+        TlsMode::Required,
+        CertificateFiles { authority: files.authority.clone(), ..others.clone() },
+    );
+    assert!(
+        echo_round_trip(&tls, ListenerAudience::Nodes, stranger.unwrap().connector()).await.is_err(),
         "another authority signed it"
     );
     assert!(
-        echoed(&tls, Audience::Clients, client(&others)).await.is_err(),
+        echo_round_trip(&tls, ListenerAudience::Clients, client(&others)).await.is_err(),
         "a client trusts another authority"
     );
 }
@@ -134,43 +158,49 @@ async fn nodes_know_each_other() {
 #[tokio::test]
 async fn names_tell_nodes_from_others() {
     let folder = tempfile::tempdir().unwrap();
-    let authority = found(folder.path(), "one");
-    let of = |name| signed(folder.path(), &authority, &["node", name], GOOD);
+    let authority = create_authority(folder.path(), "one");
+    let of = |name| issue_certificate(folder.path(), &authority, &["node", name], GOOD);
     let (node, service) = (of("n1.nodes.test"), of("shop.test"));
-    let narrow = |files: &Files, names: &[&str]| Settings {
+    let narrow = |files: &CertificateFiles, names: &[&str]| TlsSettings {
         files: files.clone(),
         peer_hostnames: names.iter().map(|name| (*name).to_owned()).collect(),
     };
-    let anybody = Tls::new(Mode::Required, service.clone()).unwrap();
+    let anybody = Tls::new(TlsMode::Required, service.clone()).unwrap();
     for names in [&["*.Nodes.test"][..], &["n2.nodes.test", "n1.nodes.test"]] {
-        let tls = Tls::new(Mode::Required, narrow(&node, names)).unwrap();
-        assert_eq!(echoed(&tls, Audience::Nodes, tls.connector()).await.unwrap(), "hello");
-        let refused = echoed(&tls, Audience::Nodes, anybody.connector()).await.unwrap_err().to_string();
+        let tls = Tls::new(TlsMode::Required, narrow(&node, names)).unwrap();
+        assert_eq!(echo_round_trip(&tls, ListenerAudience::Nodes, tls.connector()).await.unwrap(), "hello");
+        let refused = echo_round_trip(&tls, ListenerAudience::Nodes, anybody.connector())
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(refused.ends_with("tls.peer_allowed_hostnames allows: node, shop.test"), "{refused}");
-        assert!(echoed(&anybody, Audience::Nodes, tls.connector()).await.is_err(), "it answers as a node");
-        assert_eq!(echoed(&tls, Audience::Clients, client(&node)).await.unwrap(), "hello");
+        assert!(
+            echo_round_trip(&anybody, ListenerAudience::Nodes, tls.connector()).await.is_err(),
+            "it answers as a node"
+        );
+        assert_eq!(echo_round_trip(&tls, ListenerAudience::Clients, client(&node)).await.unwrap(), "hello");
         assert!(tls.is_peer());
-        assert!(!Tls::new(Mode::Required, narrow(&service, names)).unwrap().is_peer());
+        assert!(!Tls::new(TlsMode::Required, narrow(&service, names)).unwrap().is_peer());
     }
-    let tls = Tls::new(Mode::Required, node.clone()).unwrap();
-    assert_eq!(echoed(&tls, Audience::Nodes, anybody.connector()).await.unwrap(), "hello");
+    let tls = Tls::new(TlsMode::Required, node.clone()).unwrap();
+    assert_eq!(echo_round_trip(&tls, ListenerAudience::Nodes, anybody.connector()).await.unwrap(), "hello");
     // One label, as in a certificate.
     for names in [&["*.test"][..], &["nodes.test", "*.n1.nodes.test"]] {
-        assert_eq!(tls.reload(Mode::Required, narrow(&node, names)), Ok(true));
+        assert_eq!(tls.reload(TlsMode::Required, narrow(&node, names)), Ok(true));
         assert_eq!(tls.refresh(), Ok(false));
         assert!(!tls.is_peer(), "{names:?}");
     }
-    assert!(echoed(&tls, Audience::Nodes, anybody.connector()).await.is_err());
+    assert!(echo_round_trip(&tls, ListenerAudience::Nodes, anybody.connector()).await.is_err());
 }
 
 /// Changed files apply to new connections; invalid ones change nothing and are named in the error.
 #[tokio::test]
 async fn certificates_change_while_in_use() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (old, new) = (files(folder.path(), "one"), files(other.path(), "two"));
-    let tls = Arc::new(Tls::new(Mode::Required, old.clone()).unwrap());
+    let (old, new) = (create_identity(folder.path(), "one"), create_identity(other.path(), "two"));
+    let tls = Arc::new(Tls::new(TlsMode::Required, old.clone()).unwrap());
     let kept = Some(TlsConnector::from(Arc::new(tls.client_config())));
-    assert_eq!(echoed(&tls, Audience::Clients, kept.clone()).await.unwrap(), "hello");
+    assert_eq!(echo_round_trip(&tls, ListenerAudience::Clients, kept.clone()).await.unwrap(), "hello");
     assert_eq!(tls.refresh(), Ok(false));
     assert!(tls.expires().is_some() && tls.not_before() < tls.expires());
     assert_eq!((Tls::default().expires(), Tls::default().not_before()), (None, None));
@@ -181,17 +211,17 @@ async fn certificates_change_while_in_use() {
         fs::copy(from, to).unwrap();
     }
     assert_eq!(tls.refresh(), Ok(true));
-    assert_eq!(echoed(&tls, Audience::Clients, client(&new)).await.unwrap(), "hello");
-    assert_eq!(echoed(&tls, Audience::Clients, kept).await.unwrap(), "hello");
-    assert!(echoed(&tls, Audience::Clients, old_client).await.is_err());
+    assert_eq!(echo_round_trip(&tls, ListenerAudience::Clients, client(&new)).await.unwrap(), "hello");
+    assert_eq!(echo_round_trip(&tls, ListenerAudience::Clients, kept).await.unwrap(), "hello");
+    assert!(echo_round_trip(&tls, ListenerAudience::Clients, old_client).await.is_err());
     fs::write(&old.key, "nonsense").unwrap();
     let Err(Error { path, why }) = tls.refresh() else { panic!("it was taken") };
     assert!(path == old.key && !why.contains("nonsense"), "{why}");
-    assert_eq!(echoed(&tls, Audience::Clients, client(&new)).await.unwrap(), "hello");
+    assert_eq!(echo_round_trip(&tls, ListenerAudience::Clients, client(&new)).await.unwrap(), "hello");
 }
 
 /// Puts another certificate with its key into the place of that of `files`.
-fn renew(files: &Files, by: &Files) {
+fn replace_certificate(files: &CertificateFiles, by: &CertificateFiles) {
     fs::copy(&by.certificate, &files.certificate).unwrap();
     fs::copy(&by.key, &files.key).unwrap();
 }
@@ -199,36 +229,36 @@ fn renew(files: &Files, by: &Files) {
 /// A reload does not replace a good certificate with one that is expired, not yet valid or untrusted. At startup such a
 /// certificate is loaded and its problem reported.
 #[tokio::test]
-async fn others_take_what_is_taken() {
+async fn reload_rejects_certificates_that_peers_would_reject() {
     let folders = [(); 4].map(|()| tempfile::tempdir().unwrap());
     let years = [(2000, 3000), (2000, 2001), (2999, 3000), (2000, 3000)];
-    let all: Vec<Files> = folders
+    let all: Vec<CertificateFiles> = folders
         .iter()
         .zip(years)
         .zip(["one", "one", "one", "two"])
-        .map(|((folder, years), authority)| files_of_years(folder.path(), authority, years))
+        .map(|((folder, years), authority)| create_identity_valid_for(folder.path(), authority, years))
         .collect();
     let [good, expired, early, foreign] = &all[..] else { panic!("there are four") };
     let running = tempfile::tempdir().unwrap();
-    let files = files(running.path(), "running");
-    renew(&files, good);
+    let files = create_identity(running.path(), "running");
+    replace_certificate(&files, good);
     let trusted: String =
         [good, expired, early].map(|of| fs::read_to_string(&of.authority).unwrap()).concat();
     fs::write(&files.authority, trusted).unwrap();
-    let tls = Tls::new(Mode::Required, files.clone()).unwrap();
+    let tls = Tls::new(TlsMode::Required, files.clone()).unwrap();
     assert_eq!(tls.flaw(), None);
     for (bad, why) in
         [(expired, "it has expired"), (early, "it is not valid yet"), (foreign, "none of those in")]
     {
-        renew(&files, bad);
+        replace_certificate(&files, bad);
         let Err(refused) = tls.refresh() else { panic!("it was taken: {why}") };
         assert!(refused.path == files.certificate && refused.why.starts_with(why), "{refused}");
-        assert_eq!(echoed(&tls, Audience::Nodes, tls.connector()).await.unwrap(), "hello");
+        assert_eq!(echo_round_trip(&tls, ListenerAudience::Nodes, tls.connector()).await.unwrap(), "hello");
         assert_eq!(tls.flaw(), None);
-        let started = Tls::new(Mode::Required, files.clone()).unwrap();
+        let started = Tls::new(TlsMode::Required, files.clone()).unwrap();
         assert_eq!(started.flaw(), Some(refused));
         assert_eq!(started.refresh(), Ok(false));
-        renew(&files, good);
+        replace_certificate(&files, good);
         assert_eq!(started.refresh(), Ok(true));
         assert_eq!((started.flaw(), tls.refresh()), (None, Ok(false)));
     }
@@ -239,14 +269,15 @@ async fn others_take_what_is_taken() {
 #[test]
 fn authorities_change_in_three_steps() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (files, new) = (files(folder.path(), "flotilla"), files(other.path(), "flotilla"));
-    let tls = Tls::new(Mode::Required, files.clone()).unwrap();
+    let (files, new) =
+        (create_identity(folder.path(), "flotilla"), create_identity(other.path(), "flotilla"));
+    let tls = Tls::new(TlsMode::Required, files.clone()).unwrap();
     let [old_authority, new_authority] = [&files, &new].map(|of| fs::read_to_string(&of.authority).unwrap());
     fs::write(&files.authority, &new_authority).unwrap();
     assert!(tls.refresh().is_err(), "nobody would trust it any more");
     fs::write(&files.authority, old_authority + &new_authority).unwrap();
     assert_eq!(tls.refresh(), Ok(true));
-    renew(&files, &new);
+    replace_certificate(&files, &new);
     assert_eq!(tls.refresh(), Ok(true));
     fs::write(&files.authority, new_authority).unwrap();
     assert_eq!((tls.refresh(), tls.flaw()), (Ok(true), None));
@@ -256,17 +287,17 @@ fn authorities_change_in_three_steps() {
 #[test]
 fn names_are_compared() {
     let folder = tempfile::tempdir().unwrap();
-    let files = files(folder.path(), "one");
-    let tls = Tls::new(Mode::Accept, files.clone()).unwrap();
+    let files = create_identity(folder.path(), "one");
+    let tls = Tls::new(TlsMode::Accept, files.clone()).unwrap();
     assert_eq!(tls.unnamed(["node", "10.0.0.1", "[::1]", "other"]), ["10.0.0.1", "[::1]", "other"]);
-    assert!(Tls::new(Mode::Off, files).unwrap().unnamed(["other"]).is_empty());
+    assert!(Tls::new(TlsMode::Off, files).unwrap().unnamed(["other"]).is_empty());
 }
 
 /// The error for a corrupt file names the file and the problem, without quoting its contents.
 #[test]
 fn damaged_files_are_named() {
     let folder = tempfile::tempdir().unwrap();
-    let files = files(folder.path(), "one");
+    let files = create_identity(folder.path(), "one");
     for (path, text, why) in [
         (
             &files.certificate,
@@ -279,7 +310,7 @@ fn damaged_files_are_named() {
     ] {
         let whole = fs::read(path).unwrap();
         fs::write(path, text).unwrap();
-        let Err(error) = Tls::new(Mode::Accept, files.clone()) else { panic!("it was taken: {text}") };
+        let Err(error) = Tls::new(TlsMode::Accept, files.clone()) else { panic!("it was taken: {text}") };
         assert!(error.path == *path && error.why.starts_with(why) && !error.why.contains("TU"), "{error}");
         fs::write(path, whole).unwrap();
     }
@@ -289,9 +320,13 @@ fn damaged_files_are_named() {
 #[tokio::test]
 async fn errors_say_what_they_mean() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (ours, theirs) = (files(folder.path(), "flotilla"), files(other.path(), "flotilla"));
-    let tls = Tls::new(Mode::Required, ours).unwrap();
-    let refused = echoed(&tls, Audience::Clients, client(&theirs)).await.map_err(explained).unwrap_err();
+    let (ours, theirs) =
+        (create_identity(folder.path(), "flotilla"), create_identity(other.path(), "flotilla"));
+    let tls = Tls::new(TlsMode::Required, ours).unwrap();
+    let refused = echo_round_trip(&tls, ListenerAudience::Clients, client(&theirs))
+        .await
+        .map_err(explain_tls_error)
+        .unwrap_err();
     assert!(
         refused.to_string().contains("it is not signed by a CA in the other side's tls.authority"),
         "{refused}"
@@ -299,7 +334,7 @@ async fn errors_say_what_they_mean() {
     let (near, mut far) = duplex(1 << 16);
     far.write_all(b"HTTP/1.1 400 Bad Request").await.unwrap();
     let name = ServerName::try_from("node").unwrap();
-    let refused = tls.connector().unwrap().connect(name, near).await.map_err(explained).unwrap_err();
+    let refused = tls.connector().unwrap().connect(name, near).await.map_err(explain_tls_error).unwrap_err();
     assert!(refused.to_string().starts_with("the other side does not encrypt"), "{refused}");
 }
 
@@ -307,9 +342,9 @@ async fn errors_say_what_they_mean() {
 #[tokio::test]
 async fn a_broken_handshake_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
-    let tls = Tls::new(Mode::Accept, files(folder.path(), "one")).unwrap();
+    let tls = Tls::new(TlsMode::Accept, create_identity(folder.path(), "one")).unwrap();
     let (mut near, far): (DuplexStream, DuplexStream) = duplex(64);
-    let mut accepted = Accepted::new(far, &tls, Audience::Clients);
+    let mut accepted = MaybeTlsStream::new(far, &tls, ListenerAudience::Clients);
     near.write_all(&[0x16, 3, 1]).await.unwrap();
     drop(near);
     assert!(accepted.read(&mut [0; 8]).await.is_err());
@@ -317,9 +352,9 @@ async fn a_broken_handshake_is_an_error() {
 }
 
 /// The greeting that a client reads, in plaintext or with TLS started after `late`; `None` if it reads none.
-async fn greeted(tls: &Tls, connector: Option<(TlsConnector, Duration)>) -> Option<String> {
+async fn read_server_greeting(tls: &Tls, connector: Option<(TlsConnector, Duration)>) -> Option<String> {
     let (mut near, far) = duplex(1 << 16);
-    let mut accepted = Accepted::new(far, tls, Audience::Clients);
+    let mut accepted = MaybeTlsStream::new(far, tls, ListenerAudience::Clients);
     let greeting = async {
         accepted.write_all(b"220 hello").await?;
         accepted.shutdown().await
@@ -345,14 +380,19 @@ async fn greeted(tls: &Tls, connector: Option<(TlsConnector, Duration)>) -> Opti
 #[tokio::test(start_paused = true)]
 async fn servers_may_speak_first() {
     let folder = tempfile::tempdir().unwrap();
-    let files = files(folder.path(), "one");
+    let files = create_identity(folder.path(), "one");
     let hello = Some("220 hello".to_owned());
     let after = |ms| client(&files).map(|connector| (connector, Duration::from_millis(ms)));
-    for (mode, takes_plain) in [(Mode::Accept, true), (Mode::Prefer, true), (Mode::Required, false)] {
+    for (mode, takes_plain) in [(TlsMode::Accept, true), (TlsMode::Prefer, true), (TlsMode::Required, false)]
+    {
         let tls = Tls::new(mode, files.clone()).unwrap();
-        assert_eq!(greeted(&tls, None).await, hello.clone().filter(|_| takes_plain), "{mode:?}");
-        assert_eq!(greeted(&tls, after(0)).await, hello, "{mode:?}");
-        assert_eq!(greeted(&tls, after(250)).await, hello, "{mode:?}");
-        assert_eq!(greeted(&tls, after(1_000)).await, hello.clone().filter(|_| !takes_plain), "{mode:?}");
+        assert_eq!(read_server_greeting(&tls, None).await, hello.clone().filter(|_| takes_plain), "{mode:?}");
+        assert_eq!(read_server_greeting(&tls, after(0)).await, hello, "{mode:?}");
+        assert_eq!(read_server_greeting(&tls, after(250)).await, hello, "{mode:?}");
+        assert_eq!(
+            read_server_greeting(&tls, after(1_000)).await,
+            hello.clone().filter(|_| !takes_plain),
+            "{mode:?}"
+        );
     }
 }

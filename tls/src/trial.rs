@@ -1,6 +1,6 @@
 //! Verifies a node's own certificate against its own CA, to find problems before peers do.
 
-use crate::provider;
+use crate::crypto_provider;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// Which peers reject a certificate, in order of severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RefusedBy {
+pub(crate) enum RejectionScope {
     /// The nodes that its holder connects to.
     Nodes,
     /// All peers, including clients that connect to its holder.
@@ -20,14 +20,14 @@ pub(crate) enum RefusedBy {
 
 /// Why a certificate is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Flaw {
-    pub(crate) by: RefusedBy,
+pub(crate) struct CertificateProblem {
+    pub(crate) by: RejectionScope,
     pub(crate) why: String,
 }
 
 /// A node's certificate chain and trusted CAs.
 #[derive(Clone, Debug)]
-pub(crate) struct Trial {
+pub(crate) struct CertificateSelfCheck {
     /// Its certificate, and those between it and the authority.
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) roots: Arc<RootCertStore>,
@@ -35,25 +35,27 @@ pub(crate) struct Trial {
     pub(crate) nodes: Arc<dyn ClientCertVerifier>,
 }
 
-impl Trial {
+impl CertificateSelfCheck {
     /// The certificate's current problem, if any. `authority` is the path of the CA file.
-    pub(crate) fn flaw(&self, authority: &Path) -> Option<Flaw> {
+    pub(crate) fn find_problem(&self, authority: &Path) -> Option<CertificateProblem> {
         let (own, between) = self.chain.split_first()?;
         let now = UnixTime::now();
-        let algorithms = provider().signature_verification_algorithms.all;
+        let algorithms = crypto_provider().signature_verification_algorithms.all;
         let by_clients = ParsedCertificate::try_from(own).and_then(|own| {
             verify_server_cert_signed_by_trust_anchor(&own, &self.roots, between, now, algorithms)
         });
         let by_nodes = || self.nodes.verify_client_cert(own, between, now).map(drop);
-        let flaw = |by| move |error: Error| Flaw { by, why: reason(&error, authority) };
+        let flaw = |by| {
+            move |error: Error| CertificateProblem { by, why: describe_certificate_error(&error, authority) }
+        };
         by_clients
-            .map_err(flaw(RefusedBy::Everybody))
-            .and_then(|()| by_nodes().map_err(flaw(RefusedBy::Nodes)))
+            .map_err(flaw(RejectionScope::Everybody))
+            .and_then(|()| by_nodes().map_err(flaw(RejectionScope::Nodes)))
             .err()
     }
 
     /// Whether the certificate says that its holder is reached at `host`, a name or an address.
-    pub(crate) fn is_for(&self, host: &str) -> bool {
+    pub(crate) fn covers_host(&self, host: &str) -> bool {
         let own = self.chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
         let name = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']')).ok();
         own.zip(name).is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
@@ -61,7 +63,7 @@ impl Trial {
 }
 
 /// The reason, and what to do about it.
-fn reason(error: &Error, authority: &Path) -> String {
+fn describe_certificate_error(error: &Error, authority: &Path) -> String {
     use CertificateError as Of;
     let Error::InvalidCertificate(why) = error else { return error.to_string() };
     match why {

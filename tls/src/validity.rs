@@ -6,13 +6,13 @@ use yasna::{ASN1Result, BERReader, Tag};
 
 /// The first and last second of validity, in Unix time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Validity {
+pub(crate) struct ValidityPeriod {
     pub(crate) not_before: i64,
     pub(crate) expires: i64,
 }
 
 /// The certificate's validity period; `None` if it is malformed.
-pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<Validity> {
+pub(crate) fn parse_validity(certificate: &CertificateDer<'_>) -> Option<ValidityPeriod> {
     let read = yasna::parse_der(certificate, |certificate| {
         certificate.read_sequence(|certificate| {
             let validity = certificate.next().read_sequence(|signed| {
@@ -22,7 +22,10 @@ pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<Validity> {
                     signed.next().read_der()?;
                 }
                 let validity = signed.next().read_sequence(|validity| {
-                    Ok(Validity { not_before: time(validity.next())?, expires: time(validity.next())? })
+                    Ok(ValidityPeriod {
+                        not_before: parse_asn1_time(validity.next())?,
+                        expires: parse_asn1_time(validity.next())?,
+                    })
                 })?;
                 while signed.read_optional(|rest| rest.read_der())?.is_some() {}
                 Ok(validity)
@@ -35,7 +38,7 @@ pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<Validity> {
 }
 
 /// Years up to 2049 are encoded as `UTCTime`, later ones as `GeneralizedTime`.
-fn time(reader: BERReader<'_, '_>) -> ASN1Result<i64> {
+fn parse_asn1_time(reader: BERReader<'_, '_>) -> ASN1Result<i64> {
     Ok(match reader.lookahead_tag()? {
         TAG_UTCTIME => reader.read_utctime()?.datetime().unix_timestamp(),
         _ => reader.read_generalized_time()?.datetime().unix_timestamp(),
@@ -58,13 +61,13 @@ mod tests {
         };
         for (year, expires) in [(2030, 1_896_134_400), (2060, 2_842_819_200)] {
             assert_eq!(
-                validity(&certificate(year)),
-                Some(Validity { not_before: expires - 86_400, expires })
+                parse_validity(&certificate(year)),
+                Some(ValidityPeriod { not_before: expires - 86_400, expires })
             );
         }
         let good = certificate(2030);
         for bad in [&good[..good.len() / 2], b"", b"nonsense"] {
-            assert_eq!(validity(&CertificateDer::from(bad)), None);
+            assert_eq!(parse_validity(&CertificateDer::from(bad)), None);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Verifies servers' certificates. The verifier looks up the trusted authorities at each handshake, because HTTP clients
 //! keep their settings for as long as they live.
 
-use crate::{client, peers, provider};
+use crate::{client_config_builder, crypto_provider, peers};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -20,27 +20,29 @@ pub(crate) struct ServerVerifier<F> {
 }
 
 /// For an HTTP client that calls `authorities` each time it connects.
-pub(crate) fn trusting(authorities: impl Fn() -> Authorities + Send + Sync + 'static) -> ClientConfig {
+pub(crate) fn client_config_with_authorities(
+    authorities: impl Fn() -> Authorities + Send + Sync + 'static,
+) -> ClientConfig {
     let verifier = Arc::new(ServerVerifier { authorities, hostnames: Vec::new() });
-    client().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
+    client_config_builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
 }
 
 /// A configuration for an HTTP client that does not use TLS.
-pub fn plain() -> ClientConfig {
-    trusting(|| None)
+pub fn plaintext_client_config() -> ClientConfig {
+    client_config_with_authorities(|| None)
 }
 
 /// A configuration for an HTTP client of external servers, which trusts the system's CAs.
-pub fn of_this_machine() -> ClientConfig {
+pub fn system_roots_client_config() -> ClientConfig {
     static LOADED: OnceLock<Authorities> = OnceLock::new();
-    trusting(|| LOADED.get_or_init(system_authorities).clone())
+    client_config_with_authorities(|| LOADED.get_or_init(system_authorities).clone())
 }
 
 fn system_authorities() -> Authorities {
     let mut roots = RootCertStore::empty();
     // Some systems ship certificates that do not parse.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().ok()
+    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto_provider()).build().ok()
 }
 
 impl<F> fmt::Debug for ServerVerifier<F> {
@@ -61,7 +63,7 @@ impl<F: Fn() -> Authorities + Send + Sync> ServerCertVerifier for ServerVerifier
         let untrusted = || Error::General("no trusted certificate authority is configured".to_owned());
         let authorities = (self.authorities)().ok_or_else(untrusted)?;
         let verified = authorities.verify_server_cert(certificate, between, name, ocsp, now)?;
-        peers::check(certificate, &self.hostnames).map(|()| verified)
+        peers::check_peer_hostname(certificate, &self.hostnames).map(|()| verified)
     }
 
     fn verify_tls12_signature(
@@ -70,7 +72,7 @@ impl<F: Fn() -> Authorities + Send + Sync> ServerCertVerifier for ServerVerifier
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let schemes = &provider().signature_verification_algorithms;
+        let schemes = &crypto_provider().signature_verification_algorithms;
         rustls::crypto::verify_tls12_signature(message, certificate, signed, schemes)
     }
 
@@ -80,11 +82,11 @@ impl<F: Fn() -> Authorities + Send + Sync> ServerCertVerifier for ServerVerifier
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let schemes = &provider().signature_verification_algorithms;
+        let schemes = &crypto_provider().signature_verification_algorithms;
         rustls::crypto::verify_tls13_signature(message, certificate, signed, schemes)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }

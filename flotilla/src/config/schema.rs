@@ -123,7 +123,7 @@ impl Scalar for String {}
 impl Scalar for PathBuf {}
 impl Scalar for Members {}
 impl Scalar for access::TokenMode {}
-impl Scalar for tls::Mode {}
+impl Scalar for tls::TlsMode {}
 
 impl<T: Scalar> Slot for T {
     fn get(&self) -> Value {

@@ -2,14 +2,14 @@
 
 use super::List;
 use std::path::PathBuf;
-use tls::{Files, Mode, Settings, is_peer_hostname};
+use tls::{CertificateFiles, TlsMode, TlsSettings, is_peer_hostname};
 
 proto::settings! {
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct Tls {
         /// Encryption: `off`, `accept`, `prefer` or `required`. `accept` and `prefer` take both plain and encrypted
         /// connections; `accept` connects to peers in plain, `prefer` encrypted. Move all nodes one step before the next.
-        pub(crate) mode: Mode = Mode::Off; reloadable = true,
+        pub(crate) mode: TlsMode = TlsMode::Off; reloadable = true,
         /// PEM file with the node's certificate chain. It must name the hosts by which others reach the node. The node
         /// rereads this file and the next two when they change.
         pub(crate) certificate: PathBuf = PathBuf::new(); reloadable = true,
@@ -35,17 +35,17 @@ impl Tls {
         let files = [("certificate", &self.certificate), ("key", &self.key), ("authority", &self.authority)];
         let missing = files.into_iter().find(|(_, file)| file.as_os_str().is_empty());
         match missing {
-            Some((field, _)) if self.mode != Mode::Off => {
+            Some((field, _)) if self.mode != TlsMode::Off => {
                 Err(format!("{field} must name a file when TLS is on: flotilla cert makes all three"))
             }
             _ => Ok(()),
         }
     }
 
-    pub(crate) fn settings(&self) -> Settings {
+    pub(crate) fn settings(&self) -> TlsSettings {
         let Self { certificate, key, authority, peer_allowed_hostnames, .. } = self.clone();
-        let files = Files { certificate, key, authority };
-        Settings { files, peer_hostnames: peer_allowed_hostnames }
+        let files = CertificateFiles { certificate, key, authority };
+        TlsSettings { files, peer_hostnames: peer_allowed_hostnames }
     }
 }
 

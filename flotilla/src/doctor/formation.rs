@@ -11,7 +11,7 @@ use raftstore::{SledDisk, TcpNetwork};
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::sync::Arc;
-use tls::{Audience, Tls};
+use tls::{ListenerAudience, Tls};
 
 const CHECK: &str = "members";
 
@@ -61,7 +61,8 @@ pub(super) async fn of_machine(config: &Config) -> PeerFindings {
     let (node, uses_tls) = (NodeId(config.node), config.tls.mode.connects_securely());
     let own_peer = config.own_address().peer;
     let is_certified = !uses_tls || tls.unnamed(split_address(&own_peer).map(|(host, _)| host)).is_empty();
-    let network = Secured { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: Audience::Nodes };
+    let network =
+        Secured { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: ListenerAudience::Nodes };
     let check = PeerCheck { config: config.into(), network: Arc::new(network) };
     let is_listening =
         TcpListener::bind(&config.peer_listen).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);

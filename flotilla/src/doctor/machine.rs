@@ -307,7 +307,7 @@ mod tests {
         std::fs::write(&key, own.serialize_pem()).expect("written");
         for (names, level) in [("*.nodes.test", Level::Ok), ("n2.nodes.test", Level::Warning)] {
             let authority = certificate.clone();
-            let (certificate, key, mode) = (certificate.clone(), key.clone(), ::tls::Mode::Required);
+            let (certificate, key, mode) = (certificate.clone(), key.clone(), ::tls::TlsMode::Required);
             let peer_allowed_hostnames = vec![names.into()];
             let tls = config::Tls { mode, certificate, key, authority, peer_allowed_hostnames };
             let members = "1=n1.nodes.test:1/n1.nodes.test:2".parse().expect("members");
@@ -331,7 +331,7 @@ mod tests {
             std::fs::write(path(folder, "key.pem"), own.serialize_pem()).expect("written");
         }
         let mut config = Config::default();
-        config.tls.mode = tls::Mode::Required;
+        config.tls.mode = tls::TlsMode::Required;
         config.tls.certificate = path(&scratch, "own.pem");
         config.tls.key = path(&scratch, "key.pem");
         config.tls.authority = path(&scratch, "own.pem");

@@ -32,7 +32,7 @@ pub(super) async fn examine(config: &Config, unit: &Unit<'_>) -> Result<Vec<Find
         return Ok(vec![Finding::warning(CHECK, saw, format!("useradd --system --user-group {name}"))]);
     };
     let mut files = vec![unit.config, &config.access.first_token_file];
-    if config.tls.mode != tls::Mode::Off {
+    if config.tls.mode != tls::TlsMode::Off {
         files.extend([&config.tls.key, &config.tls.certificate, &config.tls.authority].map(PathBuf::as_path));
     }
     let is_denied = files.iter().any(|file| !service_cli::credentials::read_hint(file).is_empty())

@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tls::Accepted;
+use tls::MaybeTlsStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
@@ -29,7 +29,7 @@ const CHUNK_BYTES: usize = 1 << 10;
 const GREETING_BYTES_MAX: usize = 1 << 10;
 
 /// An accepted socket, with or without TLS.
-pub(crate) type Socket = Accepted<Box<dyn StreamSocket>>;
+pub(crate) type Socket = MaybeTlsStream<Box<dyn StreamSocket>>;
 
 /// A client connection. Read it by [`line`](Self::line), or as a byte stream.
 pub struct Connection {

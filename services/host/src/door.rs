@@ -16,7 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::{Accepted, Audience};
+use tls::{ListenerAudience, MaybeTlsStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
@@ -309,7 +309,7 @@ impl Visit {
         let (back, returned) = oneshot::channel();
         let pass = Pass::new(self.entrance.clone());
         let visitor = (peer, pass.clone());
-        let stream = Accepted::new(stream, self.host.tls(), Audience::Clients);
+        let stream = MaybeTlsStream::new(stream, self.host.tls(), ListenerAudience::Clients);
         let connection = Connection::new(stream, visitor, &self.settings, self.host.stopping(), back);
         let serving = caught(async {
             let connection = self.let_in(connection, &pass).await?;

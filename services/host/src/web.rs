@@ -5,5 +5,5 @@ pub fn web() -> reqwest::ClientBuilder {
     reqwest::Client::builder()
         .user_agent("flotilla")
         .no_proxy()
-        .tls_backend_preconfigured(tls::of_this_machine())
+        .tls_backend_preconfigured(tls::system_roots_client_config())
 }

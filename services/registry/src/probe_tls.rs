@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// Trusts the authorities of this machine or, with `skip_verify`, any server.
 pub(crate) fn client_config(skip_verify: bool) -> ClientConfig {
-    let mut config = tls::of_this_machine();
+    let mut config = tls::system_roots_client_config();
     if skip_verify {
         let schemes = config.crypto_provider().signature_verification_algorithms.supported_schemes();
         config.dangerous().set_certificate_verifier(Arc::new(NoVerification(schemes)));

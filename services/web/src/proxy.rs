@@ -77,7 +77,11 @@ impl OriginRequest {
 
 impl Proxy {
     pub(crate) fn new(egress: Egress) -> Self {
-        Self { egress, requests: Semaphore::new(REQUESTS_MAX), tls: Arc::new(tls::of_this_machine()).into() }
+        Self {
+            egress,
+            requests: Semaphore::new(REQUESTS_MAX),
+            tls: Arc::new(tls::system_roots_client_config()).into(),
+        }
     }
 
     /// Passes on the request, whose body is next on `reader`, and writes the response. Returns whether another request may follow.
