@@ -68,7 +68,7 @@ impl CallOptions {
 
     /// The call's trace: the client's, or else the calling task's.
     pub(crate) fn trace(&self) -> Option<TraceContext> {
-        self.trace.clone().or_else(traces::current)
+        self.trace.clone().or_else(traces::current_trace_context)
     }
 }
 

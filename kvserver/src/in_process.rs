@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use traces::{Kind, Tracer};
+use traces::{SpanKind, Tracer};
 
 /// Sends a service's request to its node. The write audit records it under the token name `writer`. A long poll calls `on_keep_alive`
 /// each second while the node is up to date.
@@ -37,7 +37,7 @@ pub fn send_from_service<'a>(
         Operation::Watch(watch) => ("watch", watch.wait.take().map(|wait| (wait, watch.token.is_some()))),
         _ => ("request", None),
     };
-    let span = request.trace.take().and_then(|trace| tracer.go_on(trace, name, Kind::Internal));
+    let span = request.trace.take().and_then(|trace| tracer.go_on(trace, name, SpanKind::Internal));
     let checked = check_service(&request).and_then(|()| check_bounds(&request.operation));
     let reply = match (checked, long_poll) {
         (Err(error), _) => ready(Err(error)).boxed(),

@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
-use traces::{Kind, Span};
+use traces::{Span, SpanKind};
 
 /// The most slow requests logged per second; further ones are only counted.
 const LINES_MAX: u32 = 10;
@@ -176,7 +176,7 @@ pub(crate) fn trace_context() -> Option<traces::TraceContext> {
 /// Begins a span for the current request's call to a group's leader, if the request is traced.
 pub(crate) fn begin_forward_span(group: GroupId, leader: NodeId) -> Option<Span> {
     let ask = |noted: &StageTimings| {
-        let mut span = noted.traced.as_ref()?.span.child("other node", Kind::Client);
+        let mut span = noted.traced.as_ref()?.span.child("other node", SpanKind::Client);
         span.set("flotilla.group", group.0);
         span.set("flotilla.node", leader.0);
         Some(span)
@@ -280,7 +280,7 @@ mod tests {
             let drawn = std::sync::atomic::AtomicU64::new(1);
             traces::Tracer::new(1.0, || 0, move || drawn.fetch_add(1, std::sync::atomic::Ordering::Relaxed))
         };
-        let span = tracer.begin("request", Kind::Server);
+        let span = tracer.begin("request", SpanKind::Server);
         let work = async {
             record_stage(RequestStage::Room, us(9));
             tokio::time::advance(us(1_000)).await;

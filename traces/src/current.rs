@@ -6,13 +6,13 @@ tokio::task_local! {
     static CURRENT: TraceContext;
 }
 
-/// Runs `work` with `context` as the [`current`] context.
-pub async fn within<T>(context: TraceContext, work: impl Future<Output = T>) -> T {
+/// Runs `work` with `context` as the [`current_trace_context`] context.
+pub async fn with_trace_context<T>(context: TraceContext, work: impl Future<Output = T>) -> T {
     CURRENT.scope(context, work).await
 }
 
 /// The context that this task works in; `None` where it is not traced.
-pub fn current() -> Option<TraceContext> {
+pub fn current_trace_context() -> Option<TraceContext> {
     CURRENT.try_with(TraceContext::clone).ok()
 }
 
@@ -25,9 +25,14 @@ mod tests {
     async fn work_knows_its_context() {
         let context: TraceContext =
             "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".parse().unwrap();
-        assert_eq!(current(), None);
-        assert_eq!(within(context.clone(), async { current() }).await, Some(context.clone()));
-        let elsewhere = within(context, async { tokio::spawn(async { current() }).await.unwrap() });
-        assert_eq!((elsewhere.await, current()), (None, None));
+        assert_eq!(current_trace_context(), None);
+        assert_eq!(
+            with_trace_context(context.clone(), async { current_trace_context() }).await,
+            Some(context.clone())
+        );
+        let elsewhere = with_trace_context(context, async {
+            tokio::spawn(async { current_trace_context() }).await.unwrap()
+        });
+        assert_eq!((elsewhere.await, current_trace_context()), (None, None));
     }
 }

@@ -7,15 +7,19 @@ mod collector;
 mod otlp;
 mod sender;
 
-pub use collector::{Answer, Collector, HttpCollector};
+pub use collector::{Collector, CollectorResponse, HttpCollector};
 
-use crate::recorder::Ended;
-use sender::Sender;
+use crate::recorder::FinishedSpanReceiver;
+use sender::SpanBatchSender;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::CollectorResponse as Answer;
 
 /// The OpenTelemetry resource attributes of the spans, chiefly `service.name`.
 pub type Resource = Vec<(&'static str, String)>;
@@ -28,9 +32,9 @@ pub struct Exporter {
 
 impl Exporter {
     /// Starts exporting finished spans to `collector`.
-    pub fn start(ended: Ended, resource: Resource, collector: Arc<dyn Collector>) -> Self {
+    pub fn start(ended: FinishedSpanReceiver, resource: Resource, collector: Arc<dyn Collector>) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let sender = Sender::new(ended, resource, collector, stopped);
+        let sender = SpanBatchSender::new(ended, resource, collector, stopped);
         Self { stop, task: tokio::spawn(sender.run()) }
     }
 

@@ -1,6 +1,6 @@
 //! Spans for HTTP requests, named by OpenTelemetry's conventions.
 
-use crate::record::Kind;
+use crate::record::SpanKind;
 use crate::span::Span;
 use crate::tracer::Tracer;
 use proto::trace::TraceContext;
@@ -15,7 +15,7 @@ const SERVER_FAULTS: u16 = 500;
 
 /// The statuses of unauthorized requests. These are never exported, whatever their headers say, so they cannot flood a
 /// collector.
-const NOT_LET_IN: [u16; 2] = [401, 403];
+const AUTH_FAILURE_STATUSES: [u16; 2] = [401, 403];
 
 impl Tracer {
     /// Begins a span for a request by HTTP, from when it `began` on; `None` where it is not to be traced. `header` gives all
@@ -33,8 +33,12 @@ impl Tracer {
             return None;
         }
         let known = METHODS.into_iter().find(|known| *known == method);
-        let mut span =
-            self.first(|| TraceContext::from_headers(header), known.unwrap_or("HTTP"), Kind::Server, began)?;
+        let mut span = self.start_local_root_span(
+            || TraceContext::from_headers(header),
+            known.unwrap_or("HTTP"),
+            SpanKind::Server,
+            began,
+        )?;
         span.set("http.request.method", known.unwrap_or("_OTHER"));
         Some(span)
     }
@@ -44,7 +48,7 @@ impl Span {
     /// Records the response status and the matched route, such as `/v1/kv/{key}`. Discards the span if the request was
     /// unauthorized.
     pub fn answered(&mut self, route: Option<impl Into<Cow<'static, str>>>, status: u16) {
-        if NOT_LET_IN.contains(&status) {
+        if AUTH_FAILURE_STATUSES.contains(&status) {
             return self.give_up();
         }
         if let Some(route) = route.map(Into::into) {
@@ -62,7 +66,7 @@ impl Span {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::Value;
+    use crate::record::AttributeValue;
 
     /// A request is called by its method and route, and has failed where the server says so.
     #[tokio::test]
@@ -76,10 +80,10 @@ mod tests {
         };
         let (name, failed, attributes) = told("PUT", Some("/v1/kv/{key}"), 201);
         assert_eq!((name.as_str(), failed), ("PUT /v1/kv/{key}", false));
-        let expected: [(&str, Value); 3] = [
+        let expected: [(&str, AttributeValue); 3] = [
             ("http.request.method", "PUT".into()),
             ("http.route", "/v1/kv/{key}".into()),
-            ("http.response.status_code", Value::Number(201)),
+            ("http.response.status_code", AttributeValue::Number(201)),
         ];
         assert_eq!(attributes, expected);
         let (name, failed, attributes) = told("BREW", None, 503);
@@ -90,7 +94,7 @@ mod tests {
 
     /// A caller who is not let in leaves nothing, though its context is sampled, nor do the request's last stages.
     #[tokio::test]
-    async fn strangers_leave_no_trace() {
+    async fn unauthorized_requests_are_not_traced() {
         let (tracer, mut ended) = Tracer::new(0.0, || 0, || 1);
         let header = |name: &'static str| {
             let sampled = &b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"[..];
@@ -100,7 +104,7 @@ mod tests {
             let mut span = tracer.request("GET", Instant::now, header).unwrap();
             span.answered(Some("/v1/kv/{key}"), status);
             span.tell("body", Instant::now(), Instant::now());
-            drop(span.child("hop", Kind::Client));
+            drop(span.child("hop", SpanKind::Client));
             drop(span);
             assert_eq!(ended.ready(9).len(), told, "{status}");
         }

@@ -45,15 +45,20 @@ mod recorder;
 mod span;
 mod tracer;
 
-pub use current::{current, within};
+pub use current::{current_trace_context, with_trace_context};
 pub use proto::trace::{
     ParseTraceContextError, SpanId, TRACEPARENT, TRACESTATE, TraceContext, TraceId, TraceState,
 };
-pub use record::{Kind, Parent, Record, Value};
-pub use recorder::{Counts, Ended};
+pub use record::{AttributeValue, ParentSpan, SpanKind, SpanRecord};
+pub use recorder::{FinishedSpanReceiver, SpanExportCounts};
 pub use span::Span;
 pub use tracer::Tracer;
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{ParseTraceContextError as NoContext, TraceContext as Context, TraceState as State};
+pub use self::{
+    AttributeValue as Value, FinishedSpanReceiver as Ended, ParentSpan as Parent,
+    ParseTraceContextError as NoContext, SpanExportCounts as Counts, SpanKind as Kind, SpanRecord as Record,
+    TraceContext as Context, TraceState as State, current_trace_context as current,
+    with_trace_context as within,
+};

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 /// A span's role in a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum SpanKind {
     /// It involves no other program.
     Internal,
     /// It answers another program.
@@ -16,32 +16,32 @@ pub enum Kind {
 
 /// The value of a span attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
+pub enum AttributeValue {
     /// A string.
     Text(Cow<'static, str>),
     /// A whole number.
     Number(i64),
 }
 
-impl From<&'static str> for Value {
+impl From<&'static str> for AttributeValue {
     fn from(text: &'static str) -> Self {
         Self::Text(text.into())
     }
 }
 
-impl From<String> for Value {
+impl From<String> for AttributeValue {
     fn from(text: String) -> Self {
         Self::Text(text.into())
     }
 }
 
-impl From<Cow<'static, str>> for Value {
+impl From<Cow<'static, str>> for AttributeValue {
     fn from(text: Cow<'static, str>) -> Self {
         Self::Text(text)
     }
 }
 
-impl From<u64> for Value {
+impl From<u64> for AttributeValue {
     fn from(number: u64) -> Self {
         Self::Number(i64::try_from(number).unwrap_or(i64::MAX))
     }
@@ -49,7 +49,7 @@ impl From<u64> for Value {
 
 /// A span's parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Parent {
+pub struct ParentSpan {
     /// Its number.
     pub span: SpanId,
     /// Whether that is another program's, or another node's.
@@ -58,7 +58,7 @@ pub struct Parent {
 
 /// A finished span. Times are Unix nanoseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct SpanRecord {
     /// The trace.
     pub trace: TraceId,
     /// The trace's `tracestate`.
@@ -66,17 +66,17 @@ pub struct Record {
     /// Its own number.
     pub span: SpanId,
     /// `None` for the first of a trace.
-    pub parent: Option<Parent>,
+    pub parent: Option<ParentSpan>,
     /// The operation's name, without per-request detail.
     pub name: Cow<'static, str>,
     /// The span's role.
-    pub kind: Kind,
+    pub kind: SpanKind,
     /// When it began.
     pub began_ns: u64,
     /// When it ended.
     pub ended_ns: u64,
     /// The span's attributes.
-    pub attributes: Vec<(&'static str, Value)>,
+    pub attributes: Vec<(&'static str, AttributeValue)>,
     /// Why it failed; `None` where it did not.
     pub failure: Option<String>,
 }

@@ -1,6 +1,6 @@
 //! A non-blocking queue of finished spans, with counters of their outcomes.
 
-use crate::record::Record;
+use crate::record::SpanRecord;
 use proto::trace::{SpanId, TraceId};
 use std::num::{NonZeroU64, NonZeroU128};
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use tokio::sync::mpsc;
 const QUEUE_MAX: usize = 4_096;
 
 /// A clock or a random number generator.
-pub(crate) type Source = Box<dyn Fn() -> u64 + Send + Sync>;
+pub(crate) type NumberSource = Box<dyn Fn() -> u64 + Send + Sync>;
 
 /// What became of the spans that have ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct SpanExportCounts {
     /// A collector has taken them.
     pub sent: u64,
     /// Dropped because the queue was full.
@@ -25,36 +25,36 @@ pub struct Counts {
 }
 
 /// The state that both ends of the queue share.
-pub(crate) struct Shared {
-    clock: Source,
-    random: Source,
+pub(crate) struct RecorderSharedState {
+    clock: NumberSource,
+    random: NumberSource,
     sent: AtomicU64,
     dropped: AtomicU64,
     failed: AtomicU64,
 }
 
 /// The sending end of the queue.
-pub(crate) struct Recorder {
-    queue: mpsc::Sender<Record>,
-    shared: Arc<Shared>,
+pub(crate) struct SpanRecorder {
+    queue: mpsc::Sender<SpanRecord>,
+    shared: Arc<RecorderSharedState>,
 }
 
 /// The other end of a [`Tracer`](crate::Tracer): spans that have ended, in that order.
-pub struct Ended {
-    queue: mpsc::Receiver<Record>,
-    shared: Arc<Shared>,
+pub struct FinishedSpanReceiver {
+    queue: mpsc::Receiver<SpanRecord>,
+    shared: Arc<RecorderSharedState>,
 }
 
-impl Recorder {
-    pub(crate) fn new(clock: Source, random: Source) -> (Self, Ended) {
+impl SpanRecorder {
+    pub(crate) fn new(clock: NumberSource, random: NumberSource) -> (Self, FinishedSpanReceiver) {
         let (sender, queue) = mpsc::channel(QUEUE_MAX);
         let (sent, dropped, failed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-        let shared = Arc::new(Shared { clock, random, sent, dropped, failed });
-        (Self { queue: sender, shared: shared.clone() }, Ended { queue, shared })
+        let shared = Arc::new(RecorderSharedState { clock, random, sent, dropped, failed });
+        (Self { queue: sender, shared: shared.clone() }, FinishedSpanReceiver { queue, shared })
     }
 
     /// Enqueues a finished span, or counts it as dropped.
-    pub(crate) fn take(&self, record: Record) {
+    pub(crate) fn enqueue(&self, record: SpanRecord) {
         if self.queue.try_send(record).is_err() {
             self.shared.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -65,37 +65,37 @@ impl Recorder {
         (self.shared.clock)()
     }
 
-    pub(crate) fn draw(&self) -> u64 {
+    pub(crate) fn random_u64(&self) -> u64 {
         (self.shared.random)()
     }
 
     /// A random trace id; zero is mapped to 1.
-    pub(crate) fn trace(&self) -> TraceId {
-        let drawn = u128::from(self.draw()) << 64 | u128::from(self.draw());
+    pub(crate) fn new_trace_id(&self) -> TraceId {
+        let drawn = u128::from(self.random_u64()) << 64 | u128::from(self.random_u64());
         TraceId(NonZeroU128::new(drawn).unwrap_or(NonZeroU128::MIN))
     }
 
     /// A new span.
-    pub(crate) fn span(&self) -> SpanId {
-        SpanId(NonZeroU64::new(self.draw()).unwrap_or(NonZeroU64::MIN))
+    pub(crate) fn new_span_id(&self) -> SpanId {
+        SpanId(NonZeroU64::new(self.random_u64()).unwrap_or(NonZeroU64::MIN))
     }
 
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> SpanExportCounts {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let Shared { sent, dropped, failed, .. } = &*self.shared;
-        Counts { sent: read(sent), dropped: read(dropped), failed: read(failed) }
+        let RecorderSharedState { sent, dropped, failed, .. } = &*self.shared;
+        SpanExportCounts { sent: read(sent), dropped: read(dropped), failed: read(failed) }
     }
 }
 
-impl Ended {
+impl FinishedSpanReceiver {
     /// Waits for spans and appends up to `max` to `into`. Returns their number, which is 0 once all tracers are dropped.
     /// Cancel safe.
-    pub async fn take(&mut self, into: &mut Vec<Record>, max: usize) -> usize {
+    pub async fn take(&mut self, into: &mut Vec<SpanRecord>, max: usize) -> usize {
         self.queue.recv_many(into, max).await
     }
 
     /// Up to `max` spans that are there already.
-    pub fn ready(&mut self, max: usize) -> Vec<Record> {
+    pub fn ready(&mut self, max: usize) -> Vec<SpanRecord> {
         std::iter::from_fn(|| self.queue.try_recv().ok()).take(max).collect()
     }
 

@@ -1,7 +1,7 @@
 //! Spans. A span ends when it is dropped, even if its request was cancelled.
 
-use crate::record::{Kind, Parent, Record, Value};
-use crate::recorder::Recorder;
+use crate::record::{AttributeValue, ParentSpan, SpanKind, SpanRecord};
+use crate::recorder::SpanRecorder;
 use proto::trace::{SpanId, TraceContext, TraceId, TraceState};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -10,23 +10,23 @@ use tokio::time::Instant;
 
 /// One timed operation of a traced request.
 pub struct Span {
-    recorder: Arc<Recorder>,
-    anchor: Anchor,
+    recorder: Arc<SpanRecorder>,
+    anchor: ClockAnchor,
     /// `None` only while this is dropped.
-    record: Option<Record>,
+    record: Option<SpanRecord>,
     /// If set, neither this span nor its later children are recorded.
-    is_given_up: bool,
+    is_discarded: bool,
 }
 
 /// One instant on both the monotonic and the wall clock. All local spans of a trace share it, so a wall clock jump cannot
 /// skew them.
 #[derive(Clone, Copy)]
-struct Anchor {
+struct ClockAnchor {
     moment: Instant,
     unix_ns: u64,
 }
 
-impl Anchor {
+impl ClockAnchor {
     fn unix_ns(self, moment: Instant) -> u64 {
         let ns = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         match moment.checked_duration_since(self.moment) {
@@ -38,34 +38,34 @@ impl Anchor {
 
 impl Span {
     /// The first local span of a trace. It continues the context `came`, or starts a trace.
-    pub(crate) fn first(
-        recorder: Arc<Recorder>,
+    pub(crate) fn new_local_root(
+        recorder: Arc<SpanRecorder>,
         came: Option<TraceContext>,
         name: Cow<'static, str>,
-        kind: Kind,
+        kind: SpanKind,
         began: Instant,
     ) -> Self {
-        let anchor = Anchor { moment: Instant::now(), unix_ns: recorder.now_ns() };
+        let anchor = ClockAnchor { moment: Instant::now(), unix_ns: recorder.now_ns() };
         let (trace, state, parent) = match came {
             Some(TraceContext { trace, span, state, .. }) => {
-                (trace, state, Some(Parent { span, is_remote: true }))
+                (trace, state, Some(ParentSpan { span, is_remote: true }))
             }
-            None => (recorder.trace(), TraceState::default(), None),
+            None => (recorder.new_trace_id(), TraceState::default(), None),
         };
         Self::new(recorder, anchor, (trace, state, parent), name, kind, began)
     }
 
     fn new(
-        recorder: Arc<Recorder>,
-        anchor: Anchor,
-        (trace, state, parent): (TraceId, TraceState, Option<Parent>),
+        recorder: Arc<SpanRecorder>,
+        anchor: ClockAnchor,
+        (trace, state, parent): (TraceId, TraceState, Option<ParentSpan>),
         name: Cow<'static, str>,
-        kind: Kind,
+        kind: SpanKind,
         began: Instant,
     ) -> Self {
-        let (span, began_ns) = (recorder.span(), anchor.unix_ns(began));
+        let (span, began_ns) = (recorder.new_span_id(), anchor.unix_ns(began));
         let (attributes, failure) = (Vec::new(), None);
-        let record = Record {
+        let record = SpanRecord {
             trace,
             state,
             span,
@@ -77,14 +77,14 @@ impl Span {
             attributes,
             failure,
         };
-        Self { recorder, anchor, record: Some(record), is_given_up: false }
+        Self { recorder, anchor, record: Some(record), is_discarded: false }
     }
 
-    fn record(&self) -> &Record {
+    fn record(&self) -> &SpanRecord {
         self.record.as_ref().expect("the record leaves when the span is dropped")
     }
 
-    fn record_mut(&mut self) -> &mut Record {
+    fn record_mut(&mut self) -> &mut SpanRecord {
         self.record.as_mut().expect("the record leaves when the span is dropped")
     }
 
@@ -95,30 +95,30 @@ impl Span {
 
     /// The context to propagate, with this span as the parent.
     pub fn context(&self) -> TraceContext {
-        let Record { trace, span, state, .. } = self.record();
+        let SpanRecord { trace, span, state, .. } = self.record();
         TraceContext { trace: *trace, span: *span, is_sampled: true, state: state.clone() }
     }
 
     /// Starts a child span.
-    pub fn child(&self, name: impl Into<Cow<'static, str>>, kind: Kind) -> Self {
+    pub fn child(&self, name: impl Into<Cow<'static, str>>, kind: SpanKind) -> Self {
         self.child_since(name.into(), kind, Instant::now())
     }
 
     /// Records a child span that has already finished.
     pub fn tell(&self, name: &'static str, began: Instant, ended: Instant) {
-        let mut child = self.child_since(name.into(), Kind::Internal, began);
-        if let Some(mut record) = child.record.take().filter(|_| !self.is_given_up) {
+        let mut child = self.child_since(name.into(), SpanKind::Internal, began);
+        if let Some(mut record) = child.record.take().filter(|_| !self.is_discarded) {
             record.ended_ns = self.anchor.unix_ns(ended);
-            self.recorder.take(record);
+            self.recorder.enqueue(record);
         }
     }
 
-    fn child_since(&self, name: Cow<'static, str>, kind: Kind, began: Instant) -> Self {
-        let Record { trace, span, state, .. } = self.record();
-        let parent = Parent { span: *span, is_remote: false };
+    fn child_since(&self, name: Cow<'static, str>, kind: SpanKind, began: Instant) -> Self {
+        let SpanRecord { trace, span, state, .. } = self.record();
+        let parent = ParentSpan { span: *span, is_remote: false };
         let of = (*trace, state.clone(), Some(parent));
         let mut child = Self::new(self.recorder.clone(), self.anchor, of, name, kind, began);
-        child.is_given_up = self.is_given_up;
+        child.is_discarded = self.is_discarded;
         child
     }
 
@@ -133,7 +133,7 @@ impl Span {
     }
 
     /// Adds an attribute. Set each name only once.
-    pub fn set(&mut self, name: &'static str, value: impl Into<Value>) {
+    pub fn set(&mut self, name: &'static str, value: impl Into<AttributeValue>) {
         self.record_mut().attributes.push((name, value.into()));
     }
 
@@ -144,15 +144,15 @@ impl Span {
 
     /// Discards this span and all children created from now on.
     pub fn give_up(&mut self) {
-        self.is_given_up = true;
+        self.is_discarded = true;
     }
 }
 
 impl Drop for Span {
     fn drop(&mut self) {
-        if let Some(mut record) = self.record.take().filter(|_| !self.is_given_up) {
+        if let Some(mut record) = self.record.take().filter(|_| !self.is_discarded) {
             record.ended_ns = self.anchor.unix_ns(Instant::now());
-            self.recorder.take(record);
+            self.recorder.enqueue(record);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Decides which requests are traced. Where a request brings a context, its sampled bit decides; of the others, a share is
 //! traced.
 
-use crate::record::Kind;
-use crate::recorder::{Counts, Ended, Recorder};
+use crate::record::SpanKind;
+use crate::recorder::{FinishedSpanReceiver, SpanExportCounts, SpanRecorder};
 use crate::span::Span;
 use proto::trace::TraceContext;
 use std::borrow::Cow;
@@ -11,13 +11,13 @@ use tokio::time::Instant;
 
 /// Samples requests and starts their spans. Clones share state. The default traces nothing and costs nothing.
 #[derive(Clone, Default)]
-pub struct Tracer(Option<Tracing>);
+pub struct Tracer(Option<EnabledTracer>);
 
 #[derive(Clone)]
-struct Tracing {
-    recorder: Arc<Recorder>,
+struct EnabledTracer {
+    recorder: Arc<SpanRecorder>,
     /// A request without a context is traced where the number drawn for it is below this: 2⁶⁴ for all of them.
-    drawn_below: u128,
+    sample_threshold: u128,
 }
 
 impl Tracer {
@@ -27,11 +27,11 @@ impl Tracer {
         share: f64,
         clock: impl Fn() -> u64 + Send + Sync + 'static,
         random: impl Fn() -> u64 + Send + Sync + 'static,
-    ) -> (Self, Ended) {
-        let (recorder, ended) = Recorder::new(Box::new(clock), Box::new(random));
+    ) -> (Self, FinishedSpanReceiver) {
+        let (recorder, ended) = SpanRecorder::new(Box::new(clock), Box::new(random));
         // Out of bounds, and where it is no number, the nearest bound holds.
         let drawn_below = (share.min(1.0) * 2_f64.powi(64)) as u128;
-        (Self(Some(Tracing { recorder: Arc::new(recorder), drawn_below })), ended)
+        (Self(Some(EnabledTracer { recorder: Arc::new(recorder), sample_threshold: drawn_below })), ended)
     }
 
     /// Whether anything is traced.
@@ -40,8 +40,8 @@ impl Tracer {
     }
 
     /// Begins a span for a request that brings no context; `None` where it is not to be traced.
-    pub fn begin(&self, name: impl Into<Cow<'static, str>>, kind: Kind) -> Option<Span> {
-        self.first(|| None, name, kind, Instant::now)
+    pub fn begin(&self, name: impl Into<Cow<'static, str>>, kind: SpanKind) -> Option<Span> {
+        self.start_local_root_span(|| None, name, kind, Instant::now)
     }
 
     /// Begins a span of a trace that came from elsewhere; `None` where that is not sampled.
@@ -49,31 +49,31 @@ impl Tracer {
         &self,
         context: TraceContext,
         name: impl Into<Cow<'static, str>>,
-        kind: Kind,
+        kind: SpanKind,
     ) -> Option<Span> {
         self.0.as_ref().filter(|_| context.is_sampled)?;
-        self.first(|| Some(context), name, kind, Instant::now)
+        self.start_local_root_span(|| Some(context), name, kind, Instant::now)
     }
 
     /// Starts a request's span, in the trace that `came` returns, if any. `came` and `began` are called only if needed.
-    pub(crate) fn first(
+    pub(crate) fn start_local_root_span(
         &self,
         came: impl FnOnce() -> Option<TraceContext>,
         name: impl Into<Cow<'static, str>>,
-        kind: Kind,
+        kind: SpanKind,
         began: impl FnOnce() -> Instant,
     ) -> Option<Span> {
-        let Tracing { recorder, drawn_below } = self.0.as_ref()?;
+        let EnabledTracer { recorder, sample_threshold: drawn_below } = self.0.as_ref()?;
         let came = came();
         let is_sampled = match &came {
             Some(context) => context.is_sampled,
-            None => u128::from(recorder.draw()) < *drawn_below,
+            None => u128::from(recorder.random_u64()) < *drawn_below,
         };
-        is_sampled.then(|| Span::first(recorder.clone(), came, name.into(), kind, began()))
+        is_sampled.then(|| Span::new_local_root(recorder.clone(), came, name.into(), kind, began()))
     }
 
     /// What became of its spans so far.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> SpanExportCounts {
         self.0.as_ref().map(|tracing| tracing.recorder.counts()).unwrap_or_default()
     }
 }
@@ -88,7 +88,7 @@ mod tests {
     const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     /// A tracer whose random numbers run once through all of them, in as many steps.
-    fn tracer(share: f64, steps: u64) -> (Tracer, Ended) {
+    fn tracer(share: f64, steps: u64) -> (Tracer, FinishedSpanReceiver) {
         let drawn = AtomicU64::new(0);
         let step = u64::MAX / steps;
         Tracer::new(share, || 1_000_000, move || drawn.fetch_add(step, Ordering::Relaxed))
@@ -103,8 +103,8 @@ mod tests {
             let (tracer, _ended) = tracer(share, 1_000);
             let is_taken = |_: &i32| {
                 // Each span draws numbers of its own: only the decision counts here.
-                let Tracing { recorder, drawn_below } = tracer.0.as_ref().unwrap();
-                u128::from(recorder.draw()) < *drawn_below
+                let EnabledTracer { recorder, sample_threshold: drawn_below } = tracer.0.as_ref().unwrap();
+                u128::from(recorder.random_u64()) < *drawn_below
             };
             let taken = (0..1_000).filter(is_taken).count();
             assert!(taken.abs_diff(expected) <= 1, "{share}: {taken}");
@@ -120,16 +120,16 @@ mod tests {
             let (tracer, _ended) = tracer(share, 10);
             let goes_on = |context: &TraceContext| {
                 let came = || Some(context.clone());
-                let begun = tracer.first(came, "a", Kind::Server, Instant::now).is_some();
-                assert_eq!(begun, tracer.go_on(context.clone(), "a", Kind::Server).is_some());
+                let begun = tracer.start_local_root_span(came, "a", SpanKind::Server, Instant::now).is_some();
+                assert_eq!(begun, tracer.go_on(context.clone(), "a", SpanKind::Server).is_some());
                 begun
             };
             assert_eq!((goes_on(&sampled), goes_on(&unsampled)), (true, false));
         }
         let off = Tracer::default();
-        assert!(off.go_on(sampled, "a", Kind::Server).is_none() && !off.is_on());
-        assert!(off.begin("a", Kind::Server).is_none());
-        assert_eq!(off.counts(), Counts::default());
+        assert!(off.go_on(sampled, "a", SpanKind::Server).is_none() && !off.is_on());
+        assert!(off.begin("a", SpanKind::Server).is_none());
+        assert_eq!(off.counts(), SpanExportCounts::default());
     }
 
     /// Spans name each other, and their times hang together though the time of day stands still.
@@ -140,8 +140,10 @@ mod tests {
         advance(Duration::from_nanos(300)).await;
         let came: TraceContext = SAMPLED.parse().unwrap();
         let came = came.with_state("a=1");
-        let request = tracer.first(|| Some(came.clone()), "request", Kind::Server, || began).unwrap();
-        let hop = request.child("hop", Kind::Client);
+        let request = tracer
+            .start_local_root_span(|| Some(came.clone()), "request", SpanKind::Server, || began)
+            .unwrap();
+        let hop = request.child("hop", SpanKind::Client);
         advance(Duration::from_nanos(500)).await;
         let next = hop.context();
         drop(hop);
@@ -167,12 +169,12 @@ mod tests {
     async fn a_full_queue_loses_and_counts() {
         let (tracer, mut ended) = tracer(1.0, 1 << 40);
         for _ in 0..10_000 {
-            drop(tracer.begin("a", Kind::Internal));
+            drop(tracer.begin("a", SpanKind::Internal));
         }
         let (kept, dropped) = (ended.ready(usize::MAX).len(), tracer.counts().dropped);
         assert_eq!((kept as u64 + dropped, kept < 10_000), (10_000, true));
         drop(ended);
-        drop(tracer.begin("a", Kind::Internal));
-        assert_eq!(tracer.counts(), Counts { dropped: dropped + 1, ..Counts::default() });
+        drop(tracer.begin("a", SpanKind::Internal));
+        assert_eq!(tracer.counts(), SpanExportCounts { dropped: dropped + 1, ..SpanExportCounts::default() });
     }
 }

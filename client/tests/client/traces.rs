@@ -59,7 +59,7 @@ async fn calls_are_parts_of_traces() {
     traced.put("k", "v").await.unwrap();
     traced.space("other").get("k").await.unwrap();
     assert_eq!(noting.heard(), [said.clone(), said.clone()]);
-    traces::within(of_task.clone(), async {
+    traces::with_trace_context(of_task.clone(), async {
         client.get("k").await.unwrap();
         traced.get("k").await.unwrap();
     })

@@ -75,7 +75,7 @@ async fn call_router(context: &mut RequestContext<'_>, outcome: FailureOutcome) 
     // The service records its own writer, and its requests to the cluster join this request's trace.
     let responding = WriterIdentity::scope(None, router.call(request));
     let responding = match stages::trace_context() {
-        Some(context) => Either::Left(traces::within(context, responding)),
+        Some(context) => Either::Left(traces::with_trace_context(context, responding)),
         None => Either::Right(responding),
     };
     let Ok(Ok(response)) = timeout(Duration::from_millis(server.config.timeout_ms_max), responding).await

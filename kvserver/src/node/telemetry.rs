@@ -15,7 +15,7 @@ use shardctrler::ControllerMachine;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use traces::Counts;
+use traces::SpanExportCounts;
 
 /// The most shards with their own series, because metrics are scraped every few seconds and kept for weeks.
 const SHARDS_SHOWN_MAX: usize = 1_024;
@@ -135,7 +135,7 @@ pub(crate) fn write_node_metrics(
 }
 
 /// Counts of this node's spans, by export outcome.
-fn write_trace_metrics(counts: Counts, into: &mut MetricsText) {
+fn write_trace_metrics(counts: SpanExportCounts, into: &mut MetricsText) {
     let name = "flotilla_trace_spans_total";
     let help =
         "Spans of traces: sent to the collector, dropped because too many waited, or failed to be delivered.";

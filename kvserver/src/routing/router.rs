@@ -45,7 +45,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use traces::{Kind, Tracer};
+use traces::{SpanKind, Tracer};
 use tracing::Instrument;
 
 /// How long a request waits for a shard to arrive. An arrival takes milliseconds; a slower move may have been aborted.
@@ -472,7 +472,7 @@ impl Router {
         };
         let span = tracing::debug_span!("forwarded", id = %format_args!("{:032x}", terms.request_id), %group);
         let began = Instant::now();
-        let mut traced = trace.and_then(|trace| self.tracer.go_on(trace, "forwarded", Kind::Server));
+        let mut traced = trace.and_then(|trace| self.tracer.go_on(trace, "forwarded", SpanKind::Server));
         if let Some(span) = &mut traced {
             span.set("flotilla.group", group.0);
             span.set("flotilla.request_id", format!("{:032x}", terms.request_id));

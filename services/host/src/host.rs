@@ -27,7 +27,7 @@ use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 use tls::Tls;
 use tokio::sync::watch;
-use traces::{Kind, Tracer};
+use traces::{SpanKind, Tracer};
 
 /// The resources that a node provides to all its services.
 pub struct NodeContext {
@@ -232,11 +232,11 @@ impl Host {
     /// Runs `work` for a request whose protocol carries no trace context. Sampled requests start a trace called `name`,
     /// which includes the cluster requests of `work`.
     pub async fn traced<T>(&self, name: &'static str, work: impl Future<Output = T>) -> T {
-        let Some(mut span) = self.tracer().begin(name, Kind::Server) else {
+        let Some(mut span) = self.tracer().begin(name, SpanKind::Server) else {
             return work.await;
         };
         span.set("flotilla.service", self.name());
-        traces::within(span.context(), work).await
+        traces::with_trace_context(span.context(), work).await
     }
 
     /// Completes when shutdown begins. Tasks then have a short grace period.

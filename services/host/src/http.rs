@@ -169,7 +169,7 @@ async fn traced(host: &Host, door: &HttpDoor, who: (Visitor, Pass), request: Req
     let span = host.tracer().request(request.method().as_str(), Instant::now, header);
     let Some(mut span) = span else { return answer(host, door, who, request).await };
     span.set("flotilla.service", host.name());
-    let response = traces::within(span.context(), answer(host, door, who, request)).await;
+    let response = traces::with_trace_context(span.context(), answer(host, door, who, request)).await;
     span.answered(None::<&str>, response.status().as_u16());
     response
 }

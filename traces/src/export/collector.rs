@@ -7,20 +7,20 @@ use std::error::Error as _;
 use std::time::Duration;
 
 /// How long a collector may take to answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most bytes read of a response.
-const ANSWER_BYTES_MAX: usize = 16 << 10;
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// Receives spans: over HTTP in production, in memory in tests.
 pub trait Collector: Send + Sync + 'static {
     /// Sends an `ExportTraceServiceRequest`; the error says why no response came.
-    fn take(&self, body: Bytes) -> BoxFuture<'_, Result<Answer, String>>;
+    fn take(&self, body: Bytes) -> BoxFuture<'_, Result<CollectorResponse, String>>;
 }
 
 /// What a collector answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct CollectorResponse {
     /// The HTTP status.
     pub status: u16,
     /// What the header `Retry-After` says.
@@ -42,17 +42,17 @@ impl HttpCollector {
         Self { client, url: url.into() }
     }
 
-    async fn post(&self, body: Bytes) -> Result<Answer, reqwest::Error> {
+    async fn post(&self, body: Bytes) -> Result<CollectorResponse, reqwest::Error> {
         let posted = self.client.post(&self.url).header(CONTENT_TYPE, "application/x-protobuf");
-        let mut response = posted.timeout(ANSWER_TIME_MAX).body(body).send().await?;
+        let mut response = posted.timeout(RESPONSE_TIMEOUT).body(body).send().await?;
         let status = response.status().as_u16();
         let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
         let retry_after = retry_after.map(str::to_owned);
         let mut body = BytesMut::new();
-        while body.len() < ANSWER_BYTES_MAX {
+        while body.len() < RESPONSE_BYTES_MAX {
             match response.chunk().await {
                 Ok(Some(piece)) => {
-                    body.extend_from_slice(&piece[..piece.len().min(ANSWER_BYTES_MAX - body.len())]);
+                    body.extend_from_slice(&piece[..piece.len().min(RESPONSE_BYTES_MAX - body.len())]);
                 }
                 Ok(None) => break,
                 // The status already gives the outcome; a truncated body must not cause a resend.
@@ -62,18 +62,18 @@ impl HttpCollector {
                 }
             }
         }
-        Ok(Answer { status, retry_after, body: body.freeze() })
+        Ok(CollectorResponse { status, retry_after, body: body.freeze() })
     }
 }
 
 impl Collector for HttpCollector {
-    fn take(&self, body: Bytes) -> BoxFuture<'_, Result<Answer, String>> {
-        Box::pin(async move { self.post(body).await.map_err(|error| reason(&error)) })
+    fn take(&self, body: Bytes) -> BoxFuture<'_, Result<CollectorResponse, String>> {
+        Box::pin(async move { self.post(body).await.map_err(|error| root_cause_message(&error)) })
     }
 }
 
 /// The deepest cause, which says what happened. The address stays out of it: it may hold a password.
-fn reason(error: &reqwest::Error) -> String {
+fn root_cause_message(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
     }
@@ -106,7 +106,7 @@ mod tests {
             tokio::join!(collector.take(Bytes::new()), answering).0
         };
         let broken = answered("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf").await;
-        assert_eq!(broken, Ok(Answer { status: 200, ..Answer::default() }));
+        assert_eq!(broken, Ok(CollectorResponse { status: 200, ..CollectorResponse::default() }));
         assert!(answered("HTTP/1.1 2").await.is_err());
     }
 }

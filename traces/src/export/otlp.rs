@@ -1,6 +1,6 @@
 //! OTLP encoding of spans and decoding of responses.
 
-use crate::record::{Kind, Record, Value};
+use crate::record::{AttributeValue, SpanKind, SpanRecord};
 use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,
 };
@@ -18,14 +18,14 @@ const PARENT_IS_REMOTE: u32 = 0x200;
 const SAMPLED: u32 = 1;
 
 /// Encodes the request body for these spans.
-pub(super) fn request(resource: &[(&'static str, String)], spans: Vec<Record>) -> Vec<u8> {
-    let attributes = resource.iter().map(|(name, value)| pair(name, value.clone().into())).collect();
+pub(super) fn encode_export_request(resource: &[(&'static str, String)], spans: Vec<SpanRecord>) -> Vec<u8> {
+    let attributes = resource.iter().map(|(name, value)| to_key_value(name, value.clone().into())).collect();
     let scope = InstrumentationScope {
         name: SCOPE.to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ..Default::default()
     };
-    let spans = spans.into_iter().map(of_record).collect();
+    let spans = spans.into_iter().map(to_otlp_span).collect();
     let scope_spans = vec![ScopeSpans { scope: Some(scope), spans, ..Default::default() }];
     let resource = Some(OtlpResource { attributes, ..Default::default() });
     let resource_spans = vec![ResourceSpans { resource, scope_spans, ..Default::default() }];
@@ -33,18 +33,18 @@ pub(super) fn request(resource: &[(&'static str, String)], spans: Vec<Record>) -
 }
 
 /// The number of spans that a successful response reports as rejected.
-pub(super) fn refused(answer: &[u8]) -> u64 {
+pub(super) fn rejected_span_count(answer: &[u8]) -> u64 {
     // What it says beside its status is optional, and may be JSON.
     let answer = ExportTraceServiceResponse::decode(answer).unwrap_or_default();
     let refused = answer.partial_success.map_or(0, |partial| partial.rejected_spans);
     u64::try_from(refused).unwrap_or(0)
 }
 
-fn of_record(record: Record) -> Span {
+fn to_otlp_span(record: SpanRecord) -> Span {
     let kind = match record.kind {
-        Kind::Internal => span::SpanKind::Internal,
-        Kind::Server => span::SpanKind::Server,
-        Kind::Client => span::SpanKind::Client,
+        SpanKind::Internal => span::SpanKind::Internal,
+        SpanKind::Server => span::SpanKind::Server,
+        SpanKind::Client => span::SpanKind::Client,
     };
     let flags = match record.parent {
         Some(parent) if parent.is_remote => SAMPLED | PARENT_IS_KNOWN | PARENT_IS_REMOTE,
@@ -64,16 +64,16 @@ fn of_record(record: Record) -> Span {
         kind: kind.into(),
         start_time_unix_nano: record.began_ns,
         end_time_unix_nano: record.ended_ns,
-        attributes: record.attributes.into_iter().map(|(name, value)| pair(name, value)).collect(),
+        attributes: record.attributes.into_iter().map(|(name, value)| to_key_value(name, value)).collect(),
         status: record.failure.map(status),
         ..Default::default()
     }
 }
 
-fn pair(name: &str, value: Value) -> KeyValue {
+fn to_key_value(name: &str, value: AttributeValue) -> KeyValue {
     let value = match value {
-        Value::Text(text) => any_value::Value::StringValue(text.into_owned()),
-        Value::Number(number) => any_value::Value::IntValue(number),
+        AttributeValue::Text(text) => any_value::Value::StringValue(text.into_owned()),
+        AttributeValue::Number(number) => any_value::Value::IntValue(number),
     };
     let value = Some(AnyValue { value: Some(value) });
     KeyValue { key: name.to_owned(), value, ..Default::default() }
@@ -92,14 +92,17 @@ mod tests {
         let (tracer, mut ended) = Tracer::new(0.0, || NOW_NS, || 9);
         let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let came = header.parse::<TraceContext>().unwrap().with_state("a=1");
-        let mut span = tracer.go_on(came, "work", Kind::Server).unwrap();
+        let mut span = tracer.go_on(came, "work", SpanKind::Server).unwrap();
         span.set("count", 3);
         span.fail("no room");
         drop(span);
-        let body = request(&[("service.name", "kv".to_owned())], ended.ready(2));
+        let body = encode_export_request(&[("service.name", "kv".to_owned())], ended.ready(2));
         let request = ExportTraceServiceRequest::decode(&body[..]).unwrap();
         let [of_resource] = &request.resource_spans[..] else { panic!("{request:?}") };
-        assert_eq!(of_resource.resource.as_ref().unwrap().attributes[0], pair("service.name", "kv".into()));
+        assert_eq!(
+            of_resource.resource.as_ref().unwrap().attributes[0],
+            to_key_value("service.name", "kv".into())
+        );
         let span = &of_resource.scope_spans[0].spans[0];
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         assert_eq!(hex(&span.trace_id), "0af7651916cd43dd8448eb211c80319c");
@@ -109,7 +112,7 @@ mod tests {
         );
         assert_eq!((span.name.as_str(), span.trace_state.as_str(), span.flags), ("work", "a=1", 0x301));
         assert_eq!((span.kind, span.status.as_ref().unwrap().message.as_str()), (2, "no room"));
-        assert_eq!(span.attributes, [pair("count", 3.into())]);
+        assert_eq!(span.attributes, [to_key_value("count", 3.into())]);
         // It began before the time of day was asked for, by as long as the test has taken.
         assert!(span.start_time_unix_nano > NOW_NS / 2 && span.start_time_unix_nano <= NOW_NS);
         assert!(span.end_time_unix_nano >= span.start_time_unix_nano);
@@ -120,9 +123,9 @@ mod tests {
     fn refusals_are_read() {
         let partial_success =
             Some(ExportTracePartialSuccess { rejected_spans: 7, error_message: String::new() });
-        assert_eq!(refused(&ExportTraceServiceResponse { partial_success }.encode_to_vec()), 7);
+        assert_eq!(rejected_span_count(&ExportTraceServiceResponse { partial_success }.encode_to_vec()), 7);
         for nothing in [&b""[..], b"{}", b"\xff\xff"] {
-            assert_eq!(refused(nothing), 0);
+            assert_eq!(rejected_span_count(nothing), 0);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! The task that sends spans. As OTLP specifies, a batch is retried after no response or status 429, 502, 503 or 504,
 //! following `Retry-After` or exponential backoff. Other failures are final.
 
-use super::collector::{Answer, Collector};
+use super::collector::{Collector, CollectorResponse};
 use super::{Resource, otlp};
-use crate::record::Record;
-use crate::recorder::Ended;
+use crate::record::SpanRecord;
+use crate::recorder::FinishedSpanReceiver;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -15,24 +15,24 @@ use tokio::time::{Instant, sleep_until};
 const BATCH_MAX: usize = 512;
 
 /// How long the first span of a batch waits for others.
-const GATHERING_TIME: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// The first pause after a failure, less a random part; each is twice as long as the one before, up to a bound.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// How long a batch is retried before it is dropped.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest `Retry-After` that is honoured.
-const TOLD_PAUSE_MAX: Duration = Duration::from_secs(600);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 
 /// The retryable statuses.
-const LATER: [u16; 4] = [429, 502, 503, 504];
+const RETRYABLE_STATUSES: [u16; 4] = [429, 502, 503, 504];
 
 /// Batches spans and sends them to the collector.
-pub(super) struct Sender {
-    ended: Ended,
+pub(super) struct SpanBatchSender {
+    ended: FinishedSpanReceiver,
     resource: Resource,
     collector: Arc<dyn Collector>,
     /// Set once what is left is to be sent without delay.
@@ -40,38 +40,38 @@ pub(super) struct Sender {
     /// The earliest time of the next request, for any batch.
     not_before: Option<Instant>,
     /// Whether the current export failure has been logged.
-    has_complained: bool,
+    has_warned: bool,
 }
 
 /// What an answer means for a batch.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum ExportOutcome {
     /// Accepted, except for this many spans.
-    Taken(u64),
+    Accepted(u64),
     /// Retryable, after the given delay if there is one.
-    Later(String, Option<Duration>),
+    Retry(String, Option<Duration>),
     /// Permanently rejected.
-    Refused(String),
+    Rejected(String),
 }
 
-impl Sender {
+impl SpanBatchSender {
     pub(super) fn new(
-        ended: Ended,
+        ended: FinishedSpanReceiver,
         resource: Resource,
         collector: Arc<dyn Collector>,
         stop: watch::Receiver<bool>,
     ) -> Self {
-        Self { ended, resource, collector, stop, not_before: None, has_complained: false }
+        Self { ended, resource, collector, stop, not_before: None, has_warned: false }
     }
 
     /// Sends until all tracers are dropped, or until the queue is flushed after a stop.
     pub(super) async fn run(mut self) {
         loop {
-            let spans = self.gather().await;
+            let spans = self.next_batch().await;
             if spans.is_empty() {
                 return;
             }
-            self.deliver(spans).await;
+            self.export_batch(spans).await;
         }
     }
 
@@ -80,7 +80,7 @@ impl Sender {
     }
 
     /// The next batch: a full one, or what has come in a while. Empty once nothing more comes.
-    async fn gather(&mut self) -> Vec<Record> {
+    async fn next_batch(&mut self) -> Vec<SpanRecord> {
         let mut spans = Vec::new();
         let mut until = None;
         while spans.len() < BATCH_MAX {
@@ -97,11 +97,11 @@ impl Sender {
             };
             tokio::select! {
                 biased;
-                () = told(&mut self.stop) => {}
+                () = wait_for_stop(&mut self.stop) => {}
                 more = self.ended.take(&mut spans, room) => match more {
                     0 => break,
                     _ => {
-                        until.get_or_insert_with(|| Instant::now() + GATHERING_TIME);
+                        until.get_or_insert_with(|| Instant::now() + BATCH_DELAY);
                     }
                 },
                 () = late => break,
@@ -110,51 +110,53 @@ impl Sender {
         spans
     }
 
-    async fn deliver(&mut self, spans: Vec<Record>) {
+    async fn export_batch(&mut self, spans: Vec<SpanRecord>) {
         let count = spans.len() as u64;
-        let body = Bytes::from(otlp::request(&self.resource, spans));
-        self.pause().await;
-        let (until, mut pause) = (Instant::now() + PATIENCE, PAUSE_MIN);
+        let body = Bytes::from(otlp::encode_export_request(&self.resource, spans));
+        self.wait_for_backoff().await;
+        let (until, mut pause) = (Instant::now() + RETRY_TIMEOUT, PAUSE_MIN);
         loop {
             let answered = self.collector.take(body.clone()).await;
-            let (why, wait) = match verdict(answered, self.ended.now_ns()) {
-                Verdict::Taken(refused) => return self.taken(count, refused.min(count)),
-                Verdict::Refused(why) => (why, None),
-                Verdict::Later(why, told) => (why, Some(told.unwrap_or_else(|| self.jittered(pause)))),
+            let (why, wait) = match classify_response(answered, self.ended.now_ns()) {
+                ExportOutcome::Accepted(refused) => return self.record_accepted(count, refused.min(count)),
+                ExportOutcome::Rejected(why) => (why, None),
+                ExportOutcome::Retry(why, told) => {
+                    (why, Some(told.unwrap_or_else(|| self.add_jitter(pause))))
+                }
             };
-            self.complain(&why);
+            self.warn_once(&why);
             self.not_before = wait.map(|wait| Instant::now() + wait);
             if self.is_stopping() || self.not_before.is_none_or(|again| again >= until) {
                 return self.ended.failed(count);
             }
             pause = (pause * 2).min(PAUSE_MAX);
-            self.pause().await;
+            self.wait_for_backoff().await;
         }
     }
 
     /// Waits for the backoff to end, or for a stop, after which a batch gets one last attempt.
-    async fn pause(&mut self) {
+    async fn wait_for_backoff(&mut self) {
         let Some(again) = self.not_before.take() else { return };
         tokio::select! {
             () = sleep_until(again) => {}
-            () = told(&mut self.stop) => {}
+            () = wait_for_stop(&mut self.stop) => {}
         }
     }
 
-    fn taken(&mut self, count: u64, refused: u64) {
+    fn record_accepted(&mut self, count: u64, refused: u64) {
         self.ended.sent(count - refused);
         self.ended.failed(refused);
         if refused > 0 {
             tracing::debug!(refused, "the collector of traces refused some spans");
         }
-        if std::mem::replace(&mut self.has_complained, false) {
+        if std::mem::replace(&mut self.has_warned, false) {
             tracing::info!("traces reach their collector again");
         }
     }
 
     /// Logs a warning once per outage.
-    fn complain(&mut self, why: &str) {
-        if !std::mem::replace(&mut self.has_complained, true) {
+    fn warn_once(&mut self, why: &str) {
+        if !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(
                 "traces do not reach their collector and will be dropped if this continues: {why}"
             );
@@ -162,58 +164,60 @@ impl Sender {
     }
 
     /// Between half of `pause` and all of it, so that nodes do not retry in lockstep.
-    fn jittered(&self, pause: Duration) -> Duration {
+    fn add_jitter(&self, pause: Duration) -> Duration {
         let part = (self.ended.draw() >> 32) as f64 / 2_f64.powi(32);
         pause.mul_f64(0.5 + part / 2.0)
     }
 }
 
 /// Ends once it is time to stop.
-async fn told(stop: &mut watch::Receiver<bool>) {
+async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
     // If the sender is dropped, this task has been aborted too.
     drop(stop.wait_for(|stop| *stop).await);
 }
 
-fn verdict(answered: Result<Answer, String>, now_ns: u64) -> Verdict {
+fn classify_response(answered: Result<CollectorResponse, String>, now_ns: u64) -> ExportOutcome {
     match answered {
-        Ok(answer) if (200..300).contains(&answer.status) => Verdict::Taken(otlp::refused(&answer.body)),
-        Ok(Answer { status, retry_after, .. }) if LATER.contains(&status) => {
-            let wait = retry_after.and_then(|text| parse_wait(&text, now_ns));
-            Verdict::Later(format!("it answers {status}"), wait)
+        Ok(answer) if (200..300).contains(&answer.status) => {
+            ExportOutcome::Accepted(otlp::rejected_span_count(&answer.body))
         }
-        Ok(answer) => Verdict::Refused(format!("it answers {}", answer.status)),
-        Err(why) => Verdict::Later(why, None),
+        Ok(CollectorResponse { status, retry_after, .. }) if RETRYABLE_STATUSES.contains(&status) => {
+            let wait = retry_after.and_then(|text| parse_retry_after(&text, now_ns));
+            ExportOutcome::Retry(format!("it answers {status}"), wait)
+        }
+        Ok(answer) => ExportOutcome::Rejected(format!("it answers {}", answer.status)),
+        Err(why) => ExportOutcome::Retry(why, None),
     }
 }
 
-/// A `Retry-After`: seconds, or a date; [`TOLD_PAUSE_MAX`] at most.
-fn parse_wait(text: &str, now_ns: u64) -> Option<Duration> {
+/// A `Retry-After`: seconds, or a date; [`RETRY_AFTER_MAX`] at most.
+fn parse_retry_after(text: &str, now_ns: u64) -> Option<Duration> {
     let seconds = || text.trim().parse().ok().map(Duration::from_secs);
     let date = || {
         let date = httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
         Some(date.saturating_sub(Duration::from_nanos(now_ns)))
     };
-    seconds().or_else(date).map(|wait| wait.min(TOLD_PAUSE_MAX))
+    seconds().or_else(date).map(|wait| wait.min(RETRY_AFTER_MAX))
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::Exporter;
     use super::*;
-    use crate::{Counts, Kind, Tracer};
+    use crate::{SpanExportCounts, SpanKind, Tracer};
     use futures_util::future::BoxFuture;
     use std::collections::VecDeque;
     use std::sync::Mutex;
     use tokio::time::{advance, sleep};
 
     /// Returns scripted responses, repeating the last, and records the request times.
-    struct Told {
-        answers: Mutex<VecDeque<Result<Answer, String>>>,
+    struct ScriptedCollector {
+        answers: Mutex<VecDeque<Result<CollectorResponse, String>>>,
         asked: Mutex<Vec<Instant>>,
     }
 
-    impl Collector for Told {
-        fn take(&self, _body: Bytes) -> BoxFuture<'_, Result<Answer, String>> {
+    impl Collector for ScriptedCollector {
+        fn take(&self, _body: Bytes) -> BoxFuture<'_, Result<CollectorResponse, String>> {
             self.asked.lock().unwrap().push(Instant::now());
             let mut answers = self.answers.lock().unwrap();
             let answer = if answers.len() > 1 { answers.pop_front() } else { answers.front().cloned() };
@@ -221,31 +225,34 @@ mod tests {
         }
     }
 
-    fn status(status: u16) -> Result<Answer, String> {
-        Ok(Answer { status, ..Answer::default() })
+    fn status(status: u16) -> Result<CollectorResponse, String> {
+        Ok(CollectorResponse { status, ..CollectorResponse::default() })
     }
 
-    struct Stand {
+    struct ExporterFixture {
         tracer: Tracer,
-        told: Arc<Told>,
+        told: Arc<ScriptedCollector>,
         exporter: Exporter,
     }
 
-    impl Stand {
-        fn new(answers: impl IntoIterator<Item = Result<Answer, String>>) -> Self {
+    impl ExporterFixture {
+        fn new(answers: impl IntoIterator<Item = Result<CollectorResponse, String>>) -> Self {
             let (tracer, ended) = Tracer::new(1.0, || 784_111_777_000_000_000, || u64::MAX);
-            let told = Told { answers: Mutex::new(answers.into_iter().collect()), asked: Mutex::default() };
+            let told = ScriptedCollector {
+                answers: Mutex::new(answers.into_iter().collect()),
+                asked: Mutex::default(),
+            };
             let told = Arc::new(told);
             let exporter = Exporter::start(ended, Resource::new(), told.clone());
             Self { tracer, told, exporter }
         }
 
         fn span(&self) {
-            drop(self.tracer.begin("a", Kind::Internal));
+            drop(self.tracer.begin("a", SpanKind::Internal));
         }
 
         /// When the collector was asked, in seconds from `began`, to within a tenth.
-        fn asked(&self, began: Instant) -> Vec<f64> {
+        fn request_times(&self, began: Instant) -> Vec<f64> {
             let asked = self.told.asked.lock().unwrap();
             asked.iter().map(|at| ((*at - began).as_secs_f64() * 10.0).round() / 10.0).collect()
         }
@@ -254,22 +261,27 @@ mod tests {
     /// What comes within a second leaves together, and a full batch at once.
     #[tokio::test(start_paused = true)]
     async fn spans_are_gathered() {
-        let (stand, began) = (Stand::new([status(200)]), Instant::now());
+        let (stand, began) = (ExporterFixture::new([status(200)]), Instant::now());
         stand.span();
         sleep(Duration::from_millis(500)).await;
         stand.span();
         sleep(Duration::from_millis(600)).await;
-        assert_eq!((stand.asked(began), stand.tracer.counts().sent), (vec![1.0], 2));
+        assert_eq!((stand.request_times(began), stand.tracer.counts().sent), (vec![1.0], 2));
         (0..BATCH_MAX).for_each(|_| stand.span());
         sleep(Duration::from_millis(10)).await;
-        assert_eq!((stand.asked(began), stand.tracer.counts().sent), (vec![1.0, 1.1], 514));
+        assert_eq!((stand.request_times(began), stand.tracer.counts().sent), (vec![1.0, 1.1], 514));
     }
 
     /// Retries follow `Retry-After` or exponential backoff, and lose nothing.
     #[tokio::test(start_paused = true)]
     async fn failures_are_tried_again() {
-        let after =
-            |text: &str| Ok(Answer { status: 503, retry_after: Some(text.into()), ..Answer::default() });
+        let after = |text: &str| {
+            Ok(CollectorResponse {
+                status: 503,
+                retry_after: Some(text.into()),
+                ..CollectorResponse::default()
+            })
+        };
         let answers = [
             status(429),
             Err("refused".into()),
@@ -278,26 +290,33 @@ mod tests {
             after("Sun, 06 Nov 1994 08:49:40 GMT"),
             status(204),
         ];
-        let (stand, began) = (Stand::new(answers), Instant::now());
+        let (stand, began) = (ExporterFixture::new(answers), Instant::now());
         stand.span();
         sleep(Duration::from_secs(30)).await;
         // The date is three seconds ahead of the clock.
-        assert_eq!(stand.asked(began), [1.0, 1.5, 2.5, 4.5, 11.5, 14.5]);
-        assert_eq!(stand.tracer.counts(), Counts { sent: 1, ..Counts::default() });
+        assert_eq!(stand.request_times(began), [1.0, 1.5, 2.5, 4.5, 11.5, 14.5]);
+        assert_eq!(stand.tracer.counts(), SpanExportCounts { sent: 1, ..SpanExportCounts::default() });
     }
 
     /// A `Retry-After` longer than a batch's retry timeout delays later batches, up to a bound.
     #[tokio::test(start_paused = true)]
     async fn long_pauses_hold_for_later_batches() {
         for (told, again) in [("90", 91.0), ("18446744073709551615", 601.0)] {
-            let later = Answer { status: 503, retry_after: Some(told.into()), ..Answer::default() };
-            let (stand, began) = (Stand::new([Ok(later), status(200)]), Instant::now());
+            let later = CollectorResponse {
+                status: 503,
+                retry_after: Some(told.into()),
+                ..CollectorResponse::default()
+            };
+            let (stand, began) = (ExporterFixture::new([Ok(later), status(200)]), Instant::now());
             stand.span();
             sleep(Duration::from_secs(2)).await;
             stand.span();
             sleep(Duration::from_secs(700)).await;
-            assert_eq!(stand.asked(began), [1.0, again]);
-            assert_eq!(stand.tracer.counts(), Counts { sent: 1, failed: 1, ..Counts::default() });
+            assert_eq!(stand.request_times(began), [1.0, again]);
+            assert_eq!(
+                stand.tracer.counts(),
+                SpanExportCounts { sent: 1, failed: 1, ..SpanExportCounts::default() }
+            );
         }
     }
 
@@ -305,23 +324,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn some_failures_are_final() {
         for (answer, attempts) in [(status(400), 1), (status(500), 1), (status(301), 1), (status(504), 10)] {
-            let (stand, began) = (Stand::new([answer.clone()]), Instant::now());
+            let (stand, began) = (ExporterFixture::new([answer.clone()]), Instant::now());
             stand.span();
             sleep(Duration::from_secs(70)).await;
-            assert_eq!(stand.asked(began).len(), attempts, "{answer:?}");
-            assert_eq!(stand.tracer.counts(), Counts { failed: 1, ..Counts::default() });
+            assert_eq!(stand.request_times(began).len(), attempts, "{answer:?}");
+            assert_eq!(stand.tracer.counts(), SpanExportCounts { failed: 1, ..SpanExportCounts::default() });
         }
     }
 
     /// Stopping flushes at once and keeps to its timeout, whatever the collector does.
     #[tokio::test(start_paused = true)]
     async fn stopping_sends_the_rest_in_time() {
-        let (stand, began) = (Stand::new([status(200)]), Instant::now());
+        let (stand, began) = (ExporterFixture::new([status(200)]), Instant::now());
         (0..2 * BATCH_MAX + 1).for_each(|_| stand.span());
         stand.exporter.stop(Duration::from_secs(1)).await;
         assert_eq!((stand.tracer.counts().sent, began.elapsed()), (1_025, Duration::ZERO));
 
-        let (stand, began) = (Stand::new([Err("refused".into())]), Instant::now());
+        let (stand, began) = (ExporterFixture::new([Err("refused".into())]), Instant::now());
         stand.span();
         sleep(Duration::from_millis(1_100)).await;
         stand.exporter.stop(Duration::from_secs(1)).await;
@@ -330,13 +349,13 @@ mod tests {
 
         struct Silent;
         impl Collector for Silent {
-            fn take(&self, _body: Bytes) -> BoxFuture<'_, Result<Answer, String>> {
+            fn take(&self, _body: Bytes) -> BoxFuture<'_, Result<CollectorResponse, String>> {
                 Box::pin(std::future::pending())
             }
         }
         let (tracer, ended) = Tracer::new(1.0, || 0, || 1);
         let (exporter, began) = (Exporter::start(ended, Resource::new(), Arc::new(Silent)), Instant::now());
-        drop(tracer.begin("a", Kind::Internal));
+        drop(tracer.begin("a", SpanKind::Internal));
         advance(Duration::from_secs(2)).await;
         exporter.stop(Duration::from_secs(1)).await;
         assert!(began.elapsed() < Duration::from_millis(3_100), "{:?}", began.elapsed());

@@ -2,17 +2,17 @@
 
 use super::*;
 use std::sync::atomic::{AtomicU64, Ordering};
-use traces::{Ended, Kind, Record};
+use traces::{FinishedSpanReceiver, SpanKind, SpanRecord};
 
 /// A tracer of all requests, whose numbers begin at `first`.
-fn tracer(first: u64) -> (Tracer, Ended) {
+fn tracer(first: u64) -> (Tracer, FinishedSpanReceiver) {
     let drawn = AtomicU64::new(first);
     Tracer::new(1.0, || 1, move || drawn.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Sends a traced append through `router`; returns the new version.
 async fn appended(router: &Router) -> Result<u64, (Code, FailureOutcome)> {
-    let span = router.tracer.begin("request", Kind::Server);
+    let span = router.tracer.begin("request", SpanKind::Server);
     let items = [Item { stamp: None, ..append(SHARD, 1) }];
     let asked = router.route(&items, request_options(TIMEOUT, Consistency::Linearizable));
     let (routed, _ends) = StageTimings::measure(span, asked).await;
@@ -27,7 +27,7 @@ async fn a_trace_goes_on_at_the_leader() {
     let neighbour = bench.neighbour_with(asked).await;
     assert_eq!(appended(&neighbour).await, Ok(1));
     let (here, there) = (here.ready(99), there.ready(99));
-    let named = |records: &[Record], name: &str| {
+    let named = |records: &[SpanRecord], name: &str| {
         let found = records.iter().find(|record| record.name == name);
         found.cloned().unwrap_or_else(|| panic!("no {name} among {records:?}"))
     };
@@ -39,7 +39,7 @@ async fn a_trace_goes_on_at_the_leader() {
         assert_eq!(parent.is_remote, pair[1].name == "forwarded");
     }
     // Which of its stages took long enough to be told is the machine's business.
-    let below = |record: &&Record| record.parent.is_some_and(|parent| parent.span == chain[2].span);
+    let below = |record: &&SpanRecord| record.parent.is_some_and(|parent| parent.span == chain[2].span);
     let stages = there.iter().filter(below).count();
     assert!(stages > 0 && stages + 1 == there.len(), "{there:?}");
 }
