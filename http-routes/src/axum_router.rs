@@ -44,7 +44,7 @@ pub fn into_router(routes: Vec<ServiceRoute>, authenticator: Arc<Authenticator>)
 async fn serve(table: &RouteTable<Router>, authenticator: &Authenticator, request: Request) -> Response {
     let (mut head, body) = request.into_parts();
     let lookup = table.find(&head.method, head.uri.path());
-    let Some(route) = table.route(lookup) else { return table.miss(lookup).into_response() };
+    let Some(route) = table.route(lookup) else { return table.no_route_problem(lookup).into_response() };
     let anonymous = || authenticator.identify(None).unwrap_or_default();
     let caller = head.extensions.get_or_insert_with::<Caller, _>(anonymous).clone();
     if let Err(denial) = route.permission.check(&caller, || DEFAULT_SPACE) {

@@ -1,8 +1,8 @@
 //! A route's documentation, from which `/openapi.json` is generated. The node's own routes also validate requests against it: they
 //! reject a query parameter or a body that is not documented.
 
-use crate::problem::{Document, Problem};
-use crate::schemas::{SchemaDirection, Schemas};
+use crate::problem::{Problem, ProblemDocument};
+use crate::schemas::{SchemaDirection, SchemaRegistry};
 use schemars::JsonSchema;
 use serde_json::{Value, json};
 use std::borrow::Cow;
@@ -23,7 +23,7 @@ pub struct RouteDoc {
     /// A path parameter that is missing here is documented as a string.
     pub parameters: Vec<Parameter>,
     /// The body, and whether it is required.
-    pub body: Option<(Content, bool)>,
+    pub body: Option<(BodyContent, bool)>,
     /// By status.
     pub responses: BTreeMap<u16, ResponseDoc>,
     /// Members that the route adds to the top level of the document; their names start with `x-`.
@@ -64,22 +64,22 @@ impl RouteDoc {
 
     /// Takes the types of the path's placeholders from `T`, as in axum's `Path<T>`.
     pub fn path<T: JsonSchema>(self) -> Self {
-        Self { path: Some(Schemas::inline::<T>), ..self }
+        Self { path: Some(SchemaRegistry::inline::<T>), ..self }
     }
 
     /// Adds a query parameter for each field of the struct `T`.
     pub fn query<T: JsonSchema>(mut self) -> Self {
-        self.queries.push(Schemas::inline::<T>);
+        self.queries.push(SchemaRegistry::inline::<T>);
         self
     }
 
     /// Sets a required body.
-    pub fn body(self, content: Content) -> Self {
+    pub fn body(self, content: BodyContent) -> Self {
         Self { body: Some((content, true)), ..self }
     }
 
     /// Sets a body that may be left out.
-    pub fn optional_body(self, content: Content) -> Self {
+    pub fn optional_body(self, content: BodyContent) -> Self {
         Self { body: Some((content, false)), ..self }
     }
 
@@ -105,7 +105,8 @@ impl RouteDoc {
     /// The names of the query parameters in [`parameters`](Self::parameters).
     #[inline]
     pub fn query_names(&self) -> impl Iterator<Item = &'static str> + Clone {
-        let in_query = self.parameters.iter().filter(|parameter| parameter.location == Location::Query);
+        let in_query =
+            self.parameters.iter().filter(|parameter| parameter.location == ParameterLocation::Query);
         in_query.map(|parameter| parameter.name)
     }
 }
@@ -113,7 +114,7 @@ impl RouteDoc {
 /// The part of a request that holds a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Location {
+pub(crate) enum ParameterLocation {
     Path,
     Query,
     Header,
@@ -123,7 +124,7 @@ pub(crate) enum Location {
 #[derive(Clone, Copy, Debug)]
 pub struct Parameter {
     pub(crate) name: &'static str,
-    pub(crate) location: Location,
+    pub(crate) location: ParameterLocation,
     pub(crate) description: &'static str,
     pub(crate) schema: fn() -> Value,
     pub(crate) example: Option<(&'static str, &'static str)>,
@@ -134,18 +135,18 @@ pub struct Parameter {
 impl Parameter {
     /// An optional parameter in the query.
     pub const fn query(name: &'static str, description: &'static str, schema: fn() -> Value) -> Self {
-        let location = Location::Query;
+        let location = ParameterLocation::Query;
         Self { name, location, description, schema, example: None, component: None, is_required: false }
     }
 
     /// A placeholder of the path.
     pub const fn path(name: &'static str, description: &'static str, schema: fn() -> Value) -> Self {
-        Self { location: Location::Path, ..Self::query(name, description, schema).required() }
+        Self { location: ParameterLocation::Path, ..Self::query(name, description, schema).required() }
     }
 
     /// An optional header.
     pub const fn header(name: &'static str, description: &'static str, schema: fn() -> Value) -> Self {
-        Self { location: Location::Header, ..Self::query(name, description, schema) }
+        Self { location: ParameterLocation::Header, ..Self::query(name, description, schema) }
     }
 
     /// Makes generated clients always send it.
@@ -171,12 +172,12 @@ impl Parameter {
 
 /// A body's media type and schema.
 #[derive(Clone, Copy, Debug)]
-pub struct Content {
+pub struct BodyContent {
     pub(crate) media_type: &'static str,
-    pub(crate) schema: fn(&mut Schemas) -> Value,
+    pub(crate) schema: fn(&mut SchemaRegistry) -> Value,
 }
 
-impl Content {
+impl BodyContent {
     /// Any bytes. Client generators know no other media type for them.
     pub const BYTES: Self = Self {
         media_type: "application/octet-stream",
@@ -204,12 +205,12 @@ impl Content {
 
     /// The JSON that a `T` is deserialised from.
     pub const fn request<T: JsonSchema>() -> Self {
-        Self { schema: |schemas| schemas.refer::<T>(SchemaDirection::Request), ..Self::OBJECT }
+        Self { schema: |schemas| schemas.register::<T>(SchemaDirection::Request), ..Self::OBJECT }
     }
 
     /// The JSON that a `T` is serialised to.
     pub const fn response<T: JsonSchema>() -> Self {
-        Self { schema: |schemas| schemas.refer::<T>(SchemaDirection::Response), ..Self::OBJECT }
+        Self { schema: |schemas| schemas.register::<T>(SchemaDirection::Response), ..Self::OBJECT }
     }
 }
 
@@ -219,7 +220,7 @@ pub struct ResponseDoc {
     pub(crate) status: u16,
     pub(crate) description: &'static str,
     pub(crate) headers: &'static [Header],
-    pub(crate) content: Option<Content>,
+    pub(crate) content: Option<BodyContent>,
     pub(crate) component: Option<&'static str>,
 }
 
@@ -231,17 +232,17 @@ impl ResponseDoc {
 
     /// A response whose body is the JSON of a `T`.
     pub const fn json<T: JsonSchema>(status: u16, description: &'static str) -> Self {
-        Self::new(status, description).content(Content::response::<T>())
+        Self::new(status, description).content(BodyContent::response::<T>())
     }
 
     /// A response whose body is a [`Problem`].
     pub const fn problem(status: u16, description: &'static str) -> Self {
         Self::new(status, description)
-            .content(Content { media_type: Problem::MEDIA_TYPE, schema: Document::refer })
+            .content(BodyContent { media_type: Problem::MEDIA_TYPE, schema: ProblemDocument::refer })
     }
 
     /// Sets the body.
-    pub const fn content(self, content: Content) -> Self {
+    pub const fn content(self, content: BodyContent) -> Self {
         Self { content: Some(content), ..self }
     }
 

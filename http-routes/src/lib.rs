@@ -24,10 +24,10 @@ mod signature;
 mod table;
 
 pub use axum_router::{ServiceRoute, from_router, into_router, paths_of};
-pub use doc::{Content, Header, Parameter, ResponseDoc, RouteDoc};
+pub use doc::{BodyContent, Header, Parameter, ResponseDoc, RouteDoc};
 pub use openapi::openapi;
 pub use permission::{Permission, SIGN_IN, sign_in_redirect};
 pub use problem::{Problem, VERSION, etag};
 pub use relative_url::{relative_url, with_relative_urls};
 pub use signature::{DocumentedHandler, DocumentedInput, DocumentedOutput, ResponseBody};
-pub use table::{Lookup, PathEntry, Route, RouteTable};
+pub use table::{PathEntry, Route, RouteLookup, RouteTable};

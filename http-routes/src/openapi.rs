@@ -1,8 +1,8 @@
 //! Generates the OpenAPI document of a route table.
 
-use crate::doc::{Content, Header, Location, Parameter, ResponseDoc, RouteDoc};
+use crate::doc::{BodyContent, Header, Parameter, ParameterLocation, ResponseDoc, RouteDoc};
 use crate::pattern::Pattern;
-use crate::schemas::{SchemaDirection, Schemas, portable, without_null};
+use crate::schemas::{SchemaDirection, SchemaRegistry, make_portable, without_null};
 use crate::table::RouteTable;
 use axum::http::Method;
 use serde_json::{Map, Value, json};
@@ -78,7 +78,7 @@ struct Components {
     parameters: Map<String, Value>,
     headers: Map<String, Value>,
     responses: Map<String, Value>,
-    schemas: Schemas,
+    schemas: SchemaRegistry,
 }
 
 impl Components {
@@ -105,21 +105,21 @@ impl Components {
     /// Those of the path come first, in the path's order: generated clients take them as positional arguments.
     fn parameters(&mut self, doc: &RouteDoc, pattern: &Pattern) -> Vec<Value> {
         let (in_path, others): (Vec<&Parameter>, _) =
-            doc.parameters.iter().partition(|parameter| parameter.location == Location::Path);
+            doc.parameters.iter().partition(|parameter| parameter.location == ParameterLocation::Path);
         let mut parameters = Vec::new();
         let path = doc.path.map_or(json!({"type": "string"}), |schema| schema());
         for (index, name) in pattern.names().enumerate() {
             let schema = path["properties"].get(name).or(path["prefixItems"].get(index)).unwrap_or(&path);
             parameters.push(match in_path.iter().find(|parameter| parameter.name == name) {
                 Some(parameter) => self.parameter(parameter),
-                None => parameter_object(name, Location::Path, schema.clone(), true),
+                None => parameter_object(name, ParameterLocation::Path, schema.clone(), true),
             });
         }
         for query in &doc.queries {
             let schema = query();
             for (name, field) in schema["properties"].as_object().into_iter().flatten() {
                 let is_required = schema["required"].as_array().is_some_and(|all| all.contains(&json!(name)));
-                parameters.push(parameter_object(name, Location::Query, field.clone(), is_required));
+                parameters.push(parameter_object(name, ParameterLocation::Query, field.clone(), is_required));
             }
         }
         parameters
@@ -135,7 +135,7 @@ impl Components {
             object["examples"] = json!({name: {"value": value}});
         }
         match parameter.component {
-            Some(name) => refer(&mut self.parameters, "parameters", name, object),
+            Some(name) => register_component(&mut self.parameters, "parameters", name, object),
             None => object,
         }
     }
@@ -157,27 +157,27 @@ impl Components {
         }
         match response.component {
             Some(name) if omits_body => {
-                refer(&mut self.responses, "responses", &format!("{name}Head"), object)
+                register_component(&mut self.responses, "responses", &format!("{name}Head"), object)
             }
-            Some(name) => refer(&mut self.responses, "responses", name, object),
+            Some(name) => register_component(&mut self.responses, "responses", name, object),
             None => object,
         }
     }
 
     fn header(&mut self, header: &Header) -> Value {
-        let schema = portable((header.schema)(), SchemaDirection::Response);
+        let schema = make_portable((header.schema)(), SchemaDirection::Response);
         let object = json!({"description": header.description, "schema": schema});
-        refer(&mut self.headers, "headers", header.component, object)
+        register_component(&mut self.headers, "headers", header.component, object)
     }
 
-    fn content(&mut self, content: Content) -> Value {
+    fn content(&mut self, content: BodyContent) -> Value {
         json!({content.media_type: {"schema": (content.schema)(&mut self.schemas)}})
     }
 }
 
 /// A parameter as OpenAPI writes it; the description moves out of `schema`.
-fn parameter_object(name: &str, location: Location, schema: Value, is_required: bool) -> Value {
-    let mut schema = portable(without_null(schema), SchemaDirection::Request);
+fn parameter_object(name: &str, location: ParameterLocation, schema: Value, is_required: bool) -> Value {
+    let mut schema = make_portable(without_null(schema), SchemaDirection::Request);
     let description = schema.as_object_mut().and_then(|keywords| keywords.remove("description"));
     let mut object = json!({"name": name, "in": location, "schema": schema});
     if is_required {
@@ -190,7 +190,7 @@ fn parameter_object(name: &str, location: Location, schema: Value, is_required: 
 }
 
 /// Adds a component under its name, and returns a reference to it.
-fn refer(components: &mut Map<String, Value>, kind: &str, name: &str, object: Value) -> Value {
+fn register_component(components: &mut Map<String, Value>, kind: &str, name: &str, object: Value) -> Value {
     components.insert(name.into(), object);
     json!({"$ref": format!("#/components/{kind}/{name}")})
 }
@@ -211,8 +211,10 @@ mod tests {
     /// A service's operation has its tag, its path and query parameters, and schemas under the service's name.
     #[test]
     fn services_get_their_own_schemas() {
-        let doc =
-            RouteDoc::new("dnsFind", "Find").tag("dns").query::<Filter>().body(Content::request::<Filter>());
+        let doc = RouteDoc::new("dnsFind", "Find")
+            .tag("dns")
+            .query::<Filter>()
+            .body(BodyContent::request::<Filter>());
         let doc = doc.json::<Filter>(200, "Found.").responses(&[ResponseDoc::problem(409, "Busy.")]);
         let route = Route::new(&[Method::POST], "/v1/dns/{*name}", Permission::Public, ()).doc(doc);
         let document = openapi(&RouteTable::new(vec![], vec![route]));

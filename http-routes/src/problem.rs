@@ -3,7 +3,7 @@
 //!
 //! A problem must never soften an outcome: a request that may have taken effect says `unknown`, whatever the status.
 
-use crate::schemas::{self, SchemaDirection, Schemas};
+use crate::schemas::{self, SchemaDirection, SchemaRegistry};
 use axum::body::{Body, Bytes};
 use axum::http::header::{ACCEPT_ENCODING, ALLOW, CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode};
@@ -104,7 +104,7 @@ const CODES: &[&str] = &[
 /// The document's members, in their order.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Problem")]
-pub(crate) struct Document<'a> {
+pub(crate) struct ProblemDocument<'a> {
     r#type: String,
     title: &'static str,
     status: u16,
@@ -125,14 +125,14 @@ pub(crate) struct Document<'a> {
     request_id: String,
 }
 
-impl Document<'_> {
+impl ProblemDocument<'_> {
     /// Refers to the document's schema. Services have codes of their own, so their schema lists none.
-    pub(crate) fn refer(schemas: &mut Schemas) -> Value {
+    pub(crate) fn refer(schemas: &mut SchemaRegistry) -> Value {
         if schemas.service.is_empty() {
-            return schemas.refer::<Self>(SchemaDirection::Response);
+            return schemas.register::<Self>(SchemaDirection::Response);
         }
-        let mut of_node = Schemas::default();
-        of_node.refer::<Self>(SchemaDirection::Response);
+        let mut of_node = SchemaRegistry::default();
+        of_node.register::<Self>(SchemaDirection::Response);
         let mut schema = of_node.named["Problem"].take();
         schema["properties"]["code"] = json!({"type": "string"});
         schemas.named.insert("ServiceProblem".into(), schema);
@@ -217,13 +217,13 @@ impl Problem {
     }
 
     /// Whether the client should come back later: 429 and 503.
-    pub fn asks_to_wait(&self) -> bool {
+    pub fn needs_retry_after(&self) -> bool {
         matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
     }
 
     /// The JSON document; it leaves an empty `request_id` out.
     pub fn document(&self, request_id: impl fmt::Display) -> Bytes {
-        let document = Document {
+        let document = ProblemDocument {
             r#type: format!("urn:flotilla:error:{}", self.code),
             title: self.status.canonical_reason().unwrap_or("Error"),
             status: self.status.as_u16(),
@@ -252,7 +252,7 @@ impl Problem {
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(Self::MEDIA_TYPE));
-        if self.asks_to_wait() {
+        if self.needs_retry_after() {
             headers.insert(RETRY_AFTER, HeaderValue::from_static(RETRY_AFTER_SECONDS));
         }
         if self.status == StatusCode::UNAUTHORIZED {

@@ -6,8 +6,8 @@ const URL_ATTRIBUTES: [&str; 5] = [" href", " src", " action", " formaction", " 
 /// `target` as the page at `page` refers to it. Both are paths from the node's root, with or without a query. A `target` on
 /// another host stays as it is.
 pub fn relative_url(page: &str, target: &str) -> String {
-    match below_root(target) {
-        Some(rest) => format!("{}{rest}", root_of(page)),
+    match strip_root(target) {
+        Some(rest) => format!("{}{rest}", relative_root(page)),
         None => target.to_owned(),
     }
 }
@@ -16,13 +16,13 @@ pub fn relative_url(page: &str, target: &str) -> String {
 ///
 /// It relies on maud, which writes attributes as ` name="value"` and escapes the quotation marks in text and values.
 pub fn with_relative_urls(page: &str, markup: &str) -> String {
-    let root = root_of(page);
+    let root = relative_root(page);
     let mut rewritten = String::with_capacity(markup.len());
     for piece in markup.split_inclusive("=\"") {
         let is_url = rewritten
             .strip_suffix("=\"")
             .is_some_and(|before| URL_ATTRIBUTES.iter().any(|name| before.ends_with(name)));
-        match below_root(piece).filter(|_| is_url) {
+        match strip_root(piece).filter(|_| is_url) {
             Some(rest) => rewritten.extend([root.as_str(), rest]),
             None => rewritten.push_str(piece),
         }
@@ -31,11 +31,11 @@ pub fn with_relative_urls(page: &str, markup: &str) -> String {
 }
 
 /// What follows the slash of a path from the root; `None` for any other URL.
-fn below_root(url: &str) -> Option<&str> {
+fn strip_root(url: &str) -> Option<&str> {
     url.strip_prefix('/').filter(|rest| !rest.starts_with('/'))
 }
 
-fn root_of(page: &str) -> String {
+fn relative_root(page: &str) -> String {
     let path = page.split_once('?').map_or(page, |(path, _)| path);
     match path.matches('/').count() {
         0 | 1 => "./".to_owned(),

@@ -23,15 +23,15 @@ pub(crate) enum SchemaDirection {
 
 /// The named schemas of the document.
 #[derive(Debug, Default)]
-pub(crate) struct Schemas {
+pub(crate) struct SchemaRegistry {
     pub(crate) named: Map<String, Value>,
     /// The service whose types are being added; empty for the node.
     pub(crate) service: &'static str,
 }
 
-impl Schemas {
+impl SchemaRegistry {
     /// Adds the schemas of `T` and of the types in it, and returns a reference to the first.
-    pub(crate) fn refer<T: JsonSchema>(&mut self, direction: SchemaDirection) -> Value {
+    pub(crate) fn register<T: JsonSchema>(&mut self, direction: SchemaDirection) -> Value {
         // Generators expect `{}` for any value, not `true`.
         let mut any_as_object = ReplaceBoolSchemas::default();
         any_as_object.skip_additional_properties = true;
@@ -44,14 +44,14 @@ impl Schemas {
         };
         let reference = generator.subschema_for::<T>().to_value();
         for (name, schema) in generator.take_definitions(true) {
-            let (name, schema) = (self.name(&name, direction), self.finish(schema, direction));
+            let (name, schema) = (self.name(&name, direction), self.finalize_schema(schema, direction));
             debug_assert!(
                 self.named.get(&name).is_none_or(|known| *known == schema),
                 "two schemas are named {name}"
             );
             self.named.insert(name, schema);
         }
-        self.finish(reference, direction)
+        self.finalize_schema(reference, direction)
     }
 
     /// The schema of `T` without references.
@@ -68,9 +68,9 @@ impl Schemas {
         format!("{}{rest}{name}{suffix}", initial.to_uppercase())
     }
 
-    fn finish(&self, mut schema: Value, direction: SchemaDirection) -> Value {
+    fn finalize_schema(&self, mut schema: Value, direction: SchemaDirection) -> Value {
         self.rename_references(&mut schema, direction);
-        portable(schema, direction)
+        make_portable(schema, direction)
     }
 
     fn rename_references(&self, value: &mut Value, direction: SchemaDirection) {
@@ -91,8 +91,8 @@ impl Schemas {
 }
 
 /// Rewrites `schema` and the schemas in it for generators.
-pub(crate) fn portable(mut schema: Value, direction: SchemaDirection) -> Value {
-    rewrite(&mut schema, direction);
+pub(crate) fn make_portable(mut schema: Value, direction: SchemaDirection) -> Value {
+    rewrite_schema(&mut schema, direction);
     schema
 }
 
@@ -112,20 +112,20 @@ pub(crate) fn without_null(mut schema: Value) -> Value {
     schema
 }
 
-fn rewrite(schema: &mut Value, direction: SchemaDirection) {
+fn rewrite_schema(schema: &mut Value, direction: SchemaDirection) {
     match schema {
-        Value::Array(schemas) => schemas.iter_mut().for_each(|schema| rewrite(schema, direction)),
+        Value::Array(schemas) => schemas.iter_mut().for_each(|schema| rewrite_schema(schema, direction)),
         Value::Object(keywords) => {
             for (keyword, value) in &mut *keywords {
                 match (keyword.as_str(), value) {
                     // Its keys are field names, not keywords.
                     ("properties", Value::Object(fields)) => {
-                        fields.values_mut().for_each(|field| rewrite(field, direction));
+                        fields.values_mut().for_each(|field| rewrite_schema(field, direction));
                     }
                     // Generators expect `{}` for any value.
                     ("items", any @ Value::Bool(true)) => *any = json!({}),
                     ("description", Value::String(text)) => *text = text.replace('\n', " "),
-                    (_, value) => rewrite(value, direction),
+                    (_, value) => rewrite_schema(value, direction),
                 }
             }
             widen_integer(keywords, direction);
@@ -200,7 +200,7 @@ fn flatten_variants(keywords: &mut Map<String, Value>) {
     let is_optional = keywords.get("anyOf").is_some_and(|choices| choices[1]["type"] == "null");
     let keyword = if keywords.contains_key("oneOf") || is_optional { "oneOf" } else { "anyOf" };
     let Some(Value::Array(variants)) = keywords.remove(keyword) else { return };
-    let forms: Vec<String> = variants.iter().map(variant_form).collect();
+    let forms: Vec<String> = variants.iter().map(describe_variant).collect();
     let description = keywords.get("description").and_then(Value::as_str).unwrap_or_default();
     let description = format!("{description} One of: {}.", forms.join("; "));
     keywords.insert("description".into(), description.trim_start().into());
@@ -221,7 +221,7 @@ fn flatten_variants(keywords: &mut Map<String, Value>) {
 }
 
 /// A variant in short, such as `"words"` or `{state: "failed", failure}`.
-fn variant_form(variant: &Value) -> String {
+fn describe_variant(variant: &Value) -> String {
     let Some(fields) = variant["properties"].as_object() else {
         return variant
             .get("const")
@@ -250,13 +250,13 @@ mod tests {
             "description": r#"One of: {state: "waiting"}; {state: "failed", why}."#,
             "properties": {"state": {"type": "string", "enum": ["waiting", "failed"]}, "why": {"type": "string"}},
         });
-        assert_eq!(portable(tagged, SchemaDirection::Response), flat);
+        assert_eq!(make_portable(tagged, SchemaDirection::Response), flat);
         let mixed = json!({"oneOf": [{"const": "words"}, {"properties": {"grep": {}}}]});
         assert_eq!(
-            portable(mixed, SchemaDirection::Request),
+            make_portable(mixed, SchemaDirection::Request),
             json!({"description": r#"One of: "words"; {grep}."#})
         );
         let optional = json!({"anyOf": [{"$ref": "#/a"}, {"type": "null"}]});
-        assert_eq!(portable(optional.clone(), SchemaDirection::Request), optional);
+        assert_eq!(make_portable(optional.clone(), SchemaDirection::Request), optional);
     }
 }

@@ -1,7 +1,7 @@
 //! Derives a route's documentation from the signature of its axum handler: parameters and body from the extractors, the response
 //! from the return type.
 
-use crate::doc::{Content, RouteDoc};
+use crate::doc::{BodyContent, RouteDoc};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Extension, Path, Query, State};
@@ -40,7 +40,7 @@ pub enum ResponseBody {
     /// There is none.
     Empty,
     /// It has this media type and schema.
-    Known(Content),
+    Known(BodyContent),
     /// The type does not say.
     Unknown,
 }
@@ -89,13 +89,13 @@ impl<T: JsonSchema> DocumentedInput for Query<T> {
 
 impl<T: JsonSchema> DocumentedInput for Json<T> {
     fn document(doc: RouteDoc) -> RouteDoc {
-        doc.body(Content::request::<T>())
+        doc.body(BodyContent::request::<T>())
     }
 }
 
 impl DocumentedInput for Bytes {
     fn document(doc: RouteDoc) -> RouteDoc {
-        doc.optional_body(Content::BYTES)
+        doc.optional_body(BodyContent::BYTES)
     }
 }
 
@@ -127,19 +127,19 @@ impl DocumentedOutput for NoContent {
 }
 
 impl<T: JsonSchema> DocumentedOutput for Json<T> {
-    const BODY: ResponseBody = ResponseBody::Known(Content::response::<T>());
+    const BODY: ResponseBody = ResponseBody::Known(BodyContent::response::<T>());
 }
 
 impl DocumentedOutput for String {
-    const BODY: ResponseBody = ResponseBody::Known(Content::TEXT);
+    const BODY: ResponseBody = ResponseBody::Known(BodyContent::TEXT);
 }
 
 impl DocumentedOutput for Bytes {
-    const BODY: ResponseBody = ResponseBody::Known(Content::BYTES);
+    const BODY: ResponseBody = ResponseBody::Known(BodyContent::BYTES);
 }
 
 impl<S> DocumentedOutput for Sse<S> {
-    const BODY: ResponseBody = ResponseBody::Known(Content::text("text/event-stream"));
+    const BODY: ResponseBody = ResponseBody::Known(BodyContent::text("text/event-stream"));
 }
 
 impl DocumentedOutput for Response {

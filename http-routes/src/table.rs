@@ -41,7 +41,7 @@ impl<H> Route<H> {
         Route { methods, path, permission, doc, handler: wrap(handler) }
     }
 
-    fn takes(&self, method: &Method) -> bool {
+    fn accepts_method(&self, method: &Method) -> bool {
         self.methods.is_empty() || self.methods.contains(method)
     }
 }
@@ -82,7 +82,7 @@ pub struct RouteTable<H> {
 /// Where a request's path and method lead in a [`RouteTable`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Lookup {
+pub struct RouteLookup {
     /// The index in [`RouteTable::paths`]; `None` for an unknown path.
     pub path: Option<usize>,
     route: Option<usize>,
@@ -108,25 +108,25 @@ impl<H> RouteTable<H> {
     }
 
     /// Looks a request up.
-    pub fn find(&self, method: &Method, path: &str) -> Lookup {
+    pub fn find(&self, method: &Method, path: &str) -> RouteLookup {
         let path = self.paths.iter().position(|entry| entry.pattern.matches(path, |_, _| {}));
-        let route =
-            path.and_then(|path| self.paths[path].routes.iter().position(|route| route.takes(method)));
-        Lookup { path, route }
+        let route = path
+            .and_then(|path| self.paths[path].routes.iter().position(|route| route.accepts_method(method)));
+        RouteLookup { path, route }
     }
 
     /// The path that was found.
-    pub fn entry(&self, lookup: Lookup) -> Option<&PathEntry<H>> {
+    pub fn entry(&self, lookup: RouteLookup) -> Option<&PathEntry<H>> {
         Some(&self.paths[lookup.path?])
     }
 
-    /// The route that was found; without one, the response is [`miss`](Self::miss).
-    pub fn route(&self, lookup: Lookup) -> Option<&Route<H>> {
+    /// The route that was found; without one, the response is [`no_route_problem`](Self::no_route_problem).
+    pub fn route(&self, lookup: RouteLookup) -> Option<&Route<H>> {
         Some(&self.entry(lookup)?.routes[lookup.route?])
     }
 
     /// The 404 or 405 for a lookup without a route.
-    pub fn miss(&self, lookup: Lookup) -> Problem {
+    pub fn no_route_problem(&self, lookup: RouteLookup) -> Problem {
         let Some(entry) = self.entry(lookup) else { return Problem::unknown_path() };
         let methods: Vec<_> =
             entry.routes.iter().flat_map(|route| &route.methods).map(Method::as_str).collect();
@@ -135,7 +135,7 @@ impl<H> RouteTable<H> {
 
     /// What the caller needs for the route, or to get the 404 or 405. The node reveals its own paths only to callers with a token;
     /// services also have pages for callers without one.
-    pub fn permission(&self, lookup: Lookup) -> Permission {
+    pub fn permission(&self, lookup: RouteLookup) -> Permission {
         let is_service = || self.entry(lookup).or(self.paths.last()).is_some_and(|entry| entry.is_service);
         match self.route(lookup) {
             Some(route) => route.permission,
@@ -155,7 +155,7 @@ fn group_by_path<H>(routes: Vec<Route<H>>, is_service: bool) -> Vec<PathEntry<H>
             continue;
         };
         let overlaps = |other: &Route<H>| {
-            route.methods.is_empty() || route.methods.iter().any(|method| other.takes(method))
+            route.methods.is_empty() || route.methods.iter().any(|method| other.accepts_method(method))
         };
         assert!(
             entry.label == label && !entry.routes.iter().any(overlaps),
@@ -199,10 +199,10 @@ mod tests {
     fn misses_are_problems() {
         let table =
             RouteTable::new([routes(Method::GET, &["/a"]), routes(Method::PUT, &["/a"])].concat(), vec![]);
-        assert_eq!(table.miss(table.find(&Method::GET, "/b")), Problem::unknown_path());
+        assert_eq!(table.no_route_problem(table.find(&Method::GET, "/b")), Problem::unknown_path());
         let lookup = table.find(&Method::POST, "/a");
         assert!(table.route(lookup).is_none());
-        assert_eq!(table.miss(lookup), Problem::method_not_allowed("GET, PUT".into()));
+        assert_eq!(table.no_route_problem(lookup), Problem::method_not_allowed("GET, PUT".into()));
     }
 
     /// A router's fallback may stand beside its wildcard, and gets only the path that the wildcard leaves.

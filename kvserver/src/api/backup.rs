@@ -9,7 +9,7 @@ use crate::http::route::{POST, Route, limited};
 use crate::service::Service;
 use bytes::Bytes;
 use http_routes::Permission::Anything;
-use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
 use hyper::header::CONTENT_TYPE;
 use proto::request::Operation;
 use proto::{Code, ControllerError, FailureOutcome, Level, Right};
@@ -26,9 +26,9 @@ pub(super) fn routes() -> Vec<Route> {
                      `backup` or `admin`. The command sends `application/vnd.flotilla.batch`, and gets the \
                      same type back.",
                 )
-                .body(Content::BYTES)
+                .body(BodyContent::BYTES)
                 .responses(&[
-                    ResponseDoc::new(200, "The replica's reply.").content(Content::BYTES),
+                    ResponseDoc::new(200, "The replica's reply.").content(BodyContent::BYTES),
                     MAP_CONFLICT,
                 ])
                 .responses(GROUP_ERRORS),
@@ -57,7 +57,7 @@ async fn handle_backup(context: RequestContext<'_>) -> Result<Response, Problem>
     context.query()?;
     check_cluster_level(&*context.server.service)?;
     let content_type = match context.head.headers.get(CONTENT_TYPE) {
-        Some(given) if given == Content::BYTES.media_type() => Content::BYTES.media_type(),
+        Some(given) if given == BodyContent::BYTES.media_type() => BodyContent::BYTES.media_type(),
         _ if is_binary(&context.head.headers)? => BINARY_TYPE,
         _ => return Err(Problem::unsupported_media_type(format!("content-type must be {BINARY_TYPE}"))),
     };

@@ -19,7 +19,7 @@ use crate::service::{Answer, EncodedBatchReply, Operation, Reply};
 use crate::whole::whole_or_null;
 use bytes::Bytes;
 use http_routes::Permission::Anything;
-use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use proto::request::{self, OperationBatch};
@@ -49,7 +49,7 @@ pub(super) fn routes() -> Vec<Route> {
                      query but `token`.",
                 )
                 .parameters(&[CONSISTENCY, MAX_LAG, TIMEOUT, IDEMPOTENCY_KEY_PARAMETER, TOKEN, TOKENS])
-                .body(Content::request::<BatchJson<'static>>())
+                .body(BodyContent::request::<BatchJson<'static>>())
                 .responses(&[answers])
                 .responses(GROUP_ERRORS),
         ),

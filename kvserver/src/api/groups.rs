@@ -6,7 +6,7 @@ use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited};
 use crate::whole::{JsonInteger, whole, whole_or_null};
 use http_routes::Permission::Cluster;
-use http_routes::{Content, Problem};
+use http_routes::{BodyContent, Problem};
 use proto::{ControllerChange, GroupId, GroupsToAdd, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -17,12 +17,12 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(POST, "/v1/cluster/groups", Cluster(Right::Admin), limited(add_groups)).doc(
             change_doc("addGroups", "Add groups, and balance the shards")
-                .optional_body(Content::request::<AddGroupsRequest>()),
+                .optional_body(BodyContent::request::<AddGroupsRequest>()),
         ),
         Route::new(PUT, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(set_group_weight)).doc(
             change_doc("weighGroup", "Set a group's weight, which determines its share of shards")
                 .parameters(&[ID])
-                .body(Content::request::<GroupWeightRequest>()),
+                .body(BodyContent::request::<GroupWeightRequest>()),
         ),
         Route::new(DELETE, "/v1/cluster/groups/{id}", Cluster(Right::Admin), limited(remove_group))
             .doc(change_doc("removeGroup", "Move all shards off a group, then remove it").parameters(&[ID])),

@@ -7,7 +7,7 @@ use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
 use crate::http::route::{GET_AND_HEAD, Route, unlimited};
 use http_routes::Permission::Public;
-use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
 use proto::{Code, Error};
 
 pub(super) fn routes() -> Vec<Route> {
@@ -17,11 +17,11 @@ pub(super) fn routes() -> Vec<Route> {
                 200,
                 "The process is alive.",
             )
-            .content(Content::TEXT)]),
+            .content(BodyContent::TEXT)]),
         ),
         Route::new(GET_AND_HEAD, "/readyz", Public, unlimited(check_readiness)).doc(
             RouteDoc::new("ready", "Whether this node's replicas, tokens and service endpoints are ready")
-                .responses(&[ResponseDoc::new(200, "Yes.").content(Content::TEXT), UNAVAILABLE]),
+                .responses(&[ResponseDoc::new(200, "Yes.").content(BodyContent::TEXT), UNAVAILABLE]),
         ),
     ]
 }

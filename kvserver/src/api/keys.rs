@@ -19,7 +19,7 @@ use crate::refusal::check_key_length;
 use crate::service::{Answer, BatchResults, IdempotencyKey, Operation, Reply, WriteLeaseOptions};
 use bytes::Bytes;
 use http_routes::Permission::Keys;
-use http_routes::{Content, Header, Parameter, Problem, ResponseDoc, RouteDoc, VERSION, etag};
+use http_routes::{BodyContent, Header, Parameter, Problem, ResponseDoc, RouteDoc, VERSION, etag};
 use hyper::header::{ETAG, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::request::{self, OperationBatch};
@@ -48,13 +48,13 @@ pub(super) fn routes() -> Vec<Route> {
                 ATTACH_LEASE,
                 KEY_TTL,
             ])
-            .body(Content::BYTES)
+            .body(BodyContent::BYTES)
             .responses(&[ResponseDoc::new(200, changed).headers(WRITE_HEADERS), CREATED])
             .responses(&[PRECONDITION_FAILED, KEY_REUSED, INSUFFICIENT_STORAGE])
             .responses(GROUP_ERRORS)
     };
     let found = |description| ResponseDoc::new(200, description).headers(READ_HEADERS);
-    let get = read_doc("get", "Read a value", found("The value.").content(Content::BYTES));
+    let get = read_doc("get", "Read a value", found("The value.").content(BodyContent::BYTES));
     let exists = found("The key exists; Content-Length is the value's.");
     let head = read_doc("head", "Read a key's metadata", exists);
     let put = write_doc("put", "Write a value", "The value was replaced.");

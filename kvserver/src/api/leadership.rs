@@ -11,7 +11,7 @@ use crate::http::{json, problem};
 use crate::service::{LeaderJson, TransferError};
 use crate::whole::whole;
 use http_routes::Permission::Cluster;
-use http_routes::{Content, Parameter, Problem};
+use http_routes::{BodyContent, Parameter, Problem};
 use hyper::StatusCode;
 use proto::{Code, Error, GroupId, NodeId, Right};
 use schemars::JsonSchema;
@@ -28,7 +28,7 @@ pub(super) fn routes() -> Vec<Route> {
                      Repeating the request is safe.",
                 )
                 .parameters(&[GROUP])
-                .body(Content::request::<LeaderTransferRequest>())
+                .body(BodyContent::request::<LeaderTransferRequest>())
                 .json::<LeaderJson>(200, "The node leads.")
                 .responses(&[TRANSFER_REFUSED]),
         ),

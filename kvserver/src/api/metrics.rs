@@ -6,7 +6,7 @@ use crate::http::route::{GET_AND_HEAD, Route, unlimited};
 use crate::http::traffic::InflightGauges;
 use crate::service::{MetricKind, MetricsText};
 use http_routes::Permission::Cluster;
-use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
 use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -16,7 +16,7 @@ pub(super) fn routes() -> Vec<Route> {
                 200,
                 "Text format 0.0.4.",
             )
-            .content(Content::TEXT)]),
+            .content(BodyContent::TEXT)]),
         ),
     ]
 }

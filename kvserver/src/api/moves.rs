@@ -6,7 +6,7 @@ use crate::http::response::Response;
 use crate::http::route::{DELETE, PUT, Route, limited};
 use crate::whole::{whole_or_null, whole_or_told_null};
 use http_routes::Permission::Cluster;
-use http_routes::{Content, Problem};
+use http_routes::{BodyContent, Problem};
 use proto::{ControllerChange, Right, ShardId};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -19,7 +19,7 @@ pub(super) fn routes() -> Vec<Route> {
                 .details(
                     "Either `paused`, or both `copy_bytes_per_second` (null for no limit) and `moves_max`.",
                 )
-                .body(Content::request::<MoveSettingsRequest>()),
+                .body(BodyContent::request::<MoveSettingsRequest>()),
         ),
         Route::new(DELETE, "/v1/cluster/moves/{shard}", Cluster(Right::Admin), limited(cancel_move)).doc(
             change_doc("cancelMove", "Cancel a shard's move")

@@ -7,7 +7,7 @@ use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited};
 use crate::whole::whole;
 use http_routes::Permission::Cluster;
-use http_routes::{Content, Problem};
+use http_routes::{BodyContent, Problem};
 use proto::{ControllerChange, NodeId, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -18,7 +18,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(PUT, "/v1/cluster/nodes", Cluster(Right::Admin), limited(set_dead_timeout)).doc(
             change_doc("setNodes", "Set when a silent node counts as dead")
                 .details("After this long without a heartbeat, a node's replicas are rebuilt on other nodes.")
-                .body(Content::request::<DeadNodeTimeoutRequest>()),
+                .body(BodyContent::request::<DeadNodeTimeoutRequest>()),
         ),
         Route::new(DELETE, "/v1/cluster/nodes/{id}", Cluster(Right::Admin), limited(remove_node))
             .doc(change_doc("removeNode", "Remove a node that holds no replica").parameters(&[ID])),

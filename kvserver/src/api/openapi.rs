@@ -5,14 +5,14 @@ use crate::http::json;
 use crate::http::response::{self, Response};
 use crate::http::route::{GET_AND_HEAD, Route, unlimited};
 use http_routes::Permission::Anything;
-use http_routes::{Content, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
 use proto::Right;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(GET_AND_HEAD, "/openapi.json", Anything(Right::Read), unlimited(openapi)).doc(
             RouteDoc::new("openapi", "This document")
-                .responses(&[ResponseDoc::new(200, "OpenAPI 3.1.").content(Content::OBJECT)]),
+                .responses(&[ResponseDoc::new(200, "OpenAPI 3.1.").content(BodyContent::OBJECT)]),
         ),
     ]
 }

@@ -8,7 +8,7 @@ use crate::http::route::{POST, Route, limited};
 use crate::service::PlanJson;
 use crate::whole::whole_or_null;
 use http_routes::Permission::Cluster;
-use http_routes::{Content, Problem, ResponseDoc};
+use http_routes::{BodyContent, Problem, ResponseDoc};
 use proto::{ControllerChange, GroupId, GroupsToAdd, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -21,7 +21,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(POST, "/v1/cluster/plan", Cluster(Right::Read), limited(plan_moves)).doc(
             change_doc("plan", "Preview the moves that a change would cause, without applying it")
                 .details("Either `add_groups` or `remove_group`.")
-                .body(Content::request::<MovePlanRequest>())
+                .body(BodyContent::request::<MovePlanRequest>())
                 .responses(&[
                     ResponseDoc::json::<PlanJson>(200, "The moves, by shard.").headers(&[headers::EPOCH])
                 ]),

@@ -10,7 +10,7 @@ use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, POST, Route, limited};
 use crate::whole::whole;
 use http_routes::Permission::{Anything, Keys};
-use http_routes::{Content, Parameter, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContent, Parameter, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use proto::request::{Operation, SEQUENCE_NUMBER_MAX, SequencedKey};
@@ -29,7 +29,7 @@ pub(super) fn routes() -> Vec<Route> {
                      the writes, without a gap.",
                 )
                 .parameters(&[PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL])
-                .body(Content::BYTES)
+                .body(BodyContent::BYTES)
                 .json::<NumberedKeyJson<'static>>(200, "The key that was created.")
                 .responses(&[LEASE_ENDED, INSUFFICIENT_STORAGE])
                 .responses(GROUP_ERRORS),
@@ -48,7 +48,7 @@ pub(super) fn routes() -> Vec<Route> {
                      given twice.",
                 )
                 .parameters(&[TIMEOUT])
-                .body(Content::request::<RaiseSequenceRequest<'static>>())
+                .body(BodyContent::request::<RaiseSequenceRequest<'static>>())
                 .json::<RaiseSequenceResponse>(200, "The last number from now on.")
                 .responses(GROUP_ERRORS),
         ),

@@ -6,7 +6,7 @@ use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
 use crate::whole::whole;
 use http_routes::Permission::Cluster;
-use http_routes::{Content, Problem};
+use http_routes::{BodyContent, Problem};
 use proto::{ControllerChange, GroupId, Right, ShardId};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -16,7 +16,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(POST, "/v1/cluster/shards/{id}/move", Cluster(Right::Admin), limited(move_shard)).doc(
             change_doc("moveShard", "Move a shard to another group")
                 .parameters(&[controller::shard_parameter("id")])
-                .body(Content::request::<MoveShardRequest>()),
+                .body(BodyContent::request::<MoveShardRequest>()),
         ),
     ]
 }

@@ -11,7 +11,7 @@ use crate::http::response::Response;
 use crate::http::route::{DELETE, GET_AND_HEAD, POST, PUT, Route, limited};
 use crate::service::{NewSpaceJson, SpaceChangeJson, SpacesJson};
 use http_routes::Permission::Cluster;
-use http_routes::{Content, Parameter, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContent, Parameter, Problem, ResponseDoc, RouteDoc};
 use proto::{ControllerChange, Epoch, Right};
 use serde_json::json;
 
@@ -25,12 +25,12 @@ pub(super) fn routes() -> Vec<Route> {
                 .responses(&[spaces, TOO_MANY_REQUESTS, UNAVAILABLE]),
         ),
         Route::new(POST, "/v1/spaces", Cluster(Right::Admin), limited(create_space))
-            .doc(change_doc("addSpace", "Create a space").body(Content::request::<NewSpaceJson>())),
+            .doc(change_doc("addSpace", "Create a space").body(BodyContent::request::<NewSpaceJson>())),
         Route::new(PUT, "/v1/spaces/{space}", Cluster(Right::Admin), limited(update_space)).doc(
             change_doc("setSpace", "Change a space's limits and permissions")
                 .details("Omitted fields are unchanged; `null` removes a limit.")
                 .parameters(&[OTHER])
-                .body(Content::request::<SpaceChangeJson>()),
+                .body(BodyContent::request::<SpaceChangeJson>()),
         ),
         Route::new(DELETE, "/v1/spaces/{space}", Cluster(Right::Admin), limited(remove_space))
             .doc(change_doc("removeSpace", "Remove a space with all its keys").parameters(&[OTHER])),

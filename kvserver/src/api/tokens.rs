@@ -16,7 +16,7 @@ use access::{
     redact_audit_entry,
 };
 use http_routes::Permission::Cluster;
-use http_routes::{Content, Parameter, Problem, ResponseDoc, RouteDoc};
+use http_routes::{BodyContent, Parameter, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
 use serde::Deserialize;
@@ -50,7 +50,7 @@ pub(super) fn routes() -> Vec<Route> {
                      optional, a caller without a token may create the first admin token, and no further ones.",
                 )
                 .parameters(&[TIMEOUT])
-                .body(Content::request::<NewTokenJson>())
+                .body(BodyContent::request::<NewTokenJson>())
                 .responses(&[created, TOKEN_NAME_USED])
                 .responses(GROUP_ERRORS),
         ),

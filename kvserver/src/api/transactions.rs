@@ -12,7 +12,7 @@ use crate::http::target::QueryParams;
 use crate::service::TRANSACTION_ACTIONS_MAX;
 use crate::whole::{JsonInteger, whole_or_null};
 use http_routes::Permission::Anything;
-use http_routes::{Content, Problem, RouteDoc};
+use http_routes::{BodyContent, Problem, RouteDoc};
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use proto::request::{
     KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Request, Transaction, TransactionResult,
@@ -31,7 +31,7 @@ pub(super) fn routes() -> Vec<Route> {
                     "Executes `then` if all conditions hold, otherwise `else`. Atomic: everything applies, \
                      or nothing. The Rust client sends `application/vnd.flotilla.batch` instead of JSON, with \
                      the deadline in the message and no query.",
-).parameters(&[TIMEOUT, IF_LEASE]).body(Content::request::<TransactionJson<'static>>()).json::<TransactionResultJson<'static>>(200, "The transaction was executed.").responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).responses(GROUP_ERRORS))]
+).parameters(&[TIMEOUT, IF_LEASE]).body(BodyContent::request::<TransactionJson<'static>>()).json::<TransactionResultJson<'static>>(200, "The transaction was executed.").responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).responses(GROUP_ERRORS))]
 }
 
 /// A transaction. `space` defaults to the space in the path. With `b64`, key and value are base64.

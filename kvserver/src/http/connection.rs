@@ -198,5 +198,5 @@ impl HyperService<Request<Incoming>> for RequestDispatcher {
 
 /// The 404 or 405.
 async fn no_route(context: RequestContext<'_>) -> Result<response::Response, Problem> {
-    Err(context.connection.routes.miss(context.lookup))
+    Err(context.connection.routes.no_route_problem(context.lookup))
 }

@@ -8,7 +8,7 @@ use crate::http::state::ServerState;
 use crate::http::target::QueryParams;
 use access::{AuditGuard, Caller, StreamOwner, StreamPermit};
 use futures_util::future::BoxFuture;
-use http_routes::{Lookup, PathEntry, Problem, RouteDoc, RouteTable};
+use http_routes::{PathEntry, Problem, RouteDoc, RouteLookup, RouteTable};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
@@ -44,7 +44,7 @@ pub(crate) struct ConnectionState {
 pub(crate) struct RoutedRequest {
     pub(crate) connection: Arc<ConnectionState>,
     pub(crate) request: Request<Incoming>,
-    pub(crate) lookup: Lookup,
+    pub(crate) lookup: RouteLookup,
 }
 
 /// One request, as a handler sees it.
@@ -55,7 +55,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) body: &'a mut RequestBody,
     pub(crate) caller: Caller,
     pub(crate) connection: &'a ConnectionState,
-    pub(super) lookup: Lookup,
+    pub(super) lookup: RouteLookup,
     /// The audit entry of an admin's change.
     pub(super) witness: Option<&'a AuditGuard<'a>>,
     /// `None` for an unknown path.
@@ -69,7 +69,7 @@ impl<'a> RequestContext<'a> {
     /// The request of a caller who is not identified yet.
     pub(super) fn new(
         connection: &'a ConnectionState,
-        lookup: Lookup,
+        lookup: RouteLookup,
         head: &'a Parts,
         id: RequestId,
         body: &'a mut RequestBody,
@@ -131,7 +131,7 @@ impl<'a> RequestContext<'a> {
     pub(super) async fn check_unread_body(&mut self) -> Result<(), Problem> {
         match self.body.read(self.server.body_limits(EMPTY_BODY_BYTES_MAX, Code::BatchTooLarge)).await {
             Ok((body, _)) if is_empty_body(&body) => return Ok(()),
-            Err(problem) if problem.status == StatusCode::UNAUTHORIZED || problem.asks_to_wait() => {
+            Err(problem) if problem.status == StatusCode::UNAUTHORIZED || problem.needs_retry_after() => {
                 return Err(problem);
             }
             Ok(_) | Err(_) => {}

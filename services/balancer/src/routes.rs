@@ -13,7 +13,7 @@ use client::{Code, Error};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::Right::{Admin, Read};
-use service_host::{Content, Host, Problem, Routes};
+use service_host::{BodyContent, Host, Problem, Routes};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// A configuration is returned as it was written, so a response may omit what a request may.
-const CONFIG: Content = Content::request::<ConfigFields>();
+const CONFIG: BodyContent = BodyContent::request::<ConfigFields>();
 
 pub(crate) fn routes(balancer: &Arc<Balancer>) -> Routes {
     Routes::new()

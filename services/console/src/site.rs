@@ -18,7 +18,7 @@ use bytes::Bytes;
 use maud::html;
 use proto::{DEFAULT_SPACE, NodeId};
 use service_host::Right::{Admin, Read, Write};
-use service_host::{Action, Caller, Content, PageRequest, Problem, Routes, SIGN_IN, relative_url};
+use service_host::{Action, BodyContent, Caller, PageRequest, Problem, Routes, SIGN_IN, relative_url};
 
 /// The route for actions on a node of `flotilla dev`.
 const PLAY: &str = "/console/play";
@@ -45,13 +45,13 @@ pub(crate) fn pages(desk: &Desk) -> Routes {
         .route("GET /keys/key", Read, show_key, "getKey", "One key and its value")
         .route("POST /keys/key", Write, change_key, "changeKey", "The form that writes or deletes a key")
         .route("GET /keys/value", Read, download, "downloadValue", "A value as a file")
-        .returns(Content::BYTES)
+        .returns(BodyContent::BYTES)
         .route("GET /{page}", Read, show_service, "getServicePage", "A service's page")
         .route("GET /{page}/{*rest}", Read, show_service, "getServiceSubpage", "A page below a service's")
         .route("GET /console/live", Read, live::events, "watchPage", "Stream the updates of an open page")
         .route(&format!("POST {PLAY}"), Admin, play, "play", "Stop, pause or isolate a node of flotilla dev")
         .route("GET /console/{asset}", Read, asset, "getAsset", "A script, style, font or icon")
-        .returns(Content::BYTES)
+        .returns(BodyContent::BYTES)
         .open()
         .route(&format!("GET {SIGN_IN}"), Read, ask_token, "getSignIn", "The form that asks for a token")
         .open()

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
 use client::Principal;
 use http_body_util::Limited;
-use http_routes::{Content, DocumentedInput, Problem, RouteDoc};
+use http_routes::{BodyContent, DocumentedInput, Problem, RouteDoc};
 use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -35,7 +35,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
 
 impl<T: JsonSchema> DocumentedInput for JsonBody<T> {
     fn document(doc: RouteDoc) -> RouteDoc {
-        doc.body(Content::request::<T>())
+        doc.body(BodyContent::request::<T>())
     }
 }
 

@@ -80,7 +80,7 @@ pub use guard::Guard;
 pub use host::{Host, NodeContext, Page, PageRequest, ServicePage};
 pub use http::{DoorRoutes, Visitor};
 pub use http_routes::{
-    Content, DocumentedInput, DocumentedOutput, Header, Parameter, Problem, ResponseBody, ResponseDoc,
+    BodyContent, DocumentedInput, DocumentedOutput, Header, Parameter, Problem, ResponseBody, ResponseDoc,
     RouteDoc, SIGN_IN, ServiceRoute, into_router, relative_url, with_relative_urls,
 };
 pub use log_tail::{LogLine, LogTail};

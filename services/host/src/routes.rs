@@ -8,7 +8,7 @@ use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
 use axum::{Extension, Router};
-use http_routes::{Content, DocumentedHandler, DocumentedOutput, Permission, Problem};
+use http_routes::{BodyContent, DocumentedHandler, DocumentedOutput, Permission, Problem};
 use http_routes::{ResponseBody, ResponseDoc, RouteDoc, ServiceRoute};
 use proto::Right;
 use schemars::JsonSchema;
@@ -114,7 +114,7 @@ impl Routes {
         let (methods, input) = (methods_of(filter), AcceptedInput::of_handler::<T>());
         let line = format!("{} {path}", methods[0]);
         let mut doc = RouteDoc::new(line.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"), line);
-        doc.body = input.body.then_some((Content::BYTES, false));
+        doc.body = input.body.then_some((BodyContent::BYTES, false));
         let adapter = Adapter { input, body_bytes_max: BODY_BYTES_MAX, status: StatusCode::OK };
         let (path, response, handler) = (path.to_owned(), ResponseBody::Unknown, on(filter, handler));
         self.0.push(Route { path, methods, needs, is_open: false, adapter, doc, response, handler });
@@ -142,12 +142,12 @@ impl Routes {
     /// Documents the last route's body as a `T`, where the handler parses the bytes itself.
     #[must_use]
     pub fn json_body<T: JsonSchema>(self) -> Self {
-        self.describe(|doc| doc.body(Content::request::<T>()))
+        self.describe(|doc| doc.body(BodyContent::request::<T>()))
     }
 
     /// Documents the body of the last route's response, where the handler returns a plain `Response`.
     #[must_use]
-    pub fn returns(self, content: Content) -> Self {
+    pub fn returns(self, content: BodyContent) -> Self {
         self.change_last(|route| route.response = ResponseBody::Known(content))
     }
 
@@ -205,12 +205,12 @@ impl Route {
         let mut doc = self.doc.clone().tag(service).default_responses(&[match self.response {
             ResponseBody::Empty => success,
             ResponseBody::Known(content) => success.content(content),
-            ResponseBody::Unknown if is_page => success.content(Content::text("text/html")),
-            ResponseBody::Unknown => success.content(Content::BYTES),
+            ResponseBody::Unknown if is_page => success.content(BodyContent::text("text/html")),
+            ResponseBody::Unknown => success.content(BodyContent::BYTES),
         }]);
         if is_page {
             doc = doc.default_responses(&[ResponseDoc::new(303, "Redirects to another page.")]);
-            doc.body = doc.body.map(|(_, is_required)| (Content::FORM, is_required));
+            doc.body = doc.body.map(|(_, is_required)| (BodyContent::FORM, is_required));
         }
         let (initial, rest) = doc.id.split_at_checked(1).unwrap_or(("", &doc.id));
         doc.id = format!("{service}{}{rest}", initial.to_uppercase()).into();

@@ -21,7 +21,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use service_host::Right::{Read, Write};
-use service_host::{Caller, Content, Host, Problem, Routes};
+use service_host::{BodyContent, Caller, Host, Problem, Routes};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +69,7 @@ pub(crate) fn routes(topics: &Arc<Topics>) -> Routes {
     Routes::new()
         .route("GET /", Read, overview, "getOverview", "List the kept topics and their settings")
         .route("POST /topics/{topic}", Write, publish, "publish", "Publish a message")
-        .returns(Content::response::<Published>())
+        .returns(BodyContent::response::<Published>())
         .route("GET /topics/{topic}", Read, retained, "getRetained", "Read a topic's retained message")
         .route("PUT /settings/{topic}", Write, put_setting, "putSetting", "Set how a topic keeps messages")
         .route("GET /settings/{topic}", Read, get_setting, "getSetting", "Show a topic's own setting")

@@ -15,7 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use service_host::Right::{Read, Write};
-use service_host::{Content, Host, JsonBody, Problem, Routes};
+use service_host::{BodyContent, Host, JsonBody, Problem, Routes};
 use service_recipes::MirrorCursor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub(crate) fn routes(catalogue: &Arc<Catalogue>) -> Routes {
     Routes::new()
         .route("GET /", Read, services, "listServices", "List the services with their tags")
         .route("GET /{service}", Read, instances, "listInstances", "List or watch a service's instances")
-        .returns(Content::response::<Vec<Program>>())
+        .returns(BodyContent::response::<Vec<Program>>())
         .route("GET /{service}/{instance}", Read, instance, "getInstance", "Show an instance")
         .route("PUT /{service}/{instance}", Write, register, "register", "Register an instance")
         .body_bytes_max(BODY_BYTES_MAX)

@@ -130,7 +130,7 @@ impl Redirects {
 }
 
 impl Redirect {
-    /// Whether the response has a `Location`, and not the target's content.
+    /// Whether the response has a `ParameterLocation`, and not the target's content.
     pub(crate) fn is_redirect(&self) -> bool {
         self.status / 100 == 3
     }

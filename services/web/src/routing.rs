@@ -26,7 +26,7 @@ pub(crate) struct Resolution {
 pub(crate) enum ResponseSource {
     /// A file, with the status and the site's headers.
     File(Arc<File>, u16, CustomHeaders),
-    /// An encoded `Location`, with the status.
+    /// An encoded `ParameterLocation`, with the status.
     Elsewhere(String, u16),
     /// The encoded URL at another origin.
     Proxy(String),

@@ -14,7 +14,7 @@ use axum::response::{AppendHeaders, IntoResponse, NoContent, Response};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
-use service_host::{Content, Host, JsonBody, Problem, Routes};
+use service_host::{BodyContent, Host, JsonBody, Problem, Routes};
 use std::collections::BTreeMap;
 
 /// The maximum size of a list of tasks, in bytes.
@@ -89,7 +89,7 @@ pub(crate) fn routes() -> Routes {
     Routes::new()
         .route("GET /", Read, overview, "getOverview", "List the jobs and the workers")
         .route("GET /live.js", Read, script, "getScript", "The script that refreshes the console's job pages")
-        .returns(Content::text("text/javascript"))
+        .returns(BodyContent::text("text/javascript"))
         .route("GET /workers/{worker}", Read, worker, "getWorker", "Show a worker")
         .route("POST /files/{*name}", Write, upload, "uploadFile", "Upload a file for tasks")
         .body_bytes_max(FILE_BYTES_MAX)

@@ -165,7 +165,7 @@ fn conditions_choose_and_vary() {
 }
 
 proptest! {
-    /// Whatever the path, a redirect to a path stays on this host, and its `Location` is plain ASCII.
+    /// Whatever the path, a redirect to a path stays on this host, and its `ParameterLocation` is plain ASCII.
     #[test]
     fn any_path_stays_here(path in "(/|%2[fF5e]|%5C|%0A|%|\\.|a|ü|:splat|\\?|#|@){0,12}") {
         static SITE: std::sync::LazyLock<TestSite> =
