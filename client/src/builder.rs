@@ -1,9 +1,9 @@
 //! Collects a client's settings in any order, then connects.
 
-use crate::directory::Directory;
+use crate::directory::NodeDirectory;
 use crate::health::FailureDetector;
-use crate::lane::Shared;
-use crate::random::Random;
+use crate::lane::ClientContext;
+use crate::random::ClientRng;
 use crate::seeds::IntoSeeds;
 use crate::transport::{LocalTransport, Transport};
 use crate::{Client, Cluster, Config, Credentials, Error, Http};
@@ -23,16 +23,16 @@ pub struct Builder {
     deadline: Option<Duration>,
     consistency: Option<Consistency>,
     credentials: Option<Credentials>,
-    token: Option<Secret>,
+    token: Option<RedactedToken>,
     authority: Option<PathBuf>,
     transport: Option<Arc<dyn Transport>>,
     local: Option<Arc<dyn LocalTransport>>,
 }
 
 /// Text that `Debug` does not show.
-struct Secret(String);
+struct RedactedToken(String);
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for RedactedToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a token")
     }
@@ -85,7 +85,7 @@ impl Builder {
     #[must_use]
     pub fn token(self, token: impl AsRef<str>) -> Self {
         let token = token.as_ref().trim_start_matches('\u{feff}').trim();
-        Self { token: Some(Secret(token.to_owned())), ..self }
+        Self { token: Some(RedactedToken(token.to_owned())), ..self }
     }
 
     /// Uses TLS, and trusts the certificate authorities in this PEM file. Needs the feature `tls`.
@@ -119,8 +119,8 @@ impl Builder {
     /// [`Error::Config`] if a setting is invalid, [`Error::Rejected`] if the cluster rejects the token,
     /// [`Error::Unavailable`] if no seed replied.
     pub async fn connect(self) -> Result<Client, Error> {
-        let shared = self.shared()?;
-        let directory = Directory::connect(shared.clone()).await?;
+        let shared = self.build_context()?;
+        let directory = NodeDirectory::connect(shared.clone()).await?;
         Ok(Client::new(shared, directory))
     }
 
@@ -130,8 +130,8 @@ impl Builder {
     /// # Errors
     /// [`Error::Config`] if a setting is invalid or `cluster` is incomplete.
     pub fn start(self, cluster: Cluster) -> Result<Client, Error> {
-        let shared = self.shared()?;
-        let directory = Directory::start(shared.clone(), cluster)?;
+        let shared = self.build_context()?;
+        let directory = NodeDirectory::start(shared.clone(), cluster)?;
         Ok(Client::new(shared, directory))
     }
 
@@ -142,7 +142,7 @@ impl Builder {
         config.deadline = self.deadline.unwrap_or(config.deadline);
         config.consistency = self.consistency.unwrap_or(config.consistency);
         config.credentials = self.credentials.clone().unwrap_or(config.credentials);
-        if let Some(Secret(token)) = &self.token {
+        if let Some(RedactedToken(token)) = &self.token {
             config.credentials = config.credentials.with_token(token)?;
         }
         if let Some(file) = &self.authority {
@@ -152,16 +152,16 @@ impl Builder {
         Ok(config)
     }
 
-    fn shared(self) -> Result<Arc<Shared>, Error> {
+    fn build_context(self) -> Result<Arc<ClientContext>, Error> {
         let config = self.merged_config()?;
         let transport = match self.transport {
             Some(transport) => transport,
             None => Arc::new(Http::new(&config)?),
         };
-        let random = Random::new(config.seed);
+        let random = ClientRng::new(config.seed);
         let (limits, epoch) = (Mutex::default(), AtomicU64::default());
         let detector = FailureDetector::new(transport.clone(), &config);
-        Ok(Arc::new(Shared { config, limits, epoch, transport, local: self.local, random, detector }))
+        Ok(Arc::new(ClientContext { config, limits, epoch, transport, local: self.local, random, detector }))
     }
 }
 

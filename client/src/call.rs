@@ -8,13 +8,13 @@
 //! later reply from the state machine under the same stamp settles the write. An unsettled write is never sent under another
 //! stamp.
 
-use crate::directory::{Aim, Directory, Tried};
-use crate::fault::{Cause, Fault};
-use crate::following::{Following, Mark};
-use crate::lane::{Attempt, Carried, Lane, Shared};
-use crate::operation::{Answered, Operation};
+use crate::directory::{NodeDirectory, RoutingTarget, TriedNodes};
+use crate::fault::{AttemptFailure, FailureCause};
+use crate::following::{WriteTracker, WriteWatermark};
+use crate::lane::{AttemptReply, CallAttempt, ClientContext, NodeSendQueue};
+use crate::operation::{Operation, OperationReply};
 use crate::principal::Principal;
-use crate::session::{SessionTable, Ticket};
+use crate::session::{OpenWriteGuard, SessionTable};
 use crate::space::Space;
 use crate::{Error, TimeSource};
 use bytes::Bytes;
@@ -31,9 +31,9 @@ const RESTAMPS_MAX: u32 = 3;
 
 /// What all calls of a client share.
 #[derive(Debug)]
-pub(crate) struct Core {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) directory: Arc<Directory>,
+pub(crate) struct ClientCore {
+    pub(crate) shared: Arc<ClientContext>,
+    pub(crate) directory: Arc<NodeDirectory>,
     sessions: SessionTable,
     /// One permit per call in flight.
     calls: Semaphore,
@@ -51,7 +51,7 @@ pub(crate) struct CallOptions {
     /// For reads.
     pub(crate) consistency: Consistency,
     /// The writes that a single-key read from any replica must observe.
-    pub(crate) following: Option<Arc<Following>>,
+    pub(crate) following: Option<Arc<WriteTracker>>,
     /// The time limit of the call.
     pub(crate) deadline: Duration,
     /// The trace context that the program set, if any.
@@ -62,7 +62,7 @@ pub(crate) struct CallOptions {
 
 impl CallOptions {
     /// The deadline of a call that starts now.
-    pub(crate) fn until(&self) -> Instant {
+    pub(crate) fn deadline_from_now(&self) -> Instant {
         Instant::now() + self.deadline
     }
 
@@ -72,8 +72,8 @@ impl CallOptions {
     }
 }
 
-impl Core {
-    pub(crate) fn new(shared: Arc<Shared>, directory: Directory) -> Self {
+impl ClientCore {
+    pub(crate) fn new(shared: Arc<ClientContext>, directory: NodeDirectory) -> Self {
         Self {
             sessions: SessionTable::new(directory.cluster().shards),
             calls: Semaphore::new(shared.config.in_flight_max),
@@ -85,28 +85,32 @@ impl Core {
     }
 
     /// A key in `shard`, which need not exist; `None` if the shard does not exist.
-    pub(crate) fn key_of(&self, shard: ShardId) -> Option<Bytes> {
+    pub(crate) fn key_in_shard(&self, shard: ShardId) -> Option<Bytes> {
         let all = || keys_of_shards(self.directory.cluster().shards).into_iter().map(Bytes::from).collect();
         self.keys.get_or_init(all).get(shard.0 as usize).cloned()
     }
 
     /// Executes `operation`, retrying until the deadline.
-    pub(crate) async fn call(&self, operation: Operation, options: &CallOptions) -> Result<Answered, Error> {
-        let deadline = options.until();
+    pub(crate) async fn call(
+        &self,
+        operation: Operation,
+        options: &CallOptions,
+    ) -> Result<OperationReply, Error> {
+        let deadline = options.deadline_from_now();
         options.space.checked_name()?;
-        self.check(&operation, deadline).await?;
-        let writes = options.following.as_deref().filter(|_| !operation.wire().is_read());
+        self.check_size_limits(&operation, deadline).await?;
+        let writes = options.following.as_deref().filter(|_| !operation.as_wire().is_read());
         let writes = writes.and_then(|following| {
-            let shard = self.shard_of(operation.wire().key()?);
-            Some((following, shard, following.mark(shard)))
+            let shard = self.shard_of(operation.as_wire().key()?);
+            Some((following, shard, following.watermark(shard)))
         });
-        let mut call = Call::new(self, operation, options, deadline);
+        let mut call = RetryingCall::new(self, operation, options, deadline);
         let answered = match tokio::time::timeout_at(deadline, call.run()).await {
             Ok(result) => result?,
-            Err(_) => return Err(call.give_up()),
+            Err(_) => return Err(call.abort_at_deadline()),
         };
         if let (Some((following, shard, before)), Some(revision)) = (writes, answered.revision()) {
-            following.wrote(shard, revision, before);
+            following.record_write(shard, revision, before);
         }
         Ok(answered)
     }
@@ -116,58 +120,62 @@ impl Core {
     }
 
     /// The consistency of a read, and the write that it must observe.
-    fn freshness(&self, operation: &Operation, options: &CallOptions) -> (Consistency, Option<WriteToken>) {
+    fn read_consistency(
+        &self,
+        operation: &Operation,
+        options: &CallOptions,
+    ) -> (Consistency, Option<WriteToken>) {
         let Some(following) = &options.following else { return (options.consistency, None) };
-        let proto::Operation::Get { key } = operation.wire() else {
+        let proto::Operation::Get { key } = operation.as_wire() else {
             return (Consistency::Linearizable, None);
         };
         let (shard, any) = (self.shard_of(key), Consistency::Stale { lag_ms_max: None });
-        match following.mark(shard) {
+        match following.watermark(shard) {
             None => (any, None),
-            Some(Mark::Revision(revision)) => (any, Some(WriteToken { shard, revision })),
-            Some(Mark::Transaction(_)) => (Consistency::Linearizable, None),
+            Some(WriteWatermark::Revision(revision)) => (any, Some(WriteToken { shard, revision })),
+            Some(WriteWatermark::Transaction(_)) => (Consistency::Linearizable, None),
         }
     }
 
     /// Rejects an operation that exceeds the cluster's limits. An operator may have raised them, so the client refreshes its
     /// view and checks again if a node replies in time.
-    async fn check(&self, operation: &Operation, deadline: Instant) -> Result<(), Error> {
-        let Err(refused) = self.shared.check(operation) else { return Ok(()) };
-        match tokio::time::timeout_at(deadline, self.directory.freshen()).await {
-            Ok(()) => self.shared.check(operation),
+    async fn check_size_limits(&self, operation: &Operation, deadline: Instant) -> Result<(), Error> {
+        let Err(refused) = self.shared.check_size_limits(operation) else { return Ok(()) };
+        match tokio::time::timeout_at(deadline, self.directory.refresh_if_due()).await {
+            Ok(()) => self.shared.check_size_limits(operation),
             Err(_) => Err(refused),
         }
     }
 }
 
-struct Call<'c> {
-    core: &'c Core,
+struct RetryingCall<'c> {
+    core: &'c ClientCore,
     operation: Operation,
     options: &'c CallOptions,
     deadline: Instant,
     /// The consistency of a read, and the write that it must observe.
-    freshness: (Consistency, Option<WriteToken>),
+    read_consistency: (Consistency, Option<WriteToken>),
     /// Random offset that breaks ties between nodes.
     spin: usize,
-    tried: Tried,
+    tried: TriedNodes,
     attempts: u32,
     /// Some attempt may have taken effect without our knowing. Never cleared.
     unsettled: bool,
     /// The attempt that is queued or in flight.
-    current: Option<Arc<Attempt>>,
-    last: Option<Fault>,
+    current: Option<Arc<CallAttempt>>,
+    last: Option<AttemptFailure>,
 }
 
-impl<'c> Call<'c> {
-    fn new(core: &'c Core, operation: Operation, options: &'c CallOptions, deadline: Instant) -> Self {
+impl<'c> RetryingCall<'c> {
+    fn new(core: &'c ClientCore, operation: Operation, options: &'c CallOptions, deadline: Instant) -> Self {
         Self {
             core,
-            freshness: core.freshness(&operation, options),
+            read_consistency: core.read_consistency(&operation, options),
             operation,
             options,
             deadline,
-            spin: core.shared.random.spin(),
-            tried: Tried::default(),
+            spin: core.shared.random.random_offset(),
+            tried: TriedNodes::default(),
             attempts: 0,
             unsettled: false,
             current: None,
@@ -176,31 +184,31 @@ impl<'c> Call<'c> {
     }
 
     fn is_write(&self) -> bool {
-        !self.operation.wire().is_read()
+        !self.operation.as_wire().is_read()
     }
 
     /// Acquires the ticket before the permits and releases both before taking a new stamp. A permit holder thus never waits
     /// for a ticket, so calls cannot deadlock.
-    async fn run(&mut self) -> Result<Answered, Error> {
+    async fn run(&mut self) -> Result<OperationReply, Error> {
         let core = self.core;
         for _ in 0..=RESTAMPS_MAX {
-            let ticket = self.ticket().await;
+            let ticket = self.open_write().await;
             let call_permit = core.calls.acquire().await;
-            let weight = self.operation.weight().min(core.shared.config.in_flight_bytes_max);
+            let weight = self.operation.batch_bytes().min(core.shared.config.in_flight_bytes_max);
             let byte_permit = core.bytes.acquire_many(u32::try_from(weight).unwrap_or(u32::MAX)).await;
-            let turn = self.turn(ticket.as_ref()).await;
+            let turn = self.retry_with_stamp(ticket.as_ref()).await;
             drop((byte_permit, call_permit, ticket));
             if let Some(answered) = turn? {
                 return Ok(answered);
             }
-            self.pause(None).await;
+            self.back_off(None).await;
         }
-        Err(self.failure())
+        Err(self.unanswered_error())
     }
 
     /// Opens the write in its session; `None` for reads.
-    async fn ticket(&self) -> Option<Ticket> {
-        let wire = self.operation.wire();
+    async fn open_write(&self) -> Option<OpenWriteGuard> {
+        let wire = self.operation.as_wire();
         let key = wire.key().filter(|_| !wire.is_read())?;
         let shard = self.core.shard_of(key);
         Some(self.core.sessions.open(shard, &self.core.shared.random).await)
@@ -208,20 +216,23 @@ impl<'c> Call<'c> {
 
     /// Retries under one stamp. `None` if the session is lost and the write certainly had no effect, so that a new stamp is
     /// safe.
-    async fn turn(&mut self, ticket: Option<&Ticket>) -> Result<Option<Answered>, Error> {
+    async fn retry_with_stamp(
+        &mut self,
+        ticket: Option<&OpenWriteGuard>,
+    ) -> Result<Option<OperationReply>, Error> {
         loop {
-            if ticket.is_some_and(Ticket::is_lost) {
-                return if self.unsettled { Err(self.failure()) } else { Ok(None) };
+            if ticket.is_some_and(OpenWriteGuard::is_lost) {
+                return if self.unsettled { Err(self.unanswered_error()) } else { Ok(None) };
             }
-            let aim = self.aim();
-            let lane = self.core.directory.pick(aim, &self.tried, self.spin);
-            let fault = match self.attempt(&lane, ticket).await {
-                Ok(Carried { answered, forwarded }) => {
+            let aim = self.routing_target();
+            let lane = self.core.directory.pick_node(aim, &self.tried, self.spin);
+            let fault = match self.send_attempt(&lane, ticket).await {
+                Ok(AttemptReply { answered, forwarded }) => {
                     ticket.inspect(|ticket| ticket.confirm());
                     if forwarded {
-                        self.core.directory.learn_detour(aim, &lane);
+                        self.core.directory.record_forwarding(aim, &lane);
                     } else if self.attempts > 1 {
-                        self.core.directory.learn_success(aim, &lane);
+                        self.core.directory.record_success(aim, &lane);
                     }
                     return Ok(Some(answered));
                 }
@@ -231,16 +242,16 @@ impl<'c> Call<'c> {
             // which `unsettled` tracks.
             if let (Code::SessionExpired | Code::SequenceOutOfWindow, Some(ticket)) = (&fault.code, ticket) {
                 tracing::warn!(code = %fault.code, "session is lost");
-                ticket.lose();
+                ticket.mark_session_lost();
                 self.last = Some(fault);
                 continue;
             }
             self.unsettled |= self.is_write() && fault.outcome == FailureOutcome::Unknown;
             if fault.is_final_answer() {
                 ticket.inspect(|ticket| ticket.confirm());
-                return Err(answer_of(fault));
+                return Err(fault_to_error(fault));
             }
-            if fault.cause == Cause::UnknownPath {
+            if fault.cause == FailureCause::UnknownPath {
                 // A node of a later build may know of it.
                 self.tried.add(&lane);
                 self.tried.include_silent();
@@ -250,59 +261,63 @@ impl<'c> Call<'c> {
                 }
             }
             if !fault.retryable && !self.unsettled {
-                return Err(answer_of(fault));
+                return Err(fault_to_error(fault));
             }
             if !fault.retryable {
                 self.last = Some(fault);
-                return Err(self.failure());
+                return Err(self.unanswered_error());
             }
             // Keep using a leader that is only busy, since other nodes would forward to it. Any node can follow a shard
             // move.
             let directory = &self.core.directory;
             let others_may_help = match fault.code {
-                Code::Overloaded => !directory.leads(aim, &lane),
+                Code::Overloaded => !directory.is_leader(aim, &lane),
                 Code::WrongGroup { .. } => false,
                 _ => true,
             };
             if others_may_help {
                 self.tried.add(&lane);
             }
-            let named = directory.learn(aim, &lane, &fault);
+            let named = directory.record_failure(aim, &lane, &fault);
             let unsent = fault.node_failed && fault.outcome == FailureOutcome::None;
             let at_once = (named || unsent) && directory.has_untried(&self.tried);
             let retry_after = fault.retry_after;
             self.last = Some(fault);
             if !at_once {
-                self.pause(retry_after).await;
+                self.back_off(retry_after).await;
             }
         }
     }
 
     /// Writes and linearizable reads want the leader; other reads any replica, unless one was too far behind.
-    fn aim(&self) -> Aim {
-        let wire = self.operation.wire();
-        let Some(key) = wire.key() else { return Aim::Any };
+    fn routing_target(&self) -> RoutingTarget {
+        let wire = self.operation.as_wire();
+        let Some(key) = wire.key() else { return RoutingTarget::Any };
         let cluster = self.core.directory.cluster();
         let group = cluster.group_of(cluster.shard_of(key));
-        let leader = self.is_write() || self.freshness().0 == Consistency::Linearizable;
-        if leader { Aim::Leader(group) } else { Aim::Replica(group) }
+        let leader = self.is_write() || self.read_consistency().0 == Consistency::Linearizable;
+        if leader { RoutingTarget::Leader(group) } else { RoutingTarget::Replica(group) }
     }
 
     /// The consistency of a read, and the write that it must observe. Falls back to a linearizable read if a replica was too
     /// stale.
-    fn freshness(&self) -> (Consistency, Option<WriteToken>) {
+    fn read_consistency(&self) -> (Consistency, Option<WriteToken>) {
         let too_stale = self.last.as_ref().is_some_and(|fault| fault.code == Code::TooStale);
-        if too_stale { (Consistency::Linearizable, None) } else { self.freshness }
+        if too_stale { (Consistency::Linearizable, None) } else { self.read_consistency }
     }
 
-    async fn attempt(&mut self, lane: &Arc<Lane>, ticket: Option<&Ticket>) -> Result<Carried, Fault> {
+    async fn send_attempt(
+        &mut self,
+        lane: &Arc<NodeSendQueue>,
+        ticket: Option<&OpenWriteGuard>,
+    ) -> Result<AttemptReply, AttemptFailure> {
         self.attempts += 1;
-        let (consistency, seen) = self.freshness();
+        let (consistency, seen) = self.read_consistency();
         let space = &self.options.space;
-        let attempt = Arc::new(Attempt {
+        let attempt = Arc::new(CallAttempt {
             operation: self.operation.clone(),
             space: space.clone(),
-            stamp: ticket.map(Ticket::stamp),
+            stamp: ticket.map(OpenWriteGuard::stamp),
             consistency: (!self.is_write()).then_some(consistency),
             seen,
             trace: self.options.trace(),
@@ -315,33 +330,33 @@ impl<'c> Call<'c> {
         self.current = None;
         match verdict {
             Ok(verdict) => verdict,
-            Err(_) if attempt.withdraw() => Err(Fault::not_sent("sending stopped")),
-            Err(_) => Err(Fault::no_answer("sending stopped")),
+            Err(_) if attempt.withdraw() => Err(AttemptFailure::not_sent("sending stopped")),
+            Err(_) => Err(AttemptFailure::no_answer("sending stopped")),
         }
     }
 
-    async fn pause(&self, retry_after: Option<Duration>) {
+    async fn back_off(&self, retry_after: Option<Duration>) {
         let wait = self.core.shared.backoff(self.attempts);
         tokio::time::sleep(wait.max(retry_after.unwrap_or_default())).await;
     }
 
     /// The deadline has passed.
-    fn give_up(&mut self) -> Error {
+    fn abort_at_deadline(&mut self) -> Error {
         if let Some(attempt) = self.current.take() {
             let sent = !attempt.withdraw();
             self.unsettled |= sent && self.is_write();
         }
-        self.failure()
+        self.unanswered_error()
     }
 
-    fn failure(&self) -> Error {
-        let last = self.last.as_ref().map_or_else(|| "deadline passed".to_owned(), Fault::describe);
+    fn unanswered_error(&self) -> Error {
+        let last = self.last.as_ref().map_or_else(|| "deadline passed".to_owned(), AttemptFailure::describe);
         Error::unanswered(self.attempts, last, self.unsettled)
     }
 }
 
 /// Dropping a call withdraws its queued attempt.
-impl Drop for Call<'_> {
+impl Drop for RetryingCall<'_> {
     fn drop(&mut self) {
         if let Some(attempt) = self.current.take() {
             attempt.withdraw();
@@ -350,7 +365,7 @@ impl Drop for Call<'_> {
 }
 
 /// The error for a fault that needs no further attempt.
-fn answer_of(fault: Fault) -> Error {
+fn fault_to_error(fault: AttemptFailure) -> Error {
     match fault.code {
         Code::NotFound => Error::NotFound,
         Code::VersionMismatch { current } => Error::VersionMismatch { current },

@@ -1,11 +1,11 @@
 //! The handle that applications hold. Clones are cheap, share sessions, connections and the cluster view, and may be used
 //! from any task.
 
-use crate::call::{CallOptions, Core};
-use crate::directory::Directory;
-use crate::following::Following;
-use crate::lane::Shared;
-use crate::operation::{Answered, Deleted, Operation, Reply, Value, Written, mismatched};
+use crate::call::{CallOptions, ClientCore};
+use crate::directory::NodeDirectory;
+use crate::following::WriteTracker;
+use crate::lane::ClientContext;
+use crate::operation::{Deleted, Operation, OperationReply, Reply, Value, Written, unexpected_reply};
 use crate::space::Space;
 use crate::{Cluster, Credentials, DEADLINE_MAX, Error, TimeSource};
 use futures_util::future::join_all;
@@ -17,18 +17,18 @@ use traces::TraceContext;
 /// A connection to a cluster; see the [crate documentation](crate).
 #[derive(Clone, Debug)]
 pub struct Client {
-    pub(crate) core: Arc<Core>,
+    pub(crate) core: Arc<ClientCore>,
     pub(crate) options: CallOptions,
 }
 
 /// Dropping a call's future cancels the call. A write that was already sent may still take effect, at most once.
 impl Client {
-    pub(crate) fn new(shared: Arc<Shared>, directory: Directory) -> Self {
+    pub(crate) fn new(shared: Arc<ClientContext>, directory: NodeDirectory) -> Self {
         let (consistency, deadline) = (shared.config.consistency, shared.config.deadline);
         let (following, trace, time_source) = (None, None, None);
         let options =
             CallOptions { space: Space::default(), consistency, following, deadline, trace, time_source };
-        Self { core: Arc::new(Core::new(shared, directory)), options }
+        Self { core: Arc::new(ClientCore::new(shared, directory)), options }
     }
 
     /// Returns a client for the keys in the named space; a new client uses `default`. This contacts no node: if the space
@@ -72,7 +72,7 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if `tokens` is malformed.
     pub fn following(&self, tokens: impl AsRef<str>) -> Result<Self, Error> {
-        let following = Some(Arc::new(Following::new(tokens.as_ref())?));
+        let following = Some(Arc::new(WriteTracker::new(tokens.as_ref())?));
         Ok(Self { core: self.core.clone(), options: CallOptions { following, ..self.options.clone() } })
     }
 
@@ -130,9 +130,9 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::Rejected`].
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, Error> {
-        match self.one(Operation::get(key)).await? {
+        match self.execute(Operation::get(key)).await? {
             Reply::Value(value) => Ok(value),
-            other => mismatched(&other),
+            other => unexpected_reply(&other),
         }
     }
 
@@ -155,7 +155,7 @@ impl Client {
         value: impl AsRef<[u8]>,
         expect: WritePrecondition,
     ) -> Result<Written, Error> {
-        self.written(Operation::put(key, value, expect)).await
+        self.execute_write(Operation::put(key, value, expect)).await
     }
 
     /// Sets `key` to `value` if its version is `current`; `Version(0)` means that the key must not exist.
@@ -194,7 +194,7 @@ impl Client {
         value: impl AsRef<[u8]>,
         expect: WritePrecondition,
     ) -> Result<Written, Error> {
-        self.written(Operation::append(key, value, expect)).await
+        self.execute_write(Operation::append(key, value, expect)).await
     }
 
     /// Removes `key`.
@@ -214,16 +214,16 @@ impl Client {
         key: impl AsRef<[u8]>,
         expect: WritePrecondition,
     ) -> Result<Deleted, Error> {
-        match self.one(Operation::delete(key, expect)).await? {
+        match self.execute(Operation::delete(key, expect)).await? {
             Reply::Deleted(deleted) => Ok(deleted),
-            other => mismatched(&other),
+            other => unexpected_reply(&other),
         }
     }
 
     /// Executes independent operations, each exactly once, and returns their results in input order. Operations for the same
     /// node are sent together. They run concurrently, in no guaranteed order.
     pub async fn batch(&self, operations: impl IntoIterator<Item = Operation>) -> Vec<Result<Reply, Error>> {
-        join_all(operations.into_iter().map(|operation| self.one(operation))).await
+        join_all(operations.into_iter().map(|operation| self.execute(operation))).await
     }
 
     /// Fetches the current cluster view from a node.
@@ -250,20 +250,20 @@ impl Client {
         client
     }
 
-    async fn one(&self, operation: Operation) -> Result<Reply, Error> {
-        let is_get = matches!(operation.wire(), proto::Operation::Get { .. });
+    async fn execute(&self, operation: Operation) -> Result<Reply, Error> {
+        let is_get = matches!(operation.as_wire(), proto::Operation::Get { .. });
         match self.core.call(operation, &self.options).await {
-            Ok(Answered::Item(reply)) => Ok(reply),
-            Ok(other) => mismatched(&other),
+            Ok(OperationReply::Item(reply)) => Ok(reply),
+            Ok(other) => unexpected_reply(&other),
             Err(Error::NotFound) if is_get => Ok(Reply::Value(None)),
             Err(error) => Err(error),
         }
     }
 
-    async fn written(&self, operation: Operation) -> Result<Written, Error> {
-        match self.one(operation).await? {
+    async fn execute_write(&self, operation: Operation) -> Result<Written, Error> {
+        match self.execute(operation).await? {
             Reply::Written(written) => Ok(written),
-            other => mismatched(&other),
+            other => unexpected_reply(&other),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Reads the cluster time: from the client's time source, or by a request to any node.
 
-use crate::failover::Retry;
-use crate::fault::Fault;
-use crate::lane::Lane;
+use crate::failover::RetryPolicy;
+use crate::fault::AttemptFailure;
+use crate::lane::NodeSendQueue;
 use crate::{Client, ClusterTime, Error};
 use proto::Code;
 use serde::Deserialize;
@@ -41,7 +41,7 @@ impl Client {
             None => Box::pin(self.request_time()),
         };
         let late = || Error::unavailable("the cluster time is not known");
-        timeout_at(self.options.until(), fetch).await.map_err(|_| late())?
+        timeout_at(self.options.deadline_from_now(), fetch).await.map_err(|_| late())?
     }
 
     async fn request_time(&self) -> Result<ClusterTime, Error> {
@@ -63,12 +63,12 @@ impl Client {
 
     /// When the attempt that succeeded was sent, and its JSON answer.
     async fn get_timed<T: DeserializeOwned>(&self, path: &str) -> Result<(Instant, T), Error> {
-        let deadline = self.options.until();
-        let attempt = |lane: Arc<Lane>| async move {
-            let timing = self.start_attempt(&lane, Retry::Harmless, deadline).await?;
+        let deadline = self.options.deadline_from_now();
+        let attempt = |lane: Arc<NodeSendQueue>| async move {
+            let timing = self.start_attempt(&lane, RetryPolicy::Safe, deadline).await?;
             let (sent, body) = (Instant::now(), lane.send_http(path, None, None, timing).await?);
-            Ok((sent, serde_json::from_slice(&body).map_err(Fault::malformed)?))
+            Ok((sent, serde_json::from_slice(&body).map_err(AttemptFailure::malformed)?))
         };
-        self.failover(Retry::Harmless, deadline, attempt).await
+        self.failover(RetryPolicy::Safe, deadline, attempt).await
     }
 }

@@ -86,23 +86,27 @@ impl Config {
     pub fn validate(&self) -> Result<(), Error> {
         let checks = [
             ("seeds", !self.seeds.is_empty(), "name at least one node"),
-            ("deadline", within(self.deadline, DEADLINE_MAX), "must be above 0 and at most 300 s"),
+            ("deadline", is_positive_up_to(self.deadline, DEADLINE_MAX), "must be above 0 and at most 300 s"),
             (
                 "attempt_timeout",
-                within(self.attempt_timeout, ATTEMPT_TIMEOUT_MAX),
+                is_positive_up_to(self.attempt_timeout, ATTEMPT_TIMEOUT_MAX),
                 "must be above 0 and at most 60 s",
             ),
             (
                 "connect_timeout",
-                within(self.connect_timeout, self.attempt_timeout),
+                is_positive_up_to(self.connect_timeout, self.attempt_timeout),
                 "must be above 0 and at most attempt_timeout",
             ),
             (
                 "backoff_min",
-                within(self.backoff_min, self.backoff_max),
+                is_positive_up_to(self.backoff_min, self.backoff_max),
                 "must be above 0 and at most backoff_max",
             ),
-            ("backoff_max", within(self.backoff_max, Duration::from_secs(60)), "must be at most 60 s"),
+            (
+                "backoff_max",
+                is_positive_up_to(self.backoff_max, Duration::from_secs(60)),
+                "must be at most 60 s",
+            ),
             ("map_age_max", !self.map_age_max.is_zero(), "must be above 0"),
             ("in_flight_max", (1..=1 << 20).contains(&self.in_flight_max), "must be 1 to 1048576"),
             (
@@ -120,7 +124,7 @@ impl Config {
     }
 }
 
-fn within(duration: Duration, max: Duration) -> bool {
+fn is_positive_up_to(duration: Duration, max: Duration) -> bool {
     !duration.is_zero() && duration <= max
 }
 

@@ -16,14 +16,14 @@ pub(crate) const NO_TLS: &str =
 pub struct Credentials {
     /// The value of the `Authorization` header.
     token: Option<HeaderValue>,
-    encryption: Encryption,
+    encryption: TlsMode,
     /// Whether the client belongs to a node's services.
     is_node: bool,
 }
 
 /// How connections are encrypted.
 #[derive(Clone, Default)]
-enum Encryption {
+enum TlsMode {
     #[default]
     Off,
     /// A fixed set of trusted authorities.
@@ -59,7 +59,7 @@ impl Credentials {
     pub fn with_authority(self, file: &Path) -> Result<Self, Error> {
         let refused = |error: tls::Error| Error::Config { field: "authority", reason: error.to_string() };
         let config = tls::client_config_with_ca(file).map_err(refused)?;
-        Ok(Self { encryption: Encryption::Trusting(Arc::new(config)), ..self })
+        Ok(Self { encryption: TlsMode::Trusting(Arc::new(config)), ..self })
     }
 
     /// Enables TLS in builds with the feature `tls`.
@@ -75,7 +75,7 @@ impl Credentials {
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn with_tls(self, tls: Arc<Tls>) -> Self {
-        Self { encryption: Encryption::OfNode(tls), ..self }
+        Self { encryption: TlsMode::OfNode(tls), ..self }
     }
 
     /// Marks requests as those of a node's own services. Where callers have no tokens, nodes count the watches of such requests
@@ -105,9 +105,9 @@ impl Credentials {
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy();
         match &self.encryption {
-            Encryption::Off => builder.tls_backend_preconfigured(tls::plaintext_client_config()),
-            Encryption::Trusting(config) => builder.tls_backend_preconfigured(ClientConfig::clone(config)),
-            Encryption::OfNode(tls) => builder.tls_backend_preconfigured(tls.client_config()),
+            TlsMode::Off => builder.tls_backend_preconfigured(tls::plaintext_client_config()),
+            TlsMode::Trusting(config) => builder.tls_backend_preconfigured(ClientConfig::clone(config)),
+            TlsMode::OfNode(tls) => builder.tls_backend_preconfigured(tls.client_config()),
         }
     }
 
@@ -119,11 +119,11 @@ impl Credentials {
     /// Whether connections are encrypted.
     pub fn encrypts(&self) -> bool {
         match &self.encryption {
-            Encryption::Off => false,
+            TlsMode::Off => false,
             #[cfg(feature = "tls")]
-            Encryption::Trusting(_) => true,
+            TlsMode::Trusting(_) => true,
             #[cfg(feature = "tls")]
-            Encryption::OfNode(tls) => tls.mode().connects_securely(),
+            TlsMode::OfNode(tls) => tls.mode().connects_securely(),
         }
     }
 }

@@ -6,8 +6,8 @@
 
 use crate::Error;
 use crate::credentials::NO_TLS;
-use crate::fault::{Cause, Fault};
-use crate::lane::{Lane, Shared, Timing};
+use crate::fault::{AttemptFailure, FailureCause};
+use crate::lane::{AttemptTiming, ClientContext, NodeSendQueue};
 use crate::sync::lock;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -23,10 +23,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// Delay before the client also asks the next node. A hung node costs at most this, and a distant node can still reply.
-const NODE_PACE: Duration = Duration::from_millis(100);
+const HEDGE_DELAY: Duration = Duration::from_millis(100);
 
 /// How long to wait for a seed before logging a warning.
-const NOTICE: Duration = Duration::from_secs(1);
+const CONNECT_WARNING_DELAY: Duration = Duration::from_secs(1);
 
 /// Minimum interval between background refreshes. It doubles after each unchanged view, up to the view's maximum age.
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
@@ -40,7 +40,7 @@ const LATER_MAP_AGE: Duration = Duration::from_secs(1);
 
 /// What kind of node a call wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Aim {
+pub(crate) enum RoutingTarget {
     /// The leader of a group.
     Leader(GroupId),
     /// Any replica of a group.
@@ -51,14 +51,14 @@ pub(crate) enum Aim {
 
 /// The lanes that a call has tried.
 #[derive(Debug, Default)]
-pub(crate) struct Tried {
+pub(crate) struct TriedNodes {
     /// With how often; at most one entry for each node.
-    lanes: Vec<(Arc<Lane>, u32)>,
+    lanes: Vec<(Arc<NodeSendQueue>, u32)>,
     includes_silent: bool,
 }
 
-impl Tried {
-    pub(crate) fn add(&mut self, lane: &Arc<Lane>) {
+impl TriedNodes {
+    pub(crate) fn add(&mut self, lane: &Arc<NodeSendQueue>) {
         match self.lanes.iter_mut().find(|(tried, _)| Arc::ptr_eq(tried, lane)) {
             Some((_, times)) => *times += 1,
             None => self.lanes.push((lane.clone(), 1)),
@@ -70,35 +70,35 @@ impl Tried {
         self.includes_silent = true;
     }
 
-    pub(crate) fn times(&self, lane: &Arc<Lane>) -> u32 {
+    pub(crate) fn attempt_count(&self, lane: &Arc<NodeSendQueue>) -> u32 {
         self.lanes.iter().find(|(tried, _)| Arc::ptr_eq(tried, lane)).map_or(0, |(_, times)| *times)
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Directory {
-    shared: Arc<Shared>,
-    seeds: Vec<Arc<Lane>>,
-    view: Mutex<View>,
+pub(crate) struct NodeDirectory {
+    shared: Arc<ClientContext>,
+    seeds: Vec<Arc<NodeSendQueue>>,
+    view: Mutex<RoutingView>,
     /// Held while the view is fetched.
     fetching: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug)]
-struct View {
+struct RoutingView {
     cluster: Arc<Cluster>,
     /// The nodes, then the seeds whose address no node has: where nodes announce addresses that only they can
     /// reach, the seeds still work.
-    peers: Vec<Peer>,
+    peers: Vec<NodeRoute>,
     /// One entry for each group of the cluster.
-    leaders: BTreeMap<GroupId, Leader>,
+    leaders: BTreeMap<GroupId, KnownLeader>,
     /// When fetching the view beside a call was last started; paces that.
     asked_at: Instant,
     /// When fetching the view last ended, with or without success; paces those who wait for it.
     tried_at: Instant,
     fetched_at: Instant,
     /// Whether the view has misrouted a call since it was fetched.
-    doubt: Doubt,
+    staleness: ViewStaleness,
     /// The pause before it is fetched again, in multiples of [`REFRESH_PAUSE`]: 1 after one that brought
     /// something new, twice as much after each that brought nothing.
     pauses: u32,
@@ -106,32 +106,32 @@ struct View {
 
 /// How wrong a view was found to be.
 #[derive(Clone, Debug, Default)]
-enum Doubt {
+enum ViewStaleness {
     #[default]
     None,
     /// This node forwarded a call, so its view is better.
-    Detour(Arc<Lane>),
+    Forwarded(Arc<NodeSendQueue>),
     /// A call did not reach the right node.
-    Astray,
+    Misrouted,
 }
 
 #[derive(Debug)]
-struct Peer {
+struct NodeRoute {
     node: Option<NodeId>,
-    lane: Arc<Lane>,
+    lane: Arc<NodeSendQueue>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Leader {
+struct KnownLeader {
     node: Option<NodeId>,
     /// The term of the view that named the leader; views with lower terms are ignored. Hints leave it unchanged.
     term: u64,
 }
 
-impl Directory {
+impl NodeDirectory {
     /// Queries the seeds until one returns the cluster view. Otherwise the error lists each seed's last failure.
-    pub(crate) async fn connect(shared: Arc<Shared>) -> Result<Self, Error> {
-        let seeds = seeds(&shared)?;
+    pub(crate) async fn connect(shared: Arc<ClientContext>) -> Result<Self, Error> {
+        let seeds = create_seed_lanes(&shared)?;
         let began = Instant::now();
         let deadline = began + shared.config.deadline;
         let mut faults: SeedFaults<'_> = seeds.iter().map(|seed| (seed.address(), None)).collect();
@@ -139,21 +139,21 @@ impl Directory {
         let search = async {
             loop {
                 let mut unasked = seeds.iter().cloned().inspect(|_| attempts += 1);
-                let accept = |lane: &Lane, fetched: Result<Cluster, Fault>| {
+                let accept = |lane: &NodeSendQueue, fetched: Result<Cluster, AttemptFailure>| {
                     let slot = faults.iter_mut().find(|(address, _)| *address == lane.address())?;
                     fetched.map_err(|fault| slot.1 = Some(fault)).ok()
                 };
                 if let Some(cluster) = fetch_hedged(&shared, || unasked.next(), accept).await {
                     return Some(cluster);
                 }
-                if denial(&faults).is_some() || (!shared.config.awaits_seeds && is_permanent(&faults)) {
+                if auth_error(&faults).is_some() || (!shared.config.awaits_seeds && is_permanent(&faults)) {
                     return None;
                 }
-                if !has_warned && began.elapsed() >= NOTICE {
+                if !has_warned && began.elapsed() >= CONNECT_WARNING_DELAY {
                     let left = deadline.saturating_duration_since(Instant::now()).as_secs();
                     tracing::warn!(
                         "no node has answered yet, goes on asking for {left} s: {}",
-                        by_reason(&faults)
+                        format_seed_faults(&faults)
                     );
                     has_warned = true;
                 }
@@ -162,14 +162,14 @@ impl Directory {
         };
         match tokio::time::timeout_at(deadline, search).await {
             Ok(Some(cluster)) => Ok(Self::new(shared, seeds, cluster)),
-            Ok(None) => Err(denial(&faults).unwrap_or_else(|| connect_error(attempts, &faults))),
+            Ok(None) => Err(auth_error(&faults).unwrap_or_else(|| connect_error(attempts, &faults))),
             Err(_) => Err(connect_error(attempts, &faults)),
         }
     }
 
     /// Begins with what the caller knows of the cluster.
-    pub(crate) fn start(shared: Arc<Shared>, cluster: Cluster) -> Result<Self, Error> {
-        let seeds = seeds(&shared)?;
+    pub(crate) fn start(shared: Arc<ClientContext>, cluster: Cluster) -> Result<Self, Error> {
+        let seeds = create_seed_lanes(&shared)?;
         let is_whole = !cluster.nodes.is_empty()
             && (1..=SHARDS_MAX).contains(&cluster.shards)
             && cluster.shard_groups.len() == cluster.shards as usize;
@@ -180,19 +180,19 @@ impl Directory {
         Ok(Self::new(shared, seeds, cluster))
     }
 
-    fn new(shared: Arc<Shared>, seeds: Vec<Arc<Lane>>, cluster: Cluster) -> Self {
+    fn new(shared: Arc<ClientContext>, seeds: Vec<Arc<NodeSendQueue>>, cluster: Cluster) -> Self {
         let now = Instant::now();
-        let mut view = View {
+        let mut view = RoutingView {
             cluster: Arc::new(cluster),
             peers: Vec::new(),
             leaders: BTreeMap::new(),
             asked_at: now,
             tried_at: now,
             fetched_at: now,
-            doubt: Doubt::None,
+            staleness: ViewStaleness::None,
             pauses: 1,
         };
-        view.adopt(view.cluster.clone(), &seeds, &shared);
+        view.install_view(view.cluster.clone(), &seeds, &shared);
         view.pauses = 1;
         Self { shared, seeds, view: Mutex::new(view), fetching: Arc::default() }
     }
@@ -203,60 +203,72 @@ impl Directory {
 
     /// Picks the next node by these criteria, in order: not silent, least tried by this call, not suspect, best match for
     /// `aim`. `spin` breaks ties.
-    pub(crate) fn pick(self: &Arc<Self>, aim: Aim, tried: &Tried, spin: usize) -> Arc<Lane> {
+    pub(crate) fn pick_node(
+        self: &Arc<Self>,
+        aim: RoutingTarget,
+        tried: &TriedNodes,
+        spin: usize,
+    ) -> Arc<NodeSendQueue> {
         let mut view = lock(&self.view);
-        let lane = view.pick(aim, tried, spin);
+        let lane = view.pick_node(aim, tried, spin);
         if view.wants_refresh(aim, &self.shared) {
             view.asked_at = Instant::now();
-            let detour = match &view.doubt {
-                Doubt::Detour(lane) => Some(lane.clone()),
-                Doubt::None | Doubt::Astray => None,
+            let detour = match &view.staleness {
+                ViewStaleness::Forwarded(lane) => Some(lane.clone()),
+                ViewStaleness::None | ViewStaleness::Misrouted => None,
             };
             drop(view);
-            self.refresh_beside(detour);
+            self.refresh_in_background(detour);
         }
         lane
     }
 
     /// Whether some node that is not avoided has not been tried yet.
-    pub(crate) fn has_untried(&self, tried: &Tried) -> bool {
+    pub(crate) fn has_untried(&self, tried: &TriedNodes) -> bool {
         let view = lock(&self.view);
-        view.peers.iter().any(|peer| tried.times(&peer.lane) == 0 && !view.avoids(&peer.lane, tried))
+        view.peers
+            .iter()
+            .any(|peer| tried.attempt_count(&peer.lane) == 0 && !view.should_avoid(&peer.lane, tried))
     }
 
     /// Whether calls pass over the node at `lane`.
-    pub(crate) fn avoids(&self, lane: &Lane) -> bool {
-        lock(&self.view).avoids(lane, &Tried::default())
+    pub(crate) fn should_avoid(&self, lane: &NodeSendQueue) -> bool {
+        lock(&self.view).should_avoid(lane, &TriedNodes::default())
     }
 
     /// Updates the view after a failed attempt, from a leader hint or a node's failure to serve. Returns whether a leader
     /// was named.
-    pub(crate) fn learn(&self, aim: Aim, lane: &Arc<Lane>, fault: &Fault) -> bool {
+    pub(crate) fn record_failure(
+        &self,
+        aim: RoutingTarget,
+        lane: &Arc<NodeSendQueue>,
+        fault: &AttemptFailure,
+    ) -> bool {
         let mut view = lock(&self.view);
         if let Code::NotLeader { group, leader: Some(leader) } = fault.code {
-            view.doubt = Doubt::Astray;
-            return view.believe(group, leader, lane);
+            view.staleness = ViewStaleness::Misrouted;
+            return view.apply_leader_hint(group, leader, lane);
         }
         if let Code::WrongGroup { .. } = fault.code {
-            view.doubt = Doubt::Astray;
+            view.staleness = ViewStaleness::Misrouted;
         }
         let cannot_lead = matches!(
             fault.code,
             Code::NotLeader { .. } | Code::NoLeader | Code::Timeout | Code::Unavailable | Code::Internal
         );
-        if let (true, Aim::Leader(group)) = (cannot_lead, aim) {
-            view.doubt = Doubt::Astray;
-            view.depose(group, lane);
+        if let (true, RoutingTarget::Leader(group)) = (cannot_lead, aim) {
+            view.staleness = ViewStaleness::Misrouted;
+            view.forget_leader(group, lane);
         }
         false
     }
 
     /// Learns from an attempt that succeeded after others failed: where no leader is known, the node that
     /// answered is the best guess until the next view.
-    pub(crate) fn learn_success(&self, aim: Aim, lane: &Arc<Lane>) {
+    pub(crate) fn record_success(&self, aim: RoutingTarget, lane: &Arc<NodeSendQueue>) {
         let mut view = lock(&self.view);
         let node = view.peers.iter().find(|peer| Arc::ptr_eq(&peer.lane, lane)).and_then(|peer| peer.node);
-        if let Aim::Leader(group) = aim
+        if let RoutingTarget::Leader(group) = aim
             && let Some(known) = view.leaders.get_mut(&group)
         {
             known.node = known.node.or(node);
@@ -264,28 +276,28 @@ impl Directory {
     }
 
     /// Marks the view stale if the presumed leader forwarded the attempt.
-    pub(crate) fn learn_detour(&self, aim: Aim, lane: &Arc<Lane>) {
-        let Aim::Leader(group) = aim else { return };
+    pub(crate) fn record_forwarding(&self, aim: RoutingTarget, lane: &Arc<NodeSendQueue>) {
+        let RoutingTarget::Leader(group) = aim else { return };
         let mut view = lock(&self.view);
         let thought_so = view.leader_lane(group).is_some_and(|leader| Arc::ptr_eq(leader, lane));
-        if thought_so && matches!(view.doubt, Doubt::None) {
-            view.doubt = Doubt::Detour(lane.clone());
+        if thought_so && matches!(view.staleness, ViewStaleness::None) {
+            view.staleness = ViewStaleness::Forwarded(lane.clone());
         }
     }
 
     /// Whether `lane` goes to the node that is known to lead.
-    pub(crate) fn leads(&self, aim: Aim, lane: &Arc<Lane>) -> bool {
-        let Aim::Leader(group) = aim else { return false };
+    pub(crate) fn is_leader(&self, aim: RoutingTarget, lane: &Arc<NodeSendQueue>) -> bool {
+        let RoutingTarget::Leader(group) = aim else { return false };
         lock(&self.view).leader_lane(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
     }
 
     /// The lane to the node that embeds this client.
-    pub(crate) fn local_lane(&self) -> Option<&Arc<Lane>> {
+    pub(crate) fn local_lane(&self) -> Option<&Arc<NodeSendQueue>> {
         self.seeds.iter().find(|seed| seed.is_local())
     }
 
     /// The lane to the node at `address`. The address may be untrusted, so it must belong to the cluster.
-    pub(crate) async fn lane_at(self: &Arc<Self>, address: &str) -> Result<Arc<Lane>, Error> {
+    pub(crate) async fn lane_at(self: &Arc<Self>, address: &str) -> Result<Arc<NodeSendQueue>, Error> {
         let known = || {
             lock(&self.view)
                 .peers
@@ -297,7 +309,7 @@ impl Directory {
         if let Some(lane) = known() {
             return Ok(lane);
         }
-        self.freshen().await;
+        self.refresh_if_due().await;
         known().ok_or_else(|| {
             Error::rejected(Code::BadRequest, format!("no node is at this address: {address}"))
         })
@@ -313,32 +325,32 @@ impl Directory {
 
     /// Fetches the view unless a fetch was attempted recently, so concurrent callers share one fetch even if no node
     /// replies. The fetch continues if its caller is cancelled.
-    pub(crate) async fn freshen(self: &Arc<Self>) {
+    pub(crate) async fn refresh_if_due(self: &Arc<Self>) {
         let guard = self.fetching.clone().lock_owned().await;
         let is_due = lock(&self.view).tried_at.elapsed() >= REFRESH_PAUSE;
-        if is_due && let Err(error) = self.fetch_beside(guard, None).await {
+        if is_due && let Err(error) = self.spawn_fetch(guard, None).await {
             tracing::debug!(%error, "fetching the cluster view was cut short");
         }
     }
 
     /// Starts a refresh unless one is in flight. After forwarding, the refresh is jittered and asks the forwarding node
     /// first.
-    fn refresh_beside(self: &Arc<Self>, detour: Option<Arc<Lane>>) {
+    fn refresh_in_background(self: &Arc<Self>, detour: Option<Arc<NodeSendQueue>>) {
         if let Ok(guard) = self.fetching.clone().try_lock_owned() {
-            drop(self.fetch_beside(guard, detour));
+            drop(self.spawn_fetch(guard, detour));
         }
     }
 
     /// Fetches the view in a task of its own, which holds `guard` until then.
-    fn fetch_beside(
+    fn spawn_fetch(
         self: &Arc<Self>,
         guard: OwnedMutexGuard<()>,
-        detour: Option<Arc<Lane>>,
+        detour: Option<Arc<NodeSendQueue>>,
     ) -> JoinHandle<()> {
         let directory = self.clone();
         tokio::spawn(async move {
             if detour.is_some() {
-                tokio::time::sleep(directory.shared.random.part(REFRESH_SPREAD)).await;
+                tokio::time::sleep(directory.shared.random.jitter(REFRESH_SPREAD)).await;
             }
             if let Err(error) = directory.fetch_from_any(detour).await {
                 tracing::debug!(%error, "cluster view was not fetched");
@@ -347,62 +359,69 @@ impl Directory {
         })
     }
 
-    async fn fetch_from_any(&self, first: Option<Arc<Lane>>) -> Result<Arc<Cluster>, Error> {
-        let result = self.try_all(first).await;
+    async fn fetch_from_any(&self, first: Option<Arc<NodeSendQueue>>) -> Result<Arc<Cluster>, Error> {
+        let result = self.fetch_newest_view(first).await;
         lock(&self.view).tried_at = Instant::now();
         result
     }
 
     /// Tries nodes until one returns a map at least as new as the known one. If all replies are older, the cluster was
     /// rolled back, and the newest reply is used.
-    async fn try_all(&self, mut first: Option<Arc<Lane>>) -> Result<Arc<Cluster>, Error> {
-        let spin = self.shared.random.spin();
-        let (mut tried, mut attempts, mut last) = (Tried::default(), 0, String::new());
+    async fn fetch_newest_view(&self, mut first: Option<Arc<NodeSendQueue>>) -> Result<Arc<Cluster>, Error> {
+        let spin = self.shared.random.random_offset();
+        let (mut tried, mut attempts, mut last) = (TriedNodes::default(), 0, String::new());
         let mut older: Option<Cluster> = None;
         let next = || {
             self.has_untried(&tried).then(|| {
-                let lane = first.take().unwrap_or_else(|| lock(&self.view).pick(Aim::Any, &tried, spin));
+                let lane = first
+                    .take()
+                    .unwrap_or_else(|| lock(&self.view).pick_node(RoutingTarget::Any, &tried, spin));
                 tried.add(&lane);
                 attempts += 1;
                 lane
             })
         };
-        let accept = |lane: &Lane, fetched: Result<Cluster, Fault>| {
-            match fetched.and_then(|cluster| self.of_ours(cluster)) {
+        let accept = |lane: &NodeSendQueue, fetched: Result<Cluster, AttemptFailure>| {
+            match fetched.and_then(|cluster| self.check_same_cluster(cluster)) {
                 Ok(cluster) if cluster.epoch >= self.cluster().epoch => return Some(cluster),
                 Ok(cluster) if older.as_ref().is_some_and(|older| older.epoch >= cluster.epoch) => {}
                 Ok(cluster) => older = Some(cluster),
-                Err(fault) => last = format!("{}: {}", lane.address(), reason(&fault)),
+                Err(fault) => last = format!("{}: {}", lane.address(), describe_fault(&fault)),
             }
             None
         };
         let cluster = fetch_hedged(&self.shared, next, accept).await.or(older);
-        cluster.map(|cluster| self.adopt(cluster)).ok_or(Error::Unavailable { attempts, last })
+        cluster.map(|cluster| self.install_view(cluster)).ok_or(Error::Unavailable { attempts, last })
     }
 
     /// A fetched view, unless it is of another cluster.
-    fn of_ours(&self, cluster: Cluster) -> Result<Cluster, Fault> {
+    fn check_same_cluster(&self, cluster: Cluster) -> Result<Cluster, AttemptFailure> {
         let ours = self.cluster();
         if (&cluster.name, cluster.shards) != (&ours.name, ours.shards) {
             tracing::warn!(ours = %ours.name, theirs = %cluster.name, "node belongs to another cluster");
             let why = format!("node belongs to another cluster: {} of {}", cluster.name, cluster.shards);
-            return Err(Fault::malformed(why));
+            return Err(AttemptFailure::malformed(why));
         }
         Ok(cluster)
     }
 
     /// Installs a fetched view.
-    fn adopt(&self, cluster: Cluster) -> Arc<Cluster> {
+    fn install_view(&self, cluster: Cluster) -> Arc<Cluster> {
         let cluster = Arc::new(cluster);
-        lock(&self.view).adopt(cluster.clone(), &self.seeds, &self.shared);
+        lock(&self.view).install_view(cluster.clone(), &self.seeds, &self.shared);
         cluster
     }
 }
 
-impl View {
+impl RoutingView {
     /// Makes `cluster` the view; lanes to nodes that stay are kept, with what waits on them.
-    fn adopt(&mut self, cluster: Arc<Cluster>, seeds: &[Arc<Lane>], shared: &Arc<Shared>) {
-        let brings_news = self.brings_news(&cluster);
+    fn install_view(
+        &mut self,
+        cluster: Arc<Cluster>,
+        seeds: &[Arc<NodeSendQueue>],
+        shared: &Arc<ClientContext>,
+    ) {
+        let brings_news = self.has_changes(&cluster);
         self.pauses = if brings_news { 1 } else { self.pauses.saturating_mul(2) };
         let old = std::mem::take(&mut self.peers);
         let lane_to = |address: &str| {
@@ -410,30 +429,30 @@ impl View {
             known.find(|lane| lane.address() == address).cloned()
         };
         for node in &cluster.nodes {
-            let lane =
-                lane_to(&node.http).unwrap_or_else(|| Arc::new(Lane::new(node.http.clone(), shared.clone())));
-            self.peers.push(Peer { node: Some(node.id), lane });
+            let lane = lane_to(&node.http)
+                .unwrap_or_else(|| Arc::new(NodeSendQueue::new(node.http.clone(), shared.clone())));
+            self.peers.push(NodeRoute { node: Some(node.id), lane });
         }
         let strangers =
             seeds.iter().filter(|seed| !cluster.nodes.iter().any(|node| node.http == seed.address()));
-        self.peers.extend(strangers.map(|seed| Peer { node: None, lane: seed.clone() }));
+        self.peers.extend(strangers.map(|seed| NodeRoute { node: None, lane: seed.clone() }));
         for group in &cluster.groups {
             let known = self.leaders.entry(group.id).or_default();
             match group.term.cmp(&known.term) {
                 Ordering::Less => {}
                 Ordering::Equal => known.node = group.leader.or(known.node),
-                Ordering::Greater => *known = Leader { node: group.leader, term: group.term },
+                Ordering::Greater => *known = KnownLeader { node: group.leader, term: group.term },
             }
         }
         self.leaders.retain(|&id, _| cluster.group(id).is_some());
         *lock(&shared.limits) = cluster.limits;
         self.cluster = cluster;
         self.fetched_at = Instant::now();
-        self.doubt = Doubt::None;
+        self.staleness = ViewStaleness::None;
     }
 
     /// Whether `cluster` has a different map or new leaders.
-    fn brings_news(&self, cluster: &Cluster) -> bool {
+    fn has_changes(&self, cluster: &Cluster) -> bool {
         let is_new = |group: &Group| {
             let known = self.leaders.get(&group.id).copied().unwrap_or_default();
             group.term >= known.term && group.leader.is_some() && group.leader != known.node
@@ -442,7 +461,7 @@ impl View {
     }
 
     /// Accepts a hint that `leader` leads `group`, unless it names an unknown node or the node that rejected the request.
-    fn believe(&mut self, group: GroupId, leader: NodeId, declined: &Arc<Lane>) -> bool {
+    fn apply_leader_hint(&mut self, group: GroupId, leader: NodeId, declined: &Arc<NodeSendQueue>) -> bool {
         let useful = self.lane_of(leader).is_some_and(|lane| !Arc::ptr_eq(lane, declined));
         match self.leaders.get_mut(&group) {
             Some(known) if useful => known.node = Some(leader),
@@ -452,7 +471,7 @@ impl View {
     }
 
     /// Forgets the leader of `group` if that was the node at `lane`.
-    fn depose(&mut self, group: GroupId, lane: &Arc<Lane>) {
+    fn forget_leader(&mut self, group: GroupId, lane: &Arc<NodeSendQueue>) {
         if self.leader_lane(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
             && let Some(known) = self.leaders.get_mut(&group)
         {
@@ -460,43 +479,43 @@ impl View {
         }
     }
 
-    fn lane_of(&self, node: NodeId) -> Option<&Arc<Lane>> {
+    fn lane_of(&self, node: NodeId) -> Option<&Arc<NodeSendQueue>> {
         self.peers.iter().find(|peer| peer.node == Some(node)).map(|peer| &peer.lane)
     }
 
-    fn leader_lane(&self, group: GroupId) -> Option<&Arc<Lane>> {
+    fn leader_lane(&self, group: GroupId) -> Option<&Arc<NodeSendQueue>> {
         self.leaders.get(&group).and_then(|leader| leader.node).and_then(|node| self.lane_of(node))
     }
 
     /// A silent node is skipped while another one responds.
-    fn avoids(&self, lane: &Lane, tried: &Tried) -> bool {
+    fn should_avoid(&self, lane: &NodeSendQueue, tried: &TriedNodes) -> bool {
         let has_substitute = || self.peers.iter().any(|peer| peer.lane.health.is_responsive());
         lane.health.is_silent() && !tried.includes_silent && has_substitute()
     }
 
-    fn pick(&self, aim: Aim, tried: &Tried, spin: usize) -> Arc<Lane> {
+    fn pick_node(&self, aim: RoutingTarget, tried: &TriedNodes, spin: usize) -> Arc<NodeSendQueue> {
         let (leader, group) = match aim {
-            Aim::Leader(group) => (self.leader_lane(group), self.cluster.group(group)),
-            Aim::Replica(group) => (None, self.cluster.group(group)),
-            Aim::Any => (None, None),
+            RoutingTarget::Leader(group) => (self.leader_lane(group), self.cluster.group(group)),
+            RoutingTarget::Replica(group) => (None, self.cluster.group(group)),
+            RoutingTarget::Any => (None, None),
         };
         if let Some(lane) = leader
-            && tried.times(lane) == 0
+            && tried.attempt_count(lane) == 0
             && !lane.is_suspect()
-            && !self.avoids(lane, tried)
+            && !self.should_avoid(lane, tried)
         {
             return lane.clone();
         }
         let count = self.peers.len();
-        let rank = |&(index, peer): &(usize, &Peer)| {
+        let rank = |&(index, peer): &(usize, &NodeRoute)| {
             let is_leader = leader.is_some_and(|lane| Arc::ptr_eq(lane, &peer.lane));
             let is_replica =
                 group.is_some_and(|group| peer.node.is_some_and(|id| group.replicas.contains(&id)));
             let class = (peer.node.is_none(), !is_leader, !is_replica, !peer.lane.is_local());
             let is_suspect = peer.lane.is_suspect() || peer.lane.health.is_silent();
             (
-                self.avoids(&peer.lane, tried),
-                tried.times(&peer.lane),
+                self.should_avoid(&peer.lane, tried),
+                tried.attempt_count(&peer.lane),
                 is_suspect,
                 class,
                 (index + spin) % count,
@@ -506,27 +525,28 @@ impl View {
         best.map(|(_, peer)| peer.lane.clone()).expect("a cluster has at least one node: checked when parsed")
     }
 
-    fn wants_refresh(&self, aim: Aim, shared: &Shared) -> bool {
+    fn wants_refresh(&self, aim: RoutingTarget, shared: &ClientContext) -> bool {
         let (age, age_max) = (self.fetched_at.elapsed(), shared.config.map_age_max);
-        let leaderless = matches!(aim, Aim::Leader(group) if self.leader_lane(group).is_none());
-        if leaderless || matches!(self.doubt, Doubt::Astray) || age >= age_max {
+        let leaderless = matches!(aim, RoutingTarget::Leader(group) if self.leader_lane(group).is_none());
+        if leaderless || matches!(self.staleness, ViewStaleness::Misrouted) || age >= age_max {
             return self.asked_at.elapsed() >= REFRESH_PAUSE;
         }
         let is_past = self.cluster.epoch < shared.epoch.load(Atomic::Relaxed);
-        let wanted = matches!(self.doubt, Doubt::Detour(_)) || (is_past && age >= LATER_MAP_AGE);
+        let wanted =
+            matches!(self.staleness, ViewStaleness::Forwarded(_)) || (is_past && age >= LATER_MAP_AGE);
         wanted && self.asked_at.elapsed() >= REFRESH_PAUSE.saturating_mul(self.pauses).min(age_max)
     }
 }
 
 /// Each seed's address, and why it has not described the cluster; `None` while its first answer is awaited.
-type SeedFaults<'a> = Vec<(&'a str, Option<Fault>)>;
+type SeedFaults<'a> = Vec<(&'a str, Option<AttemptFailure>)>;
 
-fn known_faults<'a>(faults: &'a SeedFaults<'_>) -> impl Iterator<Item = &'a Fault> {
+fn known_faults<'a>(faults: &'a SeedFaults<'_>) -> impl Iterator<Item = &'a AttemptFailure> {
     faults.iter().filter_map(|(_, fault)| fault.as_ref())
 }
 
 /// The error if a seed has refused the client's token: asking again will not help.
-fn denial(faults: &SeedFaults<'_>) -> Option<Error> {
+fn auth_error(faults: &SeedFaults<'_>) -> Option<Error> {
     let fault =
         known_faults(faults).find(|fault| matches!(fault.code, Code::Unauthorized | Code::Forbidden))?;
     Some(Error::rejected(fault.code.clone(), &fault.message))
@@ -534,20 +554,20 @@ fn denial(faults: &SeedFaults<'_>) -> Option<Error> {
 
 /// Whether an immediate retry of the seeds is unlikely to help.
 fn is_permanent(faults: &SeedFaults<'_>) -> bool {
-    known_faults(faults).all(|fault| fault.cause == Cause::ConnectionRefused)
+    known_faults(faults).all(|fault| fault.cause == FailureCause::ConnectionRefused)
         || wrong_setting(faults).is_some()
 }
 
 fn wrong_setting(faults: &SeedFaults<'_>) -> Option<&'static str> {
     known_faults(faults).find_map(|fault| match &fault.cause {
-        Cause::Tls(misfit) => Some(misfit.setting()),
+        FailureCause::Tls(misfit) => Some(misfit.setting()),
         _ => None,
     })
 }
 
 /// The error when no seed has described the cluster. It names the wrong setting, if there is one.
 fn connect_error(attempts: u32, faults: &SeedFaults<'_>) -> Error {
-    let last = by_reason(faults);
+    let last = format_seed_faults(faults);
     match wrong_setting(faults) {
         Some(field) if cfg!(feature = "tls") => Error::Config { field, reason: last },
         Some(field) => Error::Config { field, reason: format!("{last}; {NO_TLS}") },
@@ -556,18 +576,21 @@ fn connect_error(attempts: u32, faults: &SeedFaults<'_>) -> Error {
 }
 
 /// The seeds, grouped by the reason why they failed: `a:1, b:1: refused; c:1: timed out`.
-fn by_reason(faults: &SeedFaults<'_>) -> String {
+fn format_seed_faults(faults: &SeedFaults<'_>) -> String {
     let mut addresses: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (address, fault) in faults {
-        addresses.entry(fault.as_ref().map_or("no answer yet".to_owned(), reason)).or_default().push(address);
+        addresses
+            .entry(fault.as_ref().map_or("no answer yet".to_owned(), describe_fault))
+            .or_default()
+            .push(address);
     }
     let parts = addresses.iter().map(|(reason, addresses)| format!("{}: {reason}", addresses.join(", ")));
     parts.collect::<Vec<_>>().join("; ")
 }
 
 /// Describes a fault, with its code only if a node sent one.
-fn reason(fault: &Fault) -> String {
-    if fault.is_answer() && fault.cause != Cause::Malformed {
+fn describe_fault(fault: &AttemptFailure) -> String {
+    if fault.is_answer() && fault.cause != FailureCause::Malformed {
         fault.describe()
     } else {
         fault.message.clone()
@@ -575,8 +598,8 @@ fn reason(fault: &Fault) -> String {
 }
 
 /// A lane for each address that the configuration names.
-fn seeds(shared: &Arc<Shared>) -> Result<Vec<Arc<Lane>>, Error> {
-    let mut seeds: Vec<Arc<Lane>> = Vec::new();
+fn create_seed_lanes(shared: &Arc<ClientContext>) -> Result<Vec<Arc<NodeSendQueue>>, Error> {
+    let mut seeds: Vec<Arc<NodeSendQueue>> = Vec::new();
     let refused = |reason| Error::Config { field: "seeds", reason };
     for seed in &shared.config.seeds {
         if seed.trim().starts_with("https://") && !shared.config.credentials.encrypts() {
@@ -586,25 +609,25 @@ fn seeds(shared: &Arc<Shared>) -> Result<Vec<Arc<Lane>>, Error> {
         }
         let address = bare_address(seed).map_err(refused)?;
         if !seeds.iter().any(|lane| lane.address() == address) {
-            seeds.push(Arc::new(Lane::new(address, shared.clone())));
+            seeds.push(Arc::new(NodeSendQueue::new(address, shared.clone())));
         }
     }
     Ok(seeds)
 }
 
-/// Fetches the view from the lanes that `next` yields, each as soon as another has answered or [`NODE_PACE`] has passed. Returns the
+/// Fetches the view from the lanes that `next` yields, each as soon as another has answered or [`HEDGE_DELAY`] has passed. Returns the
 /// first view that `accept` takes.
 async fn fetch_hedged(
-    shared: &Shared,
-    mut next: impl FnMut() -> Option<Arc<Lane>>,
-    mut accept: impl FnMut(&Lane, Result<Cluster, Fault>) -> Option<Cluster>,
+    shared: &ClientContext,
+    mut next: impl FnMut() -> Option<Arc<NodeSendQueue>>,
+    mut accept: impl FnMut(&NodeSendQueue, Result<Cluster, AttemptFailure>) -> Option<Cluster>,
 ) -> Option<Cluster> {
     let mut pending = FuturesUnordered::new();
     loop {
         let answer = match next() {
             Some(lane) => {
-                pending.push(async move { (fetch(&lane, shared).await, lane) });
-                let Ok(answer) = tokio::time::timeout(NODE_PACE, pending.next()).await else { continue };
+                pending.push(async move { (fetch_cluster_view(&lane, shared).await, lane) });
+                let Ok(answer) = tokio::time::timeout(HEDGE_DELAY, pending.next()).await else { continue };
                 answer
             }
             None => pending.next().await,
@@ -616,9 +639,9 @@ async fn fetch_hedged(
     }
 }
 
-async fn fetch(lane: &Lane, shared: &Shared) -> Result<Cluster, Fault> {
-    let timing = Timing::new(shared.answer_timeout(), Duration::ZERO, None);
+async fn fetch_cluster_view(lane: &NodeSendQueue, shared: &ClientContext) -> Result<Cluster, AttemptFailure> {
+    let timing = AttemptTiming::new(shared.answer_timeout(), Duration::ZERO, None);
     let request =
         Request::new(DEFAULT_SPACE, timing.deadline, shared.random.request_id(), Operation::Cluster);
-    lane.send(request, timing, || {}).await?.try_into().map_err(Fault::malformed)
+    lane.send(request, timing, || {}).await?.try_into().map_err(AttemptFailure::malformed)
 }

@@ -10,9 +10,9 @@ pub use scan::{DraftScan, KeyValue};
 pub use sequence::NumberedKey;
 
 use crate::fence::Fence;
-use crate::operation::{Value, owned};
+use crate::operation::{Value, copy_to_bytes};
 use crate::sync::lock;
-use crate::transaction::{Key, stay_for};
+use crate::transaction::{Key, ttl_to_expiry};
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -54,18 +54,18 @@ impl Draft {
 
     /// Sets `key` at the commit.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.write(key, BufferedWrite::Put(owned(value), KeyExpiry::Forever));
+        self.write(key, BufferedWrite::Put(copy_to_bytes(value), KeyExpiry::Forever));
     }
 
     /// Sets `key` at the commit. It expires `ttl` later, unless it is written again before.
     pub fn put_for(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) {
-        self.write(key, BufferedWrite::Put(owned(value), stay_for(ttl)));
+        self.write(key, BufferedWrite::Put(copy_to_bytes(value), ttl_to_expiry(ttl)));
     }
 
     /// Sets `key` at the commit and attaches it to `lease`. If the lease has ended, the transaction fails with
     /// [`Code::LeaseEnded`](crate::Code::LeaseEnded).
     pub fn put_leased(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) {
-        self.write(key, BufferedWrite::Put(owned(value), KeyExpiry::WithLease(lease)));
+        self.write(key, BufferedWrite::Put(copy_to_bytes(value), KeyExpiry::WithLease(lease)));
     }
 
     /// Adds `value` to the end of the value of `key` at the commit; an absent key counts as empty. The key keeps its lease or TTL.
@@ -97,7 +97,7 @@ impl Draft {
     }
 
     fn key(&self, key: impl AsRef<[u8]>) -> Key {
-        Key { space: self.client.options.space.clone(), key: owned(key) }
+        Key { space: self.client.options.space.clone(), key: copy_to_bytes(key) }
     }
 
     fn write(&self, key: impl AsRef<[u8]>, write: BufferedWrite) {

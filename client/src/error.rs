@@ -45,7 +45,7 @@ pub enum Error {
     #[error("setting {field} is wrong: {reason}")]
     Config {
         /// The field of [`Config`](crate::Config), or the mismatched TLS setting; see
-        /// [`Misfit::setting`](crate::Misfit::setting).
+        /// [`TlsMismatch::setting`](crate::TlsMismatch::setting).
         field: &'static str,
         /// The requirement that the setting violates.
         reason: String,

@@ -1,11 +1,11 @@
 //! The retry loop for everything but the items of batches: it tries one node after another until one answers.
 //!
-//! A request that may have taken effect is sent again only if its [`Retry`] policy allows that.
+//! A request that may have taken effect is sent again only if its [`RetryPolicy`] policy allows that.
 
-use crate::directory::{Aim, Tried};
-use crate::fault::{Cause, Fault};
-use crate::health::Wait;
-use crate::lane::{ANSWER_GRACE, Lane, Timing};
+use crate::directory::{RoutingTarget, TriedNodes};
+use crate::fault::{AttemptFailure, FailureCause};
+use crate::health::AwaitedResponse;
+use crate::lane::{ANSWER_GRACE, AttemptTiming, NodeSendQueue};
 use crate::{Client, Error};
 use proto::request::{Operation, Reply, Request};
 use proto::{Code, FailureOutcome};
@@ -27,15 +27,15 @@ const LONG_POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// What the client does after an attempt that may have taken effect, and how long it waits for one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Retry {
+pub(crate) enum RetryPolicy {
     /// A read that tries each node at most once.
     EachNodeOnce,
     /// A read that a node may hold for this long. The call's deadline counts from the moment that all nodes have failed.
     LongPoll(Duration),
     /// Safe to retry: an unanswered attempt has no effect that matters to the caller.
-    Harmless,
+    Safe,
     /// As `Harmless`, with this attempt timeout in place of the configured one.
-    HarmlessWithin(Duration),
+    SafeWithin(Duration),
     /// Two attempts have the effect of one. If none is answered, the outcome is unknown.
     Idempotent,
     /// Two attempts would take effect twice, so the client waits for the first until the deadline or until its node is silent.
@@ -47,9 +47,9 @@ impl Client {
     pub(crate) async fn send<T: TryFrom<Reply, Error = proto::Error>>(
         &self,
         operation: Operation,
-        retry: Retry,
+        retry: RetryPolicy,
     ) -> Result<T, Error> {
-        self.send_until(operation, retry, self.options.until())
+        self.send_until(operation, retry, self.options.deadline_from_now())
             .await?
             .try_into()
             .map_err(Error::malformed_reply)
@@ -59,7 +59,7 @@ impl Client {
     pub(crate) async fn send_until(
         &self,
         operation: Operation,
-        retry: Retry,
+        retry: RetryPolicy,
         deadline: Instant,
     ) -> Result<Reply, Error> {
         let (space, request_id) = (self.options.space.checked_name()?, self.core.shared.random.request_id());
@@ -80,17 +80,17 @@ impl Client {
     /// Runs `attempt` on one node after another, until it succeeds or `retry` and `deadline` allow no further one.
     pub(crate) async fn failover<T, F>(
         &self,
-        retry: Retry,
+        retry: RetryPolicy,
         deadline: Instant,
-        attempt: impl Fn(Arc<Lane>) -> F,
+        attempt: impl Fn(Arc<NodeSendQueue>) -> F,
     ) -> Result<T, Error>
     where
-        F: Future<Output = Result<T, Fault>>,
+        F: Future<Output = Result<T, AttemptFailure>>,
     {
         let directory = &self.core.directory;
-        let is_long_poll = matches!(retry, Retry::LongPoll(_));
-        let is_read = is_long_poll || retry == Retry::EachNodeOnce;
-        let (spin, mut tried) = (self.core.shared.random.spin(), Tried::default());
+        let is_long_poll = matches!(retry, RetryPolicy::LongPoll(_));
+        let is_read = is_long_poll || retry == RetryPolicy::EachNodeOnce;
+        let (spin, mut tried) = (self.core.shared.random.random_offset(), TriedNodes::default());
         let (mut attempts, mut last, mut all_failed_at) = (0, "deadline passed".to_owned(), None);
         // Whether a node of this round may serve the request later.
         let mut may_recover = false;
@@ -98,7 +98,7 @@ impl Client {
         let mut is_unsettled = false;
         let mut next = None;
         while is_long_poll || Instant::now() < deadline {
-            let lane = next.take().unwrap_or_else(|| directory.pick(Aim::Any, &tried, spin));
+            let lane = next.take().unwrap_or_else(|| directory.pick_node(RoutingTarget::Any, &tried, spin));
             tried.add(&lane);
             attempts += 1;
             let fault = match attempt(lane.clone()).await {
@@ -110,32 +110,37 @@ impl Client {
             next = directory.local_lane().filter(|_| lacks_space && !lane.is_local()).cloned();
             match fault.cause {
                 _ if next.is_some() => continue,
-                Cause::NotFound if !is_read => return Err(Error::NotFound),
-                Cause::Malformed if is_long_poll => return Err(fault.into_error()),
-                Cause::Malformed => return Err(Error::malformed_reply(fault.message)),
-                Cause::UnknownPath => tried.include_silent(),
+                FailureCause::NotFound if !is_read => return Err(Error::NotFound),
+                FailureCause::Malformed if is_long_poll => return Err(fault.into_error()),
+                FailureCause::Malformed => return Err(Error::malformed_reply(fault.message)),
+                FailureCause::UnknownPath => tried.include_silent(),
                 _ => last = format!("{}: {}", lane.address(), fault.describe()),
             }
-            is_unsettled |=
-                fault.outcome == FailureOutcome::Unknown && matches!(retry, Retry::Idempotent | Retry::Never);
+            is_unsettled |= fault.outcome == FailureOutcome::Unknown
+                && matches!(retry, RetryPolicy::Idempotent | RetryPolicy::Never);
             may_recover |= fault.retryable;
             let has_untried = directory.has_untried(&tried);
             // Another node may have a later build or more services.
-            let may_retry =
-                if fault.cause == Cause::UnknownPath { may_recover || has_untried } else { fault.retryable };
-            if is_unsettled && (retry == Retry::Never || !may_retry) {
+            let may_retry = if fault.cause == FailureCause::UnknownPath {
+                may_recover || has_untried
+            } else {
+                fault.retryable
+            };
+            if is_unsettled && (retry == RetryPolicy::Never || !may_retry) {
                 break;
             }
             if !may_retry {
                 return Err(fault.into_error());
             }
             if !has_untried {
-                (tried, may_recover) = (Tried::default(), false);
+                (tried, may_recover) = (TriedNodes::default(), false);
                 let failing_for = all_failed_at.get_or_insert_with(Instant::now).elapsed();
                 match retry {
-                    Retry::LongPoll(_) if failing_for < self.options.deadline => sleep(LONG_POLL_PAUSE).await,
-                    Retry::LongPoll(_) | Retry::EachNodeOnce => break,
-                    _ => self.pause(attempts, deadline).await,
+                    RetryPolicy::LongPoll(_) if failing_for < self.options.deadline => {
+                        sleep(LONG_POLL_PAUSE).await
+                    }
+                    RetryPolicy::LongPoll(_) | RetryPolicy::EachNodeOnce => break,
+                    _ => self.back_off(attempts, deadline).await,
                 }
             }
         }
@@ -145,40 +150,51 @@ impl Client {
     /// The timing of an attempt that starts now. Before a write that cannot be repeated, it checks that the node responds.
     pub(crate) async fn start_attempt(
         &self,
-        lane: &Lane,
-        retry: Retry,
+        lane: &NodeSendQueue,
+        retry: RetryPolicy,
         deadline: Instant,
-    ) -> Result<Timing, Fault> {
+    ) -> Result<AttemptTiming, AttemptFailure> {
         let shared = &self.core.shared;
         let left = || deadline.saturating_duration_since(Instant::now());
-        if retry == Retry::Never && !lane.is_local() && lane.health.is_unconfirmed() {
-            let timing = Timing::new(left().min(shared.answer_timeout()), Duration::ZERO, Some(Wait::REPLY));
+        if retry == RetryPolicy::Never && !lane.is_local() && lane.health.is_unconfirmed() {
+            let timing = AttemptTiming::new(
+                left().min(shared.answer_timeout()),
+                Duration::ZERO,
+                Some(AwaitedResponse::REPLY),
+            );
             if let Err(fault) = lane.send_http(LIVENESS_PATH, None, None, timing).await
                 && !fault.is_answer()
             {
-                return Err(Fault::not_sent(format!("liveness check failed: {}", fault.message)));
+                return Err(AttemptFailure::not_sent(format!("liveness check failed: {}", fault.message)));
             }
         }
         let attempt_timeout = shared.config.attempt_timeout;
-        let within = |most| Timing::new(left().min(most), ANSWER_GRACE, lane.wait_for_reply(Duration::ZERO));
+        let within =
+            |most| AttemptTiming::new(left().min(most), ANSWER_GRACE, lane.wait_for_reply(Duration::ZERO));
         Ok(match retry {
-            Retry::EachNodeOnce => Timing { wait: Some(Wait::REPLY), ..within(attempt_timeout) },
-            Retry::LongPoll(wait) => {
-                let wait_kind = Wait::LongPoll { keep_alive_at: Arc::default() };
-                Timing::new(WATCH_START_TIME, wait + LONG_POLL_GRACE - WATCH_START_TIME, Some(wait_kind))
+            RetryPolicy::EachNodeOnce => {
+                AttemptTiming { wait: Some(AwaitedResponse::REPLY), ..within(attempt_timeout) }
             }
-            Retry::Harmless | Retry::Idempotent => within(attempt_timeout),
-            Retry::HarmlessWithin(most) => within(most),
-            Retry::Never => Timing::new(
+            RetryPolicy::LongPoll(wait) => {
+                let wait_kind = AwaitedResponse::LongPoll { keep_alive_at: Arc::default() };
+                AttemptTiming::new(
+                    WATCH_START_TIME,
+                    wait + LONG_POLL_GRACE - WATCH_START_TIME,
+                    Some(wait_kind),
+                )
+            }
+            RetryPolicy::Safe | RetryPolicy::Idempotent => within(attempt_timeout),
+            RetryPolicy::SafeWithin(most) => within(most),
+            RetryPolicy::Never => AttemptTiming::new(
                 left(),
                 shared.answer_timeout(),
-                lane.wait_for_reply(shared.detector.give_up_time()),
+                lane.wait_for_reply(shared.detector.abandon_timeout()),
             ),
         })
     }
 
     /// Backs off before the next attempt, at most until `deadline`.
-    pub(crate) async fn pause(&self, attempts: u32, deadline: Instant) {
+    pub(crate) async fn back_off(&self, attempts: u32, deadline: Instant) {
         // If the deadline comes first, the caller sees that it has passed.
         drop(timeout_at(deadline, sleep(self.core.shared.backoff(attempts))).await);
     }

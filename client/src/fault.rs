@@ -1,8 +1,8 @@
-//! Classifies failed attempts. Each [`Fault`] states whether the operation may have taken effect, which is assumed unless a
+//! Classifies failed attempts. Each [`AttemptFailure`] states whether the operation may have taken effect, which is assumed unless a
 //! reply rules it out.
 
 use crate::transport::{Response, TransportError};
-use crate::{Error, Misfit};
+use crate::{Error, TlsMismatch};
 use proto::{Code, FailureOutcome};
 use serde::Deserialize;
 use std::num::NonZeroU128;
@@ -16,7 +16,7 @@ const UNKNOWN_PATH: &str = "unknown_path";
 
 /// The failure of one attempt.
 #[derive(Clone, Debug)]
-pub(crate) struct Fault {
+pub(crate) struct AttemptFailure {
     pub(crate) code: Code,
     /// Whether this attempt may have taken effect.
     pub(crate) outcome: FailureOutcome,
@@ -27,16 +27,16 @@ pub(crate) struct Fault {
     pub(crate) message: String,
     /// The node sent no response, or an unhealthy one, so other nodes are preferred.
     pub(crate) node_failed: bool,
-    pub(crate) cause: Cause,
+    pub(crate) cause: FailureCause,
     /// Known once a batch carried the attempt.
     pub(crate) request_id: Option<NonZeroU128>,
 }
 
 /// The kinds of failure that callers treat differently.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub(crate) enum FailureCause {
     /// The node answered with an error that none of the next three describes.
-    Refusal,
+    Rejection,
     /// The node does not serve the path. One with a later build or more services may.
     UnknownPath,
     /// The node serves the path, and what it names does not exist.
@@ -50,12 +50,12 @@ pub(crate) enum Cause {
     /// The address refuses connections.
     ConnectionRefused,
     /// The client and the node disagree about TLS.
-    Tls(Box<Misfit>),
+    Tls(Box<TlsMismatch>),
 }
 
 /// The body of a refusal, `application/problem+json`.
 #[derive(Deserialize)]
-struct Problem {
+struct ProblemDetails {
     code: String,
     #[serde(default)]
     detail: String,
@@ -71,7 +71,7 @@ enum ProblemOutcome {
     Unknown,
 }
 
-impl Fault {
+impl AttemptFailure {
     /// The attempt never left this process.
     pub(crate) fn not_sent(message: impl Into<String>) -> Self {
         Self::transport(FailureOutcome::None, message.into())
@@ -90,27 +90,27 @@ impl Fault {
             retry_after: None,
             message,
             node_failed: true,
-            cause: Cause::NoResponse,
+            cause: FailureCause::NoResponse,
             request_id: None,
         }
     }
 
     /// A response with status 200 cannot be decoded.
     pub(crate) fn malformed(why: impl ToString) -> Self {
-        Self { cause: Cause::Malformed, ..Self::no_answer(why.to_string()) }
+        Self { cause: FailureCause::Malformed, ..Self::no_answer(why.to_string()) }
     }
 
     /// The node answered this item of a batch with an error.
-    pub(crate) fn of_answer(error: proto::Error) -> Self {
+    pub(crate) fn from_reply_error(error: proto::Error) -> Self {
         let (retryable, fault) = (error.retryable(), Self::transport(error.outcome, error.message));
-        Self { retryable, code: error.code, node_failed: false, cause: Cause::Refusal, ..fault }
+        Self { retryable, code: error.code, node_failed: false, cause: FailureCause::Rejection, ..fault }
     }
 
     /// The node rejected a whole request. A rejection without details, such as a proxy's, counts as having no effect only if
     /// its status shows that the request was not processed.
-    pub(crate) fn of_refusal(response: &Response) -> Self {
-        let fault = match serde_json::from_slice::<Problem>(&response.body) {
-            Ok(problem) => Self::of_problem(response.status, problem),
+    pub(crate) fn from_rejection(response: &Response) -> Self {
+        let fault = match serde_json::from_slice::<ProblemDetails>(&response.body) {
+            Ok(problem) => Self::from_problem(response.status, problem),
             Err(_) => {
                 let message = format!("unexplained status {}", response.status);
                 let fault = match response.status {
@@ -121,30 +121,33 @@ impl Fault {
                     }
                     _ => Self::no_answer(message),
                 };
-                fault.refused_with(response.status)
+                fault.with_status(response.status)
             }
         };
         Self { retry_after: response.retry_after.map(|wait| wait.min(RETRY_AFTER_MAX)), ..fault }
     }
 
     /// The client's own node refused a whole request. The caller sees the same as over HTTP.
-    pub(crate) fn of_local_refusal(error: proto::Error) -> Self {
+    pub(crate) fn from_local_rejection(error: proto::Error) -> Self {
         let (code, retryable) = (error.code.to_string(), error.retryable());
-        let problem = Problem { code, detail: error.message, retryable, outcome: error.outcome };
-        Self::of_problem(error.code.http_status(), problem)
+        let problem = ProblemDetails { code, detail: error.message, retryable, outcome: error.outcome };
+        Self::from_problem(error.code.http_status(), problem)
     }
 
-    fn of_problem(status: u16, Problem { code, detail, retryable, outcome }: Problem) -> Self {
+    fn from_problem(
+        status: u16,
+        ProblemDetails { code, detail, retryable, outcome }: ProblemDetails,
+    ) -> Self {
         let fault = Self::transport(outcome, format!("status {status}: {detail}"));
-        let fault = Self { code: code_named(&code, retryable), retryable, ..fault }.refused_with(status);
-        Self { cause: if code == UNKNOWN_PATH { Cause::UnknownPath } else { fault.cause }, ..fault }
+        let fault = Self { code: parse_error_code(&code, retryable), retryable, ..fault }.with_status(status);
+        Self { cause: if code == UNKNOWN_PATH { FailureCause::UnknownPath } else { fault.cause }, ..fault }
     }
 
-    fn refused_with(self, status: u16) -> Self {
+    fn with_status(self, status: u16) -> Self {
         let cause = match status {
-            404 if self.code == Code::BadRequest => Cause::NotFound,
-            413 => Cause::Oversize,
-            _ => Cause::Refusal,
+            404 if self.code == Code::BadRequest => FailureCause::NotFound,
+            413 => FailureCause::Oversize,
+            _ => FailureCause::Rejection,
         };
         let node_failed = !matches!(self.code, Code::Overloaded | Code::TooStale) && self.retryable;
         Self { cause, node_failed, ..self }
@@ -152,7 +155,10 @@ impl Fault {
 
     /// Whether the node responded at all.
     pub(crate) fn is_answer(&self) -> bool {
-        !matches!(self.cause, Cause::NoResponse | Cause::ConnectionRefused | Cause::Tls(_))
+        !matches!(
+            self.cause,
+            FailureCause::NoResponse | FailureCause::ConnectionRefused | FailureCause::Tls(_)
+        )
     }
 
     /// Whether this is the state machine's own result for this write, which holds regardless of earlier attempts.
@@ -165,7 +171,7 @@ impl Fault {
     pub(crate) fn into_error(self) -> Error {
         match self.retryable {
             true => Error::unavailable(self.describe()),
-            false if self.cause == Cause::UnknownPath => {
+            false if self.cause == FailureCause::UnknownPath => {
                 Error::rejected(Code::NotFound, format!("no node does this: {}", self.message))
             }
             false => Error::rejected(self.code, self.message),
@@ -181,18 +187,20 @@ impl Fault {
     }
 }
 
-impl From<TransportError> for Fault {
+impl From<TransportError> for AttemptFailure {
     fn from(error: TransportError) -> Self {
         let message = error.to_string();
         match error {
             TransportError::NotSent(_) => Self::not_sent(message),
-            TransportError::Refused(_) => Self { cause: Cause::ConnectionRefused, ..Self::not_sent(message) },
+            TransportError::Refused(_) => {
+                Self { cause: FailureCause::ConnectionRefused, ..Self::not_sent(message) }
+            }
             TransportError::Misfit(misfit) => {
-                Self { cause: Cause::Tls(misfit.into()), ..Self::not_sent(message) }
+                Self { cause: FailureCause::Tls(misfit.into()), ..Self::not_sent(message) }
             }
             TransportError::NoAnswer(_) => Self::no_answer(message),
             TransportError::TooLarge { .. } => {
-                Self { node_failed: false, cause: Cause::Oversize, ..Self::no_answer(message) }
+                Self { node_failed: false, cause: FailureCause::Oversize, ..Self::no_answer(message) }
             }
         }
     }
@@ -200,7 +208,7 @@ impl From<TransportError> for Fault {
 
 /// Parses a rejection's code. Unknown codes, codes with data and session codes map to a fallback by retryability; a rejected
 /// batch never reached the state machine, which alone tracks sessions.
-fn code_named(name: &str, retryable: bool) -> Code {
+fn parse_error_code(name: &str, retryable: bool) -> Code {
     let plain = [
         Code::BadRequest,
         Code::KeyTooLarge,
@@ -228,8 +236,8 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn refusal(status: u16, body: &'static str) -> Fault {
-        Fault::of_refusal(&Response {
+    fn refusal(status: u16, body: &'static str) -> AttemptFailure {
+        AttemptFailure::from_rejection(&Response {
             status,
             retry_after: Some(Duration::from_secs(3600)),
             body: Bytes::from(body),

@@ -1,7 +1,7 @@
 //! A lock's fencing token as a condition of a transaction.
 
 use crate::Error;
-use crate::operation::owned;
+use crate::operation::copy_to_bytes;
 use crate::space::Space;
 use proto::request::QualifiedKey;
 use proto::{Code, Revision, Version, WritePrecondition};
@@ -21,7 +21,7 @@ pub struct Fence {
 impl Fence {
     /// The holder's key, and what must hold of it.
     pub(crate) fn condition(&self) -> (QualifiedKey<Space>, WritePrecondition) {
-        let key = QualifiedKey { space: self.space.clone(), key: owned(&self.key) };
+        let key = QualifiedKey { space: self.space.clone(), key: copy_to_bytes(&self.key) };
         (key, WritePrecondition::Exactly { version: Version(1), revision: Revision(self.token) })
     }
 

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 
 /// What a replica must have applied to serve a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mark {
+pub(crate) enum WriteWatermark {
     /// This revision of the shard.
     Revision(Revision),
     /// This client's nth transaction.
@@ -22,63 +22,65 @@ pub(crate) enum Mark {
 
 /// The latest write of a client in each shard.
 #[derive(Debug, Default)]
-pub(crate) struct Following(Mutex<State>);
+pub(crate) struct WriteTracker(Mutex<WriteTrackerState>);
 
 #[derive(Debug, Default)]
-struct State {
-    marks: BTreeMap<ShardId, Mark>,
+struct WriteTrackerState {
+    marks: BTreeMap<ShardId, WriteWatermark>,
     transactions: u64,
 }
 
-impl Following {
+impl WriteTracker {
     /// One that begins with the writes of `tokens`.
     pub(crate) fn new(tokens: &str) -> Result<Self, Error> {
         let bad = || Error::rejected(Code::BadRequest, format!("no tokens of writes: {tokens:?}"));
         let mut marks = BTreeMap::new();
         for token in tokens.split(',').map(str::trim).filter(|token| !token.is_empty()) {
             let WriteToken { shard, revision } = token.parse().map_err(|_| bad())?;
-            raise(&mut marks, (shard, revision));
+            raise_watermark(&mut marks, (shard, revision));
         }
-        Ok(Self(Mutex::new(State { marks, transactions: 0 })))
+        Ok(Self(Mutex::new(WriteTrackerState { marks, transactions: 0 })))
     }
 
-    pub(crate) fn mark(&self, shard: ShardId) -> Option<Mark> {
+    pub(crate) fn watermark(&self, shard: ShardId) -> Option<WriteWatermark> {
         lock(&self.0).marks.get(&shard).copied()
     }
 
     /// Records a write at `revision`. `before` is the shard's mark when the write began, since the write may precede a
     /// transaction that finished meanwhile.
-    pub(crate) fn wrote(&self, shard: ShardId, revision: Revision, before: Option<Mark>) {
+    pub(crate) fn record_write(&self, shard: ShardId, revision: Revision, before: Option<WriteWatermark>) {
         let marks = &mut lock(&self.0).marks;
         match marks.get(&shard) {
-            Some(Mark::Transaction(_)) if marks.get(&shard) != before.as_ref() => {}
-            Some(Mark::Transaction(_)) => drop(marks.insert(shard, Mark::Revision(revision))),
-            _ => raise(marks, (shard, revision)),
+            Some(WriteWatermark::Transaction(_)) if marks.get(&shard) != before.as_ref() => {}
+            Some(WriteWatermark::Transaction(_)) => {
+                drop(marks.insert(shard, WriteWatermark::Revision(revision)))
+            }
+            _ => raise_watermark(marks, (shard, revision)),
         }
     }
 
     /// A transaction, or a write under the next number, has changed these shards.
-    pub(crate) fn transacted(&self, shards: impl IntoIterator<Item = ShardId>) {
-        let State { marks, transactions } = &mut *lock(&self.0);
+    pub(crate) fn record_transaction(&self, shards: impl IntoIterator<Item = ShardId>) {
+        let WriteTrackerState { marks, transactions } = &mut *lock(&self.0);
         *transactions += 1;
-        marks.extend(shards.into_iter().map(|shard| (shard, Mark::Transaction(*transactions))));
+        marks.extend(shards.into_iter().map(|shard| (shard, WriteWatermark::Transaction(*transactions))));
     }
 
     /// The tokens of all writes; `None` if a write has no token.
     pub(crate) fn tokens(&self) -> Option<String> {
-        let token = |(&shard, &mark): (&ShardId, &Mark)| match mark {
-            Mark::Revision(revision) => Some(WriteToken { shard, revision }),
-            Mark::Transaction(_) => None,
+        let token = |(&shard, &mark): (&ShardId, &WriteWatermark)| match mark {
+            WriteWatermark::Revision(revision) => Some(WriteToken { shard, revision }),
+            WriteWatermark::Transaction(_) => None,
         };
         let seen = lock(&self.0).marks.iter().map(token).collect::<Option<Vec<_>>>()?;
         Some(token_list(&seen))
     }
 }
 
-fn raise(marks: &mut BTreeMap<ShardId, Mark>, (shard, revision): (ShardId, Revision)) {
-    let mark = marks.entry(shard).or_insert(Mark::Revision(revision));
-    if matches!(mark, Mark::Revision(known) if *known < revision) {
-        *mark = Mark::Revision(revision);
+fn raise_watermark(marks: &mut BTreeMap<ShardId, WriteWatermark>, (shard, revision): (ShardId, Revision)) {
+    let mark = marks.entry(shard).or_insert(WriteWatermark::Revision(revision));
+    if matches!(mark, WriteWatermark::Revision(known) if *known < revision) {
+        *mark = WriteWatermark::Revision(revision);
     }
 }
 
@@ -96,17 +98,17 @@ mod tests {
 
     const SHARD: ShardId = ShardId(7);
 
-    fn revision(number: u64) -> Option<Mark> {
-        Some(Mark::Revision(Revision(number)))
+    fn revision(number: u64) -> Option<WriteWatermark> {
+        Some(WriteWatermark::Revision(Revision(number)))
     }
 
     /// The latest write of each shard counts, whichever is told first, and is sent once.
     #[test]
     fn the_latest_write_counts() {
-        let following = Following::new("7-12, 3-5,7-9,").unwrap();
-        assert_eq!((following.mark(SHARD), following.mark(ShardId(1))), (revision(12), None));
-        following.wrote(SHARD, Revision(20), None);
-        following.wrote(SHARD, Revision(15), None);
+        let following = WriteTracker::new("7-12, 3-5,7-9,").unwrap();
+        assert_eq!((following.watermark(SHARD), following.watermark(ShardId(1))), (revision(12), None));
+        following.record_write(SHARD, Revision(20), None);
+        following.record_write(SHARD, Revision(15), None);
         assert_eq!(following.tokens().unwrap(), "3-5,7-20");
         let seen = ["7-2", "3-5", "7-1"].map(|token| token.parse().unwrap());
         assert_eq!(token_list(&latest_of_each_shard(seen.into_iter())), "3-5,7-2");
@@ -116,24 +118,27 @@ mod tests {
     /// After a transaction only a write that began later says how far a replica must have come.
     #[test]
     fn transactions_hide_revisions() {
-        let following = Following::default();
-        let before = following.mark(SHARD);
-        following.transacted([SHARD]);
-        following.wrote(SHARD, Revision(4), before);
-        assert_eq!((following.mark(SHARD), following.tokens()), (Some(Mark::Transaction(1)), None));
-        let before = following.mark(SHARD);
-        following.transacted([SHARD]);
-        following.wrote(SHARD, Revision(5), before);
-        assert_eq!(following.mark(SHARD), Some(Mark::Transaction(2)));
-        following.wrote(SHARD, Revision(6), following.mark(SHARD));
-        assert_eq!(following.mark(SHARD), revision(6));
+        let following = WriteTracker::default();
+        let before = following.watermark(SHARD);
+        following.record_transaction([SHARD]);
+        following.record_write(SHARD, Revision(4), before);
+        assert_eq!(
+            (following.watermark(SHARD), following.tokens()),
+            (Some(WriteWatermark::Transaction(1)), None)
+        );
+        let before = following.watermark(SHARD);
+        following.record_transaction([SHARD]);
+        following.record_write(SHARD, Revision(5), before);
+        assert_eq!(following.watermark(SHARD), Some(WriteWatermark::Transaction(2)));
+        following.record_write(SHARD, Revision(6), following.watermark(SHARD));
+        assert_eq!(following.watermark(SHARD), revision(6));
     }
 
     /// What is no token is refused by name.
     #[test]
     fn other_texts_are_refused() {
         for bad in ["7-", "7:1"] {
-            assert!(Following::new(bad).unwrap_err().to_string().contains(bad), "{bad}");
+            assert!(WriteTracker::new(bad).unwrap_err().to_string().contains(bad), "{bad}");
         }
     }
 }

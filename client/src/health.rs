@@ -10,7 +10,7 @@
 //! The detector only chooses nodes and ends waits. An abandoned request may have taken effect, like any without an answer.
 
 use crate::Config;
-use crate::random::Random;
+use crate::random::ClientRng;
 use crate::sync::lock;
 use crate::transport::{Request, Transport, TransportError};
 use std::sync::{Arc, Mutex, Weak};
@@ -41,7 +41,7 @@ const WITNESSES_MAX: usize = 2;
 #[derive(Debug)]
 pub(crate) struct FailureDetector {
     transport: Arc<dyn Transport>,
-    random: Random,
+    random: ClientRng,
     step: Duration,
     nodes: Mutex<Vec<Weak<NodeHealth>>>,
 }
@@ -51,11 +51,11 @@ pub(crate) struct FailureDetector {
 pub(crate) struct NodeHealth {
     address: String,
     detector: Arc<FailureDetector>,
-    state: Mutex<State>,
+    state: Mutex<NodeHealthState>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct State {
+struct NodeHealthState {
     /// The last response or keep-alive, whatever it said.
     answered_at: Option<Instant>,
     /// The last probe that found the node ready.
@@ -71,7 +71,7 @@ struct State {
 
 /// What a request waits for, which decides what counts as a heartbeat.
 #[derive(Clone, Debug)]
-pub(crate) enum Wait {
+pub(crate) enum AwaitedResponse {
     /// A reply that is due at once. Any response of the node counts; the request is not abandoned before `at_least`.
     Reply { at_least: Duration },
     /// The next event of a stream. Any response of the node counts.
@@ -80,7 +80,7 @@ pub(crate) enum Wait {
     LongPoll { keep_alive_at: Arc<Mutex<Option<Instant>>> },
 }
 
-impl Wait {
+impl AwaitedResponse {
     /// A reply that may be abandoned as soon as its node is silent.
     pub(crate) const REPLY: Self = Self::Reply { at_least: Duration::ZERO };
 }
@@ -88,12 +88,12 @@ impl Wait {
 impl FailureDetector {
     pub(crate) fn new(transport: Arc<dyn Transport>, config: &Config) -> Arc<Self> {
         let step = (config.connect_timeout / STEPS_PER_CONNECT).max(STEP_MIN);
-        let random = Random::new(config.seed.map(|seed| !seed));
+        let random = ClientRng::new(config.seed.map(|seed| !seed));
         Arc::new(Self { transport, random, step, nodes: Mutex::default() })
     }
 
     /// How long a probe, or a write that cannot be repeated, waits for a silent node.
-    pub(crate) fn give_up_time(&self) -> Duration {
+    pub(crate) fn abandon_timeout(&self) -> Duration {
         self.step * GIVE_UP_STEPS
     }
 
@@ -116,9 +116,9 @@ impl NodeHealth {
     }
 
     /// Records a keep-alive of a long poll.
-    pub(crate) fn record_keep_alive(&self, wait: Option<&Wait>) {
+    pub(crate) fn record_keep_alive(&self, wait: Option<&AwaitedResponse>) {
         self.record_answer();
-        if let Some(Wait::LongPoll { keep_alive_at }) = wait {
+        if let Some(AwaitedResponse::LongPoll { keep_alive_at }) = wait {
             *lock(keep_alive_at) = Some(Instant::now());
         }
     }
@@ -148,7 +148,7 @@ impl NodeHealth {
     /// Whether the node may hang unnoticed, and another could take its place.
     pub(crate) fn is_unconfirmed(&self) -> bool {
         let recent = self.detector.step * (PROBE_STEPS + 1);
-        self.state().answered_at.is_none_or(|at| at.elapsed() > recent) && !self.others().is_empty()
+        self.state().answered_at.is_none_or(|at| at.elapsed() > recent) && !self.other_nodes().is_empty()
     }
 
     /// `answer`, unless the node turns out to be silent first.
@@ -156,24 +156,30 @@ impl NodeHealth {
         self: &Arc<Self>,
         answer: impl Future<Output = Result<T, E>>,
         began: Instant,
-        wait: Option<&Wait>,
+        wait: Option<&AwaitedResponse>,
     ) -> Result<T, E> {
         let Some(wait) = wait else { return answer.await };
         tokio::select! {
             biased;
             answer = answer => answer,
-            error = self.silence(began, wait) => Err(error.into()),
+            error = self.wait_until_silent(began, wait) => Err(error.into()),
         }
     }
 
     /// Resolves once the node is found silent; races a request that started at `began`.
-    pub(crate) async fn silence(self: &Arc<Self>, began: Instant, wait: &Wait) -> TransportError {
+    pub(crate) async fn wait_until_silent(
+        self: &Arc<Self>,
+        began: Instant,
+        wait: &AwaitedResponse,
+    ) -> TransportError {
         let (quiet_max, at_least) = match wait {
-            Wait::Reply { at_least } => (self.detector.step, *at_least),
-            Wait::Event | Wait::LongPoll { .. } => (KEEP_ALIVE_INTERVAL + self.detector.step, Duration::ZERO),
+            AwaitedResponse::Reply { at_least } => (self.detector.step, *at_least),
+            AwaitedResponse::Event | AwaitedResponse::LongPoll { .. } => {
+                (KEEP_ALIVE_INTERVAL + self.detector.step, Duration::ZERO)
+            }
         };
         loop {
-            let quiet_since = self.last_sign(wait).map_or(began, |sign| sign.max(began));
+            let quiet_since = self.last_heartbeat(wait).map_or(began, |sign| sign.max(began));
             sleep_until(quiet_since + quiet_max).await;
             if self.stays_quiet(wait, quiet_since, quiet_since + at_least).await {
                 lock(&self.state).is_silent = true;
@@ -187,10 +193,15 @@ impl NodeHealth {
     }
 
     /// Probes until the node responds after `since` (false), or has not by `earliest` while another node has (true).
-    async fn stays_quiet(self: &Arc<Self>, wait: &Wait, since: Instant, earliest: Instant) -> bool {
+    async fn stays_quiet(
+        self: &Arc<Self>,
+        wait: &AwaitedResponse,
+        since: Instant,
+        earliest: Instant,
+    ) -> bool {
         let (probed_at, step) = (Instant::now(), self.detector.step);
         let mut verdict_at = None;
-        while self.last_sign(wait) <= Some(since) {
+        while self.last_heartbeat(wait) <= Some(since) {
             let now = Instant::now();
             match verdict_at {
                 Some(at) if now >= at => return true,
@@ -207,34 +218,36 @@ impl NodeHealth {
         false
     }
 
-    fn last_sign(&self, wait: &Wait) -> Option<Instant> {
+    fn last_heartbeat(&self, wait: &AwaitedResponse) -> Option<Instant> {
         match wait {
-            Wait::LongPoll { keep_alive_at } => lock(keep_alive_at).or_else(|| self.state().last_sign(wait)),
-            Wait::Reply { .. } | Wait::Event => self.state().last_sign(wait),
+            AwaitedResponse::LongPoll { keep_alive_at } => {
+                lock(keep_alive_at).or_else(|| self.state().last_heartbeat(wait))
+            }
+            AwaitedResponse::Reply { .. } | AwaitedResponse::Event => self.state().last_heartbeat(wait),
         }
     }
 
     /// Whether another node could serve the request, by a probe that began no earlier than `since`. A late answer to an older
     /// request would not show that this node is the slower one.
-    fn has_witness(&self, wait: &Wait, since: Instant) -> bool {
-        let mut others = self.others().into_iter().map(|other| other.state());
-        others.any(|other| other.answered_probe_began.min(other.last_sign(wait)) >= Some(since))
+    fn has_witness(&self, wait: &AwaitedResponse, since: Instant) -> bool {
+        let mut others = self.other_nodes().into_iter().map(|other| other.state());
+        others.any(|other| other.answered_probe_began.min(other.last_heartbeat(wait)) >= Some(since))
     }
 
     fn probe_witnesses(&self) {
-        let mut others = self.others();
+        let mut others = self.other_nodes();
         others.sort_by_cached_key(|other| !other.is_responsive());
         others.iter().take(WITNESSES_MAX).for_each(Self::probe);
     }
 
-    fn others(&self) -> Vec<Arc<Self>> {
+    fn other_nodes(&self) -> Vec<Arc<Self>> {
         let nodes = lock(&self.detector.nodes);
         nodes.iter().filter_map(Weak::upgrade).filter(|node| node.address != self.address).collect()
     }
 
     /// Starts a probe, unless one is in flight or began less than a step ago.
     fn probe(self: &Arc<Self>) {
-        let (began, time_max) = (Instant::now(), self.detector.give_up_time());
+        let (began, time_max) = (Instant::now(), self.detector.abandon_timeout());
         {
             let mut state = lock(&self.state);
             if state.next_probe_at > Some(began) {
@@ -264,16 +277,16 @@ impl NodeHealth {
         }
     }
 
-    fn state(&self) -> State {
+    fn state(&self) -> NodeHealthState {
         *lock(&self.state)
     }
 }
 
-impl State {
-    fn last_sign(&self, wait: &Wait) -> Option<Instant> {
+impl NodeHealthState {
+    fn last_heartbeat(&self, wait: &AwaitedResponse) -> Option<Instant> {
         match wait {
-            Wait::Reply { .. } | Wait::Event => self.answered_at,
-            Wait::LongPoll { .. } => self.ready_at,
+            AwaitedResponse::Reply { .. } | AwaitedResponse::Event => self.answered_at,
+            AwaitedResponse::LongPoll { .. } => self.ready_at,
         }
     }
 }

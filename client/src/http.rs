@@ -6,10 +6,10 @@ pub(crate) mod hyper_pool;
 #[cfg(feature = "tls")]
 pub(crate) mod reqwest_pool;
 
-use crate::Misfit;
+use crate::TlsMismatch;
 use crate::transport::{
-    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, Listening, REQUEST_ID_HEADER, Request, Response,
-    Transport, TransportError,
+    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, REQUEST_ID_HEADER, Request, Response,
+    StreamingResponse, Transport, TransportError,
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -47,7 +47,7 @@ pub trait ConnectionPool: Debug + Send + Sync + 'static {
 
 impl<P: ConnectionPool> Transport for P {
     fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(exchange(self, request, None, &|| {}))
+        Box::pin(send_and_read(self, request, None, &|| {}))
     }
 
     fn send_traced<'a>(
@@ -55,7 +55,7 @@ impl<P: ConnectionPool> Transport for P {
         request: Request<'a>,
         trace: TraceContext,
     ) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(exchange(self, request, Some(trace), &|| {}))
+        Box::pin(send_and_read(self, request, Some(trace), &|| {}))
     }
 
     fn long_poll<'a>(
@@ -63,14 +63,14 @@ impl<P: ConnectionPool> Transport for P {
         request: Request<'a>,
         on_keep_alive: &'a (dyn Fn() + Sync),
     ) -> BoxFuture<'a, Result<Response, TransportError>> {
-        Box::pin(exchange(self, request, None, on_keep_alive))
+        Box::pin(send_and_read(self, request, None, on_keep_alive))
     }
 
     fn listen<'a>(
         &'a self,
         address: &'a str,
         path: &'a str,
-    ) -> BoxFuture<'a, Result<Listening, TransportError>> {
+    ) -> BoxFuture<'a, Result<StreamingResponse, TransportError>> {
         Box::pin(async move {
             let (head, chunks) = self.open(address, path, HeaderMap::new(), None).await?;
             Ok((head.status, chunks.boxed()))
@@ -79,7 +79,7 @@ impl<P: ConnectionPool> Transport for P {
 }
 
 /// Sends a request and reads its whole response.
-async fn exchange(
+async fn send_and_read(
     pool: &impl ConnectionPool,
     request: Request<'_>,
     trace: Option<TraceContext>,
@@ -95,7 +95,7 @@ async fn exchange(
         }
         body.extend_from_slice(&chunk);
     }
-    match Misfit::of_response(head.status, &body) {
+    match TlsMismatch::of_response(head.status, &body) {
         Some(misfit) => Err(TransportError::Misfit(misfit)),
         None => Ok(Response { body: body.freeze(), ..head }),
     }
@@ -121,22 +121,22 @@ fn request_headers(request: &Request<'_>, trace: Option<&TraceContext>) -> Heade
 fn response_head(status: u16, headers: &HeaderMap) -> Response {
     Response {
         status,
-        retry_after: number(headers, RETRY_AFTER.as_str()).map(Duration::from_secs),
-        epoch: number(headers, EPOCH_HEADER),
-        forwarded: number(headers, FORWARDED_HEADER).unwrap_or(0),
+        retry_after: parse_numeric_header(headers, RETRY_AFTER.as_str()).map(Duration::from_secs),
+        epoch: parse_numeric_header(headers, EPOCH_HEADER),
+        forwarded: parse_numeric_header(headers, FORWARDED_HEADER).unwrap_or(0),
         body: Bytes::new(),
     }
 }
 
 /// A header's number, where it holds one.
-fn number<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
+fn parse_numeric_header<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
     headers.get(name).and_then(|value| value.to_str().ok()?.parse().ok())
 }
 
 /// A failure to connect: the request was not sent. Only the innermost cause says more than that.
 fn connect_failure(error: &(dyn Error + 'static)) -> TransportError {
-    let why = format!("cannot connect: {}", causes(error).last().unwrap_or(error));
-    let mut io_errors = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let why = format!("cannot connect: {}", error_chain(error).last().unwrap_or(error));
+    let mut io_errors = error_chain(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
     match io_errors.any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused) {
         true => TransportError::Refused(why),
         false => TransportError::NotSent(why),
@@ -144,10 +144,10 @@ fn connect_failure(error: &(dyn Error + 'static)) -> TransportError {
 }
 
 /// An error and all its causes in one line.
-fn describe(error: &(dyn Error + 'static)) -> String {
-    causes(error).map(ToString::to_string).collect::<Vec<_>>().join(": ")
+fn format_error_chain(error: &(dyn Error + 'static)) -> String {
+    error_chain(error).map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+fn error_chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     successors(Some(error), |&error| error.source())
 }

@@ -1,7 +1,7 @@
 //! A lane: the send queue of one node, which groups attempts into batches.
 //!
 //! Attempts submitted while a batch is in flight are queued and form the next batch, which amortises its cost. That batch is
-//! sent early once the queue is as long as what is in flight, or after [`HOLDS_UP_MAX`], but never beyond
+//! sent early once the queue is as long as what is in flight, or after [`SLOW_BATCH_THRESHOLD`], but never beyond
 //! `batches_per_node`. A lone attempt is sent at once. Every attempt gets a result, or its sender is dropped. If a batch
 //! gets no reply, the queued attempts are returned unsent so that they can go to another node.
 //!
@@ -10,14 +10,14 @@
 
 mod send;
 
-pub(crate) use send::Timing;
+pub(crate) use send::AttemptTiming;
 
-use crate::fault::{Cause, Fault};
+use crate::fault::{AttemptFailure, FailureCause};
 use crate::following::latest_of_each_shard;
 use crate::health::{FailureDetector, NodeHealth};
-use crate::operation::{Answered, Operation};
+use crate::operation::{Operation, OperationReply};
 use crate::principal::Principal;
-use crate::random::Random;
+use crate::random::ClientRng;
 use crate::space::Space;
 use crate::sync::lock;
 use crate::transport::{LocalTransport, Transport};
@@ -45,20 +45,20 @@ pub(crate) const ANSWER_GRACE: Duration = Duration::from_millis(250);
 const LINK_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 
 /// Upper bound on the transfer time, more than the largest batch needs.
-pub(crate) const ON_THE_WAY_MAX: Duration = Duration::from_secs(30);
+pub(crate) const TRANSFER_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Room for what an operation takes in a batch beside its key and value.
-const ITEM_ROOM: usize = 48;
+const ITEM_OVERHEAD_BYTES: usize = 48;
 
 /// How long a batch in flight delays a smaller one: a few local round trips. After that, others need not wait for a slow
 /// operation.
-const HOLDS_UP_MAX: Duration = Duration::from_millis(20);
+const SLOW_BATCH_THRESHOLD: Duration = Duration::from_millis(20);
 
 /// Maximum operations with write tokens per batch, because the tokens go into the URL.
 const SEEN_MAX: usize = 128;
 
 /// Maximum yields before a batch is sent, since new callers may keep arriving.
-const TURNS_MAX: usize = 8;
+const YIELDS_MAX: usize = 8;
 
 /// How long a failed node is tried last; doubles with each consecutive failure.
 const SUSPECT_MIN: Duration = Duration::from_millis(250);
@@ -66,7 +66,7 @@ const SUSPECT_MAX: Duration = Duration::from_secs(5);
 
 /// What all lanes share.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct ClientContext {
     pub(crate) config: Config,
     /// The cluster's last known limits.
     pub(crate) limits: Mutex<Limits>,
@@ -75,13 +75,13 @@ pub(crate) struct Shared {
     pub(crate) transport: Arc<dyn Transport>,
     /// The transport to the node that embeds this client.
     pub(crate) local: Option<Arc<dyn LocalTransport>>,
-    pub(crate) random: Random,
+    pub(crate) random: ClientRng,
     pub(crate) detector: Arc<FailureDetector>,
 }
 
 /// One attempt of a call, addressed to one node.
 #[derive(Debug)]
-pub(crate) struct Attempt {
+pub(crate) struct CallAttempt {
     pub(crate) operation: Operation,
     /// Where its keys are.
     pub(crate) space: Space,
@@ -104,9 +104,9 @@ const WAITING: u8 = 0;
 const TAKEN: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
-impl Attempt {
+impl CallAttempt {
     /// Claims it for a batch; false where its caller has withdrawn it.
-    fn take(&self) -> bool {
+    fn claim_for_batch(&self) -> bool {
         self.state.compare_exchange(WAITING, TAKEN, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
@@ -121,41 +121,41 @@ impl Attempt {
 }
 
 /// The result of an attempt.
-type Verdict = Result<Carried, Fault>;
+type AttemptResult = Result<AttemptReply, AttemptFailure>;
 
 /// A reply, and whether it was forwarded.
 #[derive(Debug)]
-pub(crate) struct Carried {
-    pub(crate) answered: Answered,
+pub(crate) struct AttemptReply {
+    pub(crate) answered: OperationReply,
     /// The node forwarded part of the batch.
     pub(crate) forwarded: bool,
 }
 
 #[derive(Debug)]
-struct Waiting {
-    attempt: Arc<Attempt>,
-    verdict: oneshot::Sender<Verdict>,
+struct QueuedAttempt {
+    attempt: Arc<CallAttempt>,
+    verdict: oneshot::Sender<AttemptResult>,
 }
 
-impl Waiting {
+impl QueuedAttempt {
     /// A caller that has gone away needs no answer.
-    fn answer(self, verdict: Verdict) {
+    fn complete(self, verdict: AttemptResult) {
         drop(self.verdict.send(verdict));
     }
 }
 
 /// The send queue of one node.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct NodeSendQueue {
     address: String,
-    shared: Arc<Shared>,
+    shared: Arc<ClientContext>,
     pub(crate) health: Arc<NodeHealth>,
-    state: Mutex<State>,
+    state: Mutex<SendQueueState>,
 }
 
 #[derive(Debug)]
-struct State {
-    waiting: VecDeque<Waiting>,
+struct SendQueueState {
+    waiting: VecDeque<QueuedAttempt>,
     /// Driver tasks, at most `batches_per_node`. The last one ends only under this lock and when nothing
     /// waits, and an addition to `waiting` starts one where there is none: so nothing waits without a driver.
     drivers: usize,
@@ -171,9 +171,9 @@ struct State {
     suspect_until: Option<Instant>,
 }
 
-impl Lane {
-    pub(crate) fn new(address: String, shared: Arc<Shared>) -> Self {
-        let state = State {
+impl NodeSendQueue {
+    pub(crate) fn new(address: String, shared: Arc<ClientContext>) -> Self {
+        let state = SendQueueState {
             waiting: VecDeque::new(),
             drivers: 0,
             gathering: 0,
@@ -200,33 +200,36 @@ impl Lane {
     }
 
     /// Queues an attempt; the receiver yields its result.
-    pub(crate) fn submit(self: &Arc<Self>, attempt: Arc<Attempt>) -> oneshot::Receiver<Verdict> {
+    pub(crate) fn submit(self: &Arc<Self>, attempt: Arc<CallAttempt>) -> oneshot::Receiver<AttemptResult> {
         let (verdict, receiver) = oneshot::channel();
         let mut state = lock(&self.state);
         if state.waiting.len() >= self.shared.config.in_flight_max {
             state.waiting.retain(|waiting| !waiting.attempt.is_withdrawn());
         }
-        state.waiting.push_back(Waiting { attempt, verdict });
-        let next = self.next_driver(&mut state);
+        state.waiting.push_back(QueuedAttempt { attempt, verdict });
+        let next = self.reserve_sender(&mut state);
         drop(state);
-        start(next);
+        spawn_sender(next);
         receiver
     }
 
     /// Reserves a driver if another batch may be sent and no driver is about to send one.
     #[must_use = "start it once the lane's lock is released"]
-    fn next_driver(self: &Arc<Self>, state: &mut State) -> Option<Driver> {
-        if !state.may_leave() || state.gathering > 0 || state.drivers >= self.shared.config.batches_per_node {
+    fn reserve_sender(self: &Arc<Self>, state: &mut SendQueueState) -> Option<BatchSender> {
+        if !state.can_send_batch()
+            || state.gathering > 0
+            || state.drivers >= self.shared.config.batches_per_node
+        {
             return None;
         }
         state.drivers += 1;
         state.gathering += 1;
-        Some(Driver { lane: self.clone(), stage: Stage::Gathering })
+        Some(BatchSender { lane: self.clone(), stage: BatchSenderPhase::Gathering })
     }
 
     /// Records whether the node is serving; if not, other nodes are preferred for a while. Called once per message, so a
     /// batch counts as one failure.
-    fn note(&self, serves: bool) {
+    fn record_availability(&self, serves: bool) {
         let mut state = lock(&self.state);
         if serves {
             (state.failures, state.suspect_until) = (0, None);
@@ -241,14 +244,14 @@ impl Lane {
     ///
     /// An attempt past its deadline is never sent, even if its call has not been polled since: a server remembers a write
     /// for a limited time, and deadlines keep retries within it.
-    fn next_batch(&self, state: &mut State) -> Vec<Waiting> {
+    fn next_batch(&self, state: &mut SendQueueState) -> Vec<QueuedAttempt> {
         let now = Instant::now();
-        let mut batch = Batch::new(self.shared.limits().batch_bytes_max, state.items_max);
-        if !state.may_leave() {
+        let mut batch = PendingBatch::new(self.shared.limits().batch_bytes_max, state.items_max);
+        if !state.can_send_batch() {
             return batch.items;
         }
         while let Some(waiting) = state.waiting.pop_front_if(|waiting| batch.fits(&waiting.attempt)) {
-            if now < waiting.attempt.deadline && waiting.attempt.take() {
+            if now < waiting.attempt.deadline && waiting.attempt.claim_for_batch() {
                 batch.add(waiting);
             }
         }
@@ -256,40 +259,40 @@ impl Lane {
     }
 
     /// Sends a batch and answers its attempts. `when_slow` as in [`send`](Self::send).
-    async fn carry(&self, batch: Vec<Waiting>, when_slow: impl FnOnce()) {
-        let (request_id, time) = (self.shared.random.request_id(), self.time_for(&batch));
+    async fn send_batch(&self, batch: Vec<QueuedAttempt>, when_slow: impl FnOnce()) {
+        let (request_id, time) = (self.shared.random.request_id(), self.batch_timeout(&batch));
         let message = encode(&batch, request_id, time);
         let after = latest_of_each_shard(batch.iter().filter_map(|waiting| waiting.attempt.seen));
-        let timing = Timing::new(time, ANSWER_GRACE, self.wait_for_reply(Duration::ZERO));
-        let Attempt { space, principal, .. } = &*batch[0].attempt;
+        let timing = AttemptTiming::new(time, ANSWER_GRACE, self.wait_for_reply(Duration::ZERO));
+        let CallAttempt { space, principal, .. } = &*batch[0].attempt;
         let operation = request::Operation::Batch { message, after };
         let request = Request {
             trace: trace_of(&batch),
             ..Request::new(space.name(), timing.deadline, request_id, operation)
         };
         let reply = Principal::scope(principal.clone(), self.send(request, timing, when_slow)).await;
-        match reply.and_then(|reply| reply.try_into().map_err(Fault::malformed)) {
-            Ok(answer) => self.answer(batch, &answer, request_id),
+        match reply.and_then(|reply| reply.try_into().map_err(AttemptFailure::malformed)) {
+            Ok(answer) => self.dispatch_replies(batch, &answer, request_id),
             Err(fault) => {
                 if fault.is_answer() {
-                    self.note(fault.code != Code::Timeout);
+                    self.record_availability(fault.code != Code::Timeout);
                 }
-                self.refuse(batch, fault, request_id);
+                self.fail_batch(batch, fault, request_id);
             }
         }
     }
 
     /// The longest remaining deadline in the batch, capped at the attempt timeout plus transfer time.
-    fn time_for(&self, batch: &[Waiting]) -> Duration {
+    fn batch_timeout(&self, batch: &[QueuedAttempt]) -> Duration {
         let now = Instant::now();
         let left = batch.iter().map(|waiting| waiting.attempt.deadline.saturating_duration_since(now)).max();
-        let bytes: usize = batch.iter().map(|waiting| waiting.attempt.operation.weight()).sum();
+        let bytes: usize = batch.iter().map(|waiting| waiting.attempt.operation.batch_bytes()).sum();
         let max = self.shared.config.attempt_timeout + transfer_time(bytes);
         // Nodes receive whole milliseconds, though an attempt may have less than one left.
         left.unwrap_or_default().min(max).max(Duration::from_millis(1))
     }
 
-    fn answer(&self, batch: Vec<Waiting>, answer: &EncodedBatchReply, request_id: u128) {
+    fn dispatch_replies(&self, batch: Vec<QueuedAttempt>, answer: &EncodedBatchReply, request_id: u128) {
         self.shared.epoch.fetch_max(answer.epoch.map_or(0, |epoch| epoch.0), Ordering::Relaxed);
         // A service's own node forwards whatever others lead, which says nothing of the client's view.
         let forwarded = answer.forwarded > 0 && self.shared.local.is_none();
@@ -298,94 +301,100 @@ impl Lane {
             Ok(reply) => {
                 let message =
                     format!("answers do not match items: {} to {}", reply.answers.len(), batch.len());
-                return self.refuse(batch, Fault::no_answer(message), request_id);
+                return self.fail_batch(batch, AttemptFailure::no_answer(message), request_id);
             }
-            Err(error) => return self.refuse(batch, Fault::no_answer(error.to_string()), request_id),
+            Err(error) => {
+                return self.fail_batch(batch, AttemptFailure::no_answer(error.to_string()), request_id);
+            }
         };
         let timed_out =
             |answer: &OperationResult<'_>| matches!(answer, Err(error) if error.code == Code::Timeout);
-        self.note(!answers.iter().any(timed_out));
+        self.record_availability(!answers.iter().any(timed_out));
         let mut state = lock(&self.state);
         state.items_max = (state.items_max + 1).min(self.shared.config.batch_items_max);
         drop(state);
         for (waiting, answer) in batch.into_iter().zip(answers) {
             let verdict = match answer {
-                Ok(reply) => Answered::of(&waiting.attempt.operation, reply)
-                    .map(|answered| Carried { answered, forwarded })
-                    .ok_or_else(|| Fault::no_answer("answer is of another kind than its operation")),
-                Err(error) => Err(Fault::of_answer(error)),
+                Ok(reply) => OperationReply::from_wire(&waiting.attempt.operation, reply)
+                    .map(|answered| AttemptReply { answered, forwarded })
+                    .ok_or_else(|| AttemptFailure::no_answer("answer is of another kind than its operation")),
+                Err(error) => Err(AttemptFailure::from_reply_error(error)),
             };
-            waiting
-                .answer(verdict.map_err(|fault| Fault { request_id: NonZeroU128::new(request_id), ..fault }));
+            waiting.complete(
+                verdict.map_err(|fault| AttemptFailure { request_id: NonZeroU128::new(request_id), ..fault }),
+            );
         }
     }
 
     /// Answers a whole batch with one fault.
-    fn refuse(&self, batch: Vec<Waiting>, fault: Fault, request_id: u128) {
+    fn fail_batch(&self, batch: Vec<QueuedAttempt>, fault: AttemptFailure, request_id: u128) {
         let message = format!("{}: {}", self.address, fault.message);
-        let mut fault = Fault { request_id: NonZeroU128::new(request_id), message, ..fault };
+        let mut fault = AttemptFailure { request_id: NonZeroU128::new(request_id), message, ..fault };
         // A node refuses a whole batch for one forbidden key. Smaller batches bring the refusal to the call that named it.
-        if (fault.cause == Cause::Oversize || fault.code == Code::Forbidden) && batch.len() > 1 {
+        if (fault.cause == FailureCause::Oversize || fault.code == Code::Forbidden) && batch.len() > 1 {
             lock(&self.state).items_max = (batch.len() / 2).max(1);
             fault.retryable = true;
         }
         if fault.node_failed {
-            self.hand_back(&fault);
+            self.fail_queued_attempts(&fault);
         }
         for waiting in batch {
-            waiting.answer(Err(fault.clone()));
+            waiting.complete(Err(fault.clone()));
         }
     }
 
     /// Returns the queued attempts unsent after the node failed a batch.
-    fn hand_back(&self, fault: &Fault) {
+    fn fail_queued_attempts(&self, fault: &AttemptFailure) {
         let waiting = std::mem::take(&mut lock(&self.state).waiting);
         for waiting in waiting {
-            waiting.answer(Err(Fault::not_sent(format!("not sent behind a failure: {}", fault.message))));
+            waiting.complete(Err(AttemptFailure::not_sent(format!(
+                "not sent behind a failure: {}",
+                fault.message
+            ))));
         }
     }
 }
 
-impl State {
+impl SendQueueState {
     /// Whether the queued attempts can be sent without waiting for a batch in flight.
-    fn may_leave(&self) -> bool {
+    fn can_send_batch(&self) -> bool {
         !self.waiting.is_empty() && self.waiting.len() >= self.ahead
     }
 }
 
 /// Sends batches until none may be sent.
-struct Driver {
-    lane: Arc<Lane>,
-    stage: Stage,
+struct BatchSender {
+    lane: Arc<NodeSendQueue>,
+    stage: BatchSenderPhase,
 }
 
 /// A driver's phase, which the lane's counters track.
-enum Stage {
+enum BatchSenderPhase {
     Gathering,
     /// Sending; `ahead` operations delay the next batch.
-    Carrying {
+    Sending {
         ahead: usize,
     },
     Ended,
 }
 
-impl Driver {
+impl BatchSender {
     async fn run(mut self) {
         loop {
-            self.let_others_come().await;
-            let Some(batch) = self.take() else { return };
+            self.yield_to_fill_batch().await;
+            let Some(batch) = self.take_batch() else { return };
             let lane = self.lane.clone();
-            lane.carry(batch, || self.enter(Stage::Carrying { ahead: 0 })).await;
-            self.enter(Stage::Gathering);
+            lane.send_batch(batch, || self.enter_phase(BatchSenderPhase::Sending { ahead: 0 })).await;
+            self.enter_phase(BatchSenderPhase::Gathering);
         }
     }
 
     /// Yields once, and again while the queue keeps growing. The scheduler runs this newly woken task before other ready
     /// submitters, and callers that were answered together return one by one.
-    async fn let_others_come(&self) {
+    async fn yield_to_fill_batch(&self) {
         let waiting = || lock(&self.lane.state).waiting.len();
         let mut before = waiting();
-        for _ in 0..TURNS_MAX {
+        for _ in 0..YIELDS_MAX {
             yield_now().await;
             let now = waiting();
             if now <= before {
@@ -396,61 +405,65 @@ impl Driver {
     }
 
     /// The next batch; `None` ends this driver.
-    fn take(&mut self) -> Option<Vec<Waiting>> {
+    fn take_batch(&mut self) -> Option<Vec<QueuedAttempt>> {
         let lane = self.lane.clone();
         let mut state = lock(&lane.state);
         let batch = lane.next_batch(&mut state);
-        let stage = if batch.is_empty() { Stage::Ended } else { Stage::Carrying { ahead: batch.len() } };
-        let next = self.move_on(&mut state, stage);
+        let stage = if batch.is_empty() {
+            BatchSenderPhase::Ended
+        } else {
+            BatchSenderPhase::Sending { ahead: batch.len() }
+        };
+        let next = self.transition(&mut state, stage);
         drop(state);
-        start(next);
+        spawn_sender(next);
         (!batch.is_empty()).then_some(batch)
     }
 
-    fn enter(&mut self, stage: Stage) {
+    fn enter_phase(&mut self, stage: BatchSenderPhase) {
         let lane = self.lane.clone();
-        let next = self.move_on(&mut lock(&lane.state), stage);
-        start(next);
+        let next = self.transition(&mut lock(&lane.state), stage);
+        spawn_sender(next);
     }
 
     /// Moves to `stage` and returns a new driver if another batch may now be sent.
     #[must_use = "start it once the lane's lock is released"]
-    fn move_on(&mut self, state: &mut State, stage: Stage) -> Option<Driver> {
-        std::mem::replace(&mut self.stage, stage).leave(state);
+    fn transition(&mut self, state: &mut SendQueueState, stage: BatchSenderPhase) -> Option<BatchSender> {
+        std::mem::replace(&mut self.stage, stage).release_counts(state);
         match self.stage {
-            Stage::Gathering => state.gathering += 1,
-            Stage::Carrying { ahead } => state.ahead += ahead,
-            Stage::Ended => state.drivers -= 1,
+            BatchSenderPhase::Gathering => state.gathering += 1,
+            BatchSenderPhase::Sending { ahead } => state.ahead += ahead,
+            BatchSenderPhase::Ended => state.drivers -= 1,
         }
-        self.lane.next_driver(state)
+        self.lane.reserve_sender(state)
     }
 }
 
 /// Starts a driver. Not under its lane's lock: a runtime that ends drops it at once, and then it takes that lock.
-fn start(driver: Option<Driver>) {
+fn spawn_sender(driver: Option<BatchSender>) {
     if let Some(driver) = driver {
         tokio::spawn(driver.run());
     }
 }
 
-impl Stage {
-    fn leave(self, state: &mut State) {
+impl BatchSenderPhase {
+    fn release_counts(self, state: &mut SendQueueState) {
         match self {
             Self::Gathering => state.gathering -= 1,
-            Self::Carrying { ahead } => state.ahead -= ahead,
+            Self::Sending { ahead } => state.ahead -= ahead,
             Self::Ended => {}
         }
     }
 }
 
 /// Releases the driver's slot even if its runtime shuts down.
-impl Drop for Driver {
+impl Drop for BatchSender {
     fn drop(&mut self) {
         let mut state = lock(&self.lane.state);
-        match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Ended => {}
+        match std::mem::replace(&mut self.stage, BatchSenderPhase::Ended) {
+            BatchSenderPhase::Ended => {}
             stage => {
-                stage.leave(&mut state);
+                stage.release_counts(&mut state);
                 state.drivers -= 1;
             }
         }
@@ -458,34 +471,34 @@ impl Drop for Driver {
 }
 
 /// A batch as it fills.
-struct Batch {
-    items: Vec<Waiting>,
+struct PendingBatch {
+    items: Vec<QueuedAttempt>,
     bytes_left: usize,
     items_left: usize,
     /// That of the first read: a batch has one for all its reads.
     consistency: Option<Consistency>,
 }
 
-impl Batch {
+impl PendingBatch {
     fn new(bytes_max: usize, items_max: usize) -> Self {
         Self { items: Vec::new(), bytes_left: bytes_max, items_left: items_max, consistency: None }
     }
 
     /// Whether `attempt` may join; the first one always may.
-    fn fits(&self, attempt: &Attempt) -> bool {
+    fn fits(&self, attempt: &CallAttempt) -> bool {
         let mixed = matches!((self.consistency, attempt.consistency), (Some(ours), Some(its)) if ours != its);
         let crowded = attempt.seen.is_some() && self.items.len() >= SEEN_MAX;
-        let full = self.items_left == 0 || attempt.operation.weight() > self.bytes_left || crowded;
+        let full = self.items_left == 0 || attempt.operation.batch_bytes() > self.bytes_left || crowded;
         // Reads with write tokens may wait for a replica to catch up, so they get their own batch.
-        let elsewhere = |first: &Waiting| {
+        let elsewhere = |first: &QueuedAttempt| {
             (&first.attempt.space, first.attempt.seen.is_some()) != (&attempt.space, attempt.seen.is_some())
                 || first.attempt.principal != attempt.principal
         };
         self.items.first().is_none_or(|first| !elsewhere(first) && !mixed && !full)
     }
 
-    fn add(&mut self, waiting: Waiting) {
-        self.bytes_left = self.bytes_left.saturating_sub(waiting.attempt.operation.weight());
+    fn add(&mut self, waiting: QueuedAttempt) {
+        self.bytes_left = self.bytes_left.saturating_sub(waiting.attempt.operation.batch_bytes());
         self.items_left -= 1;
         self.consistency = self.consistency.or(waiting.attempt.consistency);
         self.items.push(waiting);
@@ -494,21 +507,21 @@ impl Batch {
 
 /// How long so many bytes may take to reach a node.
 fn transfer_time(bytes: usize) -> Duration {
-    Duration::from_millis(bytes as u64 * 1_000 / LINK_BYTES_PER_SECOND_MIN).min(ON_THE_WAY_MAX)
+    Duration::from_millis(bytes as u64 * 1_000 / LINK_BYTES_PER_SECOND_MIN).min(TRANSFER_TIME_MAX)
 }
 
 /// A batch's trace: the first sampled one, or else the first.
-fn trace_of(batch: &[Waiting]) -> Option<TraceContext> {
+fn trace_of(batch: &[QueuedAttempt]) -> Option<TraceContext> {
     let mut traces = batch.iter().filter_map(|waiting| waiting.attempt.trace.as_ref());
     let first = traces.next()?;
     let sampled = if first.is_sampled { None } else { traces.find(|trace| trace.is_sampled) };
     Some(sampled.unwrap_or(first).clone())
 }
 
-fn encode(batch: &[Waiting], request_id: u128, timeout: Duration) -> Bytes {
+fn encode(batch: &[QueuedAttempt], request_id: u128, timeout: Duration) -> Bytes {
     let items = batch.iter().map(|waiting| {
-        let Attempt { operation, stamp, .. } = &*waiting.attempt;
-        Item { stamp: *stamp, operation: operation.wire() }
+        let CallAttempt { operation, stamp, .. } = &*waiting.attempt;
+        Item { stamp: *stamp, operation: operation.as_wire() }
     });
     let request = BatchRequest {
         deadline_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1),
@@ -516,13 +529,14 @@ fn encode(batch: &[Waiting], request_id: u128, timeout: Duration) -> Bytes {
         request_id,
         items: items.collect(),
     };
-    let item_bytes = |waiting: &Waiting| waiting.attempt.operation.wire().payload_bytes() + ITEM_ROOM;
-    let mut bytes = Vec::with_capacity(batch.iter().map(item_bytes).sum::<usize>() + ITEM_ROOM);
+    let item_bytes =
+        |waiting: &QueuedAttempt| waiting.attempt.operation.as_wire().payload_bytes() + ITEM_OVERHEAD_BYTES;
+    let mut bytes = Vec::with_capacity(batch.iter().map(item_bytes).sum::<usize>() + ITEM_OVERHEAD_BYTES);
     proto::encode_into(&request, &mut bytes);
     Bytes::from(bytes)
 }
 
-impl Shared {
+impl ClientContext {
     /// The longest that one answer of a node is waited for.
     pub(crate) fn answer_timeout(&self) -> Duration {
         self.config.attempt_timeout + ANSWER_GRACE
@@ -539,9 +553,9 @@ impl Shared {
 
     /// Rejects a write that exceeds the known limits. Limits apply only to new data: data written under higher limits can
     /// still be read, deleted and scanned.
-    pub(crate) fn check(&self, operation: &Operation) -> Result<(), Error> {
+    pub(crate) fn check_size_limits(&self, operation: &Operation) -> Result<(), Error> {
         let (proto::Operation::Put { key, value, .. } | proto::Operation::Append { key, value, .. }) =
-            operation.wire()
+            operation.as_wire()
         else {
             return Ok(());
         };

@@ -1,7 +1,7 @@
 //! Reads the write audit's record of a key.
 
-use crate::failover::Retry;
-use crate::operation::owned;
+use crate::failover::RetryPolicy;
+use crate::operation::copy_to_bytes;
 use crate::{Client, Error};
 use proto::request::{LastChange, Operation};
 
@@ -11,6 +11,9 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] with the reason if the change was not recorded; [`Error::Unavailable`].
     pub async fn last_change(&self, key: impl AsRef<[u8]>) -> Result<LastChange, Error> {
-        self.within_deadline(self.send(Operation::LastChange { key: owned(key) }, Retry::EachNodeOnce)).await
+        self.within_deadline(
+            self.send(Operation::LastChange { key: copy_to_bytes(key) }, RetryPolicy::EachNodeOnce),
+        )
+        .await
     }
 }

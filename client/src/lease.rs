@@ -1,9 +1,9 @@
 //! Leases: claims that expire unless they are renewed, together with their attached keys.
 
-use crate::failover::Retry;
-use crate::fault::Cause;
-use crate::lane::Timing;
-use crate::operation::{self, Answered, Kind, mismatched, owned};
+use crate::failover::RetryPolicy;
+use crate::fault::FailureCause;
+use crate::lane::AttemptTiming;
+use crate::operation::{self, OperationKind, OperationReply, copy_to_bytes, unexpected_reply};
 use crate::space::Space;
 use crate::{Client, Error};
 use bytes::Bytes;
@@ -51,7 +51,7 @@ impl Client {
     /// # Errors
     /// As [`lease`](Self::lease).
     pub async fn lease_near(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<Lease, Error> {
-        self.grant_lease(Some(owned(key)), ttl).await
+        self.grant_lease(Some(copy_to_bytes(key)), ttl).await
     }
 
     /// Takes a handle to an existing lease, possibly granted to another program, and renews it.
@@ -60,7 +60,8 @@ impl Client {
     /// [`Error::NotFound`] if the lease has expired or was revoked; [`Error::Unavailable`] or [`Error::Rejected`].
     pub async fn resume_lease(&self, lease: LeaseId) -> Result<Lease, Error> {
         let client = self.linearizable_in(Space::default());
-        let mut lease = Lease { client, id: lease, ttl: Duration::ZERO, until: self.options.until() };
+        let mut lease =
+            Lease { client, id: lease, ttl: Duration::ZERO, until: self.options.deadline_from_now() };
         lease.keep_alive().await?;
         lease.client.options.trace = None;
         Ok(lease)
@@ -69,10 +70,10 @@ impl Client {
     /// Reads a lease's remaining time through the node at `address`; `None` if the lease no longer exists or never did.
     ///
     /// # Errors
-    /// As [`look`](Self::look).
+    /// As [`open_if_complete`](Self::look).
     pub async fn lease_ttl(&self, address: &str, lease: LeaseId) -> Result<Option<LeaseTtl>, Error> {
         let lane = self.core.directory.lane_at(address).await?;
-        let timing = Timing::new(self.options.deadline, Duration::ZERO, None);
+        let timing = AttemptTiming::new(self.options.deadline, Duration::ZERO, None);
         let (request_id, operation) =
             (self.core.shared.random.request_id(), Operation::Lease(LeaseRequest::Look(lease)));
         match lane
@@ -83,7 +84,7 @@ impl Client {
                 let LeaseView { ttl_ms, left_ms, .. } = reply.try_into().map_err(Error::malformed_reply)?;
                 Ok(Some(LeaseTtl { ttl_ms, left_ms }))
             }
-            Err(fault) if fault.cause == Cause::NotFound => Ok(None),
+            Err(fault) if fault.cause == FailureCause::NotFound => Ok(None),
             Err(fault) => Err(fault.into_error()),
         }
     }
@@ -92,7 +93,7 @@ impl Client {
         let (mut client, began) = (self.linearizable_in(Space::default()), Instant::now());
         let grant = LeaseRequest::Grant { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), near };
         // If the grant's reply is lost, the lease simply expires.
-        let LeaseView { lease, ttl_ms, .. } = client.send(Operation::Lease(grant), Retry::Harmless).await?;
+        let LeaseView { lease, ttl_ms, .. } = client.send(Operation::Lease(grant), RetryPolicy::Safe).await?;
         let ttl = Duration::from_millis(ttl_ms);
         client.options.trace = None;
         Ok(Lease { client, id: lease, ttl, until: began + ttl })
@@ -119,10 +120,10 @@ impl Lease {
     ///
     /// # Errors
     /// [`Error::NotFound`] if the lease no longer exists. After any other error it remains valid until
-    /// [`until`](Self::until).
+    /// [`deadline_from_now`](Self::until).
     pub async fn keep_alive(&mut self) -> Result<(), Error> {
         let (client, began) = (&self.client, Instant::now());
-        let deadline = client.options.until().min(self.until);
+        let deadline = client.options.deadline_from_now().min(self.until);
         let left = self.until.saturating_duration_since(began);
         // The configured attempt timeout may be below the minimum.
         let timeout = (left / ATTEMPT).max(ATTEMPT_MIN).min(client.core.shared.config.attempt_timeout);
@@ -132,7 +133,7 @@ impl Lease {
             // Any node that answers will do: it finds the leader, or says why it cannot.
             Err(_) => {
                 let renew = Operation::Lease(LeaseRequest::KeepAlive(self.id));
-                let reply = client.send_until(renew, Retry::HarmlessWithin(timeout), deadline).await?;
+                let reply = client.send_until(renew, RetryPolicy::SafeWithin(timeout), deadline).await?;
                 Duration::from_millis(LeaseView::try_from(reply).map_err(Error::malformed_reply)?.ttl_ms)
             }
         };
@@ -144,11 +145,11 @@ impl Lease {
     async fn renew_in_batch(&self, timeout: Duration) -> Result<Duration, Error> {
         let Client { core, mut options } = self.client.clone();
         options.deadline = options.deadline.min(timeout);
-        let key = core.key_of(self.id.shard()).ok_or(Error::NotFound)?;
+        let key = core.key_in_shard(self.id.shard()).ok_or(Error::NotFound)?;
         let renew = item::Operation::Lease { key, word: LeaseCommand::KeepAlive(self.id) };
-        match core.call(operation::Operation(Kind::Item(renew)), &options).await? {
-            Answered::Kept(ttl) => Ok(ttl),
-            other => mismatched(&other),
+        match core.call(operation::Operation(OperationKind::Item(renew)), &options).await? {
+            OperationReply::LeaseRenewed(ttl) => Ok(ttl),
+            other => unexpected_reply(&other),
         }
     }
 
@@ -158,7 +159,8 @@ impl Lease {
     /// [`Error::Indeterminate`] if the lease may have been revoked; [`Error::Unavailable`] if no node received the request,
     /// in which case it expires by itself. Revoking an expired lease succeeds.
     pub async fn revoke(self) -> Result<(), Error> {
-        match self.client.send(Operation::Lease(LeaseRequest::Revoke(self.id)), Retry::Idempotent).await {
+        match self.client.send(Operation::Lease(LeaseRequest::Revoke(self.id)), RetryPolicy::Idempotent).await
+        {
             Ok(LeaseView { .. }) | Err(Error::NotFound) => Ok(()),
             Err(error) => Err(error),
         }

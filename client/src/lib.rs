@@ -133,7 +133,7 @@ pub use http::hyper_pool::Http;
 #[cfg(feature = "tls")]
 pub use http::reqwest_pool::Http;
 pub use lease::{Lease, LeaseTtl};
-pub use misfit::Misfit;
+pub use misfit::TlsMismatch;
 pub use operation::{Deleted, Operation, Reply, Value, Written};
 pub use principal::Principal;
 pub use proto::request::item::Record;
@@ -152,7 +152,11 @@ pub use topics::{Delivery, Message, Published, Subscription};
 pub use traces::{ParseTraceContextError, TraceContext};
 pub use transaction::{Transacted, Transaction};
 pub use transport::{
-    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, Listening, LocalTransport, REQUEST_ID_HEADER,
-    Request, Response, Transport, TransportError,
+    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, LocalTransport, REQUEST_ID_HEADER, Request, Response,
+    StreamingResponse, Transport, TransportError,
 };
-pub use watch::{Change, ChangeKind, Changes, Watch, Watched};
+pub use watch::{Change, ChangeKind, Changes, Watch, WatchTarget};
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{StreamingResponse as Listening, TlsMismatch as Misfit, WatchTarget as Watched};

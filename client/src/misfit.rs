@@ -2,7 +2,7 @@
 
 /// A TLS mismatch between client and node, which lasts until one of them is reconfigured.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Misfit {
+pub enum TlsMismatch {
     /// The node requires TLS, but the client does not use it.
     #[error("it takes encrypted connections alone (https)")]
     Encrypted,
@@ -17,7 +17,7 @@ pub enum Misfit {
     Certificate(String),
 }
 
-impl Misfit {
+impl TlsMismatch {
     /// [`Encrypted`](Self::Encrypted) if the response is the 400 with which a TLS port rejects plain HTTP.
     pub fn of_response(status: u16, body: &[u8]) -> Option<Self> {
         if status != 400 {

@@ -17,39 +17,39 @@ use tokio::time::timeout;
 const FRESH_TIME: Duration = Duration::from_millis(250);
 
 /// A name's addresses, or the lookup error.
-type Found = Result<Vec<SocketAddr>, String>;
+type DnsResult = Result<Vec<SocketAddr>, String>;
 
 type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 #[derive(Default)]
-struct Known {
+struct DnsCacheEntry {
     /// What was found last.
     addresses: Vec<SocketAddr>,
     /// While a thread looks the name up.
-    under_way: Option<watch::Receiver<Option<Found>>>,
+    in_flight: Option<watch::Receiver<Option<DnsResult>>>,
 }
 
 /// A DNS cache shared by its clones, with one entry per node name ever seen.
 #[derive(Clone)]
-pub(crate) struct Names {
-    known: Arc<Mutex<BTreeMap<String, Known>>>,
+pub(crate) struct DnsCache {
+    known: Arc<Mutex<BTreeMap<String, DnsCacheEntry>>>,
     look_up: Arc<LookUp>,
 }
 
-impl Default for Names {
+impl Default for DnsCache {
     fn default() -> Self {
-        Self::by(|name| (name, 0).to_socket_addrs().map(Iterator::collect))
+        Self::with_resolver(|name| (name, 0).to_socket_addrs().map(Iterator::collect))
     }
 }
 
-impl Names {
+impl DnsCache {
     /// Names that `look_up` finds; it may block.
-    fn by(look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static) -> Self {
+    fn with_resolver(look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static) -> Self {
         Self { known: Arc::default(), look_up: Arc::new(look_up) }
     }
 
-    pub(crate) async fn find(self, name: String) -> Found {
-        let (before, mut under_way) = self.begin(&name);
+    pub(crate) async fn resolve_host(self, name: String) -> DnsResult {
+        let (before, mut under_way) = self.start_lookup(&name);
         let found = async move {
             match under_way.wait_for(Option::is_some).await {
                 Ok(found) => found.clone().expect("it was waited for"),
@@ -63,14 +63,14 @@ impl Names {
     }
 
     /// Starts a lookup unless one is in flight; also returns the cached addresses.
-    fn begin(&self, name: &str) -> (Vec<SocketAddr>, watch::Receiver<Option<Found>>) {
+    fn start_lookup(&self, name: &str) -> (Vec<SocketAddr>, watch::Receiver<Option<DnsResult>>) {
         let mut names = lock(&self.known);
         let known = names.entry(name.to_owned()).or_default();
-        if let Some(under_way) = &known.under_way {
+        if let Some(under_way) = &known.in_flight {
             return (known.addresses.clone(), under_way.clone());
         }
         let (tell, told) = watch::channel(None);
-        known.under_way = Some(told.clone());
+        known.in_flight = Some(told.clone());
         let (names, name) = (self.clone(), name.to_owned());
         drop(tokio::task::spawn_blocking(move || {
             let found = (names.look_up)(&name).map_err(|error| error.to_string());
@@ -79,7 +79,7 @@ impl Names {
                 false => Ok(addresses),
             });
             if let Some(known) = lock(&names.known).get_mut(&name) {
-                known.under_way = None;
+                known.in_flight = None;
                 if let Ok(addresses) = &found {
                     known.addresses.clone_from(addresses);
                 }
@@ -104,7 +104,7 @@ mod tests {
         let (answer, answers) = mpsc::channel::<u16>();
         let (answers, asked) = (Mutex::new(answers), Arc::new(AtomicUsize::new(0)));
         let count = asked.clone();
-        let names = Names::by(move |name| {
+        let names = DnsCache::with_resolver(move |name| {
             if name == "other" {
                 return Ok(vec![at(1)]);
             }
@@ -112,7 +112,7 @@ mod tests {
             let port = answers.lock().unwrap().recv().map_err(io::Error::other)?;
             Ok(vec![at(port)])
         });
-        let find = |name: &str| names.clone().find(name.to_owned());
+        let find = |name: &str| names.clone().resolve_host(name.to_owned());
         for _ in 0..5 {
             assert!(timeout(Duration::from_millis(20), find("dead")).await.is_err());
         }

@@ -10,11 +10,11 @@ const OVERHEAD_BYTES: usize = 64;
 
 /// One operation of a batch. Clones share their bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operation(pub(crate) Kind);
+pub struct Operation(pub(crate) OperationKind);
 
 /// The items that nodes build too, and the one that only clients send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum OperationKind {
     Item(Item),
     Last { prefix: Bytes, before: Option<Bytes>, limit: u32, bytes_max: u32 },
 }
@@ -22,28 +22,32 @@ pub(crate) enum Kind {
 impl Operation {
     /// Reads a value.
     pub fn get(key: impl AsRef<[u8]>) -> Self {
-        Self(Kind::Item(Item::Get { key: owned(key) }))
+        Self(OperationKind::Item(Item::Get { key: copy_to_bytes(key) }))
     }
 
     /// Creates or replaces a value if `expect` holds.
     pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(Kind::Item(Item::Put { key: owned(key), value: owned(value), expect }))
+        Self(OperationKind::Item(Item::Put { key: copy_to_bytes(key), value: copy_to_bytes(value), expect }))
     }
 
     /// Appends to a value if `expect` holds; an absent key counts as empty.
     pub fn append(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(Kind::Item(Item::Append { key: owned(key), value: owned(value), expect }))
+        Self(OperationKind::Item(Item::Append {
+            key: copy_to_bytes(key),
+            value: copy_to_bytes(value),
+            expect,
+        }))
     }
 
     /// Removes a key if `expect` holds.
     pub fn delete(key: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(Kind::Item(Item::Delete { key: owned(key), expect }))
+        Self(OperationKind::Item(Item::Delete { key: copy_to_bytes(key), expect }))
     }
 
-    pub(crate) fn wire(&self) -> proto::Operation<'_> {
+    pub(crate) fn as_wire(&self) -> proto::Operation<'_> {
         match &self.0 {
-            Kind::Item(item) => item.to_wire(),
-            Kind::Last { prefix, before, limit, bytes_max } => proto::Operation::Last {
+            OperationKind::Item(item) => item.to_wire(),
+            OperationKind::Last { prefix, before, limit, bytes_max } => proto::Operation::Last {
                 prefix,
                 before: before.as_deref(),
                 limit: *limit,
@@ -54,16 +58,18 @@ impl Operation {
 
     /// The operation's share of a batch's byte limit. A scan includes its requested page size, so a few large pages fill a
     /// batch.
-    pub(crate) fn weight(&self) -> usize {
+    pub(crate) fn batch_bytes(&self) -> usize {
         let page = match self.0 {
-            Kind::Item(Item::Scan { bytes_max, .. }) | Kind::Last { bytes_max, .. } => bytes_max as usize,
+            OperationKind::Item(Item::Scan { bytes_max, .. }) | OperationKind::Last { bytes_max, .. } => {
+                bytes_max as usize
+            }
             _ => 0,
         };
-        OVERHEAD_BYTES + page + self.wire().payload_bytes()
+        OVERHEAD_BYTES + page + self.as_wire().payload_bytes()
     }
 }
 
-pub(crate) fn owned(bytes: impl AsRef<[u8]>) -> Bytes {
+pub(crate) fn copy_to_bytes(bytes: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(bytes.as_ref())
 }
 
@@ -119,28 +125,28 @@ pub enum Reply {
 
 /// Any reply, including those that public batches cannot request. `Kept` holds a renewed lease's TTL.
 #[derive(Debug)]
-pub(crate) enum Answered {
+pub(crate) enum OperationReply {
     Item(Reply),
     Page { records: Vec<Record>, more: bool },
-    Kept(Duration),
+    LeaseRenewed(Duration),
 }
 
-impl Answered {
+impl OperationReply {
     /// The shard's revision after a write.
     pub(crate) fn revision(&self) -> Option<Revision> {
         match self {
             Self::Item(Reply::Written(written)) => Some(written.revision),
             Self::Item(Reply::Deleted(deleted)) => Some(deleted.revision),
-            Self::Item(Reply::Value(_)) | Self::Page { .. } | Self::Kept(_) => None,
+            Self::Item(Reply::Value(_)) | Self::Page { .. } | Self::LeaseRenewed(_) => None,
         }
     }
 
     /// The reply, copied out of the message that it came in; `None` where it does not answer `operation`.
-    pub(crate) fn of(operation: &Operation, reply: proto::Reply<'_>) -> Option<Self> {
+    pub(crate) fn from_wire(operation: &Operation, reply: proto::Reply<'_>) -> Option<Self> {
         use proto::Operation::{Append, Delete, Get, Last, Lease, Put, Scan};
-        Some(match (operation.wire(), reply) {
+        Some(match (operation.as_wire(), reply) {
             (Get { .. }, proto::Reply::Value { value, version, revision }) => {
-                Self::Item(Reply::Value(Some(Value { bytes: owned(value), version, revision })))
+                Self::Item(Reply::Value(Some(Value { bytes: copy_to_bytes(value), version, revision })))
             }
             (Put { .. } | Append { .. }, proto::Reply::Written { version, revision, length }) => {
                 Self::Item(Reply::Written(Written { version, revision, length }))
@@ -151,17 +157,19 @@ impl Answered {
             (Scan { .. } | Last { .. }, proto::Reply::Page { records, more }) => {
                 Self::Page { records: records.into_iter().map(owned_record).collect(), more }
             }
-            (Lease { .. }, proto::Reply::Lease { ttl_ms, .. }) => Self::Kept(Duration::from_millis(ttl_ms)),
+            (Lease { .. }, proto::Reply::Lease { ttl_ms, .. }) => {
+                Self::LeaseRenewed(Duration::from_millis(ttl_ms))
+            }
             _ => return None,
         })
     }
 }
 
-/// For the answers that [`Answered::of`] has ruled out.
-pub(crate) fn mismatched(answer: &impl std::fmt::Debug) -> ! {
+/// For the answers that [`OperationReply::from_wire`] has ruled out.
+pub(crate) fn unexpected_reply(answer: &impl std::fmt::Debug) -> ! {
     unreachable!("an answer of another kind is a fault of its attempt: {answer:?}")
 }
 
 fn owned_record(proto::Record { key, value, version, revision }: proto::Record<'_>) -> Record {
-    Record { key: owned(key), value: owned(value), version, revision }
+    Record { key: copy_to_bytes(key), value: copy_to_bytes(value), version, revision }
 }

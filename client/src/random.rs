@@ -8,9 +8,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 #[derive(Debug)]
-pub(crate) struct Random(Mutex<StdRng>);
+pub(crate) struct ClientRng(Mutex<StdRng>);
 
-impl Random {
+impl ClientRng {
     pub(crate) fn new(seed: Option<u64>) -> Self {
         Self(Mutex::new(match seed {
             Some(seed) => StdRng::seed_from_u64(seed),
@@ -28,12 +28,12 @@ impl Random {
     }
 
     /// A random offset for breaking ties.
-    pub(crate) fn spin(&self) -> usize {
+    pub(crate) fn random_offset(&self) -> usize {
         usize::from(lock(&self.0).random::<u16>())
     }
 
     /// A random part of `whole`.
-    pub(crate) fn part(&self, whole: Duration) -> Duration {
+    pub(crate) fn jitter(&self, whole: Duration) -> Duration {
         whole.mul_f64(lock(&self.0).random_range(0.0..=1.0))
     }
 
@@ -54,7 +54,7 @@ mod tests {
     fn backoff_is_bounded_and_repeatable() {
         let (min, max) = (Duration::from_millis(20), Duration::from_millis(500));
         let waits = |seed| {
-            let random = Random::new(Some(seed));
+            let random = ClientRng::new(Some(seed));
             (1..40).map(|attempt| random.backoff(attempt, min, max)).collect::<Vec<_>>()
         };
         assert!(waits(1).iter().all(|wait| (min / 2..=max).contains(wait)));

@@ -37,8 +37,8 @@ pub use defaults::{TTL_DEFAULT, whoami};
 pub use election::Election;
 pub use held::{Held, Holder};
 pub use lock::Lock;
-pub use queue::{Queue, Taken};
+pub use queue::{ClaimedItem, Queue};
 pub use rw_lock::RwLock;
 pub use semaphore::Semaphore;
 
-use defaults::fresh;
+use defaults::linearizable_client;

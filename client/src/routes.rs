@@ -1,8 +1,8 @@
 //! Calls of HTTP routes that are no operations of the store: a node's status, and the routes of services.
 
-use crate::failover::Retry;
-use crate::fault::Fault;
-use crate::lane::Timing;
+use crate::failover::RetryPolicy;
+use crate::fault::AttemptFailure;
+use crate::lane::AttemptTiming;
 use crate::{Client, Error};
 use bytes::Bytes;
 use proto::Code;
@@ -19,8 +19,8 @@ impl Client {
         check_path(path)?;
         self.within_deadline(async {
             let lane = self.core.directory.lane_at(address).await?;
-            let timing = Timing::new(self.core.shared.answer_timeout(), Duration::ZERO, None);
-            lane.send_http(path, None, None, timing).await.map_err(Fault::into_error)
+            let timing = AttemptTiming::new(self.core.shared.answer_timeout(), Duration::ZERO, None);
+            lane.send_http(path, None, None, timing).await.map_err(AttemptFailure::into_error)
         })
         .await
     }
@@ -31,7 +31,7 @@ impl Client {
     /// [`Error::Rejected`] if a node rejects the request or none serves the path; [`Error::Unavailable`] if none responds.
     pub async fn look_anywhere(&self, path: &str) -> Result<Bytes, Error> {
         check_path(path)?;
-        self.within_deadline(self.send_http(path, None, Retry::EachNodeOnce)).await
+        self.within_deadline(self.send_http(path, None, RetryPolicy::EachNodeOnce)).await
     }
 
     /// Posts an internal flotilla message to `path` on any node, failing over if the node does not respond. The message must
@@ -41,7 +41,7 @@ impl Client {
     /// [`Error::Rejected`] if a node rejects it permanently, [`Error::NotFound`] if no node serves the path,
     /// [`Error::Indeterminate`] if none responded in time, [`Error::Unavailable`] if none received it.
     pub async fn post(&self, path: &'static str, message: Bytes) -> Result<Bytes, Error> {
-        match self.send_http(path, Some(message), Retry::Idempotent).await {
+        match self.send_http(path, Some(message), RetryPolicy::Idempotent).await {
             Err(Error::Rejected { code: Code::NotFound, .. }) => Err(Error::NotFound),
             answered => answered,
         }
@@ -52,9 +52,9 @@ impl Client {
         &self,
         path: &str,
         body: Option<Bytes>,
-        retry: Retry,
+        retry: RetryPolicy,
     ) -> Result<Bytes, Error> {
-        let (deadline, body) = (self.options.until(), &body);
+        let (deadline, body) = (self.options.deadline_from_now(), &body);
         self.failover(retry, deadline, |lane| async move {
             let timing = self.start_attempt(&lane, retry, deadline).await?;
             lane.send_http(path, body.clone(), body.as_ref().and_then(|_| self.options.trace()), timing).await

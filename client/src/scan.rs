@@ -1,7 +1,7 @@
 //! Scans keys in order, page by page. Each page is a separate read: a key changed between pages may appear in either state,
 //! but no key appears twice and no key that exists throughout is missed.
 
-use crate::operation::{Answered, Kind, Operation, owned};
+use crate::operation::{Operation, OperationKind, OperationReply, copy_to_bytes};
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::Stream;
@@ -45,7 +45,7 @@ impl Default for Range {
 impl Range {
     /// All keys that start with `prefix`.
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
-        Self { prefix: owned(prefix), ..Self::default() }
+        Self { prefix: copy_to_bytes(prefix), ..Self::default() }
     }
 }
 
@@ -77,8 +77,13 @@ impl Client {
         limit: u32,
     ) -> Result<Page, Error> {
         let bytes_max = self.page_bytes_max(PAGE_BYTES);
-        self.read_page(Kind::Last { prefix: owned(prefix), before: before.map(owned), limit, bytes_max })
-            .await
+        self.read_page(OperationKind::Last {
+            prefix: copy_to_bytes(prefix),
+            before: before.map(copy_to_bytes),
+            limit,
+            bytes_max,
+        })
+        .await
     }
 
     /// No page is larger than a batch.
@@ -86,8 +91,9 @@ impl Client {
         wanted.min(u32::try_from(self.core.shared.limits().batch_bytes_max).unwrap_or(u32::MAX))
     }
 
-    async fn read_page(&self, kind: Kind) -> Result<Page, Error> {
-        let Answered::Page { records, more } = self.core.call(Operation(kind), &self.options).await? else {
+    async fn read_page(&self, kind: OperationKind) -> Result<Page, Error> {
+        let OperationReply::Page { records, more } = self.core.call(Operation(kind), &self.options).await?
+        else {
             unreachable!("an answer of another kind is a fault of its attempt")
         };
         let cursor = records.last().filter(|_| more).map(|record| record.key.clone());
@@ -118,7 +124,7 @@ impl Scan {
         }
         let bytes_max = self.client.page_bytes_max(page_bytes);
         let scan = item::Operation::Scan { prefix, start, after, limit, bytes_max };
-        let page = self.client.read_page(Kind::Item(scan)).await?;
+        let page = self.client.read_page(OperationKind::Item(scan)).await?;
         if !self.is_in_order(&page.records) {
             return Err(Error::unavailable("page is out of order"));
         }

@@ -1,7 +1,7 @@
 //! Sequences: writes under the next number, and raising the counter.
 
-use crate::failover::Retry;
-use crate::operation::owned;
+use crate::failover::RetryPolicy;
+use crate::operation::copy_to_bytes;
 use crate::{Client, Error};
 use bytes::Bytes;
 use proto::Revision;
@@ -30,13 +30,13 @@ impl Client {
         value: impl AsRef<[u8]>,
     ) -> Result<Numbered, Error> {
         let operation = Operation::PutNext {
-            prefix: owned(prefix),
-            value: owned(value),
+            prefix: copy_to_bytes(prefix),
+            value: copy_to_bytes(value),
             terms: WriteLeaseOptions::default(),
         };
-        let SequencedKey { key, number, revision, .. } = self.send(operation, Retry::Never).await?;
+        let SequencedKey { key, number, revision, .. } = self.send(operation, RetryPolicy::Never).await?;
         if let Some(following) = &self.options.following {
-            following.transacted([self.core.shard_of(&key)]);
+            following.record_transaction([self.core.shard_of(&key)]);
         }
         Ok(Numbered { key, number, revision })
     }
@@ -48,6 +48,7 @@ impl Client {
     /// [`Error::Rejected`] with the code `not_found` if no node's build supports this; [`Error::Indeterminate`] if it may
     /// have taken effect; [`Error::Unavailable`].
     pub async fn raise_sequence(&self, prefix: impl AsRef<[u8]>, last: u64) -> Result<u64, Error> {
-        self.send(Operation::RaiseSequence { prefix: owned(prefix), last }, Retry::Idempotent).await
+        self.send(Operation::RaiseSequence { prefix: copy_to_bytes(prefix), last }, RetryPolicy::Idempotent)
+            .await
     }
 }

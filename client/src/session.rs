@@ -10,8 +10,8 @@
 //! continued: its next stamp would be refused.
 
 use crate::config::{ATTEMPT_TIMEOUT_MAX, DEADLINE_MAX};
-use crate::lane::ON_THE_WAY_MAX;
-use crate::random::Random;
+use crate::lane::TRANSFER_TIME_MAX;
+use crate::random::ClientRng;
 use crate::sync::lock;
 use proto::{ClientId, Sequence, SessionStamp, ShardId};
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ pub const IDLE_MAX: Duration = Duration::from_secs(3 * 60);
 const FORGOTTEN_MIN: Duration = Duration::from_secs(10 * 60);
 
 const _: () = assert!(
-    IDLE_MAX.as_secs() + DEADLINE_MAX.as_secs() + ATTEMPT_TIMEOUT_MAX.as_secs() + ON_THE_WAY_MAX.as_secs()
+    IDLE_MAX.as_secs() + DEADLINE_MAX.as_secs() + ATTEMPT_TIMEOUT_MAX.as_secs() + TRANSFER_TIME_MAX.as_secs()
         < FORGOTTEN_MIN.as_secs(),
     "no write may be sent, nor a session be continued, when the server may have forgotten it"
 );
@@ -49,25 +49,25 @@ impl SessionTable {
 
     /// Opens a write on `shard`, waiting while the session's window is full. The write is open until the ticket
     /// is dropped.
-    pub(crate) async fn open(&self, shard: ShardId, random: &Random) -> Ticket {
+    pub(crate) async fn open(&self, shard: ShardId, random: &ClientRng) -> OpenWriteGuard {
         loop {
             let session = self.current(shard, random);
             // A closed window means that the session was superseded while we waited.
             let begun = match session.window.acquire().await {
-                Ok(place) => session.begin().inspect(|_| place.forget()),
+                Ok(place) => session.next_stamp().inspect(|_| place.forget()),
                 Err(_) => None,
             };
             if let Some((stamp, opened_at)) = begun {
-                return Ticket { session, stamp, opened_at };
+                return OpenWriteGuard { session, stamp, opened_at };
             }
         }
     }
 
     /// The shard's session that takes new writes.
-    fn current(&self, shard: ShardId, random: &Random) -> Arc<Session> {
+    fn current(&self, shard: ShardId, random: &ClientRng) -> Arc<Session> {
         let mut slot = lock(&self.0[shard.0 as usize]);
         match &*slot {
-            Some(session) if session.continues() => session.clone(),
+            Some(session) if session.accepts_writes() => session.clone(),
             _ => slot.insert(Arc::new(Session::new(random.client_id()))).clone(),
         }
     }
@@ -80,11 +80,11 @@ struct Session {
     /// One permit for each sequence that may still be handed out: `lowest_open + WINDOW - next` of them. Closed
     /// when the session takes no new writes.
     window: Semaphore,
-    state: Mutex<State>,
+    state: Mutex<SessionWindow>,
 }
 
 #[derive(Debug)]
-struct State {
+struct SessionWindow {
     /// The sequence of the next write; from 1, never goes back.
     next: u64,
     /// `1 <= lowest_open <= next`; every sequence below it is closed.
@@ -99,13 +99,14 @@ struct State {
 
 impl Session {
     fn new(client: ClientId) -> Self {
-        let state = State { next: 1, lowest_open: 1, closed: BTreeSet::new(), confirmed: None, lost: false };
+        let state =
+            SessionWindow { next: 1, lowest_open: 1, closed: BTreeSet::new(), confirmed: None, lost: false };
         Self { client, window: Semaphore::new(WINDOW as usize), state: Mutex::new(state) }
     }
 
     /// Whether new writes may be opened; once not, never again.
-    fn continues(&self) -> bool {
-        if lock(&self.state).would_be_known() && !self.window.is_closed() {
+    fn accepts_writes(&self) -> bool {
+        if lock(&self.state).server_would_accept() && !self.window.is_closed() {
             return true;
         }
         self.window.close();
@@ -113,9 +114,9 @@ impl Session {
     }
 
     /// The next stamp, unless the session was superseded since its window was entered.
-    fn begin(&self) -> Option<(SessionStamp, Instant)> {
+    fn next_stamp(&self) -> Option<(SessionStamp, Instant)> {
         let mut state = lock(&self.state);
-        if !state.would_be_known() {
+        if !state.server_would_accept() {
             return None;
         }
         let sequence = state.next;
@@ -138,9 +139,9 @@ impl Session {
     }
 }
 
-impl State {
+impl SessionWindow {
     /// Whether the server would accept the next stamp: it creates the session, or was confirmed lately.
-    fn would_be_known(&self) -> bool {
+    fn server_would_accept(&self) -> bool {
         let confirmed_lately = self.confirmed.is_some_and(|at| at.elapsed() < IDLE_MAX);
         !self.lost && (self.lowest_open == 1 || confirmed_lately)
     }
@@ -160,13 +161,13 @@ impl State {
 /// One open write. Dropping it says that its answer is no longer awaited and that it will not be sent again:
 /// only then may the lowest open sequence pass it.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct OpenWriteGuard {
     session: Arc<Session>,
     stamp: SessionStamp,
     opened_at: Instant,
 }
 
-impl Ticket {
+impl OpenWriteGuard {
     /// The same for every attempt, so that a retry is the same write.
     pub(crate) fn stamp(&self) -> SessionStamp {
         self.stamp
@@ -180,7 +181,7 @@ impl Ticket {
 
     /// The server does not know the session any more: new writes begin a new one, and open ones see
     /// [`is_lost`](Self::is_lost).
-    pub(crate) fn lose(&self) {
+    pub(crate) fn mark_session_lost(&self) {
         lock(&self.session.state).lost = true;
         self.session.window.close();
     }
@@ -191,7 +192,7 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for OpenWriteGuard {
     fn drop(&mut self) {
         self.session.close(self.stamp.sequence.0);
     }
@@ -203,11 +204,11 @@ mod tests {
 
     const SHARD: ShardId = ShardId(0);
 
-    fn table() -> (SessionTable, Random) {
-        (SessionTable::new(1), Random::new(Some(1)))
+    fn table() -> (SessionTable, ClientRng) {
+        (SessionTable::new(1), ClientRng::new(Some(1)))
     }
 
-    fn numbers(ticket: &Ticket) -> (u64, u64) {
+    fn numbers(ticket: &OpenWriteGuard) -> (u64, u64) {
         (ticket.stamp.sequence.0, ticket.stamp.lowest_open.0)
     }
 
@@ -261,7 +262,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_idle_session_is_superseded() {
         let (table, random) = table();
-        let stamp = |ticket: Ticket| {
+        let stamp = |ticket: OpenWriteGuard| {
             ticket.confirm();
             ticket.stamp
         };
@@ -286,8 +287,8 @@ mod tests {
         let waiter = table.open(SHARD, &random);
         tokio::pin!(waiter);
         assert!(tokio::time::timeout(Duration::from_secs(1), waiter.as_mut()).await.is_err());
-        open[7].lose();
-        assert!(open.iter().all(Ticket::is_lost));
+        open[7].mark_session_lost();
+        assert!(open.iter().all(OpenWriteGuard::is_lost));
         let moved = waiter.await;
         assert_eq!(numbers(&moved), (1, 1));
         assert_ne!(moved.stamp.client, open[0].stamp.client);

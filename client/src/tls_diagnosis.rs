@@ -1,6 +1,6 @@
 //! Diagnoses TLS mismatches, which otherwise appear only as broken connections.
 
-use crate::{Credentials, Misfit};
+use crate::{Credentials, TlsMismatch};
 use rustls::{CertificateError, Error as TlsError};
 use std::error::Error;
 use std::io;
@@ -13,9 +13,9 @@ impl Credentials {
         http: &reqwest::Client,
         address: &str,
         error: &reqwest::Error,
-    ) -> Option<Misfit> {
+    ) -> Option<TlsMismatch> {
         if self.encrypts() {
-            return of_handshake(tls_error(error)?);
+            return classify_handshake_error(tls_error(error)?);
         }
         if error.is_connect() || error.is_timeout() || error.is_builder() {
             return None;
@@ -23,19 +23,19 @@ impl Credentials {
         // No request is sent: this client trusts no authority, so the handshake fails at the certificate.
         let refused = http.get(format!("https://{address}/healthz")).send().await.err()?;
         matches!(tls_error(&refused)?, TlsError::General(_) | TlsError::InvalidCertificate(_))
-            .then_some(Misfit::Encrypted)
+            .then_some(TlsMismatch::Encrypted)
     }
 }
 
-fn of_handshake(error: &TlsError) -> Option<Misfit> {
+fn classify_handshake_error(error: &TlsError) -> Option<TlsMismatch> {
     use CertificateError as Of;
     Some(match error {
-        TlsError::InvalidMessage(_) => Misfit::Plain,
-        TlsError::InvalidCertificate(Of::UnknownIssuer | Of::BadSignature) => Misfit::Untrusted,
+        TlsError::InvalidMessage(_) => TlsMismatch::Plain,
+        TlsError::InvalidCertificate(Of::UnknownIssuer | Of::BadSignature) => TlsMismatch::Untrusted,
         TlsError::InvalidCertificate(Of::Expired | Of::ExpiredContext { .. }) => {
-            Misfit::Certificate("it has expired".to_owned())
+            TlsMismatch::Certificate("it has expired".to_owned())
         }
-        TlsError::InvalidCertificate(why) => Misfit::Certificate(why.to_string()),
+        TlsError::InvalidCertificate(why) => TlsMismatch::Certificate(why.to_string()),
         _ => return None,
     })
 }

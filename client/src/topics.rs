@@ -1,13 +1,13 @@
 //! Publish/subscribe: messages reach subscribers on any node. Topics are live or retained by the cluster. A subscription
 //! fails over when its node stops responding.
 
-use crate::failover::Retry;
-use crate::fault::{Cause, Fault};
-use crate::health::{NodeHealth, Wait};
-use crate::lane::Lane;
-use crate::operation::owned;
+use crate::failover::RetryPolicy;
+use crate::fault::{AttemptFailure, FailureCause};
+use crate::health::{AwaitedResponse, NodeHealth};
+use crate::lane::NodeSendQueue;
+use crate::operation::copy_to_bytes;
 use crate::transport::{Response, TransportError};
-use crate::wire::escaped;
+use crate::wire::url_escape;
 use crate::{Client, Error, Node};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -86,14 +86,14 @@ pub struct Subscription {
     from: Option<u64>,
     prefetch: Option<u16>,
     lost: u64,
-    stream: Option<Pieces>,
+    stream: Option<ChunkStream>,
     arrived: BytesMut,
     turn: usize,
     /// How many consecutive nodes do not serve topics.
     unserved: usize,
 }
 
-type Pieces = BoxStream<'static, Result<Bytes, TransportError>>;
+type ChunkStream = BoxStream<'static, Result<Bytes, TransportError>>;
 
 impl fmt::Debug for Subscription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -102,10 +102,10 @@ impl fmt::Debug for Subscription {
 }
 
 /// `pieces`, which end once their node is silent.
-fn until_silent(pieces: Pieces, health: Arc<NodeHealth>) -> Pieces {
+fn until_silent(pieces: ChunkStream, health: Arc<NodeHealth>) -> ChunkStream {
     let (began, node) = (Instant::now(), health.clone());
     let pieces = pieces.inspect_ok(move |_| node.record_answer());
-    pieces.take_until(async move { health.silence(began, &Wait::Event).await }).boxed()
+    pieces.take_until(async move { health.wait_until_silent(began, &AwaitedResponse::Event).await }).boxed()
 }
 
 impl Client {
@@ -120,9 +120,9 @@ impl Client {
         payload: impl AsRef<[u8]>,
         stamp: Option<&str>,
     ) -> Result<Published, Error> {
-        let stamp = stamp.map(|stamp| format!("?stamp={}", escaped(stamp))).unwrap_or_default();
-        let path = format!("/v1/pubsub/topics/{}{stamp}", escaped(topic));
-        let answer = self.send_http(&path, Some(owned(payload)), Retry::Never).await?;
+        let stamp = stamp.map(|stamp| format!("?stamp={}", url_escape(stamp))).unwrap_or_default();
+        let path = format!("/v1/pubsub/topics/{}{stamp}", url_escape(topic));
+        let answer = self.send_http(&path, Some(copy_to_bytes(payload)), RetryPolicy::Never).await?;
         serde_json::from_slice(&answer).map_err(Error::malformed_reply)
     }
 
@@ -207,7 +207,7 @@ impl Subscription {
     pub async fn receive(&mut self) -> Result<Delivery, Error> {
         loop {
             self.begin().await?;
-            match self.event().await {
+            match self.read_event().await {
                 Ok(Some(EventJson { lost: Some(count), .. })) => return Ok(Delivery::Lost(count)),
                 Ok(Some(EventJson { topic: Some(topic), data, b64, reply, number, .. })) => {
                     let payload = match (data, b64) {
@@ -232,27 +232,27 @@ impl Subscription {
     /// [`Error::Rejected`].
     pub async fn done(&self, message: &Message) -> Result<(), Error> {
         let path = format!("/v1/pubsub/acks{}&number={}", self.query(), message.number.unwrap_or_default());
-        self.client.send_http(&path, Some(Bytes::new()), Retry::Idempotent).await.map(drop)
+        self.client.send_http(&path, Some(Bytes::new()), RetryPolicy::Idempotent).await.map(drop)
     }
 
     fn query(&self) -> String {
-        let mut query = format!("?topic={}", escaped(&self.topic));
+        let mut query = format!("?topic={}", url_escape(&self.topic));
         for (name, value) in [("group", &self.group), ("as", &self.name)] {
             if let Some(value) = value {
-                write!(query, "&{name}={}", escaped(value)).expect("text can be written to a string");
+                write!(query, "&{name}={}", url_escape(value)).expect("text can be written to a string");
             }
         }
         query
     }
 
     /// The node whose turn it is. Silent nodes are passed over, unless no other may serve topics.
-    async fn next_lane(&mut self, nodes: &[Node]) -> Option<Arc<Lane>> {
+    async fn next_lane(&mut self, nodes: &[Node]) -> Option<Arc<NodeSendQueue>> {
         let directory = &self.client.core.directory;
         for node in nodes.iter().cycle().skip(self.turn % nodes.len().max(1)).take(nodes.len()) {
             self.turn += 1;
             // The node may have left the cluster meanwhile.
             if let Ok(lane) = directory.lane_at(&node.http).await
-                && (self.unserved > 0 || !directory.avoids(&lane))
+                && (self.unserved > 0 || !directory.should_avoid(&lane))
             {
                 return Some(lane);
             }
@@ -267,15 +267,15 @@ impl Subscription {
         let prefetch = self.prefetch.map(|count| format!("&prefetch={count}")).unwrap_or_default();
         let path = format!("/v1/pubsub/events{}{from}{prefetch}", self.query());
         let listening = self.client.core.shared.transport.listen(lane.address(), &path);
-        let listening = lane.health.unless_silent(listening, Instant::now(), Some(&Wait::REPLY));
+        let listening = lane.health.unless_silent(listening, Instant::now(), Some(&AwaitedResponse::REPLY));
         let (status, pieces) = listening.await.map_err(|error| Error::unavailable(error.to_string()))?;
         let mut pieces = until_silent(pieces, lane.health.clone());
         if status != 200 {
             let body = pieces.next().await.and_then(Result::ok).unwrap_or_default();
-            let fault = Fault::of_refusal(&Response { status, body, ..Response::default() });
-            self.unserved = if fault.cause == Cause::UnknownPath { self.unserved + 1 } else { 0 };
+            let fault = AttemptFailure::from_rejection(&Response { status, body, ..Response::default() });
+            self.unserved = if fault.cause == FailureCause::UnknownPath { self.unserved + 1 } else { 0 };
             // Another node may have more services, or a later build.
-            return Err(match fault.cause == Cause::UnknownPath && self.unserved < nodes.len() {
+            return Err(match fault.cause == FailureCause::UnknownPath && self.unserved < nodes.len() {
                 true => Error::unavailable(fault.describe()),
                 false => fault.into_error(),
             });
@@ -284,12 +284,12 @@ impl Subscription {
         self.arrived.clear();
         self.stream = Some(pieces);
         // The first event confirms that the subscription has started.
-        let ready = self.event().await.map(drop);
+        let ready = self.read_event().await.map(drop);
         ready.inspect_err(|_| self.stream = None).map_err(|error| Error::unavailable(error.to_string()))
     }
 
     /// The next event of the stream; `None` if it cannot be parsed.
-    async fn event(&mut self) -> Result<Option<EventJson>, TransportError> {
+    async fn read_event(&mut self) -> Result<Option<EventJson>, TransportError> {
         let broken = |why: &str| TransportError::NoAnswer(why.to_owned());
         loop {
             if let Some(end) = self.arrived.windows(2).position(|two| two == b"\n\n") {

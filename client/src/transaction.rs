@@ -1,9 +1,9 @@
 //! Atomic transactions over any keys in any spaces. They use no session because their result depends on the stored data, so
 //! an unanswered transaction that writes is never resent.
 
-use crate::failover::Retry;
+use crate::failover::RetryPolicy;
 use crate::fence::Fence;
-use crate::operation::owned;
+use crate::operation::copy_to_bytes;
 use crate::space::{Space, check_name};
 use crate::{Client, Error, Value};
 use proto::request::{self, KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Reply};
@@ -21,7 +21,7 @@ pub struct Transaction {
     space: Space,
     request: request::Transaction,
     /// Whether subsequent actions belong to the else branch.
-    turned: bool,
+    in_else_branch: bool,
 }
 
 /// A key with its space.
@@ -54,7 +54,7 @@ impl Client {
     /// ```
     pub fn transaction(&self) -> Transaction {
         let (space, request) = (self.options.space.clone(), request::Transaction::default());
-        Transaction { client: self.clone(), space, request, turned: false }
+        Transaction { client: self.clone(), space, request, in_else_branch: false }
     }
 
     /// Sends a transaction; whether its conditions held, and the whole reply.
@@ -71,7 +71,8 @@ impl Client {
             writes.map(|action| self.core.shard_of(&action.qualified_key().key)).collect()
         };
         let (then, otherwise) = (written_shards(&transaction.then), written_shards(&transaction.otherwise));
-        let retry = if then.is_empty() && otherwise.is_empty() { Retry::Harmless } else { Retry::Never };
+        let retry =
+            if then.is_empty() && otherwise.is_empty() { RetryPolicy::Safe } else { RetryPolicy::Never };
         let reply = self.send_until(Operation::Transaction(transaction), retry, deadline).await;
         let reply = reply.map_err(explain_earlier_build)?;
         let held = matches!(
@@ -80,13 +81,13 @@ impl Client {
                 | Reply::Extended(ExtendedReply { held: true, .. })
         );
         if let Some(following) = &self.options.following {
-            following.transacted(if held { then } else { otherwise });
+            following.record_transaction(if held { then } else { otherwise });
         }
         Ok((held, reply))
     }
 
     /// A key as a transaction of this client names it: without a space if that is the client's.
-    pub(crate) fn place(&self, key: Key) -> QualifiedKey {
+    pub(crate) fn qualify_key(&self, key: Key) -> QualifiedKey {
         key.map_space(&|space| (space != self.options.space).then(|| space.name().to_owned()))
     }
 }
@@ -98,7 +99,7 @@ impl Transaction {
     }
 
     fn key(&self, key: impl AsRef<[u8]>) -> QualifiedKey {
-        self.client.place(Key { space: self.space.clone(), key: owned(key) })
+        self.client.qualify_key(Key { space: self.space.clone(), key: copy_to_bytes(key) })
     }
 
     /// Requires that `expect` holds for `key`.
@@ -110,55 +111,55 @@ impl Transaction {
     /// The holder of `fence` must still have its lock.
     pub fn when_held(mut self, fence: &Fence) -> Self {
         let (key, expect) = fence.condition();
-        self.request.conditions.push((self.client.place(key), KeyCondition::Is(expect)));
+        self.request.conditions.push((self.client.qualify_key(key), KeyCondition::Is(expect)));
         self
     }
 
     /// Requires that `key` has this value.
     pub fn when_value(mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        self.request.conditions.push((self.key(key), KeyCondition::Holds(owned(value))));
+        self.request.conditions.push((self.key(key), KeyCondition::Holds(copy_to_bytes(value))));
         self
     }
 
     /// Starts the else branch: subsequent actions run only if the conditions do not hold.
     pub fn otherwise(self) -> Self {
-        Self { turned: true, ..self }
+        Self { in_else_branch: true, ..self }
     }
 
-    fn with(mut self, action: KeyAction) -> Self {
-        if self.turned { &mut self.request.otherwise } else { &mut self.request.then }.push(action);
+    fn push_action(mut self, action: KeyAction) -> Self {
+        if self.in_else_branch { &mut self.request.otherwise } else { &mut self.request.then }.push(action);
         self
     }
 
     /// Reads a key, as it is before the transaction.
     pub fn get(self, key: impl AsRef<[u8]>) -> Self {
         let key = self.key(key);
-        self.with(KeyAction::Get(key))
+        self.push_action(KeyAction::Get(key))
     }
 
     /// Sets a key.
     pub fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         let key = self.key(key);
-        self.with(KeyAction::Put(key, owned(value), KeyExpiry::Forever))
+        self.push_action(KeyAction::Put(key, copy_to_bytes(value), KeyExpiry::Forever))
     }
 
     /// Removes a key if it exists.
     pub fn delete(self, key: impl AsRef<[u8]>) -> Self {
         let key = self.key(key);
-        self.with(KeyAction::Delete(key))
+        self.push_action(KeyAction::Delete(key))
     }
 
     /// Sets a key that expires with `lease`, unless it is overwritten first. The transaction has no effect unless the lease
     /// is alive.
     pub fn put_leased(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Self {
         let key = self.key(key);
-        self.with(KeyAction::Put(key, owned(value), KeyExpiry::WithLease(lease)))
+        self.push_action(KeyAction::Put(key, copy_to_bytes(value), KeyExpiry::WithLease(lease)))
     }
 
     /// Sets a key that expires after `ttl`, unless it is overwritten first.
     pub fn put_for(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Self {
         let key = self.key(key);
-        self.with(KeyAction::Put(key, owned(value), stay_for(ttl)))
+        self.push_action(KeyAction::Put(key, copy_to_bytes(value), ttl_to_expiry(ttl)))
     }
 
     /// Nothing is done, and the transaction fails with [`Code::LeaseEnded`](crate::Code), unless this lease is alive.
@@ -172,7 +173,7 @@ impl Transaction {
     /// # Errors
     /// [`Error::Indeterminate`] if it may have taken effect; [`Error::Unavailable`] or [`Error::Rejected`] if it did not.
     pub async fn commit(self) -> Result<Transacted, Error> {
-        let deadline = self.client.options.until();
+        let deadline = self.client.options.deadline_from_now();
         let (_, reply) = self.client.commit(self.request, deadline).await?;
         let request::TransactionResult { held, results } =
             reply.try_into().map_err(Error::malformed_reply)?;
@@ -182,7 +183,7 @@ impl Transaction {
 }
 
 /// A TTL within the bounds that nodes accept.
-pub(crate) fn stay_for(ttl: Duration) -> KeyExpiry {
+pub(crate) fn ttl_to_expiry(ttl: Duration) -> KeyExpiry {
     KeyExpiry::For(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, LEASE_TTL_MS_MAX))
 }
 

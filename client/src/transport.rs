@@ -1,7 +1,7 @@
 //! The network interface: one request out, one response or failure back. The client relies only on a failure stating
 //! correctly whether the request may have reached the node.
 
-use crate::Misfit;
+use crate::TlsMismatch;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
@@ -64,7 +64,7 @@ pub enum TransportError {
     /// The request was not processed: the TLS settings of client and node do not match, or the client does not trust the
     /// node.
     #[error("{0}")]
-    Misfit(Misfit),
+    Misfit(TlsMismatch),
     /// The request may have reached the node, but no response arrived.
     #[error("no answer: {0}")]
     NoAnswer(String),
@@ -109,14 +109,14 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         &'a self,
         address: &'a str,
         path: &'a str,
-    ) -> BoxFuture<'a, Result<Listening, TransportError>> {
+    ) -> BoxFuture<'a, Result<StreamingResponse, TransportError>> {
         let why = format!("this transport does not listen: {address}{path}");
         Box::pin(async move { Err(TransportError::NotSent(why)) })
     }
 }
 
 /// A streaming response: its status and its body chunks.
-pub type Listening = (u16, BoxStream<'static, Result<Bytes, TransportError>>);
+pub type StreamingResponse = (u16, BoxStream<'static, Result<Bytes, TransportError>>);
 
 /// Carries requests to the node that the client is a part of, without HTTP. The client sends it all batches and transactions, and
 /// tries it first for other operations; if the node cannot serve those, they go to other nodes by the [`Transport`].

@@ -1,8 +1,8 @@
 //! Watches on keys. A watch long-polls any node for changes after its token, so it survives node and connection failures
 //! without gaps or duplicates. It fails over when a node's keep-alives stop.
 
-use crate::failover::Retry;
-use crate::operation::owned;
+use crate::failover::RetryPolicy;
+use crate::operation::copy_to_bytes;
 use crate::sync::lock;
 use crate::{Client, Error};
 use bytes::Bytes;
@@ -22,20 +22,20 @@ const WAIT: Duration = Duration::from_secs(20);
 
 /// The keys to watch, and whether to include values.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Watched {
+pub struct WatchTarget {
     keys: Keys,
     values: bool,
 }
 
-impl Watched {
+impl WatchTarget {
     /// One key.
     pub fn key(key: impl AsRef<[u8]>) -> Self {
-        Self { keys: Keys::Key(owned(key)), values: false }
+        Self { keys: Keys::Key(copy_to_bytes(key)), values: false }
     }
 
     /// All keys that start with `prefix`; an empty prefix matches every key.
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
-        Self { keys: Keys::Prefix(owned(prefix)), values: false }
+        Self { keys: Keys::Prefix(copy_to_bytes(prefix)), values: false }
     }
 
     /// Includes values in the changes; see [`Change::value`].
@@ -87,7 +87,7 @@ pub struct Changes {
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    watched: Watched,
+    watched: WatchTarget,
     token: String,
     in_flight: Option<InflightPoll>,
 }
@@ -119,7 +119,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::Rejected`].
-    pub async fn watch(&self, watched: Watched) -> Result<Watch, Error> {
+    pub async fn watch(&self, watched: WatchTarget) -> Result<Watch, Error> {
         if matches!(&watched.keys, Keys::Key(key) if key.is_empty()) {
             return Err(Error::rejected(Code::BadRequest, "a key has at least one byte"));
         }
@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Resumes an earlier watch of the same keys from its [`Watch::token`].
-    pub fn watch_from(&self, watched: Watched, token: impl Into<String>) -> Watch {
+    pub fn watch_from(&self, watched: WatchTarget, token: impl Into<String>) -> Watch {
         Watch { client: self.clone(), watched, token: token.into(), in_flight: None }
     }
 }
@@ -163,12 +163,13 @@ impl Watch {
     }
 
     async fn long_poll(&mut self, wait: Duration) -> Result<Changes, Error> {
-        let Watched { keys, values } = &self.watched;
+        let WatchTarget { keys, values } = &self.watched;
         let InflightPoll(poll) = self.in_flight.get_or_insert_with(|| {
-            let token = (!self.token.is_empty()).then(|| owned(&self.token));
+            let token = (!self.token.is_empty()).then(|| copy_to_bytes(&self.token));
             let request = WatchRequest { watched: keys.clone(), values: *values, token, wait: Some(wait) };
             let client = self.client.clone();
-            let poll = async move { client.send(Operation::Watch(request), Retry::LongPoll(wait)).await };
+            let poll =
+                async move { client.send(Operation::Watch(request), RetryPolicy::LongPoll(wait)).await };
             InflightPoll(Mutex::new(Box::pin(poll)))
         });
         let reply = poll_fn(|context| lock(poll).as_mut().poll(context)).await;

@@ -1,7 +1,7 @@
 //! The HTTP form of each operation: its path and body, and how its response becomes a [`Reply`]. Nodes of every release read
 //! these forms, so they must not change.
 
-use crate::operation::owned;
+use crate::operation::copy_to_bytes;
 use crate::transport::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 /// A request as HTTP.
-pub(crate) struct Encoded {
+pub(crate) struct EncodedHttpRequest {
     pub(crate) path: Cow<'static, str>,
     /// `None` makes it a `GET`.
     pub(crate) body: Option<Bytes>,
@@ -35,9 +35,10 @@ pub(crate) struct Encoded {
 type Decoded = Result<Reply, Box<dyn std::error::Error>>;
 
 /// Encodes a request. Lease terms are left out: the client's methods set none.
-pub(crate) fn encode(request: &Request<'_>) -> Encoded {
-    let get = |path: String, decode| Encoded { path: path.into(), body: None, decode };
-    let post = |path: String, body, decode| Encoded { path: path.into(), body: Some(body), decode };
+pub(crate) fn encode(request: &Request<'_>) -> EncodedHttpRequest {
+    let get = |path: String, decode| EncodedHttpRequest { path: path.into(), body: None, decode };
+    let post =
+        |path: String, body, decode| EncodedHttpRequest { path: path.into(), body: Some(body), decode };
     let base = || {
         if request.space == DEFAULT_SPACE {
             "/v1".to_owned()
@@ -55,7 +56,7 @@ pub(crate) fn encode(request: &Request<'_>) -> Encoded {
                 (space, []) => format!("/v1/spaces/{space}/batch").into(),
                 (_, after) => format!("{}/batch?token={}", base(), token_list(after)).into(),
             };
-            Encoded { path, body: Some(message.clone()), decode: decode_batch }
+            EncodedHttpRequest { path, body: Some(message.clone()), decode: decode_batch }
         }
         Operation::Transaction(transaction) => {
             let body = encode_transaction(request, transaction, u32::try_from(timeout()).unwrap_or(u32::MAX));
@@ -63,7 +64,7 @@ pub(crate) fn encode(request: &Request<'_>) -> Encoded {
             post(format!("{}/txn", base()), body.into(), decode)
         }
         Operation::Lease(LeaseRequest::Grant { ttl_ms, near }) => {
-            let near = near.as_ref().map(|near| format!("&near={}", escaped(near))).unwrap_or_default();
+            let near = near.as_ref().map(|near| format!("&near={}", url_escape(near))).unwrap_or_default();
             lease(format!("?ttl={ttl_ms}{near}"))
         }
         Operation::Lease(LeaseRequest::KeepAlive(id)) => lease(format!("/{id}/keepalive?")),
@@ -72,7 +73,7 @@ pub(crate) fn encode(request: &Request<'_>) -> Encoded {
             get(format!("/v1/leases/{id}?timeout={}", timeout()), decode_lease)
         }
         Operation::PutNext { prefix, value, .. } => {
-            let path = format!("{}/sequences/{}?timeout={}", base(), escaped(prefix), timeout());
+            let path = format!("{}/sequences/{}?timeout={}", base(), url_escape(prefix), timeout());
             post(path, value.clone(), decode_numbered)
         }
         Operation::RaiseSequence { prefix, last } => {
@@ -81,15 +82,15 @@ pub(crate) fn encode(request: &Request<'_>) -> Encoded {
         }
         Operation::Watch(WatchRequest { watched, values, token, wait }) => {
             let keys = match watched {
-                WatchTarget::Key(key) => format!("key={}", escaped(key)),
-                WatchTarget::Prefix(prefix) => format!("prefix={}", escaped(prefix)),
+                WatchTarget::Key(key) => format!("key={}", url_escape(key)),
+                WatchTarget::Prefix(prefix) => format!("prefix={}", url_escape(prefix)),
             };
             let (wait, token) =
-                (wait.unwrap_or_default().as_millis(), escaped(token.as_deref().unwrap_or_default()));
+                (wait.unwrap_or_default().as_millis(), url_escape(token.as_deref().unwrap_or_default()));
             get(format!("{}/watch?{keys}&values={values}&wait={wait}&from={token}", base()), decode_changes)
         }
         Operation::LastChange { key } => {
-            get(format!("{}/last-change/{}", base(), escaped(key)), decode_last_change)
+            get(format!("{}/last-change/{}", base(), url_escape(key)), decode_last_change)
         }
         Operation::Cluster => get("/v1/cluster".to_owned(), decode_cluster),
         Operation::Items(_)
@@ -102,7 +103,7 @@ pub(crate) fn encode(request: &Request<'_>) -> Encoded {
 }
 
 /// Bytes as a part of a URL.
-pub(crate) fn escaped(bytes: &(impl AsRef<[u8]> + ?Sized)) -> PercentEncode<'_> {
+pub(crate) fn url_escape(bytes: &(impl AsRef<[u8]> + ?Sized)) -> PercentEncode<'_> {
     percent_encode(bytes.as_ref(), NON_ALPHANUMERIC)
 }
 
@@ -160,7 +161,7 @@ fn decode_batch(Response { body, epoch, forwarded, .. }: Response) -> Decoded {
 fn decode_transacted(response: Response) -> Decoded {
     let TransactionReply { held, results } = proto::decode(&response.body)?;
     let found = |TransactionReadValue { value, version, revision }| KeyReadResult {
-        value: owned(value),
+        value: copy_to_bytes(value),
         version,
         revision,
     };
@@ -200,7 +201,7 @@ fn decode_numbered(response: Response) -> Decoded {
     }
     let NumberedJson { key, b64, number, revision, length } = from_slice(&response.body)?;
     Ok(Reply::Numbered(SequencedKey {
-        key: bytes_of(key, b64)?,
+        key: decode_json_bytes(key, b64)?,
         number,
         revision: Revision(revision),
         length,
@@ -238,10 +239,10 @@ fn decode_changes(response: Response) -> Decoded {
         Ok(Arc::new(KeyChange {
             shard: ShardId(json.shard),
             revision: Revision(json.revision),
-            key: bytes_of(json.key, json.b64)?,
+            key: decode_json_bytes(json.key, json.b64)?,
             deleted: json.r#type == "delete",
             version: json.version.map(Version),
-            value: json.value.map(|value| bytes_of(value, json.b64)).transpose()?,
+            value: json.value.map(|value| decode_json_bytes(value, json.b64)).transpose()?,
         }))
     };
     let ChangesJson { changes, compacted, token } = from_slice(&response.body)?;
@@ -309,7 +310,7 @@ fn decode_cluster(response: Response) -> Decoded {
 }
 
 /// The bytes of a JSON string, which is base64 if `b64` says so.
-fn bytes_of(text: String, b64: bool) -> Result<Bytes, base64::DecodeError> {
+fn decode_json_bytes(text: String, b64: bool) -> Result<Bytes, base64::DecodeError> {
     Ok(if b64 { STANDARD.decode(text)?.into() } else { text.into() })
 }
 
@@ -319,7 +320,7 @@ mod tests {
     use proto::GroupId;
 
     fn parse(json: &[u8]) -> Result<Cluster, String> {
-        let reply = decode_cluster(Response { body: owned(json), ..Response::default() });
+        let reply = decode_cluster(Response { body: copy_to_bytes(json), ..Response::default() });
         Ok(reply.map_err(|error| error.to_string())?.try_into().expect("the reply is a cluster"))
     }
 

@@ -4,7 +4,7 @@ use super::etcd_client;
 use super::store::Native;
 use crate::measure::Worker;
 use anyhow::{Context, Result, bail};
-use client::{Lease, Watched};
+use client::{Lease, WatchTarget};
 use futures_util::future::try_join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,7 +83,7 @@ impl Audience {
             let heard = heard.clone();
             match native {
                 Native::Flotilla(client) => {
-                    let watch = client.watch(Watched::prefix(PREFIX)).await?;
+                    let watch = client.watch(WatchTarget::prefix(PREFIX)).await?;
                     listening.spawn(async move { hear_flotilla(watch, &heard).await });
                 }
                 Native::Etcd(kv) => {

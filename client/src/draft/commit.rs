@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// What happens when the closure returns an error. Nothing is written either way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OnError {
+enum ClosureErrorPolicy {
     /// The caller gets it at once.
     Return,
     /// The caller gets it if the closure's reads were a consistent snapshot. Otherwise the closure runs again.
@@ -50,7 +50,7 @@ impl Client {
         F: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
-        run(self, OnError::ValidateReads, work).await
+        run_transaction(self, ClosureErrorPolicy::ValidateReads, work).await
     }
 
     /// Like [`try_transact`](Self::try_transact) with [`Error`] as the error type, but returns an error of `work` without validating its
@@ -63,23 +63,27 @@ impl Client {
         W: Fn(Draft) -> F,
         F: Future<Output = Result<T, Error>>,
     {
-        run(self, OnError::Return, work).await
+        run_transaction(self, ClosureErrorPolicy::Return, work).await
     }
 }
 
-async fn run<T, E, F>(client: &Client, on_error: OnError, mut work: impl FnMut(Draft) -> F) -> Result<T, E>
+async fn run_transaction<T, E, F>(
+    client: &Client,
+    on_error: ClosureErrorPolicy,
+    mut work: impl FnMut(Draft) -> F,
+) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>>,
     E: From<Error>,
 {
-    let deadline = client.options.until();
+    let deadline = client.options.deadline_from_now();
     let mut attempts = 0;
     loop {
         let draft = Draft { client: client.clone(), state: Arc::default() };
         let result = work(draft.clone()).await;
         if result.is_err() {
             let mut state = lock(&draft.state);
-            if on_error == OnError::Return || state.has_failed_read {
+            if on_error == ClosureErrorPolicy::Return || state.has_failed_read {
                 return result;
             }
             state.discard_effects();
@@ -88,7 +92,7 @@ where
             return result;
         }
         attempts += 1;
-        client.pause(attempts, deadline).await;
+        client.back_off(attempts, deadline).await;
         if Instant::now() >= deadline {
             let last = "others have changed what it read, each time".to_owned();
             return Err(Error::Unavailable { attempts, last }.into());
@@ -117,7 +121,8 @@ impl Draft {
         };
         let (held, _) = self.client.commit(transaction, deadline).await?;
         if !held {
-            try_join_all(preconditions.iter().map(|precondition| self.check(precondition))).await?;
+            try_join_all(preconditions.iter().map(|precondition| self.check_precondition(precondition)))
+                .await?;
         }
         Ok(held)
     }
@@ -128,28 +133,28 @@ impl Draft {
         let conditions = reads.chain(state.preconditions.iter().map(Precondition::condition));
         let writes = state.writes.iter().map(|(key, write)| {
             match state.value(key).expect("appended keys were read") {
-                Some(value) => KeyAction::Put(self.client.place(key.clone()), value, write.stay()),
-                None => KeyAction::Delete(self.client.place(key.clone())),
+                Some(value) => KeyAction::Put(self.client.qualify_key(key.clone()), value, write.stay()),
+                None => KeyAction::Delete(self.client.qualify_key(key.clone())),
             }
         });
         Transaction {
             leases: state.leases.iter().copied().collect(),
             conditions: conditions
-                .map(|(key, expect)| (self.client.place(key), KeyCondition::Is(expect)))
+                .map(|(key, expect)| (self.client.qualify_key(key), KeyCondition::Is(expect)))
                 .collect(),
             then: writes.collect(),
-            reliance: self.reliance(state),
+            reliance: self.read_dependencies(state),
             ..Transaction::default()
         }
     }
 
     /// The ranges that the draft scanned and the numbers that it took, if any.
-    fn reliance(&self, state: &DraftState) -> Option<Box<TransactionDependencies>> {
+    fn read_dependencies(&self, state: &DraftState) -> Option<Box<TransactionDependencies>> {
         let ranges = state.ranges.iter().cloned().map(|ScannedRange { prefix, start, last, digests }| {
-            ScannedRange { prefix: self.client.place(prefix), start, last, digests }
+            ScannedRange { prefix: self.client.qualify_key(prefix), start, last, digests }
         });
         let claims = state.sequences.iter().map(|(prefix, position)| NumberClaim {
-            prefix: self.client.place(prefix.clone()),
+            prefix: self.client.qualify_key(prefix.clone()),
             last: position.last,
             taken: position.next.saturating_sub(1),
         });
@@ -159,7 +164,7 @@ impl Draft {
     }
 
     /// A refused commit does not say which condition failed, so the draft reads the caller's.
-    async fn check(&self, precondition: &Precondition) -> Result<(), Error> {
+    async fn check_precondition(&self, precondition: &Precondition) -> Result<(), Error> {
         precondition.check(self.fetch(&precondition.condition().0).await?.as_ref())
     }
 }

@@ -4,7 +4,7 @@
 use super::Draft;
 use super::state::{BufferedWrite, DraftState};
 use crate::Error;
-use crate::operation::owned;
+use crate::operation::copy_to_bytes;
 use crate::sync::lock;
 use crate::transaction::Key;
 use bytes::Bytes;
@@ -33,7 +33,7 @@ impl Draft {
         prefix: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> BoxFuture<'static, Result<NumberedKey, Error>> {
-        let (draft, prefix, value) = (self.clone(), self.key(prefix), owned(value));
+        let (draft, prefix, value) = (self.clone(), self.key(prefix), copy_to_bytes(value));
         Box::pin(async move {
             draft.load_position(&prefix).await.inspect_err(|_| draft.note_failed_read())?;
             loop {
@@ -52,10 +52,12 @@ impl Draft {
             return Ok(());
         }
         let client = &self.client;
-        let query =
-            TransactionDependencies { sequences: vec![client.place(prefix.clone())], ..Default::default() };
+        let query = TransactionDependencies {
+            sequences: vec![client.qualify_key(prefix.clone())],
+            ..Default::default()
+        };
         let query = Transaction { reliance: Some(query.into()), ..Transaction::default() };
-        let (_, reply) = client.commit(query, client.options.until()).await?;
+        let (_, reply) = client.commit(query, client.options.deadline_from_now()).await?;
         let [position] = ExtendedReply::try_from(reply).map_err(Error::malformed_reply)?.positions[..] else {
             return Err(Error::unavailable("the reply lacks the sequence's position"));
         };

@@ -2,7 +2,7 @@
 
 use crate::Error;
 use crate::fence::Fence;
-use crate::operation::{Value, owned};
+use crate::operation::{Value, copy_to_bytes};
 use crate::space::Space;
 use crate::transaction::Key;
 use bytes::Bytes;
@@ -52,10 +52,10 @@ impl DraftState {
 
     pub(super) fn append(&mut self, key: Key, suffix: &[u8]) {
         let write = match self.writes.get(&key) {
-            None => BufferedWrite::Append(owned(suffix)),
+            None => BufferedWrite::Append(copy_to_bytes(suffix)),
             Some(BufferedWrite::Append(earlier)) => BufferedWrite::Append(concat(earlier, suffix)),
             Some(BufferedWrite::Put(value, stay)) => BufferedWrite::Put(concat(value, suffix), *stay),
-            Some(BufferedWrite::Delete) => BufferedWrite::Put(owned(suffix), KeyExpiry::Forever),
+            Some(BufferedWrite::Delete) => BufferedWrite::Put(copy_to_bytes(suffix), KeyExpiry::Forever),
         };
         self.writes.insert(key, write);
     }

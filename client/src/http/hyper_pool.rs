@@ -1,8 +1,8 @@
 //! The connection pool of a build without the feature `tls`: hyper's. It exists because reqwest's URL parser alone needs about
 //! 30 crates.
 
-use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, describe, response_head};
-use crate::names::Names;
+use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, format_error_chain, response_head};
+use crate::names::DnsCache;
 use crate::transport::{Response, TransportError};
 use crate::{Config, Credentials, Error};
 use bytes::Bytes;
@@ -25,9 +25,9 @@ pub struct Http {
     credentials: Credentials,
 }
 
-/// [`Names`] as hyper's connector calls it.
+/// [`DnsCache`] as hyper's connector calls it.
 #[derive(Clone, Default)]
-struct Resolver(Names);
+struct Resolver(DnsCache);
 
 impl tower_service::Service<Name> for Resolver {
     type Response = std::vec::IntoIter<SocketAddr>;
@@ -39,7 +39,7 @@ impl tower_service::Service<Name> for Resolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let lookup = self.0.clone().find(name.as_str().to_owned());
+        let lookup = self.0.clone().resolve_host(name.as_str().to_owned());
         Box::pin(async move { Ok(lookup.await?.into_iter()) })
     }
 }
@@ -74,16 +74,16 @@ impl ConnectionPool for Http {
         let method = if body.is_some() { Method::POST } else { Method::GET };
         let request =
             hyper::Request::builder().method(method).uri(url).body(Full::new(body.unwrap_or_default()));
-        let mut request = request.map_err(|error| TransportError::NotSent(describe(&error)))?;
+        let mut request = request.map_err(|error| TransportError::NotSent(format_error_chain(&error)))?;
         *request.headers_mut() = headers;
         request.headers_mut().extend(self.credentials.headers());
         let response = self.client.request(request).await.map_err(|error| match error.is_connect() {
             true => connect_failure(&error),
-            false => TransportError::NoAnswer(describe(&error)),
+            false => TransportError::NoAnswer(format_error_chain(&error)),
         })?;
         let head = response_head(response.status().as_u16(), response.headers());
         let chunks = BodyDataStream::new(response.into_body());
-        Ok((head, chunks.map_err(|error| TransportError::NoAnswer(describe(&error)))))
+        Ok((head, chunks.map_err(|error| TransportError::NoAnswer(format_error_chain(&error)))))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The connection pool of a build with the feature `tls`: reqwest's.
 
-use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, describe, response_head};
-use crate::names::Names;
+use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, format_error_chain, response_head};
+use crate::names::DnsCache;
 use crate::transport::{Response, TransportError};
 use crate::{Config, Credentials, Error};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ impl Http {
         let client = credentials
             .http()
             .connect_timeout(config.connect_timeout)
-            .dns_resolver(Names::default())
+            .dns_resolver(DnsCache::default())
             .pool_idle_timeout(IDLE_MAX)
             .pool_max_idle_per_host(config.batches_per_node + 1)
             .tcp_nodelay(true)
@@ -43,13 +43,13 @@ impl Http {
 
     /// Why a request to `address` was not answered. Only of one that changes nothing may it turn out afterwards that the node
     /// could not even read it: a connection that has carried others before may break off for any reason.
-    async fn failure(&self, address: &str, is_read: bool, error: reqwest::Error) -> TransportError {
+    async fn diagnose_failure(&self, address: &str, is_read: bool, error: reqwest::Error) -> TransportError {
         if (is_read || error.is_connect())
             && let Some(misfit) = self.credentials.misfit(&self.client, address, &error).await
         {
             return TransportError::Misfit(misfit);
         }
-        failure(error)
+        to_transport_error(error)
     }
 }
 
@@ -68,28 +68,28 @@ impl ConnectionPool for Http {
         };
         let response = match request.headers(headers).send().await {
             Ok(response) => response,
-            Err(error) => return Err(self.failure(address, is_read, error).await),
+            Err(error) => return Err(self.diagnose_failure(address, is_read, error).await),
         };
         let head = response_head(response.status().as_u16(), response.headers());
-        Ok((head, response.bytes_stream().map_err(failure)))
+        Ok((head, response.bytes_stream().map_err(to_transport_error)))
     }
 }
 
-impl Resolve for Names {
+impl Resolve for DnsCache {
     fn resolve(&self, name: Name) -> Resolving {
-        let finding = self.clone().find(name.as_str().to_owned());
+        let finding = self.clone().resolve_host(name.as_str().to_owned());
         Box::pin(async move { Ok(Box::new(finding.await?.into_iter()) as Addrs) })
     }
 }
 
 /// Only a failure to connect, or a request that could not even be built, is certain not to have been sent.
-fn failure(error: reqwest::Error) -> TransportError {
+fn to_transport_error(error: reqwest::Error) -> TransportError {
     let error = error.without_url();
     if error.is_connect() {
         connect_failure(&error)
     } else if error.is_builder() {
-        TransportError::NotSent(describe(&error))
+        TransportError::NotSent(format_error_chain(&error))
     } else {
-        TransportError::NoAnswer(describe(&error))
+        TransportError::NoAnswer(format_error_chain(&error))
     }
 }

@@ -1,8 +1,8 @@
 //! A distributed barrier: no process continues until all have arrived.
 
 use super::held::{AcquireRequest, acquire};
-use super::wakeups::until_some;
-use super::{TTL_DEFAULT, fresh, whoami};
+use super::wakeups::retry_on_change;
+use super::{TTL_DEFAULT, linearizable_client, whoami};
 use crate::{Client, Error, Range, WritePrecondition};
 
 /// A single-use barrier for a fixed number of processes. Use a new name for each round.
@@ -16,7 +16,7 @@ pub struct Barrier {
 impl Barrier {
     /// The barrier `name`, which waits for `count` processes.
     pub fn new(client: &Client, name: &str, count: usize) -> Self {
-        Self { client: fresh(client), prefix: format!("barriers/{{{name}}}/"), count }
+        Self { client: linearizable_client(client), prefix: format!("barriers/{{{name}}}/"), count }
     }
 
     /// Waits until `count` processes, including this one, are waiting. A crashed process counts until its lease expires.
@@ -29,11 +29,13 @@ impl Barrier {
         let own = format!("{waiting}{:016x}", rand::random::<u64>());
         loop {
             let mut place = acquire(&self.client, &waiting, TTL_DEFAULT, |lease| {
-                let aim = AcquireRequest::free(own.clone());
-                Box::pin(aim.take(self.client.clone(), whoami(), lease))
+                let aim = AcquireRequest::for_key(own.clone());
+                Box::pin(aim.try_claim(self.client.clone(), whoami(), lease))
             })
             .await?;
-            let open = until_some(&self.client, &self.prefix, TTL_DEFAULT, || Box::pin(self.look(&waiting)));
+            let open = retry_on_change(&self.client, &self.prefix, TTL_DEFAULT, || {
+                Box::pin(self.open_if_complete(&waiting))
+            });
             tokio::select! {
                 open = open => return open,
                 // This process lost its lease and no longer counts.
@@ -43,7 +45,7 @@ impl Barrier {
     }
 
     /// Opens the barrier if all have arrived; `Some` if it is open.
-    async fn look(&self, waiting: &str) -> Result<Option<()>, Error> {
+    async fn open_if_complete(&self, waiting: &str) -> Result<Option<()>, Error> {
         let open = format!("{}open", self.prefix);
         if self.client.get(&open).await?.is_some() {
             return Ok(Some(()));

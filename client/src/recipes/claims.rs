@@ -1,6 +1,6 @@
 //! Lists the locks, elections and semaphores that are currently held, for diagnosis.
 
-use super::{Holder, fresh};
+use super::{Holder, linearizable_client};
 use crate::{Client, Error, Range, Record};
 
 /// Each kind's key prefix and name.
@@ -31,21 +31,21 @@ pub struct Claim {
 pub async fn claims(client: &Client, most: usize) -> Result<Vec<Claim>, Error> {
     let mut claims = Vec::new();
     for (prefix, kind) in KINDS {
-        let mut pages = fresh(client).scan(Range::prefix(prefix));
+        let mut pages = linearizable_client(client).scan(Range::prefix(prefix));
         let end = claims.len().saturating_add(most);
         // Waiters have keys among the holders', and do not count.
         while claims.len() < end
             && let Some(page) = pages.next_page().await?
         {
-            claims.extend(page.records.iter().filter_map(|record| claim(prefix, kind, record)));
+            claims.extend(page.records.iter().filter_map(|record| parse_claim(prefix, kind, record)));
         }
         claims.truncate(end);
     }
     Ok(claims)
 }
 
-fn claim(prefix: &str, kind: &'static str, record: &Record) -> Option<Claim> {
-    let holder = Holder::in_record(record)?;
+fn parse_claim(prefix: &str, kind: &'static str, record: &Record) -> Option<Claim> {
+    let holder = Holder::from_record(record)?;
     let key = String::from_utf8_lossy(&record.key).into_owned();
     let (name, _) = key[prefix.len()..].strip_prefix('{')?.rsplit_once("}/")?;
     Some(Claim { kind, name: name.to_owned(), holder, key })

@@ -14,6 +14,6 @@ pub fn whoami() -> String {
 }
 
 /// The same client with linearizable reads.
-pub(super) fn fresh(client: &Client) -> Client {
+pub(super) fn linearizable_client(client: &Client) -> Client {
     client.with_consistency(Consistency::Linearizable)
 }

@@ -2,7 +2,7 @@
 
 use super::keeper::{LeaseRenewer, RETRY_PAUSE};
 use super::wait_queue::WaitQueue;
-use super::wakeups::until_some;
+use super::wakeups::retry_on_change;
 use crate::{Client, Code, Error, Fence, LeaseId, Record, Revision, Value, WritePrecondition};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub struct Holder {
 
 impl Held {
     pub(super) fn new(client: &Client, keeper: LeaseRenewer, (key, revision): (String, Revision)) -> Self {
-        keeper.rest(key.clone(), revision);
+        keeper.guard_key(key.clone(), revision);
         Self { keeper, fence: Fence { space: client.options.space.clone(), key, token: revision.0 } }
     }
 
@@ -69,22 +69,22 @@ impl Held {
     /// # Errors
     /// Fails if no node confirmed the release; the claim is then freed when its lease expires.
     pub async fn release(self) -> Result<(), Error> {
-        self.keeper.end().await
+        self.keeper.revoke().await
     }
 }
 
 impl Holder {
     /// Parses the holder from a key's value.
-    pub(super) fn of(found: &Value) -> Option<Self> {
-        Self::told(&found.bytes, found.revision)
+    pub(super) fn from_value(found: &Value) -> Option<Self> {
+        Self::parse(&found.bytes, found.revision)
     }
 
     /// Parses the holder from a scanned record.
-    pub(super) fn in_record(record: &Record) -> Option<Self> {
-        Self::told(&record.value, record.revision)
+    pub(super) fn from_record(record: &Record) -> Option<Self> {
+        Self::parse(&record.value, record.revision)
     }
 
-    fn told(value: &[u8], revision: Revision) -> Option<Self> {
+    fn parse(value: &[u8], revision: Revision) -> Option<Self> {
         let text = String::from_utf8_lossy(value);
         let (name, lease) = text.strip_suffix(')')?.rsplit_once(" (lease ")?;
         let lease = LeaseId(lease.parse().ok()?);
@@ -102,25 +102,27 @@ pub(super) struct AcquireRequest {
 }
 
 impl AcquireRequest {
-    pub(super) fn free(key: String) -> Self {
+    pub(super) fn for_key(key: String) -> Self {
         Self { key, conditions: Vec::new(), queue: None }
     }
 
-    /// Like [`take`](Self::take), but costs only a read while the key exists.
-    pub(super) async fn take_if_absent(
+    /// Like [`try_claim`](Self::try_claim), but costs only a read while the key exists.
+    pub(super) async fn claim_if_absent(
         self,
         client: Client,
         name: String,
         lease: LeaseId,
     ) -> Result<Option<(String, Revision)>, Error> {
-        let Some(found) = client.get(&self.key).await? else { return self.take(client, name, lease).await };
-        let is_own = Holder::of(&found).is_some_and(|holder| holder.lease == lease);
+        let Some(found) = client.get(&self.key).await? else {
+            return self.try_claim(client, name, lease).await;
+        };
+        let is_own = Holder::from_value(&found).is_some_and(|holder| holder.lease == lease);
         Ok(is_own.then_some((self.key, found.revision)))
     }
 
     /// Tries to create the key with a lease; returns the key and its revision. A key that this lease already created counts
     /// as acquired, because an attempt's outcome may be unknown.
-    pub(super) async fn take(
+    pub(super) async fn try_claim(
         self,
         client: Client,
         name: String,
@@ -155,7 +157,7 @@ pub(super) async fn try_acquire<'a>(
     ttl: Duration,
     attempt: impl FnOnce(LeaseId) -> BoxFuture<'a, Result<Option<(String, Revision)>, Error>>,
 ) -> Result<Option<Held>, Error> {
-    let mut keeper = LeaseRenewer::begin(client, near, ttl).await?;
+    let mut keeper = LeaseRenewer::start(client, near, ttl).await?;
     let lease = keeper.lease();
     let taken = tokio::select! {
         taken = attempt(lease) => taken?,
@@ -176,7 +178,8 @@ pub(super) async fn acquire<'a>(
     attempt: impl Fn(LeaseId) -> BoxFuture<'a, Result<Option<(String, Revision)>, Error>>,
 ) -> Result<Held, Error> {
     let attempt = &attempt;
-    acquire_with(client, prefix, ttl, |lease| until_some(client, prefix, ttl, move || attempt(lease))).await
+    acquire_with(client, prefix, ttl, |lease| retry_on_change(client, prefix, ttl, move || attempt(lease)))
+        .await
 }
 
 /// Holds what `wait` takes with a lease near the key `near`. Starts again with a new lease if the lease is lost first.
@@ -190,7 +193,7 @@ where
     F: Future<Output = Result<(String, Revision), Error>>,
 {
     loop {
-        let mut keeper = LeaseRenewer::begin(client, near, ttl).await?;
+        let mut keeper = LeaseRenewer::start(client, near, ttl).await?;
         let taken = tokio::select! {
             taken = wait(keeper.lease()) => taken,
             // Another process may acquire the claim before a new lease is granted.

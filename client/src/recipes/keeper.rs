@@ -18,7 +18,7 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The lease's state, as published by the renewal task.
 #[derive(Clone, Copy, Debug)]
-struct Outlook {
+struct LeaseValidity {
     lost: bool,
     /// No other process can hold the claim before this instant.
     until: Instant,
@@ -26,8 +26,8 @@ struct Outlook {
     warn_at: Instant,
 }
 
-impl Outlook {
-    fn of(lease: &Lease) -> Self {
+impl LeaseValidity {
+    fn from_lease(lease: &Lease) -> Self {
         Self { lost: false, until: lease.until(), warn_at: lease.until() - lease.ttl() / WARNING }
     }
 
@@ -38,29 +38,29 @@ impl Outlook {
 }
 
 /// The key that depends on the lease, and its revision.
-type Rests = Arc<OnceLock<(String, Revision)>>;
+type GuardedKey = Arc<OnceLock<(String, Revision)>>;
 
 /// Receives the result of revoking the lease.
-type Ended = oneshot::Sender<Result<(), Error>>;
+type RevokeReplySender = oneshot::Sender<Result<(), Error>>;
 
 /// Renews a lease. Dropping it revokes the lease in the background.
 #[derive(Debug)]
 pub(super) struct LeaseRenewer {
     lease: LeaseId,
-    outlook: watch::Receiver<Outlook>,
-    rests: Rests,
-    end: oneshot::Sender<Ended>,
+    outlook: watch::Receiver<LeaseValidity>,
+    rests: GuardedKey,
+    revoke: oneshot::Sender<RevokeReplySender>,
 }
 
 impl LeaseRenewer {
     /// A lease near a key.
-    pub(super) async fn begin(client: &Client, key: &str, ttl: Duration) -> Result<Self, Error> {
+    pub(super) async fn start(client: &Client, key: &str, ttl: Duration) -> Result<Self, Error> {
         let lease = client.lease_near(key, ttl).await?;
-        let (tell, outlook) = watch::channel(Outlook::of(&lease));
+        let (tell, outlook) = watch::channel(LeaseValidity::from_lease(&lease));
         let (end, ended) = oneshot::channel();
-        let (id, rests) = (lease.id(), Rests::default());
-        tokio::spawn(keep(client.clone(), lease, rests.clone(), tell, ended));
-        Ok(Self { lease: id, outlook, rests, end })
+        let (id, rests) = (lease.id(), GuardedKey::default());
+        tokio::spawn(run_renewal_loop(client.clone(), lease, rests.clone(), tell, ended));
+        Ok(Self { lease: id, outlook, rests, revoke: end })
     }
 
     pub(super) fn lease(&self) -> LeaseId {
@@ -68,7 +68,7 @@ impl LeaseRenewer {
     }
 
     /// The lease is lost, too, once `key` is no longer what it was at that revision.
-    pub(super) fn rest(&self, key: String, revision: Revision) {
+    pub(super) fn guard_key(&self, key: String, revision: Revision) {
         self.rests.get_or_init(|| (key, revision));
     }
 
@@ -94,10 +94,10 @@ impl LeaseRenewer {
     }
 
     /// Ends the lease.
-    pub(super) async fn end(self) -> Result<(), Error> {
+    pub(super) async fn revoke(self) -> Result<(), Error> {
         let (tell, ended) = oneshot::channel();
         // Where the task is gone, the lease was lost: it ends by itself.
-        match self.end.send(tell) {
+        match self.revoke.send(tell) {
             Ok(()) => ended.await.unwrap_or(Ok(())),
             Err(_) => Ok(()),
         }
@@ -105,15 +105,15 @@ impl LeaseRenewer {
 }
 
 /// Renews a lease until it is lost or released, then revokes it.
-async fn keep(
+async fn run_renewal_loop(
     client: Client,
     mut lease: Lease,
-    rests: Rests,
-    tell: watch::Sender<Outlook>,
-    mut end: oneshot::Receiver<Ended>,
+    rests: GuardedKey,
+    tell: watch::Sender<LeaseValidity>,
+    mut end: oneshot::Receiver<RevokeReplySender>,
 ) {
     let wanted = loop {
-        let (ttl, outlook) = (lease.ttl(), Outlook::of(&lease));
+        let (ttl, outlook) = (lease.ttl(), LeaseValidity::from_lease(&lease));
         let renewal = async {
             sleep_until(outlook.until - ttl + ttl / RENEWAL).await;
             renew(&client, &mut lease, &rests).await
@@ -123,7 +123,7 @@ async fn keep(
             renewed = renewal => {
                 if !renewed {
                     // The lease has expired or its guarded key is gone.
-                    tell.send_replace(Outlook { lost: true, until: Instant::now(), ..outlook });
+                    tell.send_replace(LeaseValidity { lost: true, until: Instant::now(), ..outlook });
                     end.close();
                     break end.await;
                 }
@@ -132,10 +132,10 @@ async fn keep(
         }
         // A renewal that ends this late does not count: the holder may have stopped already.
         if outlook.is_lost() {
-            tell.send_replace(Outlook { lost: true, ..outlook });
+            tell.send_replace(LeaseValidity { lost: true, ..outlook });
             break end.await;
         }
-        tell.send_replace(Outlook::of(&lease));
+        tell.send_replace(LeaseValidity::from_lease(&lease));
     };
     let id = lease.id();
     match (wanted, lease.revoke().await) {
@@ -149,10 +149,10 @@ async fn keep(
 }
 
 /// Renews the lease; false if it has expired or its guarded key is gone.
-async fn renew(client: &Client, lease: &mut Lease, rests: &Rests) -> bool {
+async fn renew(client: &Client, lease: &mut Lease, rests: &GuardedKey) -> bool {
     loop {
         let renewed = match lease.keep_alive().await {
-            Ok(()) => is_there(client, rests).await,
+            Ok(()) => guarded_key_exists(client, rests).await,
             Err(error) => Err(error),
         };
         match renewed {
@@ -165,7 +165,7 @@ async fn renew(client: &Client, lease: &mut Lease, rests: &Rests) -> bool {
 }
 
 /// Whether the guarded key is unchanged; an operator may delete a holder's key.
-async fn is_there(client: &Client, rests: &Rests) -> Result<bool, Error> {
+async fn guarded_key_exists(client: &Client, rests: &GuardedKey) -> Result<bool, Error> {
     let Some((key, revision)) = rests.get() else { return Ok(true) };
     Ok(client.get(key).await?.is_some_and(|found| found.revision == *revision))
 }
@@ -179,9 +179,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_paused_holder_sees_the_loss_at_once() {
         let after = |seconds| Instant::now() + Duration::from_secs(seconds);
-        let (_task, outlook) = watch::channel(Outlook { lost: false, until: after(8), warn_at: after(6) });
-        let mut keeper =
-            LeaseRenewer { lease: LeaseId(1), outlook, rests: Rests::default(), end: oneshot::channel().0 };
+        let (_task, outlook) =
+            watch::channel(LeaseValidity { lost: false, until: after(8), warn_at: after(6) });
+        let mut keeper = LeaseRenewer {
+            lease: LeaseId(1),
+            outlook,
+            rests: GuardedKey::default(),
+            revoke: oneshot::channel().0,
+        };
         let mut lost = pin!(keeper.lost());
         assert_eq!((&mut lost).now_or_never(), None);
         tokio::time::advance(Duration::from_secs(6)).await;

@@ -2,7 +2,7 @@
 
 use super::held::{AcquireRequest, acquire_with, try_acquire};
 use super::wait_queue::WaitQueue;
-use super::{Held, Holder, TTL_DEFAULT, fresh, whoami};
+use super::{Held, Holder, TTL_DEFAULT, linearizable_client, whoami};
 use crate::{Client, Error, Fence, LeaseId, Revision};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
@@ -28,12 +28,12 @@ impl Client {
 impl Lock {
     /// The lock of that name.
     pub fn new(client: &Client, name: &str) -> Self {
-        Self::under(client, format!("locks/{{{name}}}/"), whoami())
+        Self::with_prefix(client, format!("locks/{{{name}}}/"), whoami())
     }
 
     /// A lock with a custom key prefix and holder name.
-    pub(super) fn under(client: &Client, prefix: String, name: String) -> Self {
-        Self { client: fresh(client), prefix, ttl: TTL_DEFAULT, name }
+    pub(super) fn with_prefix(client: &Client, prefix: String, name: String) -> Self {
+        Self { client: linearizable_client(client), prefix, ttl: TTL_DEFAULT, name }
     }
 
     /// Sets how long a holder keeps the lock without renewing its lease.
@@ -51,7 +51,7 @@ impl Lock {
     /// # Errors
     /// As [`Client::get`].
     pub async fn holder(&self) -> Result<Option<Holder>, Error> {
-        Ok(self.client.get(self.key()).await?.as_ref().and_then(Holder::of))
+        Ok(self.client.get(self.key()).await?.as_ref().and_then(Holder::from_value))
     }
 
     /// The fence of the holder with this [token](Held::token), for a process that got the number from the holder.
@@ -64,7 +64,7 @@ impl Lock {
     /// # Errors
     /// Fails if the cluster is unreachable.
     pub async fn try_acquire(&self) -> Result<Option<Held>, Error> {
-        try_acquire(&self.client, &self.key(), self.ttl, |lease| self.take(lease)).await
+        try_acquire(&self.client, &self.key(), self.ttl, |lease| self.try_claim(lease)).await
     }
 
     /// Waits for the lock and acquires it.
@@ -73,16 +73,16 @@ impl Lock {
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn acquire(&self) -> Result<Held, Error> {
         let queue = WaitQueue::new(&self.prefix, self.key());
-        let aim = &AcquireRequest { queue: Some(queue.clone()), ..AcquireRequest::free(self.key()) };
+        let aim = &AcquireRequest { queue: Some(queue.clone()), ..AcquireRequest::for_key(self.key()) };
         acquire_with(&self.client, &aim.key, self.ttl, |lease| {
             queue.wait(&self.client, lease, move || {
-                Box::pin(aim.clone().take_if_absent(self.client.clone(), self.name.clone(), lease))
+                Box::pin(aim.clone().claim_if_absent(self.client.clone(), self.name.clone(), lease))
             })
         })
         .await
     }
 
-    fn take(&self, lease: LeaseId) -> BoxFuture<'static, Result<Option<(String, Revision)>, Error>> {
-        Box::pin(AcquireRequest::free(self.key()).take(self.client.clone(), self.name.clone(), lease))
+    fn try_claim(&self, lease: LeaseId) -> BoxFuture<'static, Result<Option<(String, Revision)>, Error>> {
+        Box::pin(AcquireRequest::for_key(self.key()).try_claim(self.client.clone(), self.name.clone(), lease))
     }
 }

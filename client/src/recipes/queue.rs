@@ -1,14 +1,14 @@
 //! A distributed FIFO queue.
 
 use super::held::{AcquireRequest, try_acquire};
-use super::wakeups::until_some;
-use super::{Held, TTL_DEFAULT, fresh, whoami};
+use super::wakeups::retry_on_change;
+use super::{Held, TTL_DEFAULT, linearizable_client, whoami};
 use crate::{Client, Error, Range, Record, Scan, WritePrecondition};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How often a waiter polls an empty queue if no change arrives.
-const PATIENCE: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The items read per page; the first is usually unclaimed.
 const ITEMS_AT_ONCE: u32 = 4;
@@ -24,7 +24,7 @@ pub struct Queue {
 
 /// An item that this process has claimed. Dropping it returns the item to the queue.
 #[derive(Debug)]
-pub struct Taken {
+pub struct ClaimedItem {
     /// The item.
     pub item: Vec<u8>,
     client: Client,
@@ -34,7 +34,7 @@ pub struct Taken {
 }
 
 /// An item that was unclaimed when it was read.
-struct Free {
+struct UnclaimedItem {
     key: String,
     /// The key that a worker creates to claim the item.
     claim: String,
@@ -43,8 +43,8 @@ struct Free {
     item: Vec<u8>,
 }
 
-/// See [`Queue::free`].
-struct FreeItems<'q> {
+/// See [`Queue::unclaimed_items`].
+struct UnclaimedItems<'q> {
     queue: &'q Queue,
     /// The keys of existing claims.
     claimed: BTreeSet<String>,
@@ -52,15 +52,15 @@ struct FreeItems<'q> {
     page: std::vec::IntoIter<Record>,
 }
 
-impl FreeItems<'_> {
-    async fn next(&mut self) -> Result<Option<Free>, Error> {
+impl UnclaimedItems<'_> {
+    async fn next(&mut self) -> Result<Option<UnclaimedItem>, Error> {
         loop {
             for Record { key, value, version, revision } in self.page.by_ref() {
                 let key = String::from_utf8_lossy(&key).into_owned();
-                let claim = key.replacen(&self.queue.items(), &self.queue.claims(), 1);
+                let claim = key.replacen(&self.queue.items_prefix(), &self.queue.claims_prefix(), 1);
                 if !self.claimed.contains(&claim) {
                     let expect = WritePrecondition::Exactly { version, revision };
-                    return Ok(Some(Free { key, claim, expect, item: value.to_vec() }));
+                    return Ok(Some(UnclaimedItem { key, claim, expect, item: value.to_vec() }));
                 }
             }
             let Some(page) = self.pages.next_page().await? else { return Ok(None) };
@@ -69,7 +69,7 @@ impl FreeItems<'_> {
     }
 }
 
-impl Taken {
+impl ClaimedItem {
     /// The claim on the item. If this process is disconnected for too long, it loses the claim and another worker can take
     /// the item.
     pub fn held(&mut self) -> &mut Held {
@@ -91,7 +91,7 @@ impl Taken {
 impl Queue {
     /// The queue of that name.
     pub fn new(client: &Client, name: &str) -> Self {
-        Self { client: fresh(client), prefix: format!("queues/{{{name}}}/"), ttl: TTL_DEFAULT }
+        Self { client: linearizable_client(client), prefix: format!("queues/{{{name}}}/"), ttl: TTL_DEFAULT }
     }
 
     /// Sets how long a worker keeps an item without renewing its lease.
@@ -100,11 +100,11 @@ impl Queue {
         Self { ttl, ..self }
     }
 
-    fn items(&self) -> String {
+    fn items_prefix(&self) -> String {
         format!("{}items/", self.prefix)
     }
 
-    fn claims(&self) -> String {
+    fn claims_prefix(&self) -> String {
         format!("{}taken/", self.prefix)
     }
 
@@ -113,45 +113,45 @@ impl Queue {
     /// # Errors
     /// [`Error::Indeterminate`] if the item may have been added.
     pub async fn push(&self, item: impl AsRef<[u8]>) -> Result<u64, Error> {
-        Ok(self.client.put_next(self.items(), item).await?.number)
+        Ok(self.client.put_next(self.items_prefix(), item).await?.number)
     }
 
     /// Claims the first unclaimed item, if there is one.
     ///
     /// # Errors
     /// Fails if the cluster is unreachable for a whole call deadline.
-    pub async fn try_take(&self) -> Result<Option<Taken>, Error> {
-        let mut free = self.free().await?;
-        while let Some(Free { key, claim, expect, item }) = free.next().await? {
+    pub async fn try_take(&self) -> Result<Option<ClaimedItem>, Error> {
+        let mut free = self.unclaimed_items().await?;
+        while let Some(UnclaimedItem { key, claim, expect, item }) = free.next().await? {
             let aim = AcquireRequest {
                 conditions: vec![(key.clone(), expect)],
-                ..AcquireRequest::free(claim.clone())
+                ..AcquireRequest::for_key(claim.clone())
             };
             let taken = try_acquire(&self.client, &claim, self.ttl, |lease| {
-                Box::pin(aim.take(self.client.clone(), whoami(), lease))
+                Box::pin(aim.try_claim(self.client.clone(), whoami(), lease))
             });
             if let Some(held) = taken.await? {
-                return Ok(Some(Taken { item, client: self.client.clone(), key, held }));
+                return Ok(Some(ClaimedItem { item, client: self.client.clone(), key, held }));
             }
         }
         Ok(None)
     }
 
     /// The currently unclaimed items. A race with another worker is detected when claiming.
-    async fn free(&self) -> Result<FreeItems<'_>, Error> {
-        let claims = self.client.scan(Range::prefix(self.claims())).collect(usize::MAX).await?;
+    async fn unclaimed_items(&self) -> Result<UnclaimedItems<'_>, Error> {
+        let claims = self.client.scan(Range::prefix(self.claims_prefix())).collect(usize::MAX).await?;
         let claimed = claims.iter().map(|claim| String::from_utf8_lossy(&claim.key).into_owned()).collect();
-        let range = Range { page_records: ITEMS_AT_ONCE, ..Range::prefix(self.items()) };
+        let range = Range { page_records: ITEMS_AT_ONCE, ..Range::prefix(self.items_prefix()) };
         let pages = self.client.scan(range);
-        Ok(FreeItems { queue: self, claimed, pages, page: Vec::new().into_iter() })
+        Ok(UnclaimedItems { queue: self, claimed, pages, page: Vec::new().into_iter() })
     }
 
     /// Waits for an unclaimed item and claims the first.
     ///
     /// # Errors
     /// As [`try_take`](Self::try_take).
-    pub async fn take(&self) -> Result<Taken, Error> {
-        until_some(&self.client, &self.prefix, PATIENCE, || Box::pin(self.try_take())).await
+    pub async fn take(&self) -> Result<ClaimedItem, Error> {
+        retry_on_change(&self.client, &self.prefix, POLL_INTERVAL, || Box::pin(self.try_take())).await
     }
 
     /// Removes and returns the first unclaimed item, if there is one. Cancelling the call may lose an item.
@@ -159,8 +159,8 @@ impl Queue {
     /// # Errors
     /// [`Error::Indeterminate`] if an item may have been removed.
     pub async fn try_pop(&self) -> Result<Option<Vec<u8>>, Error> {
-        let mut free = self.free().await?;
-        while let Some(Free { key, claim, expect, item }) = free.next().await? {
+        let mut free = self.unclaimed_items().await?;
+        while let Some(UnclaimedItem { key, claim, expect, item }) = free.next().await? {
             let out = self
                 .client
                 .transaction()
@@ -179,6 +179,6 @@ impl Queue {
     /// # Errors
     /// As [`try_pop`](Self::try_pop).
     pub async fn pop(&self) -> Result<Vec<u8>, Error> {
-        until_some(&self.client, &self.prefix, PATIENCE, || Box::pin(self.try_pop())).await
+        retry_on_change(&self.client, &self.prefix, POLL_INTERVAL, || Box::pin(self.try_pop())).await
     }
 }

@@ -1,8 +1,8 @@
 //! One writer, or any number of readers.
 
 use super::held::{AcquireRequest, acquire};
-use super::wakeups::until_some;
-use super::{Held, Lock, TTL_DEFAULT, fresh, whoami};
+use super::wakeups::retry_on_change;
+use super::{Held, Lock, TTL_DEFAULT, linearizable_client, whoami};
 use crate::{Client, Error, Range, WritePrecondition};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub struct RwLock {
 impl RwLock {
     /// The lock of that name.
     pub fn new(client: &Client, name: &str) -> Self {
-        Self { client: fresh(client), prefix: format!("rwlocks/{{{name}}}/"), ttl: TTL_DEFAULT }
+        Self { client: linearizable_client(client), prefix: format!("rwlocks/{{{name}}}/"), ttl: TTL_DEFAULT }
     }
 
     /// Sets how long a holder keeps the lock without renewing its lease.
@@ -27,11 +27,11 @@ impl RwLock {
     }
 
     /// The lock among writers, which keeps readers out.
-    fn writers(&self) -> Lock {
-        Lock::under(&self.client, self.prefix.clone(), whoami()).ttl(self.ttl)
+    fn writer_lock(&self) -> Lock {
+        Lock::with_prefix(&self.client, self.prefix.clone(), whoami()).ttl(self.ttl)
     }
 
-    fn readers(&self) -> String {
+    fn readers_prefix(&self) -> String {
         format!("{}readers/", self.prefix)
     }
 
@@ -40,14 +40,14 @@ impl RwLock {
     /// # Errors
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn read(&self) -> Result<Held, Error> {
-        let writer = self.writers().key();
+        let writer = self.writer_lock().key();
         acquire(&self.client, &writer, self.ttl, |lease| {
-            let key = format!("{}{lease}", self.readers());
+            let key = format!("{}{lease}", self.readers_prefix());
             let aim = AcquireRequest {
                 conditions: vec![(writer.clone(), WritePrecondition::Absent)],
-                ..AcquireRequest::free(key)
+                ..AcquireRequest::for_key(key)
             };
-            Box::pin(aim.take(self.client.clone(), whoami(), lease))
+            Box::pin(aim.try_claim(self.client.clone(), whoami(), lease))
         })
         .await
     }
@@ -58,18 +58,18 @@ impl RwLock {
     /// Fails if the cluster is unreachable for a whole call deadline.
     pub async fn write(&self) -> Result<Held, Error> {
         loop {
-            let mut held = self.writers().acquire().await?;
+            let mut held = self.writer_lock().acquire().await?;
             tokio::select! {
-                gone = self.readers_are_gone() => return gone.map(|()| held),
+                gone = self.wait_for_readers() => return gone.map(|()| held),
                 // Another writer may be first now.
                 () = held.lost() => {}
             }
         }
     }
 
-    async fn readers_are_gone(&self) -> Result<(), Error> {
-        let readers = self.readers();
-        until_some(&self.client, &readers, self.ttl, || {
+    async fn wait_for_readers(&self) -> Result<(), Error> {
+        let readers = self.readers_prefix();
+        retry_on_change(&self.client, &readers, self.ttl, || {
             let mut left = self.client.scan(Range::prefix(&readers));
             Box::pin(async move {
                 Ok(left.next_page().await?.is_none_or(|page| page.records.is_empty()).then_some(()))

@@ -2,7 +2,7 @@
 
 use super::held::{AcquireRequest, acquire_with, try_acquire};
 use super::wait_queue::{WAITERS, WaitQueue};
-use super::{Held, Holder, TTL_DEFAULT, fresh, whoami};
+use super::{Held, Holder, TTL_DEFAULT, linearizable_client, whoami};
 use crate::{Client, Error, LeaseId, Range, Record, Revision};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +20,7 @@ impl Semaphore {
     /// The semaphore `name`, with `places` permits.
     pub fn new(client: &Client, name: &str, places: u32) -> Self {
         let prefix = format!("semaphores/{{{name}}}/");
-        Self { client: fresh(client), prefix, places, ttl: TTL_DEFAULT }
+        Self { client: linearizable_client(client), prefix, places, ttl: TTL_DEFAULT }
     }
 
     /// Sets how long a holder keeps its permit without renewing its lease.
@@ -36,7 +36,7 @@ impl Semaphore {
     pub async fn acquire(&self) -> Result<Held, Error> {
         let queue = self.queue();
         acquire_with(&self.client, &self.prefix, self.ttl, |lease| {
-            queue.wait(&self.client, lease, move || Box::pin(self.take(lease)))
+            queue.wait(&self.client, lease, move || Box::pin(self.try_claim(lease)))
         })
         .await
     }
@@ -46,7 +46,7 @@ impl Semaphore {
     /// # Errors
     /// Fails if the cluster is unreachable.
     pub async fn try_acquire(&self) -> Result<Option<Held>, Error> {
-        try_acquire(&self.client, &self.prefix, self.ttl, |lease| Box::pin(self.take(lease))).await
+        try_acquire(&self.client, &self.prefix, self.ttl, |lease| Box::pin(self.try_claim(lease))).await
     }
 
     fn queue(&self) -> WaitQueue {
@@ -54,7 +54,7 @@ impl Semaphore {
     }
 
     /// The keys of the places that are held. The waiters' keys sort after them and are not read to the end.
-    async fn held_places(&self) -> Result<Vec<Record>, Error> {
+    async fn held_permits(&self) -> Result<Vec<Record>, Error> {
         let waiters = format!("{}{WAITERS}", self.prefix);
         let page_records = self.places.saturating_add(1).min(crate::PAGE_RECORDS);
         let mut pages = self.client.scan(Range { page_records, ..Range::prefix(&self.prefix) });
@@ -70,18 +70,19 @@ impl Semaphore {
         Ok(held)
     }
 
-    async fn take(&self, lease: LeaseId) -> Result<Option<(String, Revision)>, Error> {
-        let held = self.held_places().await?;
+    async fn try_claim(&self, lease: LeaseId) -> Result<Option<(String, Revision)>, Error> {
+        let held = self.held_permits().await?;
         // An earlier attempt with an unknown outcome may have acquired a permit for this lease.
-        let is_own = |record: &&Record| Holder::in_record(record).is_some_and(|holder| holder.lease == lease);
+        let is_own =
+            |record: &&Record| Holder::from_record(record).is_some_and(|holder| holder.lease == lease);
         if let Some(own) = held.iter().find(is_own) {
             return Ok(Some((String::from_utf8_lossy(&own.key).into_owned(), own.revision)));
         }
         let held: BTreeSet<&[u8]> = held.iter().map(|record| &*record.key).collect();
         let places = (0..self.places).map(|place| format!("{}{place}", self.prefix));
         for key in places.filter(|key| !held.contains(key.as_bytes())) {
-            let aim = AcquireRequest { queue: Some(self.queue()), ..AcquireRequest::free(key) };
-            let taken = aim.take(self.client.clone(), whoami(), lease).await?;
+            let aim = AcquireRequest { queue: Some(self.queue()), ..AcquireRequest::for_key(key) };
+            let taken = aim.try_claim(self.client.clone(), whoami(), lease).await?;
             if taken.is_some() {
                 return Ok(taken);
             }

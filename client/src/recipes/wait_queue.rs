@@ -8,8 +8,8 @@
 //! finds the lock free: a dead or paused predecessor does not block the queue until its lease ends.
 
 use super::keeper::RETRY_PAUSE;
-use super::wakeups::{Wakeup, Wakeups, until_some};
-use crate::{Client, Code, Error, LeaseId, Page, Watched};
+use super::wakeups::{Wakeup, Wakeups, retry_on_change};
+use crate::{Client, Code, Error, LeaseId, Page, WatchTarget};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -71,7 +71,7 @@ impl WaitQueue {
                 }
             }
         }
-        until_some(client, &self.holders, RETRY_INTERVAL, attempt).await
+        retry_on_change(client, &self.holders, RETRY_INTERVAL, attempt).await
     }
 
     /// The key whose removal moves the waiter of `key` up, and when to check it; `None` for the first waiter.
@@ -81,7 +81,10 @@ impl WaitQueue {
                 Ok(Some((farthest.to_vec(), Wakeups::polling(POLL_INTERVAL))))
             }
             Ok(Page { records, .. }) => Ok(records.first().map(|nearest| {
-                (nearest.key.to_vec(), Wakeups::watching(client, Watched::key(&nearest.key), RETRY_INTERVAL))
+                (
+                    nearest.key.to_vec(),
+                    Wakeups::watching(client, WatchTarget::key(&nearest.key), RETRY_INTERVAL),
+                )
             })),
             // An empty name puts the keys into different shards, which `last` refuses: every waiter acts as the first.
             Err(Error::Rejected { code: Code::BadRequest, .. }) => Ok(None),

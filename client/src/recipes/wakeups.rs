@@ -2,7 +2,7 @@
 //!
 //! The watch only shortens the wait. If a node refuses it (too many watches) or hangs with it, the interval still ends.
 
-use crate::{Client, Error, Watch, Watched};
+use crate::{Client, Error, Watch, WatchTarget};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use std::time::Duration;
@@ -29,9 +29,9 @@ pub(super) struct Wakeups {
 
 impl Wakeups {
     /// Wakes when the watch has started, since the keys may have changed before that, and after each change.
-    pub(super) fn watching(client: &Client, watched: Watched, interval: Duration) -> Self {
+    pub(super) fn watching(client: &Client, watched: WatchTarget, interval: Duration) -> Self {
         let changes = stream::unfold((client.clone(), watched, None), async |(client, watched, watch)| {
-            let watch = advance(&client, &watched, watch).await;
+            let watch = advance_watch(&client, &watched, watch).await;
             Some(((), (client, watched, watch)))
         });
         Self { changes: changes.boxed(), interval }
@@ -51,13 +51,13 @@ impl Wakeups {
 }
 
 /// Retries `attempt` after each change under `prefix` until it returns a value.
-pub(super) async fn until_some<'a, T>(
+pub(super) async fn retry_on_change<'a, T>(
     client: &Client,
     prefix: &str,
     patience: Duration,
     mut attempt: impl FnMut() -> BoxFuture<'a, Result<Option<T>, Error>>,
 ) -> Result<T, Error> {
-    let mut wakeups = Wakeups::watching(client, Watched::prefix(prefix), patience);
+    let mut wakeups = Wakeups::watching(client, WatchTarget::prefix(prefix), patience);
     loop {
         if let Some(taken) = attempt().await? {
             return Ok(taken);
@@ -67,7 +67,7 @@ pub(super) async fn until_some<'a, T>(
 }
 
 /// Starts the watch or waits for its next change; `None` after a failure.
-async fn advance(client: &Client, watched: &Watched, watch: Option<Watch>) -> Option<Watch> {
+async fn advance_watch(client: &Client, watched: &WatchTarget, watch: Option<Watch>) -> Option<Watch> {
     let advanced = match watch {
         None => client.watch(watched.clone()).await,
         Some(mut watch) => watch.next().await.map(|_| watch),

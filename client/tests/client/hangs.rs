@@ -3,7 +3,7 @@
 use crate::network::Network;
 use bytes::Bytes;
 use flotilla_client::{
-    Client, Config, Error, Listening, Request, Response, Transport, TransportError, Watched,
+    Client, Config, Error, Request, Response, StreamingResponse, Transport, TransportError, WatchTarget,
 };
 use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::{self, StreamExt};
@@ -115,7 +115,7 @@ impl Transport for Nodes {
         &'a self,
         address: &'a str,
         path: &'a str,
-    ) -> BoxFuture<'a, Result<Listening, TransportError>> {
+    ) -> BoxFuture<'a, Result<StreamingResponse, TransportError>> {
         Box::pin(async move {
             if !self.is_current(self.log(address, path)) {
                 pending::<()>().await;
@@ -134,7 +134,7 @@ impl Transport for Nodes {
 async fn a_watch_leaves_a_node_that_hangs() {
     for (sends_keep_alives, is_frozen) in [(true, true), (true, false), (false, true), (false, false)] {
         let (client, nodes) = Nodes::connect(sends_keep_alives, 1).await;
-        let mut watch = client.watch_from(Watched::key("k"), "t");
+        let mut watch = client.watch_from(WatchTarget::key("k"), "t");
         assert!(timeout(10 * SECOND, watch.next()).await.is_err());
         let [node] = nodes.asked("/v1/watch")[..] else { panic!("the watch left a healthy node") };
         assert_eq!(nodes.asked("/readyz").is_empty(), sends_keep_alives, "keep-alives replace probes");

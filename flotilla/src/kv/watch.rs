@@ -2,7 +2,7 @@
 
 use super::bytes;
 use super::format::JsonPair;
-use client::{Change, ChangeKind, Client, Watched};
+use client::{Change, ChangeKind, Client, WatchTarget};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, field, write_bytes, write_line};
@@ -36,8 +36,8 @@ pub(super) struct Args {
 
 pub(super) async fn run(client: &Client, output: OutputFormat, args: Args) -> Result<(), Failure> {
     let watched = match (args.key, args.prefix) {
-        (Some(key), _) => Watched::key(bytes(key)),
-        (None, prefix) => Watched::prefix(bytes(prefix.unwrap_or_default())),
+        (Some(key), _) => WatchTarget::key(bytes(key)),
+        (None, prefix) => WatchTarget::prefix(bytes(prefix.unwrap_or_default())),
     };
     let watched = if args.keys_only { watched } else { watched.with_values() };
     let mut watch = match args.from {

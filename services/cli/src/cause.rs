@@ -2,7 +2,7 @@
 
 use crate::credentials;
 use crate::remedy::Remedy;
-use client::Misfit;
+use client::TlsMismatch;
 use reqwest::StatusCode;
 use serde::Serialize;
 use std::error::Error as _;
@@ -33,7 +33,7 @@ impl Cause {
 
     /// The cause, if the response is that of a TLS port to plain HTTP.
     pub fn https_required(status: StatusCode, body: &[u8]) -> Option<Self> {
-        Misfit::of_response(status.as_u16(), body).map(Self::from)
+        TlsMismatch::of_response(status.as_u16(), body).map(Self::from)
     }
 
     /// The reason with its advice, if any.
@@ -45,8 +45,8 @@ impl Cause {
     }
 }
 
-impl From<Misfit> for Cause {
-    fn from(misfit: Misfit) -> Self {
+impl From<TlsMismatch> for Cause {
+    fn from(misfit: TlsMismatch) -> Self {
         Self { why: misfit.to_string(), remedy: Remedy::of_setting(misfit.setting()) }
     }
 }

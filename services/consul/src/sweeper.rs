@@ -9,7 +9,7 @@ use crate::locks::{EndedSession, release_orphans};
 use crate::session_checks::{SessionCheck, is_healthy};
 use crate::session_record::{self, SESSIONS, Session};
 use crate::state::State;
-use client::{Change, ChangeKind, Client, Watched};
+use client::{Change, ChangeKind, Client, WatchTarget};
 use service_registry::{CheckId, MirrorCursor};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -40,7 +40,7 @@ pub(crate) async fn sweep(state: &State) -> Result<(), Refusal> {
 
 /// Makes a full pass, then follows changes until the next one is due.
 async fn sweep_from_listing(state: &State, keys: &Client) -> Result<(), Refusal> {
-    let mut watch = keys.watch(Watched::prefix(SESSIONS).with_values()).await?;
+    let mut watch = keys.watch(WatchTarget::prefix(SESSIONS).with_values()).await?;
     let (mut registry_changes, mut cursor) = (state.catalogue.changes(), MirrorCursor::default());
     let (mut dependents, count) = list(keys).await?;
     let next_pass = Instant::now() + PASS_INTERVAL_MIN.max(PASS_INTERVAL_PER_SESSION.saturating_mul(count));

@@ -333,6 +333,6 @@ impl Store {
 
     /// Watches all job records.
     pub(crate) async fn watch(&self) -> Result<client::Watch, Error> {
-        self.space.watch(client::Watched::prefix(JOBS)).await
+        self.space.watch(client::WatchTarget::prefix(JOBS)).await
     }
 }

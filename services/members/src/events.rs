@@ -2,7 +2,7 @@
 
 use crate::HEARD;
 use axum::response::sse::Event;
-use client::{Change, ChangeKind, Client, Error, Version, Watch, Watched};
+use client::{Change, ChangeKind, Client, Error, Version, Watch, WatchTarget};
 use serde_json::json;
 use tokio::sync::{Mutex, broadcast};
 
@@ -25,7 +25,7 @@ impl SharedEvents {
                 return Ok(receiver);
             }
         }
-        let watch = client.watch(Watched::prefix(HEARD)).await?;
+        let watch = client.watch(WatchTarget::prefix(HEARD)).await?;
         let (sender, receiver) = broadcast::channel(EVENTS_UNREAD_MAX);
         *running = Some(sender.downgrade());
         tokio::spawn(forward(watch, sender));

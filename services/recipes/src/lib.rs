@@ -24,7 +24,7 @@ mod records;
 
 pub use anywhere::look_anywhere;
 pub use client::recipes::{
-    Barrier, Claim, Election, Held, Holder, Lock, Queue, RwLock, Semaphore, TTL_DEFAULT, Taken, claims,
+    Barrier, Claim, ClaimedItem, Election, Held, Holder, Lock, Queue, RwLock, Semaphore, TTL_DEFAULT, claims,
     whoami,
 };
 pub use clock::now_ms;
@@ -37,6 +37,10 @@ pub use mirror::{Mirror, Mirrored};
 pub use records::{bad_request, from_json, or_empty, scan_prefix, to_hex, to_json};
 
 use client::{Client, Consistency};
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::ClaimedItem as Taken;
 
 /// The same client with linearizable reads.
 fn fresh(client: &Client) -> Client {

@@ -4,7 +4,7 @@ use crate::check_id::Subject;
 use crate::instance::{Entry, Instance};
 use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, key, section_prefix, service_prefixes};
 use crate::program::{Gathering, Item, Program, Snapshot};
-use client::{Client, Code, Error, LeaseId, Record, Transaction, Value, Watch, Watched};
+use client::{Client, Code, Error, LeaseId, Record, Transaction, Value, Watch, WatchTarget};
 use futures_util::future::select_all;
 use service_recipes::{bad_request, or_empty, scan_prefix};
 use std::time::Duration;
@@ -209,7 +209,7 @@ impl Registry {
     /// As [`Client::watch`].
     pub async fn watch(&self, service: &str) -> Result<Watch, Error> {
         let [instances, ..] = service_prefixes(service)?;
-        self.client.watch(Watched::prefix(instances)).await
+        self.client.watch(WatchTarget::prefix(instances)).await
     }
 
     async fn under(&self, prefix: String) -> Result<Vec<Instance>, Error> {

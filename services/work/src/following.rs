@@ -6,7 +6,7 @@
 use crate::names::{self, Part};
 use crate::order::Known;
 use crate::record::{Begun, Record};
-use client::{Change, ChangeKind, Client, Code, Error, Record as Found, Watched};
+use client::{Change, ChangeKind, Client, Code, Error, Record as Found, WatchTarget};
 use parking_lot::Mutex;
 use serde_json::Value;
 use service_recipes::{from_json, scan_prefix};
@@ -247,7 +247,7 @@ async fn follow(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Erro
 }
 
 async fn follow_once(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Result<Infallible, Error> {
-    let mut watch = client.watch(Watched::prefix(names::states(job)).with_values()).await?;
+    let mut watch = client.watch(WatchTarget::prefix(names::states(job)).with_values()).await?;
     let mut is_listed = false;
     loop {
         if !is_listed {

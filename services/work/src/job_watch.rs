@@ -3,7 +3,7 @@
 
 use crate::SPACE;
 use crate::names::{self, Part};
-use client::{Changes, Client, Code, Error, Watched};
+use client::{Changes, Client, Code, Error, WatchTarget};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -50,7 +50,7 @@ impl JobWatch {
     }
 
     async fn follow_once(&self, space: &Client, prefix: &str) -> Result<Infallible, Error> {
-        let mut watch = space.watch(Watched::prefix(names::states_of_jobs(prefix))).await?;
+        let mut watch = space.watch(WatchTarget::prefix(names::states_of_jobs(prefix))).await?;
         // Any job may have changed while no watch was open.
         self.notify(&Changes { changes: Vec::new(), compacted: true });
         loop {

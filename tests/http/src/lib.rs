@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use client::{
-    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, Listening, REQUEST_ID_HEADER, Request, Response,
-    Transport, TransportError,
+    BATCH_CONTENT_TYPE, EPOCH_HEADER, FORWARDED_HEADER, REQUEST_ID_HEADER, Request, Response,
+    StreamingResponse, Transport, TransportError,
 };
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt};
@@ -214,7 +214,7 @@ impl Transport for Http {
         &'a self,
         address: &'a str,
         path: &'a str,
-    ) -> BoxFuture<'a, Result<Listening, TransportError>> {
+    ) -> BoxFuture<'a, Result<StreamingResponse, TransportError>> {
         Box::pin(async move {
             let (address, path) = (address.to_owned(), path.to_owned());
             let message =

@@ -14,7 +14,7 @@ use crate::position::{KeysAt, Listing, Mark};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use client::{Change, ChangeKind, Client, Error, Range, Watch, Watched};
+use client::{Change, ChangeKind, Client, Error, Range, Watch, WatchTarget};
 use service_work::Trouble;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -170,8 +170,8 @@ impl Keys {
     }
 }
 
-fn watched(prefix: &str) -> Watched {
-    Watched::prefix(prefix).with_values()
+fn watched(prefix: &str) -> WatchTarget {
+    WatchTarget::prefix(prefix).with_values()
 }
 
 fn value(key: &[u8], bytes: Bytes, revision: u64) -> Record {

@@ -1,7 +1,7 @@
 //! One of three nodes freezes, or its disk stalls: no waiting client is delayed by more than three seconds.
 
 use crate::cluster::{Cluster, ClusterShape, PATIENCE};
-use client::{Client, Watched};
+use client::{Client, WatchTarget};
 use futures_util::future::join_all;
 use hyper::Method;
 use kvserver::NodeConfig;
@@ -124,7 +124,7 @@ async fn write(client: &Client) -> Vec<Instant> {
 
 /// When each change arrived.
 async fn watch(client: &Client) -> Vec<Instant> {
-    let (mut watch, mut heard) = (client.watch(Watched::key("log")).await.unwrap(), Vec::new());
+    let (mut watch, mut heard) = (client.watch(WatchTarget::key("log")).await.unwrap(), Vec::new());
     while heard.len() < ROUNDS {
         heard.extend(watch.next().await.unwrap().changes.iter().map(|_| Instant::now()));
     }
