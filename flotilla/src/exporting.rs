@@ -58,7 +58,7 @@ impl Exporting {
 }
 
 fn collector(url: Url) -> Result<HttpCollector, reqwest::Error> {
-    let client = service_host::web().redirect(Policy::none()).build()?;
+    let client = service_host::external_http_client().redirect(Policy::none()).build()?;
     Ok(HttpCollector::new(client, url))
 }
 

@@ -77,12 +77,12 @@ impl StartupWaits {
 
     /// Why a request to an endpoint of `services`, which have been started, would fail.
     pub(crate) fn missing_endpoints(&mut self, services: &Services) -> Option<String> {
-        let closed: Vec<String> = services.closed_doors().iter().map(describe_closed).collect();
+        let closed: Vec<String> = services.closed_listeners().iter().map(describe_closed).collect();
         if !closed.is_empty() {
             return Some(closed.join(", "));
         }
         let may_load = self.doors_open_at.get_or_insert_with(Instant::now).elapsed() < LOADING_WAIT_MAX;
-        let loading = services.loading();
+        let loading = services.loading_services();
         (may_load && !loading.is_empty())
             .then(|| format!("services are loading their state: {}", loading.join(", ")))
     }

@@ -236,7 +236,7 @@ async fn announce(node: &Running) -> Infallible {
     node.readiness.explain(None);
     node.open_endpoints().await;
     tracing::info!(node = %id, "node is ready");
-    let loading = node.services.loading();
+    let loading = node.services.loading_services();
     if node.reaches(Level::SPACES).now_or_never().is_some() && !loading.is_empty() {
         tracing::warn!(node = %id, "these services have not loaded their state yet: {}", loading.join(", "));
     }

@@ -2,7 +2,7 @@
 //! and custom settings; nothing here names a service.
 
 use crate::services;
-use service_host::{CustomSetting, DoorSettings, Settings};
+use service_host::{CustomSetting, ListenerSettings, Settings};
 use std::collections::BTreeMap;
 
 /// By service name: the common settings, and the custom ones.
@@ -27,7 +27,7 @@ impl Services {
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (&str, &str)> {
         let on = self.0.iter().filter(|(_, settings)| settings.is_enabled);
         on.flat_map(|(name, settings)| {
-            let doors = settings.doors.iter().flat_map(DoorSettings::addresses);
+            let doors = settings.doors.iter().flat_map(ListenerSettings::addresses);
             doors.map(|(_, address)| (name.as_str(), address))
         })
     }
@@ -35,7 +35,7 @@ impl Services {
     /// Checks the values alone; the message starts with the path of the offending field.
     pub(super) fn validate(&self) -> Result<(), String> {
         for (name, settings) in &self.0 {
-            let doors = settings.doors.iter().map(DoorSettings::validate);
+            let doors = settings.doors.iter().map(ListenerSettings::validate);
             let custom = self.1.get(name).into_iter().flatten().map(CustomSetting::validate);
             doors
                 .chain(custom)
@@ -58,7 +58,7 @@ mod tests {
         let flags = ["services.sample.enabled=true".to_owned()];
         let (config, _) = load(None, &Layers { environment, flags: &flags }).expect("good settings");
         let (sample, default) = (&config.services.0["sample"], &Services::default().0["sample"]);
-        let doors = default.doors.clone().map(|doors| DoorSettings { connections_max: 7, ..doors });
+        let doors = default.doors.clone().map(|doors| ListenerSettings { connections_max: 7, ..doors });
         assert_eq!(*sample, Settings { is_enabled: true, doors });
         assert_eq!(config.services.addresses().collect::<Vec<_>>(), [("sample", "127.0.0.1:7301")]);
     }

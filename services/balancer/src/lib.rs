@@ -46,7 +46,7 @@ use balancer::Balancer;
 use caller::Caller;
 use proxy::{Announced, announced};
 use service_host::{
-    Connection, Door, Failure, Host, Page, Parts, Right, Service, Settings, Task, with_state,
+    Connection, Failure, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state,
 };
 use service_http1::Wire;
 use std::sync::Arc;
@@ -99,7 +99,8 @@ impl Service for Balance {
         let table = with_state(&balancer, async |balancer, _| balancer.keep_table().await);
         let checks = with_state(&balancer, async |balancer, _| balancer.check().await);
         let serving = balancer.clone();
-        let http = Door::tcp("http", Right::Read, move |_, connection| serve(serving.clone(), connection));
+        let http =
+            Listener::tcp("http", Right::Read, move |_, connection| serve(serving.clone(), connection));
         let mut parts = Parts::new()
             .routes(routes::routes(&balancer))
             .task(Task::on_every_node("config", config))
@@ -109,7 +110,7 @@ impl Service for Balance {
             .door(http.for_the_public());
         for port in PORTS.into_iter().filter(|port| host.names_door(port)) {
             let balancer = balancer.clone();
-            let door = Door::tcp(port, Right::Read, move |_, connection| {
+            let door = Listener::tcp(port, Right::Read, move |_, connection| {
                 let balancer = balancer.clone();
                 async move { tcp::serve(&balancer, port, connection).await }
             });

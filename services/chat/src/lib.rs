@@ -21,7 +21,7 @@ mod rooms;
 mod socket;
 
 use rooms::Rooms;
-use service_host::{Door, Host, Page, Parts, Right, Routes, Service, Settings, Task, with_state};
+use service_host::{Host, Listener, Page, Parts, Right, Routes, Service, Settings, Task, with_state};
 use std::sync::Arc;
 
 /// Creates the service for the binary's catalog.
@@ -67,7 +67,7 @@ impl Service for Chat {
         Parts::new()
             .routes(routes)
             .site(Routes::new().route("GET /chat", Right::Read, page::show, "getPage", "The chat page"))
-            .door(Door::tcp("lines", Right::Write, move |_, connection| {
+            .door(Listener::tcp("lines", Right::Write, move |_, connection| {
                 lines::talk(rooms.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))

@@ -17,7 +17,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use client::Node;
 use serde_json::{Value, json};
-use service_host::{DoorRoutes, Visitor};
+use service_host::{HttpPeer, ListenerRoutes};
 use service_registry::{Program, Snapshot, Status, without_brackets};
 
 /// The Consul version that this API imitates.
@@ -27,8 +27,8 @@ const VERSION: &str = "1.21.0";
 const MEMBER_ALIVE: u8 = 1;
 const MEMBER_FAILED: u8 = 4;
 
-pub(crate) fn routes() -> DoorRoutes<State> {
-    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent")
+pub(crate) fn routes() -> ListenerRoutes<State> {
+    ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent")
         .route("GET /v1/agent/self", this, "Read the agent's configuration")
         .route("GET /v1/agent/members", members, "List the cluster's nodes")
         .route("GET /v1/agent/health/service/name/{*name}", health_by_name, "Aggregate a service's health")
@@ -139,7 +139,7 @@ fn member(node: &Node, known: &Snapshot, suffix: &str) -> Value {
     })
 }
 
-async fn this(state: State, visitor: Visitor) -> Result<Json<Value>, Refusal> {
+async fn this(state: State, visitor: HttpPeer) -> Result<Json<Value>, Refusal> {
     let known = state.known(Of::All).await?;
     let checks =
         known.programs.iter().filter(|program| node_of(program) == NODE).map(|program| program.checks.len());

@@ -14,16 +14,16 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::Path;
 use serde_json::{Value, json};
-use service_host::DoorRoutes;
+use service_host::ListenerRoutes;
 use service_registry::{Check, CheckSpec, Finding, Status, Subject};
 
-pub(crate) fn routes() -> DoorRoutes<State> {
+pub(crate) fn routes() -> ListenerRoutes<State> {
     let set = |status: Status| {
         async move |state: State, caller: Caller, Path(id): Path<String>, asked: Asked| {
             report(&state, &caller, &id, Finding::new(status, asked.get("note").unwrap_or_default())).await
         }
     };
-    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent/check")
+    ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent/check")
         .route("PUT /v1/agent/maintenance", node_maintenance, "Start or end maintenance")
         .route("GET /v1/agent/checks", checks, "List the caller's checks")
         .route("PUT /v1/agent/check/register", register, "Register a check")

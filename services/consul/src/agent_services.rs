@@ -19,14 +19,14 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use client::Error;
 use serde_json::{Map, Value, json};
-use service_host::DoorRoutes;
+use service_host::ListenerRoutes;
 use service_registry::{
     CheckSpec, MACHINE_FIELD, MirrorCursor, Program, Registration, Subject, is_owner_conflict, machine_at,
 };
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) fn routes() -> DoorRoutes<State> {
-    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent/service")
+pub(crate) fn routes() -> ListenerRoutes<State> {
+    ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent/service")
         .route("GET /v1/agent/services", services, "List the caller's services")
         .route("GET /v1/agent/service/{*id}", service, "Read a service")
         .route("PUT /v1/agent/service/register", register, "Register a service")

@@ -9,7 +9,7 @@ use crate::state::State;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use serde_json::{Map, Value};
-use service_host::{Host, Visitor};
+use service_host::{Host, HttpPeer};
 use service_registry::{MACHINE_FIELD, machine_at, without_brackets};
 use std::net::IpAddr;
 use tokio::net::lookup_host;
@@ -40,7 +40,7 @@ impl FromRequestParts<State> for Caller {
     type Rejection = Refusal;
 
     async fn from_request_parts(parts: &mut Parts, state: &State) -> Result<Self, Refusal> {
-        let visitor = parts.extensions.get::<Visitor>().expect("the host names the peer of each request");
+        let visitor = parts.extensions.get::<HttpPeer>().expect("the host names the peer of each request");
         let address = visitor.peer.ip().to_canonical();
         let mut node = machine_at(&address.to_string());
         if node == NODE {

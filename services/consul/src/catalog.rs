@@ -9,13 +9,13 @@ use crate::state::{Of, State};
 use axum::Json;
 use axum::extract::Path;
 use serde_json::{Value, json};
-use service_host::{DoorRoutes, Visitor};
+use service_host::{HttpPeer, ListenerRoutes};
 use service_registry::{Program, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-pub(crate) fn routes() -> DoorRoutes<State> {
-    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/catalog")
+pub(crate) fn routes() -> ListenerRoutes<State> {
+    ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/catalog")
         .route("GET /v1/catalog/datacenters", async || Json([DATACENTER]), "List the one datacenter")
         .route("GET /v1/catalog/nodes", all_nodes, "List the nodes")
         .route("GET /v1/catalog/services", services, "List the services")
@@ -25,7 +25,12 @@ pub(crate) fn routes() -> DoorRoutes<State> {
         .route("GET /v1/catalog/node-services/{*node}", services_of_node, "List a node's services")
 }
 
-async fn all_nodes(state: State, visitor: Visitor, caller: Caller, asked: Asked) -> Result<Indexed, Refusal> {
+async fn all_nodes(
+    state: State,
+    visitor: HttpPeer,
+    caller: Caller,
+    asked: Asked,
+) -> Result<Indexed, Refusal> {
     let tell = |known: &Snapshot| {
         let mut names: Vec<&str> =
             nodes(known).filter(|name| has_meta(&asked, name, known) && !is_for_peer(&asked)).collect();
@@ -36,7 +41,7 @@ async fn all_nodes(state: State, visitor: Visitor, caller: Caller, asked: Asked)
 }
 
 /// Lists every service with its tags, including the `consul` service of Consul's own servers.
-async fn services(state: State, visitor: Visitor, asked: Asked) -> Result<Indexed, Refusal> {
+async fn services(state: State, visitor: HttpPeer, asked: Asked) -> Result<Indexed, Refusal> {
     let tell = |known: &Snapshot| {
         let programs = known.programs.iter().filter(|program| is_asked_for(&asked, program, known));
         let rows = programs.map(|program| catalog_service(program, known, visitor.local.ip()));
@@ -59,7 +64,7 @@ async fn services(state: State, visitor: Visitor, asked: Asked) -> Result<Indexe
 
 async fn service(
     state: State,
-    visitor: Visitor,
+    visitor: HttpPeer,
     caller: Caller,
     Path(service): Path<String>,
     asked: Asked,
@@ -82,7 +87,7 @@ fn shown(
 
 async fn of_node(
     state: State,
-    visitor: Visitor,
+    visitor: HttpPeer,
     Path(name): Path<String>,
     asked: Asked,
 ) -> Result<Indexed, Refusal> {
@@ -96,7 +101,7 @@ async fn of_node(
 
 async fn services_of_node(
     state: State,
-    visitor: Visitor,
+    visitor: HttpPeer,
     Path(name): Path<String>,
     asked: Asked,
 ) -> Result<Indexed, Refusal> {

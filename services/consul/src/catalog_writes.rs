@@ -14,11 +14,11 @@ use crate::state::{Of, State};
 use axum::Json;
 use axum::body::Bytes;
 use serde_json::{Map, Value, json};
-use service_host::DoorRoutes;
+use service_host::ListenerRoutes;
 use service_registry::{CheckSpec, Program, Registration, Snapshot, Subject, without_brackets};
 
-pub(crate) fn routes() -> DoorRoutes<State> {
-    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/catalog")
+pub(crate) fn routes() -> ListenerRoutes<State> {
+    ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/catalog")
         .route("PUT /v1/catalog/register", register, "Register a node, service or check")
         .route("PUT /v1/catalog/deregister", deregister, "Deregister a node, service or check")
 }

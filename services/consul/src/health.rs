@@ -9,11 +9,11 @@ use crate::rows::{
 use crate::state::{Of, State};
 use axum::extract::Path;
 use serde_json::{Value, json};
-use service_host::{DoorRoutes, Visitor};
+use service_host::{HttpPeer, ListenerRoutes};
 use service_registry::{Program, Snapshot, Status};
 
-pub(crate) fn routes() -> DoorRoutes<State> {
-    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/health")
+pub(crate) fn routes() -> ListenerRoutes<State> {
+    ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/health")
         .route("GET /v1/health/service/{*service}", service, "List instances with their checks")
         .route("GET /v1/health/connect/{*service}", nobody, "Always empty: there is no service mesh")
         .route("GET /v1/health/ingress/{*service}", nobody, "Always empty: there are no gateways")
@@ -103,7 +103,7 @@ pub(crate) fn has_meta(asked: &Asked, node: &str, known: &Snapshot) -> bool {
 
 async fn service(
     state: State,
-    visitor: Visitor,
+    visitor: HttpPeer,
     caller: Caller,
     Path(service): Path<String>,
     asked: Asked,

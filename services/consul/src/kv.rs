@@ -14,7 +14,7 @@ use axum::http::StatusCode;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
 use client::{Client, Consistency};
-use service_host::DoorRoutes;
+use service_host::ListenerRoutes;
 use std::time::Duration;
 use tokio::time::{timeout, timeout_at};
 
@@ -27,8 +27,8 @@ const REMOVED_AT_ONCE: usize = 500;
 /// How long a stale read waits for the leader before it tries any replica.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) fn routes() -> DoorRoutes<State> {
-    let mut routes = DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/kv")
+pub(crate) fn routes() -> ListenerRoutes<State> {
+    let mut routes = ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/kv")
         .route("GET /v1/kv/{*key}", read, "Read a key, or the keys below it")
         .route("PUT /v1/kv/{*key}", write, "Write, lock or unlock a key")
         .route("DELETE /v1/kv/{*key}", remove, "Delete a key, or the keys below it");

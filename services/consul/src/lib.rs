@@ -44,7 +44,7 @@ mod waiters;
 use axum::http::Uri;
 use axum::middleware::from_fn;
 use axum::routing::any;
-use service_host::{Door, DoorRoutes, Host, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{Host, Listener, ListenerRoutes, Parts, Right, Service, Settings, Task, with_state};
 use state::State;
 
 /// The idle timeout of a connection, in ms: longer than a blocking query can wait.
@@ -93,11 +93,11 @@ impl Service for Consul {
             // The watch resumes from its token and decides nothing; a restart would wake every blocking query.
             .task(Task::on_every_node("watch", watch).surviving_pauses())
             .task(Task::on_one_node("sessions", sweep))
-            .door(Door::documented_http("http", Right::Write, routes(state)))
+            .door(Listener::documented_http("http", Right::Write, routes(state)))
     }
 }
 
-fn routes(state: State) -> DoorRoutes<()> {
+fn routes(state: State) -> ListenerRoutes<()> {
     let unknown = any(async |uri: Uri| answer::Refusal::unknown_path(uri.path()));
     agent::routes()
         .merge(agent_checks::routes())

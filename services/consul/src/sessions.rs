@@ -15,12 +15,12 @@ use axum::body::Bytes;
 use axum::extract::Path;
 use client::{Client, Error, LeaseId};
 use serde_json::{Value, json};
-use service_host::DoorRoutes;
+use service_host::ListenerRoutes;
 use service_registry::Status;
 use tokio::time::timeout_at;
 
-pub(crate) fn routes() -> DoorRoutes<State> {
-    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/session")
+pub(crate) fn routes() -> ListenerRoutes<State> {
+    ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/session")
         .route("PUT /v1/session/create", create, "Create a session")
         .route("PUT /v1/session/destroy/{id}", destroy, "Destroy a session")
         .route("PUT /v1/session/renew/{id}", renew, "Renew a session's TTL")

@@ -5,12 +5,12 @@ use crate::state::State;
 use axum::Json;
 use axum::http::StatusCode;
 use client::GroupId;
-use service_host::DoorRoutes;
+use service_host::ListenerRoutes;
 
-pub(crate) fn routes() -> DoorRoutes<State> {
+pub(crate) fn routes() -> ListenerRoutes<State> {
     let greeting = "flotilla answers here for Consul: see /v1/catalog/services\n";
     let no_acl = async || Refusal::new(StatusCode::UNAUTHORIZED, "ACL support disabled");
-    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/status")
+    ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/status")
         .route("GET /", greeting, "Say what this port is")
         .route("GET /v1/status/leader", leader, "Read the address of the controller's leader")
         .route("GET /v1/status/peers", peers, "List the nodes' addresses")

@@ -14,14 +14,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::Revision;
 use serde_json::{Value, json};
-use service_host::DoorRoutes;
+use service_host::ListenerRoutes;
 
 /// Consul's limits for one transaction.
 const OPERATIONS_MAX: usize = 128;
 const BODY_BYTES_MAX: usize = 512 << 10;
 
-pub(crate) fn routes() -> DoorRoutes<State> {
-    DoorRoutes::new("https://developer.hashicorp.com/consul/api-docs/txn")
+pub(crate) fn routes() -> ListenerRoutes<State> {
+    ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/txn")
         .route("PUT /v1/txn", apply, "Apply operations on keys atomically")
         .map(|router| router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
 }

@@ -14,7 +14,7 @@ mod question;
 mod zone;
 
 use service_host::{
-    Connection, Datagram, Door, Failure, Host, Parts, Right, Service, Settings, Task, with_state,
+    Connection, Datagram, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
 };
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -54,13 +54,13 @@ impl Service for Dns {
         let (by_datagram, by_connection) = (zone.clone(), zone.clone());
         let servers = with_state(&zone, async |zone, host| zone.follow_servers(&host).await);
         let follow = with_state(&zone, async |zone, host| zone.follow(&host).await);
-        let tcp = Door::tcp("tcp", Right::Read, move |host, connection| {
+        let tcp = Listener::tcp("tcp", Right::Read, move |host, connection| {
             talk(by_connection.clone(), host, connection)
         });
         Parts::new()
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("servers", servers))
-            .door(Door::udp("udp", Right::Read, move |host, datagram| {
+            .door(Listener::udp("udp", Right::Read, move |host, datagram| {
                 answer(by_datagram.clone(), host, datagram)
             }))
             .door(tcp.for_the_public())

@@ -1,7 +1,7 @@
 //! Runs a service's axum handler for the node, which has already checked the caller's permission and its own limits.
 
 use crate::host::Host;
-use crate::supervisor::caught;
+use crate::supervisor::catch_panic;
 use crate::unread_input::AcceptedInput;
 use access::Caller;
 use axum::body::{Body, Bytes, HttpBody, to_bytes};
@@ -41,22 +41,22 @@ impl<T: JsonSchema> DocumentedInput for JsonBody<T> {
 
 /// The settings of one route.
 #[derive(Clone, Copy)]
-pub(crate) struct Adapter {
+pub(crate) struct HandlerAdapter {
     pub(crate) input: AcceptedInput,
     pub(crate) body_bytes_max: usize,
     /// Replaces the handler's 200.
     pub(crate) status: StatusCode,
 }
 
-impl Adapter {
+impl HandlerAdapter {
     pub(crate) fn wrap(self, handler: MethodRouter<Host>, host: &Host) -> MethodRouter {
-        handler.route_layer(from_fn_with_state((host.clone(), self), run)).with_state(host.clone())
+        handler.route_layer(from_fn_with_state((host.clone(), self), run_handler)).with_state(host.clone())
     }
 }
 
 /// Bounds the body, and runs the handler as the caller's principal. A panic fails only this request.
-async fn run(
-    State((host, adapter)): State<(Host, Adapter)>,
+async fn run_handler(
+    State((host, adapter)): State<(Host, HandlerAdapter)>,
     Extension(caller): Extension<Caller>,
     request: Request,
     next: Next,
@@ -71,7 +71,7 @@ async fn run(
     DefaultBodyLimit::disable().apply(&mut request);
     let request = adapter.input.check(request).await?;
     let principal = host.principal_of_request(&caller, request.method());
-    let response = caught(async { Ok(Principal::scope(principal, next.run(request)).await) }).await;
+    let response = catch_panic(async { Ok(Principal::scope(principal, next.run(request)).await) }).await;
     let mut response = response.map_err(|panic| {
         tracing::error!(node = %host.node(), service = host.name(), "request failed: {panic}");
         Error::unknown(Code::Internal, "the service failed over this request")

@@ -19,11 +19,11 @@ pub use monitor::{CLOCK_PATH, ClockSkew, NodeClock};
 
 use crate::environment::Environment;
 use crate::pause::PauseDetector;
-use anchor::{Anchor, AnchorStore, StoredAnchor};
+use anchor::{AnchorStore, ClockAnchor, StoredAnchor};
 use client::{Client, ClusterTime, Error, TimeSource};
-use estimate::{Reading, TimeEstimate, VALIDITY};
+use estimate::{ClockReading, TimeEstimate, VALIDITY};
 use futures_util::future::BoxFuture;
-use majority::WallRange;
+use majority::WallTimeBounds;
 use monitor::{ClockMonitor, PollWait};
 use parking_lot::Mutex;
 use proto::NodeId;
@@ -73,7 +73,7 @@ pub(crate) struct ClusterClock {
 struct ReadingCache {
     estimate: Option<TimeEstimate>,
     /// The newest reading, and its anchor.
-    last: Option<(Anchor, Reading)>,
+    last: Option<(ClockAnchor, ClockReading)>,
     /// The count of pauses when that reading began. It is not used after another.
     pause_count: u64,
     /// The number of the refresh that took it.
@@ -156,10 +156,10 @@ impl ClusterClock {
         let usable =
             stored.anchor.zip(reading).filter(|(anchor, reading)| !self.is_rewound(*anchor, *reading));
         let Some((anchor, reading)) = usable else {
-            return self.anchor_anew(stored).await;
+            return self.reanchor(stored).await;
         };
         let Some(reading) = self.correct_wall_time(stored, anchor, reading).await else { return Ok(()) };
-        self.remember(anchor, reading, pause_count);
+        self.cache_reading(anchor, reading, pause_count);
         if anchor.is_due_for_renewal(reading.time.earliest_ms()) {
             self.store.create(stored, reading, anchor.follows_wall_time).await?;
         } else if anchor.follows_wall_time && self.monitor.has_old_builds() == Some(false) {
@@ -169,9 +169,9 @@ impl ClusterClock {
     }
 
     /// The stored anchor, and the time by its lease. Both are read at once as long as the anchor stays the same.
-    async fn load_and_read(&self) -> Result<(StoredAnchor, Option<Reading>), Error> {
+    async fn load_and_read(&self) -> Result<(StoredAnchor, Option<ClockReading>), Error> {
         let addresses = self.monitor.addresses();
-        let read = async |anchor: Option<Anchor>| match anchor {
+        let read = async |anchor: Option<ClockAnchor>| match anchor {
             Some(anchor) => self.store.read(anchor, &addresses).await,
             None => Ok(None),
         };
@@ -182,7 +182,7 @@ impl ClusterClock {
     }
 
     /// Whether a caller has kept the clock's lease alive, which turns the clock back to the lease's start.
-    fn is_rewound(&self, anchor: Anchor, reading: Reading) -> bool {
+    fn is_rewound(&self, anchor: ClockAnchor, reading: ClockReading) -> bool {
         self.cache.lock().last.is_some_and(|(before, last)| {
             before.has_lease_of(anchor)
                 && reading.time.latest_ms().saturating_add(REWIND_MS_MAX) < last.time.earliest_ms()
@@ -190,7 +190,7 @@ impl ClusterClock {
     }
 
     /// Starts the clock at the wall time. If only its lease is gone, as after a restore, the clock keeps its offset.
-    async fn anchor_anew(&self, stored: StoredAnchor) -> Result<(), Error> {
+    async fn reanchor(&self, stored: StoredAnchor) -> Result<(), Error> {
         // Another node may have corrected the stored offset by a clock that was turned back.
         let last = self
             .cache
@@ -203,20 +203,20 @@ impl ClusterClock {
         let time_ms = ClusterTime::new(0, 0, offset_ms).to_cluster_ms(wall.low_ms);
         let follows_wall_time = offset_ms == 0 && self.monitor.has_old_builds() == Some(true);
         self.store
-            .create(stored, Reading::between(wall.at, wall.at, time_ms, offset_ms), follows_wall_time)
+            .create(stored, ClockReading::between(wall.at, wall.at, time_ms, offset_ms), follows_wall_time)
             .await
     }
 
     /// The majority's wall time, or this node's if the others are unreachable by HTTP.
-    async fn agreed_wall_time(&self) -> WallRange {
+    async fn agreed_wall_time(&self) -> WallTimeBounds {
         for _ in 0..START_POLLS_MAX {
             self.monitor.poll(PollWait::All).await;
-            if let Some(agreed) = self.monitor.agreed() {
+            if let Some(agreed) = self.monitor.agreed_time() {
                 return agreed;
             }
         }
         tracing::warn!(node = %self.node, "most nodes do not answer by HTTP; the cluster time starts at this node's clock");
-        self.monitor.read_own()
+        self.monitor.read_own_clock()
     }
 
     /// Corrects the cluster's wall time if the majority disagrees with it, as after downtime. Returns the corrected
@@ -224,10 +224,10 @@ impl ClusterClock {
     async fn correct_wall_time(
         &self,
         stored: StoredAnchor,
-        anchor: Anchor,
-        reading: Reading,
-    ) -> Option<Reading> {
-        let correction = || wall_offset_by(self.monitor.confirmed()?, reading);
+        anchor: ClockAnchor,
+        reading: ClockReading,
+    ) -> Option<ClockReading> {
+        let correction = || corrected_wall_offset(self.monitor.confirmed_time()?, reading);
         if correction().is_none() {
             return Some(reading);
         }
@@ -243,14 +243,14 @@ impl ClusterClock {
             }
         }
         let time = ClusterTime::new(reading.time.earliest_ms(), reading.time.latest_ms(), wall_offset_ms);
-        Some(Reading { time, ..reading })
+        Some(ClockReading { time, ..reading })
     }
 
-    fn remember(&self, anchor: Anchor, reading: Reading, pause_count: u64) {
+    fn cache_reading(&self, anchor: ClockAnchor, reading: ClockReading, pause_count: u64) {
         let mut cache = self.cache.lock();
         let gap_ms = cache.last.and_then(|(_, last)| reading.gap_since(last));
         if let Some(gap_ms) = gap_ms.filter(|_| cache.pause_count == pause_count) {
-            self.pauses.report(gap_ms);
+            self.pauses.report_pause(gap_ms);
         }
         match &mut cache.estimate {
             Some(estimate) => estimate.add(reading),
@@ -262,10 +262,10 @@ impl ClusterClock {
 }
 
 /// The offset that brings the wall time of `reading` within the majority's range; `None` if it is within it.
-fn wall_offset_by(majority: WallRange, reading: Reading) -> Option<i64> {
+fn corrected_wall_offset(majority: WallTimeBounds, reading: ClockReading) -> Option<i64> {
     let now = Instant::now();
     let (majority, time) = (majority.extrapolate(now), reading.extrapolate(now));
-    let own = WallRange { low_ms: time.wall_ms(), high_ms: time.to_wall_ms(time.latest_ms()), at: now };
+    let own = WallTimeBounds { low_ms: time.wall_ms(), high_ms: time.to_wall_ms(time.latest_ms()), at: now };
     let lead_ms = majority.lead_of(own);
     (lead_ms.unsigned_abs() > OFFSET_TOLERANCE_MS).then(|| {
         // Use the lower bounds, so that the wall time errs late rather than early.

@@ -1,7 +1,7 @@
 //! The simple form of a service's command: `flotilla <name> WORD…`, which takes words and returns text. It uses the cluster from
 //! outside, as any program does. A command with flags and subcommands of its own is a [`CliCommand`].
 
-use crate::error::{Failure, deepest};
+use crate::error::{Failure, root_cause};
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use client::{Client, Error};
 use futures_util::future::BoxFuture;
@@ -20,9 +20,9 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 type Run = dyn Fn(Client, Vec<String>) -> BoxFuture<'static, Result<String, Failure>> + Send + Sync;
 
 /// Prints a line immediately, for long-running commands.
-pub type Tell = Arc<dyn Fn(&str) + Send + Sync>;
+pub type LinePrinter = Arc<dyn Fn(&str) + Send + Sync>;
 
-type RunAlone = fn(&[String], Tell) -> Option<BoxFuture<'static, Result<String, Failure>>>;
+type RunAlone = fn(&[String], LinePrinter) -> Option<BoxFuture<'static, Result<String, Failure>>>;
 
 /// A service's command that takes words and returns text.
 pub struct Command {
@@ -111,7 +111,7 @@ impl Command {
     pub fn run_alone(
         &self,
         words: &[String],
-        tell: Tell,
+        tell: LinePrinter,
     ) -> Option<BoxFuture<'static, Result<String, Failure>>> {
         (self.alone)(words, tell)
     }
@@ -179,8 +179,8 @@ pub async fn send_change(
     let url = credentials.url(&node, &format!("/v1/{service}{path}"));
     let request = credentials.http().timeout(CHANGE_TIMEOUT).build()?.request(method, url);
     let unanswered = |error: reqwest::Error| match error.is_connect() {
-        true => format!("cannot connect to {node}: {}", deepest(&error)),
-        false => format!("{node} did not answer: {}; {if_unknown}", deepest(&error)),
+        true => format!("cannot connect to {node}: {}", root_cause(&error)),
+        false => format!("{node} did not answer: {}; {if_unknown}", root_cause(&error)),
     };
     let response =
         request.header("content-type", "application/json").body(body).send().await.map_err(unanswered)?;
@@ -211,7 +211,7 @@ async fn serving_node(client: &Client, service: &str) -> Result<String, Failure>
 ///
 /// # Errors
 /// If no node runs the service, or none is reachable.
-pub async fn found_space(client: &Client, service: &str) -> Result<(), Error> {
+pub async fn ensure_service_space(client: &Client, service: &str) -> Result<(), Error> {
     client.look_anywhere(&format!("/v1/{service}")).await.map(drop)
 }
 

@@ -3,8 +3,8 @@
 //! At shutdown, reads return end of file, so a handler that reads to the end stops by itself and can still write. After the
 //! handler drops the connection, the host closes it gracefully.
 
-use crate::entrance::Pass;
-use crate::settings::DoorSettings;
+use crate::entrance::ConnectionAuth;
+use crate::settings::ListenerSettings;
 use crate::sockets::StreamSocket;
 use access::Caller;
 use bytes::BytesMut;
@@ -26,18 +26,18 @@ const CHUNK_BYTES: usize = 1 << 10;
 
 /// The longest authentication line, longer than any token. Otherwise each unauthenticated connection could buffer a
 /// service's full line limit.
-const GREETING_BYTES_MAX: usize = 1 << 10;
+const AUTH_LINE_BYTES_MAX: usize = 1 << 10;
 
 /// An accepted socket, with or without TLS.
 pub(crate) type Socket = MaybeTlsStream<Box<dyn StreamSocket>>;
 
 /// A client connection. Read it by [`line`](Self::line), or as a byte stream.
 pub struct Connection {
-    wire: Wire,
+    wire: TimeoutSocket,
     /// Buffered input.
     arrived: BytesMut,
     peer: SocketAddr,
-    pass: Pass,
+    pass: ConnectionAuth,
     line_bytes_max: usize,
     line_timeout: Duration,
     /// Whether the next line is the first.
@@ -48,20 +48,20 @@ impl Connection {
     /// `stream` goes through `back` when the connection is dropped.
     pub(crate) fn new(
         stream: Socket,
-        (peer, pass): (SocketAddr, Pass),
-        settings: &DoorSettings,
+        (peer, pass): (SocketAddr, ConnectionAuth),
+        settings: &ListenerSettings,
         stopping: BoxFuture<'static, ()>,
         back: oneshot::Sender<Socket>,
     ) -> Self {
         let line_timeout = Duration::from_millis(settings.message_timeout_ms);
         let idle_timeout = Duration::from_millis(settings.idle_timeout_ms);
-        let wire = Wire {
+        let wire = TimeoutSocket {
             stream: Some((stream, back)),
             stopping: Some(stopping),
             first_timeout: Some(line_timeout),
             idle_timeout,
-            reading: Patience::new(),
-            writing: Patience::new(),
+            reading: IdleTimer::new(),
+            writing: IdleTimer::new(),
         };
         let line_bytes_max = settings.message_bytes_max;
         Self { wire, arrived: BytesMut::new(), peer, pass, line_bytes_max, line_timeout, is_new: true }
@@ -108,7 +108,7 @@ impl Connection {
     }
 
     /// The authentication state, for services that authenticate clients themselves.
-    pub fn pass(&self) -> Pass {
+    pub fn pass(&self) -> ConnectionAuth {
         self.pass.clone()
     }
 
@@ -122,16 +122,16 @@ impl Connection {
         loop {
             let end = self.arrived[seen..].iter().position(|byte| *byte == b'\n').map(|at| seen + at);
             if end.unwrap_or(self.arrived.len()) > self.line_bytes_max {
-                return Err(invalid(format!("line is longer than {} bytes", self.line_bytes_max)));
+                return Err(invalid_data(format!("line is longer than {} bytes", self.line_bytes_max)));
             }
             if let Some(end) = end {
                 let line = self.arrived.split_to(end + 1);
                 let line = line[..end].strip_suffix(b"\r").unwrap_or(&line[..end]);
                 let line = std::str::from_utf8(line)
-                    .map_err(|error| invalid(format!("line is no UTF-8: {error}")))?;
+                    .map_err(|error| invalid_data(format!("line is no UTF-8: {error}")))?;
                 let is_first = std::mem::replace(&mut self.is_new, false);
                 if is_first && (line.ends_with(" HTTP/1.1") || line.ends_with(" HTTP/1.0")) {
-                    return Err(invalid("this door does not speak HTTP".to_owned()));
+                    return Err(invalid_data("this door does not speak HTTP".to_owned()));
                 }
                 return Ok(Some(line.to_owned()));
             }
@@ -153,9 +153,9 @@ impl Connection {
     ///
     /// # Errors
     /// If the connection fails or the line times out.
-    pub(crate) async fn greeting(&mut self) -> io::Result<Option<String>> {
+    pub(crate) async fn read_auth_line(&mut self) -> io::Result<Option<String>> {
         let line_bytes_max = self.line_bytes_max;
-        self.line_bytes_max = line_bytes_max.min(GREETING_BYTES_MAX);
+        self.line_bytes_max = line_bytes_max.min(AUTH_LINE_BYTES_MAX);
         let line = self.line().await;
         self.line_bytes_max = line_bytes_max;
         match line {
@@ -181,7 +181,7 @@ impl Connection {
     }
 }
 
-fn invalid(why: String) -> io::Error {
+fn invalid_data(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
@@ -206,7 +206,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         from: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.wire.poll_written(context, |stream, context| stream.poll_write(context, from))
+        self.wire.poll_write_with_timeout(context, |stream, context| stream.poll_write(context, from))
     }
 
     fn poll_write_vectored(
@@ -214,7 +214,8 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         from: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.wire.poll_written(context, |stream, context| stream.poll_write_vectored(context, from))
+        self.wire
+            .poll_write_with_timeout(context, |stream, context| stream.poll_write_vectored(context, from))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -231,7 +232,7 @@ impl AsyncWrite for Connection {
 }
 
 /// The socket, with its timers.
-struct Wire {
+struct TimeoutSocket {
     /// `None` only while this is dropped.
     stream: Option<(Socket, oneshot::Sender<Socket>)>,
     /// `None` once shutdown has begun.
@@ -239,11 +240,11 @@ struct Wire {
     /// The timeout for the first byte; `None` after it.
     first_timeout: Option<Duration>,
     idle_timeout: Duration,
-    reading: Patience,
-    writing: Patience,
+    reading: IdleTimer,
+    writing: IdleTimer,
 }
 
-impl Wire {
+impl TimeoutSocket {
     fn stream(&mut self) -> &mut Socket {
         &mut self.stream.as_mut().expect("the stream leaves when the connection is dropped").0
     }
@@ -264,32 +265,32 @@ impl Wire {
             if into.filled().len() > before {
                 self.first_timeout = None;
             }
-            self.reading.rewarded();
+            self.reading.reset();
             return Poll::Ready(result);
         }
         let lasts = self.first_timeout.unwrap_or(self.idle_timeout);
-        ready!(self.reading.poll_end(lasts, context));
+        ready!(self.reading.poll_expired(lasts, context));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Polls a write under the idle timeout.
-    fn poll_written(
+    fn poll_write_with_timeout(
         &mut self,
         context: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut Socket>, &mut Context<'_>) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         if let Poll::Ready(result) = write(Pin::new(self.stream()), context) {
             // A client that only receives is not idle.
-            self.reading.rewarded();
-            self.writing.rewarded();
+            self.reading.reset();
+            self.writing.reset();
             return Poll::Ready(result);
         }
-        ready!(self.writing.poll_end(self.idle_timeout, context));
+        ready!(self.writing.poll_expired(self.idle_timeout, context));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
-impl Drop for Wire {
+impl Drop for TimeoutSocket {
     fn drop(&mut self) {
         if let Some((stream, back)) = self.stream.take() {
             // If the host is gone, the stream closes here.
@@ -299,24 +300,24 @@ impl Drop for Wire {
 }
 
 /// Times one wait for I/O.
-struct Patience {
+struct IdleTimer {
     timer: Pin<Box<Sleep>>,
     /// Whether the timer runs for the present wait.
     is_waiting: bool,
 }
 
-impl Patience {
+impl IdleTimer {
     fn new() -> Self {
         Self { timer: Box::pin(sleep(Duration::ZERO)), is_waiting: false }
     }
 
     /// Restarts the timeout after progress.
-    fn rewarded(&mut self) {
+    fn reset(&mut self) {
         self.is_waiting = false;
     }
 
     /// Ready once a wait has lasted for `lasts`.
-    fn poll_end(&mut self, lasts: Duration, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_expired(&mut self, lasts: Duration, context: &mut Context<'_>) -> Poll<()> {
         if !self.is_waiting {
             self.timer.as_mut().reset(Instant::now() + lasts);
             self.is_waiting = true;

@@ -36,7 +36,7 @@ impl Host {
         if !is_protected_space(space) {
             return Ok(write.await);
         }
-        let authenticator = self.entrance(Right::Write).access.authenticator;
+        let authenticator = self.access_policy(Right::Write).access.authenticator;
         let witness =
             AuditGuard::new(&authenticator, caller, format!("{verb} {space}/{}", key.escape_ascii()));
         let written = write.await;

@@ -1,13 +1,13 @@
 //! Listeners: TCP and UDP ports for a service's own protocol, with limits on concurrency and message size.
 
 use crate::connection::{self, Connection};
-use crate::entrance::{Entrance, Pass};
-use crate::error::{Failure, Panicked};
+use crate::entrance::{AccessPolicy, ConnectionAuth};
+use crate::error::{Failure, PanicError};
 use crate::host::Host;
-use crate::settings::DoorSettings;
+use crate::settings::ListenerSettings;
 use crate::sockets::{DatagramSocket, StreamListener, StreamSocket};
-use crate::status::Part;
-use crate::supervisor::caught;
+use crate::status::PartTracker;
+use crate::supervisor::catch_panic;
 use access::Caller;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -33,8 +33,8 @@ const STOP_TIME: Duration = Duration::from_millis(500);
 
 /// The time and byte limits for draining a closed connection. An earlier close would reset it, and the peer would lose the
 /// last response.
-const PARTING_TIME: Duration = Duration::from_secs(1);
-const PARTING_BYTES_MAX: usize = 1 << 20;
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+const LINGER_BYTES_MAX: usize = 1 << 20;
 
 /// The largest datagram, in bytes.
 const DATAGRAM_BYTES_MAX: usize = u16::MAX as usize;
@@ -42,26 +42,26 @@ const DATAGRAM_BYTES_MAX: usize = u16::MAX as usize;
 type Served = BoxFuture<'static, Result<(), Failure>>;
 type Serve<T> = dyn Fn(Host, T) -> Served + Send + Sync;
 
-/// A service's port. The service's [settings](crate::DoorSettings) give its address and limits.
+/// A service's port. The service's [settings](crate::ListenerSettings) give its address and limits.
 #[derive(Clone)]
-pub struct Door {
+pub struct Listener {
     pub(crate) name: &'static str,
     needs: Right,
-    asking: Asking,
-    protocol: Protocol,
-    pub(crate) http_routes: Vec<DoorRouteDoc>,
+    auth_method: AuthMethod,
+    protocol: ProtocolHandler,
+    pub(crate) http_routes: Vec<ListenerRouteDoc>,
 }
 
 /// A route of an HTTP listener: its method or `ANY`, its path pattern, and its OpenAPI operation.
-pub(crate) type DoorRouteDoc = (String, String, serde_json::Value);
+pub(crate) type ListenerRouteDoc = (String, String, serde_json::Value);
 
 /// How clients present a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asking {
+enum AuthMethod {
     /// In the first line.
-    Line,
+    FirstLine,
     /// The service authenticates them.
-    Itself,
+    ByService,
     /// The host checks each HTTP request, and closes the connection after refusing one.
     EachRequest,
     /// The protocol has no token: the listener is public or closed.
@@ -69,7 +69,7 @@ enum Asking {
 }
 
 #[derive(Clone)]
-enum Protocol {
+enum ProtocolHandler {
     Tcp(Arc<Serve<Connection>>),
     Udp(Arc<Serve<Datagram>>),
 }
@@ -97,12 +97,12 @@ impl Datagram {
 }
 
 /// An open port.
-pub(crate) enum Socket {
+pub(crate) enum BoundSocket {
     Tcp(Box<dyn StreamListener>),
     Udp(Box<dyn DatagramSocket>),
 }
 
-impl Socket {
+impl BoundSocket {
     /// The bound address, with the port assigned for port 0.
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         match self {
@@ -112,7 +112,7 @@ impl Socket {
     }
 }
 
-impl Door {
+impl Listener {
     /// A TCP listener called `name`. `serve` owns each connection and closes it by dropping it.
     pub fn tcp<F, S>(name: &'static str, needs: Right, serve: F) -> Self
     where
@@ -120,27 +120,27 @@ impl Door {
         S: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let serve = move |host, connection| -> Served { Box::pin(serve(host, connection)) };
-        let protocol = Protocol::Tcp(Arc::new(serve));
-        Self { name, needs, asking: Asking::Line, protocol, http_routes: Vec::new() }
+        let protocol = ProtocolHandler::Tcp(Arc::new(serve));
+        Self { name, needs, auth_method: AuthMethod::FirstLine, protocol, http_routes: Vec::new() }
     }
 
     /// For protocols with their own authentication command: serve nothing else before
-    /// [`Pass::is_good`](crate::Pass::is_good). The host closes a connection that has not authenticated within the message
+    /// [`ConnectionAuth::is_good`](crate::ConnectionAuth::is_good). The host closes a connection that has not authenticated within the message
     /// timeout.
     #[must_use]
     pub fn asking_itself(self) -> Self {
-        Self { asking: Asking::Itself, ..self }
+        Self { auth_method: AuthMethod::ByService, ..self }
     }
 
     /// The same for HTTP, where a token belongs to a request and not to the connection.
-    pub(crate) fn asking_each_request(self, http_routes: Vec<DoorRouteDoc>) -> Self {
-        Self { asking: Asking::EachRequest, http_routes, ..self }
+    pub(crate) fn with_request_auth(self, http_routes: Vec<ListenerRouteDoc>) -> Self {
+        Self { auth_method: AuthMethod::EachRequest, http_routes, ..self }
     }
 
     /// For protocols that cannot carry a token: the listener opens only if the operator allows anonymous access.
     #[must_use]
     pub fn for_the_public(self) -> Self {
-        Self { asking: Asking::Never, ..self }
+        Self { auth_method: AuthMethod::Never, ..self }
     }
 
     /// A UDP listener called `name`; `serve` handles datagrams concurrently.
@@ -150,20 +150,20 @@ impl Door {
         S: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let serve = move |host, datagram| -> Served { Box::pin(serve(host, datagram)) };
-        let protocol = Protocol::Udp(Arc::new(serve));
-        Self { name, needs, asking: Asking::Never, protocol, http_routes: Vec::new() }
+        let protocol = ProtocolHandler::Udp(Arc::new(serve));
+        Self { name, needs, auth_method: AuthMethod::Never, protocol, http_routes: Vec::new() }
     }
 
     /// Whether the listener must stay closed: callers need a token, and its protocol cannot carry one.
-    pub(crate) fn is_barred(&self, host: &Host) -> bool {
-        self.asking == Asking::Never && !host.entrance(self.needs).is_open()
+    pub(crate) fn is_blocked_by_access(&self, host: &Host) -> bool {
+        self.auth_method == AuthMethod::Never && !host.access_policy(self.needs).allows_anonymous()
     }
 
     /// Opens the port at `address`.
-    pub(crate) async fn open(&self, host: &Host, address: &str) -> io::Result<Socket> {
+    pub(crate) async fn open(&self, host: &Host, address: &str) -> io::Result<BoundSocket> {
         let opened = match self.protocol {
-            Protocol::Tcp(_) => host.sockets().listen(address).await.map(Socket::Tcp),
-            Protocol::Udp(_) => host.sockets().bind(address).await.map(Socket::Udp),
+            ProtocolHandler::Tcp(_) => host.sockets().listen(address).await.map(BoundSocket::Tcp),
+            ProtocolHandler::Udp(_) => host.sockets().bind(address).await.map(BoundSocket::Udp),
         };
         opened.map_err(|error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}")))
     }
@@ -171,40 +171,40 @@ impl Door {
     /// Serves `socket` until shutdown.
     pub(crate) async fn serve(
         &self,
-        socket: Socket,
-        settings: &DoorSettings,
+        socket: BoundSocket,
+        settings: &ListenerSettings,
         host: &Host,
-        part: &Arc<Part>,
+        part: &Arc<PartTracker>,
     ) -> Result<(), Failure> {
-        let entrance = Arc::new(host.entrance(self.needs));
-        if self.is_barred(host) {
+        let entrance = Arc::new(host.access_policy(self.needs));
+        if self.is_blocked_by_access(host) {
             let why = "callers need a token and this protocol cannot carry one: name the service in access.public to let all in";
             return Err(why.into());
         }
         let places = Arc::new(Semaphore::new(settings.connections_max));
-        let visit = Visit {
+        let visit = ListenerContext {
             host: host.clone(),
             part: part.clone(),
             settings: Arc::new(settings.clone()),
-            entrance,
-            asking: self.asking,
-            places,
+            access_policy: entrance,
+            auth_method: self.auth_method,
+            slots: places,
         };
         let address = socket.address()?;
-        part.listens(address);
+        part.set_listening(address);
         tracing::info!(node = %host.node(), service = host.name(), door = self.name, %address, "listener started");
         let mut visitors = JoinSet::new();
         let stopping = host.stopping();
         match (&self.protocol, socket) {
-            (Protocol::Tcp(serve), Socket::Tcp(listener)) => tokio::select! {
+            (ProtocolHandler::Tcp(serve), BoundSocket::Tcp(listener)) => tokio::select! {
                 biased;
                 () = stopping => {}
-                () = visit.accept(listener, serve, &mut visitors) => {}
+                () = visit.accept_loop(listener, serve, &mut visitors) => {}
             },
-            (Protocol::Udp(serve), Socket::Udp(socket)) => tokio::select! {
+            (ProtocolHandler::Udp(serve), BoundSocket::Udp(socket)) => tokio::select! {
                 biased;
                 () = stopping => {}
-                () = visit.receive(socket.into(), serve, &mut visitors) => {}
+                () = visit.receive_loop(socket.into(), serve, &mut visitors) => {}
             },
             _ => unreachable!("a listener opens a socket of its own protocol"),
         }
@@ -218,18 +218,18 @@ impl Door {
 
 /// The state that a listener's connections share.
 #[derive(Clone)]
-struct Visit {
+struct ListenerContext {
     host: Host,
-    part: Arc<Part>,
-    settings: Arc<DoorSettings>,
-    entrance: Arc<Entrance>,
-    asking: Asking,
-    places: Arc<Semaphore>,
+    part: Arc<PartTracker>,
+    settings: Arc<ListenerSettings>,
+    access_policy: Arc<AccessPolicy>,
+    auth_method: AuthMethod,
+    slots: Arc<Semaphore>,
 }
 
-impl Visit {
+impl ListenerContext {
     /// Accepts connections for ever.
-    async fn accept(
+    async fn accept_loop(
         &self,
         mut listener: Box<dyn StreamListener>,
         serve: &Arc<Serve<Connection>>,
@@ -239,12 +239,12 @@ impl Visit {
         loop {
             match listener.accept().await {
                 Ok((stream, peer)) => {
-                    if let Some(place) = self.place() {
-                        visitors.spawn(self.clone().attend(serve.clone(), stream, peer, place));
+                    if let Some(place) = self.try_acquire_slot() {
+                        visitors.spawn(self.clone().serve_connection(serve.clone(), stream, peer, place));
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => {
-                    self.part.refused();
+                    self.part.count_rejection();
                     if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                         warned_at = Some(Instant::now());
                         let (node, service) = (self.host.node(), self.host.name());
@@ -261,7 +261,7 @@ impl Visit {
     }
 
     /// Receives datagrams for ever.
-    async fn receive(
+    async fn receive_loop(
         &self,
         socket: Arc<dyn DatagramSocket>,
         serve: &Arc<Serve<Datagram>>,
@@ -271,13 +271,13 @@ impl Visit {
         let mut buffer = vec![0; self.settings.message_bytes_max.min(DATAGRAM_BYTES_MAX) + 1];
         loop {
             match socket.receive(&mut buffer).await {
-                Ok((bytes, _)) if bytes == buffer.len() => self.part.refused(),
+                Ok((bytes, _)) if bytes == buffer.len() => self.part.count_rejection(),
                 Ok((bytes, peer)) => {
-                    if let Some(place) = self.place() {
+                    if let Some(place) = self.try_acquire_slot() {
                         let (caller, socket) = (Caller::Anybody, socket.clone());
                         let bytes = Bytes::copy_from_slice(&buffer[..bytes]);
                         let datagram = Datagram { bytes, peer, caller, socket };
-                        visitors.spawn(self.clone().answer(serve.clone(), datagram, place));
+                        visitors.spawn(self.clone().serve_datagram(serve.clone(), datagram, place));
                     }
                 }
                 Err(error) => {
@@ -290,50 +290,50 @@ impl Visit {
     }
 
     /// Acquires a connection slot, or counts a rejection.
-    fn place(&self) -> Option<OwnedSemaphorePermit> {
-        let place = self.places.clone().try_acquire_owned().ok();
+    fn try_acquire_slot(&self) -> Option<OwnedSemaphorePermit> {
+        let place = self.slots.clone().try_acquire_owned().ok();
         if place.is_none() {
-            self.part.refused();
+            self.part.count_rejection();
         }
         place
     }
 
-    async fn attend(
+    async fn serve_connection(
         self,
         serve: Arc<Serve<Connection>>,
         stream: Box<dyn StreamSocket>,
         peer: SocketAddr,
         _place: OwnedSemaphorePermit,
     ) {
-        let _open = self.part.connected();
+        let _open = self.part.track_connection();
         let (back, returned) = oneshot::channel();
-        let pass = Pass::new(self.entrance.clone());
+        let pass = ConnectionAuth::new(self.access_policy.clone());
         let visitor = (peer, pass.clone());
         let stream = MaybeTlsStream::new(stream, self.host.tls(), ListenerAudience::Clients);
         let connection = Connection::new(stream, visitor, &self.settings, self.host.stopping(), back);
-        let serving = caught(async {
-            let connection = self.let_in(connection, &pass).await?;
+        let serving = catch_panic(async {
+            let connection = self.authenticate(connection, &pass).await?;
             serve(self.host.clone(), connection).await
         });
         tokio::select! {
             // Revocation first: input that arrived with it must not be served.
             biased;
             () = pass.revoked() => tracing::debug!(?pass, "a client's token was revoked"),
-            served = serving => self.note(served),
+            served = serving => self.log_outcome(served),
             () = self.authentication_timeout(&pass) => {
-                self.part.refused();
+                self.part.count_rejection();
                 tracing::debug!(%peer, "closing a connection that did not authenticate within the message timeout");
             }
         }
         if let Ok(stream) = returned.await {
-            part_from(stream).await;
+            close_gracefully(stream).await;
         }
     }
 
     /// Ends if the connection is still unauthenticated one message timeout after it was accepted. Traffic does not extend
     /// this deadline: otherwise clients without a token could hold every connection slot.
-    async fn authentication_timeout(&self, pass: &Pass) {
-        if matches!(self.asking, Asking::Line | Asking::Itself) && !pass.is_good() {
+    async fn authentication_timeout(&self, pass: &ConnectionAuth) {
+        if matches!(self.auth_method, AuthMethod::FirstLine | AuthMethod::ByService) && !pass.is_good() {
             sleep(Duration::from_millis(self.settings.message_timeout_ms)).await;
             if !pass.is_good() {
                 return;
@@ -343,34 +343,43 @@ impl Visit {
     }
 
     /// Returns the connection once it has presented a token, if one is required.
-    async fn let_in(&self, mut connection: Connection, pass: &Pass) -> Result<Connection, Failure> {
-        if self.asking != Asking::Line || pass.is_good() {
+    async fn authenticate(
+        &self,
+        mut connection: Connection,
+        pass: &ConnectionAuth,
+    ) -> Result<Connection, Failure> {
+        if self.auth_method != AuthMethod::FirstLine || pass.is_good() {
             return Ok(connection);
         }
-        let line = connection.greeting().await?;
-        if let Err(refused) = pass.read(line.as_deref()) {
-            self.part.refused();
+        let line = connection.read_auth_line().await?;
+        if let Err(refused) = pass.authenticate_line(line.as_deref()) {
+            self.part.count_rejection();
             connection.write_all(format!("{refused}\n").as_bytes()).await?;
             return Err(refused.into());
         }
         Ok(connection)
     }
 
-    async fn answer(self, serve: Arc<Serve<Datagram>>, datagram: Datagram, _place: OwnedSemaphorePermit) {
-        let _open = self.part.connected();
-        let answering = caught(async { serve(self.host.clone(), datagram).await });
+    async fn serve_datagram(
+        self,
+        serve: Arc<Serve<Datagram>>,
+        datagram: Datagram,
+        _place: OwnedSemaphorePermit,
+    ) {
+        let _open = self.part.track_connection();
+        let answering = catch_panic(async { serve(self.host.clone(), datagram).await });
         match timeout(Duration::from_millis(self.settings.message_timeout_ms), answering).await {
-            Ok(answered) => self.note(answered),
+            Ok(answered) => self.log_outcome(answered),
             Err(_) => tracing::debug!(node = %self.host.node(), "datagram was not answered in time"),
         }
     }
 
     /// Logs a client's failure at debug level, and a handler's panic as an error.
-    fn note(&self, ended: Result<(), Failure>) {
+    fn log_outcome(&self, ended: Result<(), Failure>) {
         let (node, service) = (self.host.node(), self.host.name());
         match ended {
             Ok(()) => {}
-            Err(failure) if failure.is::<Panicked>() => {
+            Err(failure) if failure.is::<PanicError>() => {
                 tracing::error!(%node, service, "connection handler failed: {failure}");
             }
             Err(failure) => tracing::debug!(%node, service, "client disconnected: {failure}"),
@@ -379,12 +388,12 @@ impl Visit {
 }
 
 /// Closes a connection so that its peer can read everything written.
-async fn part_from(mut stream: connection::Socket) {
+async fn close_gracefully(mut stream: connection::Socket) {
     let parting = async {
         stream.shutdown().await?;
         let mut scratch = [0; 1 << 10];
         let mut read = 0;
-        while read < PARTING_BYTES_MAX {
+        while read < LINGER_BYTES_MAX {
             match stream.read(&mut scratch).await? {
                 0 => break,
                 bytes => read += bytes,
@@ -392,7 +401,7 @@ async fn part_from(mut stream: connection::Socket) {
         }
         io::Result::Ok(())
     };
-    match timeout(PARTING_TIME, parting).await {
+    match timeout(LINGER_TIMEOUT, parting).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "peer closed first"),
         Err(_) => tracing::debug!("peer goes on sending, closing"),

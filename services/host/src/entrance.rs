@@ -25,13 +25,13 @@ pub struct Access {
 
 /// A listener's access policy.
 #[derive(Clone, Debug)]
-pub(crate) struct Entrance {
+pub(crate) struct AccessPolicy {
     pub(crate) access: Access,
     pub(crate) service: &'static str,
     pub(crate) permission: Permission,
 }
 
-impl Entrance {
+impl AccessPolicy {
     /// Authenticates and authorizes a caller by an optional token.
     pub(crate) fn identify(&self, token: Option<&str>) -> Result<Caller, Error> {
         let caller = self.access.authenticator.identify(token)?;
@@ -42,7 +42,7 @@ impl Entrance {
     }
 
     /// Whether callers without a token are admitted.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn allows_anonymous(&self) -> bool {
         self.identify(None).is_ok()
     }
 
@@ -53,17 +53,17 @@ impl Entrance {
 
 /// A connection's authentication state. Clones share it.
 #[derive(Clone)]
-pub struct Pass {
-    entrance: Arc<Entrance>,
+pub struct ConnectionAuth {
+    policy: Arc<AccessPolicy>,
     /// `None` until the caller is admitted.
     caller: Arc<watch::Sender<Option<Caller>>>,
 }
 
-impl Pass {
+impl ConnectionAuth {
     /// The state of a new connection.
-    pub(crate) fn new(entrance: Arc<Entrance>) -> Self {
+    pub(crate) fn new(entrance: Arc<AccessPolicy>) -> Self {
         let caller = entrance.identify(None).ok();
-        Self { entrance, caller: Arc::new(watch::Sender::new(caller)) }
+        Self { policy: entrance, caller: Arc::new(watch::Sender::new(caller)) }
     }
 
     /// Authenticates with `token`. A wrong token leaves an earlier authentication in effect.
@@ -71,7 +71,7 @@ impl Pass {
     /// # Errors
     /// [`Code::Unauthorized`] if the token is unknown, [`Code::Forbidden`] if it does not cover this listener.
     pub fn show(&self, token: &str) -> Result<(), Error> {
-        let caller = self.entrance.identify(Some(token))?;
+        let caller = self.policy.identify(Some(token))?;
         self.caller.send_replace(Some(caller));
         Ok(())
     }
@@ -83,7 +83,7 @@ impl Pass {
 
     /// Whether this node checks tokens.
     pub fn is_asked(&self) -> bool {
-        self.entrance.access.authenticator.mode() != access::TokenMode::Off
+        self.policy.access.authenticator.mode() != access::TokenMode::Off
     }
 
     /// The authenticated caller.
@@ -93,16 +93,16 @@ impl Pass {
 
     /// Identifies the caller of one request by its optional token.
     pub(crate) fn identify(&self, token: Option<&str>) -> Result<Caller, Error> {
-        self.entrance.identify(token)
+        self.policy.identify(token)
     }
 
     /// Completes when the token of `caller` is revoked.
-    pub(crate) fn ends_for(&self, caller: Caller) -> impl Future<Output = ()> + Send + use<> {
-        self.entrance.access.authenticator.revoked(caller)
+    pub(crate) fn wait_for_revocation(&self, caller: Caller) -> impl Future<Output = ()> + Send + use<> {
+        self.policy.access.authenticator.revoked(caller)
     }
 
     /// Authenticates with an `auth` line.
-    pub(crate) fn read(&self, line: Option<&str>) -> Result<(), Error> {
+    pub(crate) fn authenticate_line(&self, line: Option<&str>) -> Result<(), Error> {
         let said = line.and_then(|line| line.trim().split_once(' '));
         match said.filter(|(word, _)| word.eq_ignore_ascii_case("auth")) {
             Some((_, token)) => self.show(token.trim()),
@@ -116,7 +116,7 @@ impl Pass {
         loop {
             let caller = shown.borrow_and_update().clone().unwrap_or_default();
             tokio::select! {
-                () = self.entrance.access.authenticator.revoked(caller) => return,
+                () = self.policy.access.authenticator.revoked(caller) => return,
                 // The caller presented another token. This value owns the sender.
                 _ = shown.changed() => {}
             }
@@ -124,7 +124,7 @@ impl Pass {
     }
 }
 
-impl fmt::Debug for Pass {
+impl fmt::Debug for ConnectionAuth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "pass of {}", self.caller().name())
     }

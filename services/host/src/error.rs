@@ -6,7 +6,7 @@ use std::fmt;
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The message of an error's root cause.
-pub fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -16,12 +16,12 @@ pub fn deepest(error: &(dyn std::error::Error + 'static)) -> String {
 
 /// A caught panic.
 #[derive(Debug)]
-pub(crate) struct Panicked(pub(crate) String);
+pub(crate) struct PanicError(pub(crate) String);
 
-impl fmt::Display for Panicked {
+impl fmt::Display for PanicError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "panicked: {}", self.0)
     }
 }
 
-impl std::error::Error for Panicked {}
+impl std::error::Error for PanicError {}

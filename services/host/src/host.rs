@@ -5,13 +5,13 @@ mod page;
 pub use page::{Page, PageRequest, ServicePage};
 
 use crate::clock::ClusterClock;
-use crate::entrance::{Access, Entrance, OWN_NAME};
+use crate::entrance::{Access, AccessPolicy, OWN_NAME};
 use crate::environment::Environment;
 use crate::guard::Guard;
 use crate::log_tail::LogTail;
 use crate::pause::{PauseDetector, Paused};
 use crate::playground::Playground;
-use crate::settings::{CustomSetting, DoorSettings, Settings};
+use crate::settings::{CustomSetting, ListenerSettings, Settings};
 use crate::sockets::Sockets;
 use access::Caller;
 use bytes::Bytes;
@@ -52,12 +52,12 @@ pub struct NodeContext {
 /// A service's handle to its node. Cheap to clone.
 #[derive(Clone)]
 pub struct Host {
-    node: Arc<Node>,
-    service: Arc<Identity>,
+    node: Arc<SharedNodeState>,
+    service: Arc<ServiceState>,
 }
 
 /// What all services of a node share.
-pub(crate) struct Node {
+pub(crate) struct SharedNodeState {
     context: NodeContext,
     environment: Environment,
     pauses: Arc<PauseDetector>,
@@ -69,7 +69,7 @@ pub(crate) struct Node {
 }
 
 /// The state of one service.
-struct Identity {
+struct ServiceState {
     name: &'static str,
     settings: Settings,
     /// See [`Service::reaches_all_keys`](crate::Service::reaches_all_keys).
@@ -122,7 +122,7 @@ impl Host {
         work: F,
     ) -> impl Future<Output = Result<F::Output, Paused>> + use<F> {
         let (pauses, count) = (self.node.pauses.clone(), self.pause_count());
-        async move { pauses.guard(count, work).await }
+        async move { pauses.unless_paused(count, work).await }
     }
 
     /// The node that this runs on.
@@ -214,12 +214,12 @@ impl Host {
 
     /// Whether the settings give this listener its own address; for services with optional listeners.
     pub fn names_door(&self, door: &str) -> bool {
-        self.doors().is_some_and(|doors| doors.addresses().any(|(of, _)| of == Some(door)))
+        self.listener_settings().is_some_and(|doors| doors.addresses().any(|(of, _)| of == Some(door)))
     }
 
     /// A listener's configured address.
     pub fn door_address(&self, door: &str) -> Option<&str> {
-        self.doors()?.address(door)
+        self.listener_settings()?.address(door)
     }
 
     /// The value of type `T` that this node's services share, created on first use.
@@ -249,13 +249,13 @@ impl Host {
     }
 
     pub(crate) fn new(
-        node: Arc<Node>,
+        node: Arc<SharedNodeState>,
         name: &'static str,
         settings: Settings,
         reaches_all_keys: bool,
     ) -> Self {
         let is_stopping = watch::Sender::new(false);
-        let service = Identity { name, settings, reaches_all_keys, is_stopping };
+        let service = ServiceState { name, settings, reaches_all_keys, is_stopping };
         Self { node, service: Arc::new(service) }
     }
 
@@ -268,9 +268,9 @@ impl Host {
     }
 
     /// The access policy of a listener that requires this right.
-    pub(crate) fn entrance(&self, needs: Right) -> Entrance {
+    pub(crate) fn access_policy(&self, needs: Right) -> AccessPolicy {
         let access = self.node.context.access.clone();
-        Entrance { access, service: self.name(), permission: self.permission(needs) }
+        AccessPolicy { access, service: self.name(), permission: self.permission(needs) }
     }
 
     pub(crate) fn stop(&self) {
@@ -298,12 +298,12 @@ impl Host {
         &self.node.context.tls
     }
 
-    pub(crate) fn doors(&self) -> Option<&DoorSettings> {
+    pub(crate) fn listener_settings(&self) -> Option<&ListenerSettings> {
         self.service.settings.doors.as_ref()
     }
 }
 
-impl Node {
+impl SharedNodeState {
     pub(crate) fn new(mut context: NodeContext, environment: Environment) -> Arc<Self> {
         let pauses = Arc::new(PauseDetector::new(context.node, environment.wall_clock.clone()));
         let clients = (&context.client, &context.founder);
@@ -330,7 +330,7 @@ impl Node {
     }
 
     /// Makes the pages visible to all services. Called once.
-    pub(crate) fn publish(&self, pages: Vec<ServicePage>) {
+    pub(crate) fn publish_pages(&self, pages: Vec<ServicePage>) {
         let is_first = self.pages.set(pages).is_ok();
         assert!(is_first, "services declare their parts once");
     }

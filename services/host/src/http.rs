@@ -1,13 +1,13 @@
 //! Listeners that serve another system's HTTP/1.1 API with an axum router.
 
 use crate::connection::Connection;
-use crate::door::{Door, DoorRouteDoc};
-use crate::entrance::Pass;
+use crate::door::{Listener, ListenerRouteDoc};
+use crate::entrance::ConnectionAuth;
 use crate::error::Failure;
 use crate::host::Host;
-use crate::methods::filter_of;
+use crate::methods::method_filter;
 use crate::routes::BODY_BYTES_MAX;
-use crate::supervisor::caught;
+use crate::supervisor::catch_panic;
 use access::{Caller, StreamOwner, StreamPermit, StreamQuota};
 use axum::Router;
 use axum::body::{Body, HttpBody};
@@ -44,7 +44,7 @@ const REQUESTS_PER_FREE_CONNECTION: usize = 7;
 
 /// The client of an HTTP listener: an extractor, also in each request's extensions.
 #[derive(Clone, Debug)]
-pub struct Visitor {
+pub struct HttpPeer {
     /// The remote address.
     pub peer: SocketAddr,
     /// The local address.
@@ -53,7 +53,7 @@ pub struct Visitor {
     pub caller: Caller,
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Visitor {
+impl<S: Send + Sync> FromRequestParts<S> for HttpPeer {
     type Rejection = ExtensionRejection;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ExtensionRejection> {
@@ -61,32 +61,32 @@ impl<S: Send + Sync> FromRequestParts<S> for Visitor {
     }
 }
 
-impl Door {
+impl Listener {
     /// An HTTP listener called `name` that serves `router`. It rejects the same browser requests as the node's own port, and
     /// bodies over [`BODY_BYTES_MAX`] unless the router sets a `DefaultBodyLimit`.
     pub fn http(name: &'static str, needs: Right, router: Router) -> Self {
         let undocumented = |path: String| ("ANY".to_owned(), path.clone(), json!({"summary": path}));
         let docs = paths_of(&router).into_iter().map(undocumented).collect();
-        Self::documented_http(name, needs, DoorRoutes { router, docs, reference: "" })
+        Self::documented_http(name, needs, ListenerRoutes { router, docs, reference: "" })
     }
 
     /// As [`http`](Self::http), with a summary and a link for each route in `/openapi.json`.
-    pub fn documented_http(name: &'static str, needs: Right, routes: DoorRoutes<()>) -> Self {
+    pub fn documented_http(name: &'static str, needs: Right, routes: ListenerRoutes<()>) -> Self {
         let router = routes.router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
-        let door = Arc::new(HttpDoor { router, requests: OnceLock::new() });
+        let door = Arc::new(HttpListener { router, requests: OnceLock::new() });
         Self::tcp(name, needs, move |host, connection| serve(host, connection, door.clone()))
-            .asking_each_request(routes.docs)
+            .with_request_auth(routes.docs)
     }
 }
 
 /// The routes of another system's HTTP API, whose handlers share the state `S`.
-pub struct DoorRoutes<S> {
+pub struct ListenerRoutes<S> {
     router: Router<S>,
-    docs: Vec<DoorRouteDoc>,
+    docs: Vec<ListenerRouteDoc>,
     reference: &'static str,
 }
 
-impl<S: Clone + Send + Sync + 'static> DoorRoutes<S> {
+impl<S: Clone + Send + Sync + 'static> ListenerRoutes<S> {
     /// No routes yet. `reference` is the URL of the original's documentation for those that follow.
     pub fn new(reference: &'static str) -> Self {
         Self { router: Router::new(), docs: Vec::new(), reference }
@@ -101,7 +101,7 @@ impl<S: Clone + Send + Sync + 'static> DoorRoutes<S> {
         let (method, path) = line.split_once(' ').expect("a method and a path");
         let operation = json!({"summary": summary, "externalDocs": {"url": self.reference}});
         self.docs.push((method.to_owned(), path.to_owned(), operation));
-        let handler = if method == "ANY" { any(handler) } else { on(filter_of(method), handler) };
+        let handler = if method == "ANY" { any(handler) } else { on(method_filter(method), handler) };
         self.map(|router| router.route(path, handler))
     }
 
@@ -113,23 +113,23 @@ impl<S: Clone + Send + Sync + 'static> DoorRoutes<S> {
     }
 
     /// Gives the router layers, a fallback or its state.
-    pub fn map<T>(self, change: impl FnOnce(Router<S>) -> Router<T>) -> DoorRoutes<T> {
-        DoorRoutes { router: change(self.router), docs: self.docs, reference: self.reference }
+    pub fn map<T>(self, change: impl FnOnce(Router<S>) -> Router<T>) -> ListenerRoutes<T> {
+        ListenerRoutes { router: change(self.router), docs: self.docs, reference: self.reference }
     }
 }
 
 /// The state that an HTTP listener's connections share.
-struct HttpDoor {
+struct HttpListener {
     router: Router,
     /// Created by the first request, whose host has the listener's settings.
     requests: OnceLock<Arc<StreamQuota>>,
 }
 
-impl HttpDoor {
+impl HttpListener {
     /// Counts a request against its caller's token, so that the long polls of one token leave connections to others. Callers
     /// without a token are not counted.
     fn count_request(&self, host: &Host, caller: &Caller) -> Result<Option<StreamPermit>, Error> {
-        let (Caller::Holder(_), Some(settings)) = (caller, host.doors()) else { return Ok(None) };
+        let (Caller::Holder(_), Some(settings)) = (caller, host.listener_settings()) else { return Ok(None) };
         let quota = self
             .requests
             .get_or_init(|| StreamQuota::new(settings.connections_max, REQUESTS_PER_FREE_CONNECTION));
@@ -137,15 +137,16 @@ impl HttpDoor {
     }
 }
 
-async fn serve(host: Host, connection: Connection, door: Arc<HttpDoor>) -> Result<(), Failure> {
+async fn serve(host: Host, connection: Connection, door: Arc<HttpListener>) -> Result<(), Failure> {
     let pass = connection.pass();
     let visitor =
-        Visitor { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
-    let patience =
-        host.doors().map_or(Duration::MAX, |doors| Duration::from_millis(doors.message_timeout_ms));
+        HttpPeer { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
+    let patience = host
+        .listener_settings()
+        .map_or(Duration::MAX, |doors| Duration::from_millis(doors.message_timeout_ms));
     let answer = service_fn(|request: Request<Incoming>| {
         let (host, door, visitor, pass) = (host.clone(), door.clone(), visitor.clone(), pass.clone());
-        async move { Ok::<Response, Infallible>(traced(&host, &door, (visitor, pass), request).await) }
+        async move { Ok::<Response, Infallible>(handle_traced(&host, &door, (visitor, pass), request).await) }
     });
     let mut server = http1::Builder::new();
     // At shutdown the service stops reading and finishes requests in flight.
@@ -158,59 +159,64 @@ async fn serve(host: Host, connection: Connection, door: Arc<HttpDoor>) -> Resul
 }
 
 /// An error as its status and message: other systems' clients read no problem documents.
-fn plain_text(error: Error) -> (StatusCode, String) {
+fn plain_text_error(error: Error) -> (StatusCode, String) {
     let problem = Problem::from(error);
     (problem.status, problem.detail)
 }
 
 /// Answers a request, in its caller's trace where it has one.
-async fn traced(host: &Host, door: &HttpDoor, who: (Visitor, Pass), request: Request<Incoming>) -> Response {
+async fn handle_traced(
+    host: &Host,
+    door: &HttpListener,
+    who: (HttpPeer, ConnectionAuth),
+    request: Request<Incoming>,
+) -> Response {
     let header = |name| request.headers().get_all(name).iter().map(HeaderValue::as_bytes);
     let span = host.tracer().request(request.method().as_str(), Instant::now, header);
-    let Some(mut span) = span else { return answer(host, door, who, request).await };
+    let Some(mut span) = span else { return handle_request(host, door, who, request).await };
     span.set("flotilla.service", host.name());
-    let response = traces::with_trace_context(span.context(), answer(host, door, who, request)).await;
+    let response = traces::with_trace_context(span.context(), handle_request(host, door, who, request)).await;
     span.answered(None::<&str>, response.status().as_u16());
     response
 }
 
-async fn answer(
+async fn handle_request(
     host: &Host,
-    door: &HttpDoor,
-    (mut visitor, pass): (Visitor, Pass),
+    door: &HttpListener,
+    (mut visitor, pass): (HttpPeer, ConnectionAuth),
     request: Request<Incoming>,
 ) -> Response {
     let (mut head, body) = request.into_parts();
     if let Some(guard) = host.guard()
         && let Err(why) = guard(&head).await
     {
-        return closing((StatusCode::FORBIDDEN, why));
+        return reject_and_close((StatusCode::FORBIDDEN, why));
     }
-    visitor.caller = match identify(&pass, &head) {
+    visitor.caller = match identify_caller(&pass, &head) {
         Ok(caller) => caller,
-        Err(error) => return closing(plain_text(error)),
+        Err(error) => return reject_and_close(plain_text_error(error)),
     };
     let _permit = match door.count_request(host, &visitor.caller) {
         Ok(permit) => permit,
-        Err(error) => return closing(plain_text(error)),
+        Err(error) => return reject_and_close(plain_text_error(error)),
     };
     let caller = visitor.caller.clone();
     let principal = host.principal_of_request(&caller, &head.method);
     head.extensions.insert(visitor);
     let request = Request::from_parts(head, Body::new(body));
     let answering =
-        caught(async { Ok(Principal::scope(principal, door.router.clone().call(request)).await) });
+        catch_panic(async { Ok(Principal::scope(principal, door.router.clone().call(request)).await) });
     let answered = tokio::select! {
         // Revocation first: the rest of a body that arrived with it must not reach the handler.
         biased;
-        () = pass.ends_for(caller.clone()) => return closing((StatusCode::UNAUTHORIZED, "the token is no longer valid")),
+        () = pass.wait_for_revocation(caller.clone()) => return reject_and_close((StatusCode::UNAUTHORIZED, "the token is no longer valid")),
         answered = answering => answered,
     };
     match answered {
         Ok(Ok(response)) if response.body().size_hint().exact().is_some() => response,
-        Ok(Ok(stream)) => {
-            stream.map(|body| Body::from_stream(body.into_data_stream().take_until(pass.ends_for(caller))))
-        }
+        Ok(Ok(stream)) => stream.map(|body| {
+            Body::from_stream(body.into_data_stream().take_until(pass.wait_for_revocation(caller)))
+        }),
         Err(panic) => {
             let (node, service) = (host.node(), host.name());
             tracing::error!(%node, service, "request failed: {panic}");
@@ -220,12 +226,12 @@ async fn answer(
 }
 
 /// A refusal that also closes the connection, so that a client without a token cannot hold a slot by repeating requests.
-fn closing(refusal: impl IntoResponse) -> Response {
+fn reject_and_close(refusal: impl IntoResponse) -> Response {
     ([(CONNECTION, "close")], refusal).into_response()
 }
 
 /// Identifies a request's caller. Also accepts Consul's token header and query parameter.
-fn identify(pass: &Pass, head: &Parts) -> Result<Caller, Error> {
+fn identify_caller(pass: &ConnectionAuth, head: &Parts) -> Result<Caller, Error> {
     let header = |name| head.headers.get(name).map(|value| value.as_bytes());
     let of_consul = || std::str::from_utf8(header("x-consul-token")?).ok();
     let in_query = || {

@@ -69,16 +69,16 @@ mod web;
 pub use access::{COOKIE, Caller, is_protected_space};
 pub use adapter::JsonBody;
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, ClockSkew, NodeClock};
-pub use command::{Command, CommandOption, Tell, found_space, send_change};
+pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connection::Connection;
 pub use descriptors::{ConnectionKind, descriptor_reserve};
-pub use door::{Datagram, Door};
-pub use entrance::{Access, Pass};
+pub use door::{Datagram, Listener};
+pub use entrance::{Access, ConnectionAuth};
 pub use environment::Environment;
-pub use error::{Failure, deepest};
+pub use error::{Failure, root_cause};
 pub use guard::Guard;
 pub use host::{Host, NodeContext, Page, PageRequest, ServicePage};
-pub use http::{DoorRoutes, Visitor};
+pub use http::{HttpPeer, ListenerRoutes};
 pub use http_routes::{
     BodyContent, DocumentedInput, DocumentedOutput, Header, Parameter, Problem, ResponseBody, ResponseDoc,
     RouteDoc, SIGN_IN, ServiceRoute, into_router, relative_url, with_relative_urls,
@@ -91,8 +91,16 @@ pub use proto::{NodeId, PROGRAM_HEADER, Right};
 pub use routes::{BODY_BYTES_MAX, Routes};
 pub use service::{Parts, Service};
 pub use services::Services;
-pub use settings::{CustomSetting, DoorSettings, Settings};
+pub use settings::{CustomSetting, ListenerSettings, Settings};
 pub use sockets::{DatagramSocket, Sockets, StreamListener, StreamSocket};
 pub use status::PartStatus;
 pub use task::{Task, with_state};
-pub use web::web;
+pub use web::external_http_client;
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    ConnectionAuth as Pass, HttpPeer as Visitor, LinePrinter as Tell, Listener as Door,
+    ListenerSettings as DoorSettings, ensure_service_space as found_space, external_http_client as web,
+    root_cause as deepest,
+};

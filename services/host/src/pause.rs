@@ -86,7 +86,7 @@ impl PauseDetector {
     }
 
     /// Counts a pause of about `gap_ms`.
-    pub(crate) fn report(&self, gap_ms: u64) {
+    pub(crate) fn report_pause(&self, gap_ms: u64) {
         self.count.fetch_add(1, Ordering::AcqRel);
         self.paused.notify_waiters();
         self.clock_stepped.notify_one();
@@ -94,7 +94,7 @@ impl PauseDetector {
     }
 
     /// Completes after more than `count` pauses.
-    pub(crate) async fn after(&self, count: u64) {
+    pub(crate) async fn wait_for_pause(&self, count: u64) {
         loop {
             let paused = self.paused.notified();
             if self.count() != count {
@@ -110,8 +110,12 @@ impl PauseDetector {
     }
 
     /// The output of `work`, unless there is a pause after the first `count`.
-    pub(crate) async fn guard<T>(&self, count: u64, work: impl Future<Output = T>) -> Result<T, Paused> {
-        let (mut work, mut paused) = (pin!(work), pin!(self.after(count)));
+    pub(crate) async fn unless_paused<T>(
+        &self,
+        count: u64,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Paused> {
+        let (mut work, mut paused) = (pin!(work), pin!(self.wait_for_pause(count)));
         poll_fn(|context| {
             if self.count() != count || paused.as_mut().poll(context).is_ready() {
                 return Poll::Ready(Err(Paused));
@@ -126,7 +130,7 @@ impl PauseDetector {
         let (now_ms, wall_ms) = (self.now_ms(), (self.wall_clock)());
         let gap_ms = self.gap_ms(now_ms, wall_ms);
         if gap_ms > GAP_MS_MAX {
-            self.report(gap_ms);
+            self.report_pause(gap_ms);
         } else if wall_ms.saturating_add(GAP_MS_MAX) < self.tick_wall_ms.load(Ordering::Acquire) {
             self.clock_stepped.notify_one();
         }
@@ -178,7 +182,7 @@ mod tests {
         let (detector, _) = detector();
         let mut ticker = pin!(detector.run());
         assert!((&mut ticker).now_or_never().is_none());
-        let mut work = pin!(detector.guard(0, sleep(Duration::from_millis(100))));
+        let mut work = pin!(detector.unless_paused(0, sleep(Duration::from_millis(100))));
         assert_eq!((&mut work).now_or_never(), None);
         advance(Duration::from_secs(20)).await;
         assert_eq!(work.await, Err(Paused));
@@ -192,9 +196,9 @@ mod tests {
         let (detector, wall_ms) = detector();
         let work = async {
             wall_ms.fetch_sub(60_000, Ordering::Relaxed);
-            assert_eq!(detector.guard(0, sleep(Duration::from_secs(30))).await, Ok(()));
+            assert_eq!(detector.unless_paused(0, sleep(Duration::from_secs(30))).await, Ok(()));
             wall_ms.fetch_add(20_000, Ordering::Relaxed);
-            assert_eq!(detector.guard(0, async {}).await, Err(Paused));
+            assert_eq!(detector.unless_paused(0, async {}).await, Err(Paused));
         };
         tokio::select! {
             biased;

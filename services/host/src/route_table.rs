@@ -3,7 +3,7 @@
 //! The list is made from the routes that the node serves, so it cannot differ from them. The permission matrix in
 //! `tests/tests/processes` reads it.
 
-use crate::door::Door;
+use crate::door::Listener;
 use crate::host::Host;
 use axum::http::Method;
 use http_routes::ServiceRoute;
@@ -45,7 +45,7 @@ impl RouteList {
     }
 
     /// Adds the routes of an HTTP listener.
-    pub(crate) fn add_door(&mut self, host: &Host, door: &Door) {
+    pub(crate) fn add_listener(&mut self, host: &Host, door: &Listener) {
         let (service, mut paths) = (host.name(), Value::Null);
         for (method, path, operation) in &door.http_routes {
             self.routes.insert(RouteEntry {

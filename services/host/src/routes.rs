@@ -1,8 +1,8 @@
 //! A service's HTTP routes. Each is declared once, with the right that callers need and its entry in `/openapi.json`.
 
-use crate::adapter::Adapter;
+use crate::adapter::HandlerAdapter;
 use crate::host::Host;
-use crate::methods::{filter_of, methods_of};
+use crate::methods::{accepted_methods, method_filter};
 use crate::unread_input::AcceptedInput;
 use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
@@ -28,7 +28,7 @@ struct Route {
     methods: Vec<Method>,
     needs: Right,
     is_open: bool,
-    adapter: Adapter,
+    adapter: HandlerAdapter,
     doc: RouteDoc,
     /// The body of a successful response.
     response: ResponseBody,
@@ -60,7 +60,7 @@ impl Routes {
         T: 'static,
     {
         let (method, path) = line.split_once(' ').expect("a method and a path");
-        self.on(filter_of(method), path, needs, handler).status(H::Output::STATUS).change_last(|route| {
+        self.on(method_filter(method), path, needs, handler).status(H::Output::STATUS).change_last(|route| {
             (route.doc, route.response) = (H::document(RouteDoc::new(id, summary)), H::Output::BODY);
         })
     }
@@ -111,11 +111,11 @@ impl Routes {
         H: Handler<T, Host>,
         T: 'static,
     {
-        let (methods, input) = (methods_of(filter), AcceptedInput::of_handler::<T>());
+        let (methods, input) = (accepted_methods(filter), AcceptedInput::of_handler::<T>());
         let line = format!("{} {path}", methods[0]);
         let mut doc = RouteDoc::new(line.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"), line);
         doc.body = input.body.then_some((BodyContent::BYTES, false));
-        let adapter = Adapter { input, body_bytes_max: BODY_BYTES_MAX, status: StatusCode::OK };
+        let adapter = HandlerAdapter { input, body_bytes_max: BODY_BYTES_MAX, status: StatusCode::OK };
         let (path, response, handler) = (path.to_owned(), ResponseBody::Unknown, on(filter, handler));
         self.0.push(Route { path, methods, needs, is_open: false, adapter, doc, response, handler });
         self
@@ -220,15 +220,16 @@ impl Route {
 }
 
 /// The routes of a service that is off.
-pub(crate) fn switched_off(service: &str) -> [ServiceRoute; 2] {
+pub(crate) fn disabled_service_routes(service: &str) -> [ServiceRoute; 2] {
     let detail =
         format!("the service {service} is off on this node: services.{service}.enabled = true turns it on");
     let problem = Problem::with_code(StatusCode::NOT_FOUND, "unknown_path", detail);
-    [format!("/v1/{service}"), format!("/v1/{service}/{{*path}}")].map(|path| refusing(path, problem.clone()))
+    [format!("/v1/{service}"), format!("/v1/{service}/{{*path}}")]
+        .map(|path| rejecting_route(path, problem.clone()))
 }
 
 /// A route that responds to every method of `path` with `problem`, even without a token.
-pub(crate) fn refusing(path: String, problem: Problem) -> ServiceRoute {
+pub(crate) fn rejecting_route(path: String, problem: Problem) -> ServiceRoute {
     let handler = Router::new().route(&path, any(problem));
     ServiceRoute::new(&[], path, Permission::Open { is_audited: false }, handler)
 }

@@ -1,7 +1,7 @@
 //! The trait that a service implements, and the parts that it declares.
 
 use crate::command::Command;
-use crate::door::Door;
+use crate::door::Listener;
 use crate::host::{Host, Page};
 use crate::routes::Routes;
 use crate::settings::{CustomSetting, Settings};
@@ -67,7 +67,7 @@ pub trait Service: Send + Sync + 'static {
 pub struct Parts {
     pub(crate) routes: Routes,
     pub(crate) site: Routes,
-    pub(crate) doors: Vec<Door>,
+    pub(crate) listeners: Vec<Listener>,
     pub(crate) tasks: Vec<Task>,
     pub(crate) page: Option<Page>,
     pub(crate) is_loaded: Option<LoadedCheck>,
@@ -96,8 +96,8 @@ impl Parts {
 
     /// Adds a listener.
     #[must_use]
-    pub fn door(mut self, door: Door) -> Self {
-        self.doors.push(door);
+    pub fn door(mut self, door: Listener) -> Self {
+        self.listeners.push(door);
         self
     }
 

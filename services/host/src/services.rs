@@ -1,15 +1,15 @@
 //! Assembles, starts and stops the services of one node.
 
-use crate::door::Door;
+use crate::door::Listener;
 use crate::entrance::OWN_NAME;
 use crate::environment::Environment;
 use crate::guard::Guard;
-use crate::host::{Host, Node, NodeContext, ServicePage};
+use crate::host::{Host, NodeContext, ServicePage, SharedNodeState};
 use crate::route_table::RouteList;
-use crate::routes::{Routes, refusing, switched_off};
+use crate::routes::{Routes, disabled_service_routes, rejecting_route};
 use crate::service::{LoadedCheck, Parts, Service};
-use crate::settings::{DoorSettings, Settings};
-use crate::status::{Part, PartStatus, metrics};
+use crate::settings::{ListenerSettings, Settings};
+use crate::status::{PartStatus, PartTracker, format_metrics};
 use crate::supervisor::supervise;
 use crate::task::Task;
 use access::{AccessTarget, Caller};
@@ -33,23 +33,23 @@ use traces::Tracer;
 /// A node's services. Dropping this aborts them; [`stop`](Self::stop) shuts them down gracefully.
 pub struct Services {
     /// In start order; locked during the start.
-    services: tokio::sync::Mutex<Vec<Assembled>>,
-    parts: Arc<[Arc<Part>]>,
+    services: tokio::sync::Mutex<Vec<MountedService>>,
+    parts: Arc<[Arc<PartTracker>]>,
     /// The listeners that have an address and that the access settings allow.
-    required_doors: Vec<Arc<Part>>,
+    required_listeners: Vec<Arc<PartTracker>>,
     /// By the services' names.
     loaded_checks: Vec<(&'static str, LoadedCheck)>,
-    node: Arc<Node>,
+    node: Arc<SharedNodeState>,
     /// Detects pauses and compares clocks, from the start on.
     clock_task: Mutex<JoinSet<()>>,
 }
 
 /// A service whose routes are mounted.
-struct Assembled {
+struct MountedService {
     host: Host,
     /// Those that have not started yet.
-    doors: Vec<(Arc<Part>, Door)>,
-    tasks: Vec<(Arc<Part>, Task)>,
+    listeners: Vec<(Arc<PartTracker>, Listener)>,
+    tasks: Vec<(Arc<PartTracker>, Task)>,
     running: JoinSet<()>,
 }
 
@@ -109,43 +109,43 @@ impl Services {
         context: NodeContext,
         services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
     ) -> (Self, Vec<ServiceRoute>) {
-        let node = Node::new(context, environment);
+        let node = SharedNodeState::new(context, environment);
         // A site at the root may take any path, but none of the API's.
-        let mut table = vec![refusing("/v1/{*path}".to_owned(), Problem::unknown_path())];
+        let mut table = vec![rejecting_route("/v1/{*path}".to_owned(), Problem::unknown_path())];
         let (mut list, mut pages) = (RouteList::default(), Vec::new());
-        let mut assembled: Vec<Assembled> = Vec::new();
+        let mut assembled: Vec<MountedService> = Vec::new();
         let mut loaded_checks = Vec::new();
         for (service, settings) in services {
             let name = service.name();
             if !settings.is_enabled {
-                table.extend(switched_off(name));
+                table.extend(disabled_service_routes(name));
                 continue;
             }
             let is_new = name != OWN_NAME && assembled.iter().all(|other| other.host.name() != name);
             assert!(
-                is_name(name) && is_new,
+                is_valid_service_name(name) && is_new,
                 "a service needs a name of its own, of lowercase letters: {name}"
             );
             let host = Host::new(node.clone(), name, settings, service.reaches_all_keys());
-            let Parts { routes, site, doors, tasks, page, is_loaded } = service.parts(&host);
+            let Parts { routes, site, listeners: doors, tasks, page, is_loaded } = service.parts(&host);
             loaded_checks.extend(is_loaded.map(|is_loaded| (name, is_loaded)));
             table
                 .extend(routes.mount(&format!("/v1/{name}"), &host).into_iter().chain(site.mount("", &host)));
-            doors.iter().for_each(|door| list.add_door(&host, door));
-            pages.extend(page.map(|page| page.of(&host)));
-            assembled.push(Assembled::new(host, doors, tasks));
+            doors.iter().for_each(|door| list.add_listener(&host, door));
+            pages.extend(page.map(|page| page.bind_to_service(&host)));
+            assembled.push(MountedService::new(host, doors, tasks));
         }
         list.pages = pages.iter().map(ServicePage::service).collect();
-        node.publish(pages);
-        let parts: Arc<[Arc<Part>]> = assembled.iter().flat_map(Assembled::parts).collect();
+        node.publish_pages(pages);
+        let parts: Arc<[Arc<PartTracker>]> = assembled.iter().flat_map(MountedService::parts).collect();
         let own = Host::new(node.clone(), OWN_NAME, Settings::default(), false);
-        let views = views(parts.clone(), node.clone(), std::mem::take(&mut list.endpoints));
+        let views = status_routes(parts.clone(), node.clone(), std::mem::take(&mut list.endpoints));
         table.extend(views.mount(&format!("/v1/{OWN_NAME}"), &own));
         table.iter().for_each(|route| list.add_route(route));
         own.shared::<OnceLock<RouteList>>().get_or_init(|| list);
-        let required_doors = assembled.iter().flat_map(Assembled::required_doors).collect();
+        let required_doors = assembled.iter().flat_map(MountedService::required_listeners).collect();
         let (services, clock_task) = (assembled.into(), Mutex::default());
-        (Self { services, parts, required_doors, loaded_checks, node, clock_task }, table)
+        (Self { services, parts, required_listeners: required_doors, loaded_checks, node, clock_task }, table)
     }
 
     /// Starts the listeners and tasks that have not started yet, service by service. Afterwards every listener that can be
@@ -168,14 +168,14 @@ impl Services {
     }
 
     /// The listeners that should be open and are not, except those that the access settings block.
-    pub fn closed_doors(&self) -> Vec<PartStatus> {
-        let mut doors = statuses(&self.required_doors);
+    pub fn closed_listeners(&self) -> Vec<PartStatus> {
+        let mut doors = statuses(&self.required_listeners);
         doors.retain(|door| door.state != "running");
         doors
     }
 
     /// The names of the services that have not loaded their state yet; see [`Parts::ready_when`].
-    pub fn loading(&self) -> Vec<&'static str> {
+    pub fn loading_services(&self) -> Vec<&'static str> {
         self.loaded_checks.iter().filter(|(_, is_loaded)| !is_loaded()).map(|(name, _)| *name).collect()
     }
 
@@ -185,44 +185,49 @@ impl Services {
         let services = self.services.into_inner();
         services.iter().rev().for_each(|service| service.host.stop());
         for service in services.into_iter().rev() {
-            service.end(until).await;
+            service.join_or_abort(until).await;
         }
     }
 }
 
-impl Assembled {
-    fn new(host: Host, doors: Vec<Door>, tasks: Vec<Task>) -> Self {
-        let named = host.doors().into_iter().flat_map(DoorSettings::addresses).filter_map(|(door, _)| door);
+impl MountedService {
+    fn new(host: Host, doors: Vec<Listener>, tasks: Vec<Task>) -> Self {
+        let named = host
+            .listener_settings()
+            .into_iter()
+            .flat_map(ListenerSettings::addresses)
+            .filter_map(|(door, _)| door);
         for stranger in named.filter(|name| doors.iter().all(|door| door.name != *name)) {
             let (node, service) = (host.node(), host.name());
             tracing::warn!(%node, service, door = stranger, "service has no door of this name, see its setting listen");
         }
-        let part = |kind, name, listen| Arc::new(Part::new(host.name(), kind, name, listen));
-        let address = |door: &Door| host.doors()?.address(door.name).map(str::to_owned);
+        let part = |kind, name, listen| Arc::new(PartTracker::new(host.name(), kind, name, listen));
+        let address = |door: &Listener| host.listener_settings()?.address(door.name).map(str::to_owned);
         let doors = doors.into_iter().map(|door| (part("door", door.name, address(&door)), door)).collect();
         let tasks = tasks.into_iter().map(|task| (part("task", task.name, None), task)).collect();
-        Self { host, doors, tasks, running: JoinSet::new() }
+        Self { host, listeners: doors, tasks, running: JoinSet::new() }
     }
 
-    fn parts(&self) -> impl Iterator<Item = Arc<Part>> {
-        let doors = self.doors.iter().map(|(part, _)| part);
+    fn parts(&self) -> impl Iterator<Item = Arc<PartTracker>> {
+        let doors = self.listeners.iter().map(|(part, _)| part);
         doors.chain(self.tasks.iter().map(|(part, _)| part)).cloned()
     }
 
-    fn required_doors(&self) -> impl Iterator<Item = Arc<Part>> {
-        let is_required =
-            |(part, door): &&(Arc<Part>, Door)| part.status().listen.is_some() && !door.is_barred(&self.host);
-        self.doors.iter().filter(is_required).map(|(part, _)| part.clone())
+    fn required_listeners(&self) -> impl Iterator<Item = Arc<PartTracker>> {
+        let is_required = |(part, door): &&(Arc<PartTracker>, Listener)| {
+            part.status().listen.is_some() && !door.is_blocked_by_access(&self.host)
+        };
+        self.listeners.iter().filter(is_required).map(|(part, _)| part.clone())
     }
 
     async fn start(&mut self) {
-        for (part, door) in std::mem::take(&mut self.doors) {
+        for (part, door) in std::mem::take(&mut self.listeners) {
             let Some(address) = part.status().listen else { continue };
             // If this fails, the supervisor retries and reports the error.
             let opened = Mutex::new(door.open(&self.host, &address).await.ok());
             let host = self.host.clone();
             self.running.spawn(async move {
-                let settings = host.doors().expect("a listener with an address has settings");
+                let settings = host.listener_settings().expect("a listener with an address has settings");
                 let serve = async || {
                     let opened = opened.lock().take();
                     let socket = match opened {
@@ -240,7 +245,7 @@ impl Assembled {
         }
     }
 
-    async fn end(mut self, until: Instant) {
+    async fn join_or_abort(mut self, until: Instant) {
         let ending = async { while self.running.join_next().await.is_some() {} };
         if timeout_at(until, ending).await.is_err() {
             let (node, service) = (self.host.node(), self.host.name());
@@ -251,21 +256,25 @@ impl Assembled {
 }
 
 /// Lowercase letters and digits, starting with a letter: valid in both paths and settings.
-fn is_name(name: &str) -> bool {
+fn is_valid_service_name(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
 }
 
-fn statuses(parts: &[Arc<Part>]) -> Vec<PartStatus> {
+fn statuses(parts: &[Arc<PartTracker>]) -> Vec<PartStatus> {
     parts.iter().map(|part| part.status()).collect()
 }
 
 /// The routes of `/v1/services`. They add the listeners' `endpoints` to `/openapi.json`.
-fn views(parts: Arc<[Arc<Part>]>, node: Arc<Node>, endpoints: Vec<Value>) -> Routes {
+fn status_routes(
+    parts: Arc<[Arc<PartTracker>]>,
+    node: Arc<SharedNodeState>,
+    endpoints: Vec<Value>,
+) -> Routes {
     const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
     let counted = parts.clone();
     let list = async move || Json(PartList { parts: statuses(&parts) });
-    let metrics = async move || ([(CONTENT_TYPE, METRICS_TYPE)], metrics(&statuses(&counted)));
+    let metrics = async move || ([(CONTENT_TYPE, METRICS_TYPE)], format_metrics(&statuses(&counted)));
     let clock = async move || Json(node.clock().own_clock());
     Routes::new()
         .route("GET /", Read, list, "listParts", "List the ports and tasks of this node's services")
@@ -283,10 +292,14 @@ async fn list_routes(State(host): State<Host>) -> Json<RouteList> {
 
 /// Cluster time lies between `earliest_ms` and `latest_ms`; adding `wall_offset_ms` gives the wall time.
 #[derive(Serialize, JsonSchema)]
-struct Time(#[schemars(with = "BTreeMap<String, i64>")] ClusterTime);
+#[schemars(rename = "Time")]
+struct ClusterTimeResponse(#[schemars(with = "BTreeMap<String, i64>")] ClusterTime);
 
 /// For every valid token, however narrow, since every client of a service needs it.
-async fn cluster_time(State(host): State<Host>, caller: Extension<Caller>) -> Result<Json<Time>, Problem> {
+async fn cluster_time(
+    State(host): State<Host>,
+    caller: Extension<Caller>,
+) -> Result<Json<ClusterTimeResponse>, Problem> {
     caller.may(Read, AccessTarget::Anything)?;
-    Ok(Json(Time(host.fresh_time().await?)))
+    Ok(Json(ClusterTimeResponse(host.fresh_time().await?)))
 }

@@ -15,14 +15,14 @@ pub struct Settings {
     /// Whether the node runs it.
     pub is_enabled: bool,
     /// For a service that opens ports.
-    pub doors: Option<DoorSettings>,
+    pub doors: Option<ListenerSettings>,
 }
 
 proto::settings! {
     /// The addresses and limits of a service's listeners.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
-    pub struct DoorSettings {
+    pub struct ListenerSettings {
         /// Address to listen on, as host:port. A service with several ports also takes name=host:port for each, with commas
         /// between them; ports that are not named stay closed.
         pub listen: String = String::new(),
@@ -85,12 +85,12 @@ impl Default for Settings {
 impl Settings {
     /// For a service with listeners: disabled by default, and listening at `listen` once enabled.
     pub fn listening(listen: &str) -> Self {
-        let doors = DoorSettings { listen: listen.to_owned(), ..DoorSettings::default() };
+        let doors = ListenerSettings { listen: listen.to_owned(), ..ListenerSettings::default() };
         Self { is_enabled: false, doors: Some(doors) }
     }
 }
 
-impl DoorSettings {
+impl ListenerSettings {
     /// The address of the listener `door`; `None` if it stays closed.
     pub fn address(&self, door: &str) -> Option<&str> {
         self.addresses().find(|(of, _)| of.is_none_or(|of| of == door)).map(|(_, address)| address)
@@ -128,13 +128,13 @@ impl DoorSettings {
 mod tests {
     use super::*;
 
-    fn listening(listen: &str) -> DoorSettings {
+    fn listening(listen: &str) -> ListenerSettings {
         Settings::listening(listen).doors.expect("it listens")
     }
 
     /// An unnamed address applies to all listeners; with named addresses, the other listeners stay closed.
     #[test]
-    fn doors_find_their_address() {
+    fn listeners_find_their_address() {
         let one = listening("127.0.0.1:1");
         assert_eq!((one.address("lines"), one.address("dns")), (Some("127.0.0.1:1"), Some("127.0.0.1:1")));
         let each = listening("dns=127.0.0.1:1, http=[::1]:2");
@@ -151,9 +151,9 @@ mod tests {
             ("listen ", listening("")),
             ("listen ", listening("127.0.0.1")),
             ("listen ", listening("a:1,dns=b:0")),
-            ("connections_max ", DoorSettings { connections_max: 0, ..good.clone() }),
-            ("message_bytes_max ", DoorSettings { message_bytes_max: usize::MAX, ..good.clone() }),
-            ("idle_timeout_ms ", DoorSettings { idle_timeout_ms: 0, ..good }),
+            ("connections_max ", ListenerSettings { connections_max: 0, ..good.clone() }),
+            ("message_bytes_max ", ListenerSettings { message_bytes_max: usize::MAX, ..good.clone() }),
+            ("idle_timeout_ms ", ListenerSettings { idle_timeout_ms: 0, ..good }),
         ] {
             let why = bad.validate().expect_err(field);
             assert!(why.starts_with(field), "{why}");

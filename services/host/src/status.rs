@@ -31,9 +31,9 @@ pub struct PartStatus {
 
 /// Tracks the status of one listener or task.
 #[derive(Debug)]
-pub(crate) struct Part(Mutex<PartStatus>);
+pub(crate) struct PartTracker(Mutex<PartStatus>);
 
-impl Part {
+impl PartTracker {
     pub(crate) fn new(
         service: &'static str,
         kind: &'static str,
@@ -57,46 +57,46 @@ impl Part {
         self.0.lock().clone()
     }
 
-    pub(crate) fn is(&self, state: &'static str) {
+    pub(crate) fn set_state(&self, state: &'static str) {
         self.0.lock().state = state;
     }
 
     /// Records that a listener is open at `address`.
-    pub(crate) fn listens(&self, address: SocketAddr) {
+    pub(crate) fn set_listening(&self, address: SocketAddr) {
         let mut status = self.0.lock();
         status.state = "running";
         status.listen = Some(address.to_string());
     }
 
-    pub(crate) fn failed(&self, why: String) {
+    pub(crate) fn record_failure(&self, why: String) {
         let mut status = self.0.lock();
         status.state = "failed";
         status.failures += 1;
         status.last_failure = Some(why);
     }
 
-    pub(crate) fn refused(&self) {
+    pub(crate) fn count_rejection(&self) {
         self.0.lock().refused += 1;
     }
 
     /// Counts a connection until the result is dropped.
-    pub(crate) fn connected(&self) -> Open<'_> {
+    pub(crate) fn track_connection(&self) -> ConnectionGuard<'_> {
         self.0.lock().connections += 1;
-        Open(&self.0)
+        ConnectionGuard(&self.0)
     }
 }
 
 /// One connection of a part, until it is dropped.
-pub(crate) struct Open<'a>(&'a Mutex<PartStatus>);
+pub(crate) struct ConnectionGuard<'a>(&'a Mutex<PartStatus>);
 
-impl Drop for Open<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
         self.0.lock().connections -= 1;
     }
 }
 
 /// Formats the statuses as Prometheus metrics.
-pub(crate) fn metrics(parts: &[PartStatus]) -> String {
+pub(crate) fn format_metrics(parts: &[PartStatus]) -> String {
     /// `None` where the part has no such figure.
     type Value = fn(&PartStatus) -> Option<u64>;
     let families: [(&str, &str, &str, Value); 4] = [

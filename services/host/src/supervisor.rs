@@ -1,37 +1,37 @@
 //! Restarts a part of a service after a failure or panic, with exponential backoff. Other parts are unaffected.
 
-use crate::error::{Failure, Panicked};
+use crate::error::{Failure, PanicError};
 use crate::host::Host;
-use crate::status::Part;
+use crate::status::PartTracker;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The pause after a first failure; it doubles with each that follows.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The backoff resets after a part has run this long.
 const STEADY_TIME: Duration = Duration::from_secs(60);
 
 /// Runs `work` until it completes or its service stops, and restarts it after a failure.
-pub(crate) async fn supervise<F>(part: &Part, host: &Host, work: impl Fn() -> F)
+pub(crate) async fn supervise<F>(part: &PartTracker, host: &Host, work: impl Fn() -> F)
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    let mut pause = PAUSE_MIN;
+    let mut pause = BACKOFF_MIN;
     loop {
         let began = Instant::now();
-        let ended = caught(async { work().await }).await;
-        let Err(failure) = ended else { return part.is("done") };
+        let ended = catch_panic(async { work().await }).await;
+        let Err(failure) = ended else { return part.set_state("done") };
         if host.is_stopping() {
             return;
         }
         if began.elapsed() >= STEADY_TIME {
-            pause = PAUSE_MIN;
+            pause = BACKOFF_MIN;
         }
-        part.failed(failure.to_string());
+        part.record_failure(failure.to_string());
         let (node, service, name) = (host.node(), host.name(), part.status().name);
         tracing::warn!(%node, service, part = name, "part of a service failed, starts again in {pause:?}: {failure}");
         tokio::select! {
@@ -39,16 +39,16 @@ where
             () = host.stopping() => return,
             () = sleep(pause) => {}
         }
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(BACKOFF_MAX);
     }
 }
 
 /// Runs `work` and converts a panic into a failure.
-pub(crate) async fn caught<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub(crate) async fn catch_panic<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     // What the panic left half done is dropped with the future: a service keeps its state in the cluster.
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| {
         let words = panic.downcast_ref::<&str>().map(|words| (*words).to_owned());
         let words = words.or_else(|| panic.downcast_ref::<String>().cloned());
-        Err(Panicked(words.unwrap_or_else(|| "without a word".to_owned())).into())
+        Err(PanicError(words.unwrap_or_else(|| "without a word".to_owned())).into())
     })
 }

@@ -2,8 +2,8 @@
 
 use crate::error::Failure;
 use crate::host::Host;
-use crate::status::Part;
-use crate::supervisor::caught;
+use crate::status::PartTracker;
+use crate::supervisor::catch_panic;
 use futures_util::future::BoxFuture;
 use service_recipes::Duty;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ type Run = dyn Fn(Host) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync
 pub struct Task {
     pub(crate) name: &'static str,
     run: Arc<Run>,
-    runs_alone: bool,
+    is_singleton: bool,
     survives_pauses: bool,
 }
 
@@ -44,7 +44,7 @@ impl Task {
         Self {
             name,
             run: Arc::new(move |host| Box::pin(run(host))),
-            runs_alone: false,
+            is_singleton: false,
             survives_pauses: false,
         }
     }
@@ -57,7 +57,7 @@ impl Task {
         F: Fn(Host) -> R + Send + Sync + 'static,
         R: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        Self { runs_alone: true, ..Self::on_every_node(name, run) }
+        Self { is_singleton: true, ..Self::on_every_node(name, run) }
     }
 
     /// Keeps the task running after a process pause. For tasks that serve local clients or own child processes, and decide
@@ -68,13 +68,13 @@ impl Task {
     }
 
     /// Runs until the service stops, or until it is done or fails.
-    pub(crate) async fn run(&self, host: &Host, part: &Part) -> Result<(), Failure> {
+    pub(crate) async fn run(&self, host: &Host, part: &PartTracker) -> Result<(), Failure> {
         let mut is_done = false;
         if self.survives_pauses {
-            return self.run_in_turn(host, part, &mut is_done).await;
+            return self.run_when_elected(host, part, &mut is_done).await;
         }
         loop {
-            match host.unless_paused(self.run_in_turn(host, part, &mut is_done)).await {
+            match host.unless_paused(self.run_when_elected(host, part, &mut is_done)).await {
                 Ok(ended) => return ended,
                 Err(_) if host.is_stopping() => return Ok(()),
                 Err(_) => {}
@@ -83,15 +83,20 @@ impl Task {
     }
 
     /// Runs the task here, or takes turns with other nodes. After a pause the cluster confirms the turn anew.
-    async fn run_in_turn(&self, host: &Host, part: &Part, is_done: &mut bool) -> Result<(), Failure> {
-        if !self.runs_alone {
-            part.is("running");
-            return self.run_here(host).await;
+    async fn run_when_elected(
+        &self,
+        host: &Host,
+        part: &PartTracker,
+        is_done: &mut bool,
+    ) -> Result<(), Failure> {
+        if !self.is_singleton {
+            part.set_state("running");
+            return self.run_locally(host).await;
         }
         let (node, service) = (host.node(), host.name());
         let duty = Duty::new(&host.space(), format!("tasks/{}", self.name), node.to_string());
         loop {
-            part.is(if *is_done { "done" } else { "waiting" });
+            part.set_state(if *is_done { "done" } else { "waiting" });
             let mut turn = tokio::select! {
                 biased;
                 () = host.stopping() => return Ok(()),
@@ -99,13 +104,13 @@ impl Task {
             };
             let work = async {
                 if !*is_done {
-                    part.is("running");
+                    part.set_state("running");
                     tracing::info!(%node, service, task = self.name, "task runs on this node");
-                    self.run_here(host).await?;
+                    self.run_locally(host).await?;
                     *is_done = true;
                 }
                 // Keep the claim, so that no other node starts the finished task.
-                part.is("done");
+                part.set_state("done");
                 host.stopping().await;
                 Ok(())
             };
@@ -127,14 +132,14 @@ impl Task {
     }
 
     /// Runs the task on this node; shutdown counts as success.
-    async fn run_here(&self, host: &Host) -> Result<(), Failure> {
+    async fn run_locally(&self, host: &Host) -> Result<(), Failure> {
         let over = async {
             host.stopping().await;
             sleep(STOP_TIME).await;
         };
         tokio::select! {
             biased;
-            ended = caught(async { (self.run)(host.clone()).await }) => ended,
+            ended = catch_panic(async { (self.run)(host.clone()).await }) => ended,
             () = over => Ok(()),
         }
     }

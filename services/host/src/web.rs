@@ -1,7 +1,7 @@
 //! The HTTP client for external servers.
 
 /// Builds an HTTP client for external servers. It uses TLS for `https` URLs, this machine's trust store, and no proxy.
-pub fn web() -> reqwest::ClientBuilder {
+pub fn external_http_client() -> reqwest::ClientBuilder {
     reqwest::Client::builder()
         .user_agent("flotilla")
         .no_proxy()

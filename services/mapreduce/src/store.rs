@@ -14,7 +14,7 @@ use crate::record::{Plan, Record, Runs};
 use client::{Client, ClusterTime, Code, Error, Operation, Range, Value, WritePrecondition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, found_space};
+use service_host::{Host, ensure_service_space};
 use service_recipes::{or_empty, scan_prefix, to_json};
 use service_work::Fence;
 use std::collections::BTreeMap;
@@ -102,7 +102,9 @@ impl Store {
     /// Asks a node to create the space if it does not exist.
     pub(crate) async fn found(&self) -> Result<(), Error> {
         match self.space.get(JOBS).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => found_space(&self.root, SPACE).await,
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
+                ensure_service_space(&self.root, SPACE).await
+            }
             found => found.map(drop),
         }
     }

@@ -26,7 +26,9 @@ use client::{Client, Error, Range};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Datagram, Door, Failure, Host, Page, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{
+    Datagram, Failure, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state,
+};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,7 +97,9 @@ impl Service for Membership {
         let note = with_state(&ear, async |ear, host| renewal::note(&ear, &host).await);
         Parts::new()
             .routes(routes::routes(&ear))
-            .door(Door::udp("udp", Right::Write, move |host, datagram| hear(heard.clone(), host, datagram)))
+            .door(Listener::udp("udp", Right::Write, move |host, datagram| {
+                hear(heard.clone(), host, datagram)
+            }))
             // Each write checks the age of its heartbeat. A restart would drop renewals that live senders depend on.
             .task(Task::on_every_node("heartbeats", note).surviving_pauses())
             // The gossip handles pauses itself, as it must in programs without a host.

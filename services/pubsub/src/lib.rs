@@ -27,7 +27,7 @@ mod topics;
 mod window;
 
 use service_cli::CliCommand;
-use service_host::{Command, Door, Host, Page, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{Command, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state};
 use std::sync::Arc;
 use topics::Topics;
 
@@ -77,7 +77,7 @@ impl Service for PubSub {
         let talk = topics.clone();
         Parts::new()
             .routes(routes::routes(&topics))
-            .door(Door::tcp("lines", Right::Write, move |_, connection| {
+            .door(Listener::tcp("lines", Right::Write, move |_, connection| {
                 lines::talk(talk.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))

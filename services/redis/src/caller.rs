@@ -3,7 +3,7 @@
 use crate::clients::Registered;
 use crate::node::Node;
 use client::Principal;
-use service_host::Pass;
+use service_host::ConnectionAuth;
 use std::sync::Arc;
 
 /// A connection's credentials, database and protocol version.
@@ -12,7 +12,7 @@ pub(crate) struct Caller {
     pub(crate) node: Arc<Node>,
     pub(crate) registered: Registered,
     /// The credentials that the client has presented.
-    pub(crate) pass: Pass,
+    pub(crate) pass: ConnectionAuth,
     pub(crate) db: u16,
     /// Whether the client uses RESP3.
     pub(crate) is_modern: bool,

@@ -73,7 +73,7 @@ pub use service_recipes::now_ms;
 use maud::html;
 use node::Node;
 use service_host::{
-    Door, DoorSettings, Failure, Host, Markup, Page, PageRequest, Parts, Right, Service, Settings,
+    Failure, Host, Listener, ListenerSettings, Markup, Page, PageRequest, Parts, Right, Service, Settings,
 };
 use std::sync::Arc;
 
@@ -103,7 +103,7 @@ impl Service for Redis {
     fn settings(&self) -> Settings {
         let settings = Settings::listening("127.0.0.1:6379");
         // Clients keep connections for hours, and send values of a MiB.
-        let doors = settings.doors.map(|doors| DoorSettings {
+        let doors = settings.doors.map(|doors| ListenerSettings {
             connections_max: 10_000,
             message_bytes_max: 8 << 20,
             idle_timeout_ms: 24 * 3_600_000,
@@ -117,7 +117,7 @@ impl Service for Redis {
         about::serve_scripts(&node);
         let writes = node.engine.task();
         let door =
-            Door::tcp("redis", Right::Write, move |_, connection| door::serve(node.clone(), connection))
+            Listener::tcp("redis", Right::Write, move |_, connection| door::serve(node.clone(), connection))
                 .asking_itself();
         Parts::new()
             .routes(client_command::routes())

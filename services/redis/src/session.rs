@@ -24,7 +24,7 @@ use crate::{channels, dispatch, pipeline, strings, walk};
 use bytes::Bytes;
 use client::{Error, Principal, Value, WritePrecondition};
 use futures_util::future::join_all;
-use service_host::Pass;
+use service_host::ConnectionAuth;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -80,7 +80,7 @@ pub(crate) enum Step {
 }
 
 impl Session {
-    pub(crate) fn new(node: Arc<Node>, registered: Registered, pass: Pass) -> Self {
+    pub(crate) fn new(node: Arc<Node>, registered: Registered, pass: ConnectionAuth) -> Self {
         let caller = Caller { node, registered, pass, db: 0, is_modern: false };
         Self {
             caller,

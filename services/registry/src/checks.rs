@@ -11,7 +11,7 @@ use client::Client;
 use client::{Code, Error, LeaseId, Transaction, Value, WritePrecondition};
 use serde::Serialize;
 use serde_json::Map;
-use service_host::found_space;
+use service_host::ensure_service_space;
 use service_recipes::{bad_request, or_empty, to_json};
 use tokio::time::sleep;
 
@@ -182,7 +182,9 @@ impl Registry {
     /// Creates the registry's space if a machine is the first thing to be written.
     async fn ensure_space(&self, key: &str) -> Result<(), Error> {
         match self.client.get(key).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => found_space(&self.client, SPACE).await,
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
+                ensure_service_space(&self.client, SPACE).await
+            }
             found => found.map(drop),
         }
     }

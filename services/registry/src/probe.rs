@@ -11,7 +11,7 @@ use reqwest::header::{CONNECTION, HOST, HeaderMap, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
 use reqwest::{ClientBuilder, Method, StatusCode, Url};
 use rustls::pki_types::ServerName;
-use service_host::{Failure, deepest};
+use service_host::{Failure, root_cause};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl Prober {
         };
         let (status, detail) = match outcome {
             Some(Ok(result)) => result,
-            Some(Err(error)) => (Status::Critical, deepest(&*error)),
+            Some(Err(error)) => (Status::Critical, root_cause(&*error)),
             None => (Status::Critical, format!("no answer in {limit:?}")),
         };
         Some(Finding::new(status, format!("{what}: {detail}")))
@@ -97,7 +97,7 @@ impl Prober {
 fn client_builder() -> ClientBuilder {
     // With `close` the server ends the connection, so a node with many checks collects no sockets in TIME_WAIT.
     let headers = HeaderMap::from_iter([(CONNECTION, HeaderValue::from_static("close"))]);
-    service_host::web().pool_max_idle_per_host(0).default_headers(headers)
+    service_host::external_http_client().pool_max_idle_per_host(0).default_headers(headers)
 }
 
 /// A client with a check's TLS and redirect options. It takes the TLS server name from the URL, so `url` gets that name, which

@@ -11,7 +11,7 @@ use crate::keys::key;
 use crate::registry::{Registry, is_committed};
 use client::{Code, Error, LeaseId, Transaction, Value};
 use serde_json::Map;
-use service_host::found_space;
+use service_host::ensure_service_space;
 use std::time::Duration;
 
 /// The extra fields that an API stores with an instance.
@@ -72,7 +72,7 @@ impl Registry {
         loop {
             let found = match self.client.get(&key).await {
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
-                    found_space(&self.client, SPACE).await?;
+                    ensure_service_space(&self.client, SPACE).await?;
                     continue;
                 }
                 found => found?,

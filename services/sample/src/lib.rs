@@ -6,7 +6,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use client::{Client, Error, Version};
 use futures_util::{Stream, stream};
 use maud::html;
-use service_host::{Command, Connection, Door, Failure, Host, Markup, Page, PageRequest, Parts, Problem};
+use service_host::{Command, Connection, Failure, Host, Listener, Markup, Page, PageRequest, Parts, Problem};
 use service_host::{Right, Routes, Service, Settings, Task};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -54,7 +54,7 @@ impl Service for Sample {
             .route("GET /events", Right::Read, events, "watch", "Stream the board after each change");
         Parts::new()
             .routes(routes)
-            .door(Door::tcp("lines", Right::Write, talk))
+            .door(Listener::tcp("lines", Right::Write, talk))
             .task(Task::on_one_node("trim", trim))
             .page(Page::new("Notices", page))
     }

@@ -13,7 +13,7 @@ use crate::store::{
 use crate::timeline::Timeline;
 use crate::times::When;
 use client::{ClusterTime, Code, Error, Value};
-use service_host::found_space;
+use service_host::ensure_service_space;
 use service_mapreduce::Jobs;
 use service_recipes::{bad_request, from_json, to_json};
 use service_work::{Orders, Sent};
@@ -153,7 +153,7 @@ impl Schedules {
     async fn create_spaces(&self) -> Result<(), Error> {
         for space in [SPACE, service_work::SPACE] {
             if !self.has_space(space).await? {
-                found_space(&self.root, space).await?;
+                ensure_service_space(&self.root, space).await?;
             }
         }
         Ok(())

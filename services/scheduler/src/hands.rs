@@ -6,7 +6,7 @@ use crate::schedule::{Message, Request};
 use futures_util::future::BoxFuture;
 use reqwest::Method;
 use serde_json::{Value, json};
-use service_host::{Failure, deepest};
+use service_host::{Failure, root_cause};
 use service_mapreduce::{Job, Jobs, Seen, Share};
 use service_recipes::draw;
 use service_work::{Cause, Hand, Orders, Stream, Trouble, Turn, time_limit};
@@ -36,7 +36,7 @@ pub(crate) struct Mapping;
 
 impl Asking {
     pub(crate) fn new() -> Result<Self, Failure> {
-        Ok(Self(service_host::web().build()?))
+        Ok(Self(service_host::external_http_client().build()?))
     }
 }
 
@@ -81,7 +81,7 @@ async fn ask(http: &reqwest::Client, request: &Request, turn: &Turn) -> Result<V
     if let Some(body) = body {
         asked = asked.body(body.clone());
     }
-    let failed = |error: reqwest::Error| Trouble::Again(format!("{method} {url}: {}", deepest(&error)));
+    let failed = |error: reqwest::Error| Trouble::Again(format!("{method} {url}: {}", root_cause(&error)));
     let mut answer = asked.send().await.map_err(failed)?;
     let status = answer.status();
     let mut told = Vec::new();

@@ -14,7 +14,7 @@ use client::{Client, Code, Error, Range, Value};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
-use service_host::{Failure, found_space};
+use service_host::{Failure, ensure_service_space};
 use service_recipes::{or_empty, scan_prefix, to_json};
 use service_work::{Known, Order, Orders, Sent, State, Trouble, shebang_problem};
 use std::collections::BTreeMap;
@@ -183,7 +183,7 @@ impl Jobs {
             }
             // Workers cannot register until the work service's space exists.
             if std::mem::take(&mut is_first) {
-                found_space(&self.root, service_work::SPACE).await?;
+                ensure_service_space(&self.root, service_work::SPACE).await?;
             }
             if Instant::now() >= until {
                 return Ok(false);
@@ -294,7 +294,7 @@ impl Jobs {
         loop {
             let found = match self.space.get(&key).await {
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
-                    found_space(&self.root, SPACE).await?;
+                    ensure_service_space(&self.root, SPACE).await?;
                     continue;
                 }
                 found => found?,

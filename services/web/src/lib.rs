@@ -46,8 +46,8 @@ use proxy::Proxy;
 use publish::Publisher;
 use serve::{Peer, Source, Visit};
 use service_host::{
-    Command, Connection, CustomSetting, Door, Failure, Host, Page, Parts, Problem, Right, Routes, Service,
-    Settings, Task, with_state,
+    Command, Connection, CustomSetting, Failure, Host, Listener, Page, Parts, Problem, Right, Routes,
+    Service, Settings, Task, with_state,
 };
 use sites::Sites;
 use std::io;
@@ -110,7 +110,7 @@ impl Service for Web {
         let follow = with_state(&sites, async |sites, host| Err(sites.follow(&host.space()).await.into()));
         let keep = with_state(&sites, async |sites, _| sites.keep().await);
         let (source, counted) = (Source::Cluster(sites.clone()), answered.clone());
-        let door = Door::tcp("http", Right::Read, move |_, connection| {
+        let door = Listener::tcp("http", Right::Read, move |_, connection| {
             visit(source.clone(), proxy.clone(), counted.clone(), connection)
         });
         Parts::new()

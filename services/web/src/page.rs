@@ -11,7 +11,7 @@ use client::Client;
 use futures_util::future::BoxFuture;
 use maud::html;
 use service_host::html::table;
-use service_host::{Failure, Markup, Tell, found_space};
+use service_host::{Failure, LinePrinter, Markup, ensure_service_space};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -47,7 +47,7 @@ pub(crate) async fn tell(client: Client, words: Vec<String>) -> Result<String, F
             Ok(publisher.sites().await?.into_iter().map(line).collect())
         }
         ["publish", folder] => {
-            found_space(&client, crate::SPACE).await?;
+            ensure_service_space(&client, crate::SPACE).await?;
             publisher.publish(Path::new(folder), &hosts).await
         }
         ["back"] => publisher.back(&hosts[0], None).await,
@@ -67,7 +67,7 @@ pub(crate) async fn tell(client: Client, words: Vec<String>) -> Result<String, F
 /// `flotilla web serve ./site` needs no cluster.
 pub(crate) fn serve_folder(
     words: &[String],
-    tell: Tell,
+    tell: LinePrinter,
 ) -> Option<BoxFuture<'static, Result<String, Failure>>> {
     let (folder, listen) = match words {
         [word, folder] if word == "serve" => (folder.clone(), LISTEN.to_owned()),

@@ -18,7 +18,7 @@ use client::{
 use futures_util::{TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
-use service_host::found_space;
+use service_host::ensure_service_space;
 use service_recipes::{from_json, or_empty, scan_prefix, to_json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -118,7 +118,7 @@ impl Orders {
         orders.iter().try_for_each(Order::check)?;
         match self.hand_in_once(orders).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
-                found_space(&self.root, SPACE).await?;
+                ensure_service_space(&self.root, SPACE).await?;
                 self.hand_in_once(orders).await
             }
             handed_in => handed_in,
@@ -185,7 +185,7 @@ impl Orders {
                 Ok(done) => return Ok(done.held || done.results.iter().any(Option::is_some)),
                 Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
-                    found_space(&self.root, SPACE).await?
+                    ensure_service_space(&self.root, SPACE).await?
                 }
                 Err(error) => return Err(error),
             }
@@ -471,7 +471,7 @@ impl Orders {
     pub async fn send(&self, name: &str, bytes: Bytes, is_executable: bool) -> Result<Sent, Error> {
         match files::send(&self.space, name, &bytes, is_executable).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
-                found_space(&self.root, SPACE).await?;
+                ensure_service_space(&self.root, SPACE).await?;
                 files::send(&self.space, name, &bytes, is_executable).await
             }
             sent => sent,

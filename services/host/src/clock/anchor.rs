@@ -3,7 +3,7 @@
 //! The lease's remaining time is replicated, survives restarts and moves with its shard, so the cluster time is its end minus
 //! what remains. The key also holds the offset to the time of day. Every write of the key is conditional.
 
-use super::estimate::Reading;
+use super::estimate::ClockReading;
 use client::{Client, Consistency, Error, LeaseId, LeaseTtl, Value, WritePrecondition};
 use proto::LEASE_TTL_MS_MAX;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The key's value, as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Anchor {
+pub(super) struct ClockAnchor {
     lease: u64,
     ttl_ms: u64,
     /// The cluster time at which the lease ends.
@@ -41,7 +41,7 @@ pub(super) struct Anchor {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StoredAnchor {
     /// `None` if the key is absent or damaged.
-    pub(super) anchor: Option<Anchor>,
+    pub(super) anchor: Option<ClockAnchor>,
     unchanged: WritePrecondition,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct AnchorStore {
     writer: Client,
 }
 
-impl Anchor {
+impl ClockAnchor {
     pub(super) fn has_lease_of(self, other: Self) -> bool {
         (self.lease, self.ttl_ms) == (other.lease, other.ttl_ms)
     }
@@ -89,7 +89,7 @@ impl AnchorStore {
     }
 
     /// Writes `anchor` unless another node has changed the key since it was `stored`; returns whether it did.
-    pub(super) async fn replace(&self, stored: StoredAnchor, anchor: Anchor) -> Result<bool, Error> {
+    pub(super) async fn replace(&self, stored: StoredAnchor, anchor: ClockAnchor) -> Result<bool, Error> {
         let json = serde_json::to_vec(&anchor).expect("numbers are JSON");
         match self.writer.put_if(CLOCK_KEY, json, stored.unchanged).await {
             Ok(_) => Ok(true),
@@ -99,7 +99,11 @@ impl AnchorStore {
     }
 
     /// The cluster time by the first of `addresses` that answers; `None` if the lease is gone.
-    pub(super) async fn read(&self, anchor: Anchor, addresses: &[String]) -> Result<Option<Reading>, Error> {
+    pub(super) async fn read(
+        &self,
+        anchor: ClockAnchor,
+        addresses: &[String],
+    ) -> Result<Option<ClockReading>, Error> {
         let reader = self.reader.with_deadline(LOOKUP_TIMEOUT)?;
         let mut last = "no node is known".to_owned();
         for address in addresses {
@@ -107,7 +111,12 @@ impl AnchorStore {
             match reader.lease_ttl(address, LeaseId(anchor.lease)).await {
                 Ok(Some(LeaseTtl { ttl_ms, left_ms, .. })) if ttl_ms == anchor.ttl_ms && left_ms > 0 => {
                     let time_ms = anchor.end_ms.saturating_sub(left_ms);
-                    return Ok(Some(Reading::between(sent, Instant::now(), time_ms, anchor.wall_offset_ms)));
+                    return Ok(Some(ClockReading::between(
+                        sent,
+                        Instant::now(),
+                        time_ms,
+                        anchor.wall_offset_ms,
+                    )));
                 }
                 Ok(_) => return Ok(None),
                 Err(why) => last = format!("{address}: {why}"),
@@ -121,7 +130,7 @@ impl AnchorStore {
     pub(super) async fn create(
         &self,
         stored: StoredAnchor,
-        reading: Reading,
+        reading: ClockReading,
         follows_wall_time: bool,
     ) -> Result<(), Error> {
         // The lease begins no earlier than it is requested, so the clock never gains by this.
@@ -132,7 +141,7 @@ impl AnchorStore {
         match self
             .replace(
                 stored,
-                Anchor { lease: lease.id().0, ttl_ms, end_ms, wall_offset_ms, follows_wall_time },
+                ClockAnchor { lease: lease.id().0, ttl_ms, end_ms, wall_offset_ms, follows_wall_time },
             )
             .await?
         {

@@ -20,7 +20,7 @@ const HISTORY: Duration = Duration::from_secs(10);
 const HISTORY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Cluster time never falls further behind a valid estimate. If it does, the clock was replaced, as by a restore.
-const SETBACK_MS_MAX: u64 = 10_000;
+const REGRESSION_MS_MAX: u64 = 10_000;
 
 /// The inverse of the maximum drift between monotonic clocks: NTP slews each by up to 500 ppm.
 const DRIFT_DIVISOR: u64 = 1_000;
@@ -31,7 +31,7 @@ const GAP_DIVISOR: u64 = 50;
 
 /// Bounds of the cluster time at an instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reading {
+pub(super) struct ClockReading {
     pub(super) time: ClusterTime,
     pub(super) at: Instant,
 }
@@ -40,14 +40,14 @@ pub(super) struct Reading {
 #[derive(Clone, Debug)]
 pub(super) struct TimeEstimate {
     /// Of the last [`HISTORY`], the newest last.
-    readings: VecDeque<Reading>,
+    readings: VecDeque<ClockReading>,
     /// The combined bounds.
-    combined: Reading,
+    combined: ClockReading,
     /// Neither bound falls below what callers may have seen.
     floor: ClusterTime,
 }
 
-impl Reading {
+impl ClockReading {
     /// The cluster clock showed `time_ms` at some moment between `sent` and `received`.
     pub(super) fn between(sent: Instant, received: Instant, time_ms: u64, wall_offset_ms: i64) -> Self {
         let latest = ClusterTime::exactly(time_ms).advanced_by(received - sent + Duration::from_millis(1));
@@ -73,7 +73,7 @@ impl Reading {
 }
 
 impl TimeEstimate {
-    pub(super) fn new(reading: Reading) -> Self {
+    pub(super) fn new(reading: ClockReading) -> Self {
         Self { readings: [reading].into(), combined: reading, floor: ClusterTime::exactly(0) }
     }
 
@@ -94,10 +94,10 @@ impl TimeEstimate {
     }
 
     /// Adds a newer reading.
-    pub(super) fn add(&mut self, reading: Reading) {
+    pub(super) fn add(&mut self, reading: ClockReading) {
         let now = reading.at;
         let floor = self.time(now.min(self.combined.at + VALIDITY));
-        if floor.earliest_ms() > reading.time.latest_ms().saturating_add(SETBACK_MS_MAX) {
+        if floor.earliest_ms() > reading.time.latest_ms().saturating_add(REGRESSION_MS_MAX) {
             *self = Self::new(reading);
             return;
         }
@@ -114,7 +114,7 @@ impl TimeEstimate {
         }
         let time =
             ClusterTime::new(earliest_ms, latest_ms.max(before_setback_ms), reading.time.wall_offset_ms());
-        (self.combined, self.floor) = (Reading { time, at: now }, floor);
+        (self.combined, self.floor) = (ClockReading { time, at: now }, floor);
         if self.readings.back().is_none_or(|newest| now >= newest.at + HISTORY_INTERVAL) {
             self.readings.push_back(reading);
         }
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn bounds_hold_the_time() {
         let (start, mut random) = (Instant::now(), StdRng::seed_from_u64(1));
-        let mut estimate = TimeEstimate::new(Reading::between(start, start, BEGIN_MS, 0));
+        let mut estimate = TimeEstimate::new(ClockReading::between(start, start, BEGIN_MS, 0));
         let (mut now, mut last) = (0, ClusterTime::exactly(0));
         for _ in 0..2_000 {
             let sent = now + random.random_range(0..1_000);
@@ -145,7 +145,12 @@ mod tests {
             now = applied + random.random_range(0..200);
             for is_added in [false, true] {
                 if is_added {
-                    estimate.add(Reading::between(start + ms(sent), start + ms(now), BEGIN_MS + applied, 0));
+                    estimate.add(ClockReading::between(
+                        start + ms(sent),
+                        start + ms(now),
+                        BEGIN_MS + applied,
+                        0,
+                    ));
                 }
                 let time = estimate.time(start + ms(now));
                 assert!((time.earliest_ms()..=time.latest_ms()).contains(&(BEGIN_MS + now)), "{time:?}");
@@ -159,8 +164,8 @@ mod tests {
     #[test]
     fn a_slow_reading_is_narrowed_by_earlier_ones() {
         let start = Instant::now();
-        let mut estimate = TimeEstimate::new(Reading::between(start, start + ms(2), BEGIN_MS + 1, 0));
-        estimate.add(Reading::between(start + ms(500), start + ms(2_500), BEGIN_MS + 1_500, 0));
+        let mut estimate = TimeEstimate::new(ClockReading::between(start, start + ms(2), BEGIN_MS + 1, 0));
+        estimate.add(ClockReading::between(start + ms(500), start + ms(2_500), BEGIN_MS + 1_500, 0));
         let time = estimate.time(start + ms(2_500));
         assert!(time.latest_ms() - time.earliest_ms() < 10, "{time:?}");
     }
@@ -170,7 +175,7 @@ mod tests {
     #[test]
     fn a_setback_makes_nothing_expire_early() {
         let start = Instant::now();
-        let exact = |at, time_ms| Reading::between(start + ms(at), start + ms(at), time_ms, 0);
+        let exact = |at, time_ms| ClockReading::between(start + ms(at), start + ms(at), time_ms, 0);
         let unaware = TimeEstimate::new(exact(0, BEGIN_MS));
         let mut aware = unaware.clone();
         for at in (3_500..=15_000).step_by(500) {
@@ -188,8 +193,8 @@ mod tests {
     #[test]
     fn a_setback_does_not_move_the_time_of_day() {
         let start = Instant::now();
-        let mut estimate = TimeEstimate::new(Reading::between(start, start, BEGIN_MS, 0));
-        estimate.add(Reading::between(start + ms(2_000), start + ms(2_000), BEGIN_MS + 600, 1_400));
+        let mut estimate = TimeEstimate::new(ClockReading::between(start, start, BEGIN_MS, 0));
+        estimate.add(ClockReading::between(start + ms(2_000), start + ms(2_000), BEGIN_MS + 600, 1_400));
         for at in (2_000..5_000).step_by(100) {
             let wall_ms = estimate.time(start + ms(at)).wall_ms();
             assert!((BEGIN_MS + at - 5..=BEGIN_MS + at).contains(&wall_ms), "{wall_ms} at {at}");
@@ -200,8 +205,8 @@ mod tests {
     #[test]
     fn another_clock_is_followed() {
         let start = Instant::now();
-        let mut estimate = TimeEstimate::new(Reading::between(start, start, BEGIN_MS, 0));
-        estimate.add(Reading::between(start, start, 5_000, 0));
+        let mut estimate = TimeEstimate::new(ClockReading::between(start, start, BEGIN_MS, 0));
+        estimate.add(ClockReading::between(start, start, 5_000, 0));
         assert_eq!(estimate.time(start).earliest_ms(), 5_000);
     }
 }

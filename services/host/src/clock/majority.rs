@@ -18,7 +18,7 @@ const STEP_DELAY: Duration = Duration::from_secs(10);
 
 /// Bounds of the Unix time at an instant, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct WallRange {
+pub(super) struct WallTimeBounds {
     pub(super) low_ms: u64,
     pub(super) high_ms: u64,
     pub(super) at: Instant,
@@ -28,7 +28,7 @@ pub(super) struct WallRange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ClockPoll {
     /// The true time lies in it while most clocks are right.
-    pub(super) range: WallRange,
+    pub(super) range: WallTimeBounds,
     /// How far apart the closest majority of clocks is, in milliseconds.
     pub(super) spread_ms: u64,
 }
@@ -37,14 +37,14 @@ pub(super) struct ClockPoll {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AgreedWallClock {
     /// The first poll of this process, narrowed by the later ones.
-    accepted: Option<WallRange>,
+    accepted: Option<WallTimeBounds>,
     /// Another time that most clocks have shown since then.
-    step: Option<WallRange>,
+    step: Option<WallTimeBounds>,
 }
 
 impl ClockPoll {
     /// The majority's range for `node_count` nodes at `now`; `None` unless more than half responded.
-    pub(super) fn of(clocks: &[WallRange], node_count: usize, now: Instant) -> Option<Self> {
+    pub(super) fn from_clocks(clocks: &[WallTimeBounds], node_count: usize, now: Instant) -> Option<Self> {
         let clocks = clocks.iter().map(|clock| clock.extrapolate(now));
         let (mut lows, mut highs): (Vec<u64>, Vec<u64>) =
             clocks.map(|clock| (clock.low_ms, clock.high_ms)).unzip();
@@ -52,12 +52,13 @@ impl ClockPoll {
         highs.sort_unstable();
         let majority = node_count / 2 + 1;
         let spread_ms = lows.windows(majority).map(|close| close[majority - 1] - close[0]).min()?;
-        let range = WallRange { low_ms: lows[lows.len() - majority], high_ms: highs[majority - 1], at: now };
+        let range =
+            WallTimeBounds { low_ms: lows[lows.len() - majority], high_ms: highs[majority - 1], at: now };
         Some(Self { range, spread_ms })
     }
 }
 
-impl WallRange {
+impl WallTimeBounds {
     /// The same bounds at a later instant.
     pub(super) fn extrapolate(self, now: Instant) -> Self {
         let elapsed_ms =
@@ -101,13 +102,13 @@ impl AgreedWallClock {
     }
 
     /// The time by `poll`. If its clocks disagree, the part nearest to the previously agreed time.
-    pub(super) fn nearest(&self, poll: ClockPoll) -> WallRange {
+    pub(super) fn nearest(&self, poll: ClockPoll) -> WallTimeBounds {
         let accepted = self.accepted.filter(|_| poll.spread_ms > CLOCK_SKEW_MS_MAX);
         accepted.map_or(poll.range, |accepted| accepted.clamped_to(poll.range))
     }
 
     /// The time that was agreed last.
-    pub(super) fn accepted(&self) -> Option<WallRange> {
+    pub(super) fn accepted(&self) -> Option<WallTimeBounds> {
         self.accepted
     }
 
@@ -129,9 +130,9 @@ mod tests {
         let at = start + Duration::from_secs(seconds);
         let clock = |offset_ms: &i64| {
             let ms = (NOON_MS + seconds * 1_000).saturating_add_signed(*offset_ms);
-            WallRange { low_ms: ms, high_ms: ms, at }
+            WallTimeBounds { low_ms: ms, high_ms: ms, at }
         };
-        ClockPoll::of(&offsets_ms.iter().map(clock).collect::<Vec<_>>(), node_count, at)
+        ClockPoll::from_clocks(&offsets_ms.iter().map(clock).collect::<Vec<_>>(), node_count, at)
     }
 
     /// A minority of wrong clocks never moves the range off the true time, whichever nodes answer.

@@ -1,6 +1,6 @@
 //! Compares this node's wall clock with the other nodes', and reports it when it is wrong.
 
-use super::majority::{AgreedWallClock, CLOCK_SKEW_MS_MAX, ClockPoll, WallRange};
+use super::majority::{AgreedWallClock, CLOCK_SKEW_MS_MAX, ClockPoll, WallTimeBounds};
 use crate::pause::{PauseDetector, WallClock};
 use client::{Client, Code, Error, Node};
 use futures_util::StreamExt;
@@ -61,7 +61,7 @@ struct PollHistory {
     nodes: Vec<Node>,
     agreed: AgreedWallClock,
     /// What the last poll found, if the cluster's time of day may be corrected by it.
-    confirmed: Option<WallRange>,
+    confirmed: Option<WallTimeBounds>,
     /// The count of pauses when the last poll began; `None` before the first.
     pause_count: Option<u64>,
     has_old_builds: Option<bool>,
@@ -107,7 +107,7 @@ impl ClockMonitor {
     }
 
     /// What the last poll found, if the cluster's time of day may be corrected by it.
-    pub(super) fn confirmed(&self) -> Option<WallRange> {
+    pub(super) fn confirmed_time(&self) -> Option<WallTimeBounds> {
         self.state.lock().confirmed
     }
 
@@ -116,14 +116,14 @@ impl ClockMonitor {
     }
 
     /// The time that most nodes agreed on last; `None` if no majority has answered this process yet.
-    pub(super) fn agreed(&self) -> Option<WallRange> {
+    pub(super) fn agreed_time(&self) -> Option<WallTimeBounds> {
         self.state.lock().agreed.accepted()
     }
 
     /// This node's own clock.
-    pub(super) fn read_own(&self) -> WallRange {
+    pub(super) fn read_own_clock(&self) -> WallTimeBounds {
         let clock_ms = (self.wall_clock)();
-        WallRange { low_ms: clock_ms, high_ms: clock_ms.saturating_add(1), at: Instant::now() }
+        WallTimeBounds { low_ms: clock_ms, high_ms: clock_ms.saturating_add(1), at: Instant::now() }
     }
 
     /// Whether any node's services use its own wall clock; `None` until one such node, or every node, has responded.
@@ -135,18 +135,18 @@ impl ClockMonitor {
     /// interrupts counts for nothing.
     pub(super) async fn poll(&self, wait: PollWait) -> Option<i64> {
         let pause_count = self.pauses.count();
-        let poll = self.pauses.guard(pause_count, self.ask_nodes(wait)).await.ok()?;
+        let poll = self.pauses.unless_paused(pause_count, self.query_nodes(wait)).await.ok()?;
         let mut state = self.state.lock();
         state.pause_count = Some(pause_count);
         state.confirmed = poll.filter(|poll| state.agreed.observe(*poll)).map(|poll| poll.range);
-        let skew_ms = state.agreed.nearest(poll?).lead_of(self.read_own());
+        let skew_ms = state.agreed.nearest(poll?).lead_of(self.read_own_clock());
         self.publish_skew(skew_ms);
         Some(skew_ms)
     }
 
-    async fn ask_nodes(&self, wait: PollWait) -> Option<ClockPoll> {
+    async fn query_nodes(&self, wait: PollWait) -> Option<ClockPoll> {
         let nodes = self.list_nodes().await;
-        let mut answers: FuturesUnordered<_> = nodes.iter().map(|node| self.ask(node)).collect();
+        let mut answers: FuturesUnordered<_> = nodes.iter().map(|node| self.query_clock(node)).collect();
         let (mut clocks, mut poll, mut has_old_builds) = (Vec::new(), None::<ClockPoll>, false);
         while (wait == PollWait::All || poll.is_none_or(|poll| poll.spread_ms > CLOCK_SKEW_MS_MAX))
             && let Some(answer) = answers.next().await
@@ -154,7 +154,7 @@ impl ClockMonitor {
             let Some((clock, is_old_build)) = answer else { continue };
             clocks.push(clock);
             has_old_builds |= is_old_build;
-            poll = ClockPoll::of(&clocks, nodes.len(), Instant::now());
+            poll = ClockPoll::from_clocks(&clocks, nodes.len(), Instant::now());
         }
         if has_old_builds || (poll.is_some() && clocks.len() == nodes.len()) {
             self.state.lock().has_old_builds = Some(has_old_builds);
@@ -171,9 +171,9 @@ impl ClockMonitor {
     }
 
     /// A node's clock, and whether its build is one without cluster time.
-    async fn ask(&self, node: &Node) -> Option<(WallRange, bool)> {
+    async fn query_clock(&self, node: &Node) -> Option<(WallTimeBounds, bool)> {
         if node.id == self.node {
-            return Some((self.read_own(), false));
+            return Some((self.read_own_clock(), false));
         }
         let sent = Instant::now();
         let request = async {
@@ -187,8 +187,8 @@ impl ClockMonitor {
         let (body, is_old_build) = timeout(POLL_TIMEOUT, request).await.ok()?;
         let NodeClock { clock_ms, .. } = serde_json::from_slice(&body.ok()?).ok()?;
         // The node read its clock at some moment since the request was sent.
-        let latest = WallRange { low_ms: clock_ms, high_ms: clock_ms.saturating_add(1), at: sent };
-        Some((WallRange { low_ms: clock_ms, ..latest.extrapolate(Instant::now()) }, is_old_build))
+        let latest = WallTimeBounds { low_ms: clock_ms, high_ms: clock_ms.saturating_add(1), at: sent };
+        Some((WallTimeBounds { low_ms: clock_ms, ..latest.extrapolate(Instant::now()) }, is_old_build))
     }
 
     fn publish_skew(&self, skew_ms: i64) {

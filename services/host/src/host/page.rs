@@ -1,6 +1,6 @@
 //! A service's console page: the markup between the console's header and footer.
 
-use super::{Host, Identity};
+use super::{Host, ServiceState};
 use crate::error::Failure;
 use access::{AccessTarget, Caller};
 use futures_util::future::BoxFuture;
@@ -32,7 +32,7 @@ pub struct PageRequest {
 /// A page of a service that runs on this node, as the console finds it with [`Host::pages`].
 #[derive(Clone)]
 pub struct ServicePage {
-    service: Arc<Identity>,
+    service: Arc<ServiceState>,
     page: Page,
 }
 
@@ -48,7 +48,7 @@ impl Page {
     }
 
     /// Binds the page to the service of `host`.
-    pub(crate) fn of(self, host: &Host) -> ServicePage {
+    pub(crate) fn bind_to_service(self, host: &Host) -> ServicePage {
         ServicePage { service: host.service.clone(), page: self }
     }
 }

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use axum::routing::get;
 use futures_util::{FutureExt, stream};
-use service_host::{Access, Caller, Connection, Door, Failure, Host, Parts, Right, Routes, Settings};
+use service_host::{Access, Caller, Connection, Failure, Host, Listener, Parts, Right, Routes, Settings};
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -50,7 +50,7 @@ async fn echo(_host: Host, mut connection: Connection) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn node(door: fn() -> Door, access: Access) -> Node {
+async fn node(door: fn() -> Listener, access: Access) -> Node {
     let mut settings = Settings::listening("127.0.0.1:0");
     settings.is_enabled = true;
     let routes = || {
@@ -61,7 +61,7 @@ async fn node(door: fn() -> Door, access: Access) -> Node {
             .open()
     };
     let parts = move |_: &Host| Parts::new().door(door()).routes(routes());
-    let node = Node::asking(&Network::calm(), 1, settings, access, parts).await;
+    let node = Node::with_access(&Network::calm(), 1, settings, access, parts).await;
     node.services.start().await;
     node
 }
@@ -71,7 +71,7 @@ async fn address(node: &Node) -> String {
         .await
 }
 
-async fn told(address: &str, text: &str) -> String {
+async fn send_and_read(address: &str, text: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("the door takes connections");
     stream.write_all(text.as_bytes()).await.expect("done");
     stream.shutdown().await.expect("done");
@@ -83,10 +83,10 @@ async fn told(address: &str, text: &str) -> String {
 /// At a line-based listener, the first line must carry the token.
 #[tokio::test]
 async fn lines_begin_with_a_token() {
-    let node = node(|| Door::tcp("door", Right::Write, echo), access(&[])).await;
+    let node = node(|| Listener::tcp("door", Right::Write, echo), access(&[])).await;
     let address = address(&node).await;
     let said = |name| format!("auth {}\nhello\n", token(name).reveal());
-    assert_eq!(told(&address, &said("good")).await, "<hello>");
+    assert_eq!(send_and_read(&address, &said("good")).await, "<hello>");
     for (text, code) in [
         ("hello\nhello\n".to_owned(), "unauthorized: "),
         (String::new(), "unauthorized: "),
@@ -95,15 +95,15 @@ async fn lines_begin_with_a_token() {
         (said("other"), "forbidden: "),
         (said("reader"), "forbidden: "),
     ] {
-        let answer = told(&address, &text).await;
+        let answer = send_and_read(&address, &text).await;
         assert!(answer.starts_with(code) && !answer.contains('<'), "{text}: {answer}");
     }
 }
 
 /// An overlong authentication line is rejected before it ends.
 #[tokio::test]
-async fn strangers_are_not_heard_out() {
-    let node = node(|| Door::tcp("door", Right::Write, echo), access(&[])).await;
+async fn long_auth_lines_are_rejected_early() {
+    let node = node(|| Listener::tcp("door", Right::Write, echo), access(&[])).await;
     let mut stream = TcpStream::connect(address(&node).await).await.expect("the door takes connections");
     stream.write_all(&[b'a'; 2_000]).await.expect("done");
     let mut answer = [0; 14];
@@ -115,7 +115,7 @@ async fn strangers_are_not_heard_out() {
 #[tokio::test]
 async fn a_revoked_token_ends_its_connections() {
     let access = access(&[]);
-    let node = node(|| Door::tcp("door", Right::Write, echo), access.clone()).await;
+    let node = node(|| Listener::tcp("door", Right::Write, echo), access.clone()).await;
     let mut stream = TcpStream::connect(address(&node).await).await.expect("done");
     stream.write_all(format!("auth {}\none\n", token("good").reveal()).as_bytes()).await.expect("done");
     let mut answer = [0; 5];
@@ -126,26 +126,26 @@ async fn a_revoked_token_ends_its_connections() {
 
 /// A listener that cannot authenticate stays closed until the operator makes it public.
 #[tokio::test]
-async fn doors_that_cannot_ask_stay_closed() {
-    let door = || Door::tcp("door", Right::Write, echo).for_the_public();
+async fn listeners_without_auth_stay_closed() {
+    let door = || Listener::tcp("door", Right::Write, echo).for_the_public();
     let closed = node(door, access(&["chat"])).await;
     let failure = || closed.part("door").last_failure;
     let why = eventually("it says why", failure).await;
     assert!(why.contains("access.public"), "{why}");
     let open = node(door, access(&["madeup"])).await;
-    assert_eq!(told(&address(&open).await, "hello\n").await, "<hello>");
+    assert_eq!(send_and_read(&address(&open).await, "hello\n").await, "<hello>");
 }
 
 /// An HTTP listener accepts a token in every supported form.
 #[tokio::test]
-async fn requests_at_doors_say_a_token() {
-    let door = || Door::http("door", Right::Write, Router::new().route("/", get("in")));
+async fn http_listeners_require_a_token() {
+    let door = || Listener::http("door", Right::Write, Router::new().route("/", get("in")));
     let node = node(door, access(&[])).await;
     let address = address(&node).await;
     let (good, other) = (token("good").reveal(), token("other").reveal());
     let ask = async |target: &str, header: &str| {
         let text = format!("GET {target} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{header}\r\n");
-        told(&address, &text).await.split(' ').nth(1).map(str::to_owned).unwrap_or_default()
+        send_and_read(&address, &text).await.split(' ').nth(1).map(str::to_owned).unwrap_or_default()
     };
     assert_eq!(ask("/", "").await, "401");
     assert_eq!(ask("/", &format!("authorization: Bearer {good}\r\n")).await, "200");
@@ -158,19 +158,20 @@ async fn requests_at_doors_say_a_token() {
 /// An HTTP listener closes the connection after rejecting a request, and keeps it open after admitting one.
 #[tokio::test]
 async fn refused_requests_close_the_connection() {
-    let door = || Door::http("door", Right::Write, Router::new().route("/", get("in")));
+    let door = || Listener::http("door", Right::Write, Router::new().route("/", get("in")));
     let node = node(door, access(&[])).await;
     let refused = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let admitted = format!("GET /?token={} HTTP/1.1\r\nhost: a\r\n\r\n", token("good").reveal());
-    let responses = told(&address(&node).await, &format!("{admitted}{admitted}{refused}{admitted}")).await;
+    let responses =
+        send_and_read(&address(&node).await, &format!("{admitted}{admitted}{refused}{admitted}")).await;
     let statuses: Vec<&str> = responses.split("HTTP/1.1 ").skip(1).map(|response| &response[..3]).collect();
     assert_eq!(statuses, ["200", "200", "401"]);
 }
 
 /// A listener with a route that takes a body, and one whose response never ends.
-fn waiting_door() -> Door {
+fn streaming_listener() -> Listener {
     let silent = async || Body::from_stream(stream::pending::<Result<String, Infallible>>());
-    Door::http("door", Right::Read, Router::new().route("/", get(silent).put(async |body: String| body)))
+    Listener::http("door", Right::Read, Router::new().route("/", get(silent).put(async |body: String| body)))
 }
 
 /// Sends the head of a request whose body is one byte, and reads the head of the first answer.
@@ -194,9 +195,9 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
 
 /// At an HTTP listener, a revocation rejects a request whose body arrives with it, and ends a streamed response.
 #[tokio::test]
-async fn requests_at_doors_end_with_their_token() {
+async fn revocation_ends_http_requests() {
     let access = access(&[]);
-    let node = node(waiting_door, access.clone()).await;
+    let node = node(streaming_listener, access.clone()).await;
     let address = address(&node).await;
     // Several times: a race between the revocation and the body would be lost half of the time.
     for _ in 0..8 {
@@ -214,11 +215,11 @@ async fn requests_at_doors_end_with_their_token() {
 
 /// One token's waiting requests leave connections of an HTTP listener for other tokens.
 #[tokio::test]
-async fn one_token_leaves_a_door_to_others() {
+async fn one_token_cannot_fill_a_listener() {
     let mut settings = Settings { is_enabled: true, ..Settings::listening("127.0.0.1:0") };
     settings.doors.as_mut().expect("it listens").connections_max = 16;
-    let parts = |_: &Host| Parts::new().door(waiting_door());
-    let node = Node::asking(&Network::calm(), 1, settings, access(&[]), parts).await;
+    let parts = |_: &Host| Parts::new().door(streaming_listener());
+    let node = Node::with_access(&Network::calm(), 1, settings, access(&[]), parts).await;
     node.services.start().await;
     let (address, mut requests) = (address(&node).await, Vec::new());
     for name in ["good"; 15].into_iter().chain(["reader"]) {
@@ -235,7 +236,7 @@ async fn dropped_changes_are_audited() {
     let mut entries = access.authenticator.deeds().expect("nothing else reads them");
     let parts =
         |_: &Host| Parts::new().routes(Routes::new().put("/", Right::Admin, std::future::pending::<()>));
-    let mut node = Node::asking(&Network::calm(), 1, Settings::default(), access, parts).await;
+    let mut node = Node::with_access(&Network::calm(), 1, Settings::default(), access, parts).await;
     let request =
         Request::put("/v1/madeup").extension(Caller::Anybody).body(Body::empty()).expect("a request");
     assert!(node.router.call(request).now_or_never().is_none());
@@ -247,7 +248,7 @@ async fn dropped_changes_are_audited() {
 #[tokio::test]
 async fn routes_need_their_rights() {
     let access = access(&[]);
-    let node = node(|| Door::tcp("door", Right::Write, echo), access.clone()).await;
+    let node = node(|| Listener::tcp("door", Right::Write, echo), access.clone()).await;
     let ask = async |name: Option<&str>, method: &str, path: &str, accept: &str| {
         let token = name.map(|name| token(name).reveal());
         let caller = access.authenticator.identify(token.as_deref()).unwrap_or(Caller::Nobody);

@@ -1,7 +1,7 @@
 //! The cluster clock of a node whose cluster's replicated time the test moves.
 
 use crate::network::Network;
-use crate::rig::MadeUp;
+use crate::rig::StubService;
 use client::{Client, Config, Http, Request, Response, Transport, TransportError};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::json;
@@ -99,7 +99,7 @@ async fn start() -> (Arc<FakeCluster>, Host, Services) {
     let context = NodeContext { node, founder, client, log, playground: None, http, access, tls };
     let host = Arc::new(OnceLock::new());
     let (seen, wall) = (host.clone(), cluster.clone());
-    let service: Box<dyn Service> = Box::new(MadeUp(move |host: &Host| {
+    let service: Box<dyn Service> = Box::new(StubService(move |host: &Host| {
         seen.get_or_init(|| host.clone());
         Parts::new()
     }));

@@ -2,7 +2,7 @@
 
 use crate::network::Network;
 use crate::rig::{Node, eventually};
-use service_host::{Connection, Door, DoorSettings, Failure, Host, Parts, Right, Settings};
+use service_host::{Connection, Failure, Host, Listener, ListenerSettings, Parts, Right, Settings};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
@@ -17,11 +17,11 @@ async fn echo(_host: Host, mut connection: Connection) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn node(bounds: impl FnOnce(&mut DoorSettings)) -> (Node, String) {
+async fn node(bounds: impl FnOnce(&mut ListenerSettings)) -> (Node, String) {
     let mut settings = Settings::listening("127.0.0.1:0");
     settings.is_enabled = true;
     bounds(settings.doors.as_mut().expect("it listens"));
-    let parts = |_: &Host| Parts::new().door(Door::tcp("lines", Right::Write, echo));
+    let parts = |_: &Host| Parts::new().door(Listener::tcp("lines", Right::Write, echo));
     let node = Node::new(&Network::calm(), 1, settings, parts).await;
     node.services.start().await;
     let listens = || Some(node.part("lines")).filter(|part| part.state == "running")?.listen;
@@ -30,13 +30,13 @@ async fn node(bounds: impl FnOnce(&mut DoorSettings)) -> (Node, String) {
 }
 
 /// Everything that comes until the end.
-async fn rest(mut stream: TcpStream) -> String {
+async fn read_to_end(mut stream: TcpStream) -> String {
     let mut text = String::new();
     stream.read_to_string(&mut text).await.expect("a gentle end");
     text
 }
 
-async fn said(address: &str, text: &[u8]) -> TcpStream {
+async fn connect_and_send(address: &str, text: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.expect("the door takes connections");
     stream.write_all(text).await.expect("done");
     stream
@@ -46,21 +46,21 @@ async fn said(address: &str, text: &[u8]) -> TcpStream {
 #[tokio::test]
 async fn lines_come_whole() {
     let (_node, address) = node(|_| {}).await;
-    let mut stream = said(&address, b"one\r\ntw").await;
+    let mut stream = connect_and_send(&address, b"one\r\ntw").await;
     stream.write_all("o\n\nü\nhalf".as_bytes()).await.expect("done");
     stream.shutdown().await.expect("done");
-    assert_eq!(rest(stream).await, "<one><two><><ü>bye");
+    assert_eq!(read_to_end(stream).await, "<one><two><><ü>bye");
 }
 
 /// An overlong or non-UTF-8 line, a browser's request, a timeout or a panic closes only its own connection.
 #[tokio::test]
-async fn one_visitor_harms_no_other() {
+async fn connections_fail_independently() {
     let (node, address) = node(|bounds| {
         bounds.message_bytes_max = 12;
         bounds.message_timeout_ms = 300;
     })
     .await;
-    let mut good = said(&address, b"early\n").await;
+    let mut good = connect_and_send(&address, b"early\n").await;
     for bad in [
         &b"1234567890123\n"[..],
         b"12345678901234567890",
@@ -70,20 +70,20 @@ async fn one_visitor_harms_no_other() {
         b"slow",
         b"/ HTTP/1.1\r\n",
     ] {
-        assert_eq!(rest(said(&address, bad).await).await, "", "{bad:?}");
+        assert_eq!(read_to_end(connect_and_send(&address, bad).await).await, "", "{bad:?}");
     }
     good.write_all(b"late\n").await.expect("done");
     good.shutdown().await.expect("done");
-    assert_eq!(rest(good).await, "<early><late>bye");
+    assert_eq!(read_to_end(good).await, "<early><late>bye");
     let part = node.part("lines");
     assert_eq!((part.state, part.failures), ("running", 0));
 }
 
 /// Connections over the limit are rejected and counted.
 #[tokio::test]
-async fn places_are_bounded() {
+async fn connections_are_limited() {
     let (node, address) = node(|bounds| bounds.connections_max = 1).await;
-    let first = said(&address, b"").await;
+    let first = connect_and_send(&address, b"").await;
     eventually("it has its place", || (node.part("lines").connections == 1).then_some(())).await;
     let mut second = TcpStream::connect(&address).await.expect("done");
     assert_eq!(second.read(&mut [0]).await.expect("done"), 0);
@@ -96,10 +96,10 @@ async fn places_are_bounded() {
 #[tokio::test]
 async fn a_stop_is_gentle() {
     let (node, address) = node(|_| {}).await;
-    let mut stream = said(&address, b"one\n").await;
+    let mut stream = connect_and_send(&address, b"one\n").await;
     let mut answer = [0; 5];
     stream.read_exact(&mut answer).await.expect("done");
-    let ((), left) = tokio::join!(node.services.stop(Duration::from_secs(5)), rest(stream));
+    let ((), left) = tokio::join!(node.services.stop(Duration::from_secs(5)), read_to_end(stream));
     assert_eq!((&answer, left.as_str()), (b"<one>", "bye"));
     TcpStream::connect(&address).await.expect_err("the door is closed");
 }
@@ -111,11 +111,11 @@ async fn datagrams_are_answered() {
     settings.is_enabled = true;
     settings.doors.as_mut().expect("it listens").message_bytes_max = 4;
     let parts = |_: &Host| {
-        let beats = Door::udp("beats", Right::Write, async |_, datagram| {
+        let beats = Listener::udp("beats", Right::Write, async |_, datagram| {
             datagram.reply(&datagram.bytes.repeat(2)).await?;
             Ok(())
         });
-        Parts::new().door(beats).door(Door::tcp("closed", Right::Write, echo))
+        Parts::new().door(beats).door(Listener::tcp("closed", Right::Write, echo))
     };
     let node = Node::new(&Network::calm(), 1, settings, parts).await;
     node.services.start().await;

@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// A service whose parts the test defines.
-pub struct MadeUp<F>(pub F);
+pub struct StubService<F>(pub F);
 
-impl<F: Fn(&Host) -> Parts + Send + Sync + 'static> Service for MadeUp<F> {
+impl<F: Fn(&Host) -> Parts + Send + Sync + 'static> Service for StubService<F> {
     fn name(&self) -> &'static str {
         "madeup"
     }
@@ -61,11 +61,11 @@ impl Node {
         settings: Settings,
         parts: impl Fn(&Host) -> Parts + Send + Sync + 'static,
     ) -> Self {
-        Self::asking(network, id, settings, Access::default(), parts).await
+        Self::with_access(network, id, settings, Access::default(), parts).await
     }
 
     /// A node with the given access configuration.
-    pub async fn asking(
+    pub async fn with_access(
         network: &Network,
         id: u64,
         settings: Settings,
@@ -81,7 +81,7 @@ impl Node {
         let (node, founder, playground) = (NodeId(id), client.clone(), None);
         let tls = Arc::default();
         let context = NodeContext { node, founder, client, log, playground, http, access, tls };
-        let service: Box<dyn Service> = Box::new(MadeUp(parts));
+        let service: Box<dyn Service> = Box::new(StubService(parts));
         let (services, router) = Services::assemble(context, [(service, settings)]);
         Self { services, router, link }
     }

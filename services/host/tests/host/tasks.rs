@@ -10,16 +10,16 @@ use tokio::time::{Instant, sleep};
 
 /// The nodes on which a task runs, and the most that there were at once.
 #[derive(Clone, Default)]
-struct Census(Arc<Mutex<(Vec<NodeId>, usize)>>);
+struct RunningTasks(Arc<Mutex<(Vec<NodeId>, usize)>>);
 
-struct Here(Census, NodeId);
+struct RunningGuard(RunningTasks, NodeId);
 
-impl Census {
-    fn enter(&self, node: NodeId) -> Here {
+impl RunningTasks {
+    fn enter(&self, node: NodeId) -> RunningGuard {
         let mut census = self.0.lock().expect("no test panics here");
         census.0.push(node);
         census.1 = census.1.max(census.0.len());
-        Here(self.clone(), node)
+        RunningGuard(self.clone(), node)
     }
 
     fn only(&self) -> Option<NodeId> {
@@ -31,7 +31,7 @@ impl Census {
     }
 }
 
-impl Drop for Here {
+impl Drop for RunningGuard {
     fn drop(&mut self) {
         self.0.0.lock().expect("no test panics here").0.retain(|node| *node != self.1);
     }
@@ -41,7 +41,7 @@ impl Drop for Here {
 /// comes back does not run it again, and one that stops in good order hands it on at once.
 #[tokio::test(start_paused = true)]
 async fn one_node_at_a_time() {
-    let (network, census) = (Network::calm(), Census::default());
+    let (network, census) = (Network::calm(), RunningTasks::default());
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let census = census.clone();
@@ -85,7 +85,7 @@ async fn one_node_at_a_time() {
 
 /// A task that panics starts again after pauses that grow, and the tasks beside it notice nothing.
 #[tokio::test(start_paused = true)]
-async fn failures_are_alone() {
+async fn task_failures_are_isolated() {
     let starts = Arc::new(Mutex::new(Vec::new()));
     let seen = starts.clone();
     let parts = move |_: &Host| {
@@ -111,7 +111,7 @@ async fn failures_are_alone() {
 
 /// A task that is done does not run again, on this node or another, until its node stops.
 #[tokio::test(start_paused = true)]
-async fn done_is_done() {
+async fn finished_task_does_not_restart() {
     let (network, runs) = (Network::calm(), Arc::new(Mutex::new(0)));
     let mut nodes = Vec::new();
     for id in 1..=2 {

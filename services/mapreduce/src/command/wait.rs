@@ -6,7 +6,7 @@ use client::{Client, Error};
 use service_cli::output::write_text;
 use service_cli::signals::Signals;
 use service_cli::{Failure, escape};
-use service_host::found_space;
+use service_host::ensure_service_space;
 use service_work::Orders;
 use service_work::command::{self, DelayNotice, wait_or_cancel};
 use std::time::Duration;
@@ -19,7 +19,7 @@ const WORKER_PAUSE: Duration = Duration::from_millis(100);
 /// Fails if no worker can run the job. Waits briefly, because a worker that has just started takes a moment to register.
 pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
     let orders = Orders::new(client);
-    found_space(client, service_work::SPACE).await?;
+    ensure_service_space(client, service_work::SPACE).await?;
     let (until, mut notice) = (Instant::now() + WORKER_TIME, DelayNotice::default());
     loop {
         let workers = orders.workers().await?;

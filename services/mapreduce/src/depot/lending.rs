@@ -226,7 +226,7 @@ async fn borrow(runs: &Runs, run: u32, partition: u32, secret: &str, folder: &Pa
     let gone = |error: reqwest::Error| Lent::Gone(error.to_string());
     let job = runs.folder.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
     let url = format!("http://{}/{job}/{}/run-{run}/{partition}", runs.address, runs.name);
-    let client = service_host::web().connect_timeout(PATIENCE).read_timeout(PATIENCE);
+    let client = service_host::external_http_client().connect_timeout(PATIENCE).read_timeout(PATIENCE);
     let asked = client.build().map_err(gone)?.get(url).bearer_auth(secret);
     let answer = asked.send().await.and_then(reqwest::Response::error_for_status).map_err(gone)?;
     let crc = answer.headers().get(CRC).and_then(|crc| crc.to_str().ok()?.parse().ok());

@@ -14,7 +14,7 @@ use service_cli::arguments::{millis, parse_time};
 use service_cli::signals::Signals;
 use service_cli::terminal::{print_data, say};
 use service_cli::{Failure, Nodes, Signal, escape};
-use service_host::found_space;
+use service_host::ensure_service_space;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
@@ -117,7 +117,7 @@ impl WorkArgs {
         job: &str,
         command: &[&str],
     ) -> Result<Order, service_host::Failure> {
-        found_space(client, SPACE).await?;
+        ensure_service_space(client, SPACE).await?;
         let (orders, mut files) = (Orders::new(client), Vec::new());
         for file in &self.files {
             let (bytes, _) = read_file(file).await?;

@@ -11,7 +11,7 @@ use service_cli::nodes::{NO_ANSWER_ADVICE, REQUEST_TIMEOUT};
 use service_cli::program::EXIT_CLUSTER;
 use service_cli::signals::Signals;
 use service_cli::{Failure, Nodes, credentials};
-use service_host::found_space;
+use service_host::ensure_service_space;
 use std::path::{self, Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
@@ -135,7 +135,7 @@ async fn await_cluster(cluster: &client::Config) -> Result<Client, Failure> {
 
 async fn connect(cluster: &client::Config) -> Result<Client, Error> {
     let client = Client::builder().config(cluster.clone()).connect().await?;
-    found_space(&client, SPACE).await?;
+    ensure_service_space(&client, SPACE).await?;
     Ok(client)
 }
 
