@@ -1,8 +1,8 @@
 //! Benchmarks coordination: transactions compared with puts, lease renewals and sequences.
 
-use crate::leftovers::{Ended, Gate, Own, removed_after};
-use crate::say;
-use crate::tally::Tally;
+use crate::leftovers::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
+use crate::print_result;
+use crate::tally::LatencyStats;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::{Client, Cluster, Error, WritePrecondition};
@@ -19,7 +19,7 @@ const TTL: Duration = Duration::from_secs(20);
 
 /// Options of the coordination benchmark.
 #[derive(Debug, Args)]
-pub struct AgreeArgs {
+pub struct CoordinationArgs {
     /// Number of sequential operations of each kind, interleaved to compare their latencies.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
     count: u32,
@@ -35,17 +35,21 @@ pub struct AgreeArgs {
 ///
 /// # Errors
 /// Fails if an operation fails.
-pub async fn run<S>(nodes: &[String], args: &AgreeArgs, stop: impl AsyncFnMut() -> S) -> Result<Ended<S>> {
+pub async fn run<S>(
+    nodes: &[String],
+    args: &CoordinationArgs,
+    stop: impl AsyncFnMut() -> S,
+) -> Result<BenchOutcome<S>> {
     let client = crate::connect(nodes, client::Config::default()).await?;
-    let gate = Gate::open();
-    let own = [Own { prefix: PREFIX.to_owned(), has: |key| key.starts_with(PREFIX.as_bytes()) }];
-    removed_after(&client, &gate, &own, measure(args, &client, &gate), stop).await
+    let gate = OperationGate::open();
+    let own = [RunKeys { prefix: PREFIX.to_owned(), matches: |key| key.starts_with(PREFIX.as_bytes()) }];
+    run_with_cleanup(&client, &gate, &own, measure(args, &client, &gate), stop).await
 }
 
-async fn measure(args: &AgreeArgs, client: &Client, gate: &Gate) -> Result<()> {
+async fn measure(args: &CoordinationArgs, client: &Client, gate: &OperationGate) -> Result<()> {
     let cluster = client.cluster().await?;
-    latencies(args, client, &cluster, gate).await?;
-    let transaction: Work = |client, caller, count| {
+    compare_latencies(args, client, &cluster, gate).await?;
+    let transaction: BenchOperation = |client, caller, count| {
         Box::pin(async move {
             let [one, other] = [0, 1].map(|half| format!("{PREFIX}{caller}/{half}"));
             client
@@ -57,17 +61,17 @@ async fn measure(args: &AgreeArgs, client: &Client, gate: &Gate) -> Result<()> {
                 .map(drop)
         })
     };
-    let number: Work = |client, caller, _| {
+    let number: BenchOperation = |client, caller, _| {
         Box::pin(async move { client.put_next(format!("{PREFIX}{caller}/"), "x").await.map(drop) })
     };
-    throughput(args, client, gate, ("transactions of two keys", transaction)).await?;
-    throughput(args, client, gate, ("numbers, each caller's own sequence", number)).await?;
-    keep_alive(args, client, gate).await
+    measure_throughput(args, client, gate, ("transactions of two keys", transaction)).await?;
+    measure_throughput(args, client, gate, ("numbers, each caller's own sequence", number)).await?;
+    measure_lease_renewals(args, client, gate).await
 }
 
 /// Two keys in one shard or in different shards. The two pairs share no key, because a cross-shard transaction keeps its
 /// keys locked slightly longer.
-fn keys(cluster: &Cluster, are_together: bool) -> Result<[String; 2]> {
+fn pick_key_pair(cluster: &Cluster, are_together: bool) -> Result<[String; 2]> {
     let first = format!("{PREFIX}{{{}}}", if are_together { "together" } else { "apart" });
     let shard = |key: &String| cluster.shard_of(key);
     let mut others = (1..100_000).map(|number| format!("{PREFIX}{{{number}}}"));
@@ -76,16 +80,21 @@ fn keys(cluster: &Cluster, are_together: bool) -> Result<[String; 2]> {
 }
 
 /// Interleaves sequential puts and transactions, so that noise affects them equally.
-async fn latencies(args: &AgreeArgs, client: &Client, cluster: &Cluster, gate: &Gate) -> Result<()> {
-    let (together, apart) = (keys(cluster, true)?, keys(cluster, false)?);
-    let mut tallies = [Tally::new()?, Tally::new()?, Tally::new()?];
+async fn compare_latencies(
+    args: &CoordinationArgs,
+    client: &Client,
+    cluster: &Cluster,
+    gate: &OperationGate,
+) -> Result<()> {
+    let (together, apart) = (pick_key_pair(cluster, true)?, pick_key_pair(cluster, false)?);
+    let mut tallies = [LatencyStats::new()?, LatencyStats::new()?, LatencyStats::new()?];
     for first in [&together[0], &apart[0]] {
         client.put(first, "").await?;
     }
     for number in 0..args.count {
         let value = number.to_string();
         for (kind, tally) in tallies.iter_mut().enumerate() {
-            let _pass = gate.pass().await;
+            let _pass = gate.acquire_permit().await;
             let began = Instant::now();
             match kind {
                 0 => drop(client.put(&together[0], &value).await?),
@@ -99,8 +108,8 @@ async fn latencies(args: &AgreeArgs, client: &Client, cluster: &Cluster, gate: &
             tally.record(began.elapsed(), 0)?;
         }
     }
-    let [put, together, apart] = tallies.map(|tally| tally.millis(0.5));
-    say(&format!(
+    let [put, together, apart] = tallies.map(|tally| tally.quantile_ms(0.5));
+    print_result(&format!(
         "one by one: a put takes {put:.2} ms, a transaction in one shard {together:.2} ms ({:.2} times as long), in two \
          shards {apart:.2} ms ({:.2} times)",
         together / put,
@@ -109,13 +118,13 @@ async fn latencies(args: &AgreeArgs, client: &Client, cluster: &Cluster, gate: &
 }
 
 /// One operation, given the caller's index and the operation's index.
-type Work = fn(Client, u32, u64) -> BoxFuture<'static, Result<(), Error>>;
+type BenchOperation = fn(Client, u32, u64) -> BoxFuture<'static, Result<(), Error>>;
 
-async fn throughput(
-    args: &AgreeArgs,
+async fn measure_throughput(
+    args: &CoordinationArgs,
     client: &Client,
-    gate: &Gate,
-    (what, work): (&str, Work),
+    gate: &OperationGate,
+    (what, work): (&str, BenchOperation),
 ) -> Result<()> {
     let until = Instant::now() + Duration::from_secs(args.seconds);
     let mut callers = JoinSet::new();
@@ -124,17 +133,21 @@ async fn throughput(
         callers.spawn(async move {
             let mut count = 0;
             while Instant::now() < until {
-                let _pass = gate.pass().await;
+                let _pass = gate.acquire_permit().await;
                 work(client.clone(), caller, count).await?;
                 count += 1;
             }
             Ok::<u64, Error>(count)
         });
     }
-    report(args, callers, what).await
+    print_throughput(args, callers, what).await
 }
 
-async fn keep_alive(args: &AgreeArgs, client: &Client, gate: &Gate) -> Result<()> {
+async fn measure_lease_renewals(
+    args: &CoordinationArgs,
+    client: &Client,
+    gate: &OperationGate,
+) -> Result<()> {
     let mut callers = JoinSet::new();
     let leases = futures_util::future::try_join_all((0..args.callers).map(|_| client.lease(TTL))).await?;
     let until = Instant::now() + Duration::from_secs(args.seconds);
@@ -143,7 +156,7 @@ async fn keep_alive(args: &AgreeArgs, client: &Client, gate: &Gate) -> Result<()
         callers.spawn(async move {
             let mut count = 0;
             while Instant::now() < until {
-                let _pass = gate.pass().await;
+                let _pass = gate.acquire_permit().await;
                 lease.keep_alive().await?;
                 count += 1;
             }
@@ -151,13 +164,17 @@ async fn keep_alive(args: &AgreeArgs, client: &Client, gate: &Gate) -> Result<()
             Ok(count)
         });
     }
-    report(args, callers, "leases kept alive").await
+    print_throughput(args, callers, "leases kept alive").await
 }
 
-async fn report(args: &AgreeArgs, mut callers: JoinSet<Result<u64, Error>>, what: &str) -> Result<()> {
+async fn print_throughput(
+    args: &CoordinationArgs,
+    mut callers: JoinSet<Result<u64, Error>>,
+    what: &str,
+) -> Result<()> {
     let mut done = 0;
     while let Some(count) = callers.join_next().await {
         done += count??;
     }
-    say(&format!("{} callers: {} {what} a second", args.callers, done / args.seconds))
+    print_result(&format!("{} callers: {} {what} a second", args.callers, done / args.seconds))
 }

@@ -2,7 +2,7 @@
 //! and data directories persist across restarts.
 
 use crate::ports;
-use crate::servers::{Program, START_TIME, Servers};
+use crate::servers::{START_TIME, ServerCommand, ServerProcesses};
 use anyhow::{Context, Result};
 use client::Credentials;
 use std::ffi::OsString;
@@ -17,7 +17,7 @@ const ADVICE: &str = "was it moved or replaced meanwhile?";
 
 /// The nodes as most recently started.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct LocalCluster {
     executable: PathBuf,
     /// The credentials that clients present; none by default.
     pub(crate) credentials: Credentials,
@@ -33,21 +33,21 @@ pub(crate) fn worker_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| (processors.get() / NODES).max(1))
 }
 
-impl Cluster {
+impl LocalCluster {
     /// Starts a new cluster that keeps its data in `dir`, with `settings` as `field=value`, and waits until each node is
     /// ready.
     ///
     /// # Errors
     /// No ports are free, the program is missing, or a node exited or was not ready in time.
     pub(crate) async fn start(
-        servers: &mut Servers,
+        servers: &mut ServerProcesses,
         executable: &Path,
         dir: &Path,
         settings: &[String],
     ) -> Result<Self> {
         let mut cluster = Self::new(executable, dir, settings)?;
         cluster.spawn(servers)?;
-        cluster.until_ready(servers, START_TIME).await?;
+        cluster.wait_until_ready(servers, START_TIME).await?;
         Ok(cluster)
     }
 
@@ -57,7 +57,7 @@ impl Cluster {
     /// There are no free ports.
     pub(crate) fn new(executable: &Path, dir: &Path, settings: &[String]) -> Result<Self> {
         let share = format!("worker_threads={}", worker_threads());
-        let ports: [u16; 2 * NODES] = ports::free()?;
+        let ports: [u16; 2 * NODES] = ports::find_free_ports()?;
         let address = |port: &u16| format!("127.0.0.1:{port}");
         let (peers, http) = ports.split_at(NODES);
         let peers: Vec<String> = peers.iter().map(address).collect();
@@ -81,7 +81,7 @@ impl Cluster {
     }
 
     /// Adds a configuration file for the next start of a node, indexed from 0.
-    pub(crate) fn configure(&mut self, node: usize, file: &Path) {
+    pub(crate) fn add_config_file(&mut self, node: usize, file: &Path) {
         self.arguments[node].extend([OsString::from("--config"), file.into()]);
     }
 
@@ -89,27 +89,27 @@ impl Cluster {
     ///
     /// # Errors
     /// There is no such program, or it cannot be started.
-    pub(crate) fn spawn(&mut self, servers: &mut Servers) -> Result<()> {
+    pub(crate) fn spawn(&mut self, servers: &mut ServerProcesses) -> Result<()> {
         self.pids.clear();
         for node in 0..NODES {
-            self.pids.push(self.spawn_one(node, servers)?);
+            self.pids.push(self.spawn_node(node, servers)?);
         }
         Ok(())
     }
 
-    fn spawn_one(&self, node: usize, servers: &mut Servers) -> Result<u32> {
+    fn spawn_node(&self, node: usize, servers: &mut ServerProcesses) -> Result<u32> {
         let name = format!("flotilla node {}", node + 1);
         let (path, arguments) = (self.executable.as_path(), self.arguments[node].clone());
-        servers.start(Program { name, path, arguments, advice: ADVICE })
+        servers.start(ServerCommand { name, path, arguments, advice: ADVICE })
     }
 
     /// Restarts the nodes one at a time, waiting until each is ready. Switches to `executable` if it is given.
     ///
     /// # Errors
     /// A node did not stop cleanly or was not ready in time.
-    pub(crate) async fn restart_in_turns(
+    pub(crate) async fn rolling_restart(
         &mut self,
-        servers: &mut Servers,
+        servers: &mut ServerProcesses,
         executable: Option<&Path>,
     ) -> Result<()> {
         if let Some(executable) = executable {
@@ -117,8 +117,8 @@ impl Cluster {
         }
         for node in 0..NODES {
             servers.stop(self.pids[node]).await?;
-            self.pids[node] = self.spawn_one(node, servers)?;
-            let ready = self.until_answered(&self.http[node..=node], servers, START_TIME).await;
+            self.pids[node] = self.spawn_node(node, servers)?;
+            let ready = self.wait_for_nodes(&self.http[node..=node], servers, START_TIME).await;
             ready.with_context(|| format!("node {} was started again", node + 1))?;
         }
         Ok(())
@@ -128,12 +128,17 @@ impl Cluster {
     ///
     /// # Errors
     /// A node exited or was not ready in time.
-    pub(crate) async fn until_ready(&self, servers: &mut Servers, time: Duration) -> Result<()> {
-        self.until_answered(&self.http, servers, time).await
+    pub(crate) async fn wait_until_ready(&self, servers: &mut ServerProcesses, time: Duration) -> Result<()> {
+        self.wait_for_nodes(&self.http, servers, time).await
     }
 
-    async fn until_answered(&self, nodes: &[String], servers: &mut Servers, time: Duration) -> Result<()> {
-        let pages = self.pages()?;
+    async fn wait_for_nodes(
+        &self,
+        nodes: &[String],
+        servers: &mut ServerProcesses,
+        time: Duration,
+    ) -> Result<()> {
+        let pages = self.http_client()?;
         let ready = async || {
             for node in nodes {
                 let answer = pages.get(self.credentials.url(node, "/readyz")).send().await?;
@@ -141,15 +146,15 @@ impl Cluster {
             }
             Ok(())
         };
-        servers.until("flotilla's nodes are ready", time, ready).await
+        servers.poll_until("flotilla's nodes are ready", time, ready).await
     }
 
     /// An HTTP client for the nodes, with its own connections.
     ///
     /// # Errors
     /// The HTTP client cannot be built.
-    pub(crate) fn pages(&self) -> Result<reqwest::Client> {
-        crate::http_as(&self.credentials)
+    pub(crate) fn http_client(&self) -> Result<reqwest::Client> {
+        crate::build_http_client_with(&self.credentials)
     }
 }
 
@@ -161,7 +166,8 @@ mod tests {
     #[test]
     fn arguments() {
         let dir = Path::new("/data");
-        let cluster = Cluster::new(Path::new("flotilla"), dir, &["groups=4".into()]).expect("free ports");
+        let cluster =
+            LocalCluster::new(Path::new("flotilla"), dir, &["groups=4".into()]).expect("free ports");
         let said: Vec<Vec<&str>> = cluster
             .arguments
             .iter()
@@ -184,7 +190,7 @@ mod tests {
         }
         assert_eq!((said.len(), cluster.pids.len()), (NODES, 0));
         let mut cluster = cluster;
-        cluster.configure(1, Path::new("/n2.toml"));
+        cluster.add_config_file(1, Path::new("/n2.toml"));
         let configured =
             |node: usize| cluster.arguments[node].ends_with(&["--config".into(), "/n2.toml".into()]);
         assert_eq!([0, 1, 2].map(configured), [false, true, false]);

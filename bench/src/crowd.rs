@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const CONNECT_TIME: Duration = Duration::from_secs(20);
 
 /// The number of concurrent connection attempts.
-const STRIDE: usize = 100;
+const CONNECT_CONCURRENCY: usize = 100;
 
 /// What a slow connection sends: the start of a request or of a TLS handshake.
 const REQUEST: &[u8] = b"GET /v1/kv/slow HTTP/1.1\r\nhost: localhost\r\nx-slow: ";
@@ -26,7 +26,7 @@ const HANDSHAKE: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
 
 /// Options for idle and slow connections.
 #[derive(Clone, Copy, Debug, Args)]
-pub(crate) struct CrowdArgs {
+pub(crate) struct IdleConnectionArgs {
     /// Number of idle connections to hold open during the load, spread over the nodes.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=60_000))]
     idle: u32,
@@ -36,16 +36,16 @@ pub(crate) struct CrowdArgs {
 }
 
 /// Holds the connections open until dropped.
-pub(crate) struct Crowd {
+pub(crate) struct IdleConnections {
     _standing: JoinSet<()>,
 }
 
-impl Crowd {
+impl IdleConnections {
     /// Opens the connections to `nodes`, each given as `http://host:port`.
     ///
     /// # Errors
     /// Fails if a node does not accept a connection.
-    pub(crate) async fn gather(args: CrowdArgs, nodes: &[String]) -> Result<Self> {
+    pub(crate) async fn open(args: IdleConnectionArgs, nodes: &[String]) -> Result<Self> {
         let addresses = nodes.iter().map(|node| {
             let (scheme, address) = node.split_once("://").context("a node has no scheme")?;
             Ok((address.to_owned(), if scheme == "https" { HANDSHAKE } else { REQUEST }))
@@ -56,7 +56,7 @@ impl Crowd {
         let mut standing = JoinSet::new();
         let words = (0..idle + slow).map(|at| (at >= idle).then_some(()));
         let all: Vec<_> = addresses.iter().cycle().zip(words).collect();
-        for some in all.chunks(STRIDE) {
+        for some in all.chunks(CONNECT_CONCURRENCY) {
             let mut coming = JoinSet::new();
             for ((address, words), speaks) in some.iter().cloned() {
                 let (address, words) = (address.clone(), speaks.map(|()| *words));
@@ -64,11 +64,11 @@ impl Crowd {
             }
             while let Some(come) = coming.join_next().await {
                 let (stream, address, words) = come?.context("a node takes no more connections")?;
-                standing.spawn(stand(stream, address, words));
+                standing.spawn(hold_connection(stream, address, words));
             }
         }
         if idle + slow > 0 {
-            crate::tell(&format!("{idle} idle connections and {slow} slow ones are open"))?;
+            crate::print_progress(&format!("{idle} idle connections and {slow} slow ones are open"))?;
         }
         Ok(Self { _standing: standing })
     }
@@ -79,18 +79,18 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 }
 
 /// Holds a connection open and reconnects whenever it is closed.
-async fn stand(stream: TcpStream, address: String, words: Option<&'static [u8]>) {
+async fn hold_connection(stream: TcpStream, address: String, words: Option<&'static [u8]>) {
     let mut stream = Some(stream);
     loop {
         if let Some(stream) = stream.take() {
-            until_sent_away(stream, words).await;
+            wait_until_closed(stream, words).await;
         }
         sleep(PAUSE).await;
         stream = connect(&address).await.ok();
     }
 }
 
-async fn until_sent_away(mut stream: TcpStream, words: Option<&'static [u8]>) {
+async fn wait_until_closed(mut stream: TcpStream, words: Option<&'static [u8]>) {
     let (mut answers, mut answer) = stream.split();
     let hearing = async {
         let mut scratch = [0; 256];
@@ -119,7 +119,7 @@ mod tests {
 
     /// Idle connections send nothing, slow ones never finish, and closed ones reconnect.
     #[tokio::test]
-    async fn a_crowd_stands_around() {
+    async fn idle_and_slow_connections_stay_open() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let nodes = [format!("http://{}", listener.local_addr().expect("it is bound"))];
         let accepting = async {
@@ -130,7 +130,7 @@ mod tests {
             come
         };
         let (crowd, mut come) =
-            tokio::join!(Crowd::gather(CrowdArgs { idle: 2, slow: 1 }, &nodes), accepting);
+            tokio::join!(IdleConnections::open(IdleConnectionArgs { idle: 2, slow: 1 }, &nodes), accepting);
         let mut first = [0; 2];
         let mut speaks = 0;
         for stream in &mut come {

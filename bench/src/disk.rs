@@ -13,17 +13,17 @@ const SECTOR_BYTES: u64 = 512;
 
 /// The disk of a directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Disk {
+pub(crate) struct DiskCounters {
     /// The counters' file; `None` if there is none, as for an in-memory file system.
     counters: Option<PathBuf>,
 }
 
-impl Disk {
+impl DiskCounters {
     /// Finds the device that holds `dir`.
     ///
     /// # Errors
     /// There is no such directory.
-    pub(crate) fn of(dir: &Path) -> Result<Self> {
+    pub(crate) fn for_directory(dir: &Path) -> Result<Self> {
         let device = std::fs::metadata(dir).with_context(|| dir.display().to_string())?.dev();
         let counters = PathBuf::from(format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)));
         Ok(Self { counters: counters.exists().then_some(counters) })
@@ -34,12 +34,12 @@ impl Disk {
         let Some(counters) = &self.counters else { return Ok(None) };
         let page = std::fs::read_to_string(counters);
         let page = page.with_context(|| format!("cannot read {}", counters.display()))?;
-        written_bytes(&page).map(Some)
+        parse_written_bytes(&page).map(Some)
     }
 }
 
 /// The seventh number is that of the sectors that were written.
-fn written_bytes(page: &str) -> Result<u64> {
+fn parse_written_bytes(page: &str) -> Result<u64> {
     let field = page.split_whitespace().nth(6).with_context(|| format!("no counters of a disk: {page}"))?;
     let sectors: u64 = field.parse().with_context(|| format!("a counter is no number: {field}"))?;
     sectors.checked_mul(SECTOR_BYTES).context("a counter beyond all measure")
@@ -53,17 +53,17 @@ mod tests {
     #[test]
     fn counters() {
         let page = "   12  0  3472  5  40 7  1024  90 0 5 6 0 0 0 0 0 0\n";
-        assert_eq!(written_bytes(page).expect("a counter"), 512 << 10);
+        assert_eq!(parse_written_bytes(page).expect("a counter"), 512 << 10);
         for bad in ["", "1 2 3 4 5 6", "1 2 3 4 5 6 x", "1 2 3 4 5 6 18446744073709551615"] {
-            assert!(written_bytes(bad).is_err(), "{bad}");
+            assert!(parse_written_bytes(bad).is_err(), "{bad}");
         }
     }
 
     /// What has no disk has no counters, and a directory that is missing is an error.
     #[test]
     fn directories() {
-        let none = Disk::of(Path::new("/proc")).and_then(|disk| disk.written_bytes());
+        let none = DiskCounters::for_directory(Path::new("/proc")).and_then(|disk| disk.written_bytes());
         assert_eq!(none.expect("no disk is no error"), None);
-        assert!(Disk::of(Path::new("/nowhere")).is_err());
+        assert!(DiskCounters::for_directory(Path::new("/nowhere")).is_err());
     }
 }

@@ -7,24 +7,24 @@
 mod point;
 mod row;
 
-use crate::cluster::Cluster;
-use crate::html::Page;
-use crate::keys::{Distribution, Keys, key};
-use crate::leftovers::{Ended, Gate};
+use crate::cluster::LocalCluster;
+use crate::html::HtmlReport;
+use crate::keys::{KeyDistribution, KeyGenerator, shared_key};
+use crate::leftovers::{BenchOutcome, OperationGate};
 use crate::load::{FILLERS, connect, fill_cluster};
-use crate::measure::{Plan, measure};
+use crate::measure::{MeasurementPlan, measure};
 use crate::plot::Plot;
-use crate::probe::Probe;
-use crate::process::{Usage, memory_available_bytes};
-use crate::report::{Fact, Output, Table, fact, say_facts};
-use crate::servers::Servers;
-use crate::trial::Trial;
-use crate::workload::{Load, Mix, Workload};
+use crate::probe::HardwareBaseline;
+use crate::process::{ProcessUsage, memory_available_bytes};
+use crate::report::{OutputFormat, ReportProperty, Table, print_properties, report_property};
+use crate::servers::ServerProcesses;
+use crate::trial::HarnessArgs;
+use crate::workload::{LoadGenerator, OperationMix, Workload};
 use anyhow::{Context, Result};
 use clap::Args;
 use client::Client;
-use point::{Point, Series};
-use row::{Recovery, Row, Work, plots};
+use point::{ScalingPoint, ScalingSeries};
+use row::{RecoveryTimes, ScalingRow, WorkloadStats, build_plots};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -32,14 +32,14 @@ use tokio::time::Instant;
 
 /// The recovery timeout, and the retry interval during recovery.
 const RECOVERY_TIME: Duration = client::DEADLINE_MAX;
-const ASK_PACE: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Options of the scaling benchmark.
 #[derive(Debug, Args)]
 pub struct GrowthArgs {
     /// The parameters to vary.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "value-size,data-set,groups,clients")]
-    series: Vec<Series>,
+    series: Vec<ScalingSeries>,
     /// The values' sizes in bytes, for value-size.
     #[arg(long, value_delimiter = ',', value_name = "N,N", default_value = "16,256,4096,65536,1048576",
         value_parser = clap::value_parser!(u64).range(1..=1_048_576))]
@@ -61,7 +61,7 @@ pub struct GrowthArgs {
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
     #[command(flatten)]
-    trial: Trial,
+    trial: HarnessArgs,
 }
 
 /// Benchmarks one cluster after another with the executable `flotilla`, until done or `stop` yields a signal. Always stops
@@ -69,110 +69,136 @@ pub struct GrowthArgs {
 ///
 /// # Errors
 /// A server that cannot be started, or the first operation that failed.
-pub async fn run<S>(args: &GrowthArgs, flotilla: &Path, stop: impl Future<Output = S>) -> Result<Ended<S>> {
-    let work = async |dir: &Path, servers: &mut Servers| measure_all(args, flotilla, dir, servers).await;
+pub async fn run<S>(
+    args: &GrowthArgs,
+    flotilla: &Path,
+    stop: impl Future<Output = S>,
+) -> Result<BenchOutcome<S>> {
+    let work =
+        async |dir: &Path, servers: &mut ServerProcesses| measure_all(args, flotilla, dir, servers).await;
     args.trial.run("growth", work, stop).await
 }
 
 /// Measures everything, prints it, and returns it as a page.
-async fn measure_all(args: &GrowthArgs, flotilla: &Path, dir: &Path, servers: &mut Servers) -> Result<Page> {
-    let (probe, output) = (Probe::take(dir).await?, args.trial.output);
+async fn measure_all(
+    args: &GrowthArgs,
+    flotilla: &Path,
+    dir: &Path,
+    servers: &mut ServerProcesses,
+) -> Result<HtmlReport> {
+    let (probe, output) = (HardwareBaseline::measure(dir).await?, args.trial.output);
     let mut facts = probe.facts();
-    facts.push(fact(
+    facts.push(report_property(
         "measured",
         format!("puts and gets of each cluster for {} s each, after a fifth of it", args.seconds),
     ));
-    facts.extend(args.series.iter().map(|series| fact(series.name(), series.constants())));
-    say_facts(output, &facts, &probe.json())?;
-    let mut page = Page { title: "flotilla as it grows".to_owned(), facts, plots: vec![], tables: vec![] };
+    facts.extend(
+        args.series.iter().map(|series| report_property(series.name(), series.describe_fixed_parameters())),
+    );
+    print_properties(output, &facts, &probe.json())?;
+    let mut page =
+        HtmlReport { title: "flotilla as it grows".to_owned(), facts, plots: vec![], tables: vec![] };
     for &series in &args.series {
-        let mut table = Row::table(series);
-        output.say(&table.head(), None)?;
+        let mut table = ScalingRow::table(series);
+        output.print(&table.header(), None)?;
         let mut rows = Vec::new();
         for point in series.points(args) {
-            if let Some(why) = point.lacks(memory_available_bytes()?) {
-                page.facts.push(leave_out(output, &point, why)?);
+            if let Some(why) = point.skip_reason(memory_available_bytes()?) {
+                page.facts.push(report_skipped_point(output, &point, why)?);
                 continue;
             }
-            crate::tell(&format!("{}: a new cluster", point.name()))?;
-            let measured = measure_one(&point, args, flotilla, dir, servers).await;
+            crate::print_progress(&format!("{}: a new cluster", point.name()))?;
+            let measured = measure_point(&point, args, flotilla, dir, servers).await;
             // A dead server explains failed operations, so check for that first.
-            servers.check()?;
+            servers.check_running()?;
             let row = measured.with_context(|| point.name())?;
-            end(&point, dir, servers).await?;
-            say_row(output, &mut table, &row)?;
+            remove_cluster(&point, dir, servers).await?;
+            print_row(output, &mut table, &row)?;
             rows.push(row);
         }
-        let plots = plots(series, &rows);
-        say_shapes(output, &plots)?;
+        let plots = build_plots(series, &rows);
+        print_trends(output, &plots)?;
         page.plots.extend(plots);
         page.tables.push((series.name().to_owned(), table));
     }
     Ok(page)
 }
 
-fn say_row(output: Output, table: &mut Table, row: &Row) -> Result<()> {
+fn print_row(output: OutputFormat, table: &mut Table, row: &ScalingRow) -> Result<()> {
     let mut object = serde_json::to_value(row)?;
     object["kind"] = json!("row");
-    output.say(&table.add(row.cells()), Some(&object.to_string()))
+    output.print(&table.add(row.cells()), Some(&object.to_string()))
 }
 
 /// Prints why a point is skipped and returns that for the report.
-fn leave_out(output: Output, point: &Point, why: String) -> Result<Fact> {
+fn report_skipped_point(output: OutputFormat, point: &ScalingPoint, why: String) -> Result<ReportProperty> {
     let object = json!({"kind": "left-out", "series": point.series, "at": point.at, "why": why});
-    output.say(&format!("{}: {why}", point.name()), Some(&object.to_string()))?;
-    Ok(fact(&point.name(), why))
+    output.print(&format!("{}: {why}", point.name()), Some(&object.to_string()))?;
+    Ok(report_property(&point.name(), why))
 }
 
 /// Prints what each plot shows.
-fn say_shapes(output: Output, plots: &[Plot]) -> Result<()> {
-    output.say("", None)?;
+fn print_trends(output: OutputFormat, plots: &[Plot]) -> Result<()> {
+    output.print("", None)?;
     for plot in plots {
         let Plot { title, sentence: Some(sentence), .. } = plot else { continue };
         let object = json!({"kind": "shape", "plot": title, "sentence": sentence});
-        output.say(&format!("{title}: {sentence}"), Some(&object.to_string()))?;
+        output.print(&format!("{title}: {sentence}"), Some(&object.to_string()))?;
     }
-    output.say("", None)
+    output.print("", None)
 }
 
 /// Where the nodes of a point keep their data.
-fn data_of(point: &Point, dir: &Path) -> PathBuf {
+fn data_dir(point: &ScalingPoint, dir: &Path) -> PathBuf {
     dir.join(format!("{}-{}", point.series.name(), point.at))
 }
 
 /// Starts a cluster and leaves it running.
-async fn measure_one(
-    point: &Point,
+async fn measure_point(
+    point: &ScalingPoint,
     args: &GrowthArgs,
     flotilla: &Path,
     dir: &Path,
-    servers: &mut Servers,
-) -> Result<Row> {
-    let data = data_of(point, dir);
+    servers: &mut ServerProcesses,
+) -> Result<ScalingRow> {
+    let data = data_dir(point, dir);
     std::fs::create_dir(&data).with_context(|| format!("cannot make {}", data.display()))?;
     let settings = [format!("groups={}", point.groups)];
-    let mut cluster = Cluster::start(servers, flotilla, &data, &settings).await?;
+    let mut cluster = LocalCluster::start(servers, flotilla, &data, &settings).await?;
     let (value_bytes, in_flight) = (usize::try_from(point.value_bytes)?, u32::try_from(point.in_flight)?);
     let client = connect(&cluster.http, in_flight).await?;
-    let keys = Keys::new(point.keys, Distribution::Uniform)?;
-    fill_cluster(&client, &Gate::open(), keys, value_bytes, in_flight.min(FILLERS)).await?;
+    let keys = KeyGenerator::new(point.keys, KeyDistribution::Uniform)?;
+    fill_cluster(&client, &OperationGate::open(), keys, value_bytes, in_flight.min(FILLERS)).await?;
     let work = async |workload: Workload| {
-        let load = Load::new(&client, &Gate::open(), Mix { workload, keys, value_bytes }).await?;
-        let spent = async || Usage::of(&cluster.pids);
-        Work::of(&measure(load.workers(in_flight), Plan::new(args.seconds, None), spent).await?)
+        let load =
+            LoadGenerator::new(&client, &OperationGate::open(), OperationMix { workload, keys, value_bytes })
+                .await?;
+        let spent = async || ProcessUsage::read(&cluster.pids);
+        WorkloadStats::from_measurement(
+            &measure(load.workers(in_flight), MeasurementPlan::new(args.seconds, None), spent).await?,
+        )
     };
     let (puts, gets) = (work(Workload::Put).await?, work(Workload::Get).await?);
-    crate::tell(&format!("{}: {:.0} puts/s, {:.0} gets/s", point.name(), puts.ops_per_s, gets.ops_per_s))?;
-    let Usage { memory_bytes, memory_peak_bytes, .. } = Usage::of(&cluster.pids)?;
+    crate::print_progress(&format!(
+        "{}: {:.0} puts/s, {:.0} gets/s",
+        point.name(),
+        puts.ops_per_s,
+        gets.ops_per_s
+    ))?;
+    let ProcessUsage { memory_bytes, memory_peak_bytes, .. } = ProcessUsage::read(&cluster.pids)?;
     let recovery = match point.series {
-        Series::DataSet => Some(recover(&mut cluster, point.keys, servers).await?),
-        Series::ValueSize | Series::Groups | Series::Clients => None,
+        ScalingSeries::DataSet => Some(measure_recovery(&mut cluster, point.keys, servers).await?),
+        ScalingSeries::ValueSize | ScalingSeries::Groups | ScalingSeries::Clients => None,
     };
-    Ok(Row { point: *point, puts, gets, memory_bytes, memory_peak_bytes, recovery })
+    Ok(ScalingRow { point: *point, puts, gets, memory_bytes, memory_peak_bytes, recovery })
 }
 
 /// Kills all nodes, starts them again, and waits until the cluster is back with its data.
-async fn recover(cluster: &mut Cluster, keys: u64, servers: &mut Servers) -> Result<Recovery> {
+async fn measure_recovery(
+    cluster: &mut LocalCluster,
+    keys: u64,
+    servers: &mut ServerProcesses,
+) -> Result<RecoveryTimes> {
     servers.kill_all().await?;
     let began = Instant::now();
     cluster.spawn(servers)?;
@@ -181,30 +207,30 @@ async fn recover(cluster: &mut Cluster, keys: u64, servers: &mut Servers) -> Res
         // A new client with no cached view and a short retry interval.
         let config = client::Config {
             deadline: RECOVERY_TIME,
-            backoff_min: ASK_PACE,
-            backoff_max: ASK_PACE,
+            backoff_min: RETRY_INTERVAL,
+            backoff_max: RETRY_INTERVAL,
             ..client::Config::default()
         };
         let client =
             Client::builder().config(config).seeds(cluster.http.iter().map(String::as_str)).connect();
-        let last = key(keys - 1);
+        let last = shared_key(keys - 1);
         let found = client.await?.get(&last).await?;
         found.with_context(|| format!("key {last} is gone"))?;
         anyhow::Ok(began.elapsed().as_secs_f64())
     };
     let ready = async {
-        cluster.until_ready(servers, RECOVERY_TIME).await?;
+        cluster.wait_until_ready(servers, RECOVERY_TIME).await?;
         anyhow::Ok(began.elapsed().as_secs_f64())
     };
     let both = async { tokio::try_join!(answers, ready) };
     let (answers_s, ready_s) = both.await.context("after all nodes were killed and started again")?;
-    Ok(Recovery { answers_s, ready_s })
+    Ok(RecoveryTimes { answers_s, ready_s })
 }
 
 /// Kills a point's cluster and removes its data.
-async fn end(point: &Point, dir: &Path, servers: &mut Servers) -> Result<()> {
+async fn remove_cluster(point: &ScalingPoint, dir: &Path, servers: &mut ServerProcesses) -> Result<()> {
     servers.kill_all().await?;
-    let data = data_of(point, dir);
+    let data = data_dir(point, dir);
     std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))
 }
 
@@ -227,10 +253,14 @@ mod tests {
     /// All series are measured unless some are named, and what would measure nothing is refused.
     #[test]
     fn arguments() {
-        let all = [Series::ValueSize, Series::DataSet, Series::Groups, Series::Clients];
+        let all =
+            [ScalingSeries::ValueSize, ScalingSeries::DataSet, ScalingSeries::Groups, ScalingSeries::Clients];
         assert_eq!(parse(&[]).expect("good arguments").series, all);
         let some = parse(&["--series", "clients,groups", "--clients", "1,64"]).expect("good arguments");
-        assert_eq!((some.series, some.clients), (vec![Series::Clients, Series::Groups], vec![1, 64]));
+        assert_eq!(
+            (some.series, some.clients),
+            (vec![ScalingSeries::Clients, ScalingSeries::Groups], vec![1, 64])
+        );
         for bad in [
             "--series=nodes",
             "--seconds=0",

@@ -1,8 +1,8 @@
 //! Renders a self-contained HTML report with light and dark themes, without scripts or network access.
 
-use crate::markup::escape;
+use crate::markup::escape_html;
 use crate::plot::{COLOURS, Plot};
-use crate::report::{Fact, Table};
+use crate::report::{ReportProperty, Table};
 
 /// The style sheet, with [`COLOURS`] colours.
 const STYLE: &str = "
@@ -25,38 +25,38 @@ th { color: var(--faint); font-weight: 600; } th:first-child, td:first-child { t
 
 /// The report's content, from top to bottom.
 #[derive(Debug)]
-pub(crate) struct Page {
+pub(crate) struct HtmlReport {
     pub(crate) title: String,
     /// What was measured, and on what.
-    pub(crate) facts: Vec<Fact>,
+    pub(crate) facts: Vec<ReportProperty>,
     pub(crate) plots: Vec<Plot>,
     /// Each under its heading.
     pub(crate) tables: Vec<(String, Table)>,
 }
 
-impl Page {
+impl HtmlReport {
     /// The whole page.
-    pub(crate) fn html(&self) -> String {
-        let title = escape(&self.title);
+    pub(crate) fn render(&self) -> String {
+        let title = escape_html(&self.title);
         let mut page = format!(
             "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\"/>\n<meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"/>\n<title>{title}</title>\n<style>{}</style>\n</head>\n<body>\n<h1>{title}</h1>\n<dl>\n",
-            style()
+            render_css()
         );
         for (name, fact) in &self.facts {
-            page += &format!("<dt>{}</dt><dd>{}</dd>\n", escape(name), escape(fact));
+            page += &format!("<dt>{}</dt><dd>{}</dd>\n", escape_html(name), escape_html(fact));
         }
         page += "</dl>\n<div class=\"plots\">\n";
-        self.plots.iter().for_each(|plot| page += &figure(plot));
+        self.plots.iter().for_each(|plot| page += &render_figure(plot));
         page += "</div>\n";
         for (heading, rows) in &self.tables {
-            page += &format!("<h2>{}</h2>\n{}", escape(heading), table(rows));
+            page += &format!("<h2>{}</h2>\n{}", escape_html(heading), render_table(rows));
         }
         page + "</body>\n</html>\n"
     }
 }
 
 /// The style sheet plus the colour rules for lines, points and legends.
-fn style() -> String {
+fn render_css() -> String {
     let colour = |index| {
         format!(
             ".c{index} {{ stroke: var(--c{index}); }} .c{index} circle {{ fill: var(--c{index}); }} span.c{index}::before {{ color: var(--c{index}); }}\n"
@@ -65,22 +65,22 @@ fn style() -> String {
     STYLE.to_owned() + &(0..COLOURS).map(colour).collect::<String>()
 }
 
-fn figure(plot: &Plot) -> String {
-    let mut figure = format!("<figure>\n{}<figcaption>", plot.svg());
+fn render_figure(plot: &Plot) -> String {
+    let mut figure = format!("<figure>\n{}<figcaption>", plot.render_svg());
     for (index, line) in plot.lines.iter().enumerate() {
-        figure += &format!("<span class=\"c{}\">{}</span>", index % COLOURS, escape(&line.name));
+        figure += &format!("<span class=\"c{}\">{}</span>", index % COLOURS, escape_html(&line.name));
     }
     figure += "</figcaption>\n";
     if let Some(sentence) = &plot.sentence {
-        figure += &format!("<p>{}</p>\n", escape(sentence));
+        figure += &format!("<p>{}</p>\n", escape_html(sentence));
     }
     figure + "</figure>\n"
 }
 
-fn table(table: &Table) -> String {
+fn render_table(table: &Table) -> String {
     let cells = |tag: &str, cells: &mut dyn Iterator<Item = &str>| {
         let mut row = String::from("<tr>");
-        cells.for_each(|cell| row += &format!("<{tag}>{}</{tag}>", escape(cell)));
+        cells.for_each(|cell| row += &format!("<{tag}>{}</{tag}>", escape_html(cell)));
         row + "</tr>\n"
     };
     let mut html = String::from("<div class=\"table\">\n<table>\n<thead>\n");
@@ -95,7 +95,7 @@ fn table(table: &Table) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plot::{Line, Point};
+    use crate::plot::{PlotLine, PlotPoint};
 
     /// What is wrong with a page: elements that are not closed in their order, or bare signs in text.
     fn fault(page: &str) -> Option<String> {
@@ -125,13 +125,13 @@ mod tests {
         (!open.is_empty()).then(|| format!("{open:?} are left open"))
     }
 
-    fn page() -> Page {
-        let point = Point { at: 64, median: 1.0, min: 0.5, max: 2.0 };
-        let lines = vec![Line { name: "<b>\"x\" & 'y'".into(), points: vec![point] }];
+    fn page() -> HtmlReport {
+        let point = PlotPoint { at: 64, median: 1.0, min: 0.5, max: 2.0 };
+        let lines = vec![PlotLine { name: "<b>\"x\" & 'y'".into(), points: vec![point] }];
         let plot = Plot::new("put, p99 < 1 ms".into(), "keys & more", lines);
         let mut rows = Table::new(vec![("NAME", 4), ("OPS/S", 5)]);
         rows.add(vec!["a<script>".into(), "1".into()]);
-        Page {
+        HtmlReport {
             title: "flotilla & <others>".into(),
             facts: vec![("disk".into(), "</dd><script src=\"http://evil\">".into())],
             plots: vec![Plot { sentence: Some("a < b".into()), ..plot }],
@@ -142,7 +142,7 @@ mod tests {
     /// The page is well formed whatever the words on it are, and loads nothing.
     #[test]
     fn pages_are_well_formed() {
-        let html = page().html();
+        let html = page().render();
         assert_eq!(fault(&html), None, "{html}");
         for never in ["<script", "<link", "<img", "@import", "url("] {
             assert!(!html.contains(never), "{never} in {html}");

@@ -1,6 +1,6 @@
 //! Removes a run's keys from a shared cluster, whether the run finished, failed or was interrupted.
 //!
-//! A write that arrives after its key was removed would stay forever. So every operation passes a [`Gate`], and cleanup
+//! A write that arrives after its key was removed would stay forever. So every operation passes a [`OperationGate`], and cleanup
 //! first closes it, which waits for operations in flight.
 
 use anyhow::{Context, Result, bail};
@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
 /// More than the number of operations ever in flight.
-const PASSES: u32 = 1 << 20;
+const PERMITS: u32 = 1 << 20;
 
 /// How long operations in flight may take at the end of a run.
 const CLOSE_TIME: Duration = Duration::from_secs(30);
@@ -26,7 +26,7 @@ const PAGE_BYTES: u32 = 1 << 20;
 
 /// How a benchmark run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended<S> {
+pub enum BenchOutcome<S> {
     /// The benchmark finished.
     Measured,
     /// This signal interrupted the run, and cleanup finished.
@@ -37,15 +37,15 @@ pub enum Ended<S> {
 
 /// Admits operations until it is closed.
 #[derive(Clone, Debug)]
-pub(crate) struct Gate(Arc<Semaphore>);
+pub(crate) struct OperationGate(Arc<Semaphore>);
 
-impl Gate {
+impl OperationGate {
     pub(crate) fn open() -> Self {
-        Self(Arc::new(Semaphore::new(PASSES as usize)))
+        Self(Arc::new(Semaphore::new(PERMITS as usize)))
     }
 
     /// An operation is in flight until the permit is dropped. Never returns once the gate is closed.
-    pub(crate) async fn pass(&self) -> SemaphorePermit<'_> {
+    pub(crate) async fn acquire_permit(&self) -> SemaphorePermit<'_> {
         match self.0.acquire().await {
             Ok(pass) => pass,
             Err(_) => std::future::pending().await,
@@ -56,7 +56,7 @@ impl Gate {
     pub(crate) async fn close(&self) -> Result<()> {
         let late = || format!("operations are still in flight {} s after the end", CLOSE_TIME.as_secs());
         // An inner error means that the gate is already closed.
-        let all = timeout(CLOSE_TIME, self.0.acquire_many(PASSES)).await.with_context(late)?;
+        let all = timeout(CLOSE_TIME, self.0.acquire_many(PERMITS)).await.with_context(late)?;
         self.0.close();
         drop(all);
         Ok(())
@@ -65,18 +65,18 @@ impl Gate {
 
 /// A run's keys: those under `prefix` that `has` accepts.
 #[derive(Clone, Debug)]
-pub(crate) struct Own {
+pub(crate) struct RunKeys {
     pub(crate) prefix: String,
-    pub(crate) has: fn(&[u8]) -> bool,
+    pub(crate) matches: fn(&[u8]) -> bool,
 }
 
-impl Own {
+impl RunKeys {
     /// Removes the keys and returns their count.
     async fn remove(&self, client: &Client) -> Result<u64> {
         let range = Range { page_records: PAGE_KEYS, page_bytes: PAGE_BYTES, ..Range::prefix(&self.prefix) };
         let (mut scan, mut removed) = (client.scan(range), 0);
         while let Some(page) = scan.next_page().await? {
-            let own = page.records.iter().filter(|record| (self.has)(&record.key));
+            let own = page.records.iter().filter(|record| (self.matches)(&record.key));
             for reply in
                 client.batch(own.map(|record| Operation::delete(&record.key, WritePrecondition::Any))).await
             {
@@ -95,19 +95,19 @@ impl Own {
 ///
 /// # Errors
 /// The error of `work`, or else of the cleanup.
-pub(crate) async fn removed_after<S>(
+pub(crate) async fn run_with_cleanup<S>(
     client: &Client,
-    gate: &Gate,
-    own: &[Own],
+    gate: &OperationGate,
+    own: &[RunKeys],
     work: impl Future<Output = Result<()>>,
     mut stop: impl AsyncFnMut() -> S,
-) -> Result<Ended<S>> {
+) -> Result<BenchOutcome<S>> {
     let mut work = pin!(work);
     let (done, mut told) = tokio::select! {
         // Work that is done counts, even if a signal comes at the same moment.
         biased;
-        done = &mut work => (done.map(|()| Ended::Measured), false),
-        signal = stop() => (Ok(Ended::Stopped(signal)), true),
+        done = &mut work => (done.map(|()| BenchOutcome::Measured), false),
+        signal = stop() => (Ok(BenchOutcome::Stopped(signal)), true),
     };
     let mut removing = pin!(async {
         gate.close().await?;
@@ -121,26 +121,26 @@ pub(crate) async fn removed_after<S>(
             removed = &mut removing => break removed,
             signal = stop() => {
                 if told {
-                    return Ok(Ended::Left(signal, left(own)));
+                    return Ok(BenchOutcome::Left(signal, cleanup_hint(own)));
                 }
                 told = true;
-                crate::tell("the keys of this run are removed first; again to leave them")?;
+                crate::print_progress("the keys of this run are removed first; again to leave them")?;
             }
             () = sleep(NOTICE), if !told => {
                 told = true;
-                crate::tell("removes the keys of this run")?;
+                crate::print_progress("removes the keys of this run")?;
             }
         }
     };
     match (done, removed) {
         (Ok(ended), Ok(())) => Ok(ended),
         (Err(error), Ok(())) => Err(error),
-        (Ok(_), Err(error)) => bail!("{}: {error:#}", left(own)),
-        (Err(error), Err(_)) => Err(error.context(left(own))),
+        (Ok(_), Err(error)) => bail!("{}: {error:#}", cleanup_hint(own)),
+        (Err(error), Err(_)) => Err(error.context(cleanup_hint(own))),
     }
 }
 
-fn left(own: &[Own]) -> String {
+fn cleanup_hint(own: &[RunKeys]) -> String {
     let commands = own.iter().map(|own| format!("flotilla kv del --prefix '{}'", own.prefix));
     format!("keys of this run may be left, remove them with {}", commands.collect::<Vec<_>>().join(" and "))
 }
@@ -152,12 +152,12 @@ mod tests {
 
     /// Closing a gate waits for admitted operations and admits no more.
     #[tokio::test(start_paused = true)]
-    async fn a_closed_gate_has_nobody_behind_it() {
-        let gate = Gate::open();
+    async fn closing_waits_for_operations_in_flight() {
+        let gate = OperationGate::open();
         let passed = Arc::new(AtomicBool::new(false));
         let (inner, done) = (gate.clone(), passed.clone());
         let under_way = tokio::spawn(async move {
-            let pass = inner.pass().await;
+            let pass = inner.acquire_permit().await;
             sleep(Duration::from_secs(3)).await;
             done.store(true, Ordering::Relaxed);
             drop(pass);
@@ -166,7 +166,7 @@ mod tests {
         gate.close().await.expect("it closes in time");
         assert!(passed.load(Ordering::Relaxed));
         under_way.await.expect("no panic");
-        timeout(Duration::from_secs(60), gate.pass()).await.expect_err("it is closed");
+        timeout(Duration::from_secs(60), gate.acquire_permit()).await.expect_err("it is closed");
         gate.close().await.expect("once more");
     }
 }

@@ -44,9 +44,9 @@ mod trial;
 mod watching;
 mod workload;
 
-pub use agreeing::{AgreeArgs, run as agree};
+pub use agreeing::{CoordinationArgs, run as agree};
 pub use growth::{GrowthArgs, run as growth};
-pub use leftovers::Ended;
+pub use leftovers::BenchOutcome;
 pub use load::{LoadArgs, run as load};
 pub use moves::{MoveArgs, run as moves};
 pub use peers::{PeersArgs, run as peers};
@@ -60,13 +60,13 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 /// The timeout of HTTP requests to servers.
-const PAGE_TIME: Duration = Duration::from_secs(10);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Credentials for an existing cluster.
 static CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
 
 /// Sets the credentials for the cluster under test. Only the first call has an effect.
-pub fn introduce(credentials: Credentials) {
+pub fn set_credentials(credentials: Credentials) {
     CREDENTIALS.get_or_init(|| credentials);
 }
 
@@ -81,13 +81,13 @@ async fn connect(nodes: &[String], config: client::Config) -> Result<Client> {
 }
 
 /// An HTTP client for direct requests to the servers.
-fn http() -> Result<reqwest::Client> {
-    http_as(&credentials())
+fn build_http_client() -> Result<reqwest::Client> {
+    build_http_client_with(&credentials())
 }
 
 /// The same with other credentials.
-fn http_as(credentials: &Credentials) -> Result<reqwest::Client> {
-    credentials.http().timeout(PAGE_TIME).build().context("cannot make HTTP requests")
+fn build_http_client_with(credentials: &Credentials) -> Result<reqwest::Client> {
+    credentials.http().timeout(HTTP_TIMEOUT).build().context("cannot make HTTP requests")
 }
 
 /// The reader of the results has closed the pipe.
@@ -96,7 +96,7 @@ fn http_as(credentials: &Credentials) -> Result<reqwest::Client> {
 pub struct ClosedOutput;
 
 /// A result, on stdout.
-fn say(line: &str) -> Result<()> {
+fn print_result(line: &str) -> Result<()> {
     match writeln!(std::io::stdout().lock(), "{line}") {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Err(ClosedOutput.into()),
         said => said.context("standard output"),
@@ -104,6 +104,6 @@ fn say(line: &str) -> Result<()> {
 }
 
 /// Prints progress on stderr.
-fn tell(line: &str) -> Result<()> {
+fn print_progress(line: &str) -> Result<()> {
     writeln!(std::io::stderr().lock(), "{line}").context("standard error")
 }

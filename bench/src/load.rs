@@ -3,22 +3,22 @@
 
 mod row;
 
-use crate::crowd::{Crowd, CrowdArgs};
-use crate::html::Page;
-use crate::keys::{self, Distribution, Keys, Run};
-use crate::leftovers::{Ended, Gate, Own, removed_after};
-use crate::measure::{Plan, measure};
-use crate::metrics::Logs;
+use crate::crowd::{IdleConnectionArgs, IdleConnections};
+use crate::html::HtmlReport;
+use crate::keys::{self, KeyDistribution, KeyGenerator, RunId};
+use crate::leftovers::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
+use crate::measure::{MeasurementPlan, measure};
+use crate::metrics::LogCounters;
 use crate::open_loop::WAITING_MAX;
-use crate::process::Usage;
-use crate::report::{Output, PageFile, Table, fact};
-use crate::workload::{Load, Mix, Workload};
+use crate::process::ProcessUsage;
+use crate::report::{OutputFormat, ReportFile, Table, report_property};
+use crate::workload::{LoadGenerator, OperationMix, Workload};
 use anyhow::{Result, ensure};
 use clap::Args;
 use client::Client;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use row::Row;
+use row::LoadResultRow;
 use std::path::PathBuf;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -61,16 +61,16 @@ pub struct LoadArgs {
     keys: u64,
     /// Distribution of key accesses.
     #[arg(long, value_enum, default_value = "uniform")]
-    distribution: Distribution,
+    distribution: KeyDistribution,
     #[command(flatten)]
-    crowd: CrowdArgs,
+    crowd: IdleConnectionArgs,
     /// Writes every key once, for this and later runs, and measures nothing. Without it, a run writes keys of its own, which
     /// are removed at the end.
     #[arg(long)]
     fill: bool,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    output: OutputFormat,
     /// Also writes a self-contained HTML report with plots and the table.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
@@ -88,9 +88,9 @@ impl LoadArgs {
 
 /// The servers' cumulative resource usage.
 #[derive(Clone, Copy, Debug)]
-struct Spent {
-    usage: Usage,
-    logs: Logs,
+struct ServerCosts {
+    usage: ProcessUsage,
+    logs: LogCounters,
 }
 
 /// Loads the cluster of `nodes` (each `http://host:port`) and prints a row per workload and concurrency, until done or
@@ -98,33 +98,37 @@ struct Spent {
 ///
 /// # Errors
 /// The first failed operation, which aborts the benchmark.
-pub async fn run<S>(nodes: &[String], args: &LoadArgs, mut stop: impl AsyncFnMut() -> S) -> Result<Ended<S>> {
+pub async fn run<S>(
+    nodes: &[String],
+    args: &LoadArgs,
+    mut stop: impl AsyncFnMut() -> S,
+) -> Result<BenchOutcome<S>> {
     let client = connect(nodes, args.in_flight().iter().copied().max().unwrap_or(1)).await?;
-    let keys = Keys::new(args.keys, args.distribution)?;
+    let keys = KeyGenerator::new(args.keys, args.distribution)?;
     if args.fill {
         return tokio::select! {
-            filled = fill(&client, keys, args) => filled.map(|()| Ended::Measured),
-            signal = stop() => Ok(Ended::Left(signal, format!("some keys were written: {REMOVAL}"))),
+            filled = prefill_keys(&client, keys, args) => filled.map(|()| BenchOutcome::Measured),
+            signal = stop() => Ok(BenchOutcome::Left(signal, format!("some keys were written: {REMOVAL}"))),
         };
     }
-    let page = args.html.as_deref().map(PageFile::create).transpose()?;
-    let (run, is_filled) = (Run::draw(), is_filled(&client, keys).await?);
-    let (keys, gate) = (keys.of_run(run, is_filled), Gate::open());
+    let page = args.html.as_deref().map(ReportFile::create).transpose()?;
+    let (run, is_filled) = (RunId::random(), is_filled(&client, keys).await?);
+    let (keys, gate) = (keys.for_run(run, is_filled), OperationGate::open());
     let work = async {
         if !is_filled && args.workloads.iter().any(|workload| workload.reads()) {
-            crate::tell(&format!("writes {} keys first, which are removed at the end", args.keys))?;
+            crate::print_progress(&format!("writes {} keys first, which are removed at the end", args.keys))?;
             fill_cluster(&client, &gate, keys, usize::try_from(args.value_bytes)?, FILLERS).await?;
         }
-        let _crowd = Crowd::gather(args.crowd, nodes).await?;
+        let _crowd = IdleConnections::open(args.crowd, nodes).await?;
         let (rows, table) = measure_all(&client, &gate, keys, nodes, args).await?;
-        page.map_or(Ok(()), |file| file.write(&page_of(args, &rows, table).html()))
+        page.map_or(Ok(()), |file| file.write(&build_report(args, &rows, table).render()))
     };
-    let own = Own { prefix: run.prefix(), has: |_| true };
-    removed_after(&client, &gate, &[own], work, stop).await
+    let own = RunKeys { prefix: run.prefix(), matches: |_| true };
+    run_with_cleanup(&client, &gate, &[own], work, stop).await
 }
 
 /// Whether `--fill` has written enough keys, judged by the first and the last.
-async fn is_filled(client: &Client, keys: Keys) -> Result<bool> {
+async fn is_filled(client: &Client, keys: KeyGenerator) -> Result<bool> {
     Ok(client.get(keys.key(0)).await?.is_some() && client.get(keys.key(keys.count() - 1)).await?.is_some())
 }
 
@@ -137,25 +141,25 @@ pub(crate) async fn connect(nodes: &[String], in_flight: u32) -> Result<Client> 
 /// Measures and prints row by row.
 async fn measure_all(
     client: &Client,
-    gate: &Gate,
-    keys: Keys,
+    gate: &OperationGate,
+    keys: KeyGenerator,
     nodes: &[String],
     args: &LoadArgs,
-) -> Result<(Vec<Row>, Table)> {
-    let mut table = Row::table();
+) -> Result<(Vec<LoadResultRow>, Table)> {
+    let mut table = LoadResultRow::table();
     let mut rows = Vec::new();
-    if args.output == Output::Table {
-        crate::say(&table.head())?;
+    if args.output == OutputFormat::Table {
+        crate::print_result(&table.header())?;
     }
     for &workload in &args.workloads {
         for &in_flight in args.in_flight() {
-            let mix = Mix { workload, keys, value_bytes: usize::try_from(args.value_bytes)? };
-            let load = Load::new(client, gate, mix).await?;
-            let row = measure_one(&load, nodes, args, workload, in_flight).await?;
+            let mix = OperationMix { workload, keys, value_bytes: usize::try_from(args.value_bytes)? };
+            let load = LoadGenerator::new(client, gate, mix).await?;
+            let row = measure_workload(&load, nodes, args, workload, in_flight).await?;
             let line = table.add(row.cells());
             match args.output {
-                Output::Table => crate::say(&line)?,
-                Output::Json => crate::say(&serde_json::to_string(&row)?)?,
+                OutputFormat::Table => crate::print_result(&line)?,
+                OutputFormat::Json => crate::print_result(&serde_json::to_string(&row)?)?,
             }
             rows.push(row);
         }
@@ -163,55 +167,55 @@ async fn measure_all(
     Ok((rows, table))
 }
 
-async fn measure_one(
-    load: &Load,
+async fn measure_workload(
+    load: &LoadGenerator,
     nodes: &[String],
     args: &LoadArgs,
     workload: Workload,
     in_flight: u32,
-) -> Result<Row> {
-    let http = crate::http()?;
+) -> Result<LoadResultRow> {
+    let http = crate::build_http_client()?;
     let spent = async || {
-        let logs = Logs::of(&http, nodes).await?;
-        Ok(Spent { usage: Usage::of(&args.pids)?, logs })
+        let logs = LogCounters::scrape(&http, nodes).await?;
+        Ok(ServerCosts { usage: ProcessUsage::read(&args.pids)?, logs })
     };
-    let plan = Plan::new(args.seconds, args.rate);
+    let plan = MeasurementPlan::new(args.seconds, args.rate);
     let measured = measure(load.workers(in_flight), plan, spent).await?;
-    Row::new(workload, in_flight, args, &measured)
+    LoadResultRow::new(workload, in_flight, args, &measured)
 }
 
 /// The rows as a page.
-fn page_of(args: &LoadArgs, rows: &[Row], table: Table) -> Page {
+fn build_report(args: &LoadArgs, rows: &[LoadResultRow], table: Table) -> HtmlReport {
     let pace = match args.rate {
         None => "each operation is followed by the next".to_owned(),
         Some(rate) => format!("{rate} operations a second, of which {WAITING_MAX} may wait"),
     };
-    Page {
+    HtmlReport {
         title: "flotilla under load".to_owned(),
         facts: vec![
-            fact("keys", format!("{}, {:?}", args.keys, args.distribution).to_lowercase()),
-            fact("values", format!("{} bytes", args.value_bytes)),
-            fact("measured", format!("{} s each, after a fifth of it", args.seconds)),
-            fact("pace", pace),
+            report_property("keys", format!("{}, {:?}", args.keys, args.distribution).to_lowercase()),
+            report_property("values", format!("{} bytes", args.value_bytes)),
+            report_property("measured", format!("{} s each, after a fifth of it", args.seconds)),
+            report_property("pace", pace),
         ],
-        plots: row::plots(rows),
+        plots: row::build_plots(rows),
         tables: vec![("Measured".to_owned(), table)],
     }
 }
 
-async fn fill(client: &Client, keys: Keys, args: &LoadArgs) -> Result<()> {
+async fn prefill_keys(client: &Client, keys: KeyGenerator, args: &LoadArgs) -> Result<()> {
     let began = Instant::now();
-    fill_cluster(client, &Gate::open(), keys, usize::try_from(args.value_bytes)?, FILLERS).await?;
+    fill_cluster(client, &OperationGate::open(), keys, usize::try_from(args.value_bytes)?, FILLERS).await?;
     let seconds = began.elapsed().as_secs_f64();
-    crate::say(&format!("{} keys of {} bytes in {seconds:.1} s", args.keys, args.value_bytes))?;
-    crate::tell(&format!("they stay for later runs: {REMOVAL}"))
+    crate::print_result(&format!("{} keys of {} bytes in {seconds:.1} s", args.keys, args.value_bytes))?;
+    crate::print_progress(&format!("they stay for later runs: {REMOVAL}"))
 }
 
 /// Writes every key to a cluster once, with `fillers` concurrent writers.
 pub(crate) async fn fill_cluster(
     client: &Client,
-    gate: &Gate,
-    keys: Keys,
+    gate: &OperationGate,
+    keys: KeyGenerator,
     value_bytes: usize,
     fillers: u32,
 ) -> Result<()> {
@@ -219,7 +223,7 @@ pub(crate) async fn fill_cluster(
     let put = move |key, value| {
         let (client, gate) = (client.clone(), gate.clone());
         async move {
-            let _pass = gate.pass().await;
+            let _pass = gate.acquire_permit().await;
             Ok(client.put(key, value).await.map(drop)?)
         }
     };
@@ -228,7 +232,7 @@ pub(crate) async fn fill_cluster(
 
 /// Writes every key once, with `fillers` concurrent writers.
 pub(crate) async fn fill_keys<P>(
-    keys: Keys,
+    keys: KeyGenerator,
     value_bytes: usize,
     fillers: u32,
     put: impl Fn(String, Vec<u8>) -> P + Clone + Send + 'static,
@@ -242,7 +246,7 @@ where
         tasks.spawn(async move {
             let mut random = StdRng::seed_from_u64(filler.into());
             for number in (filler.into()..keys.count()).step_by(usize::try_from(fillers)?) {
-                put(keys.key(number), keys::value(&mut random, value_bytes)).await?;
+                put(keys.key(number), keys::random_value(&mut random, value_bytes)).await?;
             }
             anyhow::Ok(())
         });
@@ -315,11 +319,11 @@ mod tests {
             log.lock().expect("no panic").push(key);
             std::future::ready(Ok(()))
         };
-        let keys = |count| Keys::new(count, Distribution::Uniform).expect("a distribution");
+        let keys = |count| KeyGenerator::new(count, KeyDistribution::Uniform).expect("a distribution");
         fill_keys(keys(1_000), 9, 64, put).await.expect("all succeed");
         let mut written = written.lock().expect("no panic").clone();
         written.sort_unstable();
-        assert_eq!(written, (0..1_000).map(keys::key).collect::<Vec<_>>());
+        assert_eq!(written, (0..1_000).map(keys::shared_key).collect::<Vec<_>>());
         let failing = |_, _| std::future::ready(Err(anyhow::anyhow!("full")));
         assert_eq!(fill_keys(keys(1), 9, FILLERS, failing).await.expect_err("it failed").to_string(), "full");
     }

@@ -1,7 +1,7 @@
 //! Text inside HTML and SVG.
 
 /// Text as it stands between tags and in attributes.
-pub(crate) fn escape(text: &str) -> String {
+pub(crate) fn escape_html(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         match character {
@@ -23,7 +23,7 @@ mod tests {
     /// What has a meaning in HTML loses it.
     #[test]
     fn escapes() {
-        assert_eq!(escape("<a href=\"x\">&'"), "&lt;a href=&quot;x&quot;&gt;&amp;&#39;");
-        assert_eq!(escape("größer"), "größer");
+        assert_eq!(escape_html("<a href=\"x\">&'"), "&lt;a href=&quot;x&quot;&gt;&amp;&#39;");
+        assert_eq!(escape_html("größer"), "größer");
     }
 }

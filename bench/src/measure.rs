@@ -1,7 +1,7 @@
 //! Runs workers in a closed or an open loop and samples the servers' resource usage.
 
-use crate::open_loop::Schedule;
-use crate::tally::Tally;
+use crate::open_loop::OpenLoopSchedule;
+use crate::tally::LatencyStats;
 use crate::timer::{ThreadTimer, Timer};
 use anyhow::{Context, Result};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,20 +13,20 @@ use tokio::time::{Instant, sleep_until, timeout};
 const DRAIN_TIME: Duration = Duration::from_secs(30);
 
 /// Executes operations sequentially.
-pub(crate) trait Worker: Send + 'static {
+pub(crate) trait BenchWorker: Send + 'static {
     /// One operation, with all that it needs.
     type Operation: Send;
 
     /// Generates the next operation; this is not timed.
-    fn draw(&mut self) -> Self::Operation;
+    fn next_operation(&mut self) -> Self::Operation;
 
     /// Executes the operation and returns the bytes of keys and values stored.
-    fn carry_out(&mut self, operation: Self::Operation) -> impl Future<Output = Result<u64>> + Send;
+    fn execute(&mut self, operation: Self::Operation) -> impl Future<Output = Result<u64>> + Send;
 }
 
 /// The duration and rate of a measurement.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct MeasurementPlan {
     /// The warm-up period.
     warm: Duration,
     measured: Duration,
@@ -34,7 +34,7 @@ pub(crate) struct Plan {
     per_second: Option<u32>,
 }
 
-impl Plan {
+impl MeasurementPlan {
     /// Measures for `seconds`, after a warm-up of a fifth of that.
     pub(crate) fn new(seconds: u64, per_second: Option<u32>) -> Self {
         let measured = Duration::from_secs(seconds);
@@ -44,8 +44,8 @@ impl Plan {
 
 /// The result of a measurement.
 #[derive(Debug)]
-pub(crate) struct Measured<S> {
-    pub(crate) tally: Tally,
+pub(crate) struct Measurement<S> {
+    pub(crate) tally: LatencyStats,
     /// Open-loop operations rejected because the backlog was full.
     pub(crate) refused: u64,
     /// From the first operation that counts to the end of the last.
@@ -56,7 +56,7 @@ pub(crate) struct Measured<S> {
     pub(crate) after: S,
 }
 
-impl<S> Measured<S> {
+impl<S> Measurement<S> {
     /// Operations per second.
     pub(crate) fn throughput(&self) -> f64 {
         self.tally.operations() as f64 / self.seconds
@@ -72,32 +72,32 @@ impl<S> Measured<S> {
 ///
 /// # Errors
 /// An operation failed or timed out, `spent` failed, or no operation completed.
-pub(crate) async fn measure<W: Worker, S>(
+pub(crate) async fn measure<W: BenchWorker, S>(
     workers: Vec<W>,
-    plan: Plan,
+    plan: MeasurementPlan,
     spent: impl AsyncFn() -> Result<S>,
-) -> Result<Measured<S>> {
-    measure_by(&ThreadTimer::start()?, workers, plan, spent).await
+) -> Result<Measurement<S>> {
+    measure_with_timer(&ThreadTimer::start()?, workers, plan, spent).await
 }
 
 /// The same with a custom timer for the open loop.
-async fn measure_by<W: Worker, S>(
+async fn measure_with_timer<W: BenchWorker, S>(
     timer: &impl Timer,
     workers: Vec<W>,
-    plan: Plan,
+    plan: MeasurementPlan,
     spent: impl AsyncFn() -> Result<S>,
-) -> Result<Measured<S>> {
+) -> Result<Measurement<S>> {
     let began = Instant::now();
     let (warm_until, until) = (began + plan.warm, began + plan.warm + plan.measured);
-    let schedule = plan.per_second.map(|rate| Schedule::new(began, rate, plan.warm, plan.measured));
+    let schedule = plan.per_second.map(|rate| OpenLoopSchedule::new(began, rate, plan.warm, plan.measured));
     let schedule = schedule.map(|schedule| Arc::new(Mutex::new(schedule)));
     // Shared: a thousand workers with a histogram each would measure memory latency.
-    let tally = Arc::new(Mutex::new(Tally::new()?));
+    let tally = Arc::new(Mutex::new(LatencyStats::new()?));
     let mut tasks = JoinSet::new();
     for worker in workers {
         match schedule.clone() {
-            None => tasks.spawn(closed(worker, tally.clone(), warm_until, until)),
-            Some(schedule) => tasks.spawn(open(worker, tally.clone(), timer.clone(), schedule)),
+            None => tasks.spawn(run_closed_loop(worker, tally.clone(), warm_until, until)),
+            Some(schedule) => tasks.spawn(run_open_loop(worker, tally.clone(), timer.clone(), schedule)),
         };
     }
     let watching = async {
@@ -116,23 +116,23 @@ async fn measure_by<W: Worker, S>(
         format!("operations are still in flight {} s after the end", DRAIN_TIME.as_secs())
     })??;
     let after = spent().await?;
-    let tally = std::mem::replace(&mut *lock(&tally), Tally::new()?);
+    let tally = std::mem::replace(&mut *lock(&tally), LatencyStats::new()?);
     anyhow::ensure!(tally.operations() > 0, "no operation completed in time: measure longer");
     let refused = schedule.map_or(0, |schedule| lock(&schedule).refused());
-    Ok(Measured { tally, refused, seconds: elapsed.as_secs_f64(), before, after })
+    Ok(Measurement { tally, refused, seconds: elapsed.as_secs_f64(), before, after })
 }
 
 /// One operation after the other until the end.
-async fn closed<W: Worker>(
+async fn run_closed_loop<W: BenchWorker>(
     mut worker: W,
-    tally: Arc<Mutex<Tally>>,
+    tally: Arc<Mutex<LatencyStats>>,
     warm_until: Instant,
     until: Instant,
 ) -> Result<()> {
     while Instant::now() < until {
-        let operation = worker.draw();
+        let operation = worker.next_operation();
         let began = Instant::now();
-        let stored_bytes = worker.carry_out(operation).await?;
+        let stored_bytes = worker.execute(operation).await?;
         let took = began.elapsed();
         if began >= warm_until {
             lock(&tally).record(took, stored_bytes)?;
@@ -142,18 +142,18 @@ async fn closed<W: Worker>(
 }
 
 /// Executes operations as they become due, timing each from its due time.
-async fn open<W: Worker>(
+async fn run_open_loop<W: BenchWorker>(
     mut worker: W,
-    tally: Arc<Mutex<Tally>>,
+    tally: Arc<Mutex<LatencyStats>>,
     timer: impl Timer,
-    schedule: Arc<Mutex<Schedule>>,
+    schedule: Arc<Mutex<OpenLoopSchedule>>,
 ) -> Result<()> {
     loop {
-        let taken = lock(&schedule).take(Instant::now());
+        let taken = lock(&schedule).next_due(Instant::now());
         let Some((due, counts)) = taken else { return Ok(()) };
-        let operation = worker.draw();
-        timer.until(due).await?;
-        let stored_bytes = worker.carry_out(operation).await?;
+        let operation = worker.next_operation();
+        timer.sleep_until(due).await?;
+        let stored_bytes = worker.execute(operation).await?;
         let took = due.elapsed();
         if counts {
             lock(&tally).record(took, stored_bytes)?;
@@ -178,7 +178,7 @@ mod tests {
     struct RuntimeTimer;
 
     impl Timer for RuntimeTimer {
-        async fn until(&self, moment: Instant) -> Result<()> {
+        async fn sleep_until(&self, moment: Instant) -> Result<()> {
             sleep_until(moment).await;
             Ok(())
         }
@@ -190,12 +190,12 @@ mod tests {
         done: Arc<AtomicU64>,
     }
 
-    impl Worker for Stalling {
+    impl BenchWorker for Stalling {
         type Operation = ();
 
-        fn draw(&mut self) {}
+        fn next_operation(&mut self) {}
 
-        async fn carry_out(&mut self, (): ()) -> Result<u64> {
+        async fn execute(&mut self, (): ()) -> Result<u64> {
             let at = self.began.elapsed();
             if (Duration::from_secs(2)..Duration::from_secs(3)).contains(&at) {
                 sleep_until(self.began + Duration::from_secs(3)).await;
@@ -206,12 +206,12 @@ mod tests {
         }
     }
 
-    async fn stalled(workers: u32, per_second: Option<u32>) -> Measured<u64> {
+    async fn stalled(workers: u32, per_second: Option<u32>) -> Measurement<u64> {
         let done = Arc::new(AtomicU64::new(0));
         let began = Instant::now();
         let workers = (0..workers).map(|_| Stalling { began, done: done.clone() }).collect();
         let spent = async || Ok(done.load(Ordering::Relaxed));
-        let measured = measure_by(&RuntimeTimer, workers, Plan::new(5, per_second), spent);
+        let measured = measure_with_timer(&RuntimeTimer, workers, MeasurementPlan::new(5, per_second), spent);
         measured.await.expect("all succeed")
     }
 
@@ -221,16 +221,16 @@ mod tests {
     async fn a_stall_counts_against_all_that_were_due() {
         let open = stalled(100, Some(100)).await;
         assert_eq!(open.tally.operations(), 500, "all that were due in the five seconds");
-        let hit = (0..100).filter(|nth| open.tally.millis(1.0 - f64::from(*nth) / 500.0) > 9.0).count();
+        let hit = (0..100).filter(|nth| open.tally.quantile_ms(1.0 - f64::from(*nth) / 500.0) > 9.0).count();
         assert_eq!(hit, 100, "those that were due in the second's stall");
         assert!(
-            (open.tally.millis(0.9) - 500.0).abs() < 20.0,
+            (open.tally.quantile_ms(0.9) - 500.0).abs() < 20.0,
             "half of them waited for half a second and more"
         );
 
         let closed = stalled(4, None).await;
-        assert!(closed.tally.millis(0.99) < 3.0, "{}", closed.tally.millis(0.99));
-        assert!(closed.tally.millis(1.0) > 990.0);
+        assert!(closed.tally.quantile_ms(0.99) < 3.0, "{}", closed.tally.quantile_ms(0.99));
+        assert!(closed.tally.quantile_ms(1.0) > 990.0);
     }
 
     /// Latency counts from the due time even if all workers are busy.
@@ -238,7 +238,7 @@ mod tests {
     async fn waiting_counts() {
         let one = stalled(1, Some(100)).await;
         assert_eq!(one.tally.operations(), 500);
-        assert!((one.tally.millis(1.0) - 1_001.0).abs() < 10.0, "{}", one.tally.millis(1.0));
+        assert!((one.tally.quantile_ms(1.0) - 1_001.0).abs() < 10.0, "{}", one.tally.quantile_ms(1.0));
         assert_eq!(one.refused, 0);
     }
 
@@ -254,12 +254,12 @@ mod tests {
 
     struct Failing;
 
-    impl Worker for Failing {
+    impl BenchWorker for Failing {
         type Operation = ();
 
-        fn draw(&mut self) {}
+        fn next_operation(&mut self) {}
 
-        async fn carry_out(&mut self, (): ()) -> Result<u64> {
+        async fn execute(&mut self, (): ()) -> Result<u64> {
             anyhow::bail!("the disk is full")
         }
     }
@@ -268,19 +268,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failures_end_it() {
         let began = Instant::now();
-        let failed = measure(vec![Failing], Plan::new(3_600, None), async || Ok(())).await;
+        let failed = measure(vec![Failing], MeasurementPlan::new(3_600, None), async || Ok(())).await;
         assert_eq!(failed.expect_err("it failed").to_string(), "the disk is full");
         assert!(began.elapsed() < Duration::from_secs(1));
     }
 
     struct Hanging;
 
-    impl Worker for Hanging {
+    impl BenchWorker for Hanging {
         type Operation = ();
 
-        fn draw(&mut self) {}
+        fn next_operation(&mut self) {}
 
-        async fn carry_out(&mut self, (): ()) -> Result<u64> {
+        async fn execute(&mut self, (): ()) -> Result<u64> {
             std::future::pending().await
         }
     }
@@ -289,7 +289,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiting_is_bounded() {
         for rate in [None, Some(10)] {
-            let failed = measure_by(&RuntimeTimer, vec![Hanging], Plan::new(10, rate), async || Ok(())).await;
+            let failed = measure_with_timer(
+                &RuntimeTimer,
+                vec![Hanging],
+                MeasurementPlan::new(10, rate),
+                async || Ok(()),
+            )
+            .await;
             let why = failed.expect_err("it hung").to_string();
             assert_eq!(why, "operations are still in flight 30 s after the end");
         }

@@ -4,23 +4,23 @@ use anyhow::{Context, Result};
 
 /// Log counters summed over all nodes, since each started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Logs {
+pub(crate) struct LogCounters {
     pub(crate) syncs: u64,
     pub(crate) bytes: u64,
 }
 
-impl Logs {
+impl LogCounters {
     /// Of these nodes, each as `http://host:port`.
     ///
     /// # Errors
     /// A node does not respond or lacks a metric.
-    pub(crate) async fn of(http: &reqwest::Client, nodes: &[String]) -> Result<Self> {
+    pub(crate) async fn scrape(http: &reqwest::Client, nodes: &[String]) -> Result<Self> {
         let mut sum = Self::default();
         for node in nodes {
             let answer = http.get(format!("{node}/metrics")).send().await;
             let page = answer.and_then(reqwest::Response::error_for_status)?.text().await?;
-            sum.syncs += metric(&page, "flotilla_log_syncs_total")?;
-            sum.bytes += metric(&page, "flotilla_log_bytes_total")?;
+            sum.syncs += parse_metric(&page, "flotilla_log_syncs_total")?;
+            sum.bytes += parse_metric(&page, "flotilla_log_bytes_total")?;
         }
         Ok(sum)
     }
@@ -35,7 +35,7 @@ impl Logs {
     }
 }
 
-fn metric(page: &str, name: &str) -> Result<u64> {
+fn parse_metric(page: &str, name: &str) -> Result<u64> {
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     let value = value.with_context(|| format!("metrics have no {name}"))?;
     value.parse().with_context(|| format!("metric {name} is no number: {value}"))
@@ -49,9 +49,9 @@ mod tests {
     #[test]
     fn pages() {
         let page = "# HELP a_total x\na_total_more 1\na_total 7\nb_total x\n";
-        assert_eq!(metric(page, "a_total").expect("it is there"), 7);
+        assert_eq!(parse_metric(page, "a_total").expect("it is there"), 7);
         for bad in ["b_total", "c_total"] {
-            let error = metric(page, bad).expect_err(bad);
+            let error = parse_metric(page, bad).expect_err(bad);
             assert!(error.to_string().contains(bad), "{error}");
         }
     }
@@ -59,8 +59,8 @@ mod tests {
     /// Counters that went back are an error, no panic.
     #[test]
     fn restarts_are_told() {
-        let before = Logs { syncs: 7, bytes: 70 };
-        assert_eq!(before.since(Logs::default()).expect("counters grew"), before);
-        assert!(Logs { syncs: 6, ..before }.since(before).is_err());
+        let before = LogCounters { syncs: 7, bytes: 70 };
+        assert_eq!(before.since(LogCounters::default()).expect("counters grew"), before);
+        assert!(LogCounters { syncs: 6, ..before }.since(before).is_err());
     }
 }

@@ -3,15 +3,17 @@
 
 mod shard;
 
-use crate::leftovers::{Ended, Gate, Own, removed_after};
-use crate::say;
+use crate::leftovers::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
+use crate::print_result;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::{Client, Operation, WritePrecondition};
 use hdrhistogram::Histogram;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
-use shard::{LOOK, REMEMBERED, Switch, arrival, look_up, start_move, switch};
+use shard::{
+    POLL_INTERVAL, ShardCutover, WRITE_HISTORY, fetch_cutover, fetch_map_entry, start_move, wait_for_move,
+};
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -81,7 +83,7 @@ fn other_key(tag: u32, number: u64) -> String {
 }
 
 /// Whether a key has this benchmark's format: a tag followed by a number.
-fn is_ours(key: &[u8]) -> bool {
+fn is_benchmark_key(key: &[u8]) -> bool {
     let key = std::str::from_utf8(key).ok();
     let name = key.and_then(|key| key.strip_prefix('{')?.strip_prefix(MOVING)?.split_once("}/"));
     name.is_some_and(|(tag, number)| {
@@ -93,19 +95,19 @@ fn is_ours(key: &[u8]) -> bool {
 }
 
 /// Statistics of one interval: the baseline, a move, or the time between moves.
-struct Seen {
+struct IntervalStats {
     writes: Histogram<u64>,
     reads: Histogram<u64>,
     others: Histogram<u64>,
-    /// When writes of the moving shard were acknowledged, the last [`REMEMBERED`] of them and one before.
+    /// When writes of the moving shard were acknowledged, the last [`WRITE_HISTORY`] of them and one before.
     written: VecDeque<Instant>,
     /// The longest time in which no write of the moving shard was acknowledged.
     longest_gap: Duration,
     /// The longest scheduling delay of a thread that only sleeps, which shows machine-wide stalls.
-    held_up: Duration,
+    scheduler_delay: Duration,
 }
 
-impl Seen {
+impl IntervalStats {
     fn new() -> Result<Self> {
         Ok(Self {
             writes: Histogram::new(3)?,
@@ -113,52 +115,54 @@ impl Seen {
             others: Histogram::new(3)?,
             written: VecDeque::from([Instant::now()]),
             longest_gap: Duration::ZERO,
-            held_up: Duration::ZERO,
+            scheduler_delay: Duration::ZERO,
         })
     }
 
     /// An operation that took `micros` has ended.
-    fn note(&mut self, what: What, micros: u64) -> Result<()> {
+    fn record(&mut self, what: MoveOperationKind, micros: u64) -> Result<()> {
         match what {
-            What::Write => {
+            MoveOperationKind::Write => {
                 self.writes.record(micros)?;
-                self.written_at(Instant::now());
+                self.record_write_time(Instant::now());
             }
-            What::Read => self.reads.record(micros)?,
-            What::Other => self.others.record(micros)?,
+            MoveOperationKind::Read => self.reads.record(micros)?,
+            MoveOperationKind::Other => self.others.record(micros)?,
         }
         Ok(())
     }
 
-    fn written_at(&mut self, now: Instant) {
+    fn record_write_time(&mut self, now: Instant) {
         if let Some(&last) = self.written.back() {
             self.longest_gap = self.longest_gap.max(now - last);
         }
         self.written.push_back(now);
-        while self.written.get(1).is_some_and(|second| now - *second > REMEMBERED) {
+        while self.written.get(1).is_some_and(|second| now - *second > WRITE_HISTORY) {
             self.written.pop_front();
         }
     }
 
     /// The longest write gap that overlaps a cutover; `None` if the cutover is too old or no write has followed.
-    fn gap_at(&self, switch: &Switch) -> Option<Duration> {
+    fn gap_at(&self, switch: &ShardCutover) -> Option<Duration> {
         let pairs = self.written.iter().zip(self.written.iter().skip(1));
-        let reaches = pairs.filter(|(before, after)| **after >= switch.asked && **before <= switch.served);
-        let is_known = self.written.front()? <= &switch.asked && self.written.back()? > &switch.served;
+        let reaches = pairs
+            .filter(|(before, after)| **after >= switch.freeze_requested_at && **before <= switch.served_at);
+        let is_known =
+            self.written.front()? <= &switch.freeze_requested_at && self.written.back()? > &switch.served_at;
         reaches.map(|(before, after)| *after - *before).max().filter(|_| is_known)
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-enum What {
+enum MoveOperationKind {
     Write,
     Read,
     Other,
 }
 
-type Stretch = Arc<Mutex<Seen>>;
+type SharedIntervalStats = Arc<Mutex<IntervalStats>>;
 
-fn lock(stretch: &Stretch) -> MutexGuard<'_, Seen> {
+fn lock(stretch: &SharedIntervalStats) -> MutexGuard<'_, IntervalStats> {
     stretch.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -167,16 +171,20 @@ fn lock(stretch: &Stretch) -> MutexGuard<'_, Seen> {
 ///
 /// # Errors
 /// The first operation that failed, a move that was refused or does not end, a cluster of one group.
-pub async fn run<S>(nodes: &[String], args: &MoveArgs, stop: impl AsyncFnMut() -> S) -> Result<Ended<S>> {
+pub async fn run<S>(
+    nodes: &[String],
+    args: &MoveArgs,
+    stop: impl AsyncFnMut() -> S,
+) -> Result<BenchOutcome<S>> {
     let client = crate::connect(nodes, client::Config::default()).await?;
     let is_filled = args.filled && is_filled(&client, args).await?;
     let own = match args.keep || args.filled {
         true => vec![],
-        false => vec![Own { prefix: format!("{{{MOVING}"), has: is_ours }],
+        false => vec![RunKeys { prefix: format!("{{{MOVING}"), matches: is_benchmark_key }],
     };
-    let gate = Gate::open();
+    let gate = OperationGate::open();
     let work = measure_moves(nodes, args, &client, &gate, is_filled);
-    removed_after(&client, &gate, &own, work, stop).await
+    run_with_cleanup(&client, &gate, &own, work, stop).await
 }
 
 /// Whether the shard's first and last key are there.
@@ -189,25 +197,25 @@ async fn measure_moves(
     nodes: &[String],
     args: &MoveArgs,
     client: &Client,
-    gate: &Gate,
+    gate: &OperationGate,
     is_filled: bool,
 ) -> Result<()> {
-    let http = crate::http()?;
+    let http = crate::build_http_client()?;
     let node = nodes.first().context("no node is given")?.as_str();
     let shard = shard_of(&http, node, client, &moving_key(0)).await?;
-    if look_up(&http, node, shard).await?.other.is_none() {
+    if fetch_map_entry(&http, node, shard).await?.other.is_none() {
         bail!("moves need two groups: `flotilla group add` adds one");
     }
     let tags = other_tags(&http, node, client, shard).await?;
     if !is_filled {
-        fill(nodes, args, gate, &tags).await?;
+        fill_shard(nodes, args, gate, &tags).await?;
     }
 
-    let (stretches, current) = watch::channel(Arc::new(Mutex::new(Seen::new()?)));
+    let (stretches, current) = watch::channel(Arc::new(Mutex::new(IntervalStats::new()?)));
     let mut users = JoinSet::new();
     for user in 0..args.clients + args.others {
         let client = crate::connect(nodes, client::Config::default()).await?;
-        let user = User {
+        let user = MoveLoadClient {
             client,
             gate: gate.clone(),
             current: current.clone(),
@@ -217,11 +225,11 @@ async fn measure_moves(
             tags: tags.clone(),
         };
         match users.len() < usize::try_from(args.clients)? {
-            true => users.spawn(user.use_shard()),
-            false => users.spawn(user.read_others()),
+            true => users.spawn(user.load_moving_shard()),
+            false => users.spawn(user.read_other_shards()),
         };
     }
-    let watched = tokio::task::spawn_blocking(move || watch_clock(&current));
+    let watched = tokio::task::spawn_blocking(move || monitor_scheduler_delay(&current));
     let measured = tokio::select! {
         measured = measure(&http, nodes, shard, args, &stretches) => measured,
         // Clients run until stopped, so one that returns has failed.
@@ -239,14 +247,14 @@ async fn measure_moves(
     clippy::disallowed_methods,
     reason = "what is measured is a thread of its own, not a task among others"
 )]
-fn watch_clock(current: &watch::Receiver<Stretch>) {
+fn monitor_scheduler_delay(current: &watch::Receiver<SharedIntervalStats>) {
     const EVERY: Duration = Duration::from_millis(1);
     while current.has_changed().is_ok() {
         let began = Instant::now();
         std::thread::sleep(EVERY);
         let stretch = current.borrow().clone();
         let mut seen = lock(&stretch);
-        seen.held_up = seen.held_up.max(began.elapsed().saturating_sub(EVERY));
+        seen.scheduler_delay = seen.scheduler_delay.max(began.elapsed().saturating_sub(EVERY));
     }
 }
 
@@ -255,50 +263,55 @@ async fn measure(
     nodes: &[String],
     shard: u32,
     args: &MoveArgs,
-    stretches: &watch::Sender<Stretch>,
+    stretches: &watch::Sender<SharedIntervalStats>,
 ) -> Result<()> {
     let node = nodes.first().context("no node is given")?.as_str();
     sleep(Duration::from_secs(args.rest_seconds) / 5).await;
-    let begin = || -> Result<Stretch> {
-        let stretch = Arc::new(Mutex::new(Seen::new()?));
+    let begin = || -> Result<SharedIntervalStats> {
+        let stretch = Arc::new(Mutex::new(IntervalStats::new()?));
         stretches.send_replace(stretch.clone());
         Ok(stretch)
     };
     let rest = begin()?;
     sleep(Duration::from_secs(args.rest_seconds)).await;
-    say(&format!(
+    print_result(&format!(
         "shard {shard}, {} keys of {} bytes, {} clients on it, {} on other shards",
         args.keys(),
         args.value_bytes,
         args.clients,
         args.others
     ))?;
-    say("                                             longest ms       ms between writes   pause  held up")?;
-    say("move      from   to  seconds  writes/s    write     read    longest  at switch      ms       ms")?;
+    print_result(
+        "                                             longest ms       ms between writes   pause  held up",
+    )?;
+    print_result(
+        "move      from   to  seconds  writes/s    write     read    longest  at switch      ms       ms",
+    )?;
     let mut pauses = Histogram::<u64>::new(3)?;
     let (mut gaps, mut gaps_at_switches) = (Histogram::<u64>::new(3)?, Histogram::<u64>::new(3)?);
     let (mut writes, mut others) = (Histogram::<u64>::new(3)?, Histogram::<u64>::new(3)?);
     begin()?;
     for number in 1..=args.moves {
-        let at = look_up(http, node, shard).await?;
+        let at = fetch_map_entry(http, node, shard).await?;
         let to = at.other.context("the second group is gone")?;
         let moving = begin()?;
         let began = Instant::now();
         let epoch = start_move(http, node, shard, to).await?;
         let ended =
-            timeout(Duration::from_secs(args.move_seconds_max), arrival(http, node, shard, to, epoch)).await;
+            timeout(Duration::from_secs(args.move_seconds_max), wait_for_move(http, node, shard, to, epoch))
+                .await;
         ended.with_context(|| format!("move {number} has not ended in {} s", args.move_seconds_max))??;
         let took = began.elapsed();
         // Not before the shard is written again.
-        let switch = switch(http, nodes, shard, epoch).await?;
+        let switch = fetch_cutover(http, nodes, shard, epoch).await?;
         let gap = match &switch {
-            Some(switch) => Some(gap_at(&moving, switch).await?),
+            Some(switch) => Some(wait_for_write_gap(&moving, switch).await?),
             None => None,
         };
         begin()?;
         let row = {
             let seen = lock(&moving);
-            let pause = switch.map(|switch| switch.served - switch.asked);
+            let pause = switch.map(|switch| switch.served_at - switch.freeze_requested_at);
             gaps.record(micros(seen.longest_gap)?)?;
             for (times, time) in [(&mut pauses, pause), (&mut gaps_at_switches, gap)] {
                 time.map(micros).transpose()?.map_or(Ok(()), |micros| times.record(micros))?;
@@ -319,29 +332,29 @@ async fn measure(
                 in_millis(seen.longest_gap),
                 known(gap),
                 known(pause),
-                in_millis(seen.held_up),
+                in_millis(seen.scheduler_delay),
             )
         };
-        say(&row)?;
+        print_result(&row)?;
         // Like an operator, the next move does not wait for the source to drop the shard.
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     let rest = lock(&rest);
-    say("")?;
-    say(&quantiles("pause: asked to freeze until served", &pauses)?)?;
-    say(&quantiles("gap between writes at the switch", &gaps_at_switches)?)?;
-    say(&quantiles("longest gap between writes of a move", &gaps)?)?;
-    let (gap, held_up) = (in_millis(rest.longest_gap), in_millis(rest.held_up));
-    say(&format!(
+    print_result("")?;
+    print_result(&format_quantiles("pause: asked to freeze until served", &pauses)?)?;
+    print_result(&format_quantiles("gap between writes at the switch", &gaps_at_switches)?)?;
+    print_result(&format_quantiles("longest gap between writes of a move", &gaps)?)?;
+    let (gap, held_up) = (in_millis(rest.longest_gap), in_millis(rest.scheduler_delay));
+    print_result(&format!(
         "longest gap between writes at rest, in {} s: {gap:.1} ms, held up for {held_up:.1} ms at most",
         args.rest_seconds
     ))?;
-    say(&quantiles("writes at rest", &rest.writes)?)?;
-    say(&quantiles("writes during moves", &writes)?)?;
-    say(&quantiles("reads of other shards at rest", &rest.others)?)?;
-    say(&quantiles("reads of other shards during moves", &others)?)?;
+    print_result(&format_quantiles("writes at rest", &rest.writes)?)?;
+    print_result(&format_quantiles("writes during moves", &writes)?)?;
+    print_result(&format_quantiles("reads of other shards at rest", &rest.others)?)?;
+    print_result(&format_quantiles("reads of other shards during moves", &others)?)?;
     let (before, during) = (rest.others.value_at_quantile(0.99), others.value_at_quantile(0.99));
-    say(&format!(
+    print_result(&format!(
         "reads of other shards, p99 during moves / at rest: {:.2}",
         during as f64 / before.max(1) as f64
     ))
@@ -359,7 +372,7 @@ fn millis(micros: u64) -> f64 {
     micros as f64 / 1e3
 }
 
-fn quantiles(name: &str, of: &Histogram<u64>) -> Result<String> {
+fn format_quantiles(name: &str, of: &Histogram<u64>) -> Result<String> {
     let mut line = format!("{name:<38}");
     for (label, quantile) in [("p50", 0.5), ("p99", 0.99), ("max", 1.0)] {
         write!(line, "  {label} {:>7.1} ms", millis(of.value_at_quantile(quantile)))?;
@@ -369,59 +382,59 @@ fn quantiles(name: &str, of: &Histogram<u64>) -> Result<String> {
 }
 
 /// A client that uses the cluster, one operation after the other.
-struct User {
+struct MoveLoadClient {
     client: Client,
-    gate: Gate,
-    current: watch::Receiver<Stretch>,
+    gate: OperationGate,
+    current: watch::Receiver<SharedIntervalStats>,
     random: StdRng,
     keys: u64,
     value_bytes: usize,
     tags: Vec<u32>,
 }
 
-impl User {
+impl MoveLoadClient {
     /// Writes and reads the moving shard in turn.
-    async fn use_shard(mut self) -> Result<()> {
+    async fn load_moving_shard(mut self) -> Result<()> {
         let mut value = vec![0; self.value_bytes];
         loop {
             let key = moving_key(self.random.random_range(0..self.keys));
             self.random.fill_bytes(&mut value);
-            let (stretch, began) = (self.stretch(), Instant::now());
-            let pass = self.gate.pass().await;
+            let (stretch, began) = (self.current_interval(), Instant::now());
+            let pass = self.gate.acquire_permit().await;
             self.client.put(&key, &value).await?;
             drop(pass);
-            self.note(&stretch, What::Write, began)?;
+            self.record(&stretch, MoveOperationKind::Write, began)?;
             let key = moving_key(self.random.random_range(0..self.keys));
-            let (stretch, began) = (self.stretch(), Instant::now());
+            let (stretch, began) = (self.current_interval(), Instant::now());
             let read = self.client.get(&key).await?;
-            self.note(&stretch, What::Read, began)?;
+            self.record(&stretch, MoveOperationKind::Read, began)?;
             read.with_context(|| format!("key {key} is gone"))?;
         }
     }
 
     /// Reads other shards.
-    async fn read_others(mut self) -> Result<()> {
+    async fn read_other_shards(mut self) -> Result<()> {
         loop {
             let tag = self.tags[self.random.random_range(0..self.tags.len())];
             let key = other_key(tag, self.random.random_range(0..OTHER_KEYS));
-            let (stretch, began) = (self.stretch(), Instant::now());
+            let (stretch, began) = (self.current_interval(), Instant::now());
             let read = self.client.get(&key).await?;
-            self.note(&stretch, What::Other, began)?;
+            self.record(&stretch, MoveOperationKind::Other, began)?;
             read.with_context(|| format!("key {key} is gone"))?;
         }
     }
 
-    fn stretch(&self) -> Stretch {
+    fn current_interval(&self) -> SharedIntervalStats {
         self.current.borrow().clone()
     }
 
     /// Records an operation in the intervals in which it started and ended.
-    fn note(&self, stretch: &Stretch, what: What, began: Instant) -> Result<()> {
+    fn record(&self, stretch: &SharedIntervalStats, what: MoveOperationKind, began: Instant) -> Result<()> {
         let micros = u64::try_from(began.elapsed().as_micros())?;
-        lock(stretch).note(what, micros)?;
-        let now = self.stretch();
+        lock(stretch).record(what, micros)?;
+        let now = self.current_interval();
         if !Arc::ptr_eq(stretch, &now) {
-            lock(&now).note(what, micros)?;
+            lock(&now).record(what, micros)?;
         }
         Ok(())
     }
@@ -450,7 +463,7 @@ async fn other_tags(http: &reqwest::Client, node: &str, client: &Client, moving:
     if tags.is_empty() { bail!("there is only one shard") } else { Ok(tags) }
 }
 
-async fn fill(nodes: &[String], args: &MoveArgs, gate: &Gate, tags: &[u32]) -> Result<()> {
+async fn fill_shard(nodes: &[String], args: &MoveArgs, gate: &OperationGate, tags: &[u32]) -> Result<()> {
     let began = Instant::now();
     let mut tasks = JoinSet::new();
     let others = tags.iter().flat_map(|&tag| (0..OTHER_KEYS).map(move |number| other_key(tag, number)));
@@ -472,7 +485,7 @@ async fn fill(nodes: &[String], args: &MoveArgs, gate: &Gate, tags: &[u32]) -> R
                     return anyhow::Ok(());
                 }
                 random.fill_bytes(&mut value);
-                let _pass = gate.pass().await;
+                let _pass = gate.acquire_permit().await;
                 put_all(&client, batch.into_iter(), &value).await?;
             }
         });
@@ -480,7 +493,7 @@ async fn fill(nodes: &[String], args: &MoveArgs, gate: &Gate, tags: &[u32]) -> R
     while let Some(done) = tasks.join_next().await {
         done??;
     }
-    say(&format!("filled in {:.1} s", began.elapsed().as_secs_f64()))
+    print_result(&format!("filled in {:.1} s", began.elapsed().as_secs_f64()))
 }
 
 async fn put_all(client: &Client, keys: impl Iterator<Item = String>, value: &[u8]) -> Result<()> {
@@ -491,16 +504,16 @@ async fn put_all(client: &Client, keys: impl Iterator<Item = String>, value: &[u
 }
 
 /// The longest time without an acknowledged write at a switch, once a write has followed it.
-async fn gap_at(stretch: &Stretch, switch: &Switch) -> Result<Duration> {
+async fn wait_for_write_gap(stretch: &SharedIntervalStats, switch: &ShardCutover) -> Result<Duration> {
     let looking = async {
         loop {
             if let Some(gap) = lock(stretch).gap_at(switch) {
                 return gap;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(REMEMBERED / 2, looking).await.context("nothing was written around the switch of a move")
+    timeout(WRITE_HISTORY / 2, looking).await.context("nothing was written around the switch of a move")
 }
 
 #[cfg(test)]
@@ -510,7 +523,7 @@ mod tests {
     /// Only keys that a run has written are its own, whatever else begins like them.
     #[test]
     fn own_keys() {
-        assert!(is_ours(moving_key(7).as_bytes()) && is_ours(other_key(3, 7).as_bytes()));
+        assert!(is_benchmark_key(moving_key(7).as_bytes()) && is_benchmark_key(other_key(3, 7).as_bytes()));
         for other in [
             "{bench-move}/mine",
             "{bench-moved}/000000000007",
@@ -518,7 +531,7 @@ mod tests {
             "bench-move",
             "{bench-move-other-}/000000000007",
         ] {
-            assert!(!is_ours(other.as_bytes()), "{other}");
+            assert!(!is_benchmark_key(other.as_bytes()), "{other}");
         }
     }
 
@@ -527,15 +540,15 @@ mod tests {
     fn gaps_at_switches() {
         let began = Instant::now();
         let at = |ms: u64| began + Duration::from_millis(ms);
-        let mut seen = Seen::new().expect("a histogram");
+        let mut seen = IntervalStats::new().expect("a histogram");
         seen.written = VecDeque::from([at(0)]);
-        [100, 200, 210, 240].into_iter().for_each(|ms| seen.written_at(at(ms)));
-        let switch = |asked, served| Switch { asked: at(asked), served: at(served) };
+        [100, 200, 210, 240].into_iter().for_each(|ms| seen.record_write_time(at(ms)));
+        let switch = |asked, served| ShardCutover { freeze_requested_at: at(asked), served_at: at(served) };
         assert_eq!(seen.gap_at(&switch(205, 230)), Some(Duration::from_millis(30)));
         assert_eq!(seen.gap_at(&switch(195, 199)), Some(Duration::from_millis(100)));
         assert_eq!(seen.gap_at(&switch(205, 240)), None);
         assert_eq!(seen.longest_gap, Duration::from_millis(100));
-        seen.written_at(at(240) + REMEMBERED);
+        seen.record_write_time(at(240) + WRITE_HISTORY);
         assert_eq!(seen.gap_at(&switch(195, 230)), None, "not remembered any more");
     }
 

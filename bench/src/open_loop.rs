@@ -13,7 +13,7 @@ pub(crate) const WAITING_MAX: usize = 10_000;
 
 /// The due times and the backlog of an open loop.
 #[derive(Debug)]
-pub(crate) struct Schedule {
+pub(crate) struct OpenLoopSchedule {
     began: Instant,
     per_second: u32,
     /// How many there are in all.
@@ -27,7 +27,7 @@ pub(crate) struct Schedule {
     refused: u64,
 }
 
-impl Schedule {
+impl OpenLoopSchedule {
     /// A rate of `per_second`, with an uncounted `warm` period followed by the `measured` one.
     pub(crate) fn new(began: Instant, per_second: u32, warm: Duration, measured: Duration) -> Self {
         let due_within = |time: Duration| (time.as_secs_f64() * f64::from(per_second)).ceil() as u64;
@@ -43,8 +43,8 @@ impl Schedule {
     }
 
     /// The next operation's due time and whether it counts, oldest first. `None` once all are taken.
-    pub(crate) fn take(&mut self, now: Instant) -> Option<(Instant, bool)> {
-        self.admit(now);
+    pub(crate) fn next_due(&mut self, now: Instant) -> Option<(Instant, bool)> {
+        self.enqueue_due(now);
         let index = match self.waiting.pop_front() {
             Some(index) => index,
             None if self.next < self.count => {
@@ -53,7 +53,7 @@ impl Schedule {
             }
             None => return None,
         };
-        Some((self.due(index), index >= self.counted_from))
+        Some((self.due_time(index), index >= self.counted_from))
     }
 
     /// The number of counted operations rejected because the backlog was full.
@@ -63,8 +63,8 @@ impl Schedule {
 
     /// Queues the operations that have become due. None was taken since the last call, so a late call rejects the same
     /// operations as continuous polling.
-    fn admit(&mut self, now: Instant) {
-        while self.next < self.count && self.due(self.next) <= now {
+    fn enqueue_due(&mut self, now: Instant) {
+        while self.next < self.count && self.due_time(self.next) <= now {
             if self.waiting.len() < WAITING_MAX {
                 self.waiting.push_back(self.next);
             } else {
@@ -75,7 +75,7 @@ impl Schedule {
         assert!(self.waiting.len() <= WAITING_MAX, "the bound of what waits holds");
     }
 
-    fn due(&self, index: u64) -> Instant {
+    fn due_time(&self, index: u64) -> Instant {
         let (seconds, rest) = (index / u64::from(self.per_second), index % u64::from(self.per_second));
         let nanos = rest * 1_000_000_000 / u64::from(self.per_second);
         self.began + Duration::from_secs(seconds) + Duration::from_nanos(nanos)
@@ -93,8 +93,8 @@ mod tests {
     #[test]
     fn each_is_given_out_once() {
         let began = Instant::now();
-        let mut schedule = Schedule::new(began, 1_000, MS, 2 * MS);
-        let taken: Vec<_> = std::iter::from_fn(|| schedule.take(began)).collect();
+        let mut schedule = OpenLoopSchedule::new(began, 1_000, MS, 2 * MS);
+        let taken: Vec<_> = std::iter::from_fn(|| schedule.next_due(began)).collect();
         assert_eq!(taken, [(began, false), (began + MS, true), (began + 2 * MS, true)]);
         assert_eq!(schedule.refused(), 0);
     }
@@ -103,20 +103,22 @@ mod tests {
     #[test]
     fn what_was_due_waits() {
         let began = Instant::now();
-        let mut schedule = Schedule::new(began, 1_000, Duration::ZERO, 10 * MS);
-        let taken: Vec<_> = (0..10).map(|_| schedule.take(began + 5 * MS).expect("ten are due").0).collect();
+        let mut schedule = OpenLoopSchedule::new(began, 1_000, Duration::ZERO, 10 * MS);
+        let taken: Vec<_> =
+            (0..10).map(|_| schedule.next_due(began + 5 * MS).expect("ten are due").0).collect();
         assert_eq!(taken, (0..10).map(|index| began + index * MS).collect::<Vec<_>>());
-        assert_eq!(schedule.take(began + 10 * MS), None);
+        assert_eq!(schedule.next_due(began + 10 * MS), None);
     }
 
     /// What finds too many waiting is counted, unless it was due while nothing counts; what waits is still given out.
     #[test]
     fn too_many_are_refused_and_counted() {
         let began = Instant::now();
-        let mut schedule = Schedule::new(began, 10_000, Duration::from_secs(1), Duration::from_secs(2));
+        let mut schedule =
+            OpenLoopSchedule::new(began, 10_000, Duration::from_secs(1), Duration::from_secs(2));
         let mut taken = 0;
         let end = began + Duration::from_secs(3);
-        while schedule.take(end).is_some() {
+        while schedule.next_due(end).is_some() {
             taken += 1;
         }
         assert_eq!(taken, WAITING_MAX, "the first second's operations waited");
@@ -127,9 +129,9 @@ mod tests {
     #[test]
     fn uneven_rates() {
         let began = Instant::now();
-        let schedule = Schedule::new(began, 3, Duration::ZERO, Duration::from_secs(10));
+        let schedule = OpenLoopSchedule::new(began, 3, Duration::ZERO, Duration::from_secs(10));
         assert_eq!(schedule.count, 30);
-        assert_eq!(schedule.due(30), began + Duration::from_secs(10));
-        assert_eq!(schedule.due(31) - began, Duration::from_nanos(10_333_333_333));
+        assert_eq!(schedule.due_time(30), began + Duration::from_secs(10));
+        assert_eq!(schedule.due_time(31) - began, Duration::from_nanos(10_333_333_333));
     }
 }

@@ -13,24 +13,24 @@ mod redis;
 mod store;
 mod together;
 
-use crate::cluster::Cluster;
-use crate::disk::Disk;
-use crate::html::Page;
-use crate::keys::{Distribution, Keys};
-use crate::leftovers::Ended;
+use crate::cluster::LocalCluster;
+use crate::disk::DiskCounters;
+use crate::html::HtmlReport;
+use crate::keys::{KeyDistribution, KeyGenerator};
+use crate::leftovers::BenchOutcome;
 use crate::load::{FILLERS, fill_keys};
-use crate::measure::{Plan, Worker, measure};
-use crate::probe::Probe;
-use crate::process::Usage;
-use crate::report::{Fact, Output, fact, say_facts};
-use crate::servers::Servers;
-use crate::trial::Trial;
+use crate::measure::{BenchWorker, MeasurementPlan, measure};
+use crate::probe::HardwareBaseline;
+use crate::process::ProcessUsage;
+use crate::report::{OutputFormat, ReportProperty, print_properties, report_property};
+use crate::servers::ServerProcesses;
+use crate::trial::HarnessArgs;
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
-use comparison::{Comparison, Sample, Spent};
+use comparison::{Comparison, RoundSample, SystemCosts};
 use serde_json::json;
 use std::path::{Path, PathBuf};
-use store::{Doors, StoreWorker};
+use store::{StoreWorker, SystemClients};
 
 /// How many connections a client of a single server spreads its operations over.
 const CONNECTIONS: usize = 16;
@@ -43,10 +43,10 @@ const HTTP_CONNECTIONS: u32 = 64;
 pub struct PeersArgs {
     /// The systems to compare flotilla with.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "etcd,redis")]
-    vs: Vec<Rival>,
+    vs: Vec<ComparedSystem>,
     /// The workloads to run.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get,http-put,http-get")]
-    workloads: Vec<Workload>,
+    workloads: Vec<ComparisonWorkload>,
     /// How many operations to keep in flight; HTTP always has 64 connections.
     #[arg(long, value_delimiter = ',', value_name = "N,N", default_value = "1,64,256,1024", value_parser = clap::value_parser!(u32).range(1..=4_096))]
     in_flight: Vec<u32>,
@@ -69,12 +69,12 @@ pub struct PeersArgs {
     #[arg(long, value_name = "PATH", default_value = "redis-server")]
     redis: PathBuf,
     #[command(flatten)]
-    trial: Trial,
+    trial: HarnessArgs,
 }
 
 /// Another system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Rival {
+enum ComparedSystem {
     /// Three nodes of etcd.
     Etcd,
     /// One Redis that syncs every write before it answers.
@@ -83,7 +83,7 @@ enum Rival {
 
 /// The operation that a benchmark repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Workload {
+enum ComparisonWorkload {
     /// Replaces values.
     Put,
     /// Reads values, linearizably.
@@ -100,7 +100,7 @@ enum Workload {
     Watch,
 }
 
-impl Workload {
+impl ComparisonWorkload {
     /// As it is said on the command line.
     fn name(self) -> &'static str {
         match self {
@@ -119,7 +119,7 @@ impl Workload {
     }
 
     /// Whether the workload needs transactions, leases or watches.
-    fn is_together(self) -> bool {
+    fn is_coordination(self) -> bool {
         matches!(self, Self::Txn | Self::KeepAlive | Self::Watch)
     }
 
@@ -130,13 +130,13 @@ impl Workload {
 
 /// One of the systems, as far as it has been started.
 #[derive(Debug)]
-enum Peer {
-    Flotilla(Cluster),
-    Etcd(etcd::Cluster),
-    Redis(redis::Server),
+enum RunningSystem {
+    Flotilla(LocalCluster),
+    Etcd(etcd::EtcdCluster),
+    Redis(redis::RedisServer),
 }
 
-impl Peer {
+impl RunningSystem {
     fn name(&self) -> &'static str {
         match self {
             Self::Flotilla(_) => "flotilla",
@@ -154,7 +154,7 @@ impl Peer {
     }
 
     /// Connects anew: the leader may have changed.
-    async fn connect(&self) -> Result<Doors> {
+    async fn connect(&self) -> Result<SystemClients> {
         let connected = match self {
             Self::Flotilla(cluster) => flotilla::connect(cluster).await,
             Self::Etcd(cluster) => cluster.connect().await,
@@ -168,116 +168,137 @@ impl Peer {
 ///
 /// # Errors
 /// A server that cannot be started, or the first operation that failed.
-pub async fn run<S>(args: &PeersArgs, flotilla: &Path, stop: impl Future<Output = S>) -> Result<Ended<S>> {
-    let work = async |dir: &Path, servers: &mut Servers| compare(args, flotilla, dir, servers).await;
+pub async fn run<S>(
+    args: &PeersArgs,
+    flotilla: &Path,
+    stop: impl Future<Output = S>,
+) -> Result<BenchOutcome<S>> {
+    let work = async |dir: &Path, servers: &mut ServerProcesses| compare(args, flotilla, dir, servers).await;
     args.trial.run("peers", work, stop).await
 }
 
 /// Measures everything, prints it, and returns it as a page.
-async fn compare(args: &PeersArgs, flotilla: &Path, dir: &Path, servers: &mut Servers) -> Result<Page> {
-    let (disk, probe) = (Disk::of(dir)?, Probe::take(dir).await?);
-    let (peers, output) = (start(args, flotilla, dir, servers).await?, args.trial.output);
+async fn compare(
+    args: &PeersArgs,
+    flotilla: &Path,
+    dir: &Path,
+    servers: &mut ServerProcesses,
+) -> Result<HtmlReport> {
+    let (disk, probe) = (DiskCounters::for_directory(dir)?, HardwareBaseline::measure(dir).await?);
+    let (peers, output) = (start_systems(args, flotilla, dir, servers).await?, args.trial.output);
     let mut facts = probe.facts();
     for peer in &peers {
-        facts.push(fact(peer.name(), fill(peer, args).await?));
+        facts.push(report_property(peer.name(), fill_system(peer, args).await?));
     }
-    facts.push(fact(
+    facts.push(report_property(
         "measured",
         format!(
             "{} × {} s, in turns, {} keys, values of {} bytes",
             args.rounds, args.seconds, args.keys, args.value_bytes
         ),
     ));
-    say_facts(output, &facts, &probe.json())?;
-    let mut comparison = Comparison::new(peers.iter().map(Peer::name).collect());
-    output.say(&comparison.head(), None)?;
+    print_properties(output, &facts, &probe.json())?;
+    let mut comparison = Comparison::new(peers.iter().map(RunningSystem::name).collect());
+    output.print(&comparison.header(), None)?;
     for &workload in &args.workloads {
         let in_flight: &[u32] = if workload.is_http() { &[HTTP_CONNECTIONS] } else { &args.in_flight };
         for &in_flight in in_flight {
-            let samples = take_turns(&peers, &disk, servers, args, workload, in_flight).await?;
+            let samples = measure_rounds(&peers, &disk, servers, args, workload, in_flight).await?;
             for row in comparison.add(workload.name(), in_flight, samples)? {
-                output.say(&row.text, Some(&row.json))?;
+                output.print(&row.text, Some(&row.json))?;
             }
         }
     }
-    finish(args, &peers, comparison, facts)
+    print_summary(args, &peers, comparison, facts)
 }
 
 /// Prints the ratios and what memory was used, and makes a page of everything.
-fn finish(args: &PeersArgs, peers: &[Peer], comparison: Comparison, mut facts: Vec<Fact>) -> Result<Page> {
+fn print_summary(
+    args: &PeersArgs,
+    peers: &[RunningSystem],
+    comparison: Comparison,
+    mut facts: Vec<ReportProperty>,
+) -> Result<HtmlReport> {
     let ((ratios, rows), output) = (comparison.ratios()?, args.trial.output);
-    output.say("", None)?;
-    output.say(&ratios.head(), None)?;
+    output.print("", None)?;
+    output.print(&ratios.header(), None)?;
     for row in &rows {
-        output.say(&row.text, Some(&row.json))?;
+        output.print(&row.text, Some(&row.json))?;
     }
     let mut memory = Vec::new();
     for peer in peers {
-        let peak = Usage::of(peer.pids())?.memory_peak_bytes;
+        let peak = ProcessUsage::read(peer.pids())?.memory_peak_bytes;
         memory.push((peer.name(), peak));
     }
     let said: Vec<String> = memory.iter().map(|(name, peak)| format!("{name} {} MiB", peak >> 20)).collect();
     let said = said.join(", ");
     match output {
-        Output::Table => crate::say(&format!("\npeak memory of all processes: {said}"))?,
-        Output::Json => {
+        OutputFormat::Table => crate::print_result(&format!("\npeak memory of all processes: {said}"))?,
+        OutputFormat::Json => {
             for (name, peak) in memory {
-                crate::say(&json!({"kind": "memory", "server": name, "peak_bytes": peak}).to_string())?;
+                crate::print_result(
+                    &json!({"kind": "memory", "server": name, "peak_bytes": peak}).to_string(),
+                )?;
             }
         }
     }
-    facts.push(fact("peak memory of all processes", said));
+    facts.push(report_property("peak memory of all processes", said));
     let plots = comparison.plots();
     let tables = vec![("Ratios of the rounds".to_owned(), ratios), ("Measured".to_owned(), comparison.table)];
-    Ok(Page { title: "flotilla beside its peers".to_owned(), facts, plots, tables })
+    Ok(HtmlReport { title: "flotilla beside its peers".to_owned(), facts, plots, tables })
 }
 
 /// Starts all systems and waits until each has a leader, flotilla first.
-async fn start(args: &PeersArgs, flotilla: &Path, dir: &Path, servers: &mut Servers) -> Result<Vec<Peer>> {
-    let mut peers = vec![Peer::Flotilla(Cluster::start(servers, flotilla, dir, &[]).await?)];
-    if args.vs.contains(&Rival::Etcd) {
-        peers.push(Peer::Etcd(etcd::Cluster::start(servers, &args.etcd, dir).await?));
+async fn start_systems(
+    args: &PeersArgs,
+    flotilla: &Path,
+    dir: &Path,
+    servers: &mut ServerProcesses,
+) -> Result<Vec<RunningSystem>> {
+    let mut peers = vec![RunningSystem::Flotilla(LocalCluster::start(servers, flotilla, dir, &[]).await?)];
+    if args.vs.contains(&ComparedSystem::Etcd) {
+        peers.push(RunningSystem::Etcd(etcd::EtcdCluster::start(servers, &args.etcd, dir).await?));
     }
-    if args.vs.contains(&Rival::Redis) {
-        peers.push(Peer::Redis(redis::Server::start(servers, &args.redis, dir).await?));
+    if args.vs.contains(&ComparedSystem::Redis) {
+        peers.push(RunningSystem::Redis(redis::RedisServer::start(servers, &args.redis, dir).await?));
     }
     Ok(peers)
 }
 
 /// Writes every key once and returns the system's description.
-async fn fill(peer: &Peer, args: &PeersArgs) -> Result<String> {
+async fn fill_system(peer: &RunningSystem, args: &PeersArgs) -> Result<String> {
     let doors = peer.connect().await?;
     let door = doors.natives[0].clone();
     let put = move |key: String, value: Vec<u8>| {
         let mut door = door.clone();
         async move { door.put(&key, &value).await }
     };
-    let keys = Keys::new(args.keys, Distribution::Uniform)?;
+    let keys = KeyGenerator::new(args.keys, KeyDistribution::Uniform)?;
     let filled = fill_keys(keys, usize::try_from(args.value_bytes)?, FILLERS, put).await;
     filled.with_context(|| format!("cannot fill {}", peer.name()))?;
     Ok(doors.about)
 }
 
 /// Each system in turn, round by round.
-async fn take_turns(
-    peers: &[Peer],
-    disk: &Disk,
-    servers: &mut Servers,
+async fn measure_rounds(
+    peers: &[RunningSystem],
+    disk: &DiskCounters,
+    servers: &mut ServerProcesses,
     args: &PeersArgs,
-    workload: Workload,
+    workload: ComparisonWorkload,
     in_flight: u32,
-) -> Result<Vec<Vec<Option<Sample>>>> {
+) -> Result<Vec<Vec<Option<RoundSample>>>> {
     let mut samples = vec![Vec::new(); peers.len()];
     for round in 1..=args.rounds {
         for (peer, samples) in peers.iter().zip(&mut samples) {
-            let sample = measure_one(peer, disk, args, workload, in_flight).await;
+            let sample = measure_system(peer, disk, args, workload, in_flight).await;
             // A dead server explains failed operations, so check for that first.
-            servers.check()?;
+            servers.check_running()?;
             let sample = sample.with_context(|| {
                 format!("{} with {in_flight} in flight at {}", workload.name(), peer.name())
             })?;
-            if let Some(Sample { ops_per_s, .. }) = &sample {
-                crate::tell(&format!(
+            if let Some(RoundSample { ops_per_s, .. }) = &sample {
+                crate::print_progress(&format!(
                     "{} with {in_flight} in flight, round {round} of {}: {} {ops_per_s:.0} ops/s",
                     workload.name(),
                     args.rounds,
@@ -291,43 +312,59 @@ async fn take_turns(
 }
 
 /// `None` if the system does not support the workload or its protocol.
-async fn measure_one(
-    peer: &Peer,
-    disk: &Disk,
+async fn measure_system(
+    peer: &RunningSystem,
+    disk: &DiskCounters,
     args: &PeersArgs,
-    workload: Workload,
+    workload: ComparisonWorkload,
     in_flight: u32,
-) -> Result<Option<Sample>> {
+) -> Result<Option<RoundSample>> {
     let doors = peer.connect().await?;
     let natives = &doors.natives;
-    if workload.is_together() && matches!(peer, Peer::Redis(_)) {
+    if workload.is_coordination() && matches!(peer, RunningSystem::Redis(_)) {
         return Ok(None);
     }
     let sample = match workload {
-        Workload::Txn => sample(together::transacting(natives, in_flight), peer, disk, args).await,
-        Workload::KeepAlive => {
-            sample(together::keeping_alive(natives, in_flight).await?, peer, disk, args).await
+        ComparisonWorkload::Txn => {
+            collect_sample(together::transaction_workers(natives, in_flight), peer, disk, args).await
         }
-        Workload::Watch => sample(together::telling(natives, in_flight).await?, peer, disk, args).await,
-        Workload::Put | Workload::Get | Workload::HttpPut | Workload::HttpGet => {
-            let keys = Keys::new(args.keys, Distribution::Uniform)?;
+        ComparisonWorkload::KeepAlive => {
+            collect_sample(together::lease_renewal_workers(natives, in_flight).await?, peer, disk, args).await
+        }
+        ComparisonWorkload::Watch => {
+            collect_sample(together::watch_workers(natives, in_flight).await?, peer, disk, args).await
+        }
+        ComparisonWorkload::Put
+        | ComparisonWorkload::Get
+        | ComparisonWorkload::HttpPut
+        | ComparisonWorkload::HttpGet => {
+            let keys = KeyGenerator::new(args.keys, KeyDistribution::Uniform)?;
             let mut workers = Vec::new();
             for index in 0..in_flight {
-                let Some(store) = doors.store(workload.is_http(), index).await? else { return Ok(None) };
+                let Some(store) = doors.connection_for_worker(workload.is_http(), index).await? else {
+                    return Ok(None);
+                };
                 let value_bytes = usize::try_from(args.value_bytes)?;
                 workers.push(StoreWorker::new(store, workload.writes(), keys, value_bytes, index));
             }
-            sample(workers, peer, disk, args).await
+            collect_sample(workers, peer, disk, args).await
         }
     };
     sample.map(Some)
 }
 
 /// Runs the workers against one system.
-async fn sample(workers: Vec<impl Worker>, peer: &Peer, disk: &Disk, args: &PeersArgs) -> Result<Sample> {
-    let spent = async || Ok(Spent { usage: Usage::of(peer.pids())?, disk_bytes: disk.written_bytes()? });
-    let measured = measure(workers, Plan::new(args.seconds, None), spent).await?;
-    Sample::of(&measured)
+async fn collect_sample(
+    workers: Vec<impl BenchWorker>,
+    peer: &RunningSystem,
+    disk: &DiskCounters,
+    args: &PeersArgs,
+) -> Result<RoundSample> {
+    let spent = async || {
+        Ok(SystemCosts { usage: ProcessUsage::read(peer.pids())?, disk_bytes: disk.written_bytes()? })
+    };
+    let measured = measure(workers, MeasurementPlan::new(args.seconds, None), spent).await?;
+    RoundSample::from_measurement(&measured)
 }
 
 #[cfg(test)]
@@ -351,8 +388,8 @@ mod tests {
     fn arguments() {
         let args = parse(&["--vs", "etcd", "--in-flight", "1,64", "--workloads", "put,http-get"]);
         let args = args.expect("good arguments");
-        assert_eq!((args.vs, args.in_flight), (vec![Rival::Etcd], vec![1, 64]));
-        assert_eq!(args.workloads, [Workload::Put, Workload::HttpGet]);
+        assert_eq!((args.vs, args.in_flight), (vec![ComparedSystem::Etcd], vec![1, 64]));
+        assert_eq!(args.workloads, [ComparisonWorkload::Put, ComparisonWorkload::HttpGet]);
         for bad in
             ["--vs=consul", "--rounds=0", "--seconds=0", "--in-flight=0", "--keys=0", "--value-bytes=0"]
         {
@@ -363,7 +400,7 @@ mod tests {
     /// A workload is called in results as on the command line.
     #[test]
     fn workloads_have_one_name() {
-        for workload in Workload::value_variants() {
+        for workload in ComparisonWorkload::value_variants() {
             let value = workload.to_possible_value().expect("it can be said");
             assert_eq!(value.get_name(), workload.name());
         }

@@ -13,7 +13,7 @@ const COUNT: u16 = 12_000;
 ///
 /// # Errors
 /// Too few ports are free.
-pub(crate) fn free<const N: usize>() -> Result<[u16; N]> {
+pub(crate) fn find_free_ports<const N: usize>() -> Result<[u16; N]> {
     let begin = u16::try_from(std::process::id().wrapping_mul(97) % u32::from(COUNT))?;
     let mut listeners = Vec::new();
     for offset in 0..COUNT {
@@ -40,10 +40,10 @@ mod tests {
     /// The ports are different ones, and what is taken is passed over.
     #[test]
     fn ports_are_free() {
-        let [first, second, third] = free().expect("free ports");
+        let [first, second, third] = find_free_ports().expect("free ports");
         assert!(first != second && second != third && first != third);
         // It has a listener by then: this one, or a quicker one.
         let taken = TcpListener::bind(("127.0.0.1", first));
-        assert!(!free::<3>().expect("free ports").contains(&first), "{taken:?}");
+        assert!(!find_free_ports::<3>().expect("free ports").contains(&first), "{taken:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Measures the hardware floor of a durable write: one disk sync, one loopback round trip, and both combined across three
 //! replicas. Single-operation latency is compared with these.
 
-use crate::report::{Fact, fact};
+use crate::report::{ReportProperty, report_property};
 use crate::statistics::median;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The machine's own times, medians in microseconds.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Probe {
+pub(crate) struct HardwareBaseline {
     /// `fdatasync` of 4 KiB, written to a file that had its size already.
     pub(crate) sync_us: f64,
     /// 256 bytes over TCP on loopback to another task and back.
@@ -38,19 +38,20 @@ pub(crate) struct Probe {
     pub(crate) replicated_us: f64,
 }
 
-impl Probe {
+impl HardwareBaseline {
     /// Measures with a file in `dir`, which it removes.
     ///
     /// # Errors
     /// The disk's or the network's, or neither ended in time.
-    pub(crate) async fn take(dir: &Path) -> Result<Self> {
+    pub(crate) async fn measure(dir: &Path) -> Result<Self> {
         let path = dir.join("sync-probe");
-        let syncing = tokio::task::spawn_blocking(move || syncs(&path));
+        let syncing = tokio::task::spawn_blocking(move || time_syncs(&path));
         let syncs =
             timeout(TIME_MAX, syncing).await.ok().context("syncs of the disk did not end in time")??;
-        let trips = timeout(TIME_MAX, round_trips()).await.ok().context("loopback did not answer in time")?;
+        let trips =
+            timeout(TIME_MAX, time_round_trips()).await.ok().context("loopback did not answer in time")?;
         let paths = ["a", "b", "c"].map(|replica| dir.join(format!("replica-probe-{replica}")));
-        let writing = tokio::task::spawn_blocking(move || replicated_writes(&paths));
+        let writing = tokio::task::spawn_blocking(move || time_replicated_writes(&paths));
         let writes = timeout(TIME_MAX, writing).await.ok().context("three syncs did not end in time")??;
         let middle = |times: Vec<Duration>| median(times.iter().map(|time| time.as_secs_f64() * 1e6));
         Ok(Self {
@@ -69,17 +70,20 @@ impl Probe {
     }
 
     /// For people.
-    pub(crate) fn facts(&self) -> Vec<Fact> {
+    pub(crate) fn facts(&self) -> Vec<ReportProperty> {
         vec![
-            fact("fdatasync of 4 KiB", format!("{:.0} µs", self.sync_us)),
-            fact("256 bytes over loopback and back", format!("{:.0} µs", self.round_trip_us)),
-            fact("a write by three threads that only send and sync", format!("{:.0} µs", self.replicated_us)),
+            report_property("fdatasync of 4 KiB", format!("{:.0} µs", self.sync_us)),
+            report_property("256 bytes over loopback and back", format!("{:.0} µs", self.round_trip_us)),
+            report_property(
+                "a write by three threads that only send and sync",
+                format!("{:.0} µs", self.replicated_us),
+            ),
         ]
     }
 }
 
-fn syncs(path: &Path) -> Result<Vec<Duration>> {
-    let mut file = Blocks::create(path)?;
+fn time_syncs(path: &Path) -> Result<Vec<Duration>> {
+    let mut file = SyncProbeFile::create(path)?;
     let mut times = Vec::new();
     for _ in 0..TIMES {
         let began = Instant::now();
@@ -91,13 +95,13 @@ fn syncs(path: &Path) -> Result<Vec<Duration>> {
 }
 
 /// A file of blocks that are written and synced one by one.
-struct Blocks<'p> {
+struct SyncProbeFile<'p> {
     path: &'p Path,
     file: File,
     next: u64,
 }
 
-impl<'p> Blocks<'p> {
+impl<'p> SyncProbeFile<'p> {
     fn create(path: &'p Path) -> Result<Self> {
         let context = || format!("cannot write {}", path.display());
         let file = File::create(path).with_context(context)?;
@@ -120,7 +124,7 @@ impl<'p> Blocks<'p> {
 }
 
 /// Two ends of a connection over loopback that give up after a while.
-fn connection() -> Result<(BlockingStream, BlockingStream)> {
+fn loopback_pair() -> Result<(BlockingStream, BlockingStream)> {
     let listener = BlockingListener::bind("127.0.0.1:0")?;
     let near = BlockingStream::connect(listener.local_addr()?)?;
     let (far, _) = listener.accept()?;
@@ -132,18 +136,18 @@ fn connection() -> Result<(BlockingStream, BlockingStream)> {
 }
 
 /// What a client waits for where one thread leads and two follow.
-fn replicated_writes(paths: &[PathBuf; 3]) -> Result<Vec<Duration>> {
-    let (client, asked) = connection()?;
-    let ((one, far_one), (other, far_other)) = (connection()?, connection()?);
-    let [leads, first, second] = paths.each_ref().map(|path| Blocks::create(path));
+fn time_replicated_writes(paths: &[PathBuf; 3]) -> Result<Vec<Duration>> {
+    let (client, asked) = loopback_pair()?;
+    let ((one, far_one), (other, far_other)) = (loopback_pair()?, loopback_pair()?);
+    let [leads, first, second] = paths.each_ref().map(|path| SyncProbeFile::create(path));
     let (leads, first, second) = (leads?, first?, second?);
     std::thread::scope(|scope| {
         let replicas = [
-            scope.spawn(|| lead(asked, [one, other], leads)),
-            scope.spawn(|| follow(far_one, first)),
-            scope.spawn(|| follow(far_other, second)),
+            scope.spawn(|| run_probe_leader(asked, [one, other], leads)),
+            scope.spawn(|| run_probe_follower(far_one, first)),
+            scope.spawn(|| run_probe_follower(far_other, second)),
         ];
-        let times = ask(client);
+        let times = run_probe_client(client);
         // A replica's error is more informative than the client's.
         for replica in replicas {
             replica.join().map_err(|_| anyhow::anyhow!("a replica panicked"))??;
@@ -153,7 +157,7 @@ fn replicated_writes(paths: &[PathBuf; 3]) -> Result<Vec<Duration>> {
 }
 
 /// Writes again and again, each time once all have finished the write before.
-fn ask(mut leader: BlockingStream) -> Result<Vec<Duration>> {
+fn run_probe_client(mut leader: BlockingStream) -> Result<Vec<Duration>> {
     let mut times = Vec::new();
     for _ in 0..TIMES {
         let began = Instant::now();
@@ -167,7 +171,11 @@ fn ask(mut leader: BlockingStream) -> Result<Vec<Duration>> {
 
 /// Sends each write to the others, syncs it meanwhile, and answers once it and the first of them have it,
 /// then again once all have.
-fn lead(mut client: BlockingStream, mut followers: [BlockingStream; 2], mut file: Blocks<'_>) -> Result<()> {
+fn run_probe_leader(
+    mut client: BlockingStream,
+    mut followers: [BlockingStream; 2],
+    mut file: SyncProbeFile<'_>,
+) -> Result<()> {
     let mut message = [0; MESSAGE_BYTES];
     for _ in 0..TIMES {
         client.read_exact(&mut message)?;
@@ -183,7 +191,7 @@ fn lead(mut client: BlockingStream, mut followers: [BlockingStream; 2], mut file
     file.remove()
 }
 
-fn follow(mut leader: BlockingStream, mut file: Blocks<'_>) -> Result<()> {
+fn run_probe_follower(mut leader: BlockingStream, mut file: SyncProbeFile<'_>) -> Result<()> {
     for _ in 0..TIMES {
         leader.read_exact(&mut [0; MESSAGE_BYTES])?;
         file.sync_next()?;
@@ -192,7 +200,7 @@ fn follow(mut leader: BlockingStream, mut file: Blocks<'_>) -> Result<()> {
     file.remove()
 }
 
-async fn round_trips() -> Result<Vec<Duration>> {
+async fn time_round_trips() -> Result<Vec<Duration>> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let mut stream = TcpStream::connect(listener.local_addr()?).await?;
     stream.set_nodelay(true)?;
@@ -226,10 +234,10 @@ mod tests {
     #[tokio::test]
     async fn all_are_measured() {
         let dir = tempfile::tempdir().expect("a directory");
-        let probe = Probe::take(dir.path()).await.expect("disk and loopback work");
-        let Probe { sync_us, round_trip_us, replicated_us } = probe;
+        let probe = HardwareBaseline::measure(dir.path()).await.expect("disk and loopback work");
+        let HardwareBaseline { sync_us, round_trip_us, replicated_us } = probe;
         assert!(sync_us > 0.0 && round_trip_us > 0.0 && replicated_us > 0.0, "{probe:?}");
         assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
-        assert!(Probe::take(&dir.path().join("missing")).await.is_err());
+        assert!(HardwareBaseline::measure(&dir.path().join("missing")).await.is_err());
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// The output format on stdout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Output {
+pub(crate) enum OutputFormat {
     /// A human-readable table.
     #[default]
     Table,
@@ -17,35 +17,39 @@ pub(crate) enum Output {
     Json,
 }
 
-impl Output {
+impl OutputFormat {
     /// Prints `text`, or in JSON format `object` if there is one.
-    pub(crate) fn say(self, text: &str, object: Option<&str>) -> Result<()> {
+    pub(crate) fn print(self, text: &str, object: Option<&str>) -> Result<()> {
         match (self, object) {
-            (Self::Table, _) => crate::say(text),
-            (Self::Json, Some(object)) => crate::say(object),
+            (Self::Table, _) => crate::print_result(text),
+            (Self::Json, Some(object)) => crate::print_result(object),
             (Self::Json, None) => Ok(()),
         }
     }
 }
 
 /// What was measured, and on what: a name, and its value in words.
-pub(crate) type Fact = (String, String);
+pub(crate) type ReportProperty = (String, String);
 
-pub(crate) fn fact(name: &str, fact: String) -> Fact {
+pub(crate) fn report_property(name: &str, fact: String) -> ReportProperty {
     (name.to_owned(), fact)
 }
 
 /// Prints the benchmark's setup; in JSON format, `machine` comes first.
-pub(crate) fn say_facts(output: Output, facts: &[Fact], machine: &Value) -> Result<()> {
-    if output == Output::Table {
+pub(crate) fn print_properties(
+    output: OutputFormat,
+    facts: &[ReportProperty],
+    machine: &Value,
+) -> Result<()> {
+    if output == OutputFormat::Table {
         for (name, fact) in facts {
-            crate::say(&format!("{name}: {fact}"))?;
+            crate::print_result(&format!("{name}: {fact}"))?;
         }
-        return crate::say("");
+        return crate::print_result("");
     }
-    crate::say(&machine.to_string())?;
+    crate::print_result(&machine.to_string())?;
     for (name, fact) in facts {
-        crate::say(&json!({"kind": "fact", "name": name, "fact": fact}).to_string())?;
+        crate::print_result(&json!({"kind": "fact", "name": name, "fact": fact}).to_string())?;
     }
     Ok(())
 }
@@ -67,14 +71,14 @@ impl Table {
     }
 
     /// The head as a line of text.
-    pub(crate) fn head(&self) -> String {
-        self.line(self.columns.iter().map(|(name, _)| *name))
+    pub(crate) fn header(&self) -> String {
+        self.format_line(self.columns.iter().map(|(name, _)| *name))
     }
 
     /// Adds a row, and returns it as a line of text.
     pub(crate) fn add(&mut self, row: Vec<String>) -> String {
         assert_eq!(row.len(), self.columns.len(), "a row has a cell for each column");
-        let line = self.line(row.iter().map(String::as_str));
+        let line = self.format_line(row.iter().map(String::as_str));
         self.rows.push(row);
         line
     }
@@ -87,7 +91,7 @@ impl Table {
         &self.rows
     }
 
-    fn line<'a>(&self, cells: impl Iterator<Item = &'a str>) -> String {
+    fn format_line<'a>(&self, cells: impl Iterator<Item = &'a str>) -> String {
         let mut line = String::new();
         for (index, (cell, (_, width))) in cells.zip(&self.columns).enumerate() {
             let cell = match index {
@@ -101,18 +105,18 @@ impl Table {
 }
 
 /// A figure that may be unknown, with so many decimals.
-pub(crate) fn figure(figure: Option<f64>, decimals: usize) -> String {
+pub(crate) fn format_number(figure: Option<f64>, decimals: usize) -> String {
     figure.map_or_else(|| UNKNOWN.to_owned(), |figure| format!("{figure:.decimals$}"))
 }
 
 /// A report file, created at the start so that a bad path fails before a long run.
 #[derive(Debug)]
-pub(crate) struct PageFile {
+pub(crate) struct ReportFile {
     path: PathBuf,
     file: File,
 }
 
-impl PageFile {
+impl ReportFile {
     pub(crate) fn create(path: &Path) -> Result<Self> {
         let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
         Ok(Self { path: path.to_owned(), file })
@@ -131,9 +135,9 @@ mod tests {
     #[test]
     fn columns_are_aligned() {
         let mut table = Table::new(vec![("WORKLOAD", 10), ("OPS/S", 7)]);
-        assert_eq!(table.head(), "WORKLOAD      OPS/S");
-        assert_eq!(table.add(vec!["put".into(), figure(Some(12.34), 1)]), "put            12.3");
-        assert_eq!(table.add(vec!["put".into(), figure(None, 1)]), "put               -");
+        assert_eq!(table.header(), "WORKLOAD      OPS/S");
+        assert_eq!(table.add(vec!["put".into(), format_number(Some(12.34), 1)]), "put            12.3");
+        assert_eq!(table.add(vec!["put".into(), format_number(None, 1)]), "put               -");
         assert_eq!(table.rows().len(), 2);
     }
 
@@ -142,8 +146,8 @@ mod tests {
     fn page_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("report.html");
-        PageFile::create(&path).and_then(|file| file.write("<p>")).expect("it can be written");
+        ReportFile::create(&path).and_then(|file| file.write("<p>")).expect("it can be written");
         assert_eq!(std::fs::read_to_string(&path).expect("it is there"), "<p>");
-        assert!(PageFile::create(&dir.path().join("missing/report.html")).is_err());
+        assert!(ReportFile::create(&dir.path().join("missing/report.html")).is_err());
     }
 }

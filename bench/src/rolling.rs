@@ -13,29 +13,29 @@ mod stage;
 mod troubles;
 mod user;
 
-use crate::cluster::{Cluster, NODES, worker_threads};
-use crate::html::Page;
-use crate::leftovers::Ended;
-use crate::probe::Probe;
-use crate::report::{Output, Table, fact, say_facts};
-use crate::servers::{START_TIME, Servers};
-use crate::trial::Trial;
+use crate::cluster::{LocalCluster, NODES, worker_threads};
+use crate::html::HtmlReport;
+use crate::leftovers::BenchOutcome;
+use crate::probe::HardwareBaseline;
+use crate::report::{OutputFormat, Table, print_properties, report_property};
+use crate::servers::{START_TIME, ServerProcesses};
+use crate::trial::HarnessArgs;
 use anyhow::{Context, Result};
 use certificates::Certificates;
 use clap::Args;
 use futures_util::future::try_join_all;
-use known::{Known, VALUE_BYTES};
-use row::Row;
-use seen::Current;
+use known::{ExpectedValue, VALUE_BYTES};
+use row::StageResultRow;
+use seen::CurrentStage;
 use serde_json::json;
-use stage::Stage;
+use stage::RollingStage;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use troubles::Troubles;
-use user::{KEYS, User};
+use troubles::FailureLog;
+use user::{KEYS, VerifyingClient};
 
 /// Options of the rolling change benchmark.
 #[derive(Debug, Args)]
@@ -56,35 +56,36 @@ pub struct RollingArgs {
     #[arg(long, value_name = "DIR")]
     logs: Option<PathBuf>,
     #[command(flatten)]
-    trial: Trial,
+    trial: HarnessArgs,
 }
 
 /// A cluster and the stages that it goes through.
 #[derive(Debug)]
-struct Course<'a> {
+struct RollingScenario<'a> {
     /// In results.
     name: &'static str,
     /// The nodes' initial executable.
     program: &'a Path,
     /// The nodes' certificates; `None` without TLS.
     certificates: Option<&'a Certificates>,
-    stages: Vec<Stage<'a>>,
+    stages: Vec<RollingStage<'a>>,
 }
 
-impl<'a> Course<'a> {
+impl<'a> RollingScenario<'a> {
     /// The restart comes last, so that all connections are reopened with the rotated certificates.
     fn secured(flotilla: &'a Path, certificates: &'a Certificates) -> Self {
-        let stages = vec![Stage::Quiet, Stage::Certificates(certificates), Stage::Restart];
+        let stages =
+            vec![RollingStage::Quiet, RollingStage::Certificates(certificates), RollingStage::Restart];
         Self { name: "secured", program: flotilla, certificates: Some(certificates), stages }
     }
 
     /// Without TLS, which an older release may not know.
     fn upgraded(flotilla: &'a Path, from: &'a Path, back: bool) -> Self {
-        let mut stages = vec![Stage::Quiet, Stage::Upgrade(flotilla)];
+        let mut stages = vec![RollingStage::Quiet, RollingStage::Upgrade(flotilla)];
         if back {
-            stages.extend([Stage::Back(from), Stage::Upgrade(flotilla)]);
+            stages.extend([RollingStage::Back(from), RollingStage::Upgrade(flotilla)]);
         }
-        stages.push(Stage::Finish(flotilla));
+        stages.push(RollingStage::Finish(flotilla));
         Self { name: "upgraded", program: from, certificates: None, stages }
     }
 }
@@ -93,22 +94,26 @@ impl<'a> Course<'a> {
 ///
 /// # Errors
 /// An operation failed, a write was lost, or a node failed a stage.
-pub async fn run<S>(args: &RollingArgs, flotilla: &Path, stop: impl Future<Output = S>) -> Result<Ended<S>> {
-    let mut troubles = Troubles::default();
-    let work = async |dir: &Path, servers: &mut Servers| {
+pub async fn run<S>(
+    args: &RollingArgs,
+    flotilla: &Path,
+    stop: impl Future<Output = S>,
+) -> Result<BenchOutcome<S>> {
+    let mut troubles = FailureLog::default();
+    let work = async |dir: &Path, servers: &mut ServerProcesses| {
         let measured = measure_all(args, flotilla, dir, servers, &mut troubles).await;
-        let kept = args.logs.as_deref().map_or(Ok(()), |logs| keep_logs(dir, logs));
+        let kept = args.logs.as_deref().map_or(Ok(()), |logs| copy_logs(dir, logs));
         measured.and_then(|page| kept.map(|()| page))
     };
     let ended = args.trial.run("rolling", work, stop).await?;
-    if let Ended::Measured = ended {
-        troubles.verdict()?;
+    if let BenchOutcome::Measured = ended {
+        troubles.ensure_empty()?;
     }
     Ok(ended)
 }
 
 /// Copies the logs that lie in a directory to another.
-fn keep_logs(from: &Path, to: &Path) -> Result<()> {
+fn copy_logs(from: &Path, to: &Path) -> Result<()> {
     let cannot = || format!("cannot keep the nodes' logs in {}", to.display());
     std::fs::create_dir_all(to).with_context(cannot)?;
     for entry in std::fs::read_dir(from).with_context(cannot)? {
@@ -125,31 +130,31 @@ async fn measure_all(
     args: &RollingArgs,
     flotilla: &Path,
     dir: &Path,
-    servers: &mut Servers,
-    troubles: &mut Troubles,
-) -> Result<Page> {
-    let (probe, output) = (Probe::take(dir).await?, args.trial.output);
+    servers: &mut ServerProcesses,
+    troubles: &mut FailureLog,
+) -> Result<HtmlReport> {
+    let (probe, output) = (HardwareBaseline::measure(dir).await?, args.trial.output);
     let mut facts = probe.facts();
     let nodes = format!("{NODES}, default settings but worker_threads={}", worker_threads());
     let clients = format!(
         "{} of the Rust client, one operation after the other, half of them writes; {KEYS} keys of {VALUE_BYTES} bytes each",
         args.clients
     );
-    facts.extend([fact("nodes", nodes), fact("clients", clients)]);
-    say_facts(output, &facts, &probe.json())?;
-    let certificates = Certificates::make(flotilla, &dir.join("certificates")).await?;
-    let mut courses = vec![Course::secured(flotilla, &certificates)];
+    facts.extend([report_property("nodes", nodes), report_property("clients", clients)]);
+    print_properties(output, &facts, &probe.json())?;
+    let certificates = Certificates::generate(flotilla, &dir.join("certificates")).await?;
+    let mut courses = vec![RollingScenario::secured(flotilla, &certificates)];
     if let Some(from) = &args.from {
-        courses.push(Course::upgraded(flotilla, from, args.back));
+        courses.push(RollingScenario::upgraded(flotilla, from, args.back));
     }
-    let mut page = Page {
+    let mut page = HtmlReport {
         title: "flotilla while its nodes are changed".to_owned(),
         facts,
         plots: vec![],
         tables: vec![],
     };
     for course in courses {
-        let table = measure_one(&course, args, dir, servers, troubles).await;
+        let table = run_scenario(&course, args, dir, servers, troubles).await;
         page.tables
             .push((course.name.to_owned(), table.with_context(|| format!("{} cluster", course.name))?));
         // Its data goes with the directory.
@@ -159,59 +164,60 @@ async fn measure_all(
 }
 
 /// Takes a new cluster through its stages, and leaves it running.
-async fn measure_one(
-    course: &Course<'_>,
+async fn run_scenario(
+    course: &RollingScenario<'_>,
     args: &RollingArgs,
     dir: &Path,
-    servers: &mut Servers,
-    troubles: &mut Troubles,
+    servers: &mut ServerProcesses,
+    troubles: &mut FailureLog,
 ) -> Result<Table> {
     let (data, output) = (dir.join(course.name), args.trial.output);
     std::fs::create_dir(&data).with_context(|| format!("cannot make {}", data.display()))?;
-    let mut cluster = Cluster::new(course.program, &data, &[])?;
+    let mut cluster = LocalCluster::new(course.program, &data, &[])?;
     if let Some(certificates) = course.certificates {
-        certificates.secure(&mut cluster)?;
+        certificates.enable_tls(&mut cluster)?;
     }
     cluster.spawn(servers)?;
-    cluster.until_ready(servers, START_TIME).await?;
-    let users = try_join_all((0..args.clients).map(|number| User::begin(&cluster, number))).await?;
-    let current = Arc::new(Current::begin()?);
+    cluster.wait_until_ready(servers, START_TIME).await?;
+    let users =
+        try_join_all((0..args.clients).map(|number| VerifyingClient::connect(&cluster, number))).await?;
+    let current = Arc::new(CurrentStage::begin()?);
     let mut working = JoinSet::new();
     for user in users {
-        working.spawn(user.work(current.clone()));
+        working.spawn(user.run(current.clone()));
     }
-    let mut table = Row::table();
-    output.say(&format!("{} cluster\n{}", course.name, table.head()), None)?;
+    let mut table = StageResultRow::table();
+    output.print(&format!("{} cluster\n{}", course.name, table.header()), None)?;
     let mut stages = course.stages.iter();
     while let Some(stage) = stages.next() {
-        crate::tell(&format!("{} cluster: {stage}", course.name))?;
+        crate::print_progress(&format!("{} cluster: {stage}", course.name))?;
         let until = Instant::now() + Duration::from_secs(args.seconds);
-        stage.carry_out(&mut cluster, servers).await.with_context(|| stage.name())?;
+        stage.execute(&mut cluster, servers).await.with_context(|| stage.name())?;
         sleep_until(until).await;
-        let seen = current.next(stages.len() > 0).await?;
-        let row = Row::new(course.name, stage.name(), &seen);
+        let seen = current.finish_stage(stages.len() > 0).await?;
+        let row = StageResultRow::new(course.name, stage.name(), &seen);
         let mut object = serde_json::to_value(&row)?;
         object["kind"] = json!("row");
-        output.say(&table.add(row.cells()), Some(&object.to_string()))?;
-        troubles.take(seen.troubles, &format!("{} cluster, {}", course.name, stage.name()));
+        output.print(&table.add(row.cells()), Some(&object.to_string()))?;
+        troubles.merge(seen.troubles, &format!("{} cluster, {}", course.name, stage.name()));
     }
     let mut keys = Vec::new();
     while let Some(known) = working.join_next().await {
         keys.extend(known??);
     }
-    say_check(course.name, output, &cluster, &keys, troubles).await?;
+    verify_and_print(course.name, output, &cluster, &keys, troubles).await?;
     Ok(table)
 }
 
 /// Reads every key through each node and prints the result.
-async fn say_check(
+async fn verify_and_print(
     name: &'static str,
-    output: Output,
-    cluster: &Cluster,
-    keys: &[(String, Known)],
-    troubles: &mut Troubles,
+    output: OutputFormat,
+    cluster: &LocalCluster,
+    keys: &[(String, ExpectedValue)],
+    troubles: &mut FailureLog,
 ) -> Result<()> {
-    let wrong = check::through_all_nodes(cluster, keys).await?;
+    let wrong = check::verify_keys_on_all_nodes(cluster, keys).await?;
     let said = format!(
         "{} keys read through each of {NODES} nodes: {} not as acknowledged\n",
         keys.len(),
@@ -219,8 +225,8 @@ async fn say_check(
     );
     let object =
         json!({"kind": "check", "cluster": name, "keys": keys.len(), "nodes": NODES, "wrong": wrong.count});
-    output.say(&said, Some(&object.to_string()))?;
-    troubles.take(wrong, &format!("{name} cluster, at the end"));
+    output.print(&said, Some(&object.to_string()))?;
+    troubles.merge(wrong, &format!("{name} cluster, at the end"));
     Ok(())
 }
 
@@ -254,8 +260,9 @@ mod tests {
     #[test]
     fn upgrades() {
         let (new, old) = (Path::new("new"), Path::new("old"));
-        let names =
-            |back| -> Vec<&str> { Course::upgraded(new, old, back).stages.iter().map(Stage::name).collect() };
+        let names = |back| -> Vec<&str> {
+            RollingScenario::upgraded(new, old, back).stages.iter().map(RollingStage::name).collect()
+        };
         assert_eq!(names(false), ["quiet", "upgrade", "finish"]);
         assert_eq!(names(true), ["quiet", "upgrade", "back", "upgrade", "finish"]);
     }
@@ -268,7 +275,7 @@ mod tests {
             std::fs::write(from.path().join(name), "told").expect("it can be written");
         }
         let logs = to.path().join("new/logs");
-        keep_logs(from.path(), &logs).expect("they can be copied");
+        copy_logs(from.path(), &logs).expect("they can be copied");
         assert_eq!(std::fs::read_to_string(logs.join("flotilla node 1.log")).expect("it is kept"), "told");
         assert_eq!(std::fs::read_dir(logs).expect("a directory").count(), 1);
     }

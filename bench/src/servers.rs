@@ -3,7 +3,7 @@
 //! Each has its own process group, so Ctrl-C reaches only this process, which then stops them. Only SIGKILL to this process
 //! orphans them.
 
-use crate::leftovers::Ended;
+use crate::leftovers::BenchOutcome;
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;
@@ -22,15 +22,15 @@ const KILL_TIME: Duration = Duration::from_secs(10);
 pub(crate) const START_TIME: Duration = Duration::from_secs(60);
 
 /// The timeout and the interval of readiness polls.
-const LOOK_TIME: Duration = Duration::from_secs(5);
-const LOOK_PACE: Duration = Duration::from_millis(50);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How much of a server's log is shown when it ended.
 const LOG_LINES: usize = 5;
 
 /// A program to start.
 #[derive(Debug)]
-pub(crate) struct Program<'a> {
+pub(crate) struct ServerCommand<'a> {
     /// The server's name in messages, and its log's.
     pub(crate) name: String,
     pub(crate) path: &'a Path,
@@ -40,30 +40,30 @@ pub(crate) struct Program<'a> {
 }
 
 #[derive(Debug)]
-struct Server {
+struct ServerProcess {
     name: String,
     child: Child,
     log: PathBuf,
 }
 
-impl Server {
+impl ServerProcess {
     /// The last lines of its log.
-    fn log_end(&self) -> String {
+    fn log_tail(&self) -> String {
         let log = std::fs::read_to_string(&self.log).unwrap_or_else(|error| error.to_string());
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ")
     }
 }
 
-/// The processes that were started so far. [`within`](Self::within) ends them; dropping kills them.
+/// The processes that were started so far. [`run_in_temp_dir`](Self::run_in_temp_dir) ends them; dropping kills them.
 #[derive(Debug)]
-pub(crate) struct Servers {
-    running: Vec<Server>,
+pub(crate) struct ServerProcesses {
+    running: Vec<ServerProcess>,
     /// Where their logs are written.
     logs: PathBuf,
 }
 
-impl Servers {
+impl ServerProcesses {
     fn new(logs: PathBuf) -> Self {
         Self { running: Vec::new(), logs }
     }
@@ -73,17 +73,17 @@ impl Servers {
     ///
     /// # Errors
     /// The error of `work`, or else of the cleanup.
-    pub(crate) async fn within<S>(
+    pub(crate) async fn run_in_temp_dir<S>(
         within: &Path,
         prefix: &str,
         work: impl AsyncFnOnce(&Path, &mut Self) -> Result<()>,
         stop: impl Future<Output = S>,
-    ) -> Result<Ended<S>> {
+    ) -> Result<BenchOutcome<S>> {
         let within = std::path::absolute(within).context("--dir")?;
         let dir = tempfile::Builder::new().prefix(prefix).tempdir_in(&within);
         let dir = dir.with_context(|| format!("cannot make a directory in {}", within.display()))?;
         let work = async |servers: &mut Self| work(dir.path(), servers).await;
-        let ended = Self::new(dir.path().to_owned()).during(work, stop).await?;
+        let ended = Self::new(dir.path().to_owned()).run_then_stop(work, stop).await?;
         dir.close().with_context(|| format!("cannot remove the servers' data in {}", within.display()))?;
         Ok(ended)
     }
@@ -92,8 +92,8 @@ impl Servers {
     ///
     /// # Errors
     /// There is no such program, or it cannot be started.
-    pub(crate) fn start(&mut self, program: Program<'_>) -> Result<u32> {
-        let Program { name, path, arguments, advice } = program;
+    pub(crate) fn start(&mut self, program: ServerCommand<'_>) -> Result<u32> {
+        let ServerCommand { name, path, arguments, advice } = program;
         let log = self.logs.join(format!("{name}.log"));
         // One that is started again goes on in the same log.
         let output = File::options().create(true).append(true).open(&log);
@@ -108,7 +108,7 @@ impl Servers {
             .spawn()
             .with_context(|| format!("cannot start {}: {advice}", path.display()))?;
         let pid = child.id().context("a process that was just started has a number")?;
-        self.running.push(Server { name, child, log });
+        self.running.push(ServerProcess { name, child, log });
         Ok(pid)
     }
 
@@ -116,7 +116,7 @@ impl Servers {
     ///
     /// # Errors
     /// A server exited, or the timeout passed; includes the last error of `answer`.
-    pub(crate) async fn until<T>(
+    pub(crate) async fn poll_until<T>(
         &mut self,
         what: &str,
         time: Duration,
@@ -124,8 +124,8 @@ impl Servers {
     ) -> Result<T> {
         let began = Instant::now();
         loop {
-            self.check()?;
-            let missing = match timeout(LOOK_TIME, answer()).await {
+            self.check_running()?;
+            let missing = match timeout(POLL_TIMEOUT, answer()).await {
                 Ok(Ok(found)) => return Ok(found),
                 Ok(Err(error)) => error,
                 Err(_) => anyhow::anyhow!("no answer"),
@@ -133,15 +133,15 @@ impl Servers {
             if began.elapsed() >= time {
                 return Err(missing.context(format!("{what}: not within {} s", time.as_secs())));
             }
-            sleep(LOOK_PACE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// An error where a server has ended by itself, with the end of its log.
-    pub(crate) fn check(&mut self) -> Result<()> {
+    pub(crate) fn check_running(&mut self) -> Result<()> {
         for server in &mut self.running {
             if let Some(status) = server.child.try_wait().context("cannot look after a server")? {
-                let end = server.log_end();
+                let end = server.log_tail();
                 bail!("{} ended by itself, {status}; the end of its log:\n  {end}", server.name);
             }
         }
@@ -154,13 +154,13 @@ impl Servers {
     /// The server does not exit in time, or exits with a failure status.
     pub(crate) async fn stop(&mut self, pid: u32) -> Result<()> {
         let index = self.position(pid)?;
-        let Server { name, child, .. } = &mut self.running[index];
-        signal(child, Signal::TERM).with_context(|| format!("cannot stop {name}"))?;
+        let ServerProcess { name, child, .. } = &mut self.running[index];
+        send_signal(child, Signal::TERM).with_context(|| format!("cannot stop {name}"))?;
         let ended = timeout(STOP_TIME, child.wait()).await.ok();
         let status = ended
             .with_context(|| format!("{name} is still there {} s after SIGTERM", STOP_TIME.as_secs()))??;
         let server = self.running.remove(index);
-        let (name, end) = (&server.name, server.log_end());
+        let (name, end) = (&server.name, server.log_tail());
         ensure!(
             status.success(),
             "{name} was told to stop and ended with {status}; the end of its log:\n  {end}"
@@ -173,15 +173,15 @@ impl Servers {
     /// # Errors
     /// It does not run.
     pub(crate) fn reload(&self, pid: u32) -> Result<()> {
-        let Server { name, child, .. } = &self.running[self.position(pid)?];
-        signal(child, Signal::HUP).with_context(|| format!("cannot send SIGHUP to {name}"))
+        let ServerProcess { name, child, .. } = &self.running[self.position(pid)?];
+        send_signal(child, Signal::HUP).with_context(|| format!("cannot send SIGHUP to {name}"))
     }
 
     /// The log file of a server, shared with earlier processes of the same name.
     ///
     /// # Errors
     /// It does not run.
-    pub(crate) fn log(&self, pid: u32) -> Result<PathBuf> {
+    pub(crate) fn log_path(&self, pid: u32) -> Result<PathBuf> {
         Ok(self.running[self.position(pid)?].log.clone())
     }
 
@@ -194,18 +194,18 @@ impl Servers {
     ///
     /// # Errors
     /// The error of `work`, or else of stopping the servers.
-    async fn during<S>(
+    async fn run_then_stop<S>(
         mut self,
         work: impl AsyncFnOnce(&mut Self) -> Result<()>,
         stop: impl Future<Output = S>,
-    ) -> Result<Ended<S>> {
+    ) -> Result<BenchOutcome<S>> {
         let ended = tokio::select! {
             // Work that is done counts, even if a signal comes at the same moment.
             biased;
-            done = work(&mut self) => done.map(|()| Ended::Measured),
-            signal = stop => Ok(Ended::Stopped(signal)),
+            done = work(&mut self) => done.map(|()| BenchOutcome::Measured),
+            signal = stop => Ok(BenchOutcome::Stopped(signal)),
         };
-        let stopped = self.end(STOP_TIME).await;
+        let stopped = self.stop_all(STOP_TIME).await;
         ended.and_then(|ended| stopped.map(|()| ended))
     }
 
@@ -214,11 +214,11 @@ impl Servers {
     /// # Errors
     /// One could not be ended.
     pub(crate) async fn kill_all(&mut self) -> Result<()> {
-        for Server { name, child, .. } in &mut self.running {
+        for ServerProcess { name, child, .. } in &mut self.running {
             child.start_kill().with_context(|| format!("cannot kill {name}"))?;
         }
         // A server that may still run stays on the list: a signal may come between any two.
-        for Server { name, child, .. } in &mut self.running {
+        for ServerProcess { name, child, .. } in &mut self.running {
             kill(child).await.with_context(|| format!("cannot end {name}"))?;
         }
         self.running.clear();
@@ -229,14 +229,14 @@ impl Servers {
     ///
     /// # Errors
     /// A server could not be stopped; the others are still stopped.
-    async fn end(mut self, time: Duration) -> Result<()> {
+    async fn stop_all(mut self, time: Duration) -> Result<()> {
         let mut result = Ok(());
         for server in &self.running {
-            let told = signal(&server.child, Signal::TERM);
+            let told = send_signal(&server.child, Signal::TERM);
             result = result.and(told.with_context(|| format!("cannot stop {}", server.name)));
         }
         let until = Instant::now() + time;
-        for Server { name, child, .. } in &mut self.running {
+        for ServerProcess { name, child, .. } in &mut self.running {
             let ended = match timeout_at(until, child.wait()).await {
                 Ok(ended) => ended.map(drop).context("its end is not known"),
                 Err(_) => kill(child).await,
@@ -254,7 +254,7 @@ async fn kill(child: &mut Child) -> Result<()> {
 }
 
 /// Sends a signal unless the process has been reaped, so that a reused pid is never signalled.
-fn signal(child: &Child, signal: Signal) -> Result<()> {
+fn send_signal(child: &Child, signal: Signal) -> Result<()> {
     let Some(pid) = child.id() else { return Ok(()) };
     let pid = Pid::from_raw(i32::try_from(pid)?).context("a process has a number above 0")?;
     Ok(kill_process(pid, signal)?)
@@ -264,9 +264,9 @@ fn signal(child: &Child, signal: Signal) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn stand_in(name: &str, program: &'static str, arguments: &[&str]) -> Program<'static> {
+    fn stand_in(name: &str, program: &'static str, arguments: &[&str]) -> ServerCommand<'static> {
         let arguments = arguments.iter().map(Into::into).collect();
-        Program { name: name.into(), path: Path::new(program), arguments, advice: "install it" }
+        ServerCommand { name: name.into(), path: Path::new(program), arguments, advice: "install it" }
     }
 
     fn runs(pid: u32) -> bool {
@@ -279,7 +279,7 @@ mod tests {
         let logs = tempfile::tempdir().expect("a directory");
         for (fails, stopped) in [(false, false), (true, false), (false, true)] {
             let mut started = 0;
-            let work = async |servers: &mut Servers| {
+            let work = async |servers: &mut ServerProcesses| {
                 started = servers.start(stand_in("server", "sleep", &["600"]))?;
                 if stopped {
                     std::future::pending::<()>().await;
@@ -292,12 +292,12 @@ mod tests {
                     false => std::future::pending().await,
                 }
             };
-            let ended = Servers::new(logs.path().into()).during(work, stop).await;
+            let ended = ServerProcesses::new(logs.path().into()).run_then_stop(work, stop).await;
             assert!(started > 0 && !runs(started));
             match (fails, stopped) {
                 (true, _) => assert_eq!(ended.expect_err("it failed").to_string(), "an operation failed"),
-                (_, true) => assert_eq!(ended.expect("it was stopped"), Ended::Stopped("SIGINT")),
-                _ => assert_eq!(ended.expect("it was done"), Ended::Measured),
+                (_, true) => assert_eq!(ended.expect("it was stopped"), BenchOutcome::Stopped("SIGINT")),
+                _ => assert_eq!(ended.expect("it was done"), BenchOutcome::Measured),
             }
         }
     }
@@ -306,7 +306,7 @@ mod tests {
     #[tokio::test]
     async fn all_are_ended() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = Servers::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path().into());
         let ready = logs.path().join("ready");
         let deaf = format!("trap '' TERM; touch {}; exec sleep 600", ready.display());
         let deaf = servers.start(stand_in("deaf", "sh", &["-c", &deaf])).expect("it starts");
@@ -316,7 +316,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert!(runs(deaf) && runs(meek));
-        servers.end(Duration::ZERO).await.expect("all can be ended");
+        servers.stop_all(Duration::ZERO).await.expect("all can be ended");
         assert!(!runs(deaf) && !runs(meek));
     }
 
@@ -324,29 +324,29 @@ mod tests {
     #[tokio::test]
     async fn killed_ones_are_not_missed() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = Servers::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path().into());
         for _ in 0..2 {
             let started = ["one", "other"]
                 .map(|name| servers.start(stand_in(name, "sleep", &["600"])).expect("it starts"));
-            servers.check().expect("both run");
+            servers.check_running().expect("both run");
             servers.kill_all().await.expect("both can be killed");
             assert!(started.into_iter().all(|pid| !runs(pid)));
-            servers.check().expect("none is missed");
+            servers.check_running().expect("none is missed");
         }
-        servers.end(STOP_TIME).await.expect("nothing is left");
+        servers.stop_all(STOP_TIME).await.expect("nothing is left");
     }
 
     /// A server that is stopped is gone and not missed, the others go on, and one that does not end well is named.
     #[tokio::test]
     async fn one_is_stopped() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = Servers::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path().into());
         let polite = "trap 'echo told; exit $0' TERM; echo ready; while :; do sleep 0.01; done";
         let mut start =
             |name, code| servers.start(stand_in(name, "sh", &["-c", polite, code])).expect("it starts");
         let (well, ill, other) = (start("well", "0"), start("ill", "3"), start("other", "0"));
         for pid in [well, ill] {
-            let log = servers.log(pid).expect("it runs");
+            let log = servers.log_path(pid).expect("it runs");
             while !std::fs::read_to_string(&log).expect("its log").contains("ready") {
                 tokio::task::yield_now().await;
             }
@@ -358,21 +358,23 @@ mod tests {
             "{why}"
         );
         assert!(!runs(well) && !runs(ill) && runs(other));
-        servers.check().expect("none is missed");
+        servers.check_running().expect("none is missed");
         assert!(
-            servers.stop(well).await.is_err() && servers.log(well).is_err() && servers.reload(well).is_err()
+            servers.stop(well).await.is_err()
+                && servers.log_path(well).is_err()
+                && servers.reload(well).is_err()
         );
-        servers.end(STOP_TIME).await.expect("nothing is left");
+        servers.stop_all(STOP_TIME).await.expect("nothing is left");
     }
 
     /// A server that ends by itself is noticed, with the end of its log.
     #[tokio::test]
     async fn an_end_is_noticed() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = Servers::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path().into());
         servers.start(stand_in("short", "sh", &["-c", "echo out of luck; exit 3"])).expect("it starts");
         let why = loop {
-            match servers.check() {
+            match servers.check_running() {
                 Ok(()) => tokio::task::yield_now().await,
                 Err(why) => break why.to_string(),
             }
@@ -382,21 +384,21 @@ mod tests {
             "{why}"
         );
         let hangs = async || -> Result<()> { std::future::pending().await };
-        let never = servers.until("an answer", START_TIME, hangs).await;
+        let never = servers.poll_until("an answer", START_TIME, hangs).await;
         assert!(never.is_err());
-        servers.end(STOP_TIME).await.expect("nothing is left");
+        servers.stop_all(STOP_TIME).await.expect("nothing is left");
     }
 
     /// What is waited for is not waited for without end, and its last word is told.
     #[tokio::test(start_paused = true)]
     async fn waiting_is_bounded() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = Servers::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path().into());
         let fails = async || -> Result<()> { bail!("no quorum") };
-        let never = servers.until("a leader", START_TIME, fails).await;
+        let never = servers.poll_until("a leader", START_TIME, fails).await;
         assert_eq!(format!("{:#}", never.expect_err("never")), "a leader: not within 60 s: no quorum");
         let hangs = async || -> Result<()> { std::future::pending().await };
-        let hung = servers.until("a leader", START_TIME, hangs).await;
+        let hung = servers.poll_until("a leader", START_TIME, hangs).await;
         assert_eq!(format!("{:#}", hung.expect_err("never")), "a leader: not within 60 s: no answer");
     }
 
@@ -404,7 +406,7 @@ mod tests {
     #[tokio::test]
     async fn missing_programs() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = Servers::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path().into());
         let missing = servers.start(stand_in("none", "/nowhere/etcd", &[])).expect_err("no such program");
         assert_eq!(missing.to_string(), "cannot start /nowhere/etcd: install it");
     }

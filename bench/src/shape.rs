@@ -2,7 +2,7 @@
 //!
 //! Values within [`SAME`] count as equal, and a power law is reported only if it explains nearly all the variance.
 
-use crate::plot::Line;
+use crate::plot::PlotLine;
 
 /// Figures within this factor of each other count as the same: runs of a few seconds differ by as much.
 const SAME: f64 = 1.25;
@@ -14,11 +14,11 @@ const FIT: f64 = 0.98;
 const NEAR: f64 = 0.1;
 
 /// The varied parameter and the measured value.
-type Figure = (f64, f64);
+type DataPoint = (f64, f64);
 
 /// The trend of a line. An index refers to one of its points.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Shape {
+enum Trend {
     Single,
     /// All count as the same.
     Flat,
@@ -37,7 +37,7 @@ enum Shape {
 }
 
 /// The sentence on some lines over the same axis, with their figures' unit; `None` where nothing was measured.
-pub(crate) fn sentence(axis: &str, unit: &str, lines: &[Line]) -> Option<String> {
+pub(crate) fn describe_trends(axis: &str, unit: &str, lines: &[PlotLine]) -> Option<String> {
     let measured = || lines.iter().filter(|line| !line.points.is_empty());
     let columns = || measured().flat_map(|line| line.points.iter().map(|point| point.at));
     let (first, last) = (columns().min()?, columns().max()?);
@@ -45,18 +45,18 @@ pub(crate) fn sentence(axis: &str, unit: &str, lines: &[Line]) -> Option<String>
         true => format!("At {first} {axis}"),
         false => format!("From {first} to {last} {axis}"),
     };
-    let clause = |line: &Line| {
-        let mut figures: Vec<Figure> =
+    let clause = |line: &PlotLine| {
+        let mut figures: Vec<DataPoint> =
             line.points.iter().map(|point| (point.at as f64, point.median)).collect();
         figures.sort_by(|one, other| one.0.total_cmp(&other.0));
-        format!("{} {}", line.name, clause(&figures, unit))
+        format!("{} {}", line.name, describe_line(&figures, unit))
     };
     Some(format!("{begin}, {}.", measured().map(clause).collect::<Vec<_>>().join("; ")))
 }
 
 /// What one line does, from its verb on. There is at least one figure.
-fn clause(figures: &[Figure], unit: &str) -> String {
-    let shown = |index: usize| format!("{}{unit}", shown(figures[index].1));
+fn describe_line(figures: &[DataPoint], unit: &str) -> String {
+    let shown = |index: usize| format!("{}{unit}", format_value(figures[index].1));
     let at = |index: usize| figures[index].0;
     let end = figures.len() - 1;
     let grew = |from: usize, to: usize| match figures[to].1 > figures[from].1 {
@@ -64,23 +64,32 @@ fn clause(figures: &[Figure], unit: &str) -> String {
         false => "fell",
     };
     let way = |from: usize, to: usize| format!("{} from {} to {}", grew(from, to), shown(from), shown(to));
-    match shape(figures) {
-        Shape::Single => format!("came to {}", shown(0)),
-        Shape::Flat => between(figures, unit),
-        Shape::Power(exponent) => format!("{}, {}", way(0, end), law(exponent)),
-        Shape::LevelsOff(from) => {
-            format!("{} at {}, and {} from there on", way(0, from), at(from), between(&figures[from..], unit))
+    match classify_trend(figures) {
+        Trend::Single => format!("came to {}", shown(0)),
+        Trend::Flat => describe_flat_range(figures, unit),
+        Trend::Power(exponent) => format!("{}, {}", way(0, end), describe_power_law(exponent)),
+        Trend::LevelsOff(from) => {
+            format!(
+                "{} at {}, and {} from there on",
+                way(0, from),
+                at(from),
+                describe_flat_range(&figures[from..], unit)
+            )
         }
-        Shape::SetsIn(from) => {
-            let before = between(&figures[..=from], unit);
+        Trend::SetsIn(from) => {
+            let before = describe_flat_range(&figures[..=from], unit);
             format!("{before} up to {}, and {} to {} from there on", at(from), grew(from, end), shown(end))
         }
-        Shape::Uneven(_) if end == 1 => format!("{}, {}", way(0, end), total(figures, unit)),
-        Shape::Uneven(step) => {
+        Trend::Uneven(_) if end == 1 => format!("{}, {}", way(0, end), describe_total_change(figures, unit)),
+        Trend::Uneven(step) => {
             let (from, to) = (at(step - 1), at(step));
-            format!("{}, {}, fastest between {from} and {to}", way(0, end), total(figures, unit))
+            format!(
+                "{}, {}, fastest between {from} and {to}",
+                way(0, end),
+                describe_total_change(figures, unit)
+            )
         }
-        Shape::Turns(turn) => {
+        Trend::Turns(turn) => {
             format!(
                 "{} at {}, and {} to {} from there on",
                 way(0, turn),
@@ -89,8 +98,8 @@ fn clause(figures: &[Figure], unit: &str) -> String {
                 shown(end)
             )
         }
-        Shape::Wavers => {
-            let (low, high) = (least(figures), most(figures));
+        Trend::Wavers => {
+            let (low, high) = (index_of_min(figures), index_of_max(figures));
             format!(
                 "went up and down between {} at {} and {} at {}",
                 shown(low),
@@ -103,8 +112,9 @@ fn clause(figures: &[Figure], unit: &str) -> String {
 }
 
 /// The span of figures that count as the same.
-fn between(figures: &[Figure], unit: &str) -> String {
-    let (low, high) = (shown(figures[least(figures)].1), shown(figures[most(figures)].1));
+fn describe_flat_range(figures: &[DataPoint], unit: &str) -> String {
+    let (low, high) =
+        (format_value(figures[index_of_min(figures)].1), format_value(figures[index_of_max(figures)].1));
     match low == high {
         true => format!("stayed at {low}{unit}"),
         false => format!("stayed between {low}{unit} and {high}{unit}"),
@@ -112,70 +122,70 @@ fn between(figures: &[Figure], unit: &str) -> String {
 }
 
 /// A power, in words.
-fn law(exponent: f64) -> String {
+fn describe_power_law(exponent: f64) -> String {
     if (exponent - 1.0).abs() <= NEAR {
         return "in proportion".to_owned();
     }
     if (exponent + 1.0).abs() <= NEAR {
         return "in inverse proportion".to_owned();
     }
-    format!("by a factor of {} for each tenfold", shown(10f64.powf(exponent.abs())))
+    format!("by a factor of {} for each tenfold", format_value(10f64.powf(exponent.abs())))
 }
 
 /// By how much figures grew or fell in all, where that can be said.
-fn total(figures: &[Figure], unit: &str) -> String {
+fn describe_total_change(figures: &[DataPoint], unit: &str) -> String {
     let (first, last) = (figures[0].1, figures[figures.len() - 1].1);
     let (low, high) = (first.min(last), first.max(last));
     match low > 0.0 {
-        true => format!("by a factor of {}", shown(high / low)),
-        false => format!("by {}{unit}", shown(high - low)),
+        true => format!("by a factor of {}", format_value(high / low)),
+        false => format!("by {}{unit}", format_value(high - low)),
     }
 }
 
-fn shape(figures: &[Figure]) -> Shape {
+fn classify_trend(figures: &[DataPoint]) -> Trend {
     let end = figures.len() - 1;
     if end == 0 {
-        return Shape::Single;
+        return Trend::Single;
     }
     if is_flat(figures) {
-        return Shape::Flat;
+        return Trend::Flat;
     }
-    if goes_one_way(figures) {
+    if is_monotonic(figures) {
         let within = |index: &usize| *index > 0 && *index < end;
         let levels_off = (0..end).find(|from| is_flat(&figures[*from..])).filter(within);
         let sets_in = (0..end).rev().find(|to| is_flat(&figures[..=*to])).filter(within);
-        return match (power(figures), levels_off, sets_in) {
-            (Some(exponent), ..) => Shape::Power(exponent),
-            (None, Some(from), _) => Shape::LevelsOff(from),
-            (None, None, Some(from)) => Shape::SetsIn(from),
-            (None, None, None) => Shape::Uneven(steepest(figures)),
+        return match (fit_power_law(figures), levels_off, sets_in) {
+            (Some(exponent), ..) => Trend::Power(exponent),
+            (None, Some(from), _) => Trend::LevelsOff(from),
+            (None, None, Some(from)) => Trend::SetsIn(from),
+            (None, None, None) => Trend::Uneven(steepest_segment(figures)),
         };
     }
     let turns_at = |turn: usize| {
-        turn > 0 && turn < end && goes_one_way(&figures[..=turn]) && goes_one_way(&figures[turn..])
+        turn > 0 && turn < end && is_monotonic(&figures[..=turn]) && is_monotonic(&figures[turn..])
     };
-    match [most(figures), least(figures)].into_iter().find(|turn| turns_at(*turn)) {
-        Some(turn) => Shape::Turns(turn),
-        None => Shape::Wavers,
+    match [index_of_max(figures), index_of_min(figures)].into_iter().find(|turn| turns_at(*turn)) {
+        Some(turn) => Trend::Turns(turn),
+        None => Trend::Wavers,
     }
 }
 
-fn least(figures: &[Figure]) -> usize {
+fn index_of_min(figures: &[DataPoint]) -> usize {
     (0..figures.len()).min_by(|one, other| figures[*one].1.total_cmp(&figures[*other].1)).unwrap_or(0)
 }
 
-fn most(figures: &[Figure]) -> usize {
+fn index_of_max(figures: &[DataPoint]) -> usize {
     (0..figures.len()).max_by(|one, other| figures[*one].1.total_cmp(&figures[*other].1)).unwrap_or(0)
 }
 
 /// Whether all count as the same.
-fn is_flat(figures: &[Figure]) -> bool {
-    figures[most(figures)].1 <= figures[least(figures)].1 * SAME
+fn is_flat(figures: &[DataPoint]) -> bool {
+    figures[index_of_max(figures)].1 <= figures[index_of_min(figures)].1 * SAME
 }
 
 /// Whether none goes back behind an earlier one by more than counts as the same, and the last is not the same as the
 /// first.
-fn goes_one_way(figures: &[Figure]) -> bool {
+fn is_monotonic(figures: &[DataPoint]) -> bool {
     let pairs = || {
         figures.iter().enumerate().flat_map(|(nth, one)| figures[nth..].iter().map(|next| (one.1, next.1)))
     };
@@ -187,7 +197,7 @@ fn goes_one_way(figures: &[Figure]) -> bool {
 
 /// The exponent of the power that goes through the figures; `None` where none does well enough, and of two figures,
 /// through which one always does.
-fn power(figures: &[Figure]) -> Option<f64> {
+fn fit_power_law(figures: &[DataPoint]) -> Option<f64> {
     if figures.len() < 3 || figures.iter().any(|(at, figure)| *at <= 0.0 || *figure <= 0.0) {
         return None;
     }
@@ -203,7 +213,7 @@ fn power(figures: &[Figure]) -> Option<f64> {
 }
 
 /// The index that ends the steepest segment, by the values' ratio or, if one is 0, their difference.
-fn steepest(figures: &[Figure]) -> usize {
+fn steepest_segment(figures: &[DataPoint]) -> usize {
     let has_ratios = figures.iter().all(|(_, figure)| *figure > 0.0);
     let slope = |nth: &usize| {
         let ((x, y), (next_x, next_y)) = (figures[nth - 1], figures[*nth]);
@@ -214,7 +224,7 @@ fn steepest(figures: &[Figure]) -> usize {
 }
 
 /// With about three digits.
-fn shown(figure: f64) -> String {
+fn format_value(figure: f64) -> String {
     let decimals = match figure.abs() {
         100.0.. => 0,
         10.0.. => 1,
@@ -227,14 +237,14 @@ fn shown(figure: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plot::Point;
+    use crate::plot::PlotPoint;
 
     fn told(points: &[(u64, f64)]) -> String {
-        let line = Line {
+        let line = PlotLine {
             name: "puts".into(),
-            points: points.iter().map(|(at, figure)| Point::once(*at, *figure)).collect(),
+            points: points.iter().map(|(at, figure)| PlotPoint::from_single_round(*at, *figure)).collect(),
         };
-        sentence("clients", "/s", &[line]).expect("there are figures")
+        describe_trends("clients", "/s", &[line]).expect("there are figures")
     }
 
     /// Whatever the figures do is told, with the figures where it changes.
@@ -320,9 +330,9 @@ mod tests {
     /// Several lines share their sentence, whatever the order of the points, and what was not measured is not told.
     #[test]
     fn lines_share_a_sentence() {
-        let line = |name: &str, points: &[(u64, f64)]| Line {
+        let line = |name: &str, points: &[(u64, f64)]| PlotLine {
             name: name.into(),
-            points: points.iter().map(|(at, figure)| Point::once(*at, *figure)).collect(),
+            points: points.iter().map(|(at, figure)| PlotPoint::from_single_round(*at, *figure)).collect(),
         };
         let lines = [
             line("puts", &[(4, 200.0), (1, 100.0)]),
@@ -330,10 +340,10 @@ mod tests {
             line("gets", &[(1, 50.0), (4, 51.0)]),
         ];
         assert_eq!(
-            sentence("groups", " ms", &lines).expect("there are figures"),
+            describe_trends("groups", " ms", &lines).expect("there are figures"),
             "From 1 to 4 groups, puts grew from 100 ms to 200 ms, by a factor of 2.00; \
              gets stayed between 50.0 ms and 51.0 ms."
         );
-        assert_eq!(sentence("groups", " ms", &lines[1..2]), None);
+        assert_eq!(describe_trends("groups", " ms", &lines[1..2]), None);
     }
 }

@@ -9,13 +9,13 @@ const DIGITS: u8 = 3;
 
 /// Statistics of completed operations.
 #[derive(Clone, Debug)]
-pub(crate) struct Tally {
+pub(crate) struct LatencyStats {
     micros: Histogram<u64>,
     /// Keys and values that were acknowledged, counted once however many replicas keep them.
     pub(crate) stored_bytes: u64,
 }
 
-impl Tally {
+impl LatencyStats {
     pub(crate) fn new() -> Result<Self> {
         Ok(Self { micros: Histogram::new(DIGITS)?, stored_bytes: 0 })
     }
@@ -32,7 +32,7 @@ impl Tally {
     }
 
     /// The latency that this share of the operations did not exceed, in milliseconds.
-    pub(crate) fn millis(&self, quantile: f64) -> f64 {
+    pub(crate) fn quantile_ms(&self, quantile: f64) -> f64 {
         self.micros.value_at_quantile(quantile) as f64 / 1e3
     }
 }
@@ -44,10 +44,10 @@ mod tests {
     /// Latencies and bytes are those that were noted.
     #[test]
     fn what_was_noted_is_told() {
-        let mut tally = Tally::new().expect("a histogram");
+        let mut tally = LatencyStats::new().expect("a histogram");
         tally.record(Duration::from_millis(1), 10).expect("a latency");
         tally.record(Duration::from_millis(9), 20).expect("a latency");
         assert_eq!((tally.operations(), tally.stored_bytes), (2, 30));
-        assert!((tally.millis(0.5) - 1.0).abs() < 0.01 && (tally.millis(1.0) - 9.0).abs() < 0.01);
+        assert!((tally.quantile_ms(0.5) - 1.0).abs() < 0.01 && (tally.quantile_ms(1.0) - 9.0).abs() < 0.01);
     }
 }

@@ -10,11 +10,11 @@ use tokio::time::Instant;
 /// What an open loop waits with. Clones are cheap.
 pub(crate) trait Timer: Clone + Send + 'static {
     /// Returns at this moment, or at once where it is past.
-    fn until(&self, moment: Instant) -> impl Future<Output = Result<()>> + Send;
+    fn sleep_until(&self, moment: Instant) -> impl Future<Output = Result<()>> + Send;
 }
 
 /// A moment that a worker waits for.
-struct Alarm {
+struct WakeupRequest {
     moment: Instant,
     wake: oneshot::Sender<()>,
 }
@@ -22,31 +22,31 @@ struct Alarm {
 /// A thread that wakes each caller at its moment. It ends once no caller is left.
 #[derive(Clone, Debug)]
 pub(crate) struct ThreadTimer {
-    alarms: Sender<Alarm>,
+    alarms: Sender<WakeupRequest>,
 }
 
 impl ThreadTimer {
     pub(crate) fn start() -> Result<Self> {
         let (alarms, asked) = mpsc::channel();
         let thread = std::thread::Builder::new().name("bench-timer".to_owned());
-        thread.spawn(move || ring(&asked)).context("cannot start the timer's thread")?;
+        thread.spawn(move || run_timer_thread(&asked)).context("cannot start the timer's thread")?;
         Ok(Self { alarms })
     }
 }
 
 impl Timer for ThreadTimer {
-    async fn until(&self, moment: Instant) -> Result<()> {
+    async fn sleep_until(&self, moment: Instant) -> Result<()> {
         if moment <= Instant::now() {
             return Ok(());
         }
         let (wake, woken) = oneshot::channel();
-        self.alarms.send(Alarm { moment, wake }).ok().context("the timer's thread is gone")?;
+        self.alarms.send(WakeupRequest { moment, wake }).ok().context("the timer's thread is gone")?;
         woken.await.context("the timer's thread is gone")
     }
 }
 
 /// Wakes each waiter at its instant. A worker waits for one instant at a time, so alarms never outnumber workers.
-fn ring(asked: &Receiver<Alarm>) {
+fn run_timer_thread(asked: &Receiver<WakeupRequest>) {
     // The number tells alarms of the same moment apart.
     let mut alarms: BTreeMap<(Instant, u64), oneshot::Sender<()>> = BTreeMap::new();
     let mut count = 0;
@@ -66,7 +66,7 @@ fn ring(asked: &Receiver<Alarm>) {
             None => asked.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
         match alarm {
-            Ok(Alarm { moment, wake }) => {
+            Ok(WakeupRequest { moment, wake }) => {
                 count += 1;
                 alarms.insert((moment, count), wake);
             }
@@ -87,7 +87,7 @@ mod tests {
         let timer = ThreadTimer::start().expect("a thread");
         for micros in [300, 0, 700] {
             let moment = Instant::now() + Duration::from_micros(micros);
-            let (one, other) = tokio::join!(timer.until(moment), timer.until(moment));
+            let (one, other) = tokio::join!(timer.sleep_until(moment), timer.sleep_until(moment));
             one.and(other).expect("it wakes");
             assert!(Instant::now() >= moment);
         }
@@ -101,9 +101,9 @@ mod tests {
         let never = soon + Duration::from_secs(86_400);
         tokio::select! {
             biased;
-            _ = timer.until(never) => panic!("it woke a day early"),
-            woken = timer.until(soon) => woken.expect("it wakes"),
+            _ = timer.sleep_until(never) => panic!("it woke a day early"),
+            woken = timer.sleep_until(soon) => woken.expect("it wakes"),
         }
-        timer.until(soon + Duration::from_micros(500)).await.expect("it goes on");
+        timer.sleep_until(soon + Duration::from_micros(500)).await.expect("it goes on");
     }
 }

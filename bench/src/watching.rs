@@ -1,8 +1,8 @@
 //! Measures watch delivery latency and the memory cost of idle watchers.
 
-use crate::leftovers::{Ended, Gate, Own, removed_after};
-use crate::say;
-use crate::tally::Tally;
+use crate::leftovers::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
+use crate::print_result;
+use crate::tally::LatencyStats;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::Client;
@@ -43,32 +43,36 @@ pub struct WatchArgs {
 }
 
 /// When each change was sent, by its number.
-type Sent = Arc<Mutex<Vec<Instant>>>;
+type SendTimes = Arc<Mutex<Vec<Instant>>>;
 
 /// Measures watch latency on the cluster of `nodes` and removes its own keys afterwards.
 ///
 /// # Errors
 /// A watch cannot start, or receives a change twice, or misses one.
-pub async fn run<S>(nodes: &[String], args: &WatchArgs, stop: impl AsyncFnMut() -> S) -> Result<Ended<S>> {
+pub async fn run<S>(
+    nodes: &[String],
+    args: &WatchArgs,
+    stop: impl AsyncFnMut() -> S,
+) -> Result<BenchOutcome<S>> {
     let client = crate::connect(nodes, client::Config::default()).await?;
-    let gate = Gate::open();
-    let own = [Own { prefix: PREFIX.to_owned(), has: |key| key.starts_with(PREFIX.as_bytes()) }];
-    removed_after(&client, &gate, &own, measure(nodes, args, &client, &gate), stop).await
+    let gate = OperationGate::open();
+    let own = [RunKeys { prefix: PREFIX.to_owned(), matches: |key| key.starts_with(PREFIX.as_bytes()) }];
+    run_with_cleanup(&client, &gate, &own, measure(nodes, args, &client, &gate), stop).await
 }
 
-async fn measure(nodes: &[String], args: &WatchArgs, client: &Client, gate: &Gate) -> Result<()> {
+async fn measure(nodes: &[String], args: &WatchArgs, client: &Client, gate: &OperationGate) -> Result<()> {
     let http = crate::credentials().http().pool_max_idle_per_host(0).build()?;
     let first = nodes.first().context("no node is given")?;
     let before = resident_bytes(&http, first).await?;
-    let idle = open(&http, std::slice::from_ref(first), args.idle, "idle/").await?;
+    let idle = open_watches(&http, std::slice::from_ref(first), args.idle, "idle/").await?;
     if !idle.is_empty() {
         let each = resident_bytes(&http, first).await?.saturating_sub(before) / idle.len() as u64;
-        say(&format!("{} idle watchers: {each} bytes of {first}'s memory each", idle.len()))?;
+        print_result(&format!("{} idle watchers: {each} bytes of {first}'s memory each", idle.len()))?;
     }
-    let (sent, mut hearing) = (Sent::default(), JoinSet::new());
+    let (sent, mut hearing) = (SendTimes::default(), JoinSet::new());
     let count = args.rate as usize * usize::try_from(args.seconds)?;
-    for stream in open(&http, nodes, args.watchers, "").await? {
-        hearing.spawn(hear(stream, sent.clone(), count));
+    for stream in open_watches(&http, nodes, args.watchers, "").await? {
+        hearing.spawn(collect_latencies(stream, sent.clone(), count));
     }
     let mut ticks = interval(Duration::from_secs(1) / args.rate);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
@@ -79,14 +83,14 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &Client, gate: &Gat
         // The key's number is the index of its send time.
         sent.lock().unwrap_or_else(PoisonError::into_inner).push(Instant::now());
         putting.spawn(async move {
-            let _pass = gate.pass().await;
+            let _pass = gate.acquire_permit().await;
             client.put(format!("{PREFIX}{number}"), "x").await
         });
     }
     while let Some(put) = putting.join_next().await {
         put??;
     }
-    let mut all = Tally::new()?;
+    let mut all = LatencyStats::new()?;
     let heard = async {
         while let Some(heard) = hearing.join_next().await {
             for latency in heard?? {
@@ -97,8 +101,8 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &Client, gate: &Gat
     };
     timeout(LATE, heard).await.context("some changes were never delivered")??;
     drop(idle);
-    let [median, most, last] = [0.5, 0.99, 1.0].map(|quantile| all.millis(quantile));
-    say(&format!(
+    let [median, most, last] = [0.5, 0.99, 1.0].map(|quantile| all.quantile_ms(quantile));
+    print_result(&format!(
         "{} watchers, {} changes a second: heard {median:.1} ms after a change was sent, 99 % within {most:.1} ms, all \
          within {last:.1} ms",
         args.watchers, args.rate
@@ -106,7 +110,12 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &Client, gate: &Gat
 }
 
 /// Opens so many streams, each at the next node.
-async fn open(http: &reqwest::Client, nodes: &[String], count: u32, more: &str) -> Result<Vec<Response>> {
+async fn open_watches(
+    http: &reqwest::Client,
+    nodes: &[String],
+    count: u32,
+    more: &str,
+) -> Result<Vec<Response>> {
     let (mut streams, mut opening) = (Vec::new(), JoinSet::new());
     for node in nodes.iter().cycle().take(count as usize) {
         let request = http.get(format!("{node}/v1/watch?prefix={ESCAPED_PREFIX}{more}"));
@@ -129,7 +138,7 @@ async fn open(http: &reqwest::Client, nodes: &[String], count: u32, more: &str) 
 }
 
 /// The delivery latency of each of `count` changes.
-async fn hear(mut stream: Response, sent: Sent, count: usize) -> Result<Vec<Duration>> {
+async fn collect_latencies(mut stream: Response, sent: SendTimes, count: usize) -> Result<Vec<Duration>> {
     let (mut read, mut latencies) = (String::new(), vec![None; count]);
     let mut left = count;
     while left > 0 {

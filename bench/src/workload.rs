@@ -1,8 +1,8 @@
 //! The operations of each workload and their execution.
 
-use crate::keys::{Keys, value};
-use crate::leftovers::Gate;
-use crate::measure::Worker;
+use crate::keys::{KeyGenerator, random_value};
+use crate::leftovers::OperationGate;
+use crate::measure::BenchWorker;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use client::{Client, Error, PAGE_RECORDS, Range, Version, WritePrecondition};
@@ -56,7 +56,7 @@ impl Workload {
 }
 
 /// One generated operation.
-pub(crate) enum Operation {
+pub(crate) enum LoadOperation {
     Put { key: String, value: Vec<u8> },
     Get { key: String },
     Append { key: String, value: Vec<u8> },
@@ -67,14 +67,14 @@ pub(crate) enum Operation {
 
 /// Which operations are drawn.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Mix {
+pub(crate) struct OperationMix {
     pub(crate) workload: Workload,
-    pub(crate) keys: Keys,
+    pub(crate) keys: KeyGenerator,
     pub(crate) value_bytes: usize,
 }
 
-impl Mix {
-    fn draw(&self, random: &mut StdRng) -> Operation {
+impl OperationMix {
+    fn next_operation(&self, random: &mut StdRng) -> LoadOperation {
         match self.workload {
             Workload::Put => self.put(random),
             Workload::Get => self.get(random),
@@ -82,55 +82,58 @@ impl Mix {
             Workload::Mixed95 if random.random_ratio(95, 100) => self.get(random),
             Workload::Mixed50 | Workload::Mixed95 => self.put(random),
             Workload::Append => {
-                let key = self.keys.appended(self.keys.draw(random));
-                Operation::Append { key, value: value(random, self.value_bytes) }
+                let key = self.keys.append_key(self.keys.sample_index(random));
+                LoadOperation::Append { key, value: random_value(random, self.value_bytes) }
             }
             Workload::CompareAndSet => {
-                let number = self.keys.draw(random);
-                Operation::CompareAndSet { number, value: value(random, self.value_bytes) }
+                let number = self.keys.sample_index(random);
+                LoadOperation::CompareAndSet { number, value: random_value(random, self.value_bytes) }
             }
-            Workload::Scan => Operation::Scan { start: self.keys.key(self.keys.draw(random)) },
-            Workload::Batch => Operation::Batch((0..BATCH_PUTS).map(|_| self.record(random)).collect()),
+            Workload::Scan => LoadOperation::Scan { start: self.keys.key(self.keys.sample_index(random)) },
+            Workload::Batch => {
+                LoadOperation::Batch((0..BATCH_PUTS).map(|_| self.random_record(random)).collect())
+            }
         }
     }
 
-    fn record(&self, random: &mut StdRng) -> (String, Vec<u8>) {
-        (self.keys.key(self.keys.draw(random)), value(random, self.value_bytes))
+    fn random_record(&self, random: &mut StdRng) -> (String, Vec<u8>) {
+        (self.keys.key(self.keys.sample_index(random)), random_value(random, self.value_bytes))
     }
 
-    fn put(&self, random: &mut StdRng) -> Operation {
-        let (key, value) = self.record(random);
-        Operation::Put { key, value }
+    fn put(&self, random: &mut StdRng) -> LoadOperation {
+        let (key, value) = self.random_record(random);
+        LoadOperation::Put { key, value }
     }
 
-    fn get(&self, random: &mut StdRng) -> Operation {
-        Operation::Get { key: self.keys.key(self.keys.draw(random)) }
+    fn get(&self, random: &mut StdRng) -> LoadOperation {
+        LoadOperation::Get { key: self.keys.key(self.keys.sample_index(random)) }
     }
 }
 
 /// What the load's workers share.
 #[derive(Clone)]
-pub(crate) struct Load {
+pub(crate) struct LoadGenerator {
     client: Client,
-    gate: Gate,
-    mix: Mix,
+    gate: OperationGate,
+    mix: OperationMix,
     /// The versions of keys as last seen, for compare-and-set.
     versions: Arc<Mutex<HashMap<u64, Version>>>,
 }
 
-impl Load {
+impl LoadGenerator {
     /// Reads the keys' versions if the workload needs them.
     ///
     /// # Errors
     /// The keys that it needs are not there, or the cluster does not say.
-    pub(crate) async fn new(client: &Client, gate: &Gate, mix: Mix) -> Result<Self> {
+    pub(crate) async fn new(client: &Client, gate: &OperationGate, mix: OperationMix) -> Result<Self> {
         let mut versions = HashMap::new();
         if mix.workload == Workload::CompareAndSet {
             let mut scan = client.scan(Range::prefix(mix.keys.prefix()));
             while let Some(page) = scan.next_page().await? {
                 let known = page.records.iter();
-                versions
-                    .extend(known.filter_map(|record| Some((mix.keys.number(&record.key)?, record.version))));
+                versions.extend(
+                    known.filter_map(|record| Some((mix.keys.parse_index(&record.key)?, record.version))),
+                );
             }
         }
         if mix.workload.reads() {
@@ -147,22 +150,22 @@ impl Load {
         (0..count).map(worker).collect()
     }
 
-    async fn carry_out(&self, operation: Operation) -> Result<u64> {
-        let _pass = self.gate.pass().await;
+    async fn execute(&self, operation: LoadOperation) -> Result<u64> {
+        let _pass = self.gate.acquire_permit().await;
         match operation {
-            Operation::Put { key, value } => {
+            LoadOperation::Put { key, value } => {
                 self.client.put(&key, &value).await?;
                 Ok(stored_bytes(&key, &value))
             }
-            Operation::Get { key } => {
+            LoadOperation::Get { key } => {
                 let found = self.client.get(&key).await?;
                 found.with_context(|| format!("no key {key}: write all of them with --fill first"))?;
                 Ok(0)
             }
-            Operation::Append { key, value } => self.append(&key, &value).await,
-            Operation::CompareAndSet { number, value } => self.compare_and_set(number, &value).await,
-            Operation::Scan { start } => self.scan(start).await,
-            Operation::Batch(puts) => self.batch(&puts).await,
+            LoadOperation::Append { key, value } => self.append(&key, &value).await,
+            LoadOperation::CompareAndSet { number, value } => self.compare_and_set(number, &value).await,
+            LoadOperation::Scan { start } => self.scan(start).await,
+            LoadOperation::Batch(puts) => self.batch(&puts).await,
         }
     }
 
@@ -180,11 +183,11 @@ impl Load {
         let version = self.versions().get(&number).copied().unwrap_or(Version(0));
         match self.client.compare_and_set(&key, version, value).await {
             Ok(written) => {
-                self.saw(number, written.version);
+                self.record_version(number, written.version);
                 Ok(stored_bytes(&key, value))
             }
             Err(Error::VersionMismatch { current }) => {
-                self.saw(number, current);
+                self.record_version(number, current);
                 Ok(0)
             }
             Err(error) => Err(error.into()),
@@ -192,7 +195,7 @@ impl Load {
     }
 
     /// Keeps the higher version, so that a late reply cannot overwrite a newer one.
-    fn saw(&self, number: u64, version: Version) {
+    fn record_version(&self, number: u64, version: Version) {
         let mut versions = self.versions();
         let known = versions.entry(number).or_insert(version);
         *known = version.max(*known);
@@ -231,35 +234,35 @@ fn stored_bytes(key: &str, value: &[u8]) -> u64 {
 
 /// Executes a load's operations sequentially.
 pub(crate) struct LoadWorker {
-    load: Load,
+    load: LoadGenerator,
     random: StdRng,
 }
 
-impl Worker for LoadWorker {
-    type Operation = Operation;
+impl BenchWorker for LoadWorker {
+    type Operation = LoadOperation;
 
-    fn draw(&mut self) -> Operation {
-        self.load.mix.draw(&mut self.random)
+    fn next_operation(&mut self) -> LoadOperation {
+        self.load.mix.next_operation(&mut self.random)
     }
 
-    async fn carry_out(&mut self, operation: Operation) -> Result<u64> {
-        self.load.carry_out(operation).await
+    async fn execute(&mut self, operation: LoadOperation) -> Result<u64> {
+        self.load.execute(operation).await
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keys::Distribution;
+    use crate::keys::KeyDistribution;
 
-    fn keys() -> Keys {
-        Keys::new(100, Distribution::Uniform).expect("a distribution")
+    fn keys() -> KeyGenerator {
+        KeyGenerator::new(100, KeyDistribution::Uniform).expect("a distribution")
     }
 
-    fn drawn(workload: Workload) -> Vec<Operation> {
-        let mix = Mix { workload, keys: keys(), value_bytes: 9 };
+    fn drawn(workload: Workload) -> Vec<LoadOperation> {
+        let mix = OperationMix { workload, keys: keys(), value_bytes: 9 };
         let mut random = StdRng::seed_from_u64(7);
-        (0..10_000).map(|_| mix.draw(&mut random)).collect()
+        (0..10_000).map(|_| mix.next_operation(&mut random)).collect()
     }
 
     /// Mixed workloads have the share of gets that their names say.
@@ -269,7 +272,7 @@ mod tests {
             [(Workload::Put, 0), (Workload::Mixed50, 50), (Workload::Mixed95, 95), (Workload::Get, 100)]
         {
             let operations = drawn(workload);
-            let gets = operations.iter().filter(|of| matches!(of, Operation::Get { .. })).count();
+            let gets = operations.iter().filter(|of| matches!(of, LoadOperation::Get { .. })).count();
             assert!(gets.abs_diff(share * 100) < 150, "{workload:?}: {gets}");
         }
     }
@@ -278,12 +281,12 @@ mod tests {
     #[test]
     fn operations() {
         for operation in drawn(Workload::Batch) {
-            let Operation::Batch(puts) = operation else { panic!("a batch") };
+            let LoadOperation::Batch(puts) = operation else { panic!("a batch") };
             assert!(puts.len() == 64 && puts.iter().all(|(_, value)| value.len() == 9));
         }
         for operation in drawn(Workload::Append) {
-            let Operation::Append { key, value } = operation else { panic!("an append") };
-            assert!(keys().number(key.as_bytes()).is_none() && value.len() == 9);
+            let LoadOperation::Append { key, value } = operation else { panic!("an append") };
+            assert!(keys().parse_index(key.as_bytes()).is_none() && value.len() == 9);
         }
     }
 

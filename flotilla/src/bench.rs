@@ -65,7 +65,7 @@ enum Command {
     Watch(bench::WatchArgs),
     /// Measure transactions alongside puts, lease renewals and sequences
     #[command(after_help = format!("{EXIT_CODES}\n  {KEYS_GO}"))]
-    Agree(bench::AgreeArgs),
+    Agree(bench::CoordinationArgs),
     /// Start flotilla, etcd and Redis on this machine and benchmark each in turn; ignores --nodes
     #[command(after_help = format!("{PEERS_EXAMPLES}\n\n{EXIT_CODES}\n  {SERVERS_GO}"))]
     Peers(bench::PeersArgs),
@@ -101,7 +101,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
 async fn running_cluster(args: &BenchArgs) -> Result<Vec<String>, Failure> {
     let nodes = args.nodes.seeds()?.iter().map(|node| credentials::own().url(node, "")).collect();
     drop(args.nodes.connect_with_timeout(CONNECT_TIME).await?);
-    bench::introduce(credentials::own());
+    bench::set_credentials(credentials::own());
     Ok(nodes)
 }
 
@@ -112,14 +112,14 @@ fn executable() -> Result<PathBuf, Failure> {
 }
 
 /// Converts a run's outcome. A closed pipe exits quietly.
-fn ended(run: anyhow::Result<bench::Ended<Signal>>, tidied: &str) -> Result<(), Failure> {
+fn ended(run: anyhow::Result<bench::BenchOutcome<Signal>>, tidied: &str) -> Result<(), Failure> {
     match run {
-        Ok(bench::Ended::Measured) => Ok(()),
-        Ok(bench::Ended::Stopped(signal)) => {
+        Ok(bench::BenchOutcome::Measured) => Ok(()),
+        Ok(bench::BenchOutcome::Stopped(signal)) => {
             let why = format!("{signal} ended it before all was measured; {tidied}");
             Err(Failure::Interrupted(signal, why))
         }
-        Ok(bench::Ended::Left(signal, what)) => {
+        Ok(bench::BenchOutcome::Left(signal, what)) => {
             Err(Failure::Interrupted(signal, format!("{signal} ended it; {what}")))
         }
         Err(error) if error.downcast_ref::<bench::ClosedOutput>().is_some() => Err(Failure::ClosedPipe),

@@ -2,7 +2,7 @@
 
 use super::GrowthArgs;
 use crate::cluster::NODES;
-use crate::keys::key;
+use crate::keys::shared_key;
 use clap::ValueEnum;
 use serde::Serialize;
 
@@ -24,7 +24,7 @@ const KEY_BYTES: u64 = 512;
 /// The parameter that a series varies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Series {
+pub(super) enum ScalingSeries {
     /// The values' size.
     ValueSize,
     /// The number of keys; also measures recovery after all nodes are killed.
@@ -35,7 +35,7 @@ pub(super) enum Series {
     Clients,
 }
 
-impl Series {
+impl ScalingSeries {
     /// In results and titles.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -57,7 +57,7 @@ impl Series {
     }
 
     /// What is not varied.
-    pub(super) fn constants(self) -> String {
+    pub(super) fn describe_fixed_parameters(self) -> String {
         let keys = format!("{KEYS} keys");
         let values = format!("values of {VALUE_BYTES} bytes");
         let groups = format!("groups: {GROUPS}");
@@ -75,7 +75,7 @@ impl Series {
     }
 
     /// Its points, from the least to the greatest.
-    pub(super) fn points(self, args: &GrowthArgs) -> Vec<Point> {
+    pub(super) fn points(self, args: &GrowthArgs) -> Vec<ScalingPoint> {
         let mut varied = match self {
             Self::ValueSize => args.value_bytes.clone(),
             Self::DataSet => args.keys.clone(),
@@ -84,14 +84,14 @@ impl Series {
         };
         varied.sort_unstable();
         varied.dedup();
-        varied.into_iter().map(|at| Point::new(self, at)).collect()
+        varied.into_iter().map(|at| ScalingPoint::new(self, at)).collect()
     }
 }
 
 /// A cluster, and how it is loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Point {
-    pub(super) series: Series,
+pub(super) struct ScalingPoint {
+    pub(super) series: ScalingSeries,
     /// The number that is varied.
     pub(super) at: u64,
     pub(super) keys: u64,
@@ -101,20 +101,20 @@ pub(super) struct Point {
     pub(super) in_flight: u64,
 }
 
-impl Point {
-    fn new(series: Series, at: u64) -> Self {
+impl ScalingPoint {
+    fn new(series: ScalingSeries, at: u64) -> Self {
         let usual =
             Self { series, at, keys: KEYS, value_bytes: VALUE_BYTES, groups: GROUPS, in_flight: IN_FLIGHT };
         match series {
-            Series::ValueSize => Self {
+            ScalingSeries::ValueSize => Self {
                 value_bytes: at,
                 keys: KEYS.min((DATA_BYTES_MAX / at).max(1)),
                 in_flight: IN_FLIGHT.min((IN_FLIGHT_BYTES_MAX / at).max(1)),
                 ..usual
             },
-            Series::DataSet => Self { keys: at, ..usual },
-            Series::Groups => Self { groups: at, ..usual },
-            Series::Clients => Self { in_flight: at, ..usual },
+            ScalingSeries::DataSet => Self { keys: at, ..usual },
+            ScalingSeries::Groups => Self { groups: at, ..usual },
+            ScalingSeries::Clients => Self { in_flight: at, ..usual },
         }
     }
 
@@ -125,7 +125,7 @@ impl Point {
 
     /// What each key is estimated to take on a node, itself and its value included.
     pub(super) fn bytes_per_key(&self) -> u64 {
-        key(0).len() as u64 + self.value_bytes + KEY_BYTES
+        shared_key(0).len() as u64 + self.value_bytes + KEY_BYTES
     }
 
     /// What all nodes together are estimated to need.
@@ -135,7 +135,7 @@ impl Point {
     }
 
     /// Why the point is skipped, if it needs more than `available_bytes` of memory.
-    pub(super) fn lacks(&self, available_bytes: u64) -> Option<String> {
+    pub(super) fn skip_reason(&self, available_bytes: u64) -> Option<String> {
         let gib = |bytes: u64| bytes as f64 / (1u64 << 30) as f64;
         let needed = self.memory_bytes();
         (needed > available_bytes).then(|| {
@@ -161,14 +161,14 @@ mod tests {
     fn series_vary_one_number() {
         let args = parse(&["--keys=50,7,50", "--groups=2", "--clients=3", "--value-bytes=5"]);
         let args = args.expect("good arguments");
-        let of = |series: Series| series.points(&args);
-        assert_eq!(of(Series::DataSet).iter().map(|point| point.keys).collect::<Vec<_>>(), [7, 50]);
-        assert_eq!((of(Series::Groups)[0].groups, of(Series::Clients)[0].in_flight), (2, 3));
+        let of = |series: ScalingSeries| series.points(&args);
+        assert_eq!(of(ScalingSeries::DataSet).iter().map(|point| point.keys).collect::<Vec<_>>(), [7, 50]);
+        assert_eq!((of(ScalingSeries::Groups)[0].groups, of(ScalingSeries::Clients)[0].in_flight), (2, 3));
         assert_eq!(
-            (of(Series::ValueSize)[0].value_bytes, of(Series::ValueSize)[0].in_flight),
+            (of(ScalingSeries::ValueSize)[0].value_bytes, of(ScalingSeries::ValueSize)[0].in_flight),
             (5, IN_FLIGHT)
         );
-        for series in Series::value_variants() {
+        for series in ScalingSeries::value_variants() {
             assert!(of(*series).iter().all(|point| point.series == *series));
         }
     }
@@ -177,23 +177,26 @@ mod tests {
     #[test]
     fn large_values_are_bounded() {
         for at in [1, 16, 4_096, 65_536, 1 << 20, 1 << 30] {
-            let point = Point::new(Series::ValueSize, at);
+            let point = ScalingPoint::new(ScalingSeries::ValueSize, at);
             assert!(point.keys == 1 || point.keys * at <= DATA_BYTES_MAX, "{point:?}");
             assert!(point.in_flight == 1 || point.in_flight * at <= IN_FLIGHT_BYTES_MAX, "{point:?}");
             assert!(point.keys >= 1 && point.in_flight >= 1);
         }
-        let largest = Point::new(Series::ValueSize, 1 << 20);
+        let largest = ScalingPoint::new(ScalingSeries::ValueSize, 1 << 20);
         assert_eq!((largest.keys, largest.in_flight), (64, 8));
     }
 
     /// What a machine's memory does not allow is left out, and it is said why.
     #[test]
     fn memory_allows() {
-        let point = Point::new(Series::DataSet, 10_000_000);
-        assert_eq!(point.lacks(point.memory_bytes()), None);
-        let why = point.lacks(point.memory_bytes() - 1).expect("a byte is missing");
+        let point = ScalingPoint::new(ScalingSeries::DataSet, 10_000_000);
+        assert_eq!(point.skip_reason(point.memory_bytes()), None);
+        let why = point.skip_reason(point.memory_bytes() - 1).expect("a byte is missing");
         let estimate = "3 nodes are estimated to need 23.2 GiB of memory, 384 MiB each and 790 bytes a key";
         assert!(why.contains(estimate), "{why}");
-        assert!(Point::new(Series::DataSet, u64::MAX).lacks(u64::MAX - 1).is_some(), "no estimate overflows");
+        assert!(
+            ScalingPoint::new(ScalingSeries::DataSet, u64::MAX).skip_reason(u64::MAX - 1).is_some(),
+            "no estimate overflows"
+        );
     }
 }

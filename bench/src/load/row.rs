@@ -1,9 +1,9 @@
 //! The results of one workload at one concurrency, as a table row, a JSON object and plot points.
 
-use super::{LoadArgs, Spent};
-use crate::measure::Measured;
-use crate::plot::{Line, Plot, Point};
-use crate::report::{Table, figure};
+use super::{LoadArgs, ServerCosts};
+use crate::measure::Measurement;
+use crate::plot::{Plot, PlotLine, PlotPoint};
+use crate::report::{Table, format_number};
 use crate::workload::Workload;
 use anyhow::Result;
 use serde::Serialize;
@@ -27,7 +27,7 @@ const COLUMNS: [(&str, usize); 14] = [
 
 /// Results of one measurement. `None` means not requested or unknown.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Row {
+pub(super) struct LoadResultRow {
     workload: String,
     in_flight: u32,
     /// Operations a second that were due, in an open loop.
@@ -48,12 +48,12 @@ pub(super) struct Row {
     memory_peak_bytes: Option<u64>,
 }
 
-impl Row {
+impl LoadResultRow {
     pub(super) fn new(
         workload: Workload,
         in_flight: u32,
         args: &LoadArgs,
-        measured: &Measured<Spent>,
+        measured: &Measurement<ServerCosts>,
     ) -> Result<Self> {
         let usage = measured.after.usage.since(measured.before.usage)?;
         let logs = measured.after.logs.since(measured.before.logs)?;
@@ -66,10 +66,10 @@ impl Row {
             in_flight,
             rate: args.rate,
             ops_per_s: measured.throughput(),
-            p50_ms: tally.millis(0.5),
-            p99_ms: tally.millis(0.99),
-            p999_ms: tally.millis(0.999),
-            max_ms: tally.millis(1.0),
+            p50_ms: tally.quantile_ms(0.5),
+            p99_ms: tally.quantile_ms(0.99),
+            p999_ms: tally.quantile_ms(0.999),
+            max_ms: tally.quantile_ms(1.0),
             refused: args.rate.map(|_| measured.refused),
             cpu_us_per_op: known.then(|| measured.per_operation(usage.cpu.as_secs_f64() * 1e6)),
             syncs_per_op: measured.per_operation(logs.syncs as f64),
@@ -86,38 +86,38 @@ impl Row {
     }
 
     pub(super) fn cells(&self) -> Vec<String> {
-        let whole = |number: Option<u64>| figure(number.map(|number| number as f64), 0);
+        let whole = |number: Option<u64>| format_number(number.map(|number| number as f64), 0);
         vec![
             self.workload.clone(),
             self.in_flight.to_string(),
             whole(self.rate.map(u64::from)),
-            figure(Some(self.ops_per_s), 0),
-            figure(Some(self.p50_ms), 2),
-            figure(Some(self.p99_ms), 2),
-            figure(Some(self.p999_ms), 2),
-            figure(Some(self.max_ms), 2),
+            format_number(Some(self.ops_per_s), 0),
+            format_number(Some(self.p50_ms), 2),
+            format_number(Some(self.p99_ms), 2),
+            format_number(Some(self.p999_ms), 2),
+            format_number(Some(self.max_ms), 2),
             whole(self.refused),
-            figure(self.cpu_us_per_op, 1),
-            figure(Some(self.syncs_per_op), 3),
-            figure(Some(self.log_bytes_per_op), 0),
-            figure(self.disk_bytes_per_byte, 1),
+            format_number(self.cpu_us_per_op, 1),
+            format_number(Some(self.syncs_per_op), 3),
+            format_number(Some(self.log_bytes_per_op), 0),
+            format_number(self.disk_bytes_per_byte, 1),
             whole(self.memory_peak_bytes.map(|bytes| bytes >> 20)),
         ]
     }
 }
 
 /// Throughput and p99 of all workloads.
-pub(super) fn plots(rows: &[Row]) -> Vec<Plot> {
+pub(super) fn build_plots(rows: &[LoadResultRow]) -> Vec<Plot> {
     let mut workloads: Vec<&str> = rows.iter().map(|row| row.workload.as_str()).collect();
     workloads.dedup();
-    let plot = |title: &str, figure: fn(&Row) -> f64| {
+    let plot = |title: &str, figure: fn(&LoadResultRow) -> f64| {
         let line = |workload: &&str| {
             let rows = rows.iter().filter(|row| row.workload == **workload);
-            let point = |row: &Row| {
+            let point = |row: &LoadResultRow| {
                 let figure = figure(row);
-                Point::once(row.in_flight.into(), figure)
+                PlotPoint::from_single_round(row.in_flight.into(), figure)
             };
-            Line { name: (*workload).to_owned(), points: rows.map(point).collect() }
+            PlotLine { name: (*workload).to_owned(), points: rows.map(point).collect() }
         };
         Plot::new(title.to_owned(), "in flight", workloads.iter().map(line).collect())
     };
@@ -128,29 +128,29 @@ pub(super) fn plots(rows: &[Row]) -> Vec<Plot> {
 mod tests {
     use super::super::Command;
     use super::*;
-    use crate::metrics::Logs;
-    use crate::process::Usage;
-    use crate::tally::Tally;
+    use crate::metrics::LogCounters;
+    use crate::process::ProcessUsage;
+    use crate::tally::LatencyStats;
     use clap::Parser;
     use std::time::Duration;
 
-    fn row(arguments: &[&str]) -> Row {
+    fn row(arguments: &[&str]) -> LoadResultRow {
         let arguments = std::iter::once("bench").chain(arguments.iter().copied());
         let args = Command::try_parse_from(arguments).expect("good arguments").load;
-        let mut tally = Tally::new().expect("a histogram");
+        let mut tally = LatencyStats::new().expect("a histogram");
         (0..100).for_each(|_| tally.record(Duration::from_millis(2), 50).expect("a latency"));
-        let spent = |cpu, written_bytes, syncs| Spent {
-            usage: Usage {
+        let spent = |cpu, written_bytes, syncs| ServerCosts {
+            usage: ProcessUsage {
                 cpu: Duration::from_millis(cpu),
                 written_bytes,
                 memory_bytes: 2 << 20,
                 memory_peak_bytes: 3 << 20,
             },
-            logs: Logs { syncs, bytes: 0 },
+            logs: LogCounters { syncs, bytes: 0 },
         };
         let (before, after) = (spent(10, 0, 5), spent(35, 15_000, 15));
-        let measured = Measured { tally, refused: 7, seconds: 2.0, before, after };
-        Row::new(Workload::Put, 64, &args, &measured).expect("counters grew")
+        let measured = Measurement { tally, refused: 7, seconds: 2.0, before, after };
+        LoadResultRow::new(Workload::Put, 64, &args, &measured).expect("counters grew")
     }
 
     /// What was spent is each operation's part, and writes are compared with what was stored.
@@ -180,7 +180,7 @@ mod tests {
     fn plots_have_a_line_for_each_workload() {
         let (one, mut other) = (row(&[]), row(&[]));
         other.workload = "get".into();
-        let plots = plots(&[one.clone(), one, other]);
+        let plots = build_plots(&[one.clone(), one, other]);
         let lines: Vec<usize> = plots[0].lines.iter().map(|line| line.points.len()).collect();
         assert_eq!((plots.len(), lines), (2, vec![2, 1]));
     }

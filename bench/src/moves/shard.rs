@@ -6,22 +6,22 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How often the bench looks for the end of a move.
-pub(super) const LOOK: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long write times are kept; a move's end is known much sooner after its cutover.
-pub(super) const REMEMBERED: Duration = Duration::from_secs(10);
+pub(super) const WRITE_HISTORY: Duration = Duration::from_secs(10);
 
 /// A move's cutover, as seen by the node that drove the move.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Switch {
+pub(super) struct ShardCutover {
     /// When the source was asked to stop serving the shard.
-    pub(super) asked: Instant,
+    pub(super) freeze_requested_at: Instant,
     /// When the destination began serving it.
-    pub(super) served: Instant,
+    pub(super) served_at: Instant,
 }
 
 /// A shard as the controller's map has it.
-pub(super) struct MapEntry {
+pub(super) struct ShardMapEntry {
     /// The version of the map.
     pub(super) epoch: u64,
     pub(super) owner: u64,
@@ -32,7 +32,7 @@ pub(super) struct MapEntry {
     pub(super) moving: bool,
 }
 
-impl MapEntry {
+impl ShardMapEntry {
     /// Whether the move requested at `epoch` has finished; a node may briefly have an older map.
     fn has_arrived(&self, to: u64, epoch: u64) -> Result<bool> {
         if self.epoch < epoch {
@@ -45,13 +45,13 @@ impl MapEntry {
     }
 }
 
-pub(super) async fn look_up(http: &reqwest::Client, node: &str, shard: u32) -> Result<MapEntry> {
+pub(super) async fn fetch_map_entry(http: &reqwest::Client, node: &str, shard: u32) -> Result<ShardMapEntry> {
     let map: Value =
         serde_json::from_str(&http.get(format!("{node}/v1/cluster/map")).send().await?.text().await?)?;
-    entry_on(&map, shard).with_context(|| format!("the map does not know shard {shard}"))
+    parse_map_entry(&map, shard).with_context(|| format!("the map does not know shard {shard}"))
 }
 
-fn entry_on(map: &Value, shard: u32) -> Option<MapEntry> {
+fn parse_map_entry(map: &Value, shard: u32) -> Option<ShardMapEntry> {
     let runs = map["shard_runs"].as_array()?;
     let run = runs
         .iter()
@@ -62,7 +62,7 @@ fn entry_on(map: &Value, shard: u32) -> Option<MapEntry> {
         groups.iter().filter(|group| group["state"] == "serving").filter_map(|group| group["id"].as_u64());
     let moving = map["moves"].as_array()?.iter().any(|of| of["shard"].as_u64() == Some(shard.into()));
     let (epoch, target) = (map["epoch"].as_u64()?, run[3].as_u64()?);
-    Some(MapEntry { epoch, owner, target, other: serving.find(|group| *group != owner), moving })
+    Some(ShardMapEntry { epoch, owner, target, other: serving.find(|group| *group != owner), moving })
 }
 
 /// Starts a shard move and returns the epoch of the map that records it.
@@ -81,46 +81,49 @@ pub(super) async fn start_move(http: &reqwest::Client, node: &str, shard: u32, t
 
 /// Waits until the map says that the move that began at `epoch` has ended; an error where another command has
 /// sent the shard elsewhere.
-pub(super) async fn arrival(
+pub(super) async fn wait_for_move(
     http: &reqwest::Client,
     node: &str,
     shard: u32,
     to: u64,
     epoch: u64,
 ) -> Result<()> {
-    while !look_up(http, node, shard).await?.has_arrived(to, epoch)? {
-        sleep(LOOK).await;
+    while !fetch_map_entry(http, node, shard).await?.has_arrived(to, epoch)? {
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// The cutover of the move requested at `epoch` or later, from the node that drove it; `None` if no node reports it because
 /// the driver changed.
-pub(super) async fn switch(
+pub(super) async fn fetch_cutover(
     http: &reqwest::Client,
     nodes: &[String],
     shard: u32,
     epoch: u64,
-) -> Result<Option<Switch>> {
+) -> Result<Option<ShardCutover>> {
     let looking = async {
         loop {
             for node in nodes {
                 let answer = http.get(format!("{node}/v1/status")).send().await?.text().await?;
                 let now = Instant::now();
-                if let Some((paused, ago)) = switch_in(&serde_json::from_str(&answer)?, shard, epoch) {
+                if let Some((paused, ago)) = parse_cutover(&serde_json::from_str(&answer)?, shard, epoch) {
                     let at =
                         |ago: Duration| now.checked_sub(ago).context("it lies before the clock's beginning");
-                    return anyhow::Ok(Switch { asked: at(ago + paused)?, served: at(ago)? });
+                    return anyhow::Ok(ShardCutover {
+                        freeze_requested_at: at(ago + paused)?,
+                        served_at: at(ago)?,
+                    });
                 }
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(REMEMBERED / 2, looking).await.ok().transpose()
+    timeout(WRITE_HISTORY / 2, looking).await.ok().transpose()
 }
 
 /// How long the switch of a move took and how long ago it was, where a node's status tells.
-fn switch_in(status: &Value, shard: u32, epoch: u64) -> Option<(Duration, Duration)> {
+fn parse_cutover(status: &Value, shard: u32, epoch: u64) -> Option<(Duration, Duration)> {
     let ended = status["ended_moves"].as_array()?.iter().rev();
     let ended = ended
         .filter(|of| of["shard"].as_u64() == Some(shard.into()) && of["id"].as_u64() >= Some(epoch))
@@ -142,7 +145,7 @@ mod tests {
             "groups": [{"id": 1, "state": "leaving"}, {"id": 2, "state": "serving"}, {"id": 3, "state": "serving"}],
             "moves": [{"shard": 4}],
         });
-        let at = |shard| entry_on(&map, shard).map(|at| (at.owner, at.other, at.moving));
+        let at = |shard| parse_map_entry(&map, shard).map(|at| (at.owner, at.other, at.moving));
         assert_eq!(at(3), Some((1, Some(2), false)));
         assert_eq!(at(4), Some((2, Some(3), true)));
         assert_eq!(at(8), None);
@@ -158,19 +161,19 @@ mod tests {
         let status =
             json!({"ended_moves": [ended(3, None), ended(5, None), ended(6, Some("it was cancelled"))]});
         let found = Some((Duration::from_millis(5), Duration::from_micros(7)));
-        assert_eq!(switch_in(&status, 4, 4), found);
-        assert_eq!(switch_in(&status, 4, 5), found);
-        assert_eq!(switch_in(&status, 4, 6), None, "given up");
-        assert_eq!(switch_in(&status, 3, 1), None);
-        assert_eq!(switch_in(&json!({}), 4, 1), None);
+        assert_eq!(parse_cutover(&status, 4, 4), found);
+        assert_eq!(parse_cutover(&status, 4, 5), found);
+        assert_eq!(parse_cutover(&status, 4, 6), None, "given up");
+        assert_eq!(parse_cutover(&status, 3, 1), None);
+        assert_eq!(parse_cutover(&json!({}), 4, 1), None);
     }
 
     /// A move has ended where the shard is where it was sent and nothing moves, by a map that knows of it; a
     /// shard that another command sent elsewhere ends the wait.
     #[test]
     fn arrivals() {
-        let at = |epoch, owner, target, moving| MapEntry { epoch, owner, target, other: None, moving };
-        let ended = |entry: MapEntry| entry.has_arrived(2, 7).ok();
+        let at = |epoch, owner, target, moving| ShardMapEntry { epoch, owner, target, other: None, moving };
+        let ended = |entry: ShardMapEntry| entry.has_arrived(2, 7).ok();
         assert_eq!(ended(at(6, 1, 1, false)), Some(false), "the map is older");
         assert_eq!(ended(at(7, 1, 2, true)), Some(false));
         assert_eq!(ended(at(8, 2, 2, false)), Some(true));

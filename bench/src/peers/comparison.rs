@@ -1,10 +1,10 @@
 //! Aggregates the rounds: medians and spreads per system, ratios within rounds, and plots.
 
-use crate::measure::Measured;
-use crate::plot::{Line, Plot, Point};
-use crate::process::Usage;
-use crate::report::{Table, UNKNOWN, figure};
-use crate::statistics::{Spread, median};
+use crate::measure::Measurement;
+use crate::plot::{Plot, PlotLine, PlotPoint};
+use crate::process::ProcessUsage;
+use crate::report::{Table, UNKNOWN, format_number};
+use crate::statistics::{MedianRange, median};
 use anyhow::Result;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -32,16 +32,16 @@ const RATIO_COLUMNS: [(&str, usize); 7] = [
 
 /// Cumulative resource usage.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Spent {
+pub(super) struct SystemCosts {
     /// By the system's processes.
-    pub(super) usage: Usage,
+    pub(super) usage: ProcessUsage,
     /// Written to the disk by all that use it, where that is known.
     pub(super) disk_bytes: Option<u64>,
 }
 
 /// One system's results in one round.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Sample {
+pub(super) struct RoundSample {
     pub(super) ops_per_s: f64,
     p50_ms: f64,
     p99_ms: f64,
@@ -51,8 +51,8 @@ pub(super) struct Sample {
     disk_bytes_per_byte: Option<f64>,
 }
 
-impl Sample {
-    pub(super) fn of(measured: &Measured<Spent>) -> Result<Self> {
+impl RoundSample {
+    pub(super) fn from_measurement(measured: &Measurement<SystemCosts>) -> Result<Self> {
         let (before, after) = (measured.before, measured.after);
         let usage = after.usage.since(before.usage)?;
         let disk_bytes =
@@ -60,8 +60,8 @@ impl Sample {
         let stored_bytes = Some(measured.tally.stored_bytes).filter(|bytes| *bytes > 0);
         Ok(Self {
             ops_per_s: measured.throughput(),
-            p50_ms: measured.tally.millis(0.5),
-            p99_ms: measured.tally.millis(0.99),
+            p50_ms: measured.tally.quantile_ms(0.5),
+            p99_ms: measured.tally.quantile_ms(0.99),
             cpu_us_per_op: measured.per_operation(usage.cpu.as_secs_f64() * 1e6),
             disk_bytes_per_byte: disk_bytes
                 .zip(stored_bytes)
@@ -71,32 +71,32 @@ impl Sample {
 }
 
 /// A figure of a sample, with its name in objects and the decimals that it is shown with.
-struct Figure {
+struct ComparedMetric {
     name: &'static str,
-    of: fn(&Sample) -> f64,
+    of: fn(&RoundSample) -> f64,
     decimals: usize,
 }
 
 /// The figures that are compared, in the order of the columns.
-const FIGURES: [Figure; 4] = [
-    Figure { name: "ops_per_s", of: |sample| sample.ops_per_s, decimals: 0 },
-    Figure { name: "p50_ms", of: |sample| sample.p50_ms, decimals: 2 },
-    Figure { name: "p99_ms", of: |sample| sample.p99_ms, decimals: 2 },
-    Figure { name: "cpu_us_per_op", of: |sample| sample.cpu_us_per_op, decimals: 1 },
+const FIGURES: [ComparedMetric; 4] = [
+    ComparedMetric { name: "ops_per_s", of: |sample| sample.ops_per_s, decimals: 0 },
+    ComparedMetric { name: "p50_ms", of: |sample| sample.p50_ms, decimals: 2 },
+    ComparedMetric { name: "p99_ms", of: |sample| sample.p99_ms, decimals: 2 },
+    ComparedMetric { name: "cpu_us_per_op", of: |sample| sample.cpu_us_per_op, decimals: 1 },
 ];
 
 /// One workload at one concurrency.
 #[derive(Debug)]
-struct Setting {
+struct WorkloadSamples {
     workload: &'static str,
     in_flight: u32,
     /// Each system's rounds; empty if it does not support the workload.
-    samples: Vec<Vec<Sample>>,
+    samples: Vec<Vec<RoundSample>>,
 }
 
 /// A row, as a table's line and as an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Said {
+pub(super) struct FormattedRow {
     pub(super) text: String,
     pub(super) json: String,
 }
@@ -106,7 +106,7 @@ pub(super) struct Said {
 pub(super) struct Comparison {
     /// The systems, ours first.
     systems: Vec<&'static str>,
-    settings: Vec<Setting>,
+    settings: Vec<WorkloadSamples>,
     /// The rows of all systems.
     pub(super) table: Table,
 }
@@ -117,8 +117,8 @@ impl Comparison {
     }
 
     /// The head of the rows.
-    pub(super) fn head(&self) -> String {
-        self.table.head()
+    pub(super) fn header(&self) -> String {
+        self.table.header()
     }
 
     /// Takes in the rounds of each system, in the systems' order, and returns a row for each that has any.
@@ -126,32 +126,33 @@ impl Comparison {
         &mut self,
         workload: &'static str,
         in_flight: u32,
-        samples: Vec<Vec<Option<Sample>>>,
-    ) -> Result<Vec<Said>> {
-        let samples: Vec<Vec<Sample>> =
+        samples: Vec<Vec<Option<RoundSample>>>,
+    ) -> Result<Vec<FormattedRow>> {
+        let samples: Vec<Vec<RoundSample>> =
             samples.into_iter().map(|rounds| rounds.into_iter().flatten().collect()).collect();
         let mut said = Vec::new();
         for (system, rounds) in self.systems.iter().zip(&samples) {
             if rounds.is_empty() {
                 continue;
             }
-            let spreads = FIGURES.map(|it| (it.name, Spread::of(rounds.iter().map(it.of)), it.decimals));
+            let spreads =
+                FIGURES.map(|it| (it.name, MedianRange::from_values(rounds.iter().map(it.of)), it.decimals));
             let disk = median(rounds.iter().filter_map(|sample| sample.disk_bytes_per_byte));
             let mut cells = vec![workload.to_owned(), in_flight.to_string(), (*system).to_owned()];
-            cells.extend(spreads.iter().map(|(_, spread, decimals)| shown(*spread, *decimals)));
-            cells.push(figure(disk, 1));
-            let mut json = object("row", workload, in_flight, &spreads)?;
+            cells.extend(spreads.iter().map(|(_, spread, decimals)| format_spread(*spread, *decimals)));
+            cells.push(format_number(disk, 1));
+            let mut json = build_json_row("row", workload, in_flight, &spreads)?;
             json.insert("server".to_owned(), json!(system));
             json.insert("disk_bytes_per_byte".to_owned(), json!(disk));
             json.insert("rounds".to_owned(), json!(rounds));
-            said.push(Said { text: self.table.add(cells), json: Value::Object(json).to_string() });
+            said.push(FormattedRow { text: self.table.add(cells), json: Value::Object(json).to_string() });
         }
-        self.settings.push(Setting { workload, in_flight, samples });
+        self.settings.push(WorkloadSamples { workload, in_flight, samples });
         Ok(said)
     }
 
     /// The ratios of flotilla's results to each other system's, per round.
-    pub(super) fn ratios(&self) -> Result<(Table, Vec<Said>)> {
+    pub(super) fn ratios(&self) -> Result<(Table, Vec<FormattedRow>)> {
         let mut table = Table::new(RATIO_COLUMNS.to_vec());
         let mut said = Vec::new();
         for line in &self.settings {
@@ -160,18 +161,18 @@ impl Comparison {
                 if theirs.is_empty() {
                     continue;
                 }
-                let ratio = |it: Figure| {
+                let ratio = |it: ComparedMetric| {
                     let pairs =
                         ours.iter().zip(theirs).map(|(ours, theirs)| ((it.of)(ours), (it.of)(theirs)));
-                    (it.name, Spread::of_ratios(pairs), 2)
+                    (it.name, MedianRange::from_ratios(pairs), 2)
                 };
                 let ratios = FIGURES.map(ratio);
                 let name = format!("{}/{system}", self.systems[0]);
                 let mut cells = vec![line.workload.to_owned(), line.in_flight.to_string(), name.clone()];
-                cells.extend(ratios.iter().map(|(_, spread, decimals)| shown(*spread, *decimals)));
-                let mut json = object("ratio", line.workload, line.in_flight, &ratios)?;
+                cells.extend(ratios.iter().map(|(_, spread, decimals)| format_spread(*spread, *decimals)));
+                let mut json = build_json_row("ratio", line.workload, line.in_flight, &ratios)?;
                 json.insert("of".to_owned(), json!(name));
-                said.push(Said { text: table.add(cells), json: Value::Object(json).to_string() });
+                said.push(FormattedRow { text: table.add(cells), json: Value::Object(json).to_string() });
             }
         }
         Ok((table, said))
@@ -192,26 +193,27 @@ impl Comparison {
         let figure = FIGURES[figure].of;
         let line = |(index, system): (usize, &&str)| {
             let lines = self.settings.iter().filter(|line| line.workload == workload);
-            let point = |line: &Setting| {
-                let Spread { median, min, max } = Spread::of(line.samples[index].iter().map(figure))?;
-                Some(Point { at: line.in_flight.into(), median, min, max })
+            let point = |line: &WorkloadSamples| {
+                let MedianRange { median, min, max } =
+                    MedianRange::from_values(line.samples[index].iter().map(figure))?;
+                Some(PlotPoint { at: line.in_flight.into(), median, min, max })
             };
-            Line { name: (*system).to_owned(), points: lines.filter_map(point).collect() }
+            PlotLine { name: (*system).to_owned(), points: lines.filter_map(point).collect() }
         };
         let lines = self.systems.iter().enumerate().map(line).filter(|line| !line.points.is_empty());
         Plot::new(format!("{workload}: {title}"), "in flight", lines.collect())
     }
 }
 
-fn shown(spread: Option<Spread>, decimals: usize) -> String {
-    spread.map_or_else(|| UNKNOWN.to_owned(), |spread| spread.shown(decimals))
+fn format_spread(spread: Option<MedianRange>, decimals: usize) -> String {
+    spread.map_or_else(|| UNKNOWN.to_owned(), |spread| spread.format(decimals))
 }
 
-fn object(
+fn build_json_row(
     kind: &str,
     workload: &str,
     in_flight: u32,
-    spreads: &[(&'static str, Option<Spread>, usize)],
+    spreads: &[(&'static str, Option<MedianRange>, usize)],
 ) -> Result<Map<String, Value>> {
     let mut object = Map::new();
     object.insert("kind".to_owned(), json!(kind));
@@ -226,12 +228,12 @@ fn object(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tally::Tally;
+    use crate::tally::LatencyStats;
     use std::time::Duration;
 
-    fn sample(ops_per_s: f64) -> Option<Sample> {
+    fn sample(ops_per_s: f64) -> Option<RoundSample> {
         let (p50_ms, p99_ms, cpu_us_per_op) = (1.0, 2.0, 0.0);
-        Some(Sample { ops_per_s, p50_ms, p99_ms, cpu_us_per_op, disk_bytes_per_byte: Some(4.0) })
+        Some(RoundSample { ops_per_s, p50_ms, p99_ms, cpu_us_per_op, disk_bytes_per_byte: Some(4.0) })
     }
 
     fn comparison() -> Comparison {
@@ -248,15 +250,15 @@ mod tests {
     /// A system's costs are those of its processes, but for the disk, which all share.
     #[test]
     fn samples() {
-        let mut tally = Tally::new().expect("a histogram");
+        let mut tally = LatencyStats::new().expect("a histogram");
         (0..100).for_each(|_| tally.record(Duration::from_millis(2), 50).expect("a latency"));
-        let spent = |cpu, disk_bytes| Spent {
-            usage: Usage { cpu: Duration::from_millis(cpu), ..Usage::default() },
+        let spent = |cpu, disk_bytes| SystemCosts {
+            usage: ProcessUsage { cpu: Duration::from_millis(cpu), ..ProcessUsage::default() },
             disk_bytes,
         };
         let of = |before, after| {
-            let measured = Measured { tally: tally.clone(), refused: 0, seconds: 2.0, before, after };
-            Sample::of(&measured)
+            let measured = Measurement { tally: tally.clone(), refused: 0, seconds: 2.0, before, after };
+            RoundSample::from_measurement(&measured)
         };
         let sample = of(spent(10, Some(100)), spent(35, Some(15_100))).expect("counters grew");
         assert_eq!(

@@ -1,12 +1,12 @@
 //! Three nodes of etcd. Requests go to the leader directly, over several connections.
 
 use super::CONNECTIONS;
-use super::etcd_client::Kv;
-use super::http::{Dialect, Gateway};
-use super::store::{Doors, Native};
+use super::etcd_client::EtcdClient;
+use super::http::{HttpApiDialect, HttpEndpoint};
+use super::store::{NativeClient, SystemClients};
 use crate::cluster::NODES;
 use crate::ports;
-use crate::servers::{Program, START_TIME, Servers};
+use crate::servers::{START_TIME, ServerCommand, ServerProcesses};
 use anyhow::{Context, Result};
 use std::path::Path;
 
@@ -18,16 +18,16 @@ const ADVICE: &str = "install etcd 3.4 or newer (on Debian: etcd-server), name i
 
 /// The nodes, as they were started.
 #[derive(Debug)]
-pub(super) struct Cluster {
+pub(super) struct EtcdCluster {
     pub(super) pids: Vec<u32>,
     /// The client addresses, as `host:port`.
     clients: Vec<String>,
 }
 
-impl Cluster {
+impl EtcdCluster {
     /// Starts the nodes, and waits until one leads.
-    pub(super) async fn start(servers: &mut Servers, executable: &Path, dir: &Path) -> Result<Self> {
-        let ports: [u16; 2 * NODES] = ports::free()?;
+    pub(super) async fn start(servers: &mut ServerProcesses, executable: &Path, dir: &Path) -> Result<Self> {
+        let ports: [u16; 2 * NODES] = ports::find_free_ports()?;
         let (peers, clients) = ports.split_at(NODES);
         let url = |port: &u16| format!("http://127.0.0.1:{port}");
         let member = |(index, port): (usize, &u16)| format!("etcd-{}={}", index + 1, url(port));
@@ -50,12 +50,12 @@ impl Cluster {
             ];
             let mut arguments: Vec<_> = text.concat().into_iter().map(Into::into).collect();
             arguments.extend(["--data-dir".into(), data.into()]);
-            pids.push(servers.start(Program { name, path: executable, arguments, advice: ADVICE })?);
+            pids.push(servers.start(ServerCommand { name, path: executable, arguments, advice: ADVICE })?);
         }
         let cluster =
             Self { pids, clients: clients.iter().map(|port| format!("127.0.0.1:{port}")).collect() };
         let leader = async || cluster.leader().await;
-        servers.until("etcd has a leader", START_TIME, leader).await?;
+        servers.poll_until("etcd has a leader", START_TIME, leader).await?;
         Ok(cluster)
     }
 
@@ -63,22 +63,22 @@ impl Cluster {
     async fn leader(&self) -> Result<(&str, String)> {
         let mut leader = None;
         for address in &self.clients {
-            if let Some(version) = Kv::connect(address).await?.version_if_leading().await? {
+            if let Some(version) = EtcdClient::connect(address).await?.version_if_leading().await? {
                 leader = Some((address.as_str(), version));
             }
         }
         leader.context("etcd has no leader")
     }
 
-    pub(super) async fn connect(&self) -> Result<Doors> {
+    pub(super) async fn connect(&self) -> Result<SystemClients> {
         let (leader, version) = self.leader().await?;
         let mut natives = Vec::new();
         for _ in 0..CONNECTIONS {
-            natives.push(Native::Etcd(Kv::connect(leader).await?));
+            natives.push(NativeClient::Etcd(EtcdClient::connect(leader).await?));
         }
-        Ok(Doors {
+        Ok(SystemClients {
             natives,
-            http: Some(Gateway { dialect: Dialect::Etcd, address: leader.to_owned() }),
+            http: Some(HttpEndpoint { dialect: HttpApiDialect::Etcd, address: leader.to_owned() }),
             about: format!(
                 "{version}, {NODES} nodes, default settings but a quota of 8 GiB; gRPC over {CONNECTIONS} connections to the leader, linearizable reads; HTTP: the leader's JSON gateway"
             ),

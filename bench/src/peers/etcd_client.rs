@@ -3,7 +3,7 @@
 mod streams;
 mod wire;
 
-pub(super) use streams::{Lease, Watch};
+pub(super) use streams::{EtcdLease, EtcdWatch};
 
 use anyhow::{Context, Result, bail, ensure};
 use hyper::http::uri::PathAndQuery;
@@ -21,11 +21,11 @@ const CONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// etcd's keys and values, over one connection.
 #[derive(Clone)]
-pub(super) struct Kv {
+pub(super) struct EtcdClient {
     channel: Channel,
 }
 
-impl Kv {
+impl EtcdClient {
     /// Connects to the node that answers clients at `address`.
     pub(super) async fn connect(address: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(CONNECT_TIME);
@@ -35,14 +35,14 @@ impl Kv {
     /// The node's version, where it leads.
     pub(super) async fn version_if_leading(&self) -> Result<Option<String>> {
         let status: StatusResponse =
-            unary(&self.channel, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
+            call_unary(&self.channel, "/etcdserverpb.Maintenance/Status", StatusRequest {}).await?;
         let member = status.header.context("a status without a header")?.member_id;
         Ok((status.leader == member).then_some(status.version))
     }
 
     pub(super) async fn put(&self, key: &str, value: &[u8]) -> Result<()> {
         let request = PutRequest { key: key.into(), value: value.into() };
-        let answer: PutResponse = unary(&self.channel, "/etcdserverpb.KV/Put", request).await?;
+        let answer: PutResponse = call_unary(&self.channel, "/etcdserverpb.KV/Put", request).await?;
         if answer.header.is_none() {
             bail!("etcd answered a put with nothing");
         }
@@ -52,7 +52,7 @@ impl Kv {
     /// Whether the key exists, by a linearizable read.
     pub(super) async fn get(&self, key: &str) -> Result<bool> {
         let request = RangeRequest { key: key.into(), serializable: false };
-        let answer: RangeResponse = unary(&self.channel, "/etcdserverpb.KV/Range", request).await?;
+        let answer: RangeResponse = call_unary(&self.channel, "/etcdserverpb.KV/Range", request).await?;
         Ok(!answer.kvs.is_empty())
     }
 
@@ -61,23 +61,24 @@ impl Kv {
         let put = |key: &String| PutRequest { key: key.clone().into(), value: b"x".to_vec() };
         let put = |key| RequestOp { request_put: Some(put(key)) };
         let request = TxnRequest { success: keys.iter().map(put).collect() };
-        let answer: TxnResponse = unary(&self.channel, "/etcdserverpb.KV/Txn", request).await?;
+        let answer: TxnResponse = call_unary(&self.channel, "/etcdserverpb.KV/Txn", request).await?;
         ensure!(answer.succeeded, "a transaction without conditions did not hold");
         Ok(())
     }
 }
 
-fn path(method: &'static str) -> Result<PathAndQuery> {
+fn grpc_method_path(method: &'static str) -> Result<PathAndQuery> {
     hyper::Uri::from_static(method).into_parts().path_and_query.context("a method has a path")
 }
 
-async fn unary<Q, A>(channel: &Channel, method: &'static str, request: Q) -> Result<A>
+async fn call_unary<Q, A>(channel: &Channel, method: &'static str, request: Q) -> Result<A>
 where
     Q: prost::Message + 'static,
     A: prost::Message + Default + 'static,
 {
     let mut grpc = Grpc::new(channel.clone());
     grpc.ready().await?;
-    let answer = grpc.unary(tonic::Request::new(request), path(method)?, ProstCodec::default()).await?;
+    let answer =
+        grpc.unary(tonic::Request::new(request), grpc_method_path(method)?, ProstCodec::default()).await?;
     Ok(answer.into_inner())
 }

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 
 /// Which paths and bodies a system understands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Dialect {
+pub(super) enum HttpApiDialect {
     /// The key in the path, the value as the body.
     Flotilla,
     /// Both as base64 in JSON.
@@ -24,45 +24,45 @@ pub(super) enum Dialect {
 
 /// Where a system speaks HTTP.
 #[derive(Clone, Debug)]
-pub(super) struct Gateway {
-    pub(super) dialect: Dialect,
+pub(super) struct HttpEndpoint {
+    pub(super) dialect: HttpApiDialect,
     /// `host:port`.
     pub(super) address: String,
 }
 
-impl Gateway {
+impl HttpEndpoint {
     /// A connection of its own.
-    pub(super) async fn connect(&self) -> Result<Connection> {
+    pub(super) async fn connect(&self) -> Result<HttpConnection> {
         let context = || format!("cannot connect to {}", self.address);
         let stream = TcpStream::connect(&self.address).await.with_context(context)?;
         stream.set_nodelay(true)?;
         let (sender, wire) = handshake(TokioIo::new(stream)).await.with_context(context)?;
-        Ok(Connection { gateway: self.clone(), sender, wire: Some(Box::new(wire)) })
+        Ok(HttpConnection { gateway: self.clone(), sender, wire: Some(Box::new(wire)) })
     }
 }
 
 /// A connection, for one request after the other.
-pub(super) struct Connection {
-    gateway: Gateway,
+pub(super) struct HttpConnection {
+    gateway: HttpEndpoint,
     sender: SendRequest<Full<Bytes>>,
     /// The connection's I/O, polled by the requesting task to save two wakeups per request. `None` once it has closed.
     wire: Option<Box<http1::Connection<TokioIo<TcpStream>, Full<Bytes>>>>,
 }
 
-impl Connection {
+impl HttpConnection {
     pub(super) async fn put(&mut self, key: &str, value: Vec<u8>) -> Result<()> {
         let request = self.gateway.dialect.put(key, value);
-        self.ask(request).await.map(drop)
+        self.send_request(request).await.map(drop)
     }
 
     /// Whether the key is there.
     pub(super) async fn get(&mut self, key: &str) -> Result<bool> {
         let dialect = self.gateway.dialect;
-        let answer = self.ask(dialect.get(key)).await?;
-        Ok(dialect.found(&answer))
+        let answer = self.send_request(dialect.get(key)).await?;
+        Ok(dialect.has_value(&answer))
     }
 
-    async fn ask(&mut self, asked: Asked) -> Result<Bytes> {
+    async fn send_request(&mut self, asked: HttpRequestSpec) -> Result<Bytes> {
         let request = Request::builder()
             .method(asked.method)
             .uri(asked.path)
@@ -98,37 +98,37 @@ impl Connection {
 
 /// A request in one of the dialects.
 #[derive(Debug, PartialEq, Eq)]
-struct Asked {
+struct HttpRequestSpec {
     method: Method,
     path: String,
     content_type: &'static str,
     body: Bytes,
 }
 
-impl Dialect {
-    fn put(self, key: &str, value: Vec<u8>) -> Asked {
+impl HttpApiDialect {
+    fn put(self, key: &str, value: Vec<u8>) -> HttpRequestSpec {
         match self {
-            Self::Flotilla => Asked::bytes(Method::PUT, key, value.into()),
+            Self::Flotilla => HttpRequestSpec::bytes(Method::PUT, key, value.into()),
             Self::Etcd => {
                 let (key, value) = (STANDARD.encode(key), STANDARD.encode(value));
-                Asked::json("/v3/kv/put", format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"))
+                HttpRequestSpec::json("/v3/kv/put", format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"))
             }
         }
     }
 
     /// Linearizable, as both are unless asked otherwise.
-    fn get(self, key: &str) -> Asked {
+    fn get(self, key: &str) -> HttpRequestSpec {
         match self {
-            Self::Flotilla => Asked::bytes(Method::GET, key, Bytes::new()),
+            Self::Flotilla => HttpRequestSpec::bytes(Method::GET, key, Bytes::new()),
             Self::Etcd => {
                 let key = STANDARD.encode(key);
-                Asked::json("/v3/kv/range", format!("{{\"key\":\"{key}\"}}"))
+                HttpRequestSpec::json("/v3/kv/range", format!("{{\"key\":\"{key}\"}}"))
             }
         }
     }
 
     /// Whether a good answer to a get has a value. flotilla answers with another status where there is none.
-    fn found(self, answer: &[u8]) -> bool {
+    fn has_value(self, answer: &[u8]) -> bool {
         match self {
             Self::Flotilla => true,
             Self::Etcd => answer.windows(6).any(|word| word == b"\"kvs\":"),
@@ -136,7 +136,7 @@ impl Dialect {
     }
 }
 
-impl Asked {
+impl HttpRequestSpec {
     fn bytes(method: Method, key: &str, body: Bytes) -> Self {
         Self { method, path: format!("/v1/kv/{key}"), content_type: "application/octet-stream", body }
     }
@@ -156,21 +156,21 @@ mod tests {
     /// Each system is asked in its own words.
     #[test]
     fn dialects() {
-        let put = Dialect::Flotilla.put("bench/1", b"v".into());
+        let put = HttpApiDialect::Flotilla.put("bench/1", b"v".into());
         assert_eq!(
             (put.method, put.path.as_str(), &put.body[..]),
             (Method::PUT, "/v1/kv/bench/1", &b"v"[..])
         );
-        let put = Dialect::Etcd.put("k", b"v".into());
+        let put = HttpApiDialect::Etcd.put("k", b"v".into());
         assert_eq!((put.method, put.path.as_str()), (Method::POST, "/v3/kv/put"));
         assert_eq!(&put.body[..], br#"{"key":"aw==","value":"dg=="}"#);
-        assert_eq!(&Dialect::Etcd.get("k").body[..], br#"{"key":"aw=="}"#);
-        assert!(Dialect::Etcd.found(br#"{"header":{},"kvs":[{}],"count":"1"}"#));
-        assert!(!Dialect::Etcd.found(br#"{"header":{}}"#));
+        assert_eq!(&HttpApiDialect::Etcd.get("k").body[..], br#"{"key":"aw=="}"#);
+        assert!(HttpApiDialect::Etcd.has_value(br#"{"header":{},"kvs":[{}],"count":"1"}"#));
+        assert!(!HttpApiDialect::Etcd.has_value(br#"{"header":{}}"#));
     }
 
     /// Answers to what was sent over one connection, as `answers` say.
-    async fn gateway(answers: &'static [&'static str]) -> Gateway {
+    async fn gateway(answers: &'static [&'static str]) -> HttpEndpoint {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         tokio::spawn(async move {
@@ -183,7 +183,7 @@ mod tests {
                 stream.write_all(answer.as_bytes()).await.expect("a reader");
             }
         });
-        Gateway { dialect: Dialect::Flotilla, address }
+        HttpEndpoint { dialect: HttpApiDialect::Flotilla, address }
     }
 
     /// A connection is used again, and a refusal is an error with the server's words.

@@ -1,9 +1,9 @@
 //! One Redis that syncs each write to its log before replying. It has no replicas, so acknowledged data is on one disk.
 
 use super::CONNECTIONS;
-use super::store::{Doors, Native};
+use super::store::{NativeClient, SystemClients};
 use crate::ports;
-use crate::servers::{Program, START_TIME, Servers};
+use crate::servers::{START_TIME, ServerCommand, ServerProcesses};
 use ::redis::AsyncConnectionConfig;
 use ::redis::aio::MultiplexedConnection;
 use anyhow::{Context, Result};
@@ -20,15 +20,15 @@ const ADVICE: &str =
 
 /// The server, as it was started.
 #[derive(Debug)]
-pub(super) struct Server {
+pub(super) struct RedisServer {
     pub(super) pids: Vec<u32>,
     port: u16,
 }
 
-impl Server {
+impl RedisServer {
     /// Starts the server, and waits until it answers.
-    pub(super) async fn start(servers: &mut Servers, executable: &Path, dir: &Path) -> Result<Self> {
-        let [port] = ports::free()?;
+    pub(super) async fn start(servers: &mut ServerProcesses, executable: &Path, dir: &Path) -> Result<Self> {
+        let [port] = ports::find_free_ports()?;
         let name = "redis".to_owned();
         let data = dir.join("redis-data");
         std::fs::create_dir(&data).with_context(|| format!("cannot make {}", data.display()))?;
@@ -43,9 +43,10 @@ impl Server {
         ];
         let mut arguments: Vec<_> = text.concat().into_iter().map(Into::into).collect();
         arguments.extend(["--dir".into(), data.into()]);
-        let pids = vec![servers.start(Program { name, path: executable, arguments, advice: ADVICE })?];
+        let pids =
+            vec![servers.start(ServerCommand { name, path: executable, arguments, advice: ADVICE })?];
         let server = Self { pids, port };
-        servers.until("Redis answers", START_TIME, async || server.version().await).await?;
+        servers.poll_until("Redis answers", START_TIME, async || server.version().await).await?;
         Ok(server)
     }
 
@@ -60,16 +61,16 @@ impl Server {
     async fn version(&self) -> Result<String> {
         let mut connection = self.connection().await?;
         let info: String = ::redis::cmd("INFO").arg("server").query_async(&mut connection).await?;
-        version(&info).map(str::to_owned).context("Redis does not say its version")
+        parse_version(&info).map(str::to_owned).context("Redis does not say its version")
     }
 
-    pub(super) async fn connect(&self) -> Result<Doors> {
+    pub(super) async fn connect(&self) -> Result<SystemClients> {
         let mut natives = Vec::new();
         for _ in 0..CONNECTIONS {
-            natives.push(Native::Redis(self.connection().await?));
+            natives.push(NativeClient::Redis(self.connection().await?));
         }
         let version = self.version().await?;
-        Ok(Doors {
+        Ok(SystemClients {
             natives,
             http: None,
             about: format!(
@@ -80,7 +81,7 @@ impl Server {
 }
 
 /// The version on the page that a server has about itself.
-fn version(info: &str) -> Option<&str> {
+fn parse_version(info: &str) -> Option<&str> {
     info.lines().find_map(|line| line.strip_prefix("redis_version:")).map(str::trim)
 }
 
@@ -91,7 +92,7 @@ mod tests {
     /// The version is found on the server's page, where it is there.
     #[test]
     fn versions() {
-        assert_eq!(version("# Server\r\nredis_version:7.0.15\r\nos:Linux\r\n"), Some("7.0.15"));
-        assert_eq!(version("# Server\r\n"), None);
+        assert_eq!(parse_version("# Server\r\nredis_version:7.0.15\r\nos:Linux\r\n"), Some("7.0.15"));
+        assert_eq!(parse_version("# Server\r\n"), None);
     }
 }

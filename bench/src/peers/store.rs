@@ -1,9 +1,9 @@
 //! Connections to a compared system, and the worker that uses them.
 
-use super::etcd_client::Kv;
-use super::http::{Connection, Gateway};
-use crate::keys::{Keys, key, value};
-use crate::measure::Worker;
+use super::etcd_client::EtcdClient;
+use super::http::{HttpConnection, HttpEndpoint};
+use crate::keys::{KeyGenerator, random_value, shared_key};
+use crate::measure::BenchWorker;
 use ::redis::aio::MultiplexedConnection;
 use anyhow::{Context, Result, bail, ensure};
 use client::Client;
@@ -11,36 +11,40 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 /// The clients of one system.
-pub(super) struct Doors {
+pub(super) struct SystemClients {
     /// Through its own client; workers are spread over these.
-    pub(super) natives: Vec<Native>,
+    pub(super) natives: Vec<NativeClient>,
     /// Over plain HTTP, where it speaks that.
-    pub(super) http: Option<Gateway>,
+    pub(super) http: Option<HttpEndpoint>,
     /// A description of the system.
     pub(super) about: String,
 }
 
-impl Doors {
+impl SystemClients {
     /// A worker's connection; `None` if the system lacks the protocol.
-    pub(super) async fn store(&self, http: bool, worker: u32) -> Result<Option<Store>> {
+    pub(super) async fn connection_for_worker(
+        &self,
+        http: bool,
+        worker: u32,
+    ) -> Result<Option<StoreConnection>> {
         if !http {
             let index = usize::try_from(worker)? % self.natives.len();
-            return Ok(Some(Store::Native(self.natives[index].clone())));
+            return Ok(Some(StoreConnection::Native(self.natives[index].clone())));
         }
         let Some(gateway) = &self.http else { return Ok(None) };
-        Ok(Some(Store::Http(gateway.connect().await?)))
+        Ok(Some(StoreConnection::Http(gateway.connect().await?)))
     }
 }
 
 /// A system's own client, with everything that makes it fast. Clones share connections.
 #[derive(Clone)]
-pub(super) enum Native {
+pub(super) enum NativeClient {
     Flotilla(Client),
-    Etcd(Kv),
+    Etcd(EtcdClient),
     Redis(MultiplexedConnection),
 }
 
-impl Native {
+impl NativeClient {
     pub(super) async fn put(&mut self, key: &str, value: &[u8]) -> Result<()> {
         match self {
             Self::Flotilla(client) => Ok(client.put(key, value).await.map(drop)?),
@@ -79,53 +83,59 @@ impl Native {
 }
 
 /// One worker's connection.
-pub(super) enum Store {
-    Native(Native),
-    Http(Connection),
+pub(super) enum StoreConnection {
+    Native(NativeClient),
+    Http(HttpConnection),
 }
 
 /// Puts or gets, one after the other.
 pub(super) struct StoreWorker {
-    store: Store,
+    store: StoreConnection,
     writes: bool,
-    keys: Keys,
+    keys: KeyGenerator,
     value_bytes: usize,
     random: StdRng,
 }
 
 impl StoreWorker {
-    pub(super) fn new(store: Store, writes: bool, keys: Keys, value_bytes: usize, seed: u32) -> Self {
+    pub(super) fn new(
+        store: StoreConnection,
+        writes: bool,
+        keys: KeyGenerator,
+        value_bytes: usize,
+        seed: u32,
+    ) -> Self {
         Self { store, writes, keys, value_bytes, random: StdRng::seed_from_u64(seed.into()) }
     }
 
     async fn put(&mut self, key: &str, value: Vec<u8>) -> Result<u64> {
         let stored_bytes = (key.len() + value.len()) as u64;
         match &mut self.store {
-            Store::Native(native) => native.put(key, &value).await?,
-            Store::Http(connection) => connection.put(key, value).await?,
+            StoreConnection::Native(native) => native.put(key, &value).await?,
+            StoreConnection::Http(connection) => connection.put(key, value).await?,
         }
         Ok(stored_bytes)
     }
 
     async fn get(&mut self, key: &str) -> Result<u64> {
         let found = match &mut self.store {
-            Store::Native(native) => native.get(key).await?,
-            Store::Http(connection) => connection.get(key).await?,
+            StoreConnection::Native(native) => native.get(key).await?,
+            StoreConnection::Http(connection) => connection.get(key).await?,
         };
         found.then_some(0).with_context(|| format!("key {key} is gone"))
     }
 }
 
-impl Worker for StoreWorker {
+impl BenchWorker for StoreWorker {
     /// A key, and what to put there.
     type Operation = (String, Option<Vec<u8>>);
 
-    fn draw(&mut self) -> Self::Operation {
-        let key = key(self.keys.draw(&mut self.random));
-        (key, self.writes.then(|| value(&mut self.random, self.value_bytes)))
+    fn next_operation(&mut self) -> Self::Operation {
+        let key = shared_key(self.keys.sample_index(&mut self.random));
+        (key, self.writes.then(|| random_value(&mut self.random, self.value_bytes)))
     }
 
-    async fn carry_out(&mut self, (key, value): Self::Operation) -> Result<u64> {
+    async fn execute(&mut self, (key, value): Self::Operation) -> Result<u64> {
         match value {
             Some(value) => self.put(&key, value).await,
             None => self.get(&key).await,

@@ -2,14 +2,14 @@
 //! docs/reference/security.md.
 
 use super::command;
-use crate::cluster::{Cluster, NODES};
-use crate::servers::{START_TIME, Servers};
+use crate::cluster::{LocalCluster, NODES};
+use crate::servers::{START_TIME, ServerProcesses};
 use anyhow::{Context, Result, ensure};
 use client::Credentials;
 use std::path::{Path, PathBuf};
 
 /// What a node logs after reloading certificates, automatically or on SIGHUP.
-const TAKEN: [&str; 2] = ["certificates were read again", "tls has changed"];
+const RELOAD_MESSAGES: [&str; 2] = ["certificates were read again", "tls has changed"];
 
 /// Two authorities, with a certificate of each for every node, and what the nodes have of them.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Certificates {
     ///
     /// # Errors
     /// It cannot be started or fails, or the folder cannot be written.
-    pub(super) async fn make(flotilla: &Path, folder: &Path) -> Result<Self> {
+    pub(super) async fn generate(flotilla: &Path, folder: &Path) -> Result<Self> {
         let authorities = ["older", "newer"].map(|name| folder.join(name));
         for authority in &authorities {
             let nodes = (1..=NODES).map(|node| format!("n{node}=127.0.0.1").into());
@@ -47,7 +47,7 @@ impl Certificates {
     ///
     /// # Errors
     /// The nodes' files cannot be written.
-    pub(super) fn secure(&self, cluster: &mut Cluster) -> Result<()> {
+    pub(super) fn enable_tls(&self, cluster: &mut LocalCluster) -> Result<()> {
         let [older, _] = &self.authorities;
         for (node, folder) in self.nodes.iter().enumerate() {
             self.install(node, &older.join("authority.pem"), older)?;
@@ -59,7 +59,7 @@ impl Certificates {
             );
             let file = path("node.toml");
             std::fs::write(&file, settings).with_context(|| file.display().to_string())?;
-            cluster.configure(node, &file);
+            cluster.add_config_file(node, &file);
         }
         cluster.credentials = Credentials::default().with_authority(&self.both)?;
         Ok(())
@@ -69,27 +69,31 @@ impl Certificates {
     ///
     /// # Errors
     /// A node did not reload its files or does not present the new certificate.
-    pub(super) async fn exchange(&self, cluster: &mut Cluster, servers: &mut Servers) -> Result<()> {
+    pub(super) async fn rotate(
+        &self,
+        cluster: &mut LocalCluster,
+        servers: &mut ServerProcesses,
+    ) -> Result<()> {
         let [older, newer] = &self.authorities;
         let alone = newer.join("authority.pem");
         for (trusted, signer) in [(&self.both, older), (&self.both, newer), (&alone, newer)] {
             for (node, pid) in cluster.pids.iter().enumerate() {
-                let log = servers.log(*pid)?;
-                let before = taken(&log)?;
+                let log = servers.log_path(*pid)?;
+                let before = count_reloads(&log)?;
                 self.install(node, trusted, signer)?;
                 servers.reload(*pid)?;
                 let has_taken = async || {
-                    ensure!(taken(&log)? > before, "its log does not say so");
+                    ensure!(count_reloads(&log)? > before, "its log does not say so");
                     Ok(())
                 };
                 servers
-                    .until(&format!("node {} takes its certificates", node + 1), START_TIME, has_taken)
+                    .poll_until(&format!("node {} takes its certificates", node + 1), START_TIME, has_taken)
                     .await?;
             }
         }
         // From here on the bench itself takes no other certificate.
         cluster.credentials = Credentials::default().with_authority(&alone)?;
-        cluster.until_ready(servers, START_TIME).await
+        cluster.wait_until_ready(servers, START_TIME).await
     }
 
     /// Installs a node's trusted authorities and its certificate from `signer`.
@@ -108,7 +112,7 @@ impl Certificates {
 }
 
 /// Counts the certificate reloads in a node's log.
-fn taken(log: &Path) -> Result<usize> {
+fn count_reloads(log: &Path) -> Result<usize> {
     let said = std::fs::read_to_string(log).with_context(|| log.display().to_string())?;
-    Ok(said.lines().filter(|line| TAKEN.iter().any(|taken| line.contains(taken))).count())
+    Ok(said.lines().filter(|line| RELOAD_MESSAGES.iter().any(|taken| line.contains(taken))).count())
 }

@@ -4,13 +4,13 @@
 pub(super) const VALUE_BYTES: usize = 256;
 
 /// The value of a write, by its number: no other has the same.
-pub(super) fn value(write: u64) -> String {
+pub(super) fn value_for_write(write: u64) -> String {
     format!("{write:0width$}", width = VALUE_BYTES)
 }
 
 /// A key's possible values, identified by write number.
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct ExpectedValue {
     /// The last write that was acknowledged.
     last: u64,
     /// Later writes with an unknown outcome. The next acknowledged write rules them out, because the cluster accepts none of
@@ -18,7 +18,7 @@ pub(super) struct Known {
     unsettled: Vec<u64>,
 }
 
-impl Known {
+impl ExpectedValue {
     pub(super) fn acknowledged(write: u64) -> Self {
         Self { last: write, unsettled: Vec::new() }
     }
@@ -33,7 +33,7 @@ impl Known {
     /// What was found instead of what must be there.
     pub(super) fn check(&self, found: Option<&[u8]>) -> Result<(), String> {
         let mut possible = std::iter::once(&self.last).chain(&self.unsettled);
-        if possible.any(|write| found == Some(value(*write).as_bytes())) {
+        if possible.any(|write| found == Some(value_for_write(*write).as_bytes())) {
             return Ok(());
         }
         let found = match found {
@@ -51,21 +51,24 @@ impl Known {
 mod tests {
     use super::*;
 
-    fn holds(known: &Known, write: u64) -> bool {
-        known.check(Some(value(write).as_bytes())).is_ok()
+    fn holds(known: &ExpectedValue, write: u64) -> bool {
+        known.check(Some(value_for_write(write).as_bytes())).is_ok()
     }
 
     /// The last acknowledged write must be there, or a later one whose outcome is unknown; nothing else.
     #[test]
     fn what_may_be_found() {
-        let mut known = Known::acknowledged(7);
+        let mut known = ExpectedValue::acknowledged(7);
         assert!(holds(&known, 7) && !holds(&known, 6) && !holds(&known, 8));
         known.add_unsettled(8);
         assert!(holds(&known, 7) && holds(&known, 8) && !holds(&known, 6));
-        assert!(!holds(&Known::acknowledged(9), 8), "a later write rules it out");
+        assert!(!holds(&ExpectedValue::acknowledged(9), 8), "a later write rules it out");
         let lost = |found: Option<&[u8]>| known.check(found).expect_err("it is lost");
         assert_eq!(lost(None), "write 7 was acknowledged and is lost, found nothing");
-        assert!(lost(Some(value(6).as_bytes())).ends_with("found 6"));
-        assert!(lost(Some(&value(7).as_bytes()[1..])).ends_with("found 7"), "a value that was cut short");
+        assert!(lost(Some(value_for_write(6).as_bytes())).ends_with("found 6"));
+        assert!(
+            lost(Some(&value_for_write(7).as_bytes()[1..])).ends_with("found 7"),
+            "a value that was cut short"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! The results of one stage, as a table row and a JSON object.
 
-use super::seen::Seen;
-use crate::report::{Table, figure};
+use super::seen::StageStats;
+use crate::report::{Table, format_number};
 use serde::Serialize;
 
 const COLUMNS: [(&str, usize); 8] = [
@@ -17,7 +17,7 @@ const COLUMNS: [(&str, usize); 8] = [
 
 /// Figures of one stage.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Row {
+pub(super) struct StageResultRow {
     cluster: &'static str,
     stage: &'static str,
     operations: u64,
@@ -30,17 +30,17 @@ pub(super) struct Row {
     seconds: f64,
 }
 
-impl Row {
-    pub(super) fn new(cluster: &'static str, stage: &'static str, seen: &Seen) -> Self {
+impl StageResultRow {
+    pub(super) fn new(cluster: &'static str, stage: &'static str, seen: &StageStats) -> Self {
         Self {
             cluster,
             stage,
             operations: seen.tally.operations(),
             failed: seen.troubles.count,
-            p50_ms: seen.tally.millis(0.5),
-            p99_ms: seen.tally.millis(0.99),
-            p999_ms: seen.tally.millis(0.999),
-            max_ms: seen.tally.millis(1.0),
+            p50_ms: seen.tally.quantile_ms(0.5),
+            p99_ms: seen.tally.quantile_ms(0.99),
+            p999_ms: seen.tally.quantile_ms(0.999),
+            max_ms: seen.tally.quantile_ms(1.0),
             seconds: seen.took.as_secs_f64(),
         }
     }
@@ -55,11 +55,11 @@ impl Row {
             self.stage.to_owned(),
             self.operations.to_string(),
             self.failed.to_string(),
-            figure(Some(self.p50_ms), 2),
-            figure(Some(self.p99_ms), 2),
-            figure(Some(self.p999_ms), 2),
-            figure(Some(self.max_ms), 2),
-            figure(Some(self.seconds), 1),
+            format_number(Some(self.p50_ms), 2),
+            format_number(Some(self.p99_ms), 2),
+            format_number(Some(self.p999_ms), 2),
+            format_number(Some(self.max_ms), 2),
+            format_number(Some(self.seconds), 1),
         ]
     }
 }

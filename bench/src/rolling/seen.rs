@@ -1,8 +1,8 @@
 //! Client statistics per stage. Each operation belongs to one stage: the next starts once none is in flight, which blocks
 //! clients until the slowest finishes.
 
-use super::troubles::Troubles;
-use crate::tally::Tally;
+use super::troubles::FailureLog;
+use crate::tally::LatencyStats;
 use anyhow::{Context, Result};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -11,45 +11,45 @@ use tokio::time::Instant;
 
 /// Latencies and failures of one stage.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct StageStats {
     began: Instant,
     /// How long the stage took; zero while it goes on.
     pub(super) took: Duration,
     /// All operations, those that failed as well: their callers waited, too.
-    pub(super) tally: Tally,
-    pub(super) troubles: Troubles,
+    pub(super) tally: LatencyStats,
+    pub(super) troubles: FailureLog,
 }
 
-impl Seen {
+impl StageStats {
     fn new() -> Result<Self> {
         let (began, took) = (Instant::now(), Duration::ZERO);
-        Ok(Self { began, took, tally: Tally::new()?, troubles: Troubles::default() })
+        Ok(Self { began, took, tally: LatencyStats::new()?, troubles: FailureLog::default() })
     }
 }
 
 /// The stage that goes on; `None` once all are over.
 #[derive(Debug)]
-pub(super) struct Current(RwLock<Option<Mutex<Seen>>>);
+pub(super) struct CurrentStage(RwLock<Option<Mutex<StageStats>>>);
 
 /// Keeps the current stage open during one operation.
 #[derive(Debug)]
-pub(super) struct Pass<'c>(RwLockReadGuard<'c, Mutex<Seen>>);
+pub(super) struct StageGuard<'c>(RwLockReadGuard<'c, Mutex<StageStats>>);
 
-impl Current {
+impl CurrentStage {
     /// The first stage begins.
     pub(super) fn begin() -> Result<Self> {
-        Ok(Self(RwLock::new(Some(Mutex::new(Seen::new()?)))))
+        Ok(Self(RwLock::new(Some(Mutex::new(StageStats::new()?)))))
     }
 
     /// For one operation; `None` once all stages are over.
-    pub(super) async fn pass(&self) -> Option<Pass<'_>> {
-        RwLockReadGuard::try_map(self.0.read().await, Option::as_ref).ok().map(Pass)
+    pub(super) async fn enter(&self) -> Option<StageGuard<'_>> {
+        RwLockReadGuard::try_map(self.0.read().await, Option::as_ref).ok().map(StageGuard)
     }
 
     /// Ends the stage once no operation is in flight, starts the next if there is one, and returns the statistics.
-    pub(super) async fn next(&self, has_next: bool) -> Result<Seen> {
+    pub(super) async fn finish_stage(&self, has_next: bool) -> Result<StageStats> {
         let mut current = self.0.write().await;
-        let next = has_next.then(Seen::new).transpose()?.map(Mutex::new);
+        let next = has_next.then(StageStats::new).transpose()?.map(Mutex::new);
         let over = std::mem::replace(&mut *current, next).context("all stages are over")?;
         let mut over = over.into_inner().unwrap_or_else(PoisonError::into_inner);
         over.took = over.began.elapsed();
@@ -57,9 +57,9 @@ impl Current {
     }
 }
 
-impl Pass<'_> {
+impl StageGuard<'_> {
     /// Records an operation's latency and its error, if any.
-    pub(super) fn note(&self, took: Duration, done: Result<(), String>) -> Result<()> {
+    pub(super) fn record(&self, took: Duration, done: Result<(), String>) -> Result<()> {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         seen.tally.record(took, 0)?;
         if let Err(why) = done {
@@ -81,19 +81,19 @@ mod tests {
     /// A stage lasts until its operations have ended, and they count in it alone.
     #[tokio::test(start_paused = true)]
     async fn operations_belong_to_one_stage() {
-        let current = Arc::new(Current::begin().expect("a stage"));
+        let current = Arc::new(CurrentStage::begin().expect("a stage"));
         let slow = current.clone();
         let slow = tokio::spawn(async move {
-            let pass = slow.pass().await.expect("a stage goes on");
+            let pass = slow.enter().await.expect("a stage goes on");
             sleep(3 * SECOND).await;
-            pass.note(3 * SECOND, Err("no answer".to_owned())).expect("a latency");
+            pass.record(3 * SECOND, Err("no answer".to_owned())).expect("a latency");
         });
         sleep(SECOND).await;
-        let first = current.next(true).await.expect("a stage");
+        let first = current.finish_stage(true).await.expect("a stage");
         slow.await.expect("no panic");
         assert_eq!((first.tally.operations(), first.troubles.count, first.took.as_secs()), (1, 1, 3));
-        let second = current.next(false).await.expect("a stage");
+        let second = current.finish_stage(false).await.expect("a stage");
         assert_eq!((second.tally.operations(), second.troubles.count), (0, 0));
-        assert!(current.pass().await.is_none() && current.next(true).await.is_err());
+        assert!(current.enter().await.is_none() && current.finish_stage(true).await.is_err());
     }
 }

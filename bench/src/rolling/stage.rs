@@ -2,15 +2,15 @@
 
 use super::certificates::Certificates;
 use super::command;
-use crate::cluster::Cluster;
-use crate::servers::Servers;
+use crate::cluster::LocalCluster;
+use crate::servers::ServerProcesses;
 use anyhow::Result;
 use std::fmt;
 use std::path::Path;
 
 /// One rolling change.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Stage<'a> {
+pub(super) enum RollingStage<'a> {
     /// Nothing, for comparison.
     Quiet,
     /// Each node is stopped and started again.
@@ -25,7 +25,7 @@ pub(super) enum Stage<'a> {
     Certificates(&'a Certificates),
 }
 
-impl Stage<'_> {
+impl RollingStage<'_> {
     /// In results.
     pub(super) fn name(&self) -> &'static str {
         match self {
@@ -42,23 +42,27 @@ impl Stage<'_> {
     ///
     /// # Errors
     /// A node failed the change or was not ready in time.
-    pub(super) async fn carry_out(&self, cluster: &mut Cluster, servers: &mut Servers) -> Result<()> {
+    pub(super) async fn execute(
+        &self,
+        cluster: &mut LocalCluster,
+        servers: &mut ServerProcesses,
+    ) -> Result<()> {
         match self {
             Self::Quiet => Ok(()),
-            Self::Restart => cluster.restart_in_turns(servers, None).await,
+            Self::Restart => cluster.rolling_restart(servers, None).await,
             Self::Upgrade(program) | Self::Back(program) => {
-                cluster.restart_in_turns(servers, Some(program)).await
+                cluster.rolling_restart(servers, Some(program)).await
             }
             Self::Finish(program) => {
                 let nodes: Vec<String> = cluster.http.iter().map(|node| format!("http://{node}")).collect();
                 command::run(program, ["upgrade", "finish", "--nodes", &nodes.join(",")]).await
             }
-            Self::Certificates(certificates) => certificates.exchange(cluster, servers).await,
+            Self::Certificates(certificates) => certificates.rotate(cluster, servers).await,
         }
     }
 }
 
-impl fmt::Display for Stage<'_> {
+impl fmt::Display for RollingStage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Quiet => f.write_str("nothing happens, for comparison"),

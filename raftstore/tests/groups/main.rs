@@ -4,7 +4,7 @@
 //! fraction of a second and repeats with its seed. Every replica runs a [`journal::Journal`], which reports to one
 //! [`truth::Truth`] a group whenever it applies or loads a command: two replicas that hold different commands at
 //! the same ordinal fail the test, whichever test it is. What clients were told is kept there too, and
-//! [`cluster::Cluster::check`] holds it against what was applied.
+//! [`cluster::LocalCluster::check`] holds it against what was applied.
 //!
 //! Rows of the scorecard that take long run a few rounds by default; `FLOTILLA_FULL_ROUNDS=1` runs them all.
 //! `FLOTILLA_SEED_OFFSET=n` adds n to every seed: other runs of the same tests.
