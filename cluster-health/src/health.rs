@@ -3,7 +3,7 @@
 //! Nodes disagree. A leader that was cut off still calls itself leader, and a candidate that was cut off keeps raising its
 //! term. So a group serves only while a quorum has recently confirmed the leader of its newest term.
 
-use crate::status::{DiskRoomStatus, GroupStatus, NodeStatus, Role};
+use crate::status::{DiskSpaceStatus, GroupStatus, NodeStatus, Role};
 use proto::GroupId;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ pub struct ClusterHealth {
     pub groups: Vec<GroupHealth>,
     /// By node.
     #[serde(skip)]
-    pub shortages: BTreeMap<u64, Shortage>,
+    pub shortages: BTreeMap<u64, ResourceShortage>,
 }
 
 /// One group. Its figures are the leader's, or else those of the replica that has applied the most.
@@ -69,17 +69,17 @@ pub struct ReplicaHealth {
 
 /// A resource shortage on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Shortage {
+pub enum ResourceShortage {
     /// It refuses new data, for these reasons; there is at least one.
     RefusesData(Vec<String>),
     /// It will refuse new data soon.
-    DiskLow(DiskRoomStatus),
+    DiskLow(DiskSpaceStatus),
 }
 
 impl ClusterHealth {
     /// Judges the `statuses` of the nodes that answered. `members` gives groups with the nodes that should hold their
     /// replicas, so that silent replicas and groups are found too.
-    pub fn of<'a>(
+    pub fn from_statuses<'a>(
         statuses: impl IntoIterator<Item = &'a NodeStatus>,
         members: impl IntoIterator<Item = (u64, &'a [u64])>,
     ) -> Self {
@@ -87,12 +87,13 @@ impl ClusterHealth {
             members.into_iter().map(|(id, nodes)| (id, (nodes, Views::new()))).collect();
         let mut shortages = BTreeMap::new();
         for status in statuses {
-            shortages.extend(Shortage::of(status).map(|shortage| (status.id, shortage)));
+            shortages.extend(ResourceShortage::from_status(status).map(|shortage| (status.id, shortage)));
             for group in &status.groups {
                 groups.entry(group.id).or_default().1.insert(status.id, group);
             }
         }
-        let groups = groups.into_iter().map(|(id, (members, views))| GroupHealth::of(id, &views, members));
+        let groups =
+            groups.into_iter().map(|(id, (members, views))| GroupHealth::from_views(id, &views, members));
         Self { groups: groups.collect(), shortages }
     }
 
@@ -102,9 +103,9 @@ impl ClusterHealth {
     }
 }
 
-impl Shortage {
+impl ResourceShortage {
     /// The worst that `status` reports.
-    pub fn of(status: &NodeStatus) -> Option<Self> {
+    pub fn from_status(status: &NodeStatus) -> Option<Self> {
         if !status.refuses_data.is_empty() {
             return Some(Self::RefusesData(status.refuses_data.clone()));
         }
@@ -118,7 +119,7 @@ type Views<'a> = BTreeMap<u64, &'a GroupStatus>;
 impl GroupHealth {
     /// How recently a replica must have heard from a leader that gave no status itself, in ms: several heartbeats. A leader
     /// that has just died counts as alive for as long, which is less than an election takes.
-    pub const HEARSAY_MS_MAX: u64 = 1_000;
+    pub const INDIRECT_LEADER_AGE_MS_MAX: u64 = 1_000;
 
     /// Whether it answers requests.
     pub fn serves(&self) -> bool {
@@ -130,7 +131,7 @@ impl GroupHealth {
         GroupId(self.id) == GroupId::CONTROLLER
     }
 
-    fn of(id: u64, views: &Views<'_>, members: &[u64]) -> Self {
+    fn from_views(id: u64, views: &Views<'_>, members: &[u64]) -> Self {
         let term = newest_term(views);
         let leader = leader_of(views, term);
         let (state, leader_id) = match (leader, indirect_leader(views, term)) {
@@ -143,7 +144,7 @@ impl GroupHealth {
         let newest = views.values().copied().max_by_key(|view| (view.applied_index, view.committed_index));
         let GroupStatus { committed_index, keys, bytes, log_bytes, .. } =
             leader.or(newest).cloned().unwrap_or_default();
-        let replicas = replicas(views, leader, members);
+        let replicas = replica_healths(views, leader, members);
         Self { id, state, leader: leader_id, term, committed_index, keys, bytes, log_bytes, replicas }
     }
 }
@@ -166,14 +167,16 @@ fn leader_of<'a>(views: &Views<'a>, term: u64) -> Option<(u64, &'a GroupStatus)>
 /// other, and only some are reachable from outside.
 fn indirect_leader(views: &Views<'_>, term: u64) -> Option<u64> {
     let is_fresh = |view: &&&GroupStatus| {
-        view.term == term && view.serving && view.lag_ms.is_some_and(|lag| lag <= GroupHealth::HEARSAY_MS_MAX)
+        view.term == term
+            && view.serving
+            && view.lag_ms.is_some_and(|lag| lag <= GroupHealth::INDIRECT_LEADER_AGE_MS_MAX)
     };
     views.values().find(is_fresh)?.leader.filter(|leader| !views.contains_key(leader))
 }
 
 /// Every known replica. A leader knows the lag of the followers that have answered it; any other replica is compared with
 /// the longest log that was reported.
-fn replicas(views: &Views<'_>, leader: Option<&GroupStatus>, members: &[u64]) -> Vec<ReplicaHealth> {
+fn replica_healths(views: &Views<'_>, leader: Option<&GroupStatus>, members: &[u64]) -> Vec<ReplicaHealth> {
     let followers = leader.map(|view| view.followers.as_slice()).unwrap_or_default();
     let nodes: BTreeSet<&u64> =
         views.keys().chain(followers.iter().map(|it| &it.node)).chain(members).collect();
@@ -199,7 +202,7 @@ mod tests {
             NodeStatus { id, groups: vec![group], ..NodeStatus::default() }
         };
         let statuses: Vec<NodeStatus> = (1..).zip(replicas).map(status).collect();
-        let group = ClusterHealth::of(&statuses, []).groups.remove(0);
+        let group = ClusterHealth::from_statuses(&statuses, []).groups.remove(0);
         (group.state, group.leader, group.term)
     }
 

@@ -14,6 +14,6 @@ mod metrics;
 mod reader;
 pub mod status;
 
-pub use health::{ClusterHealth, GroupHealth, GroupState, ReplicaHealth, Shortage};
+pub use health::{ClusterHealth, GroupHealth, GroupState, ReplicaHealth, ResourceShortage};
 pub use metrics::{Histogram, Metrics, Sample};
 pub use reader::NodeReader;

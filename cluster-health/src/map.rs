@@ -30,7 +30,7 @@ pub struct MapJson {
     /// The moves that have started, by shard.
     pub moves: Vec<MoveJson>,
     /// Shards whose move failed and is still pending, ordered by shard.
-    pub setbacks: Vec<SetbackJson>,
+    pub setbacks: Vec<MoveFailureJson>,
 }
 
 /// Which group serves which shard, at one epoch.
@@ -119,7 +119,8 @@ pub struct MoveJson {
 
 /// A shard that failed to move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct SetbackJson {
+#[schemars(rename = "SetbackJson")]
+pub struct MoveFailureJson {
     /// The shard.
     pub shard: u32,
     /// The number of failures.
@@ -131,7 +132,7 @@ pub struct SetbackJson {
 /// The response to a map change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Changed")]
-pub struct ChangedJson {
+pub struct MapChangeJson {
     /// The epoch of the map after the change.
     pub epoch: u64,
     /// The new groups, if the request added groups.
@@ -143,7 +144,7 @@ pub struct ChangedJson {
 /// The moves that a change would cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Plan")]
-pub struct PlanJson {
+pub struct MovePlanJson {
     /// The map epoch that the plan is based on.
     pub epoch: u64,
     /// The moves, by shard.
@@ -181,7 +182,7 @@ impl ShardMapJson {
 impl From<&ClusterMap> for MapJson {
     fn from(map: &ClusterMap) -> Self {
         let settings = &map.settings;
-        let setbacks = map.setbacks.iter().map(|setback| SetbackJson {
+        let setbacks = map.setbacks.iter().map(|setback| MoveFailureJson {
             shard: setback.shard.0,
             count: setback.count,
             why: setback.why.clone(),

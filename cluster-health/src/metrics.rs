@@ -33,7 +33,7 @@ impl Sample {
             rest = inside;
             while !rest.starts_with('}') {
                 let (label, behind) = rest.split_once("=\"")?;
-                let (text, behind) = quoted(behind)?;
+                let (text, behind) = parse_quoted(behind)?;
                 labels.push((label.to_owned(), text));
                 rest = behind.strip_prefix(',').unwrap_or(behind);
             }
@@ -45,7 +45,7 @@ impl Sample {
 }
 
 /// Parses a label value up to its closing quote; also returns the remaining text.
-fn quoted(text: &str) -> Option<(String, &str)> {
+fn parse_quoted(text: &str) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut characters = text.char_indices();
     while let Some((at, character)) = characters.next() {
@@ -79,7 +79,7 @@ impl Metrics {
     }
 
     /// The latencies of the requests that work with keys or for a service.
-    pub fn requests(&self) -> Histogram {
+    pub fn request_latencies(&self) -> Histogram {
         self.histogram("flotilla_http_request_seconds", |sample| {
             let route = sample.label("route");
             route.starts_with("/v1/")
@@ -208,7 +208,7 @@ mod tests {
             series("/v1/status", "+Inf", 1000),
             series("/healthz", "+Inf", 1000),
         ];
-        Metrics::parse(&page.concat()).requests()
+        Metrics::parse(&page.concat()).request_latencies()
     }
 
     /// Requests are counted with their latency, except those that inspect the cluster.

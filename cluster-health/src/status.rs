@@ -87,7 +87,7 @@ pub struct NodeStatus {
     pub disk_bytes: u64,
     /// Free space on that directory's disk; none if it is unlimited or nothing is reserved.
     #[serde(default)]
-    pub disk_room: Option<DiskRoomStatus>,
+    pub disk_room: Option<DiskSpaceStatus>,
     /// Why the node rejects new data; empty if it accepts data.
     #[serde(default)]
     pub refuses_data: Vec<String>,
@@ -143,7 +143,8 @@ pub struct WatchStatus {
 
 /// A node's disk space, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DiskRoomStatus {
+#[schemars(rename = "DiskRoomStatus")]
+pub struct DiskSpaceStatus {
     /// Free space, including the node's reserve.
     pub room_bytes: u64,
     /// The part withheld from new data, for the next snapshot and the log.

@@ -3,7 +3,7 @@
 //! A change is sent to one node and never retried. The next node is tried only after a failed connect, when nothing can have
 //! been sent.
 
-use kvserver::service::{ChangedJson, MapJson};
+use kvserver::service::{MapChangeJson, MapJson};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -131,7 +131,7 @@ pub(crate) async fn ask_for_nothing(args: &AdminArgs, asking: Asking, done: &str
 
 /// Requests a map change, and prints `done` with the new epoch.
 pub(crate) async fn change(args: &AdminArgs, asking: Asking, done: &str) -> Result<(), Failure> {
-    ask(args, asking, |changed: &ChangedJson| format!("{done} (epoch {})\n", changed.epoch)).await
+    ask(args, asking, |changed: &MapChangeJson| format!("{done} (epoch {})\n", changed.epoch)).await
 }
 
 /// Prints `json` or its text form.

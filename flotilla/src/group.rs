@@ -2,7 +2,7 @@
 
 use crate::admin::{self, AdminCommand, Asking};
 use clap::Subcommand;
-use kvserver::service::{ChangedJson, LeaderJson};
+use kvserver::service::{LeaderJson, MapChangeJson};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_group, parse_node};
@@ -96,7 +96,7 @@ fn explain_unknown_route(failure: Failure) -> Failure {
     }
 }
 
-fn added(changed: &ChangedJson) -> String {
+fn added(changed: &MapChangeJson) -> String {
     let groups: Vec<String> = changed.groups.iter().flatten().map(|group| format!("g{group}")).collect();
     format!("added {} (epoch {})\n", groups.join(", "), changed.epoch)
 }

@@ -3,7 +3,7 @@
 use crate::admin::{self, AdminCommand, Asking};
 use crate::drain;
 use clap::Subcommand;
-use kvserver::service::{ChangedJson, MapJson};
+use kvserver::service::{MapChangeJson, MapJson};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{millis, parse_node, parse_time, parse_wait};
@@ -65,7 +65,7 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
         Command::Drain { node, wait, time_max } => {
             let asking = Asking::post(format!("/v1/cluster/nodes/{node}/drain"), None);
             if wait {
-                let changed: ChangedJson = admin::fetch(&admin, asking).await?;
+                let changed: MapChangeJson = admin::fetch(&admin, asking).await?;
                 return drain::wait(&admin, node, changed.epoch, time_max).await;
             }
             (asking, format!("n{node} gives its replicas away"))

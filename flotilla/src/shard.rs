@@ -2,7 +2,7 @@
 
 use crate::admin::{self, AdminArgs, AdminCommand, Asking};
 use clap::{Args, Subcommand};
-use kvserver::service::{MapJson, PlanJson, SetbackJson, ShardMapJson};
+use kvserver::service::{MapJson, MoveFailureJson, MovePlanJson, ShardMapJson};
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::arguments::{parse_bytes, parse_group, parse_shard, parse_wait};
@@ -133,7 +133,7 @@ fn unsettled(map: &MapJson) -> Option<String> {
     Some(parts.collect::<Vec<_>>().join("; "))
 }
 
-fn setback(of: &SetbackJson) -> String {
+fn setback(of: &MoveFailureJson) -> String {
     format!("shard {} failed to move {} times: {}", of.shard, of.count, of.why)
 }
 
@@ -170,7 +170,7 @@ fn map(map: &MapJson) -> String {
     text
 }
 
-fn plan(plan: &PlanJson) -> String {
+fn plan(plan: &MovePlanJson) -> String {
     let mut text = format!("at epoch {} these {} shards would move\n", plan.epoch, plan.moves.len());
     if !plan.moves.is_empty() {
         let rows = plan

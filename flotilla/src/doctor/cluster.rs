@@ -4,7 +4,7 @@ use super::finding::Finding;
 use super::{balance, certificates};
 use crate::status::summary::lagging;
 use crate::status::survey::{Report, Survey};
-use cluster_health::{ClusterHealth, Metrics, Shortage};
+use cluster_health::{ClusterHealth, Metrics, ResourceShortage};
 use kvserver::service::{ClusterLimits, MapJson, NodeStatus};
 use service_cli::Remedy;
 use service_cli::terminal::human_bytes;
@@ -170,12 +170,12 @@ fn room(status: &NodeStatus) -> Finding {
         let left = human_bytes(room.room_bytes.saturating_sub(room.needed_bytes));
         saw += &format!(", and has {left} of disk left for new data");
     }
-    match Shortage::of(status) {
-        Some(Shortage::RefusesData(reasons)) => {
+    match ResourceShortage::from_status(status) {
+        Some(ResourceShortage::RefusesData(reasons)) => {
             let advice = "delete keys, or give the node more: it resumes accepting writes automatically";
             Finding::bad("room", format!("n{node} takes no new data: {}", reasons.join("; ")), advice)
         }
-        Some(Shortage::DiskLow(_)) => {
+        Some(ResourceShortage::DiskLow(_)) => {
             Finding::warning("room", saw, "make room on the disk before new data is refused")
         }
         None => Finding::ok("room", saw),
@@ -263,7 +263,7 @@ fn told(values: &BTreeMap<String, Vec<u64>>) -> String {
 mod tests {
     use super::super::finding::Level;
     use super::*;
-    use kvserver::service::DiskRoomStatus;
+    use kvserver::service::DiskSpaceStatus;
     use service_cli::cause::Cause;
 
     fn answers(ms: i64, page: &str) -> Answers {
@@ -300,7 +300,7 @@ mod tests {
     /// A full or nearly full node, a slow disk and few free descriptors are each reported with advice.
     #[test]
     fn what_a_node_lacks() {
-        let disk_room = Some(DiskRoomStatus { room_bytes: 9, needed_bytes: 5, total_bytes: 99, low: true });
+        let disk_room = Some(DiskSpaceStatus { room_bytes: 9, needed_bytes: 5, total_bytes: 99, low: true });
         let low = NodeStatus { id: 1, disk_room, ..NodeStatus::default() };
         let full = NodeStatus { refuses_data: vec!["disk is full".into()], ..low.clone() };
         assert_eq!((room(&low).level, room(&full).level), (Level::Warning, Level::Bad));

@@ -8,7 +8,7 @@ use crate::admin::{self, AdminArgs, Asking};
 use crate::backup;
 use crate::space::command_for;
 use client::Client;
-use kvserver::service::{ChangedJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
+use kvserver::service::{MapChangeJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
 use serde_json::json;
 use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::{Failure, Nodes};
@@ -79,7 +79,7 @@ impl Spaces {
     /// If the removal is not confirmed.
     pub(super) async fn end(&self) -> Result<(), Failure> {
         let removal = Asking::delete(format!("/v1/spaces/{}", note::SPACE));
-        let Err(failure) = admin::fetch::<ChangedJson>(&self.admin, removal).await else { return Ok(()) };
+        let Err(failure) = admin::fetch::<MapChangeJson>(&self.admin, removal).await else { return Ok(()) };
         // It may be gone though the answer was lost.
         match self.listed().await {
             Ok(there) if named(&there, note::SPACE).is_none() => Ok(()),
@@ -141,7 +141,7 @@ impl Spaces {
 /// Creates a space without rules.
 pub(super) async fn add(admin: &AdminArgs, name: &str) -> Result<(), Failure> {
     let new = NewSpaceJson { name: name.to_owned(), ..NewSpaceJson::default() };
-    match admin::fetch::<ChangedJson>(admin, Asking::post("/v1/spaces", json!(new))).await {
+    match admin::fetch::<MapChangeJson>(admin, Asking::post("/v1/spaces", json!(new))).await {
         Ok(_) => Ok(()),
         // A service may have done so meanwhile, or another restore.
         Err(_) => rule(admin, &open(name)).await,
@@ -151,7 +151,7 @@ pub(super) async fn add(admin: &AdminArgs, name: &str) -> Result<(), Failure> {
 /// Sets a space's limits and access.
 async fn rule(admin: &AdminArgs, space: &SpaceJson) -> Result<(), Failure> {
     let asking = Asking::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
-    admin::fetch::<ChangedJson>(admin, asking).await.map(drop)
+    admin::fetch::<MapChangeJson>(admin, asking).await.map(drop)
 }
 
 fn rules_of(space: &SpaceJson) -> SpaceChangeJson {

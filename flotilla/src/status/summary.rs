@@ -2,7 +2,7 @@
 
 use super::survey::{Report, Survey};
 use cluster_health::status::{MoveStatus, NodeStatus, Role};
-use cluster_health::{ClusterHealth, GroupHealth, GroupState, ReplicaHealth, Shortage};
+use cluster_health::{ClusterHealth, GroupHealth, GroupState, ReplicaHealth, ResourceShortage};
 use kvserver::service::SpaceJson;
 use serde::Serialize;
 use service_cli::terminal::{human_bytes, human_time, table};
@@ -79,12 +79,12 @@ pub(crate) fn group_names(groups: &[u64]) -> String {
     if names.is_empty() { "-".into() } else { names.join(" ") }
 }
 
-fn shortage_lines((node, shortage): (&u64, &Shortage)) -> String {
+fn shortage_lines((node, shortage): (&u64, &ResourceShortage)) -> String {
     match shortage {
-        Shortage::RefusesData(reasons) => {
+        ResourceShortage::RefusesData(reasons) => {
             reasons.iter().map(|why| format!("n{node} takes no new data: {why}\n")).collect()
         }
-        Shortage::DiskLow(room) => {
+        ResourceShortage::DiskLow(room) => {
             let [left, needed, total] =
                 [room.room_bytes, room.needed_bytes, room.total_bytes].map(human_bytes);
             format!(
@@ -170,7 +170,7 @@ fn status_row(address: &str, status: &NodeStatus) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster_health::status::{ClusterGroup, ClusterView, DiskRoomStatus, FollowerStatus, GroupStatus};
+    use cluster_health::status::{ClusterGroup, ClusterView, DiskSpaceStatus, FollowerStatus, GroupStatus};
 
     const CONTROLLER: u64 = 0;
 
@@ -233,7 +233,7 @@ mod tests {
     fn nodes_that_are_short_of_something() {
         let mut reports = vec![report(1, Role::Leader, 7, Some(1)), report(2, Role::Follower, 7, Some(1))];
         let room =
-            DiskRoomStatus { room_bytes: 90 << 20, needed_bytes: 80 << 20, total_bytes: 1 << 30, low: true };
+            DiskSpaceStatus { room_bytes: 90 << 20, needed_bytes: 80 << 20, total_bytes: 1 << 30, low: true };
         for report in &mut reports {
             report.status.as_mut().expect("it answers").disk_room = Some(room);
         }
@@ -312,7 +312,7 @@ mod tests {
         };
         let heard = summary(vec![unreachable(1), follower(Some(200)), unreachable(3)]);
         assert!(heard.health.all_serve() && heard.to_text().contains("serving  n1"), "{heard:?}");
-        for lag_ms in [None, Some(GroupHealth::HEARSAY_MS_MAX + 1)] {
+        for lag_ms in [None, Some(GroupHealth::INDIRECT_LEADER_AGE_MS_MAX + 1)] {
             assert!(!summary(vec![unreachable(1), follower(lag_ms)]).health.all_serve());
         }
         let denied = summary(vec![report(1, Role::Follower, 7, None), follower(Some(200))]);

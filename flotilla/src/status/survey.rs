@@ -45,7 +45,10 @@ pub(crate) struct Report {
 
 impl Survey {
     pub(crate) fn health(&self) -> ClusterHealth {
-        ClusterHealth::of(self.statuses(), self.cluster.groups.iter().map(|it| (it.id, &it.replicas[..])))
+        ClusterHealth::from_statuses(
+            self.statuses(),
+            self.cluster.groups.iter().map(|it| (it.id, &it.replicas[..])),
+        )
     }
 
     pub(crate) fn statuses(&self) -> impl Iterator<Item = &NodeStatus> {

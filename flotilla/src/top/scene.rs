@@ -120,7 +120,7 @@ impl Scene {
             let (earlier, metrics) = (before.metrics.get(&id), after.metrics.get(&id)?);
             // Ignore what a node counted before it was first sampled.
             let earlier = earlier.unwrap_or(metrics);
-            let requests = metrics.requests().since(&earlier.requests());
+            let requests = metrics.request_latencies().since(&earlier.request_latencies());
             all.merge(&requests);
             Node::between(report, Load::of(&requests, seconds), (earlier, metrics), seconds)
         });

@@ -13,7 +13,7 @@ use crate::http::problem;
 use crate::http::response::Response;
 use crate::http::state::{GRACE, ServerState};
 use crate::http::target::QueryParams;
-use crate::service::{ChangedJson, PlanJson, PlannedMoveJson};
+use crate::service::{MapChangeJson, MovePlanJson, PlannedMoveJson};
 use http_routes::{Parameter, Problem, ResponseDoc, RouteDoc, etag};
 use hyper::header::ETAG;
 use proto::request::{Operation, Request};
@@ -43,7 +43,7 @@ pub(super) const IF_EPOCH: Parameter = Parameter::header(
 /// The documentation that all changes of the map share.
 pub(super) fn change_doc(id: &'static str, summary: &'static str) -> RouteDoc {
     let changed =
-        ResponseDoc::json::<ChangedJson>(200, "The change is in effect.").headers(&[headers::EPOCH]);
+        ResponseDoc::json::<MapChangeJson>(200, "The change is in effect.").headers(&[headers::EPOCH]);
     RouteDoc::new(id, summary)
         .parameters(&[IF_EPOCH, TIMEOUT])
         .responses(&[changed, MAP_CONFLICT])
@@ -99,7 +99,7 @@ impl<'a> MapChangeRequest<'a> {
             }
             ControllerReply::Done { .. } | ControllerReply::SpaceAdded { .. } => None,
         };
-        Ok(json_with_epoch(epoch, &ChangedJson { epoch: epoch.0, groups }))
+        Ok(json_with_epoch(epoch, &MapChangeJson { epoch: epoch.0, groups }))
     }
 
     /// Asks the controller which moves the change would cause.
@@ -108,7 +108,7 @@ impl<'a> MapChangeRequest<'a> {
         let asking = self.server.service.plan(self.expect, change, deadline);
         let plan = await_controller(deadline, asking, FailureOutcome::None).await?;
         let moves = plan.moves.iter().map(PlannedMoveJson::from).collect();
-        Ok(json_with_epoch(plan.epoch, &PlanJson { epoch: plan.epoch.0, moves }))
+        Ok(json_with_epoch(plan.epoch, &MovePlanJson { epoch: plan.epoch.0, moves }))
     }
 }
 

@@ -5,7 +5,7 @@ use crate::api::headers;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
-use crate::service::PlanJson;
+use crate::service::MovePlanJson;
 use crate::whole::whole_or_null;
 use http_routes::Permission::Cluster;
 use http_routes::{BodyContent, Problem, ResponseDoc};
@@ -23,7 +23,7 @@ pub(super) fn routes() -> Vec<Route> {
                 .details("Either `add_groups` or `remove_group`.")
                 .body(BodyContent::request::<MovePlanRequest>())
                 .responses(&[
-                    ResponseDoc::json::<PlanJson>(200, "The moves, by shard.").headers(&[headers::EPOCH])
+                    ResponseDoc::json::<MovePlanJson>(200, "The moves, by shard.").headers(&[headers::EPOCH])
                 ]),
         ),
     ]

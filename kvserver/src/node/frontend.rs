@@ -11,9 +11,10 @@ use crate::replica::{self, Replica};
 use crate::routing::router::Router;
 use crate::routing::stamps::StampAllocator;
 use crate::service::{
-    ClusterGroup, ClusterLimits, ClusterNode, ClusterView, DiskRoomStatus, EndedMoveStatus, ExtraMetricsHook,
-    FollowerStatus, GroupStatus, LeaseStatus, MetricKind, MetricsText, MoveStatus, NodeStatus, Role, Service,
-    SnapshotStatus, SpacesJson, TransferError, UpgradeJson, WatchStatus, WatchTarget,
+    ClusterGroup, ClusterLimits, ClusterNode, ClusterView, DiskSpaceStatus, EndedMoveStatus,
+    ExtraMetricsHook, FollowerStatus, GroupStatus, LeaseStatus, MetricKind, MetricsText, MoveStatus,
+    NodeStatus, Role, Service, SnapshotStatus, SpacesJson, TransferError, UpgradeJson, WatchStatus,
+    WatchTarget,
 };
 use crate::startup::voter_readiness::VoterReadiness;
 use crate::transactions::ShardClient;
@@ -432,8 +433,8 @@ pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn disk_room_status(room: DiskHeadroom) -> DiskRoomStatus {
-    DiskRoomStatus {
+fn disk_room_status(room: DiskHeadroom) -> DiskSpaceStatus {
+    DiskSpaceStatus {
         room_bytes: room.space.room(),
         needed_bytes: room.needed,
         total_bytes: room.space.total,

@@ -3,7 +3,7 @@
 
 use cluster_health::map::{GroupJson, MapJson};
 use cluster_health::status::{NodeStatus, Role};
-use cluster_health::{ClusterHealth, GroupHealth, ReplicaHealth, Shortage};
+use cluster_health::{ClusterHealth, GroupHealth, ReplicaHealth, ResourceShortage};
 use proto::{GroupId, NodeId};
 use service_host::{NodeState, PlaygroundNode};
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub(crate) struct Fleet {
     /// Data groups by id, then the controller.
     pub(crate) groups: Vec<Group>,
     /// By node.
-    pub(crate) shortages: BTreeMap<u64, Shortage>,
+    pub(crate) shortages: BTreeMap<u64, ResourceShortage>,
 }
 
 /// A node.
@@ -90,7 +90,8 @@ impl Fleet {
         let nodes: Vec<Node> = nodes.collect();
         let members = || map.groups.iter().chain(&map.controller);
         let statuses = nodes.iter().filter_map(|node| node.report.as_deref());
-        let health = ClusterHealth::of(statuses, members().map(|group| (group.id, &group.replicas[..])));
+        let health =
+            ClusterHealth::from_statuses(statuses, members().map(|group| (group.id, &group.replicas[..])));
         let groups = members().filter_map(|members| {
             Some(Group::new(health.groups.iter().find(|group| group.id == members.id)?, members, &nodes))
         });

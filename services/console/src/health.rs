@@ -3,7 +3,7 @@
 
 use crate::figures;
 use crate::fleet::{Fleet, Group};
-use cluster_health::Shortage;
+use cluster_health::ResourceShortage;
 use proto::GroupId;
 
 /// More names than this are counted instead.
@@ -80,13 +80,14 @@ fn absent(fleet: &Fleet) -> Option<Health> {
 }
 
 fn short(fleet: &Fleet) -> Option<Health> {
-    let is_warning = |(_, shortage): &(&u64, &Shortage)| matches!(shortage, Shortage::DiskLow(_));
+    let is_warning =
+        |(_, shortage): &(&u64, &ResourceShortage)| matches!(shortage, ResourceShortage::DiskLow(_));
     Some(match fleet.shortages.iter().min_by_key(is_warning)? {
-        (node, Shortage::RefusesData(reasons)) => Health::stopped(
+        (node, ResourceShortage::RefusesData(reasons)) => Health::stopped(
             format!("Node {node} takes no new data."),
             format!("Reads and deletes go on: {}.", reasons[0]),
         ),
-        (node, Shortage::DiskLow(room)) => Health {
+        (node, ResourceShortage::DiskLow(room)) => Health {
             trouble: Some(format!("Node {node} runs out of disk.")),
             rest: "All groups serve.".into(),
             meaning: format!(

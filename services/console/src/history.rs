@@ -80,7 +80,7 @@ mod tests {
 
     fn answered(count: u64) -> Histogram {
         let series = "flotilla_http_request_seconds_bucket{route=\"/v1/kv\",le=\"+Inf\"}";
-        cluster_health::Metrics::parse(&format!("{series} {count}\n")).requests()
+        cluster_health::Metrics::parse(&format!("{series} {count}\n")).request_latencies()
     }
 
     /// A point is the sum over the nodes that answer; a gap in looking makes no point, and old points go.

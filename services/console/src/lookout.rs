@@ -224,7 +224,7 @@ async fn look(reader: &HostReader, map: &MapJson, subject: Subject) -> Option<Si
     Some(match subject {
         Subject::Map => Sight::Map(reader.first_map(addresses(&reader.0, map).await?).await?),
         Subject::Status(node) => Sight::Status(reader.status(address(node)?).await.ok()?),
-        Subject::Traffic(node) => Sight::Traffic(reader.metrics(address(node)?).await?.requests()),
+        Subject::Traffic(node) => Sight::Traffic(reader.metrics(address(node)?).await?.request_latencies()),
     })
 }
 

@@ -5,7 +5,7 @@ use crate::health::Health;
 use crate::lookout::Scene;
 use crate::writer::{self, Strokes, WINDOW_MS};
 use crate::{chart, figures};
-use cluster_health::Shortage;
+use cluster_health::ResourceShortage;
 use maud::{Markup, html};
 use proto::{GroupId, NodeId, shard_of};
 use service_host::NodeState;
@@ -177,7 +177,7 @@ fn head(fleet: &Fleet, node: &Node, own: NodeId) -> Markup {
     // Long addresses wrap before the port.
     let (host, port) = node.http.rsplit_once(':').unwrap_or((node.http.as_str(), ""));
     let address = html! { (host) wbr; ":" (port) };
-    let refuses_data = matches!(fleet.shortages.get(&node.id.0), Some(Shortage::RefusesData(_)));
+    let refuses_data = matches!(fleet.shortages.get(&node.id.0), Some(ResourceShortage::RefusesData(_)));
     let shortage = refuses_data.then_some("takes no new data");
     html! {
         span.name { "node " (node.id.0) }
