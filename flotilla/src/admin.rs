@@ -32,13 +32,13 @@ const GRACE: Duration = Duration::from_secs(2);
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Poll interval while waiting.
-const WAIT_PACE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Error code for a request about a future epoch.
 const EPOCH_AHEAD: &str = "epoch_ahead";
 
 /// Maximum response size.
-const ANSWER_BYTES_MAX: u64 = 16 << 20;
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 /// Connection and output options.
 #[derive(Debug, clap::Args)]
@@ -58,7 +58,7 @@ pub(crate) struct AdminArgs {
 
 impl AdminArgs {
     /// Arguments for another command's requests to `nodes`.
-    pub(crate) fn asking(nodes: Nodes, timeout: Duration) -> Self {
+    pub(crate) fn for_nodes(nodes: Nodes, timeout: Duration) -> Self {
         Self { nodes, output: OutputFormat::Text, timeout, expect: None }
     }
 
@@ -78,14 +78,14 @@ pub(crate) struct AdminCommand<C: clap::Subcommand> {
     pub(crate) command: C,
 }
 
-pub(crate) struct Asking {
+pub(crate) struct AdminRequest {
     method: Method,
     path: String,
     query: String,
     body: Option<Value>,
 }
 
-impl Asking {
+impl AdminRequest {
     pub(crate) fn get(path: impl Into<String>) -> Self {
         Self { method: Method::GET, path: path.into(), query: String::new(), body: None }
     }
@@ -99,7 +99,7 @@ impl Asking {
     }
 
     /// Adds a query parameter.
-    pub(crate) fn with(self, name: &str, value: impl Display) -> Self {
+    pub(crate) fn with_param(self, name: &str, value: impl Display) -> Self {
         Self { query: format!("{}&{name}={value}", self.query), ..self }
     }
 
@@ -109,33 +109,42 @@ impl Asking {
 }
 
 /// Sends the request to the first reachable node and prints the response as `text` or JSON.
-pub(crate) async fn ask<T: DeserializeOwned>(
+pub(crate) async fn request_and_print<T: DeserializeOwned>(
     args: &AdminArgs,
-    asking: Asking,
+    asking: AdminRequest,
     text: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
     let answer = send(args, &asking).await?;
-    show(args, &answer, || Ok(text(&told(&asking, &answer)?)))
+    print_response(args, &answer, || Ok(text(&parse_response(&asking, &answer)?)))
 }
 
 /// Returns the response of the first reachable node.
-pub(crate) async fn fetch<T: DeserializeOwned>(args: &AdminArgs, asking: Asking) -> Result<T, Failure> {
-    told(&asking, &send(args, &asking).await?)
+pub(crate) async fn fetch<T: DeserializeOwned>(args: &AdminArgs, asking: AdminRequest) -> Result<T, Failure> {
+    parse_response(&asking, &send(args, &asking).await?)
 }
 
 /// Sends a request whose response is empty, and prints `done`.
-pub(crate) async fn ask_for_nothing(args: &AdminArgs, asking: Asking, done: &str) -> Result<(), Failure> {
+pub(crate) async fn request_and_confirm(
+    args: &AdminArgs,
+    asking: AdminRequest,
+    done: &str,
+) -> Result<(), Failure> {
     send(args, &asking).await?;
-    show(args, "{}", || Ok(format!("{done}\n")))
+    print_response(args, "{}", || Ok(format!("{done}\n")))
 }
 
 /// Requests a map change, and prints `done` with the new epoch.
-pub(crate) async fn change(args: &AdminArgs, asking: Asking, done: &str) -> Result<(), Failure> {
-    ask(args, asking, |changed: &MapChangeJson| format!("{done} (epoch {})\n", changed.epoch)).await
+pub(crate) async fn request_map_change(
+    args: &AdminArgs,
+    asking: AdminRequest,
+    done: &str,
+) -> Result<(), Failure> {
+    request_and_print(args, asking, |changed: &MapChangeJson| format!("{done} (epoch {})\n", changed.epoch))
+        .await
 }
 
 /// Prints `json` or its text form.
-pub(crate) fn show(
+pub(crate) fn print_response(
     args: &AdminArgs,
     json: &str,
     text: impl FnOnce() -> Result<String, Failure>,
@@ -148,17 +157,17 @@ pub(crate) fn show(
 
 /// Polls until `missing` reports no unmet condition and the controller has no later map: a node may lag behind the awaited
 /// change. Reads are retried after any failure until the deadline.
-pub(crate) async fn wait(
+pub(crate) async fn wait_for_map(
     args: &AdminArgs,
     time_max: Duration,
     missing: impl Fn(&MapJson) -> Option<String>,
 ) -> Result<MapJson, Failure> {
     let timed_out = |why| format!("it has not come to that in {} s: {why}", time_max.as_secs());
-    wait_or(args, time_max, missing, timed_out).await
+    wait_for_map_or(args, time_max, missing, timed_out).await
 }
 
-/// Like [`wait`]; `timed_out` builds the error from the last unmet condition.
-pub(crate) async fn wait_or(
+/// Like [`wait_for_map`]; `timed_out` builds the error from the last unmet condition.
+pub(crate) async fn wait_for_map_or(
     args: &AdminArgs,
     time_max: Duration,
     missing: impl Fn(&MapJson) -> Option<String>,
@@ -167,9 +176,9 @@ pub(crate) async fn wait_or(
     let until = Instant::now() + time_max;
     loop {
         let check = async {
-            let map: MapJson = fetch(args, Asking::get("/v1/cluster/map")).await?;
+            let map: MapJson = fetch(args, AdminRequest::get("/v1/cluster/map")).await?;
             let why = match missing(&map) {
-                None if !later_map(args, map.shard_map.epoch).await? => return Ok(map),
+                None if !has_later_map(args, map.shard_map.epoch).await? => return Ok(map),
                 None => "the node is behind the controller's map".to_owned(),
                 Some(why) => why,
             };
@@ -182,37 +191,38 @@ pub(crate) async fn wait_or(
         if Instant::now() >= until {
             return Err(Failure::Failed(timed_out(why)));
         }
-        sleep(WAIT_PACE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Whether the controller's map is past `epoch`. The controller rejects requests for future epochs.
-async fn later_map(args: &AdminArgs, epoch: u64) -> Result<bool, Failure> {
-    let asking = Asking::get("/v1/cluster/map").with("epoch", epoch.saturating_add(1));
-    match exchange(args, &asking).await? {
-        Told::Answer(_) => Ok(true),
-        Told::Refusal { code, .. } if code == EPOCH_AHEAD => Ok(false),
-        Told::Refusal { failure, .. } => Err(failure),
+async fn has_later_map(args: &AdminArgs, epoch: u64) -> Result<bool, Failure> {
+    let asking = AdminRequest::get("/v1/cluster/map").with_param("epoch", epoch.saturating_add(1));
+    match send_to_first_reachable(args, &asking).await? {
+        AdminResponse::Success(_) => Ok(true),
+        AdminResponse::Rejection { code, .. } if code == EPOCH_AHEAD => Ok(false),
+        AdminResponse::Rejection { failure, .. } => Err(failure),
     }
 }
 
-fn told<T: DeserializeOwned>(asking: &Asking, answer: &str) -> Result<T, Failure> {
-    serde_json::from_str(answer).map_err(|error| unknown(asking, format!("invalid response: {error}")))
+fn parse_response<T: DeserializeOwned>(asking: &AdminRequest, answer: &str) -> Result<T, Failure> {
+    serde_json::from_str(answer)
+        .map_err(|error| unknown_outcome(asking, format!("invalid response: {error}")))
 }
 
-async fn send(args: &AdminArgs, asking: &Asking) -> Result<String, Failure> {
-    match exchange(args, asking).await? {
-        Told::Answer(body) => Ok(body),
-        Told::Refusal { failure, .. } => Err(failure),
+async fn send(args: &AdminArgs, asking: &AdminRequest) -> Result<String, Failure> {
+    match send_to_first_reachable(args, asking).await? {
+        AdminResponse::Success(body) => Ok(body),
+        AdminResponse::Rejection { failure, .. } => Err(failure),
     }
 }
 
-enum Told {
-    Answer(String),
-    Refusal { code: String, failure: Failure },
+enum AdminResponse {
+    Success(String),
+    Rejection { code: String, failure: Failure },
 }
 
-async fn exchange(args: &AdminArgs, asking: &Asking) -> Result<Told, Failure> {
+async fn send_to_first_reachable(args: &AdminArgs, asking: &AdminRequest) -> Result<AdminResponse, Failure> {
     if args.expect.is_some() && asking.method == Method::GET {
         return Err(Failure::Usage("--expect applies only to commands that change the map".into()));
     }
@@ -233,13 +243,13 @@ async fn exchange(args: &AdminArgs, asking: &Asking) -> Result<Told, Failure> {
         if let Some(body) = &asking.body {
             request = request.header("content-type", "application/json").body(body.to_string());
         }
-        match patiently(&node, args.timeout, request.send()).await {
-            Ok(response) => return answer(asking, &node, response).await,
+        match warn_if_slow(&node, args.timeout, request.send()).await {
+            Ok(response) => return read_response(asking, &node, response).await,
             Err(error) => match Cause::misfit(&http, &node, &error).await {
                 // The node could not parse the request.
                 Some(cause) => return Err(Failure::Failed(format!("{node}: {}", cause.advised()))),
                 None if error.is_connect() => unreached.push(format!("{node}: {}", cause::chain(error))),
-                None => return Err(unknown(asking, format!("{node}: {}", cause::chain(error)))),
+                None => return Err(unknown_outcome(asking, format!("{node}: {}", cause::chain(error)))),
             },
         }
     }
@@ -247,7 +257,7 @@ async fn exchange(args: &AdminArgs, asking: &Asking) -> Result<Told, Failure> {
 }
 
 /// Warns on stderr if the node is slow to respond.
-async fn patiently<T>(node: &str, time_max: Duration, asked: impl Future<Output = T>) -> T {
+async fn warn_if_slow<T>(node: &str, time_max: Duration, asked: impl Future<Output = T>) -> T {
     let mut asked = pin!(asked);
     match timeout(NOTICE, &mut asked).await {
         Ok(answer) => answer,
@@ -258,15 +268,19 @@ async fn patiently<T>(node: &str, time_max: Duration, asked: impl Future<Output 
     }
 }
 
-async fn answer(asking: &Asking, node: &str, response: reqwest::Response) -> Result<Told, Failure> {
+async fn read_response(
+    asking: &AdminRequest,
+    node: &str,
+    response: reqwest::Response,
+) -> Result<AdminResponse, Failure> {
     let status = response.status();
     let is_empty = status == StatusCode::NO_CONTENT;
-    if !is_empty && response.content_length().is_none_or(|length| length > ANSWER_BYTES_MAX) {
-        return Err(unknown(asking, format!("answered {status} with too long a body")));
+    if !is_empty && response.content_length().is_none_or(|length| length > RESPONSE_BYTES_MAX) {
+        return Err(unknown_outcome(asking, format!("answered {status} with too long a body")));
     }
-    let body = response.text().await.map_err(|error| unknown(asking, cause::chain(error)))?;
+    let body = response.text().await.map_err(|error| unknown_outcome(asking, cause::chain(error)))?;
     if status.is_success() {
-        return Ok(Told::Answer(body));
+        return Ok(AdminResponse::Success(body));
     }
     if let Some(cause) = Cause::https_required(status, body.as_bytes()) {
         return Err(Failure::Failed(format!("{node}: {}", cause.advised())));
@@ -277,14 +291,14 @@ async fn answer(asking: &Asking, node: &str, response: reqwest::Response) -> Res
     let failure = match problem["outcome"].as_str() {
         Some("none") if status == StatusCode::BAD_REQUEST => Failure::Usage(detail),
         Some("none") => Failure::Failed(detail),
-        _ => unknown(asking, format!("answered {status}: {detail}")),
+        _ => unknown_outcome(asking, format!("answered {status}: {detail}")),
     };
     let code = problem["code"].as_str().unwrap_or_default().to_owned();
-    Ok(Told::Refusal { code, failure })
+    Ok(AdminResponse::Rejection { code, failure })
 }
 
 /// Only a change can have an unknown outcome; a read just fails.
-fn unknown(asking: &Asking, why: String) -> Failure {
+fn unknown_outcome(asking: &AdminRequest, why: String) -> Failure {
     let changes = asking.method != Method::GET && !asking.path.ends_with("/plan");
     match changes {
         true => Failure::Unknown(format!("the change may or may not have happened: {why}")),
@@ -312,7 +326,8 @@ mod tests {
         });
         let timeout = Duration::from_secs(60);
         let args = AdminArgs { nodes: node.into(), output: OutputFormat::Text, timeout, expect: None };
-        let failure = send(&args, &Asking::delete("/v1/cluster/groups/1")).await.expect_err("it is refused");
+        let failure =
+            send(&args, &AdminRequest::delete("/v1/cluster/groups/1")).await.expect_err("it is refused");
         assert!(answering.await.expect("it answers") > 0);
         assert_eq!(failure.to_string(), "it will not do");
         failure
@@ -328,9 +343,10 @@ mod tests {
     /// Only a change can be of unknown outcome.
     #[test]
     fn outcomes() {
-        let of = |asking: Asking| matches!(unknown(&asking, "lost".into()), Failure::Unknown(_));
-        assert!(of(Asking::delete("/v1/cluster/groups/1")));
-        assert!(!of(Asking::get("/v1/cluster/map")));
-        assert!(!of(Asking::post("/v1/cluster/plan", None)));
+        let of =
+            |asking: AdminRequest| matches!(unknown_outcome(&asking, "lost".into()), Failure::Unknown(_));
+        assert!(of(AdminRequest::delete("/v1/cluster/groups/1")));
+        assert!(!of(AdminRequest::get("/v1/cluster/map")));
+        assert!(!of(AdminRequest::post("/v1/cluster/plan", None)));
     }
 }

@@ -22,22 +22,22 @@ mod spool;
 #[cfg(test)]
 mod tests;
 
-use crate::kv::progress::bar;
-use base::Base;
+use crate::kv::progress::progress_bar;
+use base::BaseBackup;
 use clap::{Args, Subcommand};
 use client::{Client, Cluster};
-use copying::{Copied, Copying, Moment};
-pub(crate) use entry::{Entry, Place, Stay, Thing};
-use folding::Total;
-pub(crate) use group::random;
-use keeping::Shelf;
+use copying::{ClusterCopier, ClusterSnapshot, SnapshotMetadata};
+pub(crate) use entry::{BackupEntry, BackupKeyExpiry, BackupValue, EntrySortKey};
+use folding::BackupTotals;
+pub(crate) use group::random_u64;
+use keeping::BackupFolder;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::Backup;
-use manifest::{BackupPosition, Draft, Manifest};
-pub(crate) use merge::Entries;
-use merge::Merge;
-use pace::Pace;
-use parts::{PartReader, Written};
+use manifest::{BackupPosition, Manifest, PartialBackup};
+use merge::EntryMerger;
+pub(crate) use merge::SortedEntrySource;
+use pace::ByteThrottle;
+use parts::{PartChecksum, PartReader};
 use raftstore::{Clock, SystemClock};
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::json;
@@ -51,7 +51,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
-const ASK_TIME: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The command's `nice` value. Not higher, because writes wait while it copies the last changes.
 const NICENESS: i32 = 10;
@@ -103,11 +103,11 @@ pub(crate) struct BackupArgs {
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<BackupCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum BackupCommand {
     /// Verify a backup and those it builds on, and list damaged or missing files
     Check {
         /// The backup's folder
@@ -125,7 +125,7 @@ fn parse_rate(text: &str) -> Result<u64, String> {
 }
 
 /// Lowers the CPU priority in favour of local nodes. Threads inherit it, so call this before starting the runtime.
-pub(crate) fn step_back() {
+pub(crate) fn lower_priority() {
     let lowered = getpriority_process(None).and_then(|niceness| match niceness < NICENESS {
         true => setpriority_process(None, NICENESS),
         false => Ok(()),
@@ -140,8 +140,8 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let work = async {
         match (&args.command, &args.folder) {
-            (Some(Command::Check { folder }), _) => check(folder, args.output).await,
-            (Some(Command::List { folder }), _) => listing::print(folder, args.output),
+            (Some(BackupCommand::Check { folder }), _) => check_backup(folder, args.output).await,
+            (Some(BackupCommand::List { folder }), _) => listing::print_backups(folder, args.output),
             (None, Some(folder)) => back_up(&args, folder).await,
             (None, None) => unreachable!("clap demands a folder"),
         }
@@ -174,24 +174,24 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
     if is_since_last && !args.dated {
         return Err(Failure::Usage("--since last is for --dated; ./last is a folder of that name".into()));
     }
-    let named = args.since.as_deref().filter(|_| !is_since_last).map(Base::named).transpose()?;
+    let named = args.since.as_deref().filter(|_| !is_since_last).map(BaseBackup::open_named).transpose()?;
     // Before the cluster is asked, so that a folder that exists is reported at once.
-    let undated = (!args.dated).then(|| Draft::new(folder)).transpose()?;
-    let (source, shelf) = (SourceCluster::connect(&args.nodes).await?, Shelf::of(folder, args.keep));
+    let undated = (!args.dated).then(|| PartialBackup::new(folder)).transpose()?;
+    let (source, shelf) = (SourceCluster::connect(&args.nodes).await?, BackupFolder::new(folder, args.keep));
     let (draft, position, base) = match undated {
         Some(draft) => (draft, None, named),
         None => {
             let now_ms = SystemClock.now_ms().saturating_add_signed(source.clock_offset_ms);
-            let draft = Draft::new(&shelf.new_place(now_ms)?)?;
+            let draft = PartialBackup::new(&shelf.new_backup_path(now_ms)?)?;
             let timeline = shelf.timeline(now_ms)?;
-            let base = if is_since_last { shelf.to_build_on(&timeline) } else { named };
+            let base = if is_since_last { shelf.choose_base(&timeline) } else { named };
             (draft, Some(timeline.next_position()), base)
         }
     };
-    let place = draft.place().to_owned();
-    let manifest = make(args, source, draft, position, base).await?;
+    let place = draft.final_path().to_owned();
+    let manifest = create_backup(args, source, draft, position, base).await?;
     if args.dated {
-        shelf.tidy(&place)?;
+        shelf.prune(&place)?;
     }
     let Manifest { keys, bytes, .. } = manifest;
     let text = format!("{keys} keys, {}: {}", human_bytes(bytes), place.display());
@@ -199,21 +199,21 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
 }
 
 /// Writes everything that `base` lacks to `draft`, and completes it.
-async fn make(
+async fn create_backup(
     args: &BackupArgs,
     source: SourceCluster,
-    mut draft: Draft,
+    mut draft: PartialBackup,
     position: Option<BackupPosition>,
-    base: Option<Base>,
+    base: Option<BaseBackup>,
 ) -> Result<Manifest, Failure> {
     let SourceCluster { client, cluster, clock_offset_ms } = source;
     let mut base = match base {
-        Some(base) => base.fit_for(cluster.shards)?,
+        Some(base) => base.check_compatible(cluster.shards)?,
         None => None,
     };
-    let progress = bar(Some(0), "bytes");
-    let copying = Copying {
-        client: &client.with_deadline(ASK_TIME)?,
+    let progress = progress_bar(Some(0), "bytes");
+    let copying = ClusterCopier {
+        client: &client.with_deadline(REQUEST_TIMEOUT)?,
         nodes: &args.nodes,
         shards: cluster.shards,
         folder: draft.folder(),
@@ -223,21 +223,22 @@ async fn make(
     let mut copied = copying.run().await?;
     copied.moment.taken_ms = copied.moment.taken_ms.saturating_add_signed(clock_offset_ms);
     progress.set_message("writing");
-    let mut pace = Pace::new(args.rate.unwrap_or(pace::PER_SECOND));
+    let mut pace = ByteThrottle::new(args.rate.unwrap_or(pace::PER_SECOND));
     let step = async |written: u64| {
         progress.tick();
-        pace.after(written).await;
+        pace.throttle(written).await;
     };
-    let (Total { keys, bytes }, parts) = write(&mut copied, &mut base, &mut draft, step).await?;
-    let Moment { taken_ms, listed: spaces, .. } = copied.moment;
+    let (BackupTotals { keys, bytes }, parts) =
+        write_backup(&mut copied, &mut base, &mut draft, step).await?;
+    let SnapshotMetadata { taken_ms, listed: spaces, .. } = copied.moment;
     let manifest = Manifest {
         format: manifest::FORMAT,
-        id: format!("{:016x}{:016x}", random(), random()),
+        id: format!("{:016x}{:016x}", random_u64(), random_u64()),
         cluster: cluster.name,
         shards: cluster.shards,
         taken_ms,
-        taken: keeping::time(taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,
-        since: base.as_ref().map(|base| base.since(draft.place())).transpose()?,
+        taken: keeping::format_utc(taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,
+        since: base.as_ref().map(|base| base.reference_from(draft.final_path())).transpose()?,
         keys,
         bytes,
         spaces,
@@ -251,20 +252,20 @@ async fn make(
 
 /// Writes the copy, omitting what `base` holds. Falls back to a full backup if `base` is damaged and optional. `step`
 /// periodically receives the bytes written since its last call.
-async fn write(
-    copied: &mut Copied,
-    base: &mut Option<Base>,
-    draft: &mut Draft,
+async fn write_backup(
+    copied: &mut ClusterSnapshot,
+    base: &mut Option<BaseBackup>,
+    draft: &mut PartialBackup,
     mut step: impl AsyncFnMut(u64),
-) -> Result<(Total, Vec<Written>), Failure> {
+) -> Result<(BackupTotals, Vec<PartChecksum>), Failure> {
     loop {
-        let chain = base.as_ref().map_or(&[][..], Base::chain);
-        let failure = match folding::write(copied, chain, draft.folder(), &mut step).await {
+        let chain = base.as_ref().map_or(&[][..], BaseBackup::chain);
+        let failure = match folding::write_entries(copied, chain, draft.folder(), &mut step).await {
             Ok(written) => return Ok(written),
             Err(failure) => failure,
         };
         match base.take() {
-            Some(base) => base.give_up(failure).await?,
+            Some(base) => base.fall_back_to_full(failure).await?,
             None => return Err(failure),
         }
         draft.start_over()?;
@@ -272,16 +273,16 @@ async fn write(
 }
 
 /// Merges a chain of backups, given latest first.
-pub(crate) fn merged(chain: &[Backup]) -> Result<Merge<PartReader>, Failure> {
-    Merge::new(chain.iter().map(Backup::read).collect())
+pub(crate) fn merge_chain(chain: &[Backup]) -> Result<EntryMerger<PartReader>, Failure> {
+    EntryMerger::new(chain.iter().map(Backup::read).collect())
 }
 
 /// The current spaces. The nodes `named` on the command line are queried first.
 ///
 /// # Errors
 /// If no node has a confirmed list.
-pub(crate) async fn spaces(client: &Client, named: &Nodes) -> Result<Vec<SpaceJson>, Failure> {
-    Ok(space_list::latest(client, named).await?)
+pub(crate) async fn fetch_spaces(client: &Client, named: &Nodes) -> Result<Vec<SpaceJson>, Failure> {
+    Ok(space_list::fetch_latest(client, named).await?)
 }
 
 /// Reads `backups` to their last byte.
@@ -289,10 +290,10 @@ pub(crate) async fn spaces(client: &Client, named: &Nodes) -> Result<Vec<SpaceJs
 /// # Errors
 /// Lists every damaged file.
 pub(crate) async fn verify(backups: &[Backup]) -> Result<(), Failure> {
-    let progress = bar(None, "files");
+    let progress = progress_bar(None, "files");
     let mut damaged = Vec::new();
     for backup in backups {
-        for damage in backup.damages()? {
+        for damage in backup.verify_files()? {
             damaged.extend(damage);
             progress.inc(1);
             tokio::task::yield_now().await;
@@ -302,12 +303,12 @@ pub(crate) async fn verify(backups: &[Backup]) -> Result<(), Failure> {
     if damaged.is_empty() { Ok(()) } else { Err(Failure::Failed(damaged.join("\n"))) }
 }
 
-async fn check(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
-    let chain = Backup::open(folder)?.with_earlier()?;
+async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
+    let chain = Backup::open(folder)?.locked_chain()?;
     verify(&chain).await?;
-    let (mut entries, mut keys, mut count) = (merged(&chain)?, 0_u64, 0_u64);
+    let (mut entries, mut keys, mut count) = (merge_chain(&chain)?, 0_u64, 0_u64);
     while let Some(entry) = entries.next()? {
-        keys += u64::from(matches!(entry.held, Some(Thing::Key { .. })));
+        keys += u64::from(matches!(entry.held, Some(BackupValue::Key { .. })));
         count += 1;
         if count.is_multiple_of(1 << 10) {
             tokio::task::yield_now().await;

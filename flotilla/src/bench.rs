@@ -17,9 +17,9 @@ const ROLLING_EXIT_CODES: &str = "Exit codes:
   2  the command line is wrong";
 
 /// Help text for the exit codes after a signal.
-const SERVERS_GO: &str =
+const SIGNAL_EXIT_SERVERS: &str =
     "129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it, and with it the servers that it had started";
-const KEYS_GO: &str =
+const SIGNAL_EXIT_KEYS: &str =
     "129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it, and its keys were removed; again to leave them";
 
 const LOAD_EXAMPLES: &str = "Examples:
@@ -49,56 +49,57 @@ pub(crate) struct BenchArgs {
     #[command(flatten)]
     nodes: Nodes,
     #[command(subcommand)]
-    command: Command,
+    command: BenchCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum BenchCommand {
     /// Run a load at a fixed concurrency or rate: throughput, latency and server resource use
-    #[command(after_help = format!("{LOAD_EXAMPLES}\n\n{EXIT_CODES}\n  {KEYS_GO}"))]
+    #[command(after_help = format!("{LOAD_EXAMPLES}\n\n{EXIT_CODES}\n  {SIGNAL_EXIT_KEYS}"))]
     Load(bench::LoadArgs),
     /// Move a shard back and forth under load: client wait times, and the effect on other shards
-    #[command(after_help = format!("{EXIT_CODES}\n  {KEYS_GO}"))]
+    #[command(after_help = format!("{EXIT_CODES}\n  {SIGNAL_EXIT_KEYS}"))]
     Move(bench::MoveArgs),
     /// Run many watchers on changing keys: notification latency
-    #[command(after_help = format!("{EXIT_CODES}\n  {KEYS_GO}"))]
+    #[command(after_help = format!("{EXIT_CODES}\n  {SIGNAL_EXIT_KEYS}"))]
     Watch(bench::WatchArgs),
     /// Measure transactions alongside puts, lease renewals and sequences
-    #[command(after_help = format!("{EXIT_CODES}\n  {KEYS_GO}"))]
+    #[command(after_help = format!("{EXIT_CODES}\n  {SIGNAL_EXIT_KEYS}"))]
     Agree(bench::CoordinationArgs),
     /// Start flotilla, etcd and Redis on this machine and benchmark each in turn; ignores --nodes
-    #[command(after_help = format!("{PEERS_EXAMPLES}\n\n{EXIT_CODES}\n  {SERVERS_GO}"))]
+    #[command(after_help = format!("{PEERS_EXAMPLES}\n\n{EXIT_CODES}\n  {SIGNAL_EXIT_SERVERS}"))]
     Peers(bench::PeersArgs),
     /// Start local clusters with larger values and more keys, groups or clients: how throughput, memory and recovery scale;
     /// ignores --nodes
-    #[command(after_help = format!("{GROWTH_EXAMPLES}\n\n{EXIT_CODES}\n  {SERVERS_GO}"))]
+    #[command(after_help = format!("{GROWTH_EXAMPLES}\n\n{EXIT_CODES}\n  {SIGNAL_EXIT_SERVERS}"))]
     Growth(bench::GrowthArgs),
     /// Start a local cluster, then restart, upgrade and rotate certificates node by node while clients verify their writes;
     /// ignores --nodes
-    #[command(after_help = format!("{ROLLING_EXAMPLES}\n\n{ROLLING_EXIT_CODES}\n  {SERVERS_GO}"))]
+    #[command(after_help = format!("{ROLLING_EXAMPLES}\n\n{ROLLING_EXIT_CODES}\n  {SIGNAL_EXIT_SERVERS}"))]
     Rolling(bench::RollingArgs),
 }
 
 /// Runs the benchmark.
 pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
-    let starts_servers = matches!(args.command, Command::Peers(_) | Command::Growth(_) | Command::Rolling(_));
-    let nodes = if starts_servers { Vec::new() } else { running_cluster(&args).await? };
+    let starts_servers =
+        matches!(args.command, BenchCommand::Peers(_) | BenchCommand::Growth(_) | BenchCommand::Rolling(_));
+    let nodes = if starts_servers { Vec::new() } else { connect_to_cluster(&args).await? };
     let mut signals = Signals::catch()?;
     let mut signal = async || signals.recv().await;
     let run = match &args.command {
-        Command::Load(load) => bench::load(&nodes, load, signal).await,
-        Command::Move(moves) => bench::moves(&nodes, moves, signal).await,
-        Command::Watch(watch) => bench::watch(&nodes, watch, signal).await,
-        Command::Agree(agree) => bench::agree(&nodes, agree, signal).await,
-        Command::Peers(peers) => bench::peers(peers, &executable()?, signal()).await,
-        Command::Growth(growth) => bench::growth(growth, &executable()?, signal()).await,
-        Command::Rolling(rolling) => bench::rolling(rolling, &executable()?, signal()).await,
+        BenchCommand::Load(load) => bench::load(&nodes, load, signal).await,
+        BenchCommand::Move(moves) => bench::moves(&nodes, moves, signal).await,
+        BenchCommand::Watch(watch) => bench::watch(&nodes, watch, signal).await,
+        BenchCommand::Agree(agree) => bench::agree(&nodes, agree, signal).await,
+        BenchCommand::Peers(peers) => bench::peers(peers, &current_executable()?, signal()).await,
+        BenchCommand::Growth(growth) => bench::growth(growth, &current_executable()?, signal()).await,
+        BenchCommand::Rolling(rolling) => bench::rolling(rolling, &current_executable()?, signal()).await,
     };
-    ended(run, if starts_servers { "no server is left" } else { "its keys are removed" })
+    to_command_result(run, if starts_servers { "no server is left" } else { "its keys are removed" })
 }
 
 /// The nodes of the cluster to measure. Fails with the usual error if none responds.
-async fn running_cluster(args: &BenchArgs) -> Result<Vec<String>, Failure> {
+async fn connect_to_cluster(args: &BenchArgs) -> Result<Vec<String>, Failure> {
     let nodes = args.nodes.seeds()?.iter().map(|node| credentials::own().url(node, "")).collect();
     drop(args.nodes.connect_with_timeout(CONNECT_TIME).await?);
     bench::set_credentials(credentials::own());
@@ -106,13 +107,13 @@ async fn running_cluster(args: &BenchArgs) -> Result<Vec<String>, Failure> {
 }
 
 /// The path of this program, used to start servers.
-fn executable() -> Result<PathBuf, Failure> {
+fn current_executable() -> Result<PathBuf, Failure> {
     std::env::current_exe()
         .map_err(|error| Failure::Failed(format!("cannot find this program's file: {error}")))
 }
 
 /// Converts a run's outcome. A closed pipe exits quietly.
-fn ended(run: anyhow::Result<bench::BenchOutcome<Signal>>, tidied: &str) -> Result<(), Failure> {
+fn to_command_result(run: anyhow::Result<bench::BenchOutcome<Signal>>, tidied: &str) -> Result<(), Failure> {
     match run {
         Ok(bench::BenchOutcome::Measured) => Ok(()),
         Ok(bench::BenchOutcome::Stopped(signal)) => {

@@ -3,7 +3,7 @@
 mod host;
 
 use crate::ownership::note_required_owner;
-use crate::whole_file::{OPEN, SECRET, WholeFile};
+use crate::whole_file::{AtomicFile, OPEN, SECRET};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use raftstore::{Clock, SystemClock};
@@ -43,19 +43,19 @@ pub(crate) struct CertArgs {
     folder: PathBuf,
     /// A node: the name of its files, and the hosts at which it is reached
     #[arg(value_name = "NAME=HOST,HOST", required = true, value_parser = parse_node)]
-    nodes: Vec<Node>,
+    nodes: Vec<NodeCertSpec>,
     /// Validity period of the certificates: 90d, 2160h
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_time)]
     lasts: Duration,
 }
 
 #[derive(Clone, Debug)]
-struct Node {
+struct NodeCertSpec {
     name: String,
     hosts: Vec<String>,
 }
 
-fn parse_node(text: &str) -> Result<Node, String> {
+fn parse_node(text: &str) -> Result<NodeCertSpec, String> {
     let wrong = || format!("expected a name and the node's hosts, as in n1=10.0.0.1,db1.example.com: {text}");
     let (name, hosts) = text.split_once('=').ok_or_else(wrong)?;
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
@@ -63,31 +63,31 @@ fn parse_node(text: &str) -> Result<Node, String> {
         return Err(wrong());
     }
     let hosts = hosts.split(',').map(host::parse).collect::<Result<_, _>>()?;
-    Ok(Node { name: name.to_owned(), hosts })
+    Ok(NodeCertSpec { name: name.to_owned(), hosts })
 }
 
 /// Runs the command.
 pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
     let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make a certificate: {error}"));
     fs::create_dir_all(&args.folder).map_err(|error| Failure::on_path("write", &args.folder, error))?;
-    let authority = authority(&args.folder)?;
+    let authority = load_or_create_authority(&args.folder)?;
     for node in &args.nodes {
         let key = KeyPair::generate().map_err(failed)?;
         let mut params = CertificateParams::new(node.hosts.clone())
             .map_err(|error| Failure::Usage(format!("{}: invalid certificate host: {error}", node.name)))?;
-        params.distinguished_name = named(&node.name);
+        params.distinguished_name = distinguished_name(&node.name);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        lasting(&mut params, args.lasts);
+        set_validity(&mut params, args.lasts);
         let certificate = params.signed_by(&key, &authority).map_err(failed)?;
         let (path, key_path) = (
             args.folder.join(format!("{}.pem", node.name)),
             args.folder.join(format!("{}-key.pem", node.name)),
         );
-        write(&key_path, &key.serialize_pem(), SECRET)?;
-        write(&path, &certificate.pem(), OPEN)?;
+        write_pem(&key_path, &key.serialize_pem(), SECRET)?;
+        write_pem(&path, &certificate.pem(), OPEN)?;
         say(&format!("{} and {}\n", path.display(), key_path.display()))?;
     }
     if let Some(node) = args.nodes.first() {
@@ -97,19 +97,19 @@ pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Loads the folder's authority, or creates one.
-fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
+fn load_or_create_authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make an authority: {error}"));
     let (path, key_path) = (folder.join("authority.pem"), folder.join("authority-key.pem"));
     let mut params = CertificateParams::default();
-    params.distinguished_name = named(AUTHORITY);
+    params.distinguished_name = distinguished_name(AUTHORITY);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    lasting(&mut params, Duration::from_secs(AUTHORITY_YEARS as u64 * 365 * 24 * 3_600));
+    set_validity(&mut params, Duration::from_secs(AUTHORITY_YEARS as u64 * 365 * 24 * 3_600));
     let key = match fs::read_to_string(&key_path) {
         Ok(text) => {
             let key = KeyPair::from_pem(&text)
                 .map_err(|error| Failure::Failed(format!("{} is no key: {error}", key_path.display())))?;
-            check_pair(&path, &key_path, &key)?;
+            check_key_matches(&path, &key_path, &key)?;
             key
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -118,8 +118,8 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
                 return Err(Failure::Failed(why));
             }
             let key = KeyPair::generate().map_err(failed)?;
-            write(&key_path, &key.serialize_pem(), SECRET)?;
-            write(&path, &params.self_signed(&key).map_err(failed)?.pem(), OPEN)?;
+            write_pem(&key_path, &key.serialize_pem(), SECRET)?;
+            write_pem(&path, &params.self_signed(&key).map_err(failed)?.pem(), OPEN)?;
             say(&format!("{} and {}\n", path.display(), key_path.display()))?;
             key
         }
@@ -130,7 +130,7 @@ fn authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
 
 /// Rejects a key that does not match the authority certificate beside it. That file may be absent, or list several
 /// authorities during a rotation.
-fn check_pair(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Failure> {
+fn check_key_matches(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Failure> {
     let text = match fs::read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         text => text.map_err(|error| Failure::on_path("read", path, error))?,
@@ -151,14 +151,14 @@ fn check_pair(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Failure
     }
 }
 
-fn named(name: &str) -> DistinguishedName {
+fn distinguished_name(name: &str) -> DistinguishedName {
     let mut names = DistinguishedName::new();
     names.push(DnType::CommonName, name);
     names
 }
 
 /// Sets the validity period: from a day ago, to allow for clock skew, until exactly `lasts` from now.
-fn lasting(params: &mut CertificateParams, lasts: Duration) {
+fn set_validity(params: &mut CertificateParams, lasts: Duration) {
     let now = i64::try_from(SystemClock.now_ms() / 1_000).unwrap_or_default();
     let now = Timestamp::from_second(now).unwrap_or_default();
     let moment = |time: Timestamp| {
@@ -173,8 +173,8 @@ fn lasting(params: &mut CertificateParams, lasts: Duration) {
     params.not_after = moment(after(SignedDuration::try_from(lasts).unwrap_or(SignedDuration::MAX)));
 }
 
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let written = WholeFile::beside(path, mode).and_then(|file| file.put(text));
+fn write_pem(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+    let written = AtomicFile::replacing(path, mode).and_then(|file| file.commit(text));
     written.map_err(|error| Failure::on_path("write", path, error))
 }
 
@@ -188,13 +188,13 @@ mod tests {
         let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
         let [own, other] = folders.each_ref().map(|folder| folder.path());
         for folder in [own, other, own] {
-            authority(folder).expect("an authority");
+            load_or_create_authority(folder).expect("an authority");
         }
         let both = [other, own].map(|folder| fs::read_to_string(folder.join("authority.pem")).expect("read"));
         fs::write(own.join("authority.pem"), both.concat()).expect("written");
-        authority(own).expect("one of two");
+        load_or_create_authority(own).expect("one of two");
         fs::copy(other.join("authority.pem"), own.join("authority.pem")).expect("copied");
-        let Err(refused) = authority(own) else { panic!("it is another's") };
+        let Err(refused) = load_or_create_authority(own) else { panic!("it is another's") };
         let refused = refused.to_string();
         assert!(refused.contains("does not belong"), "{refused}");
     }
@@ -221,7 +221,7 @@ mod tests {
         let now = || i64::try_from(SystemClock.now_ms() / 1_000).expect("a time of day");
         for hours in [12, 36] {
             let (mut params, began) = (CertificateParams::default(), now());
-            lasting(&mut params, Duration::from_secs(hours * 3_600));
+            set_validity(&mut params, Duration::from_secs(hours * 3_600));
             let lasts = i64::try_from(hours * 3_600).expect("few");
             let ends = params.not_after.unix_timestamp();
             assert!((began + lasts..=now() + lasts).contains(&ends), "{hours} h: {ends}");

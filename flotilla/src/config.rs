@@ -19,19 +19,19 @@ mod tls;
 mod traces;
 mod unit;
 
-pub(crate) use self::access::Access;
-pub(crate) use self::tls::Tls;
-pub(crate) use self::traces::Traces;
-pub(crate) use layers::{Layers, load};
-pub(crate) use members::Members;
-pub(crate) use sample::sample;
+pub(crate) use self::access::AccessConfig;
+pub(crate) use self::tls::TlsConfig;
+pub(crate) use self::traces::TracesConfig;
+pub(crate) use layers::{ConfigOverrides, load};
+pub(crate) use members::FoundingMembers;
+pub(crate) use sample::sample_config;
 pub(crate) use schema::fields;
-pub(crate) use services::Services;
+pub(crate) use services::ServicesConfig;
 pub(crate) use standard::VARIABLES as STANDARD_VARIABLES;
-pub(crate) use unit::{LoadedConfig, Unit};
+pub(crate) use unit::{LoadedConfig, SystemdUnit};
 
 use crate::logging;
-use audit::Audit;
+use audit::AuditConfig;
 use kvserver::{JoinConfig, NodeConfig, http};
 use proto::{Limits, NodeId, SHARDS_DEFAULT, SHARDS_MAX};
 use raftstore::{Address, RaftConfig, StorageConfig, TransportConfig};
@@ -95,7 +95,7 @@ proto::settings! {
         /// Founding members, the same on every node. Empty: this node is a cluster of its own. Write one line for each:
         /// 1 = { peer = "10.0.0.1:7201", http = "10.0.0.1:7101" }
         /// In a variable or flag: FLOTILLA_MEMBERS="1=10.0.0.1:7201/10.0.0.1:7101,2=…"
-        pub(crate) members: Members = Members::default(),
+        pub(crate) members: FoundingMembers = FoundingMembers::default(),
         /// How large keys, values and batches may be.
         pub(crate) limits: Limits = Limits::default(),
         /// Timing and bounds of the Raft groups.
@@ -107,15 +107,15 @@ proto::settings! {
         /// Bounds of the HTTP front end.
         pub(crate) http: http::Config = http::Config::default(),
         /// Encryption.
-        pub(crate) tls: Tls = Tls::default(),
+        pub(crate) tls: TlsConfig = TlsConfig::default(),
         /// Which requests are traced, and where traces go.
-        pub(crate) traces: Traces = Traces::default(),
+        pub(crate) traces: TracesConfig = TracesConfig::default(),
         /// Authentication.
-        pub(crate) access: Access = Access::default(),
+        pub(crate) access: AccessConfig = AccessConfig::default(),
         /// Which changes are recorded with their author.
-        pub(crate) audit: Audit = Audit::default(),
+        pub(crate) audit: AuditConfig = AuditConfig::default(),
         /// The services that this node runs.
-        pub(crate) services: Services = Services::default(),
+        pub(crate) services: ServicesConfig = ServicesConfig::default(),
     }
 }
 
@@ -136,7 +136,7 @@ impl Config {
         ensure(self.shards >= self.groups, "shards", || {
             format!("must be at least groups, which is {}, not {}", self.groups, self.shards)
         })?;
-        logging::canonical(&self.log).map_err(|why| format!("log {why}"))?;
+        logging::normalize_filter(&self.log).map_err(|why| format!("log {why}"))?;
         ensure(self.zone.len() <= ZONE_BYTES_MAX, "zone", || {
             format!("must have at most {ZONE_BYTES_MAX} bytes, not {}", self.zone.len())
         })?;
@@ -158,7 +158,7 @@ impl Config {
         let services = self.services.addresses();
         let services = services.map(|(name, address)| (format!("services.{name}.listen"), address));
         for (field, address) in nodes.into_iter().chain(services) {
-            let (host, port) = split(address).map_err(|why| format!("{field} {why}"))?;
+            let (host, port) = split_host_port(address).map_err(|why| format!("{field} {why}"))?;
             ensure(port > 0, &field, || "needs a port that others know, not 0".into())?;
             ensure(self.insecure || is_safe || is_loopback(host), &field, || {
                 format!(
@@ -172,7 +172,7 @@ impl Config {
         for (id, Address { peer, http }) in &self.members.0 {
             for (field, address) in [("peer", peer), ("http", http)] {
                 let path = format!("members.{}.{field}", id.0);
-                let (_, port) = split(address).map_err(|why| format!("{path} {why}"))?;
+                let (_, port) = split_host_port(address).map_err(|why| format!("{path} {why}"))?;
                 ensure(port > 0, &path, || "needs a port that others can connect to, not 0".into())?;
                 if let Some(other) = seen.insert(address, *id) {
                     return Err(format!("{path} is {address}, which is already an address of {other}"));
@@ -207,7 +207,7 @@ impl Config {
                 .into()
         })?;
         for seed in &self.join {
-            let (_, port) = split(seed).map_err(|why| format!("join {why}"))?;
+            let (_, port) = split_host_port(seed).map_err(|why| format!("join {why}"))?;
             ensure(port > 0, "join", || format!("needs a port to connect to, not 0: \"{seed}\""))?;
         }
         for (field, told, listen) in [
@@ -216,32 +216,32 @@ impl Config {
         ] {
             if !told.is_empty() {
                 ensure(!is_first, field, || "must be left out when members lists this node".into())?;
-                let (_, port) = split(told).map_err(|why| format!("{field} {why}"))?;
+                let (_, port) = split_host_port(told).map_err(|why| format!("{field} {why}"))?;
                 ensure(port > 0, field, || "needs a port that others can connect to, not 0".into())?;
             } else if !is_first {
-                let (host, _) = split(listen)?;
+                let (host, _) = split_host_port(listen)?;
                 ensure(!is_unspecified(host), field, || {
                     format!("must be set: others cannot reach this node at {listen}, where it listens")
                 })?;
             }
         }
-        self.check_reach()
+        self.check_reachable()
     }
 
     /// Rejects a loopback or unspecified address when peers are on other machines: the node would join, receive replicas and
     /// be declared dead.
-    fn check_reach(&self) -> Result<(), String> {
+    fn check_reachable(&self) -> Result<(), String> {
         let own = self.own_address();
         let others = self.members.0.iter().filter(|(id, _)| id.0 != self.node);
         let mut others = others.map(|(_, address)| &address.peer).chain(&self.join);
-        let elsewhere = others.find(|peer| split(peer).is_ok_and(|(host, _)| !is_loopback(host)));
+        let elsewhere = others.find(|peer| split_host_port(peer).is_ok_and(|(host, _)| !is_loopback(host)));
         let Some(other) = elsewhere else { return Ok(()) };
         let (peer, http) = match self.members.0.is_empty() {
             true => ("peer_advertise".to_owned(), "http_advertise".to_owned()),
             false => (format!("members.{}.peer", self.node), format!("members.{}.http", self.node)),
         };
         for (field, address, listen) in [(peer, &own.peer, "peer_listen"), (http, &own.http, "http_listen")] {
-            let (host, _) = split(address)?;
+            let (host, _) = split_host_port(address)?;
             ensure(!is_loopback(host) && !is_unspecified(host), &field, || {
                 format!(
                     "must be an address of this node that others reach, not {address}: they are on other machines, \
@@ -254,11 +254,11 @@ impl Config {
 
     /// The address at which others reach this node.
     pub(crate) fn own_address(&self) -> Address {
-        self.members.0.get(&NodeId(self.node)).cloned().unwrap_or_else(|| self.advertised())
+        self.members.0.get(&NodeId(self.node)).cloned().unwrap_or_else(|| self.advertised_address())
     }
 
     /// This node's address if `members` does not list it.
-    fn advertised(&self) -> Address {
+    fn advertised_address(&self) -> Address {
         let or = |told: &String, listen: &String| if told.is_empty() { listen } else { told }.clone();
         Address {
             peer: or(&self.peer_advertise, &self.peer_listen),
@@ -272,9 +272,9 @@ impl From<&Config> for NodeConfig {
         let node = NodeId(config.node);
         let mut members = config.members.0.clone();
         let seeds = config.join.clone();
-        let join = (!seeds.is_empty()).then(|| JoinConfig { seeds, address: config.advertised() });
+        let join = (!seeds.is_empty()).then(|| JoinConfig { seeds, address: config.advertised_address() });
         if members.is_empty() && join.is_none() {
-            members.insert(node, config.advertised());
+            members.insert(node, config.advertised_address());
         }
         Self {
             cluster: config.cluster.clone(),
@@ -304,7 +304,7 @@ fn ensure(holds: bool, field: &str, what: impl FnOnce() -> String) -> Result<(),
 }
 
 /// Host and port of `host:port`, an IPv6 host in brackets.
-fn split(address: &str) -> Result<(&str, u16), String> {
+fn split_host_port(address: &str) -> Result<(&str, u16), String> {
     proto::split_address(address).ok_or_else(|| format!("must be host:port, not \"{address}\""))
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const PEERS_SHARE: usize = 4;
 
 /// Raises the soft limit to the hard limit and returns the result.
-pub(crate) fn raise() -> usize {
+pub(crate) fn raise_open_file_limit() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let count = |limit: Option<u64>| limit.map_or(usize::MAX, |limit| limit.try_into().unwrap_or(usize::MAX));
     if current == maximum {
@@ -29,7 +29,7 @@ pub(crate) fn raise() -> usize {
 }
 
 /// Caps the node's connections so that `limit` descriptors leave enough for the rest.
-pub(crate) fn share(limit: usize, node: &mut NodeConfig) {
+pub(crate) fn cap_connections(limit: usize, node: &mut NodeConfig) {
     let reserve = descriptor_reserve(limit);
     let peers = (reserve / PEERS_SHARE).max(1);
     // Waiting connections also hold descriptors.
@@ -46,7 +46,7 @@ pub(crate) fn share(limit: usize, node: &mut NodeConfig) {
     }
 }
 
-/// The network of a node's HTTP API. It rejects a client that would take a reserved descriptor, which [`share`] cannot rule
+/// The network of a node's HTTP API. It rejects a client that would take a reserved descriptor, which [`cap_connections`] cannot rule
 /// out: services and the process's other nodes use the same pool.
 #[derive(Debug)]
 pub(crate) struct ApiNetwork(pub(crate) Arc<dyn Network>);
@@ -91,7 +91,7 @@ mod tests {
         for limit in [0, 1, 20, 64, 256, 1_024, 4_096, 8_320, 20_000, 1 << 20, usize::MAX] {
             let mut node: NodeConfig = (&Config::default()).into();
             let wanted = (node.http.connections_max, node.transport.connections_max);
-            share(limit, &mut node);
+            cap_connections(limit, &mut node);
             let given = (node.http.connections_max, node.transport.connections_max);
             assert!(given.0 > 0 && given.1 > 0);
             assert_eq!(given == wanted, limit >= 8_320, "{limit}: {given:?}");

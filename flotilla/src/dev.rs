@@ -15,14 +15,14 @@ mod switch;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use place::{DevDirectory, is_of_dev};
+pub(crate) use place::{DevDirectory, is_dev_directory};
 
-use crate::config::{Config, Members, Services, Traces};
+use crate::config::{Config, FoundingMembers, ServicesConfig, TracesConfig};
 use crate::descriptors;
-use crate::running::{self, Running};
-use crate::services::Surroundings;
-use driver::{Driver, TAKEN_PORT_ADVICE};
-use fleet::Fleet;
+use crate::running::{self, RunningNode};
+use crate::services::ServiceDependencies;
+use driver::{DevNodeDriver, TAKEN_PORT_ADVICE};
+use fleet::DevClusterControl;
 use kvserver::NodeConfig;
 use proto::NodeId;
 use raftstore::Address;
@@ -70,27 +70,31 @@ pub(crate) struct DevArgs {
     #[arg(long, value_name = "URL")]
     traces: Option<String>,
     /// Run only these services and their dependencies, on their usual ports [default: all].
-    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = services::names())]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = services::service_name_parser())]
     only: Vec<String>,
 }
 
 impl DevArgs {
-    fn http(&self, node: u16) -> String {
+    fn http_address(&self, node: u16) -> String {
         format!("127.0.0.1:{}", self.port + node)
     }
 
-    fn peer(&self, node: u16) -> String {
+    fn peer_address(&self, node: u16) -> String {
         format!("127.0.0.1:{}", self.port + PEER_PORTS_ABOVE + node)
     }
 
     /// The services of node `node`.
-    fn services(&self, node: u16) -> Services {
-        services::settings(self.port + node, &self.only)
+    fn services(&self, node: u16) -> ServicesConfig {
+        services::service_settings(self.port + node, &self.only)
     }
 
     /// A dev cluster has few requests, so all are sampled.
-    fn traces(&self) -> Traces {
-        Traces { endpoint: self.traces.clone().unwrap_or_default(), share: 1.0, ..Traces::default() }
+    fn traces(&self) -> TracesConfig {
+        TracesConfig {
+            endpoint: self.traces.clone().unwrap_or_default(),
+            share: 1.0,
+            ..TracesConfig::default()
+        }
     }
 
     /// Fails if a port is in use, before anything is created.
@@ -98,7 +102,10 @@ impl DevArgs {
         let of_node = |node| {
             let services = self.services(node);
             let services = services.addresses().map(|(_, address)| (node, address.to_owned()));
-            [(node, self.http(node)), (node, self.peer(node))].into_iter().chain(services).collect::<Vec<_>>()
+            [(node, self.http_address(node)), (node, self.peer_address(node))]
+                .into_iter()
+                .chain(services)
+                .collect::<Vec<_>>()
         };
         let addresses: Vec<(u16, String)> = (1..=self.nodes).flat_map(of_node).collect();
         let addresses: Vec<(NodeId, &str)> =
@@ -108,15 +115,17 @@ impl DevArgs {
 
     /// Node `node`'s configuration, with its data below `data`.
     fn config(&self, node: u16, data: &Path) -> Config {
-        let address = |node| Address { peer: self.peer(node), http: self.http(node) };
+        let address = |node| Address { peer: self.peer_address(node), http: self.http_address(node) };
         Config {
             cluster: "dev".into(),
             node: node.into(),
             data: data.join(format!("n{node}")),
-            peer_listen: self.peer(node),
-            http_listen: self.http(node),
+            peer_listen: self.peer_address(node),
+            http_listen: self.http_address(node),
             groups: self.groups,
-            members: Members((1..=self.nodes).map(|node| (NodeId(node.into()), address(node))).collect()),
+            members: FoundingMembers(
+                (1..=self.nodes).map(|node| (NodeId(node.into()), address(node))).collect(),
+            ),
             services: self.services(node),
             traces: self.traces(),
             ..Config::default()
@@ -135,10 +144,10 @@ pub(crate) async fn run(
     // Before there is anything to clean up.
     let mut signals = Signals::catch()?;
     let place = place.insert(DevDirectory::prepare(&args)?);
-    let (_, drivers) = crew(&args, place.path(), files, &log)?;
-    let greeting = greeting(&args, place.path());
+    let (_, drivers) = create_drivers(&args, place.path(), files, &log)?;
+    let greeting = ready_message(&args, place.path());
     let nodes = tokio::select! {
-        nodes = start(drivers, &greeting) => nodes?,
+        nodes = start_cluster(drivers, &greeting) => nodes?,
         _ = signals.recv() => return Ok(ExitCode::SUCCESS),
     };
     let (end, ending) = watch::channel(false);
@@ -150,7 +159,7 @@ pub(crate) async fn run(
         // A node that exits on its own has failed; shut the others down gracefully.
         Some(ended) = running.join_next() => {
             end.send_replace(true);
-            let reason = ended_alone(ended);
+            let reason = unexpected_exit_failure(ended);
             tokio::select! {
                 _ = running.join_all() => {}
                 _ = signals.recv_order() => {}
@@ -168,7 +177,7 @@ pub(crate) async fn run(
     }
 }
 
-fn ended_alone(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Failure {
+fn unexpected_exit_failure(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Failure {
     match ended {
         Ok(Err(error)) => error,
         Ok(Ok(())) => Failure::Failed("a node stopped unexpectedly".into()),
@@ -177,21 +186,22 @@ fn ended_alone(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Fa
 }
 
 /// Creates the playground and a driver for each node, without starting any.
-fn crew(
+fn create_drivers(
     args: &DevArgs,
     data: &Path,
     files: usize,
     log: &Arc<LogTail>,
-) -> Result<(Arc<dyn Playground>, Vec<Driver>), Failure> {
-    let (fleet, seats) = Fleet::new((1..=args.nodes).map(|node| (NodeId(node.into()), args.http(node))));
+) -> Result<(Arc<dyn Playground>, Vec<DevNodeDriver>), Failure> {
+    let (fleet, seats) =
+        DevClusterControl::new((1..=args.nodes).map(|node| (NodeId(node.into()), args.http_address(node))));
     let playground: Arc<dyn Playground> = Arc::new(fleet);
     let driver = |(node, seat)| {
         let config = args.config(node, data);
         config.validate()?;
         let traces = config.traces.destination().map_err(Failure::Usage)?;
         let mut node_config: NodeConfig = (&config).into();
-        descriptors::share(files, &mut node_config);
-        let surroundings = Surroundings {
+        descriptors::cap_connections(files, &mut node_config);
+        let surroundings = ServiceDependencies {
             custom_settings: config.services.1,
             settings: config.services.0,
             log: log.clone(),
@@ -200,17 +210,20 @@ fn crew(
             tls: Arc::default(),
             traces,
         };
-        Ok(Driver::new(node_config, surroundings, seat))
+        Ok(DevNodeDriver::new(node_config, surroundings, seat))
     };
-    let drivers = (1..).zip(seats).map(driver).collect::<Result<Vec<Driver>, Failure>>()?;
+    let drivers = (1..).zip(seats).map(driver).collect::<Result<Vec<DevNodeDriver>, Failure>>()?;
     Ok((playground, drivers))
 }
 
 /// Starts all nodes, waits until they respond and every group has a leader, and prints `greeting`. On error, stops the
 /// started nodes.
-async fn start(drivers: Vec<Driver>, greeting: &str) -> Result<Vec<(Driver, Running)>, Failure> {
+async fn start_cluster(
+    drivers: Vec<DevNodeDriver>,
+    greeting: &str,
+) -> Result<Vec<(DevNodeDriver, RunningNode)>, Failure> {
     let mut nodes = Vec::new();
-    let outcome = start_each(drivers, &mut nodes).await.and_then(|()| say(greeting));
+    let outcome = start_nodes(drivers, &mut nodes).await.and_then(|()| say(greeting));
     if let Err(error) = outcome {
         let stops = nodes.into_iter().map(|(_, node)| node.shutdown(Duration::ZERO));
         let mut stopping: JoinSet<_> = stops.collect();
@@ -222,24 +235,27 @@ async fn start(drivers: Vec<Driver>, greeting: &str) -> Result<Vec<(Driver, Runn
     Ok(nodes)
 }
 
-async fn start_each(drivers: Vec<Driver>, nodes: &mut Vec<(Driver, Running)>) -> Result<(), Failure> {
+async fn start_nodes(
+    drivers: Vec<DevNodeDriver>,
+    nodes: &mut Vec<(DevNodeDriver, RunningNode)>,
+) -> Result<(), Failure> {
     for driver in drivers {
         let node = driver.start().await?;
         nodes.push((driver, node));
     }
     for (driver, node) in &*nodes {
-        driver.ready(node).await?;
+        driver.wait_ready(node).await?;
     }
     Ok(())
 }
 
 /// The ready message. Programs may parse its first line.
-fn greeting(args: &DevArgs, data: &Path) -> String {
+fn ready_message(args: &DevArgs, data: &Path) -> String {
     let nodes = 1..=args.nodes;
-    let urls: Vec<String> = nodes.clone().map(|node| format!("http://{}", args.http(node))).collect();
+    let urls: Vec<String> = nodes.clone().map(|node| format!("http://{}", args.http_address(node))).collect();
     let kept = if args.data.is_some() { "kept" } else { "removed at the end" };
     let mut text = format!("ready: {}  (data in {}, {kept}; Ctrl-C stops)\n", urls.join(" "), data.display());
-    let services: Vec<Services> = nodes.map(|node| args.services(node)).collect();
+    let services: Vec<ServicesConfig> = nodes.map(|node| args.services(node)).collect();
     for (index, (name, _)) in services[0].addresses().enumerate() {
         let addresses = services.iter().filter_map(|services| Some(services.addresses().nth(index)?.1));
         text.push_str(&format!("{name}: {}\n", addresses.collect::<Vec<_>>().join(" ")));

@@ -10,11 +10,11 @@ mod machine;
 mod service_user;
 
 use crate::config::LoadedConfig;
-use crate::status::survey::{HttpReader, Surveyor};
-use cluster::{Ahead, Answers};
+use crate::status::survey::{ClusterStatusCollector, HttpNodeReader};
+use cluster::{MeasuredClockOffset, NodeDiagnostics};
 use cluster_health::NodeReader;
-use finding::{Finding, Level};
-use formation::OwnAddress;
+use finding::{DoctorFinding, FindingSeverity};
+use formation::OwnAddressValidity;
 use kvserver::service::{ClusterView, NodeStatus};
 use raftstore::{Clock, SystemClock};
 use service_cli::arguments::parse_timeout;
@@ -27,10 +27,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// Clock samples per node; the fastest response is the most accurate.
-const CLOCK_LOOKS: usize = 3;
+const CLOCK_SAMPLES: usize = 3;
 
 /// Timeout for the node on this machine.
-const OWN_TIME_MAX: Duration = Duration::from_secs(2);
+const LOCAL_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Check clocks, disks, ports, settings, files and memory, and suggest fixes.
 ///
@@ -67,86 +67,95 @@ pub(crate) struct DoctorArgs {
 }
 
 /// Examines a cluster.
-pub(crate) async fn of_cluster(args: DoctorArgs) -> Result<ExitCode, Failure> {
-    let surveyor = Surveyor::new(&args.nodes, args.timeout)?;
-    let (reader, survey) = (&surveyor.reader, surveyor.survey().await);
+pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure> {
+    let surveyor = ClusterStatusCollector::new(&args.nodes, args.timeout)?;
+    let (reader, survey) = (&surveyor.reader, surveyor.collect_reports().await);
     let members = survey.iter().flat_map(|survey| &survey.cluster.nodes).map(|node| node.http.clone());
     let addresses: BTreeSet<String> = members.chain(surveyor.seeds.iter().cloned()).collect();
-    let mut findings = formation::of_cluster(&unready(addresses).await?);
+    let mut findings = formation::unready_node_findings(&unready(addresses).await?);
     let survey = match survey {
         // Before a cluster has formed, its nodes know no tokens and reject other requests.
-        Err(_) if !findings.is_empty() => return tell(&findings, args.output),
+        Err(_) if !findings.is_empty() => return print_findings(&findings, args.output),
         survey => survey?,
     };
-    let answers = survey.read_each(|address| async move { Some(answers(reader, address).await) }).await;
+    let answers = survey.read_each(|address| async move { Some(probe_node(reader, address).await) }).await;
     let map = reader.first_map(survey.addresses()).await;
     // A cluster that has not formed has no groups that could be served.
     let has_groups = survey.cluster.epoch > 0 || findings.is_empty();
-    let examined = cluster::examine(&survey, map.as_ref(), &answers);
+    let examined = cluster::evaluate_cluster(&survey, map.as_ref(), &answers);
     findings.extend(examined.into_iter().filter(|finding| has_groups || finding.check != "groups"));
-    tell(&findings, args.output)
+    print_findings(&findings, args.output)
 }
 
 /// Examines this machine for the configured node; `files` is the open-file limit.
-pub(crate) async fn of_machine(
+pub(crate) async fn check_machine(
     LoadedConfig { config, warnings, files: sources, unit }: LoadedConfig<'_>,
     files: usize,
     output: OutputFormat,
 ) -> Result<ExitCode, Failure> {
     // Reach a wildcard listener through loopback.
     let address = config.http_listen.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
-    let running = Surveyor::new(&address.clone().into(), OWN_TIME_MAX)?.reader.status(&address).await.ok();
-    let mut findings: Vec<Finding> = warnings
+    let running = ClusterStatusCollector::new(&address.clone().into(), LOCAL_NODE_TIMEOUT)?
+        .reader
+        .status(&address)
+        .await
+        .ok();
+    let mut findings: Vec<DoctorFinding> = warnings
         .into_iter()
-        .map(|warning| Finding::warning("settings", warning, "correct or remove the setting that is named"))
+        .map(|warning| {
+            DoctorFinding::warning("settings", warning, "correct or remove the setting that is named")
+        })
         .collect();
     let sources: Vec<String> = sources.iter().map(|file| file.display().to_string()).collect();
     let sources = if sources.is_empty() { "no configuration file".to_owned() } else { sources.join(" and ") };
     let about = format!("n{} of cluster {}, data in {}", config.node, config.cluster, config.data.display());
-    findings.push(Finding::ok("settings", format!("{about}; read {sources}")));
+    findings.push(DoctorFinding::ok("settings", format!("{about}; read {sources}")));
     if let Some(unit) = &unit {
-        findings.extend(service_user::examine(&config, unit).await?);
+        findings.extend(service_user::check_permissions(&config, unit).await?);
     }
-    let peers = formation::of_machine(&config).await;
+    let peers = formation::probe_peers(&config).await;
     // Its peer port needs no token, and takes the node's own certificate.
     let running =
         running.or_else(|| peers.is_running.then(|| NodeStatus { id: config.node, ..NodeStatus::default() }));
-    findings.extend(machine::examine(&config, running, files, peers.own_address).await);
-    let position = if peers.own_address == OwnAddress::Wrong { 0 } else { findings.len() };
+    findings.extend(machine::run_machine_checks(&config, running, files, peers.own_address).await);
+    let position = if peers.own_address == OwnAddressValidity::Wrong { 0 } else { findings.len() };
     findings.splice(position..position, peers.findings);
-    tell(&findings, output)
+    print_findings(&findings, output)
 }
 
-fn tell(findings: &[Finding], output: OutputFormat) -> Result<ExitCode, Failure> {
+fn print_findings(findings: &[DoctorFinding], output: OutputFormat) -> Result<ExitCode, Failure> {
     say(&match output {
         OutputFormat::Text => finding::to_text(findings),
         OutputFormat::Json => finding::to_json(findings),
     })?;
-    let is_bad = findings.iter().any(|finding| finding.level == Level::Bad);
+    let is_bad = findings.iter().any(|finding| finding.level == FindingSeverity::Bad);
     Ok(if is_bad { ExitCode::from(1) } else { ExitCode::SUCCESS })
 }
 
 /// Reads a node's metrics, limits and clock offset.
-async fn answers(reader: &HttpReader, address: &str) -> Answers {
+async fn probe_node(reader: &HttpNodeReader, address: &str) -> NodeDiagnostics {
     let metrics = reader.metrics(address).await.unwrap_or_default();
     let limits = reader.get::<ClusterView>(address, "/v1/cluster").await.ok().map(|view| view.limits);
-    let mut clock: Option<Ahead> = None;
-    for _ in 0..CLOCK_LOOKS {
+    let mut clock: Option<MeasuredClockOffset> = None;
+    for _ in 0..CLOCK_SAMPLES {
         let before = SystemClock.now_ms();
         let Ok(status) = reader.status(address).await else { continue };
-        let looked = ahead(before, status.clock_ms, SystemClock.now_ms());
+        let looked = estimate_clock_offset(before, status.clock_ms, SystemClock.now_ms());
         clock = clock.into_iter().chain(looked).min_by_key(|ahead| ahead.within_ms);
     }
-    Answers { clock, metrics, limits }
+    NodeDiagnostics { clock, metrics, limits }
 }
 
 /// The offset of a clock that read `told` between the local times `before` and `after`; `None` if the node reported no time.
-fn ahead(before: u64, told: u64, after: u64) -> Option<Ahead> {
+fn estimate_clock_offset(before: u64, told: u64, after: u64) -> Option<MeasuredClockOffset> {
     let [before, told_ms, after] = [before, told, after].map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
     let took = after.saturating_sub(before).max(0);
     // Both clocks round to milliseconds.
     let within_ms = took / 2 + 1;
-    (told > 0).then(|| Ahead { ms: told_ms.saturating_sub(before).saturating_sub(took / 2), within_ms })
+    (told > 0).then(|| MeasuredClockOffset {
+        ms: told_ms.saturating_sub(before).saturating_sub(took / 2),
+        within_ms,
+    })
 }
 
 #[cfg(test)]
@@ -156,8 +165,14 @@ mod tests {
     /// A clock is compared with the midpoint of the request.
     #[test]
     fn clocks() {
-        assert_eq!(ahead(1_000, 1_010, 1_020), Some(Ahead { ms: 0, within_ms: 11 }));
-        assert_eq!(ahead(1_000, 500, 1_000), Some(Ahead { ms: -500, within_ms: 1 }));
-        assert_eq!(ahead(1_000, 0, 1_020), None);
+        assert_eq!(
+            estimate_clock_offset(1_000, 1_010, 1_020),
+            Some(MeasuredClockOffset { ms: 0, within_ms: 11 })
+        );
+        assert_eq!(
+            estimate_clock_offset(1_000, 500, 1_000),
+            Some(MeasuredClockOffset { ms: -500, within_ms: 1 })
+        );
+        assert_eq!(estimate_clock_offset(1_000, 0, 1_020), None);
     }
 }

@@ -13,38 +13,43 @@ use std::time::Duration;
 const GROUPS_SHOWN_MAX: usize = 5;
 
 /// Waits until `node`, which drains since `epoch`, is a member of no group. Progress goes to stderr.
-pub(crate) async fn wait(admin: &AdminArgs, node: u64, epoch: u64, timeout: Duration) -> Result<(), Failure> {
+pub(crate) async fn wait_until_drained(
+    admin: &AdminArgs,
+    node: u64,
+    epoch: u64,
+    timeout: Duration,
+) -> Result<(), Failure> {
     let shown = Cell::new(0);
     let pending = |map: &MapJson| {
         if map.shard_map.epoch < epoch {
             return Some("the node that answers has not heard of the drain yet".to_owned());
         }
         let left = remaining_groups(map, node).len();
-        if left == 0 || state_of(map, node) == Some("up") {
+        if left == 0 || node_state(map, node) == Some("up") {
             return None;
         }
-        let progress = progress(map, node);
+        let progress = format_progress(map, node);
         if shown.replace(left) != left {
             note(&progress);
         }
         Some(progress)
     };
-    let map = admin::wait_or(&admin.without_expect(), timeout, pending, |why| {
+    let map = admin::wait_for_map_or(&admin.without_expect(), timeout, pending, |why| {
         let waited = human_time(millis(timeout));
         format!("n{node} is not drained after {waited}: {why}. The drain continues; `flotilla node undrain n{node}` cancels it")
     })
     .await?;
     let epoch = map.shard_map.epoch;
-    if state_of(&map, node) == Some("up") {
+    if node_state(&map, node) == Some("up") {
         return Err(Failure::Failed(format!(
             "the drain of n{node} was cancelled by `flotilla node undrain`"
         )));
     }
     let text = format!("n{node} is drained; `flotilla node remove n{node}` removes it (epoch {epoch})\n");
-    admin::show(admin, &json!({ "epoch": epoch }).to_string(), || Ok(text))
+    admin::print_response(admin, &json!({ "epoch": epoch }).to_string(), || Ok(text))
 }
 
-fn state_of(map: &MapJson, node: u64) -> Option<&str> {
+fn node_state(map: &MapJson, node: u64) -> Option<&str> {
     map.nodes.iter().find(|view| view.id == node).map(|view| view.state.as_str())
 }
 
@@ -56,20 +61,20 @@ fn remaining_groups(map: &MapJson, node: u64) -> Vec<&GroupJson> {
     map.controller.iter().chain(&map.groups).filter(involves).collect()
 }
 
-fn progress(map: &MapJson, node: u64) -> String {
+fn format_progress(map: &MapJson, node: u64) -> String {
     let groups = remaining_groups(map, node);
     let shown = groups.iter().take(GROUPS_SHOWN_MAX);
     let states: Vec<String> =
-        shown.map(|group| format!("g{} {}", group.id, next_step(map, group, node))).collect();
+        shown.map(|group| format!("g{} {}", group.id, describe_next_step(map, group, node))).collect();
     let more = if groups.len() > GROUPS_SHOWN_MAX { "; …" } else { "" };
     let noun = if groups.len() == 1 { "replica" } else { "replicas" };
     format!("{} {noun} left on n{node}: {}{more}", groups.len(), states.join("; "))
 }
 
 /// What `group` waits for before it can do without `node`.
-fn next_step(map: &MapJson, group: &GroupJson, node: u64) -> String {
+fn describe_next_step(map: &MapJson, group: &GroupJson, node: u64) -> String {
     let dead: Vec<&u64> =
-        group.voters.iter().filter(|voter| state_of(map, **voter) == Some("dead")).collect();
+        group.voters.iter().filter(|voter| node_state(map, **voter) == Some("dead")).collect();
     let newcomer = group.replicas.iter().find(|replica| !group.voters.contains(replica));
     if 2 * dead.len() >= group.voters.len() {
         let dead: Vec<String> = dead.iter().map(|voter| format!("n{voter}")).collect();
@@ -104,7 +109,7 @@ mod tests {
             "groups": [group(1, [1, 2, 3], [1, 2, 3], &[], Some(1)), group(2, [1, 2, 4], [1, 2, 4], &[], Some(1)),
                 group(3, [4, 5, 6], [3, 5, 6], &[], None), group(4, [1, 2, 4], [1, 2, 3], &[], None)]});
         assert_eq!(
-            progress(&serde_json::from_value(map).expect("a map"), 3),
+            format_progress(&serde_json::from_value(map).expect("a map"), 3),
             "4 replicas left on n3: g0 waits for n4 to catch up; g1 has no other node to move to: start or join one; \
              g3 has no quorum: start n5 or n6; g4 has no leader: see `flotilla status`"
         );

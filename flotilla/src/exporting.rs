@@ -13,11 +13,11 @@ use traces::Tracer;
 use traces::export::{Collector, Exporter, HttpCollector, Resource};
 
 /// How long a stopped node waits to flush its last traces.
-const LAST_TRACES_TIME: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The trace collector and sampling settings.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Destination {
+pub(crate) struct TraceDestination {
     /// The collector's URL.
     pub(crate) url: Url,
     /// The cluster's service name in traces.
@@ -27,37 +27,37 @@ pub(crate) struct Destination {
 }
 
 /// The running exporter, if a collector is configured.
-pub(crate) struct Exporting(Option<Exporter>);
+pub(crate) struct TraceExportHandle(Option<Exporter>);
 
-impl Exporting {
+impl TraceExportHandle {
     /// Creates the node's tracer and starts its exporter.
     ///
     /// # Errors
     /// If the HTTP client cannot be created.
     pub(crate) fn start(
-        destination: Option<Destination>,
+        destination: Option<TraceDestination>,
         config: &NodeConfig,
     ) -> Result<(Tracer, Self), Failure> {
-        let Some(Destination { url, service, share }) = destination else {
+        let Some(TraceDestination { url, service, share }) = destination else {
             return Ok((Tracer::default(), Self(None)));
         };
         tracing::info!(node = %config.node, collector = url.host_str(), "requests are traced");
         let refused = |error| Failure::Failed(format!("{} cannot send traces: {error}", config.node));
-        let collector = Arc::new(collector(url).map_err(refused)?);
+        let collector = Arc::new(http_collector(url).map_err(refused)?);
         let (tracer, ended) = Tracer::new(share, || SystemClock.now_ns(), || random().next_u64());
-        let exporter = Exporter::start(ended, resource(service, config), collector);
+        let exporter = Exporter::start(ended, resource_attributes(service, config), collector);
         Ok((tracer, Self(Some(exporter))))
     }
 
     /// Flushes the last traces, within a short timeout.
     pub(crate) async fn stop(self) {
         if let Some(exporter) = self.0 {
-            exporter.stop(LAST_TRACES_TIME).await;
+            exporter.stop(FLUSH_TIMEOUT).await;
         }
     }
 }
 
-fn collector(url: Url) -> Result<HttpCollector, reqwest::Error> {
+fn http_collector(url: Url) -> Result<HttpCollector, reqwest::Error> {
     let client = service_host::external_http_client().redirect(Policy::none()).build()?;
     Ok(HttpCollector::new(client, url))
 }
@@ -66,14 +66,14 @@ fn collector(url: Url) -> Result<HttpCollector, reqwest::Error> {
 ///
 /// # Errors
 /// If it is unreachable or rejects the request.
-pub(crate) async fn try_out(url: Url) -> Result<(), String> {
-    let collector = collector(url).map_err(|error| error.to_string())?;
+pub(crate) async fn probe_collector(url: Url) -> Result<(), String> {
+    let collector = http_collector(url).map_err(|error| error.to_string())?;
     let answer = collector.take(Bytes::new()).await?;
     if (200..300).contains(&answer.status) { Ok(()) } else { Err(format!("it answers {}", answer.status)) }
 }
 
 /// The resource attributes that identify the node and cluster.
-fn resource(service: String, config: &NodeConfig) -> Resource {
+fn resource_attributes(service: String, config: &NodeConfig) -> Resource {
     vec![
         ("service.name", service),
         ("service.namespace", config.cluster.clone()),

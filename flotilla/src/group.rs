@@ -1,6 +1,6 @@
 //! `flotilla group …`: manages the groups that serve the shards.
 
-use crate::admin::{self, AdminCommand, Asking};
+use crate::admin::{self, AdminCommand, AdminRequest};
 use clap::Subcommand;
 use kvserver::service::{LeaderJson, MapChangeJson};
 use serde_json::json;
@@ -15,7 +15,7 @@ const LEAD_EXIT_CODES: &str = "Exit codes:
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum GroupCommand {
     /// Add groups, which then take over their share of the shards
     Add {
         /// Number of groups to add [default: 1]
@@ -59,29 +59,37 @@ pub(crate) enum Command {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
+pub(crate) async fn run(asked: AdminCommand<GroupCommand>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     match command {
-        Command::Add { count, ids, weight } => {
+        GroupCommand::Add { count, ids, weight } => {
             let body = match ids {
                 Some(ids) => json!({ "ids": ids, "weight": weight }),
                 None => json!({ "count": count.unwrap_or(1), "weight": weight }),
             };
-            admin::ask(&admin, Asking::post("/v1/cluster/groups", body), added).await
+            admin::request_and_print(
+                &admin,
+                AdminRequest::post("/v1/cluster/groups", body),
+                format_added_groups,
+            )
+            .await
         }
-        Command::Weight { group, weight } => {
-            let asking = Asking::put(format!("/v1/cluster/groups/{group}"), json!({ "weight": weight }));
-            admin::change(&admin, asking, &format!("g{group} weighs {weight}")).await
+        GroupCommand::Weight { group, weight } => {
+            let asking =
+                AdminRequest::put(format!("/v1/cluster/groups/{group}"), json!({ "weight": weight }));
+            admin::request_map_change(&admin, asking, &format!("g{group} weighs {weight}")).await
         }
-        Command::Lead { group, node } => {
-            let request = Asking::post(format!("/v1/cluster/groups/{group}/lead"), json!({ "node": node }));
+        GroupCommand::Lead { group, node } => {
+            let request =
+                AdminRequest::post(format!("/v1/cluster/groups/{group}/lead"), json!({ "node": node }));
             let text =
                 |led: &LeaderJson| format!("n{} leads g{} (term {})\n", led.leader, led.group, led.term);
-            admin::ask(&admin, request, text).await.map_err(explain_unknown_route)
+            admin::request_and_print(&admin, request, text).await.map_err(explain_unknown_route)
         }
-        Command::Remove { group } => {
-            let asking = Asking::delete(format!("/v1/cluster/groups/{group}"));
-            admin::change(&admin, asking, &format!("g{group} gives its shards away, then ends")).await
+        GroupCommand::Remove { group } => {
+            let asking = AdminRequest::delete(format!("/v1/cluster/groups/{group}"));
+            admin::request_map_change(&admin, asking, &format!("g{group} gives its shards away, then ends"))
+                .await
         }
     }
 }
@@ -96,7 +104,7 @@ fn explain_unknown_route(failure: Failure) -> Failure {
     }
 }
 
-fn added(changed: &MapChangeJson) -> String {
+fn format_added_groups(changed: &MapChangeJson) -> String {
     let groups: Vec<String> = changed.groups.iter().flatten().map(|group| format!("g{group}")).collect();
     format!("added {} (epoch {})\n", groups.join(", "), changed.epoch)
 }

@@ -19,11 +19,11 @@ const FIRST_STEPS: &str = "Start here:
 Environment: FLOTILLA_LOG is --log, FLOTILLA_NODES is --nodes; `flotilla server --help` names the rest.";
 
 /// The whole command line.
-pub(crate) fn definition(commands: &[CliCommand]) -> Command {
+pub(crate) fn root_command(commands: &[CliCommand]) -> Command {
     // clap can list subcommands only under one heading.
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n{}\nOptions:\n{{options}}{{after-help}}",
-        grouped_list(commands)
+        format_command_list(commands)
     );
     Invocation::augment_args(Command::new("flotilla"))
         .version(env!("CARGO_PKG_VERSION"))
@@ -48,7 +48,7 @@ fn share_exit_codes(command: Command) -> Command {
 }
 
 /// A line for each command that is not hidden, under its group's heading.
-fn grouped_list(commands: &[CliCommand]) -> String {
+fn format_command_list(commands: &[CliCommand]) -> String {
     let mut shown: Vec<_> = commands.iter().filter(|command| !command.definition.is_hide_set()).collect();
     shown.sort_by_key(|command| command.group);
     let width = shown.iter().map(|command| command.definition.get_name().len()).max().unwrap_or_default();

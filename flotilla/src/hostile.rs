@@ -5,7 +5,7 @@ pub(crate) mod damage;
 #[path = "../../proto/tests/hostile/memory.rs"]
 pub(crate) mod memory;
 
-use crate::config::{Config, Layers, fields, load, sample};
+use crate::config::{Config, ConfigOverrides, fields, load, sample_config};
 use damage::damaged;
 use kvserver::NodeConfig;
 use memory::Bound;
@@ -22,8 +22,8 @@ fn load_file(bytes: &[u8]) -> Result<Config, String> {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     file.write_all(bytes).expect("written");
     let path = file.path().display().to_string();
-    match BOUND.hold(bytes, || load(Some(file.path()), &Layers::default())) {
-        Ok((config, _)) => Ok(taken(config)),
+    match BOUND.hold(bytes, || load(Some(file.path()), &ConfigOverrides::default())) {
+        Ok((config, _)) => Ok(assert_valid(config)),
         Err(Failure::Usage(why)) => {
             assert!(why.contains(&path), "{why}");
             Err(why)
@@ -33,7 +33,7 @@ fn load_file(bytes: &[u8]) -> Result<Config, String> {
 }
 
 /// Asserts that an accepted configuration validates again and converts to a node's.
-fn taken(config: Config) -> Config {
+fn assert_valid(config: Config) -> Config {
     config.validate().expect("it was valid");
     drop(NodeConfig::from(&config));
     config
@@ -45,13 +45,13 @@ fn samples() -> Vec<Vec<u8>> {
     let joins =
         "node = 4\njoin = ['a:1', '[::1]:2']\npeer_advertise = 'c:1'\nhttp_advertise = 'c:2'\nzone = 'z'";
     let sections = "insecure = true\n[limits]\nkey_bytes_max = 2_048\n[raft]\nheartbeat_interval_ms = 70";
-    [&sample(), members, joins, sections].map(|text| text.as_bytes().to_vec()).into()
+    [&sample_config(), members, joins, sections].map(|text| text.as_bytes().to_vec()).into()
 }
 
 /// The samples and an empty file are accepted.
 #[test]
 fn samples_are_taken() {
-    for sample in [vec![], sample().into_bytes()].into_iter().chain(samples()) {
+    for sample in [vec![], sample_config().into_bytes()].into_iter().chain(samples()) {
         if let Err(why) = load_file(&sample) {
             panic!("{why}: {}", sample.escape_ascii());
         }
@@ -123,8 +123,8 @@ proptest! {
     #[test]
     fn any_numbers(numbers in prop::collection::vec((select(number_fields()), number()), 1..6)) {
         let lines: Vec<String> = numbers.iter().map(|(field, number)| format!("{field}={number}")).collect();
-        match load(None, &Layers { flags: &lines, ..Layers::default() }) {
-            Ok((config, _)) => drop(taken(config)),
+        match load(None, &ConfigOverrides { flags: &lines, ..ConfigOverrides::default() }) {
+            Ok((config, _)) => drop(assert_valid(config)),
             Err(error) => prop_assert!(matches!(error, Failure::Usage(_)), "{error}"),
         }
     }
@@ -143,10 +143,10 @@ proptest! {
     ) {
         let variable = (format!("FLOTILLA_{name}"), text.clone());
         let flag = [format!("{field}{split}{text}")];
-        let both = Layers { environment: vec![variable.clone()], flags: &flag };
-        for layers in [Layers { environment: vec![variable], flags: &[] }, both] {
+        let both = ConfigOverrides { environment: vec![variable.clone()], flags: &flag };
+        for layers in [ConfigOverrides { environment: vec![variable], flags: &[] }, both] {
             match BOUND.hold(text.as_bytes(), || load(None, &layers)) {
-                Ok((config, _)) => drop(taken(config)),
+                Ok((config, _)) => drop(assert_valid(config)),
                 Err(error) => prop_assert!(matches!(error, Failure::Usage(_)), "{error}"),
             }
         }

@@ -48,11 +48,11 @@ pub(crate) struct KvArgs {
     #[arg(long, global = true, value_name = "NAME", default_value = "default")]
     space: String,
     #[command(subcommand)]
-    command: Command,
+    command: KvCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum KvCommand {
     /// Print the value of a key
     Get {
         /// The key
@@ -71,7 +71,7 @@ enum Command {
         #[command(flatten)]
         value: single::ValueArgs,
         #[command(flatten)]
-        stay: single::StayArgs,
+        stay: single::ExpiryArgs,
     },
     /// Write a value under a prefix and its next sequence number, such as jobs/0000000042, and print the key
     Next {
@@ -102,7 +102,7 @@ enum Command {
     },
     /// Delete a key, or all keys with a prefix
     #[command(after_help = removal::HELP)]
-    Del(removal::Args),
+    Del(removal::DeleteArgs),
     /// List keys and values in byte order: key, tab, value
     Scan {
         /// Only keys with this prefix
@@ -123,10 +123,10 @@ enum Command {
     Txn(single::ValueArgs),
     /// Grant leases, and keep them alive
     #[command(subcommand)]
-    Lease(lease::Command),
+    Lease(lease::LeaseCommand),
     /// Print changes as they happen
     #[command(long_about = watch::ABOUT)]
-    Watch(watch::Args),
+    Watch(watch::KvWatchArgs),
     /// Show who last changed a key, and when
     #[command(long_about = who::ABOUT)]
     Who {
@@ -153,37 +153,46 @@ fn key_parser() -> impl TypedValueParser<Value = OsString> {
 /// Runs the command.
 pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
     let KvArgs { nodes, output, timeout, space, command } = args;
-    if let Command::Del(args) = &command {
+    if let KvCommand::Del(args) = &command {
         args.check()?;
     }
     let client = nodes.connect_with_timeout(timeout).await?.space(&space);
     match command {
-        Command::Get { key, token } => {
+        KvCommand::Get { key, token } => {
             let client = if let Some(token) = token { client.following(token)? } else { client };
-            single::get(&client, output, &bytes(key)).await
+            single::get(&client, output, &argument_bytes(key)).await
         }
-        Command::Put { key, value, stay } => single::put(&client, output, &bytes(key), (value, stay)).await,
-        Command::Next { prefix, value } => single::put_next(&client, output, &bytes(prefix), value).await,
-        Command::Txn(text) => transaction::run(&client, output, (&space, text)).await,
-        Command::Lease(command) => lease::run(&client, output, command).await,
-        Command::Append { key, value } => single::append(&client, output, &bytes(key), value).await,
-        Command::Cas { key, version, value } => {
-            single::compare_and_set(&client, output, &bytes(key), version, value).await
+        KvCommand::Put { key, value, stay } => {
+            single::put(&client, output, &argument_bytes(key), (value, stay)).await
         }
-        Command::Del(args) => removal::run(&client, output, args).await,
-        Command::Scan { prefix, start, limit, keys_only } => {
-            let range = client::Range { start: bytes(start).into(), ..client::Range::prefix(bytes(prefix)) };
+        KvCommand::Next { prefix, value } => {
+            single::put_next(&client, output, &argument_bytes(prefix), value).await
+        }
+        KvCommand::Txn(text) => transaction::run(&client, output, (&space, text)).await,
+        KvCommand::Lease(command) => lease::run(&client, output, command).await,
+        KvCommand::Append { key, value } => {
+            single::append(&client, output, &argument_bytes(key), value).await
+        }
+        KvCommand::Cas { key, version, value } => {
+            single::compare_and_set(&client, output, &argument_bytes(key), version, value).await
+        }
+        KvCommand::Del(args) => removal::run(&client, output, args).await,
+        KvCommand::Scan { prefix, start, limit, keys_only } => {
+            let range = client::Range {
+                start: argument_bytes(start).into(),
+                ..client::Range::prefix(argument_bytes(prefix))
+            };
             single::scan(&client, output, range, limit, keys_only).await
         }
-        Command::Watch(args) => watch::run(&client, output, args).await,
-        Command::Who { key } => who::run(&client, output, &space, &bytes(key)).await,
-        Command::Import(args) => import::run(&client, output, args).await,
-        Command::Export(args) => export::run(&client, output, args).await,
+        KvCommand::Watch(args) => watch::run(&client, output, args).await,
+        KvCommand::Who { key } => who::run(&client, output, &space, &argument_bytes(key)).await,
+        KvCommand::Import(args) => import::run(&client, output, args).await,
+        KvCommand::Export(args) => export::run(&client, output, args).await,
     }
 }
 
 /// An argument's raw bytes, UTF-8 or not.
-fn bytes(argument: OsString) -> Vec<u8> {
+fn argument_bytes(argument: OsString) -> Vec<u8> {
     argument.into_encoded_bytes()
 }
 
@@ -193,13 +202,13 @@ mod tests {
     use clap::Parser;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct TestCommandLine {
         #[command(flatten)]
         args: KvArgs,
     }
 
     fn parse(line: &str) -> Result<KvArgs, clap::Error> {
-        Line::try_parse_from(line.split(' ')).map(|line| line.args)
+        TestCommandLine::try_parse_from(line.split(' ')).map(|line| line.args)
     }
 
     /// The documented command lines are understood, and global options may stand anywhere.
@@ -283,7 +292,7 @@ mod tests {
             assert!(parse(line).is_err(), "{line}");
         }
         for empty in [&["kv", "get", ""][..], &["kv", "put", "", "v"], &["kv", "del", ""]] {
-            let why = Line::try_parse_from(empty).expect_err("no key is empty");
+            let why = TestCommandLine::try_parse_from(empty).expect_err("no key is empty");
             assert_eq!(why.exit_code(), 2, "{why}");
         }
     }

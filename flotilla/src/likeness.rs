@@ -3,7 +3,10 @@
 use strsim::levenshtein as distance;
 
 /// The candidate closest to `name` by edit distance, if it is close enough.
-pub(crate) fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn closest_match<'a>(
+    name: &str,
+    candidates: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
     let far = 2.max(name.len() / 3);
     let ranked = candidates.into_iter().map(|candidate| (distance(name, candidate), candidate));
     ranked.filter(|(distance, _)| *distance <= far).min().map(|(_, candidate)| candidate)
@@ -17,9 +20,9 @@ mod tests {
     #[test]
     fn nearest_name() {
         let names = ["heartbeat_interval_ms", "http_listen", "peer_listen"];
-        assert_eq!(nearest("heartbeat_intervall_ms", names), Some("heartbeat_interval_ms"));
-        assert_eq!(nearest("http_listn", names), Some("http_listen"));
-        assert_eq!(nearest("colour", names), None);
+        assert_eq!(closest_match("heartbeat_intervall_ms", names), Some("heartbeat_interval_ms"));
+        assert_eq!(closest_match("http_listn", names), Some("http_listen"));
+        assert_eq!(closest_match("colour", names), None);
     }
 
     /// The distance counts edits in both directions.

@@ -5,7 +5,7 @@ mod fields;
 mod filter;
 mod tail;
 
-pub(crate) use filter::canonical;
+pub(crate) use filter::normalize_filter;
 
 use fields::EscapedFields;
 use service_cli::Failure;
@@ -30,22 +30,22 @@ pub(crate) const DEV_FILTER: &str = "warn,flotilla=info,flotilla::descriptors=er
 /// The default for client commands: only warnings and errors.
 pub(crate) const COMMAND_FILTER: &str = "warn";
 
-type Change = dyn Fn(EnvFilter) -> Result<(), tracing_subscriber::reload::Error> + Send + Sync;
+type FilterReloader = dyn Fn(EnvFilter) -> Result<(), tracing_subscriber::reload::Error> + Send + Sync;
 
 /// How many lines the tail keeps.
 const TAIL_LINES_MAX: usize = 2_000;
 
 /// A handle to the running log.
-pub(crate) struct Log {
-    change: Box<Change>,
+pub(crate) struct LogHandle {
+    set_filter: Box<FilterReloader>,
     tail: Arc<LogTail>,
 }
 
 /// Starts logging with `filter`, or `default` if it is empty.
-pub(crate) fn start(filter: &str, default: &str, in_colours: bool) -> Result<Log, Failure> {
+pub(crate) fn init_logging(filter: &str, default: &str, in_colours: bool) -> Result<LogHandle, Failure> {
     let builder = tracing_subscriber::fmt()
         .fmt_fields(EscapedFields)
-        .with_env_filter(parse(filter, default)?)
+        .with_env_filter(parse_filter(filter, default)?)
         .with_writer(std::io::stderr)
         // Internal errors use `eprintln!`, which panics if stderr is closed.
         .log_internal_errors(false)
@@ -55,25 +55,25 @@ pub(crate) fn start(filter: &str, default: &str, in_colours: bool) -> Result<Log
     let tail = Arc::new(LogTail::new(TAIL_LINES_MAX));
     let log = builder.finish().with(TailLayer(tail.clone()));
     log.try_init().map_err(|error| Failure::Failed(format!("cannot start the log: {error}")))?;
-    Ok(Log { change: Box::new(move |filter| handle.reload(filter)), tail })
+    Ok(LogHandle { set_filter: Box::new(move |filter| handle.reload(filter)), tail })
 }
 
-impl Log {
+impl LogHandle {
     /// The buffer of recent lines.
     pub(crate) fn tail(&self) -> Arc<LogTail> {
         self.tail.clone()
     }
 
     /// Replaces the filter with `filter`, or `default` if it is empty.
-    pub(crate) fn change(&self, filter: &str, default: &str) -> Result<(), Failure> {
-        let changed = (self.change)(parse(filter, default)?);
+    pub(crate) fn set_filter(&self, filter: &str, default: &str) -> Result<(), Failure> {
+        let changed = (self.set_filter)(parse_filter(filter, default)?);
         changed.map_err(|error| Failure::Failed(format!("cannot change the log filter: {error}")))
     }
 }
 
-fn parse(filter: &str, default: &str) -> Result<EnvFilter, Failure> {
+fn parse_filter(filter: &str, default: &str) -> Result<EnvFilter, Failure> {
     let refuse = |why: String| Failure::Usage(format!("log filter \"{filter}\" makes no sense: it {why}"));
-    let known = canonical(filter).map_err(refuse)?;
+    let known = normalize_filter(filter).map_err(refuse)?;
     let known = if known.is_empty() { default.to_owned() } else { filter::with_quiet_libraries(&known) };
     EnvFilter::try_new(known).map_err(|error| refuse(format!("cannot be read: {error}")))
 }
@@ -87,7 +87,7 @@ mod tests {
     fn a_level_keeps_libraries_quiet() {
         let logged = |filter: &str| {
             let file = tempfile::NamedTempFile::new().unwrap();
-            let log = tracing_subscriber::fmt().with_env_filter(parse(filter, NODE_FILTER).unwrap());
+            let log = tracing_subscriber::fmt().with_env_filter(parse_filter(filter, NODE_FILTER).unwrap());
             let log = log.with_writer(Arc::new(file.reopen().unwrap())).finish();
             tracing::subscriber::with_default(log, || {
                 tracing::info!(target: "service_web::sites", "<own>");
@@ -118,7 +118,7 @@ mod tests {
     fn filters_parse() {
         for filter in [NODE_FILTER, DEV_FILTER, COMMAND_FILTER] {
             EnvFilter::try_new(filter).expect(filter);
-            assert_eq!(canonical(filter).as_deref(), Ok(filter));
+            assert_eq!(normalize_filter(filter).as_deref(), Ok(filter));
         }
     }
 }

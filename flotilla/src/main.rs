@@ -41,7 +41,7 @@ mod vocabulary;
 mod waiting;
 mod whole_file;
 
-use crate::supervisor::Supervisor;
+use crate::supervisor::SystemdNotifier;
 use clap::FromArgMatches;
 use service_cli::{CliCommand, Failure, Group, Invocation, block_on, credentials, terminal};
 use std::io::IsTerminal;
@@ -58,19 +58,19 @@ const _: () = assert!(!raftstore::mutation::COMPILED || cfg!(debug_assertions), 
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Every command: the binary's own, then those of the recipes and the services.
-fn commands() -> Vec<CliCommand> {
+fn all_commands() -> Vec<CliCommand> {
     use Group::{Benchmarks, Cluster, GettingStarted, Keys};
     let mut commands = vec![
         CliCommand::standalone("dev", GettingStarted, "Run a cluster on this machine", run_dev),
         CliCommand::new("status", GettingStarted, "Show nodes, groups and leaders", status::run),
-        CliCommand::standalone("doctor", GettingStarted, "Find problems and how to fix them", examine),
+        CliCommand::standalone("doctor", GettingStarted, "Find problems and how to fix them", run_doctor),
         CliCommand::standalone("completions", GettingStarted, "Print shell completions", |args, _| {
-            manual::completions(&args, help::definition(&commands()))
+            manual::print_completions(&args, help::root_command(&all_commands()))
         }),
         CliCommand::standalone("man", GettingStarted, "Write the man pages", |args, _| {
-            manual::pages(&args, help::definition(&commands()))
+            manual::write_man_pages(&args, help::root_command(&all_commands()))
         }),
-        CliCommand::standalone("server", Cluster, "Run one node", serve),
+        CliCommand::standalone("server", Cluster, "Run one node", run_server),
         CliCommand::new("ready", Cluster, "Wait until nodes are ready", ready::run),
         CliCommand::new("top", Cluster, "Watch requests and latencies live", top::run),
         CliCommand::new("node", Cluster, "List, drain and remove nodes", node_command::run),
@@ -82,12 +82,12 @@ fn commands() -> Vec<CliCommand> {
             cert::run(&args)
         }),
         CliCommand::new("token", Cluster, "Create and revoke access tokens", token::run),
-        CliCommand::new("audit", Cluster, "Show what admins did", token::audit),
+        CliCommand::new("audit", Cluster, "Show what admins did", token::run_audit),
         CliCommand::new("kv", Keys, "Read and write keys", kv::run),
         CliCommand::new("space", Keys, "Create, limit and remove key spaces", space::run),
         CliCommand::standalone("backup", Keys, "Back up a running cluster", |args, invocation| {
             start_client(&invocation)?;
-            backup::step_back();
+            backup::lower_priority();
             block_on(1, backup::run(args))?
         }),
         CliCommand::new("restore", Keys, "Restore a backup", restore::run),
@@ -100,7 +100,7 @@ fn commands() -> Vec<CliCommand> {
 
 /// The flotilla and OpenTelemetry variables. A non-UTF-8 value is an error for ours, and skipped for OpenTelemetry's. Empty
 /// counts as unset.
-fn environment() -> Result<Vec<(String, String)>, Failure> {
+fn read_environment() -> Result<Vec<(String, String)>, Failure> {
     let mut ours = Vec::new();
     for (name, value) in std::env::vars_os() {
         let Ok(name) = name.into_string() else { continue };
@@ -127,10 +127,11 @@ fn main() -> ExitCode {
 
 /// Parses the command line and runs its command.
 fn dispatch() -> Result<ExitCode, Failure> {
-    let commands = commands();
-    let mut matches = vocabulary::parse(help::definition(&commands), std::env::args_os().collect());
+    let commands = all_commands();
+    let mut matches =
+        vocabulary::parse_command_line(help::root_command(&commands), std::env::args_os().collect());
     let mut invocation = Invocation::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    invocation.environment = environment()?;
+    invocation.environment = read_environment()?;
     let (name, matches) = matches.remove_subcommand().expect("clap requires a command");
     let command = commands.into_iter().find(|command| command.definition.get_name() == name);
     let command = command.expect("clap knows no other command");
@@ -143,17 +144,17 @@ fn dispatch() -> Result<ExitCode, Failure> {
 /// Prepares this process to use a cluster.
 fn start_client(invocation: &Invocation) -> Result<(), Failure> {
     start_log(invocation, logging::COMMAND_FILTER)?;
-    descriptors::raise();
+    descriptors::raise_open_file_limit();
     credentials::load(invocation)
 }
 
-fn start_log(invocation: &Invocation, default: &'static str) -> Result<logging::Log, Failure> {
+fn start_log(invocation: &Invocation, default: &'static str) -> Result<logging::LogHandle, Failure> {
     let filter = invocation.log.as_deref().or(invocation.variable("FLOTILLA_LOG"));
-    logging::start(filter.unwrap_or_default(), default, in_colours())
+    logging::init_logging(filter.unwrap_or_default(), default, use_colours())
 }
 
 /// Whether to colour the log: stderr is a colour terminal and `NO_COLOR` is unset.
-fn in_colours() -> bool {
+fn use_colours() -> bool {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     let has_colours = variable("TERM").is_some_and(|terminal| terminal != "dumb");
     std::io::stderr().is_terminal() && has_colours && variable("NO_COLOR").is_none()
@@ -161,11 +162,11 @@ fn in_colours() -> bool {
 
 fn run_dev(args: dev::DevArgs, invocation: Invocation) -> Result<ExitCode, Failure> {
     let log = start_log(&invocation, logging::DEV_FILTER)?;
-    running::close_files();
+    running::restrict_umask();
     args.check_ports()?;
     // Dropped after the runtime, when nothing writes there any more.
     let mut place = None;
-    match block_on(0, dev::run(args, &mut place, descriptors::raise(), log.tail()))? {
+    match block_on(0, dev::run(args, &mut place, descriptors::raise_open_file_limit(), log.tail()))? {
         // Nothing supervises it.
         Err(Failure::Permanent(why)) => Err(Failure::Failed(why)),
         ended => ended,
@@ -173,26 +174,26 @@ fn run_dev(args: dev::DevArgs, invocation: Invocation) -> Result<ExitCode, Failu
 }
 
 /// Examines the cluster, or this machine as a node with the same settings would.
-fn examine(args: doctor::DoctorArgs, invocation: Invocation) -> Result<ExitCode, Failure> {
+fn run_doctor(args: doctor::DoctorArgs, invocation: Invocation) -> Result<ExitCode, Failure> {
     start_log(&invocation, logging::COMMAND_FILTER)?;
     credentials::load(&invocation)?;
-    let files = descriptors::raise();
+    let files = descriptors::raise_open_file_limit();
     if !args.machine {
-        return block_on(0, doctor::of_cluster(args))?;
+        return block_on(0, doctor::check_cluster(args))?;
     }
-    let layers = config::Layers { environment: invocation.environment, flags: &args.set };
-    let loaded = config::Unit::packaged().load(args.config.as_deref(), layers)?;
-    block_on(0, doctor::of_machine(loaded, files, args.output))?
+    let layers = config::ConfigOverrides { environment: invocation.environment, flags: &args.set };
+    let loaded = config::SystemdUnit::packaged().load(args.config.as_deref(), layers)?;
+    block_on(0, doctor::check_machine(loaded, files, args.output))?
 }
 
 /// Runs a node. Its log filter is a reloadable setting.
-fn serve(args: server::ServerArgs, invocation: Invocation) -> Result<ExitCode, Failure> {
+fn run_server(args: server::ServerArgs, invocation: Invocation) -> Result<ExitCode, Failure> {
     let Invocation { log, token_file, ca_file, environment, .. } = invocation;
-    let Some(origin) = server::origin(&args, log, environment)? else { return Ok(ExitCode::SUCCESS) };
+    let Some(origin) = server::config_sources(&args, log, environment)? else { return Ok(ExitCode::SUCCESS) };
     // Standard input has been consumed, so a re-executed process would find no settings.
     let can_begin_anew = origin.file.as_deref().is_none_or(|file| file.as_os_str() != "-");
     let (config, warnings) = origin.load()?;
-    let log = logging::start(&config.log, logging::NODE_FILTER, in_colours())?;
+    let log = logging::init_logging(&config.log, logging::NODE_FILTER, use_colours())?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     for (file, flag, field) in
         [(token_file, "--token-file", "access.first_token_file"), (ca_file, "--ca-file", "tls.authority")]
@@ -201,19 +202,22 @@ fn serve(args: server::ServerArgs, invocation: Invocation) -> Result<ExitCode, F
             tracing::warn!("{flag} is for client commands, and a server ignores it: set {field}");
         }
     }
-    running::close_files();
+    running::restrict_umask();
     let tail = log.tail();
-    let reload = reload::Reload::new(origin, config.clone(), log)?;
-    let supervisor = Supervisor::new(std::env::var_os("NOTIFY_SOCKET"));
+    let reload = reload::ConfigReloader::new(origin, config.clone(), log)?;
+    let supervisor = SystemdNotifier::new(std::env::var_os("NOTIFY_SOCKET"));
     let threads = config.worker_threads;
-    match block_on(threads, server::serve(config, reload, descriptors::raise(), tail, supervisor))? {
-        Err(Failure::Full(why) | Failure::Outdated(why)) if can_begin_anew => Err(begin_anew(&why)),
+    match block_on(
+        threads,
+        server::serve(config, reload, descriptors::raise_open_file_limit(), tail, supervisor),
+    )? {
+        Err(Failure::Full(why) | Failure::Outdated(why)) if can_begin_anew => Err(reexec(&why)),
         ended => ended,
     }
 }
 
 /// Re-executes this program with the same arguments and environment. Returns only on failure, with `why` in the error.
-fn begin_anew(why: &str) -> Failure {
+fn reexec(why: &str) -> Failure {
     let program = std::env::current_exe().ok().filter(|program| program.exists());
     let mut command = process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut arguments = std::env::args_os();
@@ -231,6 +235,6 @@ mod tests {
     /// The command line's definition passes clap's checks.
     #[test]
     fn command_line_is_well_formed() {
-        help::definition(&commands()).debug_assert();
+        help::root_command(&all_commands()).debug_assert();
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct ManArgs {
 }
 
 /// Prints the completions of `command`.
-pub(crate) fn completions(args: &CompletionsArgs, mut command: Command) -> Result<(), Failure> {
+pub(crate) fn print_completions(args: &CompletionsArgs, mut command: Command) -> Result<(), Failure> {
     let name = command.get_name().to_owned();
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, name, &mut script);
@@ -37,7 +37,7 @@ pub(crate) fn completions(args: &CompletionsArgs, mut command: Command) -> Resul
 }
 
 /// Writes the pages of `command` and all below it.
-pub(crate) fn pages(args: &ManArgs, command: Command) -> Result<(), Failure> {
+pub(crate) fn write_man_pages(args: &ManArgs, command: Command) -> Result<(), Failure> {
     let directory = &args.directory;
     let refuse = |why| Failure::Failed(format!("cannot write the manual to {}: {why}", directory.display()));
     clap_mangen::generate_to(command, directory).map_err(refuse)

@@ -1,6 +1,6 @@
 //! `flotilla node …`: lists, drains and removes nodes.
 
-use crate::admin::{self, AdminCommand, Asking};
+use crate::admin::{self, AdminCommand, AdminRequest};
 use crate::drain;
 use clap::Subcommand;
 use kvserver::service::{MapChangeJson, MapJson};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum NodeCommand {
     /// List the nodes with their addresses and states
     List,
     /// Move all replicas off a node
@@ -43,12 +43,12 @@ pub(crate) enum Command {
     /// Set how long a node may be silent before it counts as dead and its replicas are rebuilt elsewhere
     DeadAfter {
         /// The timeout: 30s (or 30), 10m; at least 5s
-        #[arg(value_parser = parse_silence)]
+        #[arg(value_parser = parse_dead_after)]
         time: Duration,
     },
 }
 
-fn parse_silence(text: &str) -> Result<Duration, String> {
+fn parse_dead_after(text: &str) -> Result<Duration, String> {
     let time = parse_time(text)?;
     let least = Duration::from_millis(DEAD_AFTER_MIN_MS);
     match time < least {
@@ -58,48 +58,50 @@ fn parse_silence(text: &str) -> Result<Duration, String> {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
+pub(crate) async fn run(asked: AdminCommand<NodeCommand>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     let (asking, done) = match command {
-        Command::List => return admin::ask(&admin, Asking::get("/v1/cluster/map"), list).await,
-        Command::Drain { node, wait, time_max } => {
-            let asking = Asking::post(format!("/v1/cluster/nodes/{node}/drain"), None);
+        NodeCommand::List => {
+            return admin::request_and_print(&admin, AdminRequest::get("/v1/cluster/map"), format_nodes).await;
+        }
+        NodeCommand::Drain { node, wait, time_max } => {
+            let asking = AdminRequest::post(format!("/v1/cluster/nodes/{node}/drain"), None);
             if wait {
                 let changed: MapChangeJson = admin::fetch(&admin, asking).await?;
-                return drain::wait(&admin, node, changed.epoch, time_max).await;
+                return drain::wait_until_drained(&admin, node, changed.epoch, time_max).await;
             }
             (asking, format!("n{node} gives its replicas away"))
         }
-        Command::Undrain { node } => {
-            let asking = Asking::post(format!("/v1/cluster/nodes/{node}/undrain"), None);
+        NodeCommand::Undrain { node } => {
+            let asking = AdminRequest::post(format!("/v1/cluster/nodes/{node}/undrain"), None);
             (asking, format!("n{node} keeps its replicas"))
         }
-        Command::Remove { node } => {
-            let asking = Asking::delete(format!("/v1/cluster/nodes/{node}"));
+        NodeCommand::Remove { node } => {
+            let asking = AdminRequest::delete(format!("/v1/cluster/nodes/{node}"));
             (asking, format!("n{node} is forgotten"))
         }
-        Command::DeadAfter { time } => {
+        NodeCommand::DeadAfter { time } => {
             let ms = millis(time);
-            let asking = Asking::put("/v1/cluster/nodes", json!({ "dead_after_ms": ms }));
-            (asking, format!("a node counts as dead after {} of silence", silence(ms)))
+            let asking = AdminRequest::put("/v1/cluster/nodes", json!({ "dead_after_ms": ms }));
+            (asking, format!("a node counts as dead after {} of silence", format_dead_after(ms)))
         }
     };
-    admin::change(&admin, asking, &done).await
+    admin::request_map_change(&admin, asking, &done).await
 }
 
 /// Formats in milliseconds unless the time is whole seconds.
-fn silence(ms: u64) -> String {
+fn format_dead_after(ms: u64) -> String {
     if ms.is_multiple_of(1_000) { human_time(ms) } else { format!("{ms}ms") }
 }
 
-fn list(map: &MapJson) -> String {
+fn format_nodes(map: &MapJson) -> String {
     let said = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let rows = map.nodes.iter().map(|of| {
         let (id, weight) = (format!("n{}", of.id), of.weight.to_string());
         vec![id, of.state.clone(), said(&of.http), said(&of.peer), said(&of.zone), weight]
     });
     let nodes = table(&["NODE", "STATE", "ADDRESS", "PEER ADDRESS", "ZONE", "WEIGHT"], rows);
-    let (epoch, dead_after) = (map.shard_map.epoch, silence(map.settings.dead_after_ms));
+    let (epoch, dead_after) = (map.shard_map.epoch, format_dead_after(map.settings.dead_after_ms));
     format!("epoch {epoch}, a node counts as dead after {dead_after} of silence\n\n{nodes}")
 }
 
@@ -116,7 +118,7 @@ mod tests {
             "nodes":[{"id":1,"peer":"a:1","http":"a:2","state":"up","zone":"r1","weight":1},
             {"id":12,"peer":"","http":"b:2","state":"dead","zone":"","weight":2}],
             "groups":[],"moves":[],"setbacks":[]}"#;
-        let text = list(&serde_json::from_str(json).expect("a map"));
+        let text = format_nodes(&serde_json::from_str(json).expect("a map"));
         let want = "epoch 7, a node counts as dead after 1m30s of silence\n\n\
                     NODE  STATE  ADDRESS  PEER ADDRESS  ZONE  WEIGHT\n\
                     n1    up     a:2      a:1           r1    1\n\
@@ -128,12 +130,12 @@ mod tests {
     #[test]
     fn silences() {
         for (text, said) in [("30s", "30s"), ("5500ms", "5500ms"), ("10m", "10m0s")] {
-            let ms = parse_silence(text).expect(text).as_millis() as u64;
-            assert_eq!(silence(ms), said);
+            let ms = parse_dead_after(text).expect(text).as_millis() as u64;
+            assert_eq!(format_dead_after(ms), said);
         }
         for bad in ["0", "0ms", "soon", "1s", "4999ms"] {
-            parse_silence(bad).expect_err(bad);
+            parse_dead_after(bad).expect_err(bad);
         }
-        assert_eq!(parse_silence("1s"), Err("must be at least 5 s: 1s".to_owned()));
+        assert_eq!(parse_dead_after("1s"), Err("must be at least 5 s: 1s".to_owned()));
     }
 }

@@ -14,7 +14,7 @@ pub(crate) const NEW_ID_ADVICE: &str = "a data directory keeps its first node id
                                         keys and can be removed";
 
 /// Fails if this process cannot write to or create the data directory.
-pub(crate) fn check(node: NodeId, data: &Path) -> Result<(), Failure> {
+pub(crate) fn check_data_writable(node: NodeId, data: &Path) -> Result<(), Failure> {
     let folder = data.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("."));
     if access(folder, Access::WRITE_OK | Access::EXEC_OK) != Err(Errno::ACCESS) {
         return Ok(());

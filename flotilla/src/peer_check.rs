@@ -55,7 +55,7 @@ pub(crate) struct PeerDiagnosis {
 
 impl PeerCheck {
     /// Probes the node's own address and the others': `peers` if it knows its cluster, otherwise those of `members` or `join`.
-    pub(crate) async fn observe(&self, peers: Option<BTreeMap<NodeId, String>>) -> Vec<PeerProbe> {
+    pub(crate) async fn probe_peers(&self, peers: Option<BTreeMap<NodeId, String>>) -> Vec<PeerProbe> {
         let NodeConfig { cluster, node, members, join, transport, .. } = &self.config;
         let own = join.as_ref().map(|join| &join.address).or(members.get(node)).map(|own| own.peer.clone());
         let others: Vec<(Option<NodeId>, String)> = match (peers, join) {
@@ -74,7 +74,7 @@ impl PeerCheck {
         let probe = Probe::new(cluster, self.network.clone(), transport.clone());
         let targets = own.map(|own| (Some(*node), own)).into_iter().chain(others.into_iter().take(PEERS_MAX));
         let observations =
-            join_all(targets.map(|(expected, address)| observe(&probe, expected, address))).await;
+            join_all(targets.map(|(expected, address)| probe_peer(&probe, expected, address))).await;
         probe.shutdown().await;
         observations
     }
@@ -86,7 +86,7 @@ impl PeerCheck {
             if observation.expected == Some(self.config.node) {
                 diagnosis.mistakes.extend(self.own_mistake(observation, situation));
             } else {
-                diagnosis.absent.extend(absence(observation));
+                diagnosis.absent.extend(describe_absent_peer(observation));
                 diagnosis.mistakes.extend(self.peer_mistake(observation, situation));
             }
         }
@@ -110,7 +110,7 @@ impl PeerCheck {
                 "the same node id twice: another {node} already runs at {address}; give each node its own id in node \
                  ({NEW_ID_ADVICE})"
             )),
-            Err(HandshakeError::ForClients) => Some(http_port(address)),
+            Err(HandshakeError::ForClients) => Some(http_port_mistake(address)),
             Err(error) if situation.is_running => {
                 Some(tls_mistake(address, error, situation).unwrap_or_else(|| {
                     format!(
@@ -141,7 +141,7 @@ impl PeerCheck {
             (Ok(found), _) => {
                 let theirs = observation.members.as_ref().filter(|_| !members.is_empty())?;
                 (!members.keys().eq(theirs)).then(|| {
-                    let (theirs, ours) = (ids(theirs.iter()), ids(members.keys()));
+                    let (theirs, ours) = (format_node_ids(theirs.iter()), format_node_ids(members.keys()));
                     format!("members differ: {found} has {theirs}, and {node} has {ours}; use the same members on every node")
                 })
             }
@@ -150,7 +150,7 @@ impl PeerCheck {
                  node = {} ({NEW_ID_ADVICE})",
                 expected.0
             )),
-            (Err(HandshakeError::ForClients), _) => Some(http_port(address)),
+            (Err(HandshakeError::ForClients), _) => Some(http_port_mistake(address)),
             (Err(HandshakeError::Refused(why)), _) => {
                 Some(format!("the node at {address} refuses this one: {why}"))
             }
@@ -170,7 +170,7 @@ impl PeerDiagnosis {
     }
 }
 
-async fn observe(probe: &Probe, expected: Option<NodeId>, address: String) -> PeerProbe {
+async fn probe_peer(probe: &Probe, expected: Option<NodeId>, address: String) -> PeerProbe {
     let answer = probe.identify_peer(&address).await;
     let members = match answer {
         // A probe has one connection for each id, which must lead to this address.
@@ -181,7 +181,7 @@ async fn observe(probe: &Probe, expected: Option<NodeId>, address: String) -> Pe
 }
 
 /// The node and why it was not reached; `None` if it was.
-fn absence(PeerProbe { expected, address, answer, .. }: &PeerProbe) -> Option<String> {
+fn describe_absent_peer(PeerProbe { expected, address, answer, .. }: &PeerProbe) -> Option<String> {
     let why = match answer {
         Ok(found) if expected.is_none_or(|expected| expected == *found) => return None,
         Ok(found) => format!("{found} answers there"),
@@ -191,7 +191,7 @@ fn absence(PeerProbe { expected, address, answer, .. }: &PeerProbe) -> Option<St
     Some(format!("{name} at {address} ({why})"))
 }
 
-fn http_port(address: &str) -> String {
+fn http_port_mistake(address: &str) -> String {
     format!("{address} is an HTTP port: nodes reach each other at peer_listen, which is port 7201 by default")
 }
 
@@ -217,7 +217,7 @@ fn tls_mistake(address: &str, error: &HandshakeError, situation: PeerCheckContex
     })
 }
 
-fn ids<'a>(nodes: impl Iterator<Item = &'a NodeId>) -> String {
+fn format_node_ids<'a>(nodes: impl Iterator<Item = &'a NodeId>) -> String {
     nodes.map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 

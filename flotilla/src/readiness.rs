@@ -17,14 +17,14 @@ const FIRST_TOKEN_WAIT_MAX: Duration = Duration::from_secs(3);
 const LOADING_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The answer of `/readyz`, shared between the node's front end and the task that starts its services.
-pub(crate) struct Readiness {
+pub(crate) struct NodeReadiness {
     /// The unmet condition besides the replicas; `None` permanently once all are met.
     missing: Mutex<Option<String>>,
     /// Why the replicas were not ready when their peers were last probed.
     explanation: Mutex<Option<String>>,
 }
 
-impl Readiness {
+impl NodeReadiness {
     pub(crate) fn new() -> Self {
         Self {
             missing: Mutex::new(Some("services have not started yet".to_owned())),
@@ -39,7 +39,7 @@ impl Readiness {
     }
 
     /// Sets the text that stands in for the replicas' own reason while they are not ready.
-    pub(crate) fn explain(&self, explanation: Option<String>) {
+    pub(crate) fn set_explanation(&self, explanation: Option<String>) {
         *lock(&self.explanation) = explanation;
     }
 
@@ -57,7 +57,7 @@ impl Readiness {
 #[derive(Default)]
 pub(crate) struct StartupWaits {
     tokens_read_at: Option<Instant>,
-    doors_open_at: Option<Instant>,
+    listeners_open_at: Option<Instant>,
 }
 
 impl StartupWaits {
@@ -77,18 +77,18 @@ impl StartupWaits {
 
     /// Why a request to an endpoint of `services`, which have been started, would fail.
     pub(crate) fn missing_endpoints(&mut self, services: &Services) -> Option<String> {
-        let closed: Vec<String> = services.closed_listeners().iter().map(describe_closed).collect();
+        let closed: Vec<String> = services.closed_listeners().iter().map(describe_closed_listener).collect();
         if !closed.is_empty() {
             return Some(closed.join(", "));
         }
-        let may_load = self.doors_open_at.get_or_insert_with(Instant::now).elapsed() < LOADING_WAIT_MAX;
+        let may_load = self.listeners_open_at.get_or_insert_with(Instant::now).elapsed() < LOADING_WAIT_MAX;
         let loading = services.loading_services();
         (may_load && !loading.is_empty())
             .then(|| format!("services are loading their state: {}", loading.join(", ")))
     }
 }
 
-fn describe_closed(door: &PartStatus) -> String {
+fn describe_closed_listener(door: &PartStatus) -> String {
     let why = door.last_failure.as_deref().unwrap_or("it has not started yet");
     format!("the {} endpoint of service {} does not listen: {why}", door.name, door.service)
 }
@@ -104,7 +104,7 @@ mod tests {
     /// Tokens and endpoints hold back the first 200 alone; replicas count at any time.
     #[test]
     fn only_the_start_is_held_back() {
-        let readiness = Readiness::new();
+        let readiness = NodeReadiness::new();
         assert!(readiness.check(Ok(())).is_err());
         assert!(!readiness.update(Some("no tokens".into())));
         assert_eq!(readiness.check(Ok(())), Err("no tokens".into()));

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// The poll interval.
-const PACE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Wait until all given nodes are ready.
 ///
@@ -39,7 +39,9 @@ pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
     let mut waiting = JoinSet::new();
     for node in &nodes {
         let (http, node) = (http.clone(), node.clone());
-        waiting.spawn(async move { ready(&http, &node, until).await.map_err(|why| format!("{node} {why}")) });
+        waiting.spawn(async move {
+            wait_until_ready(&http, &node, until).await.map_err(|why| format!("{node} {why}"))
+        });
     }
     let missing: Vec<String> = waiting.join_all().await.into_iter().filter_map(Result::err).collect();
     if !missing.is_empty() {
@@ -53,7 +55,7 @@ pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
 ///
 /// # Errors
 /// Why it was not ready at the deadline.
-async fn ready(http: &reqwest::Client, node: &str, until: Instant) -> Result<(), String> {
+async fn wait_until_ready(http: &reqwest::Client, node: &str, until: Instant) -> Result<(), String> {
     let mut missing = "did not answer in time".to_owned();
     while let Ok(asked) = timeout_at(until, probe(http, node)).await {
         match asked {
@@ -62,10 +64,10 @@ async fn ready(http: &reqwest::Client, node: &str, until: Instant) -> Result<(),
             Err(cause) if cause.remedy.is_some() => return Err(cause.advised()),
             Err(cause) => missing = cause.why,
         }
-        if Instant::now() + PACE >= until {
+        if Instant::now() + POLL_INTERVAL >= until {
             break;
         }
-        sleep(PACE).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(missing)
 }
@@ -109,7 +111,7 @@ mod tests {
     #[tokio::test]
     async fn every_node_counts() {
         let (well, ill) = (node(vec![READY]).await, node(vec![LEADERLESS]).await);
-        let args = ReadyArgs { nodes: Nodes::from(format!("{well},{ill}")), timeout: PACE };
+        let args = ReadyArgs { nodes: Nodes::from(format!("{well},{ill}")), timeout: POLL_INTERVAL };
         let why = run(args).await.expect_err("one is not ready").to_string();
         assert_eq!(why, format!("{ill} is not ready: g1 has no leader"));
     }

@@ -2,8 +2,8 @@
 //! if it is invalid. The log filter, audited spaces and TLS settings take effect; other changes are logged as needing a
 //! restart.
 
-use crate::config::{self, Config, Layers};
-use crate::logging::{Log, NODE_FILTER};
+use crate::config::{self, Config, ConfigOverrides};
+use crate::logging::{LogHandle, NODE_FILTER};
 use access::AuditedSpaces;
 use raftstore::{Clock, SystemClock};
 use service_cli::Failure;
@@ -18,14 +18,14 @@ use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
 /// Poll interval for changed certificate files.
-const CERTIFICATES_PACE: Duration = Duration::from_secs(5);
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often a certificate problem is logged again.
 const REMINDER: Duration = Duration::from_secs(600);
 
 /// The sources of the configuration; only the file can change.
 #[derive(Debug)]
-pub(crate) struct Origin {
+pub(crate) struct ConfigSources {
     pub(crate) file: Option<PathBuf>,
     /// Our non-empty variables.
     pub(crate) environment: Vec<(String, String)>,
@@ -33,15 +33,15 @@ pub(crate) struct Origin {
     pub(crate) flags: Vec<String>,
 }
 
-impl Origin {
+impl ConfigSources {
     /// Loads the current configuration, with warnings.
     pub(crate) fn load(&self) -> Result<(Config, Vec<String>), Failure> {
-        let layers = Layers { environment: self.environment.clone(), flags: &self.flags };
+        let layers = ConfigOverrides { environment: self.environment.clone(), flags: &self.flags };
         config::load(self.file.as_deref(), &layers)
     }
 
     /// The flag or variable that overrides the file's `log`, if any.
-    fn log_is_fixed_by(&self) -> Option<&'static str> {
+    fn log_override(&self) -> Option<&'static str> {
         if self.flags.iter().any(|flag| flag.starts_with("log=")) {
             return Some("--log");
         }
@@ -50,29 +50,29 @@ impl Origin {
 }
 
 /// Applies configuration changes to a running server.
-pub(crate) struct Reload {
-    origin: Origin,
+pub(crate) struct ConfigReloader {
+    origin: ConfigSources,
     running: Config,
-    log: Log,
+    log: LogHandle,
     tls: Arc<Tls>,
     audited_spaces: Arc<AuditedSpaces>,
     /// The last certificate problem logged, and when.
-    trouble: Option<(String, Instant)>,
+    last_certificate_problem: Option<(String, Instant)>,
 }
 
-impl Reload {
+impl ConfigReloader {
     /// `running` is the configuration at startup.
     ///
     /// # Errors
     /// If a certificate or key is unusable.
-    pub(crate) fn new(origin: Origin, running: Config, log: Log) -> Result<Self, Failure> {
+    pub(crate) fn new(origin: ConfigSources, running: Config, log: LogHandle) -> Result<Self, Failure> {
         let tls = Tls::new(running.tls.mode, running.tls.settings());
         let refused = |error: tls::Error| Failure::Usage(format!("tls: {error}{}", read_hint(&error.path)));
         let tls = Arc::new(tls.map_err(refused)?);
         let audited_spaces = Arc::<AuditedSpaces>::default();
         audited_spaces.set(&running.audit.writes);
-        let mut reload = Self { origin, running, log, tls, audited_spaces, trouble: None };
-        reload.tell_of_certificates(None);
+        let mut reload = Self { origin, running, log, tls, audited_spaces, last_certificate_problem: None };
+        reload.log_certificate_problems(None);
         Ok(reload)
     }
 
@@ -95,8 +95,8 @@ impl Reload {
         Ok(async move {
             loop {
                 let stray = tokio::select! {
-                    () = sleep(CERTIFICATES_PACE) => {
-                        self.refresh();
+                    () = sleep(CERTIFICATE_POLL_INTERVAL) => {
+                        self.refresh_certificates();
                         continue;
                     }
                     _ = hangup.recv() => None,
@@ -115,7 +115,7 @@ impl Reload {
     }
 
     /// Reloads certificate files that have changed.
-    fn refresh(&mut self) {
+    fn refresh_certificates(&mut self) {
         let before = self.tls.expires();
         let refreshed = self.tls.refresh();
         if refreshed == Ok(true) {
@@ -128,12 +128,12 @@ impl Reload {
                 tracing::warn!(good_for, "the new certificate ends before the one whose place it has taken");
             }
         }
-        self.tell_of_certificates(refreshed.err());
+        self.log_certificate_problems(refreshed.err());
     }
 
     /// Logs certificate problems when new, and periodically after that: why the files were not loaded, and why others would
     /// reject the current certificate.
-    fn tell_of_certificates(&mut self, untaken: Option<tls::Error>) {
+    fn log_certificate_problems(&mut self, untaken: Option<tls::Error>) {
         let untaken =
             untaken.map(|error| format!("certificates were not taken, keeping the previous ones: {error}"));
         let refused = self.tls.flaw().map(|flaw| format!("others refuse this node's certificate {flaw}"));
@@ -141,10 +141,10 @@ impl Reload {
         let trouble = trouble.join("; ");
         let is_said = |(said, at): &(String, Instant)| *said == trouble && at.elapsed() < REMINDER;
         if trouble.is_empty() {
-            self.trouble = None;
-        } else if !self.trouble.as_ref().is_some_and(is_said) {
+            self.last_certificate_problem = None;
+        } else if !self.last_certificate_problem.as_ref().is_some_and(is_said) {
             tracing::error!("{trouble}");
-            self.trouble = Some((trouble, Instant::now()));
+            self.last_certificate_problem = Some((trouble, Instant::now()));
         }
     }
 
@@ -158,14 +158,14 @@ impl Reload {
             return;
         }
         match self.origin.load() {
-            Ok((config, _)) => self.take(config),
+            Ok((config, _)) => self.apply_config(config),
             Err(error) => {
                 tracing::error!("SIGHUP: the configuration was not taken, keeping the previous one: {error}");
             }
         }
     }
 
-    fn take(&mut self, config: Config) {
+    fn apply_config(&mut self, config: Config) {
         if config.audit != self.running.audit {
             self.audited_spaces.set(&config.audit.writes);
             self.running.audit = config.audit.clone();
@@ -174,14 +174,14 @@ impl Reload {
         // Log while info is enabled: before the filter changes, or else after.
         let speaks = tracing::enabled!(tracing::Level::INFO);
         if speaks {
-            self.tell(&config);
+            self.log_changes(&config);
         }
-        if let Err(error) = self.log.change(&config.log, NODE_FILTER) {
+        if let Err(error) = self.log.set_filter(&config.log, NODE_FILTER) {
             tracing::error!("SIGHUP: {error}");
             return;
         }
         if !speaks {
-            self.tell(&config);
+            self.log_changes(&config);
         }
         match self.tls.reload(config.tls.mode, config.tls.settings()) {
             Ok(true) => {
@@ -199,10 +199,10 @@ impl Reload {
         self.running.log = config.log;
     }
 
-    fn tell(&self, config: &Config) {
+    fn log_changes(&self, config: &Config) {
         let shown = |log: &str| if log.is_empty() { "default".to_owned() } else { log.to_owned() };
         let (before, log) = (shown(&self.running.log), shown(&config.log));
-        match (self.origin.log_is_fixed_by(), before == log) {
+        match (self.origin.log_override(), before == log) {
             (Some(by), _) => {
                 tracing::info!(log, "SIGHUP: configuration was read again; the log stays as {by} has it")
             }

@@ -12,21 +12,21 @@ mod selection;
 mod spaces;
 
 use crate::admin::AdminArgs;
-use crate::backup::{self, Backup, Entries, Entry, Thing};
-use crate::kv::progress::bar;
+use crate::backup::{self, Backup, BackupEntry, BackupValue, SortedEntrySource};
+use crate::kv::progress::progress_bar;
 use clap::Args;
 use client::{Client, WritePrecondition};
 use kvserver::service::SpaceJson;
-use note::{Before, Note, RestoreRun};
-use own::Own;
-use puts::Puts;
+use note::{PreRestoreState, RestoreCheckpoint, RestoreRun};
+use own::NodeKeyFilter;
+use puts::RestoreWriter;
 use selection::SpaceSelection;
 use serde_json::json;
 use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::Signals;
 use service_cli::{Failure, Nodes};
-use spaces::Spaces;
+use spaces::RestoreSpaceRules;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 /// How long to wait after an interruption for spaces' rules to be reinstated, or for a nearly complete restore to finish.
-const CLOSING_TIME: Duration = Duration::from_secs(10);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const HELP: &str = "All files are verified first, and nothing is written if one is damaged. An incremental backup is restored together with
 the backups it builds on.
@@ -92,11 +92,11 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     };
     match (restored, &mut opened) {
         (Ok(said), Some(spaces)) => {
-            end(spaces, &mut signals).await?;
+            finish_restore(spaces, &mut signals).await?;
             Ok(write_line(&said)?)
         }
-        (Err(failure), Some(spaces)) if spaces.is_any_left() => {
-            close(spaces, &mut signals).await;
+        (Err(failure), Some(spaces)) if spaces.has_pending_spaces() => {
+            reinstate_space_rules(spaces, &mut signals).await;
             Err(failure)
         }
         (restored, _) => restored.map(drop),
@@ -104,7 +104,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
 }
 
 /// Finishes the restore. The first signal does not abort this, since a rerun would be rejected: the cluster holds keys.
-async fn end(spaces: &Spaces, signals: &mut Signals) -> Result<(), Failure> {
+async fn finish_restore(spaces: &RestoreSpaceRules, signals: &mut Signals) -> Result<(), Failure> {
     let unended = |why: &dyn Display| {
         format!(
             "everything is restored, but the space {} may still be there: where `flotilla space list` shows it, the \
@@ -112,27 +112,28 @@ async fn end(spaces: &Spaces, signals: &mut Signals) -> Result<(), Failure> {
             note::SPACE
         )
     };
-    let mut ending = pin!(async { spaces.end().await.map_err(|why| Failure::Failed(unended(&why))) });
+    let mut ending =
+        pin!(async { spaces.finish_restore().await.map_err(|why| Failure::Failed(unended(&why))) });
     let signal = tokio::select! {
         ended = &mut ending => return ended,
         signal = signals.recv() => signal,
     };
     tokio::select! {
         ended = ending => return ended,
-        () = sleep(CLOSING_TIME) => {}
+        () = sleep(CLEANUP_TIMEOUT) => {}
         _ = signals.recv_order() => {}
     }
     Err(Failure::Interrupted(signal, unended(&format!("ended by {signal}"))))
 }
 
 /// Reinstates the rules of spaces that the restore lifted, or logs how to do so.
-async fn close(spaces: &mut Spaces, signals: &mut Signals) {
+async fn reinstate_space_rules(spaces: &mut RestoreSpaceRules, signals: &mut Signals) {
     tokio::select! {
-        () = spaces.close() => {}
-        () = sleep(CLOSING_TIME) => {}
+        () = spaces.reinstate_rules() => {}
+        () = sleep(CLEANUP_TIMEOUT) => {}
         _ = signals.recv_order() => {}
     }
-    for (name, command) in spaces.left() {
+    for (name, command) in spaces.pending_spaces() {
         tracing::warn!(
             "the space {name} may be open still: `{command}` gives it back the rules that it had, and so does the \
              next restore where this one was not brought to its end"
@@ -141,8 +142,8 @@ async fn close(spaces: &mut Spaces, signals: &mut Signals) {
 }
 
 /// Runs the restore except for its last step, and returns the summary.
-async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<String, Failure> {
-    let chain = Backup::open(&args.folder)?.with_earlier()?;
+async fn restore(args: &RestoreArgs, opened: &mut Option<RestoreSpaceRules>) -> Result<String, Failure> {
+    let chain = Backup::open(&args.folder)?.locked_chain()?;
     let manifest = &chain[0].manifest;
     let selection = SpaceSelection::new(&manifest.spaces, &args.space, args.new_name.as_deref())?;
     let selection = selection.as_ref();
@@ -150,20 +151,20 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
         .map_or_else(|| manifest.id.clone(), |selection| format!("{} {}", manifest.id, selection.options));
     backup::verify(&chain).await?;
     let client = args.nodes.connect().await?;
-    let own = Own::new();
-    let mut there = backup::spaces(&client, &args.nodes).await?;
-    let mut noted = note::read(&client, &there).await?;
+    let own = NodeKeyFilter::new();
+    let mut there = backup::fetch_spaces(&client, &args.nodes).await?;
+    let mut noted = note::read_checkpoint(&client, &there).await?;
     let mut full = None;
     if noted.is_none() {
         if !args.into_existing {
-            refuse_full(&client, &own, &there, selection).await?;
+            require_empty(&client, &own, &there, selection).await?;
         }
-        let has_begun = begin(args, (&chain, &id), &client, &there).await?;
-        there = backup::spaces(&client, &args.nodes).await?;
-        noted = note::read(&client, &there).await?;
+        let has_begun = begin_restore(args, (&chain, &id), &client, &there).await?;
+        there = backup::fetch_spaces(&client, &args.nodes).await?;
+        noted = note::read_checkpoint(&client, &there).await?;
         if has_begun && !args.into_existing {
             // Another restore may have finished since the first check. None can from here on.
-            full = refuse_full(&client, &own, &there, selection).await.err();
+            full = require_empty(&client, &own, &there, selection).await.err();
         }
     }
     let Some((mut note, before, run)) = noted else {
@@ -178,22 +179,23 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
     };
     let selected = selection.map_or(&manifest.spaces, |selection| &selection.spaces);
     let wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
-    let spaces = opened.insert(Spaces::new(args.nodes.clone(), client.clone(), there, before, run));
-    note.check(&id)?;
+    let spaces =
+        opened.insert(RestoreSpaceRules::new(args.nodes.clone(), client.clone(), there, before, run));
+    note.check_same_backup(&id)?;
     let run = spaces.take_over().await?;
     if let Some(full) = full {
-        spaces.end().await?;
+        spaces.finish_restore().await?;
         return Err(full);
     }
-    spaces.open(&wanted).await?;
+    spaces.lift_rules(&wanted).await?;
     if selection.is_none() {
-        clock::restore(&chain, &client, is_new).await?;
+        clock::restore_cluster_time(&chain, &client, is_new).await?;
     }
-    numbers::raise(&chain, &client, &wanted).await?;
+    numbers::raise_sequences(&chain, &client, &wanted).await?;
     // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
     let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
     let selected_keys = put_keys(&chain, &client, (&wanted, &own), expect, (&mut note, &run)).await?;
-    spaces.settle(&wanted).await?;
+    spaces.apply_backup_rules(&wanted).await?;
     let keys = if selection.is_some() { selected_keys } else { manifest.keys };
     Ok(match args.output {
         OutputFormat::Text => format!("{keys} keys as of {}", manifest.taken),
@@ -202,28 +204,28 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<Spaces>) -> Result<Stri
 }
 
 /// Records the start of a restore; returns false if another command did so first.
-async fn begin(
+async fn begin_restore(
     args: &RestoreArgs,
     (chain, id): (&[Backup], &str),
     client: &Client,
     there: &[SpaceJson],
 ) -> Result<bool, Failure> {
     let manifest = &chain[0].manifest;
-    let before = Before { is_new: !args.into_existing, ..Before::default() };
+    let before = PreRestoreState { is_new: !args.into_existing, ..PreRestoreState::default() };
     // Audit records are numbered, and this restore's must follow the backup's.
     let has_audit =
         before.is_new && args.space.is_empty() && there.iter().any(|space| space.name == access::SPACE);
     let audited = manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
-    numbers::raise(chain, client, &audited.collect::<Vec<_>>()).await?;
-    spaces::add(&AdminArgs::asking(args.nodes.clone(), REQUEST_TIMEOUT), note::SPACE).await?;
-    note::begin(client, id, &before).await
+    numbers::raise_sequences(chain, client, &audited.collect::<Vec<_>>()).await?;
+    spaces::create_space(&AdminArgs::for_nodes(args.nodes.clone(), REQUEST_TIMEOUT), note::SPACE).await?;
+    note::create_checkpoint(client, id, &before).await
 }
 
 /// Fails if the cluster, or the `selection`, holds keys. Scans each space, because the nodes' key counts omit groups that do
 /// not respond.
-async fn refuse_full(
+async fn require_empty(
     client: &Client,
-    own: &Own,
+    own: &NodeKeyFilter,
     spaces: &[SpaceJson],
     selection: Option<&SpaceSelection>,
 ) -> Result<(), Failure> {
@@ -233,7 +235,7 @@ async fn refuse_full(
         None => ![access::SPACE, note::SPACE].contains(&space.name.as_str()),
     };
     for SpaceJson { name, .. } in spaces.iter().filter(is_asked) {
-        if !own.is_all_of(client, name).await? {
+        if !own.has_only_node_keys(client, name).await? {
             return Err(Failure::Failed(match selection {
                 Some(_) => format!(
                     "the space {name} holds keys: --into-existing writes the backup's keys among them, --as NAME into another space"
@@ -252,31 +254,32 @@ async fn refuse_full(
 async fn put_keys(
     chain: &[Backup],
     client: &Client,
-    (wanted, own): (&[&SpaceJson], &Own),
+    (wanted, own): (&[&SpaceJson], &NodeKeyFilter),
     expect: WritePrecondition,
-    (note, run): (&mut Note, &RestoreRun),
+    (note, run): (&mut RestoreCheckpoint, &RestoreRun),
 ) -> Result<u64, Failure> {
     let manifest = &chain[0].manifest;
     let home = |space: &&SpaceJson| (space.id, (space.name.clone(), client.space(&space.name)));
     let homes: BTreeMap<u32, (String, Client)> = wanted.iter().map(home).collect();
-    let (progress, mut puts) = (bar(Some(manifest.keys), "keys"), Puts::new(manifest.taken_ms));
-    let (after, mut entries) = (note.place().cloned(), backup::merged(chain)?);
+    let (progress, mut puts) =
+        (progress_bar(Some(manifest.keys), "keys"), RestoreWriter::new(manifest.taken_ms));
+    let (after, mut entries) = (note.place().cloned(), backup::merge_chain(chain)?);
     let mut keys = 0;
-    while let Some(Entry { place, held }) = entries.next()? {
+    while let Some(BackupEntry { place, held }) = entries.next()? {
         consume_budget().await;
-        let Some(Thing::Key { value, stay, .. }) = held else { continue };
+        let Some(BackupValue::Key { value, stay, .. }) = held else { continue };
         progress.inc(1);
         let Some((space, home)) = homes.get(&place.space) else { continue };
         keys += 1;
-        if after.as_ref().is_some_and(|after| place <= *after) || own.has(space, &place.key) {
+        if after.as_ref().is_some_and(|after| place <= *after) || own.is_node_key(space, &place.key) {
             continue;
         }
         puts.put(home, place, (value, stay), expect).await?;
-        if let Some(place) = puts.settled_now_and_then().await? {
+        if let Some(place) = puts.flush_if_due().await? {
             note.write(run, Some(place)).await?;
         }
     }
-    let last = puts.settle().await?;
+    let last = puts.flush().await?;
     note.write(run, last).await?;
     progress.finish_and_clear();
     Ok(keys)

@@ -1,11 +1,11 @@
 //! A node's lifecycle under `server` and `dev`: startup errors and shutdown order. The callers decide which signals stop it.
 
 use crate::descriptors::ApiNetwork;
-use crate::exporting::Exporting;
+use crate::exporting::TraceExportHandle;
 use crate::peer_check::PeerCheck;
-use crate::readiness::{Readiness, StartupWaits};
+use crate::readiness::{NodeReadiness, StartupWaits};
 use crate::secured;
-use crate::services::{self, Surroundings};
+use crate::services::{self, ServiceDependencies};
 use crate::waiting;
 use access::Authenticator;
 use futures_util::FutureExt;
@@ -41,11 +41,11 @@ const LOW_PORT_ADVICE: &str =
     "a port below 1024 needs CAP_NET_BIND_SERVICE, and under the systemd unit also PrivateUsers=no";
 
 /// Poll interval for a full disk, and the free space that a start needs.
-const FULL_PACE: Duration = Duration::from_secs(1);
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const START_BYTES: u64 = 4 << 20;
 
 /// Sets the umask so that only this user can read the node's files.
-pub(crate) fn close_files() {
+pub(crate) fn restrict_umask() {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
 }
 
@@ -67,17 +67,17 @@ pub(crate) fn check_addresses(addresses: &[(NodeId, &str)], advice: &str) -> Res
 }
 
 /// A running node and its services. Dereferences to [`Node`].
-pub(crate) struct Running {
+pub(crate) struct RunningNode {
     node: Node,
     services: Services,
-    exporting: Exporting,
+    exporting: TraceExportHandle,
     authenticator: Arc<Authenticator>,
-    readiness: Arc<Readiness>,
+    readiness: Arc<NodeReadiness>,
     peer_check: PeerCheck,
     tls: Arc<Tls>,
 }
 
-impl Deref for Running {
+impl Deref for RunningNode {
     type Target = Node;
 
     fn deref(&self) -> &Node {
@@ -85,9 +85,9 @@ impl Deref for Running {
     }
 }
 
-impl Running {
+impl RunningNode {
     /// Waits until the node is ready as [`Node::ready`] does, then until its tokens and endpoints work.
-    pub(crate) async fn ready(&self, deadline: Duration) -> Result<(), String> {
+    pub(crate) async fn wait_ready(&self, deadline: Duration) -> Result<(), String> {
         let until = Instant::now() + deadline;
         self.node.ready(deadline).await?;
         timeout_at(until, self.open_endpoints()).await.or_else(|_| self.readiness.check(Ok(())))
@@ -123,16 +123,17 @@ impl Running {
 pub(crate) async fn start(
     config: NodeConfig,
     parts: NodeDependencies,
-    surroundings: Surroundings,
+    surroundings: ServiceDependencies,
     advice: &str,
-) -> Result<Running, Failure> {
+) -> Result<RunningNode, Failure> {
     let node = config.node;
     raftstore::detect_pauses()
         .map_err(|error| Failure::Failed(format!("{node} cannot start a thread: {error}")))?;
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
-    let (tracer, exporting) = Exporting::start(surroundings.traces.clone(), &config)?;
+    let (tracer, exporting) = TraceExportHandle::start(surroundings.traces.clone(), &config)?;
     let clock_skew = ClockSkew::default();
-    let (hooks, services) = services::mount(&config, surroundings, tracer.clone(), clock_skew.clone())?;
+    let (hooks, services) =
+        services::mount_services(&config, surroundings, tracer.clone(), clock_skew.clone())?;
     // An operator may not know the working directory later.
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
     let NodeConfig { cluster, http_listen, peer_listen, .. } = &config;
@@ -140,7 +141,7 @@ pub(crate) async fn start(
     let peer_check = PeerCheck { config: config.clone(), network: parts.network.clone() };
     let measured_tls = tls.clone();
     let metrics: ExtraMetricsHook = Box::new(move |into| {
-        secured::metrics(&measured_tls, into);
+        secured::write_certificate_metrics(&measured_tls, into);
         let help = "By how much the node's clock is at least ahead of most nodes', in seconds; negative if it is behind.";
         into.single("flotilla_clock_skew_seconds", MetricKind::Gauge, help, clock_skew.ms() as f64 / 1e3);
     });
@@ -152,13 +153,13 @@ pub(crate) async fn start(
         clients,
         ..parts
     };
-    let readiness = Arc::new(Readiness::new());
+    let readiness = Arc::new(NodeReadiness::new());
     let checked = readiness.clone();
     let hooks = hooks.with_readiness(Arc::new(move |replicas| checked.check(replicas)));
     let started = Node::start_with_services(config, parts, hooks).await;
     let node = started.map_err(|error| start_failure(node, error, &data, advice))?;
     let services = services.await.expect("a node that has started has asked for its services");
-    Ok(Running { node, services, exporting, authenticator, readiness, peer_check, tls })
+    Ok(RunningNode { node, services, exporting, authenticator, readiness, peer_check, tls })
 }
 
 /// Why `node`, whose directory is `data`, did not start; `advice` is for an address that is taken.
@@ -178,10 +179,10 @@ fn start_failure(node: NodeId, error: StartError, data: &Path, advice: &str) -> 
 }
 
 /// Waits until the full disk of `data` may have enough space for a start.
-pub(crate) async fn room(data: &Path, why: &str) {
+pub(crate) async fn wait_for_disk_space(data: &Path, why: &str) {
     tracing::error!(data = %data.display(), why, "disk is full: node starts again once there is room");
     loop {
-        sleep(FULL_PACE).await;
+        sleep(DISK_POLL_INTERVAL).await;
         match SledDisk::room_in(data) {
             Ok(bytes) if bytes < START_BYTES => {}
             Ok(_) => return,
@@ -192,16 +193,16 @@ pub(crate) async fn room(data: &Path, why: &str) {
 }
 
 /// Runs `node` until `stop` is set, then shuts it down within about `deadline`. Returns an error if the node fails.
-pub(crate) async fn until_stopped(
-    node: Running,
+pub(crate) async fn run_until_stopped(
+    node: RunningNode,
     mut stop: watch::Receiver<bool>,
     deadline: Duration,
 ) -> Result<(), Failure> {
     let id = node.node();
     let failure = tokio::select! {
         failure = node.failure() => Some(failure),
-        never = announce(&node) => match never {},
-        never = waiting::report(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
+        never = start_services_when_ready(&node) => match never {},
+        never = waiting::report_unreadiness(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
         // A dropped sender also means stop.
         _ = stop.wait_for(|stop| *stop) => None,
     };
@@ -227,13 +228,13 @@ pub(crate) async fn until_stopped(
 }
 
 /// Starts the services once the replicas serve, and logs when the node becomes ready.
-async fn announce(node: &Running) -> Infallible {
+async fn start_services_when_ready(node: &RunningNode) -> Infallible {
     let id = node.node();
     // Not `Node::ready`: a replica that waits to be added keeps no endpoint closed.
     while node.replica_readiness().is_err() {
         sleep(READY_POLL_INTERVAL).await;
     }
-    node.readiness.explain(None);
+    node.readiness.set_explanation(None);
     node.open_endpoints().await;
     tracing::info!(node = %id, "node is ready");
     let loading = node.services.loading_services();

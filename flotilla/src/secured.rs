@@ -11,18 +11,18 @@ use std::sync::Arc;
 use tls::{ErrorExplainingStream, ListenerAudience, MaybeTlsStream, Tls, explain_tls_error};
 
 /// Separates a resolved address from its host name.
-const FOUND_UNDER: char = '@';
+const HOST_SEPARATOR: char = '@';
 
 /// A TCP network with optional TLS.
 #[derive(Debug)]
-pub(crate) struct Secured {
+pub(crate) struct TlsNetwork {
     pub(crate) tcp: TcpNetwork,
     pub(crate) tls: Arc<Tls>,
     pub(crate) audience: ListenerAudience,
 }
 
 /// Writes the metrics for the validity period of the node's certificates.
-pub(crate) fn metrics(tls: &Tls, into: &mut MetricsText) {
+pub(crate) fn write_certificate_metrics(tls: &Tls, into: &mut MetricsText) {
     let name = "flotilla_certificate_expires_timestamp_seconds";
     let help = "When the first of the certificates that the node shows expires, in seconds since 1970; +Inf without any.";
     let expires = tls.expires().map_or_else(|| "+Inf".to_owned(), |seconds| seconds.to_string());
@@ -33,24 +33,24 @@ pub(crate) fn metrics(tls: &Tls, into: &mut MetricsText) {
     into.single(name, MetricKind::Gauge, help, not_before);
 }
 
-struct Accepting {
+struct TlsListener {
     inner: Box<dyn Listener>,
     tls: Arc<Tls>,
     audience: ListenerAudience,
 }
 
-impl Network for Secured {
+impl Network for TlsNetwork {
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Vec<String>>> {
         Box::pin(async move {
             let name = proto::split_address(address).map_or(address, |(host, _)| host);
             let found = self.tcp.resolve(address).await?;
-            Ok(found.into_iter().map(|found| format!("{found}{FOUND_UNDER}{name}")).collect())
+            Ok(found.into_iter().map(|found| format!("{found}{HOST_SEPARATOR}{name}")).collect())
         })
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            let (address, name) = match address.split_once(FOUND_UNDER) {
+            let (address, name) = match address.split_once(HOST_SEPARATOR) {
                 Some(both) => both,
                 None => (address, proto::split_address(address).map_or(address, |(host, _)| host)),
             };
@@ -66,13 +66,13 @@ impl Network for Secured {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let inner = self.tcp.listen(address).await?;
-            Ok(Box::new(Accepting { inner, tls: self.tls.clone(), audience: self.audience })
+            Ok(Box::new(TlsListener { inner, tls: self.tls.clone(), audience: self.audience })
                 as Box<dyn Listener>)
         })
     }
 }
 
-impl Listener for Accepting {
+impl Listener for TlsListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>> {
         Box::pin(async move {
             let (stream, peer) = self.inner.accept().await?;

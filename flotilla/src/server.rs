@@ -2,15 +2,15 @@
 
 use crate::config::{self, Config};
 use crate::descriptors;
-use crate::dev::is_of_dev;
+use crate::dev::is_dev_directory;
 use crate::ownership;
 use crate::peer_check::{PeerCheck, PeerCheckContext, PeerDiagnosis};
-use crate::reload::{Origin, Reload};
+use crate::reload::{ConfigReloader, ConfigSources};
 use crate::running;
-use crate::secured::Secured;
-use crate::services::Surroundings;
-use crate::status::survey::HttpReader;
-use crate::supervisor::Supervisor;
+use crate::secured::TlsNetwork;
+use crate::services::ServiceDependencies;
+use crate::status::survey::HttpNodeReader;
+use crate::supervisor::SystemdNotifier;
 use access::{AuditedSpaces, Authenticator, NODE_PREFIX, Token, TokenMode};
 use cluster_health::NodeReader;
 use kvserver::{NodeConfig, NodeDependencies, fresh_token};
@@ -32,7 +32,7 @@ use tokio::time::timeout;
 const STOP_DEADLINE: Duration = Duration::from_secs(6);
 
 /// Timeout for asking the seeds for their peer address.
-const DIRECTIONS_TIME: Duration = Duration::from_secs(1);
+const JOIN_HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Advice for an address that is in use.
 const TAKEN_ADDRESS_ADVICE: &str = "stop what listens there, or choose another address with --peer-listen, --http-listen or --set services.….listen";
@@ -109,28 +109,28 @@ impl ServerArgs {
 }
 
 /// The node's configuration sources; `None` after printing the sample. `log` is the value of `--log`.
-pub(crate) fn origin(
+pub(crate) fn config_sources(
     args: &ServerArgs,
     log: Option<String>,
     environment: Vec<(String, String)>,
-) -> Result<Option<Origin>, Failure> {
+) -> Result<Option<ConfigSources>, Failure> {
     if args.sample_config {
-        say(&config::sample())?;
+        say(&config::sample_config())?;
         return Ok(None);
     }
     let log = log.map(|filter| format!("log={filter}"));
     let flags = args.settings().into_iter().chain(log).collect();
-    Ok(Some(Origin { file: args.config.clone(), environment, flags }))
+    Ok(Some(ConfigSources { file: args.config.clone(), environment, flags }))
 }
 
 /// Runs the node until a signal or a failure; `files` is the open-file limit. After a full disk, returns [`Failure::Full`]
 /// once there is space to restart.
 pub(crate) async fn serve(
     config: Config,
-    reload: Reload,
+    reload: ConfigReloader,
     files: usize,
     log: Arc<LogTail>,
-    supervisor: Supervisor,
+    supervisor: SystemdNotifier,
 ) -> Result<ExitCode, Failure> {
     let data = config.data.clone();
     let why = match serve_once(config, reload, files, log, supervisor).await {
@@ -139,22 +139,22 @@ pub(crate) async fn serve(
     };
     let mut signals = Signals::catch_but_hangup()?;
     tokio::select! {
-        () = running::room(&data, &why) => Err(Failure::Full(why)),
+        () = running::wait_for_disk_space(&data, &why) => Err(Failure::Full(why)),
         _ = signals.recv() => Ok(ExitCode::SUCCESS),
     }
 }
 
 async fn serve_once(
     config: Config,
-    reload: Reload,
+    reload: ConfigReloader,
     files: usize,
     log: Arc<LogTail>,
-    supervisor: Supervisor,
+    supervisor: SystemdNotifier,
 ) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch_but_hangup()?;
     let (tls, audited_spaces) = (reload.tls(), reload.audited_spaces());
     tokio::spawn(reload.on_hangup()?);
-    if is_of_dev(&config.data) {
+    if is_dev_directory(&config.data) {
         let path = config.data.display();
         return Err(Failure::Usage(format!(
             "data is {path}, a cluster of flotilla dev: flotilla dev --data {path}"
@@ -165,31 +165,33 @@ async fn serve_once(
     let addresses = nodes.into_iter().chain(config.services.addresses().map(|(_, address)| address));
     let addresses: Vec<_> = addresses.map(|address| (id, address)).collect();
     running::check_addresses(&addresses, TAKEN_ADDRESS_ADVICE)?;
-    ownership::check(id, &config.data).map_err(|error| Failure::Permanent(error.to_string()))?;
+    ownership::check_data_writable(id, &config.data)
+        .map_err(|error| Failure::Permanent(error.to_string()))?;
     let mut node_config: NodeConfig = (&config).into();
-    descriptors::share(files, &mut node_config);
-    let config::Services(settings, custom_settings) = config.services.clone();
-    let access = access_of(&config, id, audited_spaces);
-    let first_token = first_token(&config)?;
-    let secured = |audience| Arc::new(Secured { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
+    descriptors::cap_connections(files, &mut node_config);
+    let config::ServicesConfig(settings, custom_settings) = config.services.clone();
+    let access = build_access(&config, id, audited_spaces);
+    let first_token = read_first_token(&config)?;
+    let secured = |audience| Arc::new(TlsNetwork { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
     let (network, clients) = (secured(ListenerAudience::Nodes), secured(ListenerAudience::Clients));
     let peer_check = PeerCheck { config: node_config.clone(), network: network.clone() };
     let parts = NodeDependencies { first_token, network, clients, ..NodeDependencies::default() };
     let traces = config.traces.destination().map_err(|what| Failure::Usage(format!("traces.{what}")))?;
-    let surroundings = Surroundings { settings, custom_settings, log, playground: None, access, tls, traces };
+    let surroundings =
+        ServiceDependencies { settings, custom_settings, log, playground: None, access, tls, traces };
     let node = tokio::select! {
         node = running::start(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,
             Err(Failure::Failed(why)) if !config.join.is_empty() => {
                 let situation = PeerCheckContext { is_running: false, uses_tls: config.tls.mode.connects_securely() };
-                let found = peer_check.diagnose(&peer_check.observe(None).await, situation);
+                let found = peer_check.diagnose(&peer_check.probe_peers(None).await, situation);
                 let why = PeerDiagnosis { absent: Vec::new(), ..found }.describe(&why);
-                return Err(direct(Failure::Failed(why), &config.join).await);
+                return Err(add_join_hint(Failure::Failed(why), &config.join).await);
             }
             Err(Failure::Permanent(why)) if why.contains(FOREIGN_DATA) => {
                 return Err(Failure::Permanent(format!("{why}; {}", ownership::NEW_ID_ADVICE)));
             }
-            Err(error) => return Err(direct(error, &config.join).await),
+            Err(error) => return Err(add_join_hint(error, &config.join).await),
         },
         signal = signals.recv() => {
             tracing::info!(%signal, "stopping on a signal during startup");
@@ -201,24 +203,24 @@ async fn serve_once(
     }
     let http = node.http_address();
     tracing::info!(node = %node.node(), cluster = config.cluster, %http, peer = config.peer_listen, "node is up");
-    supervisor.started(&http.to_string());
+    supervisor.notify_started(&http.to_string());
     let (stop, stopped) = watch::channel(false);
-    let mut running = tokio::spawn(running::until_stopped(node, stopped, STOP_DEADLINE));
+    let mut running = tokio::spawn(running::run_until_stopped(node, stopped, STOP_DEADLINE));
     let signal = tokio::select! {
-        ended = &mut running => return ended_alone(ended),
+        ended = &mut running => return to_exit_result(ended),
         signal = signals.recv() => signal,
     };
     tracing::info!(%signal, "node stops, again to stop at once");
-    supervisor.stopping();
+    supervisor.notify_stopping();
     stop.send_replace(true);
     tokio::select! {
-        ended = running => ended_alone(ended),
+        ended = running => to_exit_result(ended),
         signal = signals.recv() => Ok(signal.exit_code()),
     }
 }
 
 /// The node's authentication settings.
-fn access_of(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) -> Access {
+fn build_access(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) -> Access {
     let mode = config.access.tokens;
     let own = (mode != TokenMode::Off).then(|| fresh_token(&format!("{NODE_PREFIX}{}", id.0)));
     Access {
@@ -232,7 +234,7 @@ fn access_of(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) ->
 }
 
 /// Reads the first admin token. A node that has run before tolerates a missing file.
-pub(crate) fn first_token(config: &Config) -> Result<Option<Token>, Failure> {
+pub(crate) fn read_first_token(config: &Config) -> Result<Option<Token>, Failure> {
     let file = &config.access.first_token_file;
     if file.as_os_str().is_empty() {
         return Ok(None);
@@ -252,24 +254,24 @@ pub(crate) fn first_token(config: &Config) -> Result<Option<Token>, Failure> {
 }
 
 /// If a join failed because the seeds are client addresses, adds the right peer address to the error.
-async fn direct(error: Failure, seeds: &[String]) -> Failure {
+async fn add_join_hint(error: Failure, seeds: &[String]) -> Failure {
     let (kind, why): (fn(String) -> Failure, _) = match error {
         Failure::Failed(why) => (Failure::Failed, why),
         Failure::Permanent(why) => (Failure::Permanent, why),
         error => return error,
     };
     let asking = async {
-        let map = HttpReader(credentials::own().http().build().ok()?).first_map(seeds.to_vec()).await?;
+        let map = HttpNodeReader(credentials::own().http().build().ok()?).first_map(seeds.to_vec()).await?;
         let seed = seeds.iter().find_map(|seed| map.nodes.iter().find(|node| node.http == *seed));
         seed.or(map.nodes.first()).map(|node| node.peer.clone())
     };
-    match timeout(DIRECTIONS_TIME, asking).await {
+    match timeout(JOIN_HINT_TIMEOUT, asking).await {
         Ok(Some(peer)) => kind(format!("{why}; other nodes are served at another address: --join {peer}")),
         Ok(None) | Err(_) => kind(why),
     }
 }
 
-fn ended_alone(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Result<ExitCode, Failure> {
+fn to_exit_result(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Result<ExitCode, Failure> {
     match ended {
         Ok(result) => result.map(|()| ExitCode::SUCCESS),
         Err(error) => Err(Failure::Failed(format!("the node's task ended: {error}"))),
@@ -287,13 +289,13 @@ mod tests {
         let (data, file) = (folder.path().join("data"), folder.path().join("first"));
         let mut config = Config { data: data.clone(), ..Config::default() };
         config.access.first_token_file = file.clone();
-        let refused = first_token(&config).expect_err("a new node").to_string();
+        let refused = read_first_token(&config).expect_err("a new node").to_string();
         assert!(refused.contains(&file.display().to_string()), "{refused}");
         let disk = SledDisk::open(&data).expect("a disk");
-        assert!(first_token(&config).is_err(), "nothing is kept there yet");
+        assert!(read_first_token(&config).is_err(), "nothing is kept there yet");
         raftstore::Disk::write_cell(&disk, "identity", b"n1").expect("kept");
-        assert!(first_token(&config).expect("it has run before").is_none());
+        assert!(read_first_token(&config).expect("it has run before").is_none());
         std::fs::write(&file, fresh_token("first").reveal()).expect("written");
-        assert!(first_token(&config).expect("it is read where it is there").is_some());
+        assert!(read_first_token(&config).expect("it is read where it is there").is_some());
     }
 }

@@ -4,7 +4,7 @@ mod in_process;
 
 pub(crate) use service_catalog::all;
 
-use crate::exporting::Destination;
+use crate::exporting::TraceDestination;
 use client::Credentials;
 use in_process::InProcessTransport;
 use kvserver::{NodeConfig, ServiceHooks};
@@ -20,7 +20,7 @@ use traces::Tracer;
 
 /// The settings and dependencies of a node's services.
 #[derive(Clone)]
-pub(crate) struct Surroundings {
+pub(crate) struct ServiceDependencies {
     /// By service name.
     pub(crate) settings: BTreeMap<String, Settings>,
     /// Service-specific settings, by service name.
@@ -34,7 +34,7 @@ pub(crate) struct Surroundings {
     /// The node's TLS state.
     pub(crate) tls: Arc<Tls>,
     /// Where traces go, if anywhere.
-    pub(crate) traces: Option<Destination>,
+    pub(crate) traces: Option<TraceDestination>,
 }
 
 /// Creates the hooks that serve the services' routes in the node. The receiver yields the services, not yet started, once
@@ -42,13 +42,14 @@ pub(crate) struct Surroundings {
 ///
 /// # Errors
 /// If the HTTP client cannot be created.
-pub(crate) fn mount(
+pub(crate) fn mount_services(
     config: &NodeConfig,
-    surroundings: Surroundings,
+    surroundings: ServiceDependencies,
     tracer: Tracer,
     clock_skew: ClockSkew,
 ) -> Result<(ServiceHooks, oneshot::Receiver<Services>), Failure> {
-    let Surroundings { mut settings, custom_settings, log, playground, access, tls, .. } = surroundings;
+    let ServiceDependencies { mut settings, custom_settings, log, playground, access, tls, .. } =
+        surroundings;
     let node = config.node;
     let refused = |error| Failure::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
     let credentials = match access.authenticator.own() {

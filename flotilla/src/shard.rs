@@ -1,6 +1,6 @@
 //! `flotilla shard …`: shows the shard map, and plans and controls moves.
 
-use crate::admin::{self, AdminArgs, AdminCommand, Asking};
+use crate::admin::{self, AdminArgs, AdminCommand, AdminRequest};
 use clap::{Args, Subcommand};
 use kvserver::service::{MapJson, MoveFailureJson, MovePlanJson, ShardMapJson};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum ShardCommand {
     /// Show which group serves each shard, and the moves in progress
     Map {
         /// Show the assignment at this epoch
@@ -21,7 +21,7 @@ pub(crate) enum Command {
     /// Show which shards a change of groups would move, without changing anything
     Plan {
         #[command(flatten)]
-        of: PlanOf,
+        of: ShardPlanArgs,
     },
     /// Move a shard to another group; it stays there until the next rebalance
     Move {
@@ -64,7 +64,7 @@ pub(crate) enum Command {
 /// The change to plan; exactly one option is required.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub(crate) struct PlanOf {
+pub(crate) struct ShardPlanArgs {
     /// Plan adding this many groups
     #[arg(long, value_name = "COUNT")]
     add_groups: Option<u32>,
@@ -74,52 +74,59 @@ pub(crate) struct PlanOf {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
+pub(crate) async fn run(asked: AdminCommand<ShardCommand>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     match command {
-        Command::Map { epoch: None } => admin::ask(&admin, Asking::get("/v1/cluster/map"), map).await,
-        Command::Map { epoch: Some(epoch) } => {
-            let asking = Asking::get("/v1/cluster/map").with("epoch", epoch);
-            admin::ask(&admin, asking, |map: &ShardMapJson| shards(map, "")).await
+        ShardCommand::Map { epoch: None } => {
+            admin::request_and_print(&admin, AdminRequest::get("/v1/cluster/map"), format_map).await
         }
-        Command::Plan { of } => {
+        ShardCommand::Map { epoch: Some(epoch) } => {
+            let asking = AdminRequest::get("/v1/cluster/map").with_param("epoch", epoch);
+            admin::request_and_print(&admin, asking, |map: &ShardMapJson| format_shard_table(map, "")).await
+        }
+        ShardCommand::Plan { of } => {
             let body = match of.remove_group {
                 Some(group) => json!({ "remove_group": group }),
                 None => json!({ "add_groups": of.add_groups }),
             };
-            admin::ask(&admin, Asking::post("/v1/cluster/plan", body), plan).await
+            admin::request_and_print(&admin, AdminRequest::post("/v1/cluster/plan", body), format_plan).await
         }
-        Command::Move { shard, to } => {
-            let asking = Asking::post(format!("/v1/cluster/shards/{shard}/move"), json!({ "to": to }));
-            admin::change(&admin, asking, &format!("shard {shard} moves to g{to}")).await
+        ShardCommand::Move { shard, to } => {
+            let asking = AdminRequest::post(format!("/v1/cluster/shards/{shard}/move"), json!({ "to": to }));
+            admin::request_map_change(&admin, asking, &format!("shard {shard} moves to g{to}")).await
         }
-        Command::Cancel { shard } => {
-            let asking = Asking::delete(format!("/v1/cluster/moves/{shard}"));
-            admin::change(&admin, asking, &format!("shard {shard} stays where it is")).await
+        ShardCommand::Cancel { shard } => {
+            let asking = AdminRequest::delete(format!("/v1/cluster/moves/{shard}"));
+            admin::request_map_change(&admin, asking, &format!("shard {shard} stays where it is")).await
         }
-        Command::Wait { time_max } => {
-            let epoch = admin::wait(&admin, time_max, unsettled).await?.shard_map.epoch;
+        ShardCommand::Wait { time_max } => {
+            let epoch = admin::wait_for_map(&admin, time_max, describe_pending_moves).await?.shard_map.epoch;
             let text = || Ok(format!("no shard moves pending (epoch {epoch})\n"));
-            admin::show(&admin, &json!({ "epoch": epoch }).to_string(), text)
+            admin::print_response(&admin, &json!({ "epoch": epoch }).to_string(), text)
         }
-        Command::Rebalance => {
-            admin::change(&admin, Asking::post("/v1/cluster/rebalance", None), "shards are balanced").await
+        ShardCommand::Rebalance => {
+            admin::request_map_change(
+                &admin,
+                AdminRequest::post("/v1/cluster/rebalance", None),
+                "shards are balanced",
+            )
+            .await
         }
-        Command::Pause => set_moves(&admin, json!({ "paused": true }), "moves rest").await,
-        Command::Resume => set_moves(&admin, json!({ "paused": false }), "moves go on").await,
-        Command::Throttle { moves_max, copy_bytes_per_second } => {
+        ShardCommand::Pause => update_move_settings(&admin, json!({ "paused": true }), "moves rest").await,
+        ShardCommand::Resume => update_move_settings(&admin, json!({ "paused": false }), "moves go on").await,
+        ShardCommand::Throttle { moves_max, copy_bytes_per_second } => {
             let body = json!({ "moves_max": moves_max, "copy_bytes_per_second": copy_bytes_per_second });
-            set_moves(&admin, body, "moves are limited").await
+            update_move_settings(&admin, body, "moves are limited").await
         }
     }
 }
 
-async fn set_moves(admin: &AdminArgs, body: Value, done: &str) -> Result<(), Failure> {
-    admin::change(admin, Asking::put("/v1/cluster/moves", body), done).await
+async fn update_move_settings(admin: &AdminArgs, body: Value, done: &str) -> Result<(), Failure> {
+    admin::request_map_change(admin, AdminRequest::put("/v1/cluster/moves", body), done).await
 }
 
 /// Describes pending moves, leaving groups and failures; `None` if there are none.
-fn unsettled(map: &MapJson) -> Option<String> {
+fn describe_pending_moves(map: &MapJson) -> Option<String> {
     let due = map.shard_map.shard_runs.iter().filter(|(_, _, owner, target)| owner != target);
     let due: u32 = due.map(|(first, last, ..)| last - first + 1).sum();
     let leaving = map.groups.iter().filter(|group| group.state == "leaving");
@@ -129,22 +136,23 @@ fn unsettled(map: &MapJson) -> Option<String> {
     }
     let paused = map.settings.moves_paused.then(|| "moves are paused".to_owned());
     let count = format!("{due} shard moves pending, {} under way", map.moves.len());
-    let parts = paused.into_iter().chain([count]).chain(leaving).chain(map.setbacks.iter().map(setback));
+    let parts =
+        paused.into_iter().chain([count]).chain(leaving).chain(map.setbacks.iter().map(format_move_failure));
     Some(parts.collect::<Vec<_>>().join("; "))
 }
 
-fn setback(of: &MoveFailureJson) -> String {
+fn format_move_failure(of: &MoveFailureJson) -> String {
     format!("shard {} failed to move {} times: {}", of.shard, of.count, of.why)
 }
 
-fn range(first: u32, last: u32) -> String {
+fn format_shard_range(first: u32, last: u32) -> String {
     if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
 
-fn shards(map: &ShardMapJson, paused: &str) -> String {
+fn format_shard_table(map: &ShardMapJson, paused: &str) -> String {
     let rows = map.shard_runs.iter().map(|(first, last, owner, target)| {
         let to = if owner == target { "-".to_owned() } else { format!("g{target}") };
-        vec![range(*first, *last), format!("g{owner}"), to]
+        vec![format_shard_range(*first, *last), format!("g{owner}"), to]
     });
     format!(
         "epoch {}, {} shards{paused}\n\n{}",
@@ -155,9 +163,9 @@ fn shards(map: &ShardMapJson, paused: &str) -> String {
 }
 
 /// Formats the shard assignment and the moves in progress.
-fn map(map: &MapJson) -> String {
+fn format_map(map: &MapJson) -> String {
     let paused = if map.settings.moves_paused { ", moves are paused" } else { "" };
-    let mut text = shards(&map.shard_map, paused);
+    let mut text = format_shard_table(&map.shard_map, paused);
     if !map.moves.is_empty() {
         let rows = map.moves.iter().map(|of| {
             vec![of.shard.to_string(), format!("g{}", of.from), format!("g{}", of.to), of.state.clone()]
@@ -165,12 +173,12 @@ fn map(map: &MapJson) -> String {
         text += &format!("\n{}", table(&["MOVE", "FROM", "TO", "STATE"], rows));
     }
     for of in &map.setbacks {
-        text += &format!("\n{}\n", setback(of));
+        text += &format!("\n{}\n", format_move_failure(of));
     }
     text
 }
 
-fn plan(plan: &MovePlanJson) -> String {
+fn format_plan(plan: &MovePlanJson) -> String {
     let mut text = format!("at epoch {} these {} shards would move\n", plan.epoch, plan.moves.len());
     if !plan.moves.is_empty() {
         let rows = plan
@@ -194,7 +202,7 @@ mod tests {
             "dead_after_ms":9},"nodes":[],"groups":[],
             "moves":[{"shard":3,"from":1,"to":2,"id":6,"state":"running"}],
             "setbacks":[{"shard":3,"count":2,"why":"full"}]}"#;
-        let text = map(&serde_json::from_str(json).unwrap());
+        let text = format_map(&serde_json::from_str(json).unwrap());
         let want = "epoch 7, 4 shards, moves are paused\n\nSHARDS  GROUP  TO\n0-2     g1     -\n3       g1     g2\n\n\
                     MOVE  FROM  TO  STATE\n3     g1    g2  running\n\nshard 3 failed to move 2 times: full\n";
         assert_eq!(text, want);
@@ -209,7 +217,7 @@ mod tests {
                 "copy_bytes_per_second":null,"moves_max":2,"replicas":3,"dead_after_ms":9}},"nodes":[],
                 "groups":{groups},"moves":{moves},"setbacks":{setbacks}}}"#
             );
-            unsettled(&serde_json::from_str(&json).unwrap())
+            describe_pending_moves(&serde_json::from_str(&json).unwrap())
         };
         let group = |state| {
             format!(

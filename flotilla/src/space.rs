@@ -1,6 +1,6 @@
 //! `flotilla space …`: manages named keyspaces with their own limits and permissions.
 
-use crate::admin::{self, AdminCommand, Asking};
+use crate::admin::{self, AdminCommand, AdminRequest};
 use crate::kv::{check_terminal, confirm};
 use clap::{Subcommand, ValueEnum};
 use kvserver::service::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
@@ -11,7 +11,7 @@ use service_cli::terminal::{self, human_bytes};
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum SpaceCommand {
     /// List the spaces and their sizes
     List,
     /// Create a space
@@ -19,14 +19,14 @@ pub(crate) enum Command {
         /// The name: lowercase letters, digits, dashes, dots and underscores
         name: String,
         #[command(flatten)]
-        rules: Rules,
+        rules: SpaceRuleArgs,
     },
     /// Change a space's limits or access; omitted options stay unchanged
     Set {
         /// The space's name
         name: String,
         #[command(flatten)]
-        rules: Rules,
+        rules: SpaceRuleArgs,
     },
     /// Remove a space with all its keys
     Remove {
@@ -40,39 +40,39 @@ pub(crate) enum Command {
 
 /// A space's access and limits.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Rules {
+pub(crate) struct SpaceRuleArgs {
     /// What callers may do with its keys; a new space allows everything
     #[arg(long, value_enum)]
-    access: Option<Access>,
+    access: Option<SpaceAccessArg>,
     /// Approximate limit on the number of keys, or none for no limit
     #[arg(long, value_name = "COUNT", value_parser = parse_count)]
-    keys_max: Option<Limit>,
+    keys_max: Option<SpaceLimitArg>,
     /// Approximate limit on the bytes of keys and values, as 8388608 or 8MiB, or none for no limit
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
-    bytes_max: Option<Limit>,
+    bytes_max: Option<SpaceLimitArg>,
     /// Maximum value size, below the nodes' limit, or none for the nodes' limit
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
-    value_bytes_max: Option<Limit>,
+    value_bytes_max: Option<SpaceLimitArg>,
 }
 
 /// A limit; `None` is unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Limit(Option<u64>);
+struct SpaceLimitArg(Option<u64>);
 
-fn parse_count(text: &str) -> Result<Limit, String> {
+fn parse_count(text: &str) -> Result<SpaceLimitArg, String> {
     parse_limit(text, |text| text.parse().map_err(|_| format!("expected a number, or none: {text}")))
 }
 
-fn parse_size(text: &str) -> Result<Limit, String> {
+fn parse_size(text: &str) -> Result<SpaceLimitArg, String> {
     parse_limit(text, parse_bytes)
 }
 
-fn parse_limit(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Result<Limit, String> {
-    if text == "none" { Ok(Limit(None)) } else { parse(text).map(|most| Limit(Some(most))) }
+fn parse_limit(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Result<SpaceLimitArg, String> {
+    if text == "none" { Ok(SpaceLimitArg(None)) } else { parse(text).map(|most| SpaceLimitArg(Some(most))) }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Access {
+enum SpaceAccessArg {
     /// Read and write
     Full,
     /// Read only
@@ -81,25 +81,25 @@ enum Access {
     Closed,
 }
 
-impl From<Access> for AccessJson {
-    fn from(access: Access) -> Self {
+impl From<SpaceAccessArg> for AccessJson {
+    fn from(access: SpaceAccessArg) -> Self {
         match access {
-            Access::Full => Self::Full,
-            Access::ReadOnly => Self::ReadOnly,
-            Access::Closed => Self::Closed,
+            SpaceAccessArg::Full => Self::Full,
+            SpaceAccessArg::ReadOnly => Self::ReadOnly,
+            SpaceAccessArg::Closed => Self::Closed,
         }
     }
 }
 
-impl Rules {
-    fn new_space(self, name: String) -> NewSpaceJson {
+impl SpaceRuleArgs {
+    fn into_new_space(self, name: String) -> NewSpaceJson {
         let [keys_max, bytes_max, value_bytes_max] = [self.keys_max, self.bytes_max, self.value_bytes_max]
             .map(|limit| limit.and_then(|limit| limit.0));
         let access = self.access.map(AccessJson::from).unwrap_or_default();
         NewSpaceJson { name, access, keys_max, bytes_max, value_bytes_max }
     }
 
-    fn change(self) -> SpaceChangeJson {
+    fn into_change(self) -> SpaceChangeJson {
         let [keys_max, bytes_max, value_bytes_max] =
             [self.keys_max, self.bytes_max, self.value_bytes_max].map(|limit| limit.map(|limit| limit.0));
         SpaceChangeJson { access: self.access.map(AccessJson::from), keys_max, bytes_max, value_bytes_max }
@@ -107,33 +107,42 @@ impl Rules {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
+pub(crate) async fn run(asked: AdminCommand<SpaceCommand>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     match command {
-        Command::List => {
-            admin::ask(&admin, Asking::get("/v1/spaces"), |told: &SpacesJson| table(&told.spaces)).await
+        SpaceCommand::List => {
+            admin::request_and_print(&admin, AdminRequest::get("/v1/spaces"), |told: &SpacesJson| {
+                format_spaces(&told.spaces)
+            })
+            .await
         }
-        Command::Add { name, rules } => {
+        SpaceCommand::Add { name, rules } => {
             let done = format!("{name} is there");
-            admin::change(&admin, Asking::post("/v1/spaces", json!(rules.new_space(name))), &done).await
+            admin::request_map_change(
+                &admin,
+                AdminRequest::post("/v1/spaces", json!(rules.into_new_space(name))),
+                &done,
+            )
+            .await
         }
-        Command::Set { name, rules } => {
-            let asking = Asking::put(path(&name)?, json!(rules.change()));
-            admin::change(&admin, asking, &format!("{name} keeps to its new rules")).await
+        SpaceCommand::Set { name, rules } => {
+            let asking = AdminRequest::put(space_path(&name)?, json!(rules.into_change()));
+            admin::request_map_change(&admin, asking, &format!("{name} keeps to its new rules")).await
         }
-        Command::Remove { name, yes } => {
-            let asking = Asking::delete(path(&name)?);
+        SpaceCommand::Remove { name, yes } => {
+            let asking = AdminRequest::delete(space_path(&name)?);
             if !yes {
                 check_terminal(format!("every key in {name}"))?;
                 confirm(format!("Remove the space {name} with all its keys? [y/N] ")).await?;
             }
-            admin::change(&admin, asking, &format!("{name} is gone, its keys are being freed")).await
+            admin::request_map_change(&admin, asking, &format!("{name} is gone, its keys are being freed"))
+                .await
         }
     }
 }
 
 /// The API path of a space. Rejects invalid names, which could form another path.
-fn path(name: &str) -> Result<String, Failure> {
+fn space_path(name: &str) -> Result<String, Failure> {
     match proto::is_space_name(name) {
         true => Ok(format!("/v1/spaces/{name}")),
         false => Err(Failure::Usage(format!("no space can have this name: {name}"))),
@@ -141,15 +150,15 @@ fn path(name: &str) -> Result<String, Failure> {
 }
 
 /// A table of spaces.
-pub(crate) fn table(spaces: &[SpaceJson]) -> String {
+pub(crate) fn format_spaces(spaces: &[SpaceJson]) -> String {
     let rows = spaces.iter().map(|space| {
         let (keys, bytes) = (space.keys.to_string(), human_bytes(space.bytes));
-        vec![space.name.clone(), keys, bytes, word(space.access).to_owned(), limits(space)]
+        vec![space.name.clone(), keys, bytes, access_name(space.access).to_owned(), format_limits(space)]
     });
     terminal::table(&["SPACE", "KEYS", "BYTES", "ACCESS", "LIMITS"], rows)
 }
 
-fn word(access: AccessJson) -> &'static str {
+fn access_name(access: AccessJson) -> &'static str {
     match access {
         AccessJson::Full => "full",
         AccessJson::ReadOnly => "read-only",
@@ -158,17 +167,22 @@ fn word(access: AccessJson) -> &'static str {
 }
 
 /// The command line that applies `space`'s rules to an unrestricted space.
-pub(crate) fn command_for(space: &SpaceJson) -> String {
+pub(crate) fn set_rules_command(space: &SpaceJson) -> String {
     let limits = [
         ("keys-max", space.keys_max),
         ("bytes-max", space.bytes_max),
         ("value-bytes-max", space.value_bytes_max),
     ];
     let limits = limits.into_iter().filter_map(|(name, most)| Some(format!(" --{name} {}", most?)));
-    format!("flotilla space set {} --access {}{}", space.name, word(space.access), limits.collect::<String>())
+    format!(
+        "flotilla space set {} --access {}{}",
+        space.name,
+        access_name(space.access),
+        limits.collect::<String>()
+    )
 }
 
-fn limits(space: &SpaceJson) -> String {
+fn format_limits(space: &SpaceJson) -> String {
     let limits = [
         space.keys_max.map(|most| format!("{most} keys")),
         space.bytes_max.map(human_bytes),
@@ -193,7 +207,7 @@ mod tests {
             value_bytes_max: Some(1_024),
             ..SpaceJson::default()
         };
-        let text = table(&[default, billing]);
+        let text = format_spaces(&[default, billing]);
         let golden = "SPACE    KEYS  BYTES    ACCESS     LIMITS\n\
                       default  3     2.0 KiB  full       -\n\
                       billing  0     0 B      read-only  7 keys, 1.0 KiB a value\n";
@@ -203,7 +217,7 @@ mod tests {
     /// A limit is a number, optionally with a byte unit, or none.
     #[test]
     fn limits_are_numbers_or_none() {
-        let of = |most| Ok(Limit(most));
+        let of = |most| Ok(SpaceLimitArg(most));
         assert_eq!((parse_count("7"), parse_count("none")), (of(Some(7)), of(None)));
         assert_eq!((parse_size("8KiB"), parse_size("none")), (of(Some(8_192)), of(None)));
         assert!(parse_count("8KiB").is_err() && parse_count("-1").is_err() && parse_size("").is_err());
@@ -212,9 +226,9 @@ mod tests {
     /// A name cannot escape the space's path.
     #[test]
     fn names_stay_names() {
-        assert_eq!(path("billing").ok().as_deref(), Some("/v1/spaces/billing"));
+        assert_eq!(space_path("billing").ok().as_deref(), Some("/v1/spaces/billing"));
         for bad in ["..", "a/b", "a?b", ""] {
-            assert!(path(bad).is_err(), "{bad:?}");
+            assert!(space_path(bad).is_err(), "{bad:?}");
         }
     }
 }

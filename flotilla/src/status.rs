@@ -12,8 +12,8 @@ use service_cli::{Failure, Nodes};
 use service_host::{CLOCK_PATH, NodeClock};
 use std::process::ExitCode;
 use std::time::Duration;
-use summary::Summary;
-use survey::Surveyor;
+use summary::ClusterStatusSummary;
+use survey::ClusterStatusCollector;
 
 /// Show nodes, groups, leaders, terms, lag, disk, memory and spaces.
 ///
@@ -41,8 +41,8 @@ pub(crate) struct StatusArgs {
 
 /// Runs the command.
 pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
-    let surveyor = Surveyor::new(&args.nodes, args.timeout)?;
-    let (reader, survey) = (&surveyor.reader, surveyor.survey().await?);
+    let surveyor = ClusterStatusCollector::new(&args.nodes, args.timeout)?;
+    let (reader, survey) = (&surveyor.reader, surveyor.collect_reports().await?);
     // A survey has at least one answer.
     let first = survey.addresses().swap_remove(0);
     let (spaces, map, clock_skew_ms) = tokio::join!(
@@ -52,11 +52,11 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         survey
             .read_each(|at| async move { Some(reader.get::<NodeClock>(at, CLOCK_PATH).await.ok()?.skew_ms) })
     );
-    let summary = Summary {
+    let summary = ClusterStatusSummary {
         spaces: spaces.unwrap_or_default().spaces,
         idle_nodes: map.unwrap_or_default().idle_nodes(),
         clock_skew_ms,
-        ..Summary::of(survey)
+        ..ClusterStatusSummary::from_survey(survey)
     };
     say(&match args.output {
         OutputFormat::Text => summary.to_text(),

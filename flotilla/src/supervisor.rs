@@ -8,9 +8,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// The notification socket; `None` for a node started by hand.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Supervisor(Option<OsString>);
+pub(crate) struct SystemdNotifier(Option<OsString>);
 
-impl Supervisor {
+impl SystemdNotifier {
     /// `socket` is the value of `NOTIFY_SOCKET`.
     pub(crate) fn new(socket: Option<OsString>) -> Self {
         Self(socket.filter(|socket| !socket.is_empty()))
@@ -18,18 +18,18 @@ impl Supervisor {
 
     /// Reports that the node holds its directory and answers. Readiness is not awaited, since it depends on nodes that may
     /// start later.
-    pub(crate) fn started(&self, serves: &str) {
-        self.tell(&format!("READY=1\nSTATUS=serves clients at {serves}"));
+    pub(crate) fn notify_started(&self, serves: &str) {
+        self.notify(&format!("READY=1\nSTATUS=serves clients at {serves}"));
     }
 
     /// Reports that shutdown has begun.
-    pub(crate) fn stopping(&self) {
-        self.tell("STOPPING=1");
+    pub(crate) fn notify_stopping(&self) {
+        self.notify("STOPPING=1");
     }
 
-    fn tell(&self, news: &str) {
+    fn notify(&self, news: &str) {
         if let Some(socket) = &self.0
-            && let Err(error) = send(socket, news)
+            && let Err(error) = send_datagram(socket, news)
         {
             tracing::warn!(socket = %socket.display(), "cannot notify the service manager: {error}");
         }
@@ -37,7 +37,7 @@ impl Supervisor {
 }
 
 /// Sends a datagram to a socket path, or to an abstract socket if the name starts with `@`.
-fn send(socket: &OsString, news: &str) -> io::Result<()> {
+fn send_datagram(socket: &OsString, news: &str) -> io::Result<()> {
     let address = match socket.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(socket)?,
@@ -51,7 +51,7 @@ mod tests {
 
     /// Both kinds of socket are notified; a missing socket is not an error.
     #[test]
-    fn who_asks_is_told() {
+    fn the_supervisor_is_notified() {
         let scratch = tempfile::tempdir().expect("a directory");
         let path = scratch.path().join("notify");
         let name = format!("flotilla-test-{}", std::process::id());
@@ -61,12 +61,12 @@ mod tests {
             (format!("@{name}").into(), UnixDatagram::bind_addr(&hidden).expect("a socket")),
         ];
         for (socket, listener) in listeners {
-            Supervisor::new(Some(socket)).started("h:1");
+            SystemdNotifier::new(Some(socket)).notify_started("h:1");
             let mut news = [0; 99];
             let length = listener.recv(&mut news).expect("a datagram");
             assert_eq!(&news[..length], b"READY=1\nSTATUS=serves clients at h:1");
         }
-        Supervisor::new(Some(path.into_os_string())).stopping();
-        Supervisor::new(None).stopping();
+        SystemdNotifier::new(Some(path.into_os_string())).notify_stopping();
+        SystemdNotifier::new(None).notify_stopping();
     }
 }

@@ -1,8 +1,8 @@
 //! `flotilla token …` and `flotilla audit`: access tokens and the admin audit log.
 
-use crate::admin::{self, AdminArgs, AdminCommand, Asking, EXIT_CODES};
+use crate::admin::{self, AdminArgs, AdminCommand, AdminRequest, EXIT_CODES};
 use crate::ownership::note_required_owner;
-use crate::whole_file::{SECRET, WholeFile};
+use crate::whole_file::{AtomicFile, SECRET};
 use access::{Grant, KeyScope, NODE_PREFIX, TokenRole, is_token_name};
 use clap::Subcommand;
 use kvserver::fresh_token;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Where to write a new token.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Goal {
+pub(crate) struct TokenOutputArgs {
     /// Write the token to this file, readable only by its owner, instead of printing it; it may be the file with this
     /// command's own token
     #[arg(long, value_name = "FILE")]
@@ -26,7 +26,7 @@ pub(crate) struct Goal {
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum TokenCommand {
     /// Create a token and print it; it is shown only once
     Create {
         /// The token's name: lowercase letters, digits and dashes
@@ -45,7 +45,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         lasts: Option<Duration>,
         #[command(flatten)]
-        goal: Goal,
+        goal: TokenOutputArgs,
     },
     /// List the tokens, without their secrets
     List,
@@ -70,7 +70,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         lasts: Option<Duration>,
         #[command(flatten)]
-        goal: Goal,
+        goal: TokenOutputArgs,
     },
     /// Generate the first admin token for access.first_token_file, without contacting a node
     First {
@@ -78,7 +78,7 @@ pub(crate) enum Command {
         #[arg(value_parser = parse_name, default_value = "first")]
         name: String,
         #[command(flatten)]
-        goal: Goal,
+        goal: TokenOutputArgs,
     },
 }
 
@@ -110,37 +110,41 @@ fn parse_any_name(name: &str) -> Result<String, String> {
 }
 
 /// Runs the command.
-pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
+pub(crate) async fn run(asked: AdminCommand<TokenCommand>) -> Result<(), Failure> {
     let AdminCommand { admin, command } = asked;
     match command {
-        Command::Create { name, role, keys, service: services, lasts, goal } => {
+        TokenCommand::Create { name, role, keys, service: services, lasts, goal } => {
             let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(millis)});
-            make(&admin, Asking::post("/v1/tokens", new), goal).await
+            issue_token(&admin, AdminRequest::post("/v1/tokens", new), goal).await
         }
-        Command::List => {
-            admin::ask(&admin, Asking::get("/v1/tokens"), |told: &TokensJson| table(&told.tokens)).await
+        TokenCommand::List => {
+            admin::request_and_print(&admin, AdminRequest::get("/v1/tokens"), |told: &TokensJson| {
+                format_tokens(&told.tokens)
+            })
+            .await
         }
-        Command::Revoke { name, yes } => {
-            let asking = Asking::delete(format!("/v1/tokens/{name}"));
+        TokenCommand::Revoke { name, yes } => {
+            let asking = AdminRequest::delete(format!("/v1/tokens/{name}"));
             // Earlier builds do not know this parameter.
-            let asking = if yes { asking.with("last-admin", true) } else { asking };
-            admin::ask_for_nothing(&admin, asking, &format!("{name} is refused from now on")).await
+            let asking = if yes { asking.with_param("last-admin", true) } else { asking };
+            admin::request_and_confirm(&admin, asking, &format!("{name} is refused from now on")).await
         }
-        Command::Rotate { name, keep, lasts, goal } => {
-            let asking = Asking::post(format!("/v1/tokens/{name}/rotate"), None).with("keep", millis(keep));
+        TokenCommand::Rotate { name, keep, lasts, goal } => {
+            let asking = AdminRequest::post(format!("/v1/tokens/{name}/rotate"), None)
+                .with_param("keep", millis(keep));
             let asking = match lasts {
-                Some(lasts) => asking.with("lasts", millis(lasts)),
+                Some(lasts) => asking.with_param("lasts", millis(lasts)),
                 None => asking,
             };
-            make(&admin, asking, goal).await
+            issue_token(&admin, asking, goal).await
         }
-        Command::First { name, goal } => {
+        TokenCommand::First { name, goal } => {
             let token = format!("{}\n", fresh_token(&name).reveal());
             match goal.to {
                 None => say(&token),
                 Some(file) => {
-                    let written = WholeFile::beside(&file, SECRET).and_then(|place| place.put(&token));
-                    written.map_err(|error| unwritten(&file, &error))?;
+                    let written = AtomicFile::replacing(&file, SECRET).and_then(|place| place.commit(&token));
+                    written.map_err(|error| write_failure(&file, &error))?;
                     say(&format!("{name} is in {}\n", file.display()))?;
                     note_required_owner("this file", &file)
                 }
@@ -151,33 +155,34 @@ pub(crate) async fn run(asked: AdminCommand<Command>) -> Result<(), Failure> {
 
 /// Requests a new secret and prints or stores it. The file is opened first, so that no secret is created that cannot be
 /// stored.
-async fn make(admin: &AdminArgs, asking: Asking, goal: Goal) -> Result<(), Failure> {
+async fn issue_token(admin: &AdminArgs, asking: AdminRequest, goal: TokenOutputArgs) -> Result<(), Failure> {
     let Some(file) = goal.to else {
-        return admin::ask(admin, asking, |made: &IssuedTokenJson| format!("{}\n", made.token)).await;
+        return admin::request_and_print(admin, asking, |made: &IssuedTokenJson| format!("{}\n", made.token))
+            .await;
     };
-    let place = WholeFile::beside(&file, SECRET).map_err(|error| unwritten(&file, &error))?;
+    let place = AtomicFile::replacing(&file, SECRET).map_err(|error| write_failure(&file, &error))?;
     let IssuedTokenJson { token, about } = admin::fetch(admin, asking).await?;
     let token = format!("{token}\n");
-    if let Err(error) = place.put(&token) {
+    if let Err(error) = place.commit(&token) {
         // The cluster reveals it only once.
         say(&token)?;
-        return Err(Failure::Failed(format!("{}, and so was printed", unwritten(&file, &error))));
+        return Err(Failure::Failed(format!("{}, and so was printed", write_failure(&file, &error))));
     }
     let said = format!("{} is in {}\n", about.name, file.display());
-    admin::show(admin, &json!(about).to_string(), || Ok(said))
+    admin::print_response(admin, &json!(about).to_string(), || Ok(said))
 }
 
-fn unwritten(file: &Path, error: &io::Error) -> Failure {
+fn write_failure(file: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("the token cannot be written to {}: {error}", file.display()))
 }
 
 /// Runs `flotilla audit`.
-pub(crate) async fn audit(args: AuditArgs) -> Result<(), Failure> {
-    let asking = Asking::get("/v1/audit").with("limit", args.limit);
-    admin::ask(&args.admin, asking, |told: &AuditJson| deeds(&told.deeds)).await
+pub(crate) async fn run_audit(args: AuditArgs) -> Result<(), Failure> {
+    let asking = AdminRequest::get("/v1/audit").with_param("limit", args.limit);
+    admin::request_and_print(&args.admin, asking, |told: &AuditJson| format_audit_log(&told.deeds)).await
 }
 
-fn table(tokens: &[TokenJson]) -> String {
+fn format_tokens(tokens: &[TokenJson]) -> String {
     let rows = tokens.iter().map(|token| {
         let is_limited = !(token.keys.is_empty() && token.services.is_empty());
         let named = |names: &[String]| match names {
@@ -185,7 +190,7 @@ fn table(tokens: &[TokenJson]) -> String {
             [] => "all".to_owned(),
             names => names.join(" "),
         };
-        let until = token.until_ms.iter().map(|until| until.map_or("for ever".to_owned(), time));
+        let until = token.until_ms.iter().map(|until| until.map_or("for ever".to_owned(), format_timestamp));
         let until: Vec<String> = until.collect();
         let (role, keys, services) = match role_of(token) {
             TokenRole::Backup => (TokenRole::Backup, "none".to_owned(), "cluster".to_owned()),
@@ -202,14 +207,14 @@ fn role_of(token: &TokenJson) -> TokenRole {
     Grant { role: token.role, keys, services: token.services.clone() }.token_role()
 }
 
-fn deeds(deeds: &[AuditEntryJson]) -> String {
+fn format_audit_log(deeds: &[AuditEntryJson]) -> String {
     let row = |deed: &AuditEntryJson| {
-        vec![time(deed.at_ms), deed.who.clone(), deed.status.to_string(), deed.what.clone()]
+        vec![format_timestamp(deed.at_ms), deed.who.clone(), deed.status.to_string(), deed.what.clone()]
     };
     terminal::table(&["WHEN", "WHO", "STATUS", "WHAT"], deeds.iter().map(row))
 }
 
-fn time(ms: u64) -> String {
+fn format_timestamp(ms: u64) -> String {
     let seconds = i64::try_from(ms / 1_000).unwrap_or(i64::MAX);
     jiff::Timestamp::from_second(seconds).map_or_else(|_| "never".to_owned(), |time| time.to_string())
 }

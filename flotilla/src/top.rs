@@ -3,9 +3,9 @@
 
 mod scene;
 
-use crate::status::survey::Surveyor;
+use crate::status::survey::ClusterStatusCollector;
 use cluster_health::NodeReader;
-use scene::{Moment, Scene};
+use scene::{ClusterLoadReport, ClusterMetricsSample};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
 use service_cli::signals::Signals;
@@ -17,11 +17,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// Moves the cursor home and clears the screen.
-const OVER_THE_LAST: &str = "\x1b[H\x1b[J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 /// Enters and leaves the terminal's alternate screen.
-const OPEN_PAGE: &str = "\x1b[?1049h\x1b[?25l";
-const CLOSE_PAGE: &str = "\x1b[?25h\x1b[?1049l";
+const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
+const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 
 /// Show leaders, request rates and latencies, syncs and the hottest shards, refreshing until Ctrl-C.
 ///
@@ -53,12 +53,12 @@ pub(crate) struct TopArgs {
 
 /// Runs the command.
 pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
-    let surveyor = Surveyor::new(&args.nodes, args.timeout)?;
-    let mut before = look(&surveyor).await?;
+    let surveyor = ClusterStatusCollector::new(&args.nodes, args.timeout)?;
+    let mut before = sample_cluster(&surveyor).await?;
     let is_live = !args.once && args.output == OutputFormat::Text && std::io::stdout().is_terminal();
     if !is_live {
         sleep_until(before.at + args.interval).await;
-        let scene = Scene::between(&before, &look(&surveyor).await?);
+        let scene = ClusterLoadReport::between(&before, &sample_cluster(&surveyor).await?);
         say(&match args.output {
             OutputFormat::Text => scene.to_text(),
             OutputFormat::Json => scene.to_json(),
@@ -66,22 +66,22 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::SUCCESS);
     }
     let mut signals = Signals::catch()?;
-    draw(OPEN_PAGE, "")?;
+    draw(ENTER_ALTERNATE_SCREEN, "")?;
     let shown = async {
         draw(
-            OVER_THE_LAST,
+            CLEAR_SCREEN,
             &format!("looks at {} nodes for {:?}", before.survey.reports.len(), args.interval),
         )?;
         loop {
             sleep_until(before.at + args.interval).await;
             // If all nodes are briefly unreachable, show the error and continue.
-            match look(&surveyor).await {
+            match sample_cluster(&surveyor).await {
                 Ok(after) => {
-                    draw(OVER_THE_LAST, &Scene::between(&before, &after).to_text())?;
+                    draw(CLEAR_SCREEN, &ClusterLoadReport::between(&before, &after).to_text())?;
                     before = after;
                 }
                 Err(error) => {
-                    draw(OVER_THE_LAST, &format!("{error}\n"))?;
+                    draw(CLEAR_SCREEN, &format!("{error}\n"))?;
                     before.at = Instant::now();
                 }
             }
@@ -91,13 +91,13 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
         ended = shown => ended,
         _ = signals.recv() => Ok(()),
     };
-    draw(CLOSE_PAGE, "")?;
+    draw(LEAVE_ALTERNATE_SCREEN, "")?;
     ended.map(|()| ExitCode::SUCCESS)
 }
 
 /// Samples all nodes.
-async fn look(surveyor: &Surveyor) -> Result<Moment, Failure> {
-    let (survey, at) = (surveyor.survey().await?, Instant::now());
+async fn sample_cluster(surveyor: &ClusterStatusCollector) -> Result<ClusterMetricsSample, Failure> {
+    let (survey, at) = (surveyor.collect_reports().await?, Instant::now());
     let metrics = survey.read_each(|address| surveyor.reader.metrics(address)).await;
-    Ok(Moment { at, survey, metrics })
+    Ok(ClusterMetricsSample { at, survey, metrics })
 }

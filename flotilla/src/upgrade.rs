@@ -1,6 +1,6 @@
 //! `flotilla upgrade`: shows the nodes' builds during a rolling upgrade, and finishes it.
 
-use crate::admin::{self, AdminArgs, Asking, EXIT_CODES};
+use crate::admin::{self, AdminArgs, AdminRequest, EXIT_CODES};
 use clap::{Args, Subcommand};
 use kvserver::service::{NodeBuildJson, UpgradeJson};
 use service_cli::Failure;
@@ -15,11 +15,11 @@ pub(crate) struct UpgradeArgs {
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<UpgradeCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum UpgradeCommand {
     /// Enable all features of the nodes' builds; no node can be downgraded afterwards
     Finish,
 }
@@ -27,25 +27,25 @@ enum Command {
 /// Runs the command.
 pub(crate) async fn run(args: UpgradeArgs) -> Result<(), Failure> {
     match args.command {
-        None => admin::ask(&args.admin, Asking::get(PATH), told).await,
-        Some(Command::Finish) => {
-            let asking = Asking::post(format!("{PATH}/finish"), None);
-            admin::change(&args.admin, asking, "the upgrade is finished").await
+        None => admin::request_and_print(&args.admin, AdminRequest::get(PATH), format_upgrade_status).await,
+        Some(UpgradeCommand::Finish) => {
+            let asking = AdminRequest::post(format!("{PATH}/finish"), None);
+            admin::request_map_change(&args.admin, asking, "the upgrade is finished").await
         }
     }
 }
 
-fn told(upgrade: &UpgradeJson) -> String {
+fn format_upgrade_status(upgrade: &UpgradeJson) -> String {
     let rows = upgrade.nodes.iter().map(|node| {
         let latest = node.latest.map_or("no answer".to_owned(), |latest| format!("level {latest}"));
         vec![format!("n{}", node.id), node.version.clone().unwrap_or_else(|| "-".into()), latest]
     });
     let nodes = table(&["NODE", "RELEASE", "READS UP TO"], rows);
-    format!("the cluster is at level {}\n\n{nodes}\n{}\n", upgrade.level, next(upgrade))
+    format!("the cluster is at level {}\n\n{nodes}\n{}\n", upgrade.level, next_upgrade_step(upgrade))
 }
 
 /// The operator's next step.
-fn next(upgrade: &UpgradeJson) -> String {
+fn next_upgrade_step(upgrade: &UpgradeJson) -> String {
     let is_earlier = |node: &&NodeBuildJson| node.latest.is_some_and(|latest| latest < upgrade.latest);
     let earlier: Vec<String> =
         upgrade.nodes.iter().filter(is_earlier).map(|node| format!("n{}", node.id)).collect();
@@ -84,10 +84,16 @@ mod tests {
                     n2    -        level 1\n\
                     n3    -        no answer\n\n\
                     Next: exchange the build of n2, one node after the other.\n";
-        assert_eq!(told(&of(1, &[Some(2), Some(1), None], Some("n2 runs an earlier build"))), want);
+        assert_eq!(
+            format_upgrade_status(&of(1, &[Some(2), Some(1), None], Some("n2 runs an earlier build"))),
+            want
+        );
         let silent = of(1, &[Some(2), None], Some("n2 does not say"));
-        assert_eq!(next(&silent), "Wait: n2 does not say.");
-        assert!(next(&of(1, &[Some(2), Some(2)], None)).starts_with("Next: `flotilla upgrade finish`"));
-        assert_eq!(next(&of(2, &[Some(2), Some(2)], None)), "Nothing to do.");
+        assert_eq!(next_upgrade_step(&silent), "Wait: n2 does not say.");
+        assert!(
+            next_upgrade_step(&of(1, &[Some(2), Some(2)], None))
+                .starts_with("Next: `flotilla upgrade finish`")
+        );
+        assert_eq!(next_upgrade_step(&of(2, &[Some(2), Some(2)], None)), "Nothing to do.");
     }
 }

@@ -1,7 +1,7 @@
 //! Suggests flotilla's names for commands and flags known from other programs. clap's own suggestions go by spelling and
 //! would offer `get` for `set`. These words are not aliases: using one is still an error.
 
-use crate::likeness::nearest;
+use crate::likeness::closest_match;
 use clap::ArgMatches;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -69,11 +69,11 @@ const FLAGS: [(bool, &[&str], &str); 7] = [
 const LOG_FLAGS: [&str; 6] = ["--verbose", "--quiet", "--debug", "--log-level", "--loglevel", "-q"];
 
 /// Parses the command line, or exits with an error and suggestions.
-pub(crate) fn parse(mut top: clap::Command, arguments: Vec<OsString>) -> ArgMatches {
-    let arguments = topic_first(arguments);
+pub(crate) fn parse_command_line(mut top: clap::Command, arguments: Vec<OsString>) -> ArgMatches {
+    let arguments = rewrite_help_topic(arguments);
     top.try_get_matches_from_mut(&arguments).unwrap_or_else(|mut error| {
         let words: Vec<&str> = arguments.iter().skip(1).filter_map(|argument| argument.to_str()).collect();
-        guide(&mut error, &words, &top);
+        add_suggestions(&mut error, &words, &top);
         // clap would repeat the argument as it is, and a script may have taken it from another user's data.
         if error.use_stderr()
             && arguments.iter().any(|argument| argument.to_string_lossy().contains(escape::is_control))
@@ -86,7 +86,7 @@ pub(crate) fn parse(mut top: clap::Command, arguments: Vec<OsString>) -> ArgMatc
 }
 
 /// `--help kv get` asks for the help of `kv get`.
-fn topic_first(mut arguments: Vec<OsString>) -> Vec<OsString> {
+fn rewrite_help_topic(mut arguments: Vec<OsString>) -> Vec<OsString> {
     let asks = arguments.get(1).is_some_and(|first| first == "--help" || first == "-h");
     let has_topic =
         arguments.get(2).and_then(|topic| topic.to_str()).is_some_and(|topic| !topic.starts_with('-'));
@@ -97,7 +97,7 @@ fn topic_first(mut arguments: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// Adds our name for the unknown word to the error, or the closest command of `top`.
-fn guide(error: &mut clap::Error, words: &[&str], top: &clap::Command) {
+fn add_suggestions(error: &mut clap::Error, words: &[&str], top: &clap::Command) {
     let unknown = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
@@ -105,37 +105,37 @@ fn guide(error: &mut clap::Error, words: &[&str], top: &clap::Command) {
     };
     let Some(ContextValue::String(word)) = error.get(unknown).cloned() else { return };
     if unknown == ContextKind::InvalidArg {
-        if let Some(flag) = flag(&word, words) {
+        if let Some(flag) = suggest_flag(&word, words) {
             error.remove(ContextKind::Suggested);
             error.insert(ContextKind::SuggestedArg, ContextValue::String(flag.to_owned()));
         }
-    } else if let Some(commands) = commands(&word, words) {
+    } else if let Some(commands) = suggest_commands(&word, words) {
         error.remove(ContextKind::SuggestedSubcommand);
         let commands: Vec<String> = commands.iter().map(|command| format!("'flotilla {command}'")).collect();
         let tip = StyledStr::from(format!("that is {} here", commands.join(" or ")));
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
     } else if error.get(ContextKind::SuggestedSubcommand).is_none() {
         // clap misses transposed letters in short words.
-        let of = top.find_subcommand(parent(&word, words)).unwrap_or(top);
-        if let Some(near) = nearest(&word, of.get_subcommands().map(clap::Command::get_name)) {
+        let of = top.find_subcommand(parent_command(&word, words)).unwrap_or(top);
+        if let Some(near) = closest_match(&word, of.get_subcommands().map(clap::Command::get_name)) {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(near.to_owned()));
         }
     }
 }
 
 /// The command of which `word` should be a subcommand; empty for the first one.
-fn parent<'a>(word: &str, words: &[&'a str]) -> &'a str {
+fn parent_command<'a>(word: &str, words: &[&'a str]) -> &'a str {
     let is_parent = |word: &&str| COMMANDS.iter().any(|(parent, ..)| parent == word);
     words.iter().copied().take_while(|before| *before != word).find(is_parent).unwrap_or_default()
 }
 
-fn commands(word: &str, words: &[&str]) -> Option<&'static [&'static str]> {
-    let parent = parent(word, words);
+fn suggest_commands(word: &str, words: &[&str]) -> Option<&'static [&'static str]> {
+    let parent = parent_command(word, words);
     let known = COMMANDS.iter().find(|(of, known, _)| *of == parent && known.contains(&word));
     known.map(|(_, _, ours)| *ours)
 }
 
-fn flag(word: &str, words: &[&str]) -> Option<&'static str> {
+fn suggest_flag(word: &str, words: &[&str]) -> Option<&'static str> {
     if LOG_FLAGS.contains(&word) {
         return Some("--log");
     }
@@ -149,14 +149,14 @@ mod tests {
     use super::*;
 
     fn top() -> clap::Command {
-        crate::help::definition(&crate::commands())
+        crate::help::root_command(&crate::all_commands())
     }
 
     fn told(line: &str) -> String {
-        let arguments = topic_first(line.split(' ').map(OsString::from).collect());
+        let arguments = rewrite_help_topic(line.split(' ').map(OsString::from).collect());
         let mut error = top().try_get_matches_from(&arguments).expect_err(line);
         let words: Vec<&str> = line.split(' ').skip(1).collect();
-        guide(&mut error, &words, &top());
+        add_suggestions(&mut error, &words, &top());
         error.to_string()
     }
 

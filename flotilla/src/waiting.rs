@@ -1,7 +1,7 @@
 //! Reports what a node that is not ready waits for: at `/readyz` all the time, and in the log once a minute.
 
 use crate::peer_check::{NOT_FORMED, PeerCheck, PeerCheckContext, PeerDiagnosis};
-use crate::readiness::Readiness;
+use crate::readiness::NodeReadiness;
 use kvserver::Node;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -21,17 +21,22 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const EARLY_MISTAKES_MAX: usize = 16;
 
 /// Runs as long as the node does.
-pub(crate) async fn report(node: &Node, readiness: &Readiness, check: &PeerCheck, tls: &Tls) -> Infallible {
+pub(crate) async fn report_unreadiness(
+    node: &Node,
+    readiness: &NodeReadiness,
+    check: &PeerCheck,
+    tls: &Tls,
+) -> Infallible {
     if node.peers().is_none() {
-        readiness.explain(Some(format!("{NOT_FORMED} yet")));
+        readiness.set_explanation(Some(format!("{NOT_FORMED} yet")));
     }
-    let mut schedule = ReportSchedule::default();
+    let mut schedule = UnreadyLogSchedule::default();
     loop {
         sleep(CHECK_INTERVAL).await;
         let mut diagnosis = PeerDiagnosis::default();
         if node.replica_readiness().is_err() {
             let situation = PeerCheckContext { is_running: true, uses_tls: tls.mode().connects_securely() };
-            diagnosis = check.diagnose(&check.observe(node.peers()).await, situation);
+            diagnosis = check.diagnose(&check.probe_peers(node.peers()).await, situation);
         }
         // Read again: the probes took their time.
         let explanation = node.replica_readiness().err().map(|missing| match node.peers() {
@@ -41,9 +46,9 @@ pub(crate) async fn report(node: &Node, readiness: &Readiness, check: &PeerCheck
             )),
             None => diagnosis.describe(NOT_FORMED),
         });
-        readiness.explain(explanation);
+        readiness.set_explanation(explanation);
         match readiness.check(node.replica_readiness()) {
-            Ok(()) => schedule = ReportSchedule::default(),
+            Ok(()) => schedule = UnreadyLogSchedule::default(),
             Err(missing) if schedule.is_due(&diagnosis.mistakes) => {
                 tracing::warn!(node = %node.node(), "node is not ready: {missing}");
             }
@@ -54,13 +59,13 @@ pub(crate) async fn report(node: &Node, readiness: &Readiness, check: &PeerCheck
 
 /// Decides when to log that the node is not ready.
 #[derive(Default)]
-struct ReportSchedule {
+struct UnreadyLogSchedule {
     began: Option<Instant>,
     reported: Option<Instant>,
     mistakes: Vec<String>,
 }
 
-impl ReportSchedule {
+impl UnreadyLogSchedule {
     /// Whether to log now: after the first delay, once an interval, and when a mistake shows for the first time.
     fn is_due(&mut self, mistakes: &[String]) -> bool {
         if self.began.get_or_insert_with(Instant::now).elapsed() + CHECK_INTERVAL < FIRST_REPORT_DELAY {
@@ -88,7 +93,7 @@ mod tests {
     /// A wait is logged after a few seconds, then once a minute, and in between only for a new mistake.
     #[tokio::test(start_paused = true)]
     async fn a_wait_is_logged_once_a_minute() {
-        let (began, mut schedule, mut logged) = (Instant::now(), ReportSchedule::default(), Vec::new());
+        let (began, mut schedule, mut logged) = (Instant::now(), UnreadyLogSchedule::default(), Vec::new());
         while began.elapsed().as_secs() < 170 {
             sleep(CHECK_INTERVAL).await;
             let seconds = began.elapsed().as_secs();

@@ -24,17 +24,17 @@ const TEMPORARY_PREFIX: &str = ".partial-";
 
 /// A file that atomically replaces its target when committed.
 #[derive(Debug)]
-pub(crate) struct WholeFile {
+pub(crate) struct AtomicFile {
     pub(crate) place: PathBuf,
     pub(crate) file: BufWriter<File>,
     /// The temporary name, if there is one. Dropping it removes the file.
     name: Option<TempPath>,
 }
 
-impl WholeFile {
+impl AtomicFile {
     /// A new file for `place`, which must not be a link.
     pub(crate) fn create(place: PathBuf, mode: u32) -> io::Result<Self> {
-        if let Some(file) = unnamed(folder_of(&place), mode) {
+        if let Some(file) = open_unnamed_file(folder_of(&place), mode) {
             return Ok(Self { place, file: BufWriter::new(file), name: None });
         }
         let mut builder = tempfile::Builder::new();
@@ -44,7 +44,7 @@ impl WholeFile {
     }
 
     /// A new file for `place`, or for what `place` links to, with the owner of the old one.
-    pub(crate) fn beside(place: &Path, mode: u32) -> io::Result<Self> {
+    pub(crate) fn replacing(place: &Path, mode: u32) -> io::Result<Self> {
         let place = match fs::metadata(place) {
             Ok(found) if found.is_file() => place.canonicalize()?,
             Ok(_) => return Err(Error::new(ErrorKind::InvalidInput, "it is no file")),
@@ -57,7 +57,7 @@ impl WholeFile {
     }
 
     /// Appends `text` and durably moves the file into place.
-    pub(crate) fn put(mut self, text: &str) -> io::Result<()> {
+    pub(crate) fn commit(mut self, text: &str) -> io::Result<()> {
         self.file.write_all(text.as_bytes())?;
         let (file, folder) = (self.file.into_inner()?, folder_of(&self.place));
         file.sync_all()?;
@@ -72,7 +72,7 @@ impl WholeFile {
 }
 
 /// An `O_TMPFILE` file in `folder`; `None` if the system lacks them or cannot link them later.
-pub(crate) fn unnamed(folder: &Path, mode: u32) -> Option<File> {
+pub(crate) fn open_unnamed_file(folder: &Path, mode: u32) -> Option<File> {
     let flags = i32::try_from(UNNAMED?).ok()?;
     let file = OpenOptions::new().write(true).mode(mode).custom_flags(flags).open(folder).ok()?;
     descriptor_path(&file).exists().then_some(file)
@@ -107,13 +107,13 @@ mod tests {
         let (place, link) = (folder.path().join("token"), folder.path().join("link"));
         fs::write(&place, "old").expect("written");
         std::os::unix::fs::symlink(&place, &link).expect("linked");
-        drop(WholeFile::beside(&place, SECRET).expect("a file beside it"));
-        let fresh = WholeFile::beside(&link, SECRET).expect("a file beside it");
+        drop(AtomicFile::replacing(&place, SECRET).expect("a file beside it"));
+        let fresh = AtomicFile::replacing(&link, SECRET).expect("a file beside it");
         assert_eq!(fs::read_to_string(&place).expect("read"), "old");
-        fresh.put("new").expect("put");
+        fresh.commit("new").expect("put");
         assert_eq!(fs::read_to_string(&link).expect("read"), "new");
         assert_eq!(fs::metadata(&place).expect("it is there").permissions().mode() & 0o777, SECRET);
         assert_eq!(fs::read_dir(&folder).expect("listed").count(), 2);
-        assert!(WholeFile::beside(folder.path(), SECRET).is_err());
+        assert!(AtomicFile::replacing(folder.path(), SECRET).is_err());
     }
 }

@@ -1,29 +1,29 @@
 //! The earlier backup on which an incremental backup builds.
 
-use super::manifest::{Backup, CHAIN_MAX, Since};
+use super::manifest::{Backup, BaseBackupRef, CHAIN_MAX};
 use super::verify;
 use service_cli::Failure;
 use service_cli::arguments::folder_of;
 use std::path::{Path, PathBuf};
 
 /// The base of an incremental backup.
-pub(super) struct Base {
+pub(super) struct BaseBackup {
     /// The base and its ancestors, latest first.
     chain: Vec<Backup>,
     /// Whether it was chosen automatically. If so, a full backup is an acceptable fallback.
     is_latest: bool,
 }
 
-impl Base {
+impl BaseBackup {
     /// Opens the backup that the user named.
     ///
     /// # Errors
     /// If it or an ancestor is missing.
-    pub(super) fn named(folder: &Path) -> Result<Self, Failure> {
-        Ok(Self { chain: Backup::open(folder)?.with_earlier()?, is_latest: false })
+    pub(super) fn open_named(folder: &Path) -> Result<Self, Failure> {
+        Ok(Self { chain: Backup::open(folder)?.locked_chain()?, is_latest: false })
     }
 
-    pub(super) fn latest(chain: Vec<Backup>) -> Self {
+    pub(super) fn from_latest(chain: Vec<Backup>) -> Self {
         Self { chain, is_latest: true }
     }
 
@@ -35,7 +35,7 @@ impl Base {
     ///
     /// # Errors
     /// If it is unusable and the user named it.
-    pub(super) fn fit_for(self, shards: u32) -> Result<Option<Self>, Failure> {
+    pub(super) fn check_compatible(self, shards: u32) -> Result<Option<Self>, Failure> {
         let folder = self.chain[0].folder.display();
         let why = match &self.chain[0].manifest {
             last if last.shards != shards => format!("{folder} is of a cluster with other shards"),
@@ -47,7 +47,7 @@ impl Base {
         if !self.is_latest {
             return Err(Failure::Usage(format!("{why}: make a whole one")));
         }
-        say_why_whole(&why);
+        warn_full_backup(&why);
         Ok(None)
     }
 
@@ -55,10 +55,10 @@ impl Base {
     ///
     /// # Errors
     /// Returns `failure` if a full backup would not help or the user named the base.
-    pub(super) async fn give_up(self, failure: Failure) -> Result<(), Failure> {
+    pub(super) async fn fall_back_to_full(self, failure: Failure) -> Result<(), Failure> {
         match verify(&self.chain).await {
             Err(damage) if self.is_latest => {
-                say_why_whole(&damage);
+                warn_full_backup(&damage);
                 Ok(())
             }
             _ => Err(failure),
@@ -69,20 +69,20 @@ impl Base {
     ///
     /// # Errors
     /// If the base no longer exists.
-    pub(super) fn since(&self, place: &Path) -> Result<Since, Failure> {
+    pub(super) fn reference_from(&self, place: &Path) -> Result<BaseBackupRef, Failure> {
         let last = &self.chain[0];
-        Ok(Since { id: last.manifest.id.clone(), folder: way(place, &last.folder)? })
+        Ok(BaseBackupRef { id: last.manifest.id.clone(), folder: base_path(place, &last.folder)? })
     }
 }
 
 /// Logs why the backup is full rather than incremental.
-pub(super) fn say_why_whole(why: &dyn std::fmt::Display) {
+pub(super) fn warn_full_backup(why: &dyn std::fmt::Display) {
     tracing::warn!("a whole backup is made: {why}");
 }
 
 /// The path by which a backup at `place` refers to `folder`: just the name if they are siblings, so that they can be moved
 /// together.
-fn way(place: &Path, folder: &Path) -> Result<PathBuf, Failure> {
+fn base_path(place: &Path, folder: &Path) -> Result<PathBuf, Failure> {
     let whole = |path: &Path| path.canonicalize().map_err(|error| Failure::on_path("find", path, error));
     let folder = whole(folder)?;
     let name = folder

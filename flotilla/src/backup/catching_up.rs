@@ -2,8 +2,8 @@
 //!
 //! No copy may stay idle for long: its replica would drop it, and it would have to restart.
 
-use super::pace::{self, Pace};
-use super::setback::Setback;
+use super::pace::{self, ByteThrottle};
+use super::setback::BackupCopyError;
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
 use service_cli::Failure;
@@ -11,91 +11,98 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Approximate chunk size; it blocks the replica's state machine for under a millisecond.
-pub(super) const PIECE_BYTES: u32 = 128 << 10;
+pub(super) const CHUNK_BYTES: u32 = 128 << 10;
 
 /// A copy has caught up once no more than this remains of it.
-const LITTLE_BYTES: u64 = 256 << 10;
+const CAUGHT_UP_BYTES: u64 = 256 << 10;
 
 /// A copy idle for this long gets a request. Replicas drop a copy after a minute, which leaves time for a slow request to
 /// another node.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// The bytes copied are limited to this multiple of the initial size, plus `MORE_BYTES`.
 const TIMES_MAX: u64 = 10;
 const MORE_BYTES: u64 = 1 << 30;
 
 /// A copy that is fetched in chunks.
-pub(super) trait Piecewise {
+pub(super) trait ChunkedCopy {
     /// Approximate bytes remaining.
     fn remaining(&self) -> u64;
 
     /// When the last chunk was requested.
-    fn asked(&self) -> Instant;
+    fn last_request_at(&self) -> Instant;
 
     /// Fetches about `bytes_max` bytes, at least one record, and returns the size.
-    async fn advance(&mut self, bytes_max: u32) -> Result<usize, Setback>;
+    async fn fetch_chunk(&mut self, bytes_max: u32) -> Result<usize, BackupCopyError>;
 }
 
-fn is_far<C: Piecewise>(copy: &C) -> bool {
-    copy.remaining() > LITTLE_BYTES
+fn is_far_behind<C: ChunkedCopy>(copy: &C) -> bool {
+    copy.remaining() > CAUGHT_UP_BYTES
 }
 
-fn has_waited<C: Piecewise>(copy: &C) -> bool {
-    copy.asked().elapsed() >= SILENCE_MAX
+fn needs_keepalive<C: ChunkedCopy>(copy: &C) -> bool {
+    copy.last_request_at().elapsed() >= IDLE_MAX
 }
 
-pub(super) struct Way {
+pub(super) struct CopyProgress {
     bytes: u64,
     /// Limit on the bytes copied.
     bytes_max: u64,
-    pace: Pace,
+    pace: ByteThrottle,
     /// Whether the rate may be raised, because the user set none.
-    may_hurry: bool,
-    pass: Pass,
+    may_raise_rate: bool,
+    pass: CopyPass,
     progress: ProgressBar,
 }
 
 /// One pass copies as many bytes as remained at its start.
 #[derive(Default)]
-struct Pass {
-    found: u64,
+struct CopyPass {
+    initial_bytes: u64,
     /// The total byte count at which the pass ends.
     end: u64,
 }
 
-impl Way {
+impl CopyProgress {
     pub(super) fn new(rate: Option<u64>, progress: ProgressBar) -> Self {
-        let pace = Pace::new(rate.unwrap_or(pace::PER_SECOND));
-        Self { bytes: 0, bytes_max: 0, pace, may_hurry: rate.is_none(), pass: Pass::default(), progress }
+        let pace = ByteThrottle::new(rate.unwrap_or(pace::PER_SECOND));
+        Self {
+            bytes: 0,
+            bytes_max: 0,
+            pace,
+            may_raise_rate: rate.is_none(),
+            pass: CopyPass::default(),
+            progress,
+        }
     }
 
     /// Starts with `total` bytes to copy.
     fn begin(&mut self, total: u64) {
         self.bytes_max = self.bytes_max.max(TIMES_MAX * total + MORE_BYTES);
-        self.pass = Pass { found: total, end: self.bytes + total };
+        self.pass = CopyPass { initial_bytes: total, end: self.bytes + total };
         self.progress.set_length(self.progress.position() + total);
     }
 
     /// Doubles the rate if a pass ends with over three quarters of its initial bytes `left`; otherwise the copy might hit
     /// its limit before finishing.
-    fn look_back(&mut self, left: u64) {
+    fn adjust_rate(&mut self, left: u64) {
         if self.bytes < self.pass.end {
             return;
         }
-        if self.may_hurry && left > self.pass.found / 4 * 3 {
-            self.pace.double();
+        if self.may_raise_rate && left > self.pass.initial_bytes / 4 * 3 {
+            self.pace.double_rate();
         }
-        self.pass = Pass { found: left, end: self.bytes + left };
+        self.pass = CopyPass { initial_bytes: left, end: self.bytes + left };
     }
 
     /// Fetches a chunk of about `bytes_max` bytes for each of `copies`.
-    async fn turn<'c, C: Piecewise + 'c>(
+    async fn fetch_chunks<'c, C: ChunkedCopy + 'c>(
         &mut self,
         copies: impl Iterator<Item = &'c mut C>,
         bytes_max: u32,
-    ) -> Result<(), Setback> {
-        let pieces = join_all(copies.map(|copy| copy.advance(bytes_max))).await;
-        let bytes = pieces.into_iter().sum::<Result<usize, Setback>>()? as u64;
+    ) -> Result<(), BackupCopyError> {
+        let pieces = join_all(copies.map(|copy| copy.fetch_chunk(bytes_max))).await;
+        let bytes = pieces.into_iter().sum::<Result<usize, BackupCopyError>>()? as u64;
         self.progress.inc(bytes);
         self.bytes += bytes;
         if self.bytes > self.bytes_max {
@@ -111,28 +118,32 @@ impl Way {
     ///
     /// # Errors
     /// If a replica does not respond.
-    pub(super) async fn keep<C: Piecewise>(&mut self, copies: &mut [C]) -> Result<(), Setback> {
-        self.turn(copies.iter_mut().filter(|copy| has_waited(*copy)), 1).await
+    pub(super) async fn keep_alive<C: ChunkedCopy>(
+        &mut self,
+        copies: &mut [C],
+    ) -> Result<(), BackupCopyError> {
+        self.fetch_chunks(copies.iter_mut().filter(|copy| needs_keepalive(*copy)), 1).await
     }
 
     /// Copies until little remains of each.
     ///
     /// # Errors
     /// If a chunk is not received, or the copy exceeds its limit.
-    pub(super) async fn catch_up<C: Piecewise>(&mut self, copies: &mut [C]) -> Result<(), Setback> {
+    pub(super) async fn catch_up<C: ChunkedCopy>(&mut self, copies: &mut [C]) -> Result<(), BackupCopyError> {
         let left = |copies: &[C]| copies.iter().map(C::remaining).sum::<u64>();
         self.begin(left(copies));
         loop {
             // Nearly complete copies wait for the others, to avoid a request per change.
-            let all_near = !copies.iter().any(is_far);
-            let turn = copies.iter_mut().filter(|copy| all_near || is_far(*copy) || has_waited(*copy));
-            self.turn(turn, PIECE_BYTES).await?;
-            while !self.pace.is_due_within(SILENCE_MAX).await {
-                self.keep(copies).await?;
+            let all_near = !copies.iter().any(is_far_behind);
+            let turn =
+                copies.iter_mut().filter(|copy| all_near || is_far_behind(*copy) || needs_keepalive(*copy));
+            self.fetch_chunks(turn, CHUNK_BYTES).await?;
+            while !self.pace.wait_until_due(IDLE_MAX).await {
+                self.keep_alive(copies).await?;
             }
             if !all_near {
-                self.look_back(left(copies));
-            } else if !copies.iter().any(is_far) {
+                self.adjust_rate(left(copies));
+            } else if !copies.iter().any(is_far_behind) {
                 return Ok(());
             }
         }
@@ -158,19 +169,19 @@ mod tests {
         }
     }
 
-    impl Piecewise for Replica {
+    impl ChunkedCopy for Replica {
         fn remaining(&self) -> u64 {
             self.remaining
         }
 
-        fn asked(&self) -> Instant {
+        fn last_request_at(&self) -> Instant {
             self.asked
         }
 
-        async fn advance(&mut self, bytes_max: u32) -> Result<usize, Setback> {
+        async fn fetch_chunk(&mut self, bytes_max: u32) -> Result<usize, BackupCopyError> {
             let silence = std::mem::replace(&mut self.asked, Instant::now()).elapsed();
             if silence >= Duration::from_secs(60) {
-                return Err(Setback::Passing(format!("nobody has asked for {silence:?}")));
+                return Err(BackupCopyError::Transient(format!("nobody has asked for {silence:?}")));
             }
             let written = (silence.as_secs_f64() * self.written_per_second as f64) as u64;
             let piece = (self.remaining + written).min(bytes_max.into());
@@ -179,8 +190,8 @@ mod tests {
         }
     }
 
-    async fn copy(rate: Option<u64>, mut replicas: Vec<Replica>) -> Result<(), Setback> {
-        Way::new(rate, ProgressBar::hidden()).catch_up(&mut replicas).await
+    async fn copy(rate: Option<u64>, mut replicas: Vec<Replica>) -> Result<(), BackupCopyError> {
+        CopyProgress::new(rate, ProgressBar::hidden()).catch_up(&mut replicas).await
     }
 
     /// A copy speeds up to overtake writes, unless the user set a rate.

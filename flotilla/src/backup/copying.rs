@@ -7,9 +7,9 @@
 //!
 //! A hold takes as long as a few commits, whatever the cluster's size.
 
-use super::catching_up::Way;
-use super::group::{GroupCopy, Told, ask, random, refused};
-use super::setback::Setback;
+use super::catching_up::CopyProgress;
+use super::group::{GroupCopy, GroupSnapshot, random_u64, rejection_error, send_backup_request};
+use super::setback::BackupCopyError;
 use super::space_list::{self, RESTORE_SPACE};
 use client::Client;
 use futures_util::StreamExt;
@@ -34,14 +34,14 @@ const TRIES_MAX: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// All groups as they were at one moment.
-pub(crate) struct Copied {
-    pub(crate) groups: Vec<Told>,
+pub(crate) struct ClusterSnapshot {
+    pub(crate) groups: Vec<GroupSnapshot>,
     /// Cluster-wide metadata.
-    pub(crate) moment: Moment,
+    pub(crate) moment: SnapshotMetadata,
 }
 
 /// The cluster's metadata while writes were paused.
-pub(crate) struct Moment {
+pub(crate) struct SnapshotMetadata {
     /// For each shard, the index of the group that served it.
     pub(crate) owners: Vec<usize>,
     pub(crate) taken_ms: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Moment {
 type PossibleLeaders = (GroupId, Vec<NodeId>);
 
 /// Copies a cluster.
-pub(crate) struct Copying<'a> {
+pub(crate) struct ClusterCopier<'a> {
     /// Needs a short deadline, since other copies wait meanwhile.
     pub(crate) client: &'a Client,
     /// The nodes named on the command line.
@@ -69,26 +69,29 @@ pub(crate) struct Copying<'a> {
     pub(crate) progress: &'a ProgressBar,
 }
 
-impl Copying<'_> {
+impl ClusterCopier<'_> {
     /// See the [module](self).
     ///
     /// # Errors
     /// If the copy cannot be completed.
-    pub(crate) async fn run(&self) -> Result<Copied, Failure> {
+    pub(crate) async fn run(&self) -> Result<ClusterSnapshot, Failure> {
         let mut groups = Vec::new();
         let moment = self.copy(&mut groups).await;
-        join_all(groups.iter().map(GroupCopy::end)).await;
-        Ok(Copied { moment: moment?, groups: groups.into_iter().map(|copy| copy.told).collect() })
+        join_all(groups.iter().map(GroupCopy::release)).await;
+        Ok(ClusterSnapshot {
+            moment: moment?,
+            groups: groups.into_iter().map(|copy| copy.snapshot).collect(),
+        })
     }
 
-    async fn copy(&self, groups: &mut Vec<GroupCopy>) -> Result<Moment, Failure> {
-        let mut way = Way::new(self.rate, self.progress.clone());
+    async fn copy(&self, groups: &mut Vec<GroupCopy>) -> Result<SnapshotMetadata, Failure> {
+        let mut way = CopyProgress::new(self.rate, self.progress.clone());
         let mut tries = 0;
         loop {
-            let why = match self.attempt(groups, &mut way).await {
+            let why = match self.try_copy(groups, &mut way).await {
                 Ok(moment) => return Ok(moment),
-                Err(Setback::Final(failure)) => return Err(failure),
-                Err(Setback::Passing(why)) => why,
+                Err(BackupCopyError::Permanent(failure)) => return Err(failure),
+                Err(BackupCopyError::Transient(why)) => why,
             };
             tries += 1;
             if tries >= TRIES_MAX {
@@ -99,23 +102,31 @@ impl Copying<'_> {
         }
     }
 
-    async fn attempt(&self, groups: &mut Vec<GroupCopy>, way: &mut Way) -> Result<Moment, Setback> {
-        self.approach(groups, way).await?;
-        self.stand_still(groups).await
+    async fn try_copy(
+        &self,
+        groups: &mut Vec<GroupCopy>,
+        way: &mut CopyProgress,
+    ) -> Result<SnapshotMetadata, BackupCopyError> {
+        self.catch_up_groups(groups, way).await?;
+        self.pause_and_finish(groups).await
     }
 
     /// Copies until little remains of each group. A group whose copy is lost begins again.
-    async fn approach(&self, groups: &mut Vec<GroupCopy>, way: &mut Way) -> Result<(), Setback> {
+    async fn catch_up_groups(
+        &self,
+        groups: &mut Vec<GroupCopy>,
+        way: &mut CopyProgress,
+    ) -> Result<(), BackupCopyError> {
         groups.retain(|copy| !copy.is_lost());
         // This may repeat while a group has no leader or a node is down.
-        way.keep(groups).await?;
+        way.keep_alive(groups).await?;
         let leaders = self.possible_leaders().await?;
         groups.retain(|copy| leaders.iter().any(|(group, _)| *group == copy.group));
         for possible in &leaders {
             if !groups.iter().any(|copy| copy.group == possible.0) {
                 // A node that is down may take long to time out.
-                way.keep(groups).await?;
-                groups.push(self.begin(possible).await?);
+                way.keep_alive(groups).await?;
+                groups.push(self.begin_group_copy(possible).await?);
             }
         }
         // Fail early, before copying much.
@@ -125,7 +136,7 @@ impl Copying<'_> {
 
     /// The data groups and their leaders. A node without a replica may report a stale leader; then all of the group's nodes
     /// are candidates.
-    async fn possible_leaders(&self) -> Result<Vec<PossibleLeaders>, Setback> {
+    async fn possible_leaders(&self) -> Result<Vec<PossibleLeaders>, BackupCopyError> {
         let cluster = self.client.cluster().await?;
         let possible = |group: client::Group| match group.leader {
             leader if group.term == 0 => {
@@ -134,17 +145,17 @@ impl Copying<'_> {
                 Ok((group.id, nodes))
             }
             Some(leader) => Ok((group.id, vec![leader])),
-            None => Err(leaderless(group.id)),
+            None => Err(no_leader_error(group.id)),
         };
         cluster.groups.into_iter().filter(|group| group.id != GroupId::CONTROLLER).map(possible).collect()
     }
 
     /// Starts a group's copy at the first node that accepts.
-    async fn begin(&self, (group, nodes): &PossibleLeaders) -> Result<GroupCopy, Setback> {
-        let mut why = leaderless(*group);
+    async fn begin_group_copy(&self, (group, nodes): &PossibleLeaders) -> Result<GroupCopy, BackupCopyError> {
+        let mut why = no_leader_error(*group);
         for node in nodes {
             match GroupCopy::begin(self.client, (*node, *group), self.folder).await {
-                Err(setback @ Setback::Passing(_)) => why = setback,
+                Err(setback @ BackupCopyError::Transient(_)) => why = setback,
                 begun => return begun,
             }
         }
@@ -152,15 +163,20 @@ impl Copying<'_> {
     }
 
     /// Pauses a group's writes and returns the node that did so, which is the leader.
-    async fn hold(&self, (group, nodes): &PossibleLeaders, hold: u64) -> Result<NodeId, Setback> {
+    async fn pause_writes(
+        &self,
+        (group, nodes): &PossibleLeaders,
+        hold: u64,
+    ) -> Result<NodeId, BackupCopyError> {
         let word = BackupOperation::Hold { hold, time_ms: HOLD_MS };
-        let asked =
-            nodes.iter().map(|&node| async move { (node, ask(self.client, (node, *group), word).await) });
-        let (mut asked, mut why) = (asked.collect::<FuturesUnordered<_>>(), leaderless(*group));
+        let asked = nodes
+            .iter()
+            .map(|&node| async move { (node, send_backup_request(self.client, (node, *group), word).await) });
+        let (mut asked, mut why) = (asked.collect::<FuturesUnordered<_>>(), no_leader_error(*group));
         while let Some((node, held)) = asked.next().await {
             why = match held {
                 Ok(BackupReply::Held) => return Ok(node),
-                Ok(other) => refused(*group, &other),
+                Ok(other) => rejection_error(*group, &other),
                 Err(setback) => setback,
             };
         }
@@ -171,8 +187,8 @@ impl Copying<'_> {
     ///
     /// # Errors
     /// Also during a restore, when the data is incomplete and spaces have no rules.
-    async fn spaces(&self) -> Result<Vec<SpaceJson>, Setback> {
-        let listed = space_list::latest(self.client, self.nodes).await?;
+    async fn spaces(&self) -> Result<Vec<SpaceJson>, BackupCopyError> {
+        let listed = space_list::fetch_latest(self.client, self.nodes).await?;
         match listed.iter().any(|space| space.name == RESTORE_SPACE) {
             false => Ok(listed),
             true => Err(Failure::Failed(format!(
@@ -184,9 +200,9 @@ impl Copying<'_> {
     }
 
     /// Pauses writes in all groups and copies the remainder.
-    async fn stand_still(&self, groups: &mut [GroupCopy]) -> Result<Moment, Setback> {
-        let (possible, hold) = (self.possible_leaders().await?, random());
-        let held = join_all(possible.iter().map(|group| self.hold(group, hold))).await;
+    async fn pause_and_finish(&self, groups: &mut [GroupCopy]) -> Result<SnapshotMetadata, BackupCopyError> {
+        let (possible, hold) = (self.possible_leaders().await?, random_u64());
+        let held = join_all(possible.iter().map(|group| self.pause_writes(group, hold))).await;
         let (mut leaders, mut refusal) = (Vec::new(), None);
         for ((group, nodes), held) in possible.iter().zip(held) {
             match held {
@@ -199,35 +215,38 @@ impl Copying<'_> {
             }
         }
         let taken_ms = SystemClock.now_ms();
-        let finished: Result<(), Setback> = match refusal {
+        let finished: Result<(), BackupCopyError> = match refusal {
             Some(setback) => Err(setback),
             None => join_all(groups.iter_mut().map(GroupCopy::finish)).await.into_iter().collect(),
         };
-        let release = |leader: &_| ask(self.client, *leader, BackupOperation::Release(hold));
+        let release = |leader: &_| send_backup_request(self.client, *leader, BackupOperation::Release(hold));
         let released = join_all(leaders.iter().map(release)).await;
         finished?;
         let was_still = |word| matches!(word, Ok(BackupReply::Released { was_still: true }));
         if !released.into_iter().all(was_still) || leaders.len() != groups.len() {
-            return Err(Setback::Passing("not all groups paused writes for long enough".to_owned()));
+            return Err(BackupCopyError::Transient(
+                "not all groups paused writes for long enough".to_owned(),
+            ));
         }
-        let owners = owners(&groups.iter().map(|copy| &copy.told).collect::<Vec<_>>(), self.shards)?;
+        let owners =
+            shard_owners(&groups.iter().map(|copy| &copy.snapshot).collect::<Vec<_>>(), self.shards)?;
         let mut spaces = KnownSpaces::default();
-        groups.iter().for_each(|copy| spaces.merge(&copy.told.spaces));
+        groups.iter().for_each(|copy| spaces.merge(&copy.snapshot.spaces));
         // Read after writes resume; comparing with the groups' view reveals later changes.
         let listed = self.spaces().await?;
-        space_list::agree(&listed, &spaces)?;
-        Ok(Moment { owners, taken_ms, listed, spaces })
+        space_list::check_consistent(&listed, &spaces)?;
+        Ok(SnapshotMetadata { owners, taken_ms, listed, spaces })
     }
 }
 
-fn leaderless(group: GroupId) -> Setback {
-    Setback::Passing(format!("{group} has no leader"))
+fn no_leader_error(group: GroupId) -> BackupCopyError {
+    BackupCopyError::Transient(format!("{group} has no leader"))
 }
 
 /// The group that owns each shard. A moving shard is complete at its source until the target serves it. An earlier source
 /// may still hold data frozen for a previous move.
-pub(super) fn owners(groups: &[&Told], shards: u32) -> Result<Vec<usize>, Setback> {
-    let rank = |told: &Told, shard| match told.shards.get(&shard) {
+pub(super) fn shard_owners(groups: &[&GroupSnapshot], shards: u32) -> Result<Vec<usize>, BackupCopyError> {
+    let rank = |told: &GroupSnapshot, shard| match told.shards.get(&shard) {
         Some(ShardState::Serving { epoch, .. }) => (2, *epoch),
         Some(ShardState::Frozen { epoch, .. }) => (1, *epoch),
         _ => (0, Epoch::default()),
@@ -236,7 +255,9 @@ pub(super) fn owners(groups: &[&Told], shards: u32) -> Result<Vec<usize>, Setbac
         let ranks = groups.iter().enumerate().map(|(at, told)| (rank(told, ShardId(shard)), at));
         match ranks.max() {
             Some(((1.., _), at)) => Ok(at),
-            _ => Err(Setback::Passing(format!("{} was on its way to another group", ShardId(shard)))),
+            _ => {
+                Err(BackupCopyError::Transient(format!("{} was on its way to another group", ShardId(shard))))
+            }
         }
     };
     (0..shards).map(owner).collect()

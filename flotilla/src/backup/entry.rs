@@ -11,12 +11,12 @@ const ENTRY_BYTES_MAX: u32 = 5 << 20;
 
 /// Tolerance when comparing a key's expiry in two backups. Each uses its own machine's clock, and group time lags slightly
 /// after an election.
-const CLOCKS_MS: u64 = 5_000;
+const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
 /// Where an entry stands in the order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct Place {
-    pub(crate) kind: Kind,
+pub(crate) struct EntrySortKey {
+    pub(crate) kind: BackupEntryKind,
     pub(crate) shard: u32,
     /// The space's number at the time of the backup, whose list of spaces has its name.
     pub(crate) space: u32,
@@ -26,7 +26,7 @@ pub(crate) struct Place {
 
 /// Keys sort before sequences, which depend on the existing keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) enum Kind {
+pub(crate) enum BackupEntryKind {
     #[default]
     Key,
     Sequence,
@@ -34,18 +34,18 @@ pub(crate) enum Kind {
 
 /// The content at a position; `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Entry<T> {
-    pub(crate) place: Place,
+pub(crate) struct BackupEntry<T> {
+    pub(crate) place: EntrySortKey,
     pub(crate) held: Option<T>,
 }
 
 /// The value of an entry in a finished backup.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Thing {
+pub(crate) enum BackupValue {
     Key {
         value: Vec<u8>,
         version: u64,
-        stay: Stay,
+        stay: BackupKeyExpiry,
     },
     /// The last number that was taken.
     Sequence(u64),
@@ -53,7 +53,7 @@ pub(crate) enum Thing {
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Stay {
+pub(crate) enum BackupKeyExpiry {
     Forever,
     /// Expiry in milliseconds since 1970.
     Until(u64),
@@ -61,12 +61,14 @@ pub(crate) enum Stay {
     Lease(u64),
 }
 
-impl Thing {
+impl BackupValue {
     /// Whether it equals another backup's entry. An expired key may have been recreated with the same value and version; the
     /// expiry distinguishes the two.
-    pub(crate) fn is_still(&self, other: &Self) -> bool {
-        let alike = |one: &Stay, other: &Stay| match (one, other) {
-            (Stay::Until(one), Stay::Until(other)) => one.abs_diff(*other) <= CLOCKS_MS,
+    pub(crate) fn is_unchanged(&self, other: &Self) -> bool {
+        let alike = |one: &BackupKeyExpiry, other: &BackupKeyExpiry| match (one, other) {
+            (BackupKeyExpiry::Until(one), BackupKeyExpiry::Until(other)) => {
+                one.abs_diff(*other) <= EXPIRY_TOLERANCE_MS
+            }
             _ => one == other,
         };
         match (self, other) {
@@ -80,10 +82,10 @@ impl Thing {
 }
 
 /// A value that can be encoded to a file and decoded.
-pub(crate) trait Stored: Encode + for<'a> BorrowDecode<'a, ()> {}
-impl<T: Encode + for<'a> BorrowDecode<'a, ()>> Stored for T {}
+pub(crate) trait Encodable: Encode + for<'a> BorrowDecode<'a, ()> {}
+impl<T: Encode + for<'a> BorrowDecode<'a, ()>> Encodable for T {}
 
-impl<T: Stored> Entry<T> {
+impl<T: Encodable> BackupEntry<T> {
     /// Writes the entry with a length prefix and returns the bytes written.
     pub(crate) fn write(&self, to: &mut impl Write) -> std::io::Result<u64> {
         let bytes = proto::encode(self);

@@ -1,13 +1,13 @@
 //! Turns the group copies into sorted backup entries with expiries; for an incremental backup, only the changes.
 
-use super::copying::{Copied, Moment};
-use super::entry::{Entry, Kind, Place, Stay, Stored, Thing};
-use super::group::Going;
+use super::copying::{ClusterSnapshot, SnapshotMetadata};
+use super::entry::{BackupEntry, BackupEntryKind, BackupKeyExpiry, BackupValue, Encodable, EntrySortKey};
+use super::group::KeyExpiryCause;
 use super::manifest::Backup;
-use super::merge::{Ahead, Entries, Merge};
-use super::merged;
-use super::parts::{PartReader, PartWriter, Written};
-use super::spool::Run;
+use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
+use super::merge_chain;
+use super::parts::{PartChecksum, PartReader, PartWriter};
+use super::spool::SpoolRunReader;
 use proto::{KnownSpaces, LeaseId, SpaceId, SpaceStatus};
 use service_cli::Failure;
 use std::collections::BTreeMap;
@@ -18,45 +18,45 @@ use tokio::task::yield_now;
 const STRIDE: u64 = 1 << 10;
 const STRIDE_BYTES: u64 = 1 << 20;
 
-type Sorted<T> = Ahead<Merge<Run<T>>>;
+type Sorted<T> = PeekableEntries<EntryMerger<SpoolRunReader<T>>>;
 
 /// What earlier backups hold.
-type Earlier = Ahead<Merge<PartReader>>;
+type Earlier = PeekableEntries<EntryMerger<PartReader>>;
 
 /// The cluster's key and byte counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Total {
+pub(crate) struct BackupTotals {
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
 }
 
 /// A group's copy, to be read.
-struct Group<'a> {
+struct GroupSnapshotReader<'a> {
     time_ms: u64,
     keys: Sorted<(u64, Vec<u8>)>,
-    stays: Sorted<Going>,
+    stays: Sorted<KeyExpiryCause>,
     sequences: Sorted<u64>,
     leases: &'a BTreeMap<LeaseId, u64>,
 }
 
 /// Iterates over the entries of a cluster snapshot.
-struct Folding<'a> {
-    groups: Vec<Group<'a>>,
+struct SnapshotEntryIter<'a> {
+    groups: Vec<GroupSnapshotReader<'a>>,
     owners: &'a [usize],
     taken_ms: u64,
     spaces: &'a KnownSpaces,
     /// Where the next entry is looked for.
-    at: (Kind, usize),
-    total: Total,
+    at: (BackupEntryKind, usize),
+    total: BackupTotals,
 }
 
-impl<'a> Folding<'a> {
+impl<'a> SnapshotEntryIter<'a> {
     /// # Errors
     /// Where the temporary files cannot be read.
-    fn new(copied: &'a mut Copied) -> Result<Self, Failure> {
-        let Copied { groups, moment: Moment { owners, taken_ms, spaces, .. } } = copied;
+    fn new(copied: &'a mut ClusterSnapshot) -> Result<Self, Failure> {
+        let ClusterSnapshot { groups, moment: SnapshotMetadata { owners, taken_ms, spaces, .. } } = copied;
         let groups = groups.iter_mut().map(|told| {
-            Ok(Group {
+            Ok(GroupSnapshotReader {
                 time_ms: told.time_ms,
                 keys: told.keys.read()?,
                 stays: told.stays.read()?,
@@ -65,11 +65,18 @@ impl<'a> Folding<'a> {
             })
         });
         let groups = groups.collect::<Result<_, Failure>>()?;
-        Ok(Self { groups, owners, taken_ms: *taken_ms, spaces, at: (Kind::Key, 0), total: Total::default() })
+        Ok(Self {
+            groups,
+            owners,
+            taken_ms: *taken_ms,
+            spaces,
+            at: (BackupEntryKind::Key, 0),
+            total: BackupTotals::default(),
+        })
     }
 
     /// Whether the space exists. A removed space may still have keys, since groups free them gradually.
-    fn lives(&self, space: u32) -> Result<bool, Failure> {
+    fn space_exists(&self, space: u32) -> Result<bool, Failure> {
         match self.spaces.standing(SpaceId(space)) {
             SpaceStatus::Live => Ok(true),
             SpaceStatus::Dropped => Ok(false),
@@ -81,33 +88,36 @@ impl<'a> Folding<'a> {
     }
 
     /// The next key of a shard, at the group that served it.
-    fn next_key(&mut self, shard: u32) -> Result<Option<Entry<Thing>>, Failure> {
+    fn next_key(&mut self, shard: u32) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
         let owner = self.owners[shard as usize];
-        while let Some((place, (version, value))) = next_of(&mut self.groups[owner].keys, shard)? {
+        while let Some((place, (version, value))) = next_in_shard(&mut self.groups[owner].keys, shard)? {
             let group = &mut self.groups[owner];
             let time_ms = group.time_ms;
-            let stay = match group.stays.at(&place)? {
-                None => Some(Stay::Forever),
-                Some(Going::At(until_ms)) => {
-                    Some(Stay::Until(self.taken_ms.saturating_add(until_ms.saturating_sub(time_ms))))
-                }
-                Some(Going::WithLease(lease)) => self.ttl_ms(lease).map(Stay::Lease),
+            let stay = match group.stays.seek(&place)? {
+                None => Some(BackupKeyExpiry::Forever),
+                Some(KeyExpiryCause::At(until_ms)) => Some(BackupKeyExpiry::Until(
+                    self.taken_ms.saturating_add(until_ms.saturating_sub(time_ms)),
+                )),
+                Some(KeyExpiryCause::WithLease(lease)) => self.ttl_ms(lease).map(BackupKeyExpiry::Lease),
             };
             // A key whose lease has ended is about to go.
-            if let (true, Some(stay)) = (self.lives(place.space)?, stay) {
+            if let (true, Some(stay)) = (self.space_exists(place.space)?, stay) {
                 self.total.keys += 1;
                 self.total.bytes += (place.key.len() + value.len()) as u64;
-                return Ok(Some(Entry { place, held: Some(Thing::Key { value, version, stay }) }));
+                return Ok(Some(BackupEntry {
+                    place,
+                    held: Some(BackupValue::Key { value, version, stay }),
+                }));
             }
         }
         Ok(None)
     }
 
-    fn next_sequence(&mut self, shard: u32) -> Result<Option<Entry<Thing>>, Failure> {
+    fn next_sequence(&mut self, shard: u32) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
         let owner = self.owners[shard as usize];
-        while let Some((place, last)) = next_of(&mut self.groups[owner].sequences, shard)? {
-            if self.lives(place.space)? {
-                return Ok(Some(Entry { place, held: Some(Thing::Sequence(last)) }));
+        while let Some((place, last)) = next_in_shard(&mut self.groups[owner].sequences, shard)? {
+            if self.space_exists(place.space)? {
+                return Ok(Some(BackupEntry { place, held: Some(BackupValue::Sequence(last)) }));
             }
         }
         Ok(None)
@@ -120,28 +130,31 @@ impl<'a> Folding<'a> {
 }
 
 /// The next entry of `shard`; skips earlier shards, which another group owns.
-fn next_of<T: Stored>(entries: &mut Sorted<T>, shard: u32) -> Result<Option<(Place, T)>, Failure> {
+fn next_in_shard<T: Encodable>(
+    entries: &mut Sorted<T>,
+    shard: u32,
+) -> Result<Option<(EntrySortKey, T)>, Failure> {
     while entries.next_if(|place| place.shard < shard)?.is_some() {}
     entries.next_if(|place| place.shard == shard)
 }
 
-impl Entries for Folding<'_> {
-    type Held = Thing;
+impl SortedEntrySource for SnapshotEntryIter<'_> {
+    type Held = BackupValue;
 
-    fn next(&mut self) -> Result<Option<Entry<Thing>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
         loop {
             let (kind, at) = self.at;
             let Ok(shard) = u32::try_from(at) else { return Ok(None) };
             if at >= self.owners.len() {
-                if kind == Kind::Sequence {
+                if kind == BackupEntryKind::Sequence {
                     return Ok(None);
                 }
-                self.at = (Kind::Sequence, 0);
+                self.at = (BackupEntryKind::Sequence, 0);
                 continue;
             }
             let next = match kind {
-                Kind::Key => self.next_key(shard)?,
-                Kind::Sequence => self.next_sequence(shard)?,
+                BackupEntryKind::Key => self.next_key(shard)?,
+                BackupEntryKind::Sequence => self.next_sequence(shard)?,
             };
             if next.is_some() {
                 return Ok(next);
@@ -156,21 +169,23 @@ impl Entries for Folding<'_> {
 ///
 /// # Errors
 /// What cannot be read or written.
-pub(crate) async fn write(
-    copied: &mut Copied,
+pub(crate) async fn write_entries(
+    copied: &mut ClusterSnapshot,
     earlier: &[Backup],
     folder: &Path,
     mut progress: impl AsyncFnMut(u64),
-) -> Result<(Total, Vec<Written>), Failure> {
-    let (mut now, mut parts) = (Folding::new(copied)?, PartWriter::new(folder));
-    let mut earlier = Ahead::new(merged(earlier)?)?;
+) -> Result<(BackupTotals, Vec<PartChecksum>), Failure> {
+    let (mut now, mut parts) = (SnapshotEntryIter::new(copied)?, PartWriter::new(folder));
+    let mut earlier = PeekableEntries::new(merge_chain(earlier)?)?;
     let (mut count, mut told_bytes, mut written) = (0_u64, 0, 0);
     loop {
         let entry = now.next()?;
-        let before = pass(&mut earlier, entry.as_ref().map(|entry| &entry.place), &mut parts).await?;
+        let before =
+            write_tombstones_before(&mut earlier, entry.as_ref().map(|entry| &entry.place), &mut parts)
+                .await?;
         let Some(entry) = entry else { return Ok((now.total, parts.finish()?)) };
         let is_known =
-            before.is_some_and(|before| entry.held.as_ref().is_some_and(|held| held.is_still(&before)));
+            before.is_some_and(|before| entry.held.as_ref().is_some_and(|held| held.is_unchanged(&before)));
         if !is_known {
             parts.add(&entry)?;
         }
@@ -184,21 +199,21 @@ pub(crate) async fn write(
 }
 
 /// Writes tombstones for earlier entries before `place` (all, if `None`) and returns the earlier value at `place`.
-async fn pass(
+async fn write_tombstones_before(
     earlier: &mut Earlier,
-    place: Option<&Place>,
+    place: Option<&EntrySortKey>,
     parts: &mut PartWriter,
-) -> Result<Option<Thing>, Failure> {
+) -> Result<Option<BackupValue>, Failure> {
     let mut count = 0_u64;
     while let Some((gone, _)) = earlier.next_if(|next| place.is_none_or(|place| next < place))? {
-        parts.add(&Entry { place: gone, held: None })?;
+        parts.add(&BackupEntry { place: gone, held: None })?;
         count += 1;
         if count.is_multiple_of(STRIDE) {
             yield_now().await;
         }
     }
     match place {
-        Some(place) => earlier.at(place),
+        Some(place) => earlier.seek(place),
         None => Ok(None),
     }
 }

@@ -1,9 +1,9 @@
 //! Fetches a group's copy from one replica in chunks and spools the records to disk by type.
 
-use super::catching_up::{PIECE_BYTES, Piecewise};
-use super::entry::{Kind, Place};
-use super::setback::Setback;
-use super::spool::Spool;
+use super::catching_up::{CHUNK_BYTES, ChunkedCopy};
+use super::entry::{BackupEntryKind, EntrySortKey};
+use super::setback::BackupCopyError;
+use super::spool::EntrySpool;
 use bytes::Bytes;
 use client::Client;
 use kvserver::machine::{BackupRecord, KeyExpiry, backup_records};
@@ -21,30 +21,30 @@ const PATH: &str = "/v1/backup";
 const FAILURES_MAX: u32 = 3;
 
 /// A group's data as received so far.
-pub(crate) struct Told {
+pub(crate) struct GroupSnapshot {
     /// The group's time, in milliseconds.
     pub(crate) time_ms: u64,
     /// The spaces that the group knows.
     pub(crate) spaces: KnownSpaces,
     pub(crate) shards: BTreeMap<ShardId, ShardState>,
     /// Versions and values.
-    pub(crate) keys: Spool<(u64, Vec<u8>)>,
+    pub(crate) keys: EntrySpool<(u64, Vec<u8>)>,
     /// Expiries of the keys that have one.
-    pub(crate) stays: Spool<Going>,
-    pub(crate) sequences: Spool<u64>,
+    pub(crate) stays: EntrySpool<KeyExpiryCause>,
+    pub(crate) sequences: EntrySpool<u64>,
     /// Lease TTLs in milliseconds. Only these stay in memory, because a key may be attached to a lease of any shard.
     pub(crate) leases: BTreeMap<LeaseId, u64>,
 }
 
 /// Why a key will expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
-pub(crate) enum Going {
+pub(crate) enum KeyExpiryCause {
     WithLease(LeaseId),
     /// By the group's time.
     At(u64),
 }
 
-impl Told {
+impl GroupSnapshot {
     /// An empty snapshot that spools to `folder`.
     ///
     /// # Errors
@@ -54,9 +54,9 @@ impl Told {
             time_ms: 0,
             spaces: KnownSpaces::default(),
             shards: BTreeMap::new(),
-            keys: Spool::new(folder)?,
-            stays: Spool::new(folder)?,
-            sequences: Spool::new(folder)?,
+            keys: EntrySpool::new(folder)?,
+            stays: EntrySpool::new(folder)?,
+            sequences: EntrySpool::new(folder)?,
             leases: BTreeMap::new(),
         })
     }
@@ -65,10 +65,10 @@ impl Told {
     ///
     /// # Errors
     /// If this build cannot decode it, or the disk write fails.
-    pub(crate) fn take(&mut self, piece: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn apply_chunk(&mut self, piece: &[u8]) -> Result<(), Failure> {
         let unread = |why| Failure::Failed(format!("the nodes run another build than this one: {why}"));
         for record in backup_records(piece).map_err(unread)? {
-            let place = |kind, shard: ShardId, space: proto::SpaceId, key: &[u8]| Place {
+            let place = |kind, shard: ShardId, space: proto::SpaceId, key: &[u8]| EntrySortKey {
                 kind,
                 shard: shard.0,
                 space: space.0,
@@ -86,19 +86,19 @@ impl Told {
                 }
                 BackupRecord::Key { shard, space, key, held } => {
                     let held = held.map(|(version, value)| (version.0, value.to_vec()));
-                    self.keys.add(place(Kind::Key, shard, space, key), held)?;
+                    self.keys.add(place(BackupEntryKind::Key, shard, space, key), held)?;
                 }
                 BackupRecord::Stay { shard, space, key, stay } => {
                     let going = stay.map(|stay| match stay {
-                        KeyExpiry::Lease(lease) => Going::WithLease(lease),
-                        KeyExpiry::Until(until_ms) => Going::At(until_ms),
+                        KeyExpiry::Lease(lease) => KeyExpiryCause::WithLease(lease),
+                        KeyExpiry::Until(until_ms) => KeyExpiryCause::At(until_ms),
                     });
-                    self.stays.add(place(Kind::Key, shard, space, key), going)?;
+                    self.stays.add(place(BackupEntryKind::Key, shard, space, key), going)?;
                 }
                 BackupRecord::Lease(lease, Some(ttl_ms)) => drop(self.leases.insert(lease, ttl_ms)),
                 BackupRecord::Lease(lease, None) => drop(self.leases.remove(&lease)),
                 BackupRecord::Sequence { shard, space, prefix, last } => {
-                    self.sequences.add(place(Kind::Sequence, shard, space, prefix), last)?;
+                    self.sequences.add(place(BackupEntryKind::Sequence, shard, space, prefix), last)?;
                 }
             }
         }
@@ -108,7 +108,7 @@ impl Told {
 
 /// The state of a copy, judged by the replica's latest replies.
 #[derive(Debug, Default)]
-struct Answers {
+struct CopyHealth {
     has_ended: bool,
     /// Consecutive requests without a reply.
     silent: u32,
@@ -116,8 +116,8 @@ struct Answers {
     unconfirmed: u32,
 }
 
-impl Answers {
-    fn note(&mut self, answer: Option<&BackupReply>, is_exact: bool) {
+impl CopyHealth {
+    fn record_reply(&mut self, answer: Option<&BackupReply>, is_exact: bool) {
         match answer {
             Some(BackupReply::Piece { .. }) => {
                 self.silent = 0;
@@ -147,26 +147,26 @@ pub(crate) struct GroupCopy {
     number: u64,
     /// About how many bytes are to come.
     remaining: u64,
-    asked: Instant,
-    answers: Answers,
-    pub(crate) told: Told,
+    last_request_at: Instant,
+    health: CopyHealth,
+    pub(crate) snapshot: GroupSnapshot,
 }
 
 /// Sends a request to one replica.
 ///
 /// # Errors
 /// If no node forwards the request, or the reply is from another build.
-pub(super) async fn ask(
+pub(super) async fn send_backup_request(
     client: &Client,
     (node, group): (NodeId, GroupId),
     ask: BackupOperation,
-) -> Result<BackupReply, Setback> {
+) -> Result<BackupReply, BackupCopyError> {
     let question = Bytes::from(proto::encode(&ReplicaBackupRequest { node, group, ask }));
     let answer = client.post(PATH, question).await.map_err(|error| match error {
         client::Error::NotFound => {
             Failure::Failed("the nodes run a build that makes no backups".into()).into()
         }
-        error => Setback::from(error),
+        error => BackupCopyError::from(error),
     })?;
     let unread = |why| Failure::Failed(format!("the nodes run another build than this one: {why}"));
     Ok(proto::decode(&answer).map_err(unread)?)
@@ -181,9 +181,9 @@ impl GroupCopy {
         client: &Client,
         (node, group): (NodeId, GroupId),
         folder: &Path,
-    ) -> Result<Self, Setback> {
-        let copy = ShardCopyId(random());
-        match ask(client, (node, group), BackupOperation::Begin(copy)).await? {
+    ) -> Result<Self, BackupCopyError> {
+        let copy = ShardCopyId(random_u64());
+        match send_backup_request(client, (node, group), BackupOperation::Begin(copy)).await? {
             BackupReply::Begun { bytes } => Ok(Self {
                 client: client.clone(),
                 group,
@@ -191,33 +191,33 @@ impl GroupCopy {
                 copy,
                 number: 0,
                 remaining: bytes.max(1),
-                asked: Instant::now(),
-                answers: Answers::default(),
-                told: Told::new(folder)?,
+                last_request_at: Instant::now(),
+                health: CopyHealth::default(),
+                snapshot: GroupSnapshot::new(folder)?,
             }),
-            other => Err(refused(group, &other)),
+            other => Err(rejection_error(group, &other)),
         }
     }
 
     /// Whether the replica dropped the copy or is unreachable, so that the copy must restart.
     pub(super) fn is_lost(&self) -> bool {
-        self.answers.is_lost()
+        self.health.is_lost()
     }
 
     /// Fetches the next chunk and returns its size. An exact chunk reflects all previously acknowledged writes.
-    async fn take_next(&mut self, bytes_max: u32, is_exact: bool) -> Result<usize, Setback> {
+    async fn fetch_next_chunk(&mut self, bytes_max: u32, is_exact: bool) -> Result<usize, BackupCopyError> {
         let next = BackupOperation::Next { copy: self.copy, number: self.number, bytes_max, is_exact };
-        self.asked = Instant::now();
-        let answer = ask(&self.client, (self.node, self.group), next).await;
-        self.answers.note(answer.as_ref().ok(), is_exact);
+        self.last_request_at = Instant::now();
+        let answer = send_backup_request(&self.client, (self.node, self.group), next).await;
+        self.health.record_reply(answer.as_ref().ok(), is_exact);
         match answer? {
             BackupReply::Piece { bytes, remaining } => {
-                self.told.take(&bytes)?;
+                self.snapshot.apply_chunk(&bytes)?;
                 self.number += 1;
                 self.remaining = remaining;
                 Ok(bytes.len())
             }
-            other => Err(refused(self.group, &other)),
+            other => Err(rejection_error(self.group, &other)),
         }
     }
 
@@ -225,9 +225,9 @@ impl GroupCopy {
     ///
     /// # Errors
     /// If a chunk is not received.
-    pub(super) async fn finish(&mut self) -> Result<(), Setback> {
+    pub(super) async fn finish(&mut self) -> Result<(), BackupCopyError> {
         loop {
-            self.take_next(PIECE_BYTES, true).await?;
+            self.fetch_next_chunk(CHUNK_BYTES, true).await?;
             if self.remaining == 0 {
                 return Ok(());
             }
@@ -235,30 +235,31 @@ impl GroupCopy {
     }
 
     /// Tells the replica to drop the copy. If the request is lost, the copy times out.
-    pub(super) async fn end(&self) {
-        if let Err(error) = ask(&self.client, (self.node, self.group), BackupOperation::End(self.copy)).await
+    pub(super) async fn release(&self) {
+        if let Err(error) =
+            send_backup_request(&self.client, (self.node, self.group), BackupOperation::End(self.copy)).await
         {
             tracing::debug!(group = %self.group, ?error, "cannot release the copy; it will time out");
         }
     }
 }
 
-impl Piecewise for GroupCopy {
+impl ChunkedCopy for GroupCopy {
     fn remaining(&self) -> u64 {
         self.remaining
     }
 
-    fn asked(&self) -> Instant {
-        self.asked
+    fn last_request_at(&self) -> Instant {
+        self.last_request_at
     }
 
-    async fn advance(&mut self, bytes_max: u32) -> Result<usize, Setback> {
-        self.take_next(bytes_max, false).await
+    async fn fetch_chunk(&mut self, bytes_max: u32) -> Result<usize, BackupCopyError> {
+        self.fetch_next_chunk(bytes_max, false).await
     }
 }
 
-pub(super) fn refused(group: GroupId, word: &BackupReply) -> Setback {
-    Setback::Passing(match word {
+pub(super) fn rejection_error(group: GroupId, word: &BackupReply) -> BackupCopyError {
+    BackupCopyError::Transient(match word {
         BackupReply::Refused(why) => why.clone(),
         BackupReply::Ended => {
             format!("the replica of {group} was replaced, or has not been asked for a minute")
@@ -267,7 +268,7 @@ pub(super) fn refused(group: GroupId, word: &BackupReply) -> Setback {
     })
 }
 
-pub(crate) fn random() -> u64 {
+pub(crate) fn random_u64() -> u64 {
     use rand::Rng;
     raftstore::random().next_u64()
 }
@@ -283,8 +284,8 @@ mod tests {
         let piece = || Some(BackupReply::Piece { bytes: vec![], remaining: 1 });
         let refused = || Some(BackupReply::Refused("no leader".into()));
         let is_lost = |answers: &[(Option<BackupReply>, bool)]| {
-            let mut all = Answers::default();
-            answers.iter().for_each(|(answer, is_exact)| all.note(answer.as_ref(), *is_exact));
+            let mut all = CopyHealth::default();
+            answers.iter().for_each(|(answer, is_exact)| all.record_reply(answer.as_ref(), *is_exact));
             all.is_lost()
         };
         let (silence, cut_off) = ((None, false), (refused(), true));

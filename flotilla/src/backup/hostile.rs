@@ -1,14 +1,15 @@
 //! Fuzz target for backup entries: any input is decoded or rejected, and decoded entries round-trip.
 
-use super::entry::{Entry, Place, Stay, Thing};
+use super::entry::{BackupEntry, BackupKeyExpiry, BackupValue, EntrySortKey};
 
 /// Reads entries up to the first invalid one.
 pub(crate) fn read(mut bytes: &[u8]) {
     let mut last = bytes;
-    while let Ok(Some(entry)) = Entry::<Thing>::read(&mut bytes) {
+    while let Ok(Some(entry)) = BackupEntry::<BackupValue>::read(&mut bytes) {
         let mut again = Vec::new();
         entry.write(&mut again).expect("there is room in memory");
-        let same: Entry<Thing> = Entry::read(&mut &again[..]).expect("it was written").expect("there is one");
+        let same: BackupEntry<BackupValue> =
+            BackupEntry::read(&mut &again[..]).expect("it was written").expect("there is one");
         assert!(same == entry && bytes.len() < last.len());
         last = bytes;
     }
@@ -16,18 +17,18 @@ pub(crate) fn read(mut bytes: &[u8]) {
 
 /// Entries as they are written.
 pub(crate) fn samples() -> Vec<Vec<u8>> {
-    let key = |stay| Thing::Key { value: b"value".to_vec(), version: 7, stay };
+    let key = |stay| BackupValue::Key { value: b"value".to_vec(), version: 7, stay };
     let held = [
-        Some(key(Stay::Forever)),
-        Some(key(Stay::Until(1 << 40))),
-        Some(key(Stay::Lease(10_000))),
-        Some(Thing::Sequence(42)),
+        Some(key(BackupKeyExpiry::Forever)),
+        Some(key(BackupKeyExpiry::Until(1 << 40))),
+        Some(key(BackupKeyExpiry::Lease(10_000))),
+        Some(BackupValue::Sequence(42)),
         None,
     ];
-    let place = Place { shard: 3, space: 1, key: b"key".to_vec(), ..Place::default() };
+    let place = EntrySortKey { shard: 3, space: 1, key: b"key".to_vec(), ..EntrySortKey::default() };
     let written = held.into_iter().map(|held| {
         let mut bytes = Vec::new();
-        Entry { place: place.clone(), held }.write(&mut bytes).expect("there is room in memory");
+        BackupEntry { place: place.clone(), held }.write(&mut bytes).expect("there is room in memory");
         bytes
     });
     let one_by_one: Vec<Vec<u8>> = written.collect();

@@ -1,6 +1,6 @@
 //! A folder of dated backups: naming, choice of the next base, and retention.
 
-use super::base::{Base, say_why_whole};
+use super::base::{BaseBackup, warn_full_backup};
 use super::manifest::{Backup, CHAIN_MAX};
 use super::order::{BackupOrder, RankedBackup, is_dated};
 use jiff::Timestamp;
@@ -21,32 +21,32 @@ const CHAIN_DEFAULT: u32 = 30;
 const REMOVED: &str = ".removed";
 
 /// Formats a time in UTC.
-pub(super) fn time(ms: u64, format: &str) -> Result<String, Failure> {
+pub(super) fn format_utc(ms: u64, format: &str) -> Result<String, Failure> {
     let moment = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let moment = moment.ok_or_else(|| Failure::Failed(format!("this machine's clock is wrong: {ms} ms")))?;
     Ok(moment.strftime(format).to_string())
 }
 
 /// A folder of dated backups.
-pub(super) struct Shelf {
+pub(super) struct BackupFolder {
     folder: PathBuf,
     keep: Option<u32>,
 }
 
-impl Shelf {
-    pub(super) fn of(folder: &Path, keep: Option<u32>) -> Self {
+impl BackupFolder {
+    pub(super) fn new(folder: &Path, keep: Option<u32>) -> Self {
         Self { folder: folder.to_owned(), keep }
     }
 
-    fn failed(&self, error: &io::Error) -> Failure {
+    fn io_failure(&self, error: &io::Error) -> Failure {
         Failure::Failed(format!("cannot use {}: {error}", self.folder.display()))
     }
 
     /// The path for a backup taken at `now_ms`, or at the next second whose name is free.
-    pub(super) fn new_place(&self, mut now_ms: u64) -> Result<PathBuf, Failure> {
-        make_folder(&self.folder).map_err(|error| self.failed(&error))?;
+    pub(super) fn new_backup_path(&self, mut now_ms: u64) -> Result<PathBuf, Failure> {
+        make_folder(&self.folder).map_err(|error| self.io_failure(&error))?;
         loop {
-            let place = self.folder.join(time(now_ms, NAME)?);
+            let place = self.folder.join(format_utc(now_ms, NAME)?);
             if place.symlink_metadata().is_err() {
                 return Ok(place);
             }
@@ -57,35 +57,35 @@ impl Shelf {
     /// The dated backups that can be read, in the order in which they were taken.
     pub(super) fn timeline(&self, now_ms: u64) -> Result<BackupOrder, Failure> {
         let names = self.names()?;
-        let dated = names.iter().filter(|name| is_dated(name)).filter_map(|name| self.found(name));
-        Ok(BackupOrder::new(&dated.collect::<Vec<_>>(), &time(now_ms, NAME)?))
+        let dated = names.iter().filter(|name| is_dated(name)).filter_map(|name| self.open_backup(name));
+        Ok(BackupOrder::new(&dated.collect::<Vec<_>>(), &format_utc(now_ms, NAME)?))
     }
 
     /// What is in the folder, by name in descending order.
     fn names(&self) -> Result<Vec<String>, Failure> {
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(&self.folder).map_err(|error| self.failed(&error))? {
-            names.extend(entry.map_err(|error| self.failed(&error))?.file_name().into_string().ok());
+        for entry in std::fs::read_dir(&self.folder).map_err(|error| self.io_failure(&error))? {
+            names.extend(entry.map_err(|error| self.io_failure(&error))?.file_name().into_string().ok());
         }
         names.sort_unstable_by(|one, other| other.cmp(one));
         Ok(names)
     }
 
     /// The base for the next backup; `None` for a full backup.
-    pub(super) fn to_build_on(&self, timeline: &BackupOrder) -> Option<Base> {
+    pub(super) fn choose_base(&self, timeline: &BackupOrder) -> Option<BaseBackup> {
         let most = CHAIN_MAX.min(self.keep.unwrap_or(CHAIN_DEFAULT) as usize);
-        match timeline.newest()?.clone().with_earlier() {
-            Ok(chain) => (chain.len() < most).then(|| Base::latest(chain)),
+        match timeline.newest()?.clone().locked_chain() {
+            Ok(chain) => (chain.len() < most).then(|| BaseBackup::from_latest(chain)),
             // The one after that builds on the whole one.
             Err(why) => {
-                say_why_whole(&why);
+                warn_full_backup(&why);
                 None
             }
         }
     }
 
     /// Removes dated backups except the one just `made`, the latest others, and the ancestors of any backup that stays.
-    pub(super) fn tidy(&self, made: &Path) -> Result<(), Failure> {
+    pub(super) fn prune(&self, made: &Path) -> Result<(), Failure> {
         let Some(keep) = self.keep else { return Ok(()) };
         let names = self.names()?;
         let is_removed = |name: &&String| {
@@ -93,7 +93,7 @@ impl Shelf {
         };
         // Leftovers of an interrupted removal.
         for name in names.iter().filter(is_removed) {
-            std::fs::remove_dir_all(self.folder.join(name)).map_err(|error| self.failed(&error))?;
+            std::fs::remove_dir_all(self.folder.join(name)).map_err(|error| self.io_failure(&error))?;
         }
         let made = Backup::open(made)?;
         // `timeline` has already warned of those that cannot be read.
@@ -113,17 +113,17 @@ impl Shelf {
                 continue;
             }
             // A backup that cannot be restored, or is of unknown age, does not count towards `--keep`.
-            left -= u32::from(may_go && !is_order_unknown && backup.clone().with_found().1.is_none());
+            left -= u32::from(may_go && !is_order_unknown && backup.clone().available_chain().1.is_none());
             staying.push(backup.clone());
         }
-        let chains = staying.into_iter().flat_map(|backup| backup.with_found().0);
+        let chains = staying.into_iter().flat_map(|backup| backup.available_chain().0);
         let needed: BTreeSet<String> = chains.map(|backup| backup.manifest.id).collect();
         old.retain(|backup| !needed.contains(&backup.manifest.id));
-        old.iter().try_for_each(|backup| self.remove(backup).map_err(|error| self.failed(&error)))
+        old.iter().try_for_each(|backup| self.remove(backup).map_err(|error| self.io_failure(&error)))
     }
 
     /// Opens the named backup. An unreadable one is left alone, since its value is unknown.
-    fn found(&self, name: &str) -> Option<Backup> {
+    fn open_backup(&self, name: &str) -> Option<Backup> {
         let found = Backup::open(&self.folder.join(name));
         found
             .inspect_err(|why| tracing::warn!("{name} is skipped, and --keep does not remove it: {why}"))
@@ -159,13 +159,13 @@ fn make_folder(folder: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::manifest::{BackupPosition, Draft, Manifest, Since};
+    use super::super::manifest::{BackupPosition, BaseBackupRef, Manifest, PartialBackup};
     use super::*;
 
     /// Names are times, in whose order they sort; no other folder is ever taken for a backup to remove.
     #[test]
     fn names_are_times() {
-        assert_eq!(time(1_798_000_000_000, NAME).expect("a time"), "2026-12-23T04-26-40Z");
+        assert_eq!(format_utc(1_798_000_000_000, NAME).expect("a time"), "2026-12-23T04-26-40Z");
         assert!(is_dated("2026-12-21T03-00-00Z"));
         for other in ["2026-12-21", "2026-12-21T03:00:00Z", "monday", "", "2026-12-21T03-00-0éZ"] {
             assert!(!is_dated(other), "{other}");
@@ -190,17 +190,17 @@ mod tests {
 
     /// Does what `backup --dated --keep` does when the clock shows `name`.
     fn take(folder: &Path, name: &str, keep: u32) {
-        let shelf = Shelf::of(folder, Some(keep));
+        let shelf = BackupFolder::new(folder, Some(keep));
         let position = shelf.timeline(NOW_MS).expect("a folder").next_position();
-        shelf.tidy(&put_at(Some(position), folder, name, None)).expect("tidy");
+        shelf.prune(&put_at(Some(position), folder, name, None)).expect("tidy");
     }
 
     fn newest(folder: &Path) -> String {
-        Shelf::of(folder, None).timeline(NOW_MS).expect("a folder").newest().expect("a backup").name()
+        BackupFolder::new(folder, None).timeline(NOW_MS).expect("a folder").newest().expect("a backup").name()
     }
 
     fn put_at(position: Option<BackupPosition>, folder: &Path, name: &str, since: Option<&str>) -> PathBuf {
-        let since = since.map(|since| Since { id: since.to_owned(), folder: since.into() });
+        let since = since.map(|since| BaseBackupRef { id: since.to_owned(), folder: since.into() });
         let manifest = Manifest {
             format: super::super::manifest::FORMAT,
             id: name.to_owned(),
@@ -209,12 +209,14 @@ mod tests {
             ..Manifest::default()
         };
         let place = folder.join(name);
-        Draft::new(&place).and_then(|draft| draft.complete(&manifest, vec![])).expect("there is room");
+        PartialBackup::new(&place)
+            .and_then(|draft| draft.complete(&manifest, vec![]))
+            .expect("there is room");
         place
     }
 
     fn names(folder: &Path) -> Vec<String> {
-        let mut names = Shelf::of(folder, None).names().expect("a folder");
+        let mut names = BackupFolder::new(folder, None).names().expect("a folder");
         names.reverse();
         names
     }
@@ -224,9 +226,9 @@ mod tests {
     #[test]
     fn damage_makes_a_whole_backup() {
         let folder = tempfile::tempdir().expect("a folder");
-        let shelf = Shelf::of(folder.path(), Some(3));
+        let shelf = BackupFolder::new(folder.path(), Some(3));
         let length =
-            || shelf.to_build_on(&shelf.timeline(NOW_MS).expect("no failure")).map(|base| base.chain().len());
+            || shelf.choose_base(&shelf.timeline(NOW_MS).expect("no failure")).map(|base| base.chain().len());
         assert_eq!(length(), None);
         put(folder.path(), &day(1), None);
         assert_eq!(length(), Some(1));
@@ -253,7 +255,7 @@ mod tests {
         put(path, &day(4), Some(&day(3)));
         std::fs::create_dir_all(path.join(format!(".{}.removed/x", day(0)))).expect("there is room");
         let made = put(path, &day(5), Some(&day(4)));
-        Shelf::of(path, Some(1)).tidy(&made).expect("tidy");
+        BackupFolder::new(path, Some(1)).prune(&made).expect("tidy");
         assert_eq!(names(path), [&day(2), &day(3), &day(4), &day(5), "before-the-move"]);
     }
 
@@ -266,12 +268,12 @@ mod tests {
         put(path, &day(1), None);
         let read = put(path, &day(2), Some(&day(1)));
         let made = put(path, &day(3), None);
-        let reading = Backup::open(&read).and_then(Backup::with_earlier).expect("a good backup");
-        let shelf = Shelf::of(path, Some(1));
-        shelf.tidy(&made).expect("tidy");
+        let reading = Backup::open(&read).and_then(Backup::locked_chain).expect("a good backup");
+        let shelf = BackupFolder::new(path, Some(1));
+        shelf.prune(&made).expect("tidy");
         assert_eq!(names(path), [day(1), day(2), day(3)]);
         drop(reading);
-        shelf.tidy(&made).expect("tidy");
+        shelf.prune(&made).expect("tidy");
         assert_eq!(names(path), [day(3)]);
     }
 
@@ -282,12 +284,12 @@ mod tests {
         let path = folder.path();
         put(path, "2036-01-01T03-00-00Z", None);
         let made = put(path, &day(4), None);
-        Shelf::of(path, Some(1)).tidy(&made).expect("tidy");
+        BackupFolder::new(path, Some(1)).prune(&made).expect("tidy");
         assert_eq!(names(path), [day(4)]);
         put(path, &day(1), None);
         put(path, &day(2), Some("lost"));
         std::fs::create_dir(path.join(day(3))).expect("there is room");
-        Shelf::of(path, Some(2)).tidy(&made).expect("damage is no failure");
+        BackupFolder::new(path, Some(2)).prune(&made).expect("damage is no failure");
         assert_eq!(names(path), [day(1), day(2), day(3), day(4)]);
     }
 
@@ -352,13 +354,13 @@ mod tests {
     #[test]
     fn concurrent_backups_both_stay() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, shelf) = (folder.path(), Shelf::of(folder.path(), Some(1)));
+        let (path, shelf) = (folder.path(), BackupFolder::new(folder.path(), Some(1)));
         let position = shelf.timeline(NOW_MS).unwrap().next_position();
         let made = [(); 2].map(|()| {
-            let place = shelf.new_place(NOW_MS).unwrap();
+            let place = shelf.new_backup_path(NOW_MS).unwrap();
             put_at(Some(position.clone()), path, place.file_name().unwrap().to_str().unwrap(), None)
         });
-        made.iter().for_each(|made| shelf.tidy(made).unwrap());
+        made.iter().for_each(|made| shelf.prune(made).unwrap());
         assert_eq!(names(path), ["2026-12-23T04-26-40Z", "2026-12-23T04-26-41Z"]);
     }
 }

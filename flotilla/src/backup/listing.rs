@@ -1,6 +1,6 @@
 //! `flotilla backup list`: the dated backups of a folder, in the order in which they were taken.
 
-use super::keeping::Shelf;
+use super::keeping::BackupFolder;
 use super::order::RankedBackup;
 use raftstore::{Clock, SystemClock};
 use serde_json::{Value, json};
@@ -10,16 +10,19 @@ use service_cli::terminal::{human_bytes, table};
 use std::path::Path;
 
 /// Prints the backups, the newest last. Those whose place is unknown come first.
-pub(super) fn print(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
-    let timeline = Shelf::of(folder, None).timeline(SystemClock.now_ms())?;
+pub(super) fn print_backups(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
+    let timeline = BackupFolder::new(folder, None).timeline(SystemClock.now_ms())?;
     let mut backups: Vec<&RankedBackup> = timeline.iter().rev().collect();
     backups.sort_by_key(|ranked| !ranked.is_order_unknown);
-    let text = table(&["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON"], backups.iter().copied().map(row));
-    Ok(output
-        .write(text.trim_end(), json!({"backups": backups.into_iter().map(object).collect::<Vec<_>>()}))?)
+    let text =
+        table(&["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON"], backups.iter().copied().map(backup_row));
+    Ok(output.write(
+        text.trim_end(),
+        json!({"backups": backups.into_iter().map(backup_json).collect::<Vec<_>>()}),
+    )?)
 }
 
-fn row(RankedBackup { backup, is_order_unknown, .. }: &RankedBackup) -> Vec<String> {
+fn backup_row(RankedBackup { backup, is_order_unknown, .. }: &RankedBackup) -> Vec<String> {
     let manifest = &backup.manifest;
     let unnumbered = if *is_order_unknown { "unknown" } else { "-" };
     vec![
@@ -31,7 +34,7 @@ fn row(RankedBackup { backup, is_order_unknown, .. }: &RankedBackup) -> Vec<Stri
     ]
 }
 
-fn object(RankedBackup { backup, .. }: &RankedBackup) -> Value {
+fn backup_json(RankedBackup { backup, .. }: &RankedBackup) -> Value {
     let manifest = &backup.manifest;
     json!({
         "folder": backup.folder.to_string_lossy(),

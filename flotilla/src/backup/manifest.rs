@@ -8,7 +8,7 @@
 //!
 //! A folder appears atomically: it is filled under another name and then renamed.
 
-use super::parts::{PartReader, Written, sum_of};
+use super::parts::{PartChecksum, PartReader, file_sha256};
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
@@ -48,7 +48,7 @@ pub(crate) struct Manifest {
     /// The same time in readable form.
     pub(crate) taken: String,
     /// The base, if this backup is incremental.
-    pub(crate) since: Option<Since>,
+    pub(crate) since: Option<BaseBackupRef>,
     /// The cluster's totals at that time.
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
@@ -72,19 +72,19 @@ pub(crate) struct BackupPosition {
 
 /// A reference to a base backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Since {
+pub(crate) struct BaseBackupRef {
     pub(crate) id: String,
     /// Its path, relative to this backup's parent folder.
     pub(crate) folder: PathBuf,
 }
 
 /// A backup being written beside its final path; removed on drop.
-pub(crate) struct Draft {
+pub(crate) struct PartialBackup {
     folder: TempDir,
-    place: PathBuf,
+    final_path: PathBuf,
 }
 
-impl Draft {
+impl PartialBackup {
     /// Creates a temporary folder for a backup at `place`, which must not exist.
     ///
     /// # Errors
@@ -102,7 +102,7 @@ impl Draft {
         let folder = builder
             .tempdir_in(folder_of(place))
             .map_err(|error| Failure::on_path("make a folder beside", place, error))?;
-        Ok(Self { folder, place: place.to_owned() })
+        Ok(Self { folder, final_path: place.to_owned() })
     }
 
     pub(crate) fn folder(&self) -> &Path {
@@ -110,8 +110,8 @@ impl Draft {
     }
 
     /// The backup's final path.
-    pub(super) fn place(&self) -> &Path {
-        &self.place
+    pub(super) fn final_path(&self) -> &Path {
+        &self.final_path
     }
 
     /// Restarts with an empty folder.
@@ -119,7 +119,7 @@ impl Draft {
     /// # Errors
     /// As [`new`](Self::new).
     pub(super) fn start_over(&mut self) -> Result<(), Failure> {
-        *self = Self::new(&self.place)?;
+        *self = Self::new(&self.final_path)?;
         Ok(())
     }
 
@@ -127,13 +127,13 @@ impl Draft {
     ///
     /// # Errors
     /// If the write fails, or the path has been taken meanwhile.
-    pub(crate) fn complete(self, manifest: &Manifest, parts: Vec<Written>) -> Result<(), Failure> {
-        let (folder, place) = (self.folder.path(), &self.place);
+    pub(crate) fn complete(self, manifest: &Manifest, parts: Vec<PartChecksum>) -> Result<(), Failure> {
+        let (folder, place) = (self.folder.path(), &self.final_path);
         let put = || -> io::Result<()> {
             let path = folder.join(MANIFEST);
             std::fs::write(&path, serde_json::to_string_pretty(manifest)? + "\n")?;
-            let sums = parts.into_iter().map(|Written { name, sha256 }| (name, sha256));
-            let sums = sums.chain([(MANIFEST.to_owned(), sum_of(&path)?)]);
+            let sums = parts.into_iter().map(|PartChecksum { name, sha256 }| (name, sha256));
+            let sums = sums.chain([(MANIFEST.to_owned(), file_sha256(&path)?)]);
             let sums: String = sums.map(|(name, sum)| format!("{sum}  {name}\n")).collect();
             std::fs::write(folder.join(SUMS), sums)?;
             for path in [path, folder.join(SUMS), folder.to_owned()] {
@@ -199,14 +199,14 @@ impl Backup {
     ///
     /// # Errors
     /// If an ancestor is missing.
-    pub(crate) fn with_earlier(self) -> Result<Vec<Self>, Failure> {
-        match self.with_found() {
-            (chain, None) => chain.into_iter().map(Self::locked).collect(),
+    pub(crate) fn locked_chain(self) -> Result<Vec<Self>, Failure> {
+        match self.available_chain() {
+            (chain, None) => chain.into_iter().map(Self::lock_shared).collect(),
             (_, Some(missing)) => Err(missing),
         }
     }
 
-    fn locked(self) -> Result<Self, Failure> {
+    fn lock_shared(self) -> Result<Self, Failure> {
         let path = self.folder.join(MANIFEST);
         let file = File::open(&path).map_err(|error| Failure::on_path("read", &path, error))?;
         match file.try_lock_shared() {
@@ -235,10 +235,10 @@ impl Backup {
     }
 
     /// The backup and the ancestors that can be found, and the error that ended the chain.
-    pub(super) fn with_found(self) -> (Vec<Self>, Option<Failure>) {
+    pub(super) fn available_chain(self) -> (Vec<Self>, Option<Failure>) {
         let mut chain = vec![self];
         loop {
-            match chain[chain.len() - 1].earlier() {
+            match chain[chain.len() - 1].open_base() {
                 None => return (chain, None),
                 Some(Ok(earlier)) if chain.len() < CHAIN_MAX => chain.push(earlier),
                 Some(Ok(earlier)) => {
@@ -251,7 +251,7 @@ impl Backup {
     }
 
     /// The base backup, if any.
-    fn earlier(&self) -> Option<Result<Self, Failure>> {
+    fn open_base(&self) -> Option<Result<Self, Failure>> {
         let since = self.manifest.since.as_ref()?;
         let folder = folder_of(&self.folder).join(&since.folder);
         let missing = |why: &dyn std::fmt::Display| {
@@ -273,7 +273,7 @@ impl Backup {
     ///
     /// # Errors
     /// If the checksums cannot be read.
-    pub(crate) fn damages(&self) -> Result<impl Iterator<Item = Option<String>>, Failure> {
+    pub(crate) fn verify_files(&self) -> Result<impl Iterator<Item = Option<String>>, Failure> {
         let path = self.folder.join(SUMS);
         let text = std::fs::read_to_string(&path).map_err(|error| Failure::on_path("read", &path, error))?;
         let lines = text.lines().filter_map(|line| line.split_once("  "));
@@ -281,14 +281,14 @@ impl Backup {
             lines.map(|(sum, name)| (name.to_owned(), sum.to_owned())).collect();
         let names = [MANIFEST].into_iter().chain(self.manifest.parts.iter().map(String::as_str));
         Ok(names.map(move |name| match sums.get(name) {
-            Some(sum) => self.damage(name, sum),
+            Some(sum) => self.verify_file(name, sum),
             None => Some(format!("{} is damaged: it lacks the sum of {name}", path.display())),
         }))
     }
 
-    fn damage(&self, name: &str, sum: &str) -> Option<String> {
+    fn verify_file(&self, name: &str, sum: &str) -> Option<String> {
         let path = self.folder.join(name);
-        match sum_of(&path) {
+        match file_sha256(&path) {
             Ok(found) if found == sum => None,
             Ok(_) => Some(format!("{} is damaged: it is not what was written", path.display())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -1,13 +1,13 @@
 //! Merges sorted runs of entries; for a key in several runs, the latest run wins.
 
-use super::entry::{Entry, Place};
+use super::entry::{BackupEntry, EntrySortKey};
 use service_cli::Failure;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
 /// A source of sorted entries.
-pub(crate) trait Entries {
+pub(crate) trait SortedEntrySource {
     /// The entries' value type.
     type Held;
 
@@ -15,47 +15,47 @@ pub(crate) trait Entries {
     ///
     /// # Errors
     /// Names the file that cannot be read.
-    fn next(&mut self) -> Result<Option<Entry<Self::Held>>, Failure>;
+    fn next(&mut self) -> Result<Option<BackupEntry<Self::Held>>, Failure>;
 }
 
 /// A k-way merge of sorted runs.
-pub(crate) struct Merge<R: Entries> {
+pub(crate) struct EntryMerger<R: SortedEntrySource> {
     /// The latest first.
     runs: Vec<R>,
-    heads: BinaryHeap<Head<R::Held>>,
+    heads: BinaryHeap<MergeHeapItem<R::Held>>,
 }
 
 /// The next entry of a run.
-struct Head<T> {
-    entry: Entry<T>,
+struct MergeHeapItem<T> {
+    entry: BackupEntry<T>,
     run: usize,
 }
 
-impl<T> Head<T> {
-    fn order(&self) -> (&Place, usize) {
+impl<T> MergeHeapItem<T> {
+    fn order(&self) -> (&EntrySortKey, usize) {
         (&self.entry.place, self.run)
     }
 }
 
 /// Reversed for the max-heap: the smallest key comes first and, for equal keys, the latest run.
-impl<T> Ord for Head<T> {
+impl<T> Ord for MergeHeapItem<T> {
     fn cmp(&self, other: &Self) -> Ordering {
         other.order().cmp(&self.order())
     }
 }
-impl<T> PartialOrd for Head<T> {
+impl<T> PartialOrd for MergeHeapItem<T> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
-impl<T> PartialEq for Head<T> {
+impl<T> PartialEq for MergeHeapItem<T> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
-impl<T> Eq for Head<T> {}
+impl<T> Eq for MergeHeapItem<T> {}
 
-impl<R: Entries> Merge<R> {
+impl<R: SortedEntrySource> EntryMerger<R> {
     /// Merges `runs`, given latest first.
     ///
     /// # Errors
@@ -63,13 +63,13 @@ impl<R: Entries> Merge<R> {
     pub(crate) fn new(mut runs: Vec<R>) -> Result<Self, Failure> {
         let mut heads = BinaryHeap::with_capacity(runs.len());
         for (run, entries) in runs.iter_mut().enumerate() {
-            heads.extend(entries.next()?.map(|entry| Head { entry, run }));
+            heads.extend(entries.next()?.map(|entry| MergeHeapItem { entry, run }));
         }
         Ok(Self { runs, heads })
     }
 
     /// Pops the first head and replaces it with its run's next entry.
-    fn pop(&mut self) -> Result<Option<Entry<R::Held>>, Failure> {
+    fn pop(&mut self) -> Result<Option<BackupEntry<R::Held>>, Failure> {
         let Some(mut head) = self.heads.peek_mut() else { return Ok(None) };
         Ok(Some(match self.runs[head.run].next()? {
             Some(next) => std::mem::replace(&mut head.entry, next),
@@ -78,10 +78,10 @@ impl<R: Entries> Merge<R> {
     }
 }
 
-impl<R: Entries> Entries for Merge<R> {
+impl<R: SortedEntrySource> SortedEntrySource for EntryMerger<R> {
     type Held = R::Held;
 
-    fn next(&mut self) -> Result<Option<Entry<R::Held>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntry<R::Held>>, Failure> {
         let Some(entry) = self.pop()? else { return Ok(None) };
         while self.heads.peek().is_some_and(|head| head.entry.place == entry.place) {
             drop(self.pop()?);
@@ -91,12 +91,12 @@ impl<R: Entries> Entries for Merge<R> {
 }
 
 /// Peekable entries, without tombstones.
-pub(crate) struct Ahead<E: Entries> {
+pub(crate) struct PeekableEntries<E: SortedEntrySource> {
     entries: E,
-    next: Option<(Place, E::Held)>,
+    next: Option<(EntrySortKey, E::Held)>,
 }
 
-impl<E: Entries> Ahead<E> {
+impl<E: SortedEntrySource> PeekableEntries<E> {
     /// # Errors
     /// If the entries cannot be read.
     pub(crate) fn new(entries: E) -> Result<Self, Failure> {
@@ -107,7 +107,7 @@ impl<E: Entries> Ahead<E> {
 
     fn advance(&mut self) -> Result<(), Failure> {
         self.next = None;
-        while let Some(Entry { place, held }) = self.entries.next()? {
+        while let Some(BackupEntry { place, held }) = self.entries.next()? {
             if let Some(held) = held {
                 self.next = Some((place, held));
                 break;
@@ -117,7 +117,7 @@ impl<E: Entries> Ahead<E> {
     }
 
     /// The next entry's sort key.
-    pub(crate) fn peek(&self) -> Option<&Place> {
+    pub(crate) fn peek(&self) -> Option<&EntrySortKey> {
         self.next.as_ref().map(|(place, _)| place)
     }
 
@@ -127,8 +127,8 @@ impl<E: Entries> Ahead<E> {
     /// If the entries cannot be read.
     pub(crate) fn next_if(
         &mut self,
-        wanted: impl FnOnce(&Place) -> bool,
-    ) -> Result<Option<(Place, E::Held)>, Failure> {
+        wanted: impl FnOnce(&EntrySortKey) -> bool,
+    ) -> Result<Option<(EntrySortKey, E::Held)>, Failure> {
         if !self.peek().is_some_and(wanted) {
             return Ok(None);
         }
@@ -141,7 +141,7 @@ impl<E: Entries> Ahead<E> {
     ///
     /// # Errors
     /// If the entries cannot be read.
-    pub(crate) fn at(&mut self, place: &Place) -> Result<Option<E::Held>, Failure> {
+    pub(crate) fn seek(&mut self, place: &EntrySortKey) -> Result<Option<E::Held>, Failure> {
         while self.next_if(|next| next < place)?.is_some() {}
         Ok(self.next_if(|next| next == place)?.map(|(_, held)| held))
     }

@@ -31,7 +31,7 @@ struct BackupSortKey {
 impl BackupOrder {
     /// Orders `backups`. `now` is the name that a backup taken now would have.
     pub(super) fn new(backups: &[Backup], now: &str) -> Self {
-        let mut ranked: Vec<_> = backups.iter().map(|backup| rank(backup, backups, now)).collect();
+        let mut ranked: Vec<_> = backups.iter().map(|backup| rank_backup(backup, backups, now)).collect();
         ranked.sort_by(|one, other| other.rank.cmp(&one.rank));
         Self(ranked)
     }
@@ -57,7 +57,7 @@ impl BackupOrder {
     }
 }
 
-fn rank(backup: &Backup, all: &[Backup], now: &str) -> RankedBackup {
+fn rank_backup(backup: &Backup, all: &[Backup], now: &str) -> RankedBackup {
     let name = backup.name();
     if let Some(number) = backup.number() {
         let rank = BackupSortKey { number, is_numbered: true, date: name, chain_length: 0 };
@@ -68,7 +68,7 @@ fn rank(backup: &Backup, all: &[Backup], now: &str) -> RankedBackup {
         position.unnumbered.contains(&backup.manifest.id).then(|| (position.number, other.name()))
     });
     let (number, date_max) = successors.min().unwrap_or_else(|| (u64::MAX, now.to_owned()));
-    let (chain, _) = backup.clone().with_found();
+    let (chain, _) = backup.clone().available_chain();
     let is_order_unknown = name > date_max;
     let base_dates = chain.iter().map(Backup::name).filter(|date| is_dated(date) && *date <= date_max);
     let rank = BackupSortKey {

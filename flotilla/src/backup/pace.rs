@@ -7,19 +7,19 @@ use tokio::time::{Instant, sleep_until};
 pub(super) const PER_SECOND: u64 = 16 << 20;
 
 /// A rate limiter in bytes per second.
-pub(super) struct Pace {
+pub(super) struct ByteThrottle {
     per_second: u64,
     /// When the next bytes may be processed.
     due: Instant,
 }
 
-impl Pace {
+impl ByteThrottle {
     pub(super) fn new(per_second: u64) -> Self {
         Self { per_second, due: Instant::now() }
     }
 
     /// Doubles the rate.
-    pub(super) fn double(&mut self) {
+    pub(super) fn double_rate(&mut self) {
         self.per_second = self.per_second.saturating_mul(2);
         tracing::debug!(per_second = self.per_second, "doubling the copy rate to keep up with writes");
     }
@@ -31,14 +31,14 @@ impl Pace {
     }
 
     /// Waits at most `most` for the next bytes to be due; returns whether they are.
-    pub(super) async fn is_due_within(&self, most: Duration) -> bool {
+    pub(super) async fn wait_until_due(&self, most: Duration) -> bool {
         let until = Instant::now() + most;
         sleep_until(self.due.min(until)).await;
         self.due <= until
     }
 
     /// Charges `bytes` and waits until the next are due.
-    pub(super) async fn after(&mut self, bytes: u64) {
+    pub(super) async fn throttle(&mut self, bytes: u64) {
         self.charge(bytes);
         sleep_until(self.due).await;
     }
@@ -52,15 +52,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_burst_follows_a_pause() {
         let began = Instant::now();
-        let mut pace = Pace::new(1_000);
+        let mut pace = ByteThrottle::new(1_000);
         // Timers are exact to a millisecond.
         let is_after = |ms: u128| (ms..ms + 5).contains(&began.elapsed().as_millis());
-        pace.after(500).await;
+        pace.throttle(500).await;
         assert!(is_after(500));
         tokio::time::sleep(Duration::from_secs(9)).await;
-        pace.after(500).await;
+        pace.throttle(500).await;
         assert!(is_after(9_500));
-        pace.after(2_000).await;
+        pace.throttle(2_000).await;
         assert!(is_after(11_500));
     }
 }

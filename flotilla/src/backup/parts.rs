@@ -6,8 +6,8 @@
 //!
 //! Sort keys must be strictly increasing: merging relies on it.
 
-use super::entry::{Entry, Place, Thing};
-use super::merge::Entries;
+use super::entry::{BackupEntry, BackupValue, EntrySortKey};
+use super::merge::SortedEntrySource;
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
@@ -19,7 +19,7 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 /// The header of each part; its last digit is the format version.
-const HEAD: &[u8; 18] = b"flotilla backup 1\n";
+const MAGIC: &[u8; 18] = b"flotilla backup 1\n";
 
 /// Uncompressed size at which a part is closed, so that damage is confined to one part.
 const PART_BYTES: u64 = 64 << 20;
@@ -29,7 +29,7 @@ const SYNC_BYTES: usize = 4 << 20;
 
 /// A finished part's name and checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Written {
+pub(crate) struct PartChecksum {
     pub(crate) name: String,
     pub(crate) sha256: String,
 }
@@ -37,27 +37,27 @@ pub(crate) struct Written {
 /// Writes entries to files in a folder.
 pub(crate) struct PartWriter {
     folder: PathBuf,
-    written: Vec<Written>,
-    open: Option<Open>,
+    written: Vec<PartChecksum>,
+    open: Option<OpenPartFile>,
     bytes: u64,
 }
 
-struct Open {
+struct OpenPartFile {
     name: String,
     path: PathBuf,
-    file: GzEncoder<Summed>,
+    file: GzEncoder<ChecksumWriter>,
     bytes: u64,
 }
 
 /// A file writer that hashes what it writes.
-struct Summed {
+struct ChecksumWriter {
     file: BufWriter<File>,
     sum: Sha256,
     /// Bytes written since the last sync.
     unsynced: usize,
 }
 
-impl Write for Summed {
+impl Write for ChecksumWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.sum.update(&bytes[..written]);
@@ -96,10 +96,10 @@ impl PartWriter {
     ///
     /// # Errors
     /// If the write fails.
-    pub(crate) fn add(&mut self, entry: &Entry<Thing>) -> Result<(), Failure> {
+    pub(crate) fn add(&mut self, entry: &BackupEntry<BackupValue>) -> Result<(), Failure> {
         let mut open = match self.open.take() {
             Some(open) => open,
-            None => self.begin()?,
+            None => self.start_part()?,
         };
         let bytes =
             entry.write(&mut open.file).map_err(|error| Failure::on_path("write", &open.path, error))?;
@@ -107,32 +107,32 @@ impl PartWriter {
         self.bytes += bytes;
         let is_full = open.bytes >= PART_BYTES;
         self.open = Some(open);
-        if is_full { self.end() } else { Ok(()) }
+        if is_full { self.close_part() } else { Ok(()) }
     }
 
-    fn begin(&self) -> Result<Open, Failure> {
+    fn start_part(&self) -> Result<OpenPartFile, Failure> {
         let name = format!("part-{:05}.gz", self.written.len() + 1);
         let path = self.folder.join(&name);
         let begun = || -> io::Result<_> {
             let file = BufWriter::new(File::create_new(&path)?);
             let mut file =
-                GzEncoder::new(Summed { file, sum: Sha256::new(), unsynced: 0 }, Compression::fast());
-            file.write_all(HEAD)?;
+                GzEncoder::new(ChecksumWriter { file, sum: Sha256::new(), unsynced: 0 }, Compression::fast());
+            file.write_all(MAGIC)?;
             Ok(file)
         };
         let file = begun().map_err(|error| Failure::on_path("write", &path, error))?;
-        Ok(Open { name, path, file, bytes: 0 })
+        Ok(OpenPartFile { name, path, file, bytes: 0 })
     }
 
-    fn end(&mut self) -> Result<(), Failure> {
-        let Some(Open { name, path, file, .. }) = self.open.take() else { return Ok(()) };
+    fn close_part(&mut self) -> Result<(), Failure> {
+        let Some(OpenPartFile { name, path, file, .. }) = self.open.take() else { return Ok(()) };
         let ended = || -> io::Result<_> {
-            let Summed { file, sum, .. } = file.finish()?;
+            let ChecksumWriter { file, sum, .. } = file.finish()?;
             file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
             Ok(hex(&sum.finalize()))
         };
         let sha256 = ended().map_err(|error| Failure::on_path("write", &path, error))?;
-        self.written.push(Written { name, sha256 });
+        self.written.push(PartChecksum { name, sha256 });
         Ok(())
     }
 
@@ -140,8 +140,8 @@ impl PartWriter {
     ///
     /// # Errors
     /// If the write fails.
-    pub(crate) fn finish(mut self) -> Result<Vec<Written>, Failure> {
-        self.end()?;
+    pub(crate) fn finish(mut self) -> Result<Vec<PartChecksum>, Failure> {
+        self.close_part()?;
         Ok(self.written)
     }
 }
@@ -151,7 +151,7 @@ pub(crate) struct PartReader {
     /// The remaining files, in reverse order.
     files: Vec<PathBuf>,
     open: Option<(PathBuf, GzDecoder<BufReader<File>>)>,
-    last: Option<Place>,
+    last: Option<EntrySortKey>,
 }
 
 impl PartReader {
@@ -162,44 +162,45 @@ impl PartReader {
     }
 }
 
-fn damaged(path: &Path, why: impl std::fmt::Display) -> Failure {
+fn corruption_error(path: &Path, why: impl std::fmt::Display) -> Failure {
     Failure::Failed(format!("{} is damaged: {why}", path.display()))
 }
 
-fn open(path: &Path) -> Result<GzDecoder<BufReader<File>>, Failure> {
+fn open_part(path: &Path) -> Result<GzDecoder<BufReader<File>>, Failure> {
     let file = File::open(path).map_err(|error| Failure::on_path("read", path, error))?;
     let mut file = GzDecoder::new(BufReader::new(file));
-    let mut head = [0; HEAD.len()];
-    file.read_exact(&mut head).map_err(|error| damaged(path, error))?;
-    match head == *HEAD {
+    let mut head = [0; MAGIC.len()];
+    file.read_exact(&mut head).map_err(|error| corruption_error(path, error))?;
+    match head == *MAGIC {
         true => Ok(file),
         false if head.starts_with(b"flotilla backup ") => {
             Err(Failure::Failed(format!("{} was written by a later build", path.display())))
         }
-        false => Err(damaged(path, "it is not a backup file")),
+        false => Err(corruption_error(path, "it is not a backup file")),
     }
 }
 
-impl Entries for PartReader {
-    type Held = Thing;
+impl SortedEntrySource for PartReader {
+    type Held = BackupValue;
 
-    fn next(&mut self) -> Result<Option<Entry<Thing>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntry<BackupValue>>, Failure> {
         loop {
             let (path, file) = match &mut self.open {
                 Some(open) => open,
                 None => {
                     let Some(path) = self.files.pop() else { return Ok(None) };
-                    let file = open(&path)?;
+                    let file = open_part(&path)?;
                     self.open.insert((path, file))
                 }
             };
-            let entry: Option<Entry<Thing>> = Entry::read(file).map_err(|why| damaged(path, why))?;
+            let entry: Option<BackupEntry<BackupValue>> =
+                BackupEntry::read(file).map_err(|why| corruption_error(path, why))?;
             let Some(entry) = entry else {
                 self.open = None;
                 continue;
             };
             if self.last.as_ref().is_some_and(|last| *last >= entry.place) {
-                return Err(damaged(path, "its entries are out of order"));
+                return Err(corruption_error(path, "its entries are out of order"));
             }
             self.last = Some(entry.place.clone());
             return Ok(Some(entry));
@@ -211,7 +212,7 @@ impl Entries for PartReader {
 ///
 /// # Errors
 /// If it cannot be read.
-pub(crate) fn sum_of(path: &Path) -> io::Result<String> {
+pub(crate) fn file_sha256(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
     let (mut sum, mut bytes) = (Sha256::new(), vec![0; 256 << 10]);
     loop {

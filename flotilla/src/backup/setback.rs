@@ -4,38 +4,38 @@ use service_cli::Failure;
 
 /// A transient or permanent failure of a copy step.
 #[derive(Debug)]
-pub(super) enum Setback {
+pub(super) enum BackupCopyError {
     /// A retry may succeed.
-    Passing(String),
+    Transient(String),
     /// A retry would fail again.
-    Final(Failure),
+    Permanent(Failure),
 }
 
 /// Local failures, such as a full disk, are permanent.
-impl From<Failure> for Setback {
+impl From<Failure> for BackupCopyError {
     fn from(failure: Failure) -> Self {
-        Self::Final(failure)
+        Self::Permanent(failure)
     }
 }
 
 /// An error that is not retried fails the command.
-impl From<Setback> for Failure {
-    fn from(setback: Setback) -> Self {
+impl From<BackupCopyError> for Failure {
+    fn from(setback: BackupCopyError) -> Self {
         match setback {
-            Setback::Passing(why) => Self::Failed(why),
-            Setback::Final(failure) => failure,
+            BackupCopyError::Transient(why) => Self::Failed(why),
+            BackupCopyError::Permanent(failure) => failure,
         }
     }
 }
 
-impl From<client::Error> for Setback {
+impl From<client::Error> for BackupCopyError {
     fn from(error: client::Error) -> Self {
         match error {
             client::Error::Unavailable { .. } | client::Error::Indeterminate { .. } => {
-                Self::Passing(error.to_string())
+                Self::Transient(error.to_string())
             }
-            client::Error::Rejected { message, .. } => Self::Final(Failure::Failed(message)),
-            error => Self::Final(error.into()),
+            client::Error::Rejected { message, .. } => Self::Permanent(Failure::Failed(message)),
+            error => Self::Permanent(error.into()),
         }
     }
 }

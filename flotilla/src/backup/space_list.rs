@@ -3,8 +3,8 @@
 //! The controller knows their names and limits, and the groups know which may hold keys. If the two differ, a change is in
 //! progress and neither is trusted.
 
-use super::setback::Setback;
-use crate::admin::{self, AdminArgs, Asking};
+use super::setback::BackupCopyError;
+use crate::admin::{self, AdminArgs, AdminRequest};
 use client::Client;
 use kvserver::service::{SpaceJson, SpacesJson};
 use proto::{KnownSpaces, SpaceId};
@@ -16,33 +16,33 @@ use std::time::Duration;
 pub(crate) const RESTORE_SPACE: &str = "flotilla-restore";
 
 /// How long a node may take to catch up with the controller before the next is tried.
-const NODE_TIME: Duration = Duration::from_secs(2);
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The current spaces, from the first node that confirms it is up to date. The nodes `named` on the command line come first,
 /// since the others may be unreachable from here.
 ///
 /// # Errors
 /// If no node is up to date.
-pub(super) async fn latest(client: &Client, named: &Nodes) -> Result<Vec<SpaceJson>, Setback> {
+pub(super) async fn fetch_latest(client: &Client, named: &Nodes) -> Result<Vec<SpaceJson>, BackupCopyError> {
     let mut nodes = named.seeds()?;
     let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
     nodes.extend(others.filter(|node| !nodes.contains(node)).collect::<Vec<_>>());
     let mut why = String::new();
     for _ in 0..nodes.len() {
-        match told_by(nodes.join(",")).await {
+        match fetch_from(nodes.join(",")).await {
             Ok(spaces) => return Ok(spaces),
             Err(failure) => why = format!("cannot get an up-to-date list of spaces: {failure}"),
         }
         nodes.rotate_left(1);
     }
-    Err(Setback::Passing(why))
+    Err(BackupCopyError::Transient(why))
 }
 
 /// The spaces according to the first reachable of `nodes`.
-async fn told_by(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
-    let asking = AdminArgs::asking(nodes.into(), NODE_TIME);
-    let latest = admin::wait(&asking, NODE_TIME, |_| None).await?.shard_map.epoch;
-    let SpacesJson { epoch, spaces } = admin::fetch(&asking, Asking::get("/v1/spaces")).await?;
+async fn fetch_from(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
+    let asking = AdminArgs::for_nodes(nodes.into(), NODE_TIMEOUT);
+    let latest = admin::wait_for_map(&asking, NODE_TIMEOUT, |_| None).await?.shard_map.epoch;
+    let SpacesJson { epoch, spaces } = admin::fetch(&asking, AdminRequest::get("/v1/spaces")).await?;
     match epoch >= latest {
         true => Ok(spaces),
         false => Err(Failure::Failed(format!("a node reports epoch {epoch}, the controller is at {latest}"))),
@@ -53,14 +53,14 @@ async fn told_by(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
 ///
 /// # Errors
 /// If a space was just created or removed and a group has not learned of it.
-pub(super) fn agree(listed: &[SpaceJson], known: &KnownSpaces) -> Result<(), Setback> {
+pub(super) fn check_consistent(listed: &[SpaceJson], known: &KnownSpaces) -> Result<(), BackupCopyError> {
     let ids = listed.iter().map(|space| SpaceId(space.id)).filter(|space| *space != SpaceId::DEFAULT);
     let listed: BTreeSet<SpaceId> = ids.collect();
     match listed.symmetric_difference(&known.live).next() {
         None => Ok(()),
-        Some(space) => {
-            Err(Setback::Passing(format!("{space} was created or removed, and not all groups knew of it")))
-        }
+        Some(space) => Err(BackupCopyError::Transient(format!(
+            "{space} was created or removed, and not all groups knew of it"
+        ))),
     }
 }
 
@@ -73,8 +73,9 @@ mod tests {
     fn lists_must_agree() {
         let space = |id| SpaceJson { id, ..SpaceJson::default() };
         let known = KnownSpaces { last: SpaceId(3), live: [SpaceId(1), SpaceId(3)].into() };
-        let is_believed =
-            |ids: &[u32]| agree(&ids.iter().copied().map(space).collect::<Vec<_>>(), &known).is_ok();
+        let is_believed = |ids: &[u32]| {
+            check_consistent(&ids.iter().copied().map(space).collect::<Vec<_>>(), &known).is_ok()
+        };
         assert!(is_believed(&[0, 1, 3]));
         assert!(!is_believed(&[0, 1]) && !is_believed(&[0]) && !is_believed(&[0, 1, 3, 4]));
     }

@@ -2,8 +2,8 @@
 //!
 //! The file is unlinked, so it disappears however the process exits.
 
-use super::entry::{Entry, Place, Stored};
-use super::merge::{Ahead, Entries, Merge};
+use super::entry::{BackupEntry, Encodable, EntrySortKey};
+use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,7 +20,7 @@ const READ_BYTES: usize = 32 << 10;
 const WRITE_BYTES: usize = 128 << 10;
 
 /// A temporary file of sorted runs.
-pub(crate) struct Spool<T> {
+pub(crate) struct EntrySpool<T> {
     file: BufWriter<File>,
     /// Where the file is, for messages.
     folder: Arc<Path>,
@@ -29,26 +29,26 @@ pub(crate) struct Spool<T> {
     /// Where each run begins.
     runs: Vec<u64>,
     /// The last sort key of the last run.
-    last: Option<Place>,
+    last: Option<EntrySortKey>,
     /// For each cleared shard, the first run that still counts.
     cleared: BTreeMap<u32, usize>,
     of: PhantomData<T>,
 }
 
-fn failed(folder: &Path, error: &io::Error) -> Failure {
+fn spool_failure(folder: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!(
         "cannot keep what was copied in a temporary file in {}: {error}",
         folder.display()
     ))
 }
 
-impl<T: Stored> Spool<T> {
+impl<T: Encodable> EntrySpool<T> {
     /// Creates an empty spool in `folder`.
     ///
     /// # Errors
     /// If the file cannot be created.
     pub(crate) fn new(folder: &Path) -> Result<Self, Failure> {
-        let file = tempfile::tempfile_in(folder).map_err(|error| failed(folder, &error))?;
+        let file = tempfile::tempfile_in(folder).map_err(|error| spool_failure(folder, &error))?;
         let file = BufWriter::with_capacity(WRITE_BYTES, file);
         Ok(Self {
             file,
@@ -65,12 +65,12 @@ impl<T: Stored> Spool<T> {
     ///
     /// # Errors
     /// If the write fails.
-    pub(crate) fn add(&mut self, place: Place, held: Option<T>) -> Result<(), Failure> {
+    pub(crate) fn add(&mut self, place: EntrySortKey, held: Option<T>) -> Result<(), Failure> {
         if self.last.as_ref().is_none_or(|last| *last >= place) {
             self.runs.push(self.bytes);
         }
-        let entry = Entry { place, held };
-        self.bytes += entry.write(&mut self.file).map_err(|error| failed(&self.folder, &error))?;
+        let entry = BackupEntry { place, held };
+        self.bytes += entry.write(&mut self.file).map_err(|error| spool_failure(&self.folder, &error))?;
         self.last = Some(entry.place);
         Ok(())
     }
@@ -85,32 +85,34 @@ impl<T: Stored> Spool<T> {
     ///
     /// # Errors
     /// If the disk fails.
-    pub(crate) fn read(&mut self) -> Result<Ahead<Merge<Run<T>>>, Failure> {
+    pub(crate) fn read(&mut self) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Failure> {
         let file = self.file.flush().and_then(|()| self.file.get_ref().try_clone());
-        let (file, cleared) =
-            (Arc::new(file.map_err(|error| failed(&self.folder, &error))?), Arc::new(self.cleared.clone()));
+        let (file, cleared) = (
+            Arc::new(file.map_err(|error| spool_failure(&self.folder, &error))?),
+            Arc::new(self.cleared.clone()),
+        );
         let ends = self.runs.iter().skip(1).copied().chain([self.bytes]);
-        let runs = self.runs.iter().zip(ends).enumerate().map(|(number, (&at, end))| Run {
-            bytes: BufReader::with_capacity(READ_BYTES, Part { file: file.clone(), at, end }),
+        let runs = self.runs.iter().zip(ends).enumerate().map(|(number, (&at, end))| SpoolRunReader {
+            bytes: BufReader::with_capacity(READ_BYTES, FileRangeReader { file: file.clone(), at, end }),
             folder: self.folder.clone(),
             number,
             cleared: cleared.clone(),
             of: PhantomData,
         });
-        let mut runs: Vec<Run<T>> = runs.collect();
+        let mut runs: Vec<SpoolRunReader<T>> = runs.collect();
         runs.reverse();
-        Ahead::new(Merge::new(runs)?)
+        PeekableEntries::new(EntryMerger::new(runs)?)
     }
 }
 
 /// Reads a byte range of a file.
-struct Part {
+struct FileRangeReader {
     file: Arc<File>,
     at: u64,
     end: u64,
 }
 
-impl Read for Part {
+impl Read for FileRangeReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let left = usize::try_from(self.end - self.at).unwrap_or(usize::MAX);
         let most = into.len().min(left);
@@ -121,22 +123,22 @@ impl Read for Part {
 }
 
 /// Reads one sorted run.
-pub(crate) struct Run<T> {
-    bytes: BufReader<Part>,
+pub(crate) struct SpoolRunReader<T> {
+    bytes: BufReader<FileRangeReader>,
     folder: Arc<Path>,
     number: usize,
     cleared: Arc<BTreeMap<u32, usize>>,
     of: PhantomData<T>,
 }
 
-impl<T: Stored> Entries for Run<T> {
+impl<T: Encodable> SortedEntrySource for SpoolRunReader<T> {
     type Held = T;
 
-    fn next(&mut self) -> Result<Option<Entry<T>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntry<T>>, Failure> {
         loop {
-            let entry: Option<Entry<T>> =
-                Entry::read(&mut self.bytes).map_err(|why| failed(&self.folder, &io::Error::other(why)))?;
-            let is_void = |entry: &Entry<T>| {
+            let entry: Option<BackupEntry<T>> = BackupEntry::read(&mut self.bytes)
+                .map_err(|why| spool_failure(&self.folder, &io::Error::other(why)))?;
+            let is_void = |entry: &BackupEntry<T>| {
                 self.cleared.get(&entry.place.shard).is_some_and(|since| self.number < *since)
             };
             if !entry.as_ref().is_some_and(is_void) {

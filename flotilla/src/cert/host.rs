@@ -39,14 +39,14 @@ pub(super) fn parse(text: &str) -> Result<String, String> {
     if !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()) {
         return refused("this is no IPv4 address, and no name ends in a number");
     }
-    match is_name(host) {
+    match is_dns_name(host) {
         true => Ok(host.to_owned()),
         false => refused("names have letters, digits and dashes between dots, and *. at most before them"),
     }
 }
 
 /// Whether `host` is a valid DNS name or wildcard.
-fn is_name(host: &str) -> bool {
+fn is_dns_name(host: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let is_label = |label: &str| {
         (1..=LABEL_BYTES_MAX).contains(&label.len())

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 proto::settings! {
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct Access {
+    pub(crate) struct AccessConfig {
         /// Whether callers need a token: `off`, `optional` or `required`. With `optional`, a token limits its caller, and a
         /// caller without one may do everything but create tokens; use it while a cluster changes over node by node.
         pub(crate) tokens: TokenMode = TokenMode::Off,
@@ -19,7 +19,7 @@ proto::settings! {
     }
 }
 
-impl Access {
+impl AccessConfig {
     /// Checks the values alone; the message starts with the name of the offending field.
     pub(super) fn validate<'a>(
         &self,

@@ -4,14 +4,14 @@ use super::List;
 
 proto::settings! {
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct Audit {
+    pub(crate) struct AuditConfig {
         /// Spaces whose keys record their last writer. `flotilla kv who KEY` shows it. Give all nodes the same list, as in
         /// "default,billing".
         pub(crate) writes: List = List::new(); reloadable = true,
     }
 }
 
-impl Audit {
+impl AuditConfig {
     /// Checks the values alone; the message starts with the name of the offending field.
     pub(super) fn validate(&self) -> Result<(), String> {
         // `true` is a valid name of a space, but here it is meant as a switch.

@@ -1,6 +1,6 @@
 //! Tests that the files under `deploy/` give nodes valid configurations.
 
-use super::{Config, Layers, load};
+use super::{Config, ConfigOverrides, load};
 use proto::NodeId;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ const DOCKERFILE: &str = include_str!("../../../deploy/Dockerfile");
 const TOOLCHAIN: &str = include_str!("../../../rust-toolchain.toml");
 
 /// The configuration from these variables and the image's. No variable may be unknown.
-fn node_of(mut environment: Vec<(String, String)>) -> Config {
+fn config_from_environment(mut environment: Vec<(String, String)>) -> Config {
     let image = DOCKERFILE.lines().find_map(|line| line.strip_prefix("ENV ")).expect("the image's variables");
     environment.extend(
         image
@@ -19,7 +19,8 @@ fn node_of(mut environment: Vec<(String, String)>) -> Config {
             .filter_map(|pair| pair.split_once('='))
             .map(|(name, value)| (name.into(), value.into())),
     );
-    let (config, warnings) = load(None, &Layers { environment, ..Layers::default() }).expect("good settings");
+    let (config, warnings) =
+        load(None, &ConfigOverrides { environment, ..ConfigOverrides::default() }).expect("good settings");
     assert_eq!(warnings, Vec::<String>::new());
     assert!(config.data.starts_with("/var/lib/flotilla/"), "{}", config.data.display());
     config
@@ -27,7 +28,7 @@ fn node_of(mut environment: Vec<(String, String)>) -> Config {
 
 /// Interpolates a value as compose does; some values apply only with a profile.
 fn interpolated(value: &Value, has_profile: bool) -> String {
-    let value = text(value);
+    let value = value_text(value);
     match value.strip_prefix("${COMPOSE_PROFILES:+").and_then(|rest| rest.strip_suffix('}')) {
         Some(with) if has_profile => with.to_owned(),
         Some(_) => String::new(),
@@ -35,7 +36,7 @@ fn interpolated(value: &Value, has_profile: bool) -> String {
     }
 }
 
-fn text(value: &Value) -> String {
+fn value_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
@@ -56,7 +57,7 @@ fn compose_runs_a_cluster() {
         let with = |has_profile| {
             let of = |(name, value): (&String, &Value)| (name.clone(), interpolated(value, has_profile));
             // Those without a value count as unset.
-            node_of(variables.iter().map(of).filter(|(_, value)| !value.is_empty()).collect())
+            config_from_environment(variables.iter().map(of).filter(|(_, value)| !value.is_empty()).collect())
         };
         let config = with(false);
         let collector = with(true).traces.url().expect("a URL").expect("traces go with the profile");
@@ -68,7 +69,7 @@ fn compose_runs_a_cluster() {
         let own = &config.members.0[&NodeId(config.node)];
         assert_eq!((&own.peer, &own.http), (&format!("{name}:7201"), &format!("{name}:7101")));
         assert_eq!(config.http_listen, "0.0.0.0:7101");
-        let published = service["ports"].as_array().expect("ports").iter().map(text);
+        let published = service["ports"].as_array().expect("ports").iter().map(value_text);
         assert_eq!(published.collect::<BTreeSet<_>>(), ports_as_in_dev(&config));
         assert_eq!(service["volumes"], serde_json::json!([format!("{name}:/var/lib/flotilla")]));
         assert!(compose["volumes"].get(name).is_some(), "{name} has a volume");
@@ -77,7 +78,10 @@ fn compose_runs_a_cluster() {
 
 /// The port mappings that publish a node's listeners where `flotilla dev` has them.
 fn ports_as_in_dev(config: &Config) -> BTreeSet<String> {
-    let dev = crate::dev::services::settings(7100 + u16::try_from(config.node).expect("a small number"), &[]);
+    let dev = crate::dev::services::service_settings(
+        7100 + u16::try_from(config.node).expect("a small number"),
+        &[],
+    );
     let mut ports = BTreeSet::from([format!("127.0.0.1:710{}:7101", config.node)]);
     assert!(config.services.0.values().all(|service| service.is_enabled));
     for ((name, outside), (_, inside)) in dev.addresses().zip(config.services.addresses()) {
@@ -98,26 +102,26 @@ fn ports_as_in_dev(config: &Config) -> BTreeSet<String> {
 #[test]
 fn kubernetes_runs_a_cluster() {
     let set: Value = serde_saphyr::from_str(STATEFUL_SET).expect("YAML");
-    let (name, spec) = (text(&set["metadata"]["name"]), &set["spec"]);
+    let (name, spec) = (value_text(&set["metadata"]["name"]), &set["spec"]);
     let container = &spec["template"]["spec"]["containers"][0];
     let first = spec["ordinals"]["start"].as_u64().expect("a first number");
     let count = spec["replicas"].as_u64().expect("a number of pods");
     for probe in ["startupProbe", "readinessProbe", "livenessProbe"] {
         assert_eq!(container[probe]["httpGet"]["scheme"], "HTTPS", "{probe}");
     }
-    let secret = text(&container["volumeMounts"][1]["mountPath"]);
+    let secret = value_text(&container["volumeMounts"][1]["mountPath"]);
     for pod in first..first + count {
         let variables = container["env"].as_array().expect("variables").iter().map(|variable| {
             let value = match &variable["valueFrom"]["fieldRef"]["fieldPath"] {
-                Value::Null => text(&variable["value"]),
+                Value::Null => value_text(&variable["value"]),
                 field => {
                     assert_eq!(field, "metadata.labels['apps.kubernetes.io/pod-index']");
                     pod.to_string()
                 }
             };
-            (text(&variable["name"]), value)
+            (value_text(&variable["name"]), value)
         });
-        let config = node_of(variables.collect());
+        let config = config_from_environment(variables.collect());
         assert_eq!((config.node, config.members.0.len() as u64), (pod, count));
         let files = [
             &config.tls.authority,
@@ -127,7 +131,7 @@ fn kubernetes_runs_a_cluster() {
         ];
         assert!(!config.insecure && files.iter().all(|file| file.starts_with(&secret)), "{files:?}");
         let (own, host) =
-            (&config.members.0[&NodeId(pod)], format!("{name}-{pod}.{}", text(&spec["serviceName"])));
+            (&config.members.0[&NodeId(pod)], format!("{name}-{pod}.{}", value_text(&spec["serviceName"])));
         assert_eq!((&own.peer, &own.http), (&format!("{host}:7201"), &format!("{host}:7101")));
     }
 }

@@ -17,7 +17,7 @@ pub(super) fn parse(text: &str) -> BTreeMap<String, String> {
         let is_in_name = |next: &char| !LINE_ENDS.contains(next) && (is_comment || *next != '=');
         let name: String = std::iter::from_fn(|| input.next_if(is_in_name)).collect();
         if input.next() == Some('=') {
-            variables.insert(name.trim_end_matches(BLANKS).to_owned(), value(&mut input));
+            variables.insert(name.trim_end_matches(BLANKS).to_owned(), parse_value(&mut input));
         }
     }
     variables
@@ -28,7 +28,7 @@ fn skip_blanks(input: &mut Peekable<Chars<'_>>) {
 }
 
 /// Any quoted parts, and then the rest of the line, in which quotes are ordinary characters.
-fn value(input: &mut Peekable<Chars<'_>>) -> String {
+fn parse_value(input: &mut Peekable<Chars<'_>>) -> String {
     let mut value = String::new();
     loop {
         skip_blanks(input);

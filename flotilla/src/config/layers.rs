@@ -2,9 +2,9 @@
 //! was given. Reads only the file.
 
 use super::precedence::{self, SettingSource};
-use super::schema::{Field, fields, section_of};
-use super::{Config, Members, standard};
-use crate::likeness::nearest;
+use super::schema::{ConfigField, fields, section_of};
+use super::{Config, FoundingMembers, standard};
+use crate::likeness::closest_match;
 use serde::Deserialize;
 use service_cli::Failure;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ const OTHER_VARIABLES: [&str; 4] =
 
 /// The layers other than the file.
 #[derive(Debug, Default)]
-pub(crate) struct Layers<'a> {
+pub(crate) struct ConfigOverrides<'a> {
     /// The process's environment, names and values.
     pub(crate) environment: Vec<(String, String)>,
     /// `field=value` from the command line, in order.
@@ -31,17 +31,20 @@ pub(crate) struct Layers<'a> {
 }
 
 /// The valid configuration, and warnings about settings that conflict and variables that look like settings and are none.
-pub(crate) fn load(file: Option<&Path>, layers: &Layers<'_>) -> Result<(Config, Vec<String>), Failure> {
-    let text = file.map(read).transpose()?.unwrap_or_default();
+pub(crate) fn load(
+    file: Option<&Path>,
+    layers: &ConfigOverrides<'_>,
+) -> Result<(Config, Vec<String>), Failure> {
+    let text = file.map(read_config_file).transpose()?.unwrap_or_default();
     let mut fields = fields(Config::default());
     fields.sort_by(|one, other| one.path.cmp(&other.path));
-    let mut loader = Loader { fields: &fields, config: Config::default(), origins: BTreeMap::new() };
+    let mut loader = ConfigLoader { fields: &fields, config: Config::default(), origins: BTreeMap::new() };
     let loaded = loader.apply(&text, layers).map(|warnings| (loader.config, warnings));
     loaded.map_err(|(origin, message)| {
         let place = match (origin, file) {
-            (Some(Origin::Variable(name)), _) => format!("{name}: "),
-            (Some(Origin::Flag(flag)), _) => format!("flag for {flag}: "),
-            (Some(Origin::File(offset)), Some(path)) => {
+            (Some(SettingOrigin::Variable(name)), _) => format!("{name}: "),
+            (Some(SettingOrigin::Flag(flag)), _) => format!("flag for {flag}: "),
+            (Some(SettingOrigin::File(offset)), Some(path)) => {
                 let line = 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
                 format!("{}:{line}: ", path.display())
             }
@@ -54,14 +57,14 @@ pub(crate) fn load(file: Option<&Path>, layers: &Layers<'_>) -> Result<(Config, 
 
 /// Where a setting was given.
 #[derive(Clone, Copy)]
-enum Origin<'a> {
+enum SettingOrigin<'a> {
     /// At this byte offset.
     File(usize),
     Variable(&'a str),
     Flag(&'a str),
 }
 
-impl Origin<'_> {
+impl SettingOrigin<'_> {
     fn layer(self) -> SettingSource {
         match self {
             Self::File(_) => SettingSource::File,
@@ -72,24 +75,28 @@ impl Origin<'_> {
 }
 
 /// An error message, and the setting's origin if a layer gives it.
-type Mistake<'a> = (Option<Origin<'a>>, String);
+type LocatedConfigError<'a> = (Option<SettingOrigin<'a>>, String);
 
 /// Applies the layers to the defaults.
-struct Loader<'a> {
+struct ConfigLoader<'a> {
     /// Sorted by path.
-    fields: &'a [Field],
+    fields: &'a [ConfigField],
     config: Config,
     /// The last origin of each path that was given: settings, sections, and the entries of `members`.
-    origins: BTreeMap<String, Origin<'a>>,
+    origins: BTreeMap<String, SettingOrigin<'a>>,
 }
 
-impl<'a> Loader<'a> {
+impl<'a> ConfigLoader<'a> {
     /// Applies the `text` of the file and the other `layers`, validates the result, and returns the warnings.
-    fn apply(&mut self, text: &str, layers: &'a Layers<'_>) -> Result<Vec<String>, Mistake<'a>> {
-        self.apply_table("", DeTable::parse(text).map_err(in_file)?.get_ref())?;
+    fn apply(
+        &mut self,
+        text: &str,
+        layers: &'a ConfigOverrides<'_>,
+    ) -> Result<Vec<String>, LocatedConfigError<'a>> {
+        self.apply_table("", DeTable::parse(text).map_err(locate_toml_error)?.get_ref())?;
         let mut warnings = self.apply_environment(&layers.environment)?;
         for flag in layers.flags {
-            let origin = Origin::Flag(flag);
+            let origin = SettingOrigin::Flag(flag);
             let malformed = || (Some(origin), "a setting is written field=value".to_owned());
             let (path, text) = flag.split_once('=').ok_or_else(malformed)?;
             let field = self.field(path.trim(), origin)?;
@@ -102,9 +109,10 @@ impl<'a> Loader<'a> {
     }
 
     /// Applies a table of the file, whose keys follow `prefix` in paths.
-    fn apply_table(&mut self, prefix: &str, table: &DeTable<'_>) -> Result<(), Mistake<'a>> {
+    fn apply_table(&mut self, prefix: &str, table: &DeTable<'_>) -> Result<(), LocatedConfigError<'a>> {
         for (name, value) in table {
-            let (path, origin) = (format!("{prefix}{}", name.get_ref()), Origin::File(name.span().start));
+            let (path, origin) =
+                (format!("{prefix}{}", name.get_ref()), SettingOrigin::File(name.span().start));
             let (section, deserializer) = (format!("{path}."), ValueDeserializer::from(value.clone()));
             match value.get_ref() {
                 DeValue::Table(inner) if self.fields.iter().any(|field| field.path.starts_with(&section)) => {
@@ -112,12 +120,13 @@ impl<'a> Loader<'a> {
                 }
                 // Read directly, so that a mistake is reported at its own line.
                 _ if path == "members" => {
-                    self.config.members = Members::deserialize(deserializer).map_err(in_file)?;
+                    self.config.members =
+                        FoundingMembers::deserialize(deserializer).map_err(locate_toml_error)?;
                     self.record_entries(&path, value.get_ref());
                 }
                 _ => {
                     let field = self.field(&path, origin)?;
-                    self.set(field, Value::deserialize(deserializer).map_err(in_file)?, origin)?;
+                    self.set(field, Value::deserialize(deserializer).map_err(locate_toml_error)?, origin)?;
                 }
             }
             self.origins.insert(path, origin);
@@ -129,51 +138,63 @@ impl<'a> Loader<'a> {
         for (name, inner) in value.as_table().into_iter().flatten() {
             let path = format!("{path}.{}", name.get_ref());
             self.record_entries(&path, inner.get_ref());
-            self.origins.insert(path, Origin::File(name.span().start));
+            self.origins.insert(path, SettingOrigin::File(name.span().start));
         }
     }
 
-    fn apply_environment(&mut self, variables: &'a [(String, String)]) -> Result<Vec<String>, Mistake<'a>> {
-        let (traces, mut warnings) = standard::traces(variables);
+    fn apply_environment(
+        &mut self,
+        variables: &'a [(String, String)],
+    ) -> Result<Vec<String>, LocatedConfigError<'a>> {
+        let (traces, mut warnings) = standard::read_trace_settings(variables);
         for (name, value) in traces {
-            let origin = Origin::Variable("a variable of OpenTelemetry");
+            let origin = SettingOrigin::Variable("a variable of OpenTelemetry");
             self.set(self.field(&format!("traces.{name}"), origin)?, value, origin)?;
         }
         for (name, text) in variables.iter().filter(|(name, _)| name.starts_with("FLOTILLA_")) {
-            match self.fields.iter().find(|field| field.variable() == *name) {
-                Some(field) => self.set(field, field.parse(text), Origin::Variable(name))?,
+            match self.fields.iter().find(|field| field.variable_name() == *name) {
+                Some(field) => self.set(field, field.parse(text), SettingOrigin::Variable(name))?,
                 None if OTHER_VARIABLES.contains(&name.as_str()) => {}
-                None => warnings.push(stray_variable(name, self.fields)),
+                None => warnings.push(unknown_variable_warning(name, self.fields)),
             }
         }
         Ok(warnings)
     }
 
-    fn field(&self, path: &str, origin: Origin<'a>) -> Result<&'a Field, Mistake<'a>> {
+    fn field(
+        &self,
+        path: &str,
+        origin: SettingOrigin<'a>,
+    ) -> Result<&'a ConfigField, LocatedConfigError<'a>> {
         let field = self.fields.iter().find(|field| field.path == path);
-        field.ok_or_else(|| (Some(origin), unknown(path, self.fields)))
+        field.ok_or_else(|| (Some(origin), unknown_field_message(path, self.fields)))
     }
 
-    fn set(&mut self, field: &Field, value: Value, origin: Origin<'a>) -> Result<(), Mistake<'a>> {
+    fn set(
+        &mut self,
+        field: &ConfigField,
+        value: Value,
+        origin: SettingOrigin<'a>,
+    ) -> Result<(), LocatedConfigError<'a>> {
         self.origins.insert(field.path.clone(), origin);
         field.set(&mut self.config, value).map_err(|why| (Some(origin), why))
     }
 
     /// The origin of the path with which `message` begins: the last layer that gives it or a table around it, and there
     /// the innermost.
-    fn origin_of(&self, message: &str) -> Option<Origin<'a>> {
+    fn origin_of(&self, message: &str) -> Option<SettingOrigin<'a>> {
         let path = message.split(' ').next()?;
         let outer = path.match_indices('.').map(|(at, _)| &path[..at]);
         outer.chain([path]).filter_map(|path| self.origins.get(path).copied()).max_by_key(|it| it.layer())
     }
 }
 
-fn in_file(error: toml::de::Error) -> Mistake<'static> {
+fn locate_toml_error(error: toml::de::Error) -> LocatedConfigError<'static> {
     let offset = error.span().map_or(0, |span| span.start);
-    (Some(Origin::File(offset)), error.message().trim().replace('\n', ", "))
+    (Some(SettingOrigin::File(offset)), error.message().trim().replace('\n', ", "))
 }
 
-pub(super) fn read(path: &Path) -> Result<String, Failure> {
+pub(super) fn read_config_file(path: &Path) -> Result<String, Failure> {
     let refuse =
         |why: String| Failure::Usage(format!("cannot read the configuration {}: {why}", path.display()));
     let opened: std::io::Result<Box<dyn Read>> = match path.as_os_str() == "-" {
@@ -188,11 +209,11 @@ pub(super) fn read(path: &Path) -> Result<String, Failure> {
     }
 }
 
-fn unknown(path: &str, fields: &[Field]) -> String {
+fn unknown_field_message(path: &str, fields: &[ConfigField]) -> String {
     let name = path.rsplit('.').next().unwrap_or(path);
-    let sections = sections(fields);
+    let sections = section_paths(fields);
     let near_path =
-        nearest(path, fields.iter().map(|field| field.path.as_str()).chain(sections.iter().copied()));
+        closest_match(path, fields.iter().map(|field| field.path.as_str()).chain(sections.iter().copied()));
     let elsewhere = || fields.iter().find(|field| field.path.rsplit('.').next() == Some(name));
     if let Some(near) = near_path.or_else(|| elsewhere().map(|field| field.path.as_str())) {
         return format!("unknown field {path}, did you mean {near}?");
@@ -213,15 +234,15 @@ fn unknown(path: &str, fields: &[Field]) -> String {
 }
 
 /// The section paths, such as `raft`, `services` and `services.redis`.
-fn sections(fields: &[Field]) -> BTreeSet<&str> {
+fn section_paths(fields: &[ConfigField]) -> BTreeSet<&str> {
     let paths = fields.iter().map(|field| field.path.as_str());
     paths.flat_map(|path| path.match_indices('.').map(|(at, _)| &path[..at])).collect()
 }
 
 /// A warning, not a refusal: container platforms set variables named after services on their own.
-fn stray_variable(name: &str, fields: &[Field]) -> String {
-    let variables: Vec<String> = fields.iter().map(Field::variable).collect();
-    match nearest(name, variables.iter().map(String::as_str)) {
+fn unknown_variable_warning(name: &str, fields: &[ConfigField]) -> String {
+    let variables: Vec<String> = fields.iter().map(ConfigField::variable_name).collect();
+    match closest_match(name, variables.iter().map(String::as_str)) {
         Some(near) => {
             format!("environment variable {name} is no setting and is ignored, did you mean {near}?")
         }
@@ -232,7 +253,7 @@ fn stray_variable(name: &str, fields: &[Field]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Traces;
+    use crate::config::TracesConfig;
     use std::io::Write;
 
     fn file(text: &str) -> tempfile::NamedTempFile {
@@ -243,7 +264,7 @@ mod tests {
 
     fn refused(text: &str) -> String {
         let file = file(text);
-        match load(Some(file.path()), &Layers::default()) {
+        match load(Some(file.path()), &ConfigOverrides::default()) {
             Err(Failure::Usage(message)) => message,
             other => panic!("expected a refusal, got {other:?}"),
         }
@@ -255,7 +276,7 @@ mod tests {
         let file = file(
             "cluster = 'file'\nnode = 3\n[raft]\nheartbeat_interval_ms = 70\nelection_timeout_ms_min = 400",
         );
-        let layers = Layers {
+        let layers = ConfigOverrides {
             environment: vec![
                 ("FLOTILLA_CLUSTER".into(), "environment".into()),
                 ("FLOTILLA_RAFT_HEARTBEAT_INTERVAL_MS".into(), "80".into()),
@@ -274,9 +295,9 @@ mod tests {
     /// Members come from any layer, in the file's notation or in one line.
     #[test]
     fn members_from_a_variable() {
-        let layers = Layers {
+        let layers = ConfigOverrides {
             environment: vec![("FLOTILLA_MEMBERS".into(), "1=a:1/a:2,2=b:1/b:2".into())],
-            ..Layers::default()
+            ..ConfigOverrides::default()
         };
         let (config, _) = load(None, &layers).expect("a good configuration");
         assert_eq!(config.members.0.len(), 2);
@@ -291,7 +312,8 @@ mod tests {
         );
         let of = |file: &tempfile::NamedTempFile, flags: &[&str]| {
             let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
-            load(Some(file.path()), &Layers { flags: &flags, ..Layers::default() }).map(|(config, _)| config)
+            load(Some(file.path()), &ConfigOverrides { flags: &flags, ..ConfigOverrides::default() })
+                .map(|(config, _)| config)
         };
         let joins = of(&first, &["join=a:1"]).expect("it joins");
         assert!(joins.members.0.is_empty() && joins.join == ["a:1"]);
@@ -330,9 +352,10 @@ mod tests {
         assert!(message.ends_with(&format!(":2: {wrong}")), "{message}");
         let variable = ("FLOTILLA_RAFT_LOG_BYTES_KEPT".to_owned(), "-5".to_owned());
         let flag = ["raft.log_bytes_kept=-5".to_owned()];
-        for layers in
-            [Layers { environment: vec![variable], flags: &[] }, Layers { environment: vec![], flags: &flag }]
-        {
+        for layers in [
+            ConfigOverrides { environment: vec![variable], flags: &[] },
+            ConfigOverrides { environment: vec![], flags: &flag },
+        ] {
             let error = load(None, &layers).expect_err("no such number").to_string();
             assert!(error.ends_with(wrong), "{error}");
         }
@@ -359,7 +382,7 @@ mod tests {
         for (environment, flags, place) in
             [(&variable[..], &[][..], "FLOTILLA_NODE: node"), (&variable, &flag, "flag for node=0: node")]
         {
-            let layers = Layers { environment: environment.to_vec(), flags };
+            let layers = ConfigOverrides { environment: environment.to_vec(), flags };
             let error = load(Some(file.path()), &layers).expect_err("no node 0").to_string();
             assert!(error.starts_with(place), "{error}");
         }
@@ -378,13 +401,14 @@ mod tests {
     #[test]
     fn bad_variables_and_flags() {
         let variable = ("FLOTILLA_NODE".to_owned(), "one".to_owned());
-        let error = load(None, &Layers { environment: vec![variable], flags: &[] }).expect_err("no number");
+        let error =
+            load(None, &ConfigOverrides { environment: vec![variable], flags: &[] }).expect_err("no number");
         assert!(error.to_string().contains("FLOTILLA_NODE: node must be a whole number"), "{error}");
         for (flag, reason) in
             [("node", "field=value"), ("nodee=1", "did you mean node?"), ("members=1", "id=peer_host")]
         {
             let flags = [flag.to_owned()];
-            let error = load(None, &Layers { environment: vec![], flags: &flags }).expect_err(flag);
+            let error = load(None, &ConfigOverrides { environment: vec![], flags: &flags }).expect_err(flag);
             assert!(error.to_string().contains(reason), "{error}");
         }
     }
@@ -400,13 +424,13 @@ mod tests {
         ];
         let environment = said.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
         let (config, warnings) =
-            load(Some(file.path()), &Layers { environment, flags: &[] }).expect("good settings");
-        let Traces { endpoint, service, share } = config.traces;
+            load(Some(file.path()), &ConfigOverrides { environment, flags: &[] }).expect("good settings");
+        let TracesConfig { endpoint, service, share } = config.traces;
         assert_eq!((endpoint.as_str(), service.as_str(), share), ("http://all:4318/v1/traces", "own", 1.0));
         assert!(warnings.is_empty(), "{warnings:?}");
         let environment = vec![("OTEL_EXPORTER_OTLP_ENDPOINT".into(), "collector:4317".into())];
         let (config, warnings) =
-            load(Some(file.path()), &Layers { environment, flags: &[] }).expect("good settings");
+            load(Some(file.path()), &ConfigOverrides { environment, flags: &[] }).expect("good settings");
         assert_eq!((config.traces.endpoint.as_str(), warnings.len()), ("http://file", 1), "{warnings:?}");
     }
 
@@ -416,7 +440,7 @@ mod tests {
         let environment =
             ["FLOTILLA_HTTP_LISTN", "FLOTILLA_LOG", "FLOTILLA_NODES", "FLOTILLA_PORT_7101_TCP_ADDR"];
         let environment = environment.iter().map(|name| ((*name).to_owned(), "warn".to_owned())).collect();
-        let (_, warnings) = load(None, &Layers { environment, flags: &[] }).expect("warnings only");
+        let (_, warnings) = load(None, &ConfigOverrides { environment, flags: &[] }).expect("warnings only");
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].contains("did you mean FLOTILLA_HTTP_LISTEN?"), "{warnings:?}");
     }
@@ -424,7 +448,8 @@ mod tests {
     /// A missing file is reported with the reason.
     #[test]
     fn missing_file() {
-        let error = load(Some(Path::new("/nonexistent/node.toml")), &Layers::default()).expect_err("no file");
+        let error = load(Some(Path::new("/nonexistent/node.toml")), &ConfigOverrides::default())
+            .expect_err("no file");
         assert!(error.to_string().contains("/nonexistent/node.toml: No such file"), "{error}");
     }
 }

@@ -10,17 +10,17 @@ use std::fmt;
 
 /// Where each member is reached, by its id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Members(pub(crate) BTreeMap<NodeId, Address>);
+pub(crate) struct FoundingMembers(pub(crate) BTreeMap<NodeId, Address>);
 
 /// One member in the file; a private copy of the type, so that unknown fields are rejected.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a member as { peer = \"host:port\", http = \"host:port\" }")]
-struct Member {
+struct MemberAddresses {
     peer: String,
     http: String,
 }
 
-impl std::str::FromStr for Members {
+impl std::str::FromStr for FoundingMembers {
     type Err = String;
 
     /// `1=host:7201/host:7101,2=…`: the peer address, then the HTTP address.
@@ -31,7 +31,7 @@ impl std::str::FromStr for Members {
             let (id, addresses) = part.split_once('=').ok_or_else(wrong)?;
             let (peer, http) = addresses.split_once('/').ok_or_else(wrong)?;
             let address = Address { peer: peer.trim().to_owned(), http: http.trim().to_owned() };
-            if members.insert(node_id(id)?, address).is_some() {
+            if members.insert(parse_member_id(id)?, address).is_some() {
                 return Err(format!("member {} is named twice", id.trim()));
             }
         }
@@ -39,51 +39,51 @@ impl std::str::FromStr for Members {
     }
 }
 
-fn node_id(text: &str) -> Result<NodeId, String> {
+fn parse_member_id(text: &str) -> Result<NodeId, String> {
     match parse_node(text.trim()) {
         Ok(id) if id > 0 => Ok(NodeId(id)),
         _ => Err(format!("a node's id is a whole number from 1, not \"{}\"", text.trim())),
     }
 }
 
-impl Serialize for Members {
+impl Serialize for FoundingMembers {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(self.0.len()))?;
         for (id, address) in &self.0 {
-            let member = Member { peer: address.peer.clone(), http: address.http.clone() };
+            let member = MemberAddresses { peer: address.peer.clone(), http: address.http.clone() };
             map.serialize_entry(&id.0.to_string(), &member)?;
         }
         map.end()
     }
 }
 
-impl<'de> Deserialize<'de> for Members {
+impl<'de> Deserialize<'de> for FoundingMembers {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Notation)
+        deserializer.deserialize_any(MembersVisitor)
     }
 }
 
 /// Accepts either notation.
-struct Notation;
+struct MembersVisitor;
 
-impl<'de> Visitor<'de> for Notation {
-    type Value = Members;
+impl<'de> Visitor<'de> for MembersVisitor {
+    type Value = FoundingMembers;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("members: a table of id = { peer = \"host:port\", http = \"host:port\" }")
     }
 
-    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Members, E> {
+    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<FoundingMembers, E> {
         text.parse().map_err(E::custom)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Members, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<FoundingMembers, A::Error> {
         let mut members = BTreeMap::new();
-        while let Some((id, member)) = map.next_entry::<String, Member>()? {
-            let id = node_id(&id).map_err(A::Error::custom)?;
+        while let Some((id, member)) = map.next_entry::<String, MemberAddresses>()? {
+            let id = parse_member_id(&id).map_err(A::Error::custom)?;
             members.insert(id, Address { peer: member.peer, http: member.http });
         }
-        Ok(Members(members))
+        Ok(FoundingMembers(members))
     }
 }
 
@@ -94,14 +94,14 @@ mod tests {
     /// The line and the table are equivalent.
     #[test]
     fn both_notations() {
-        let line: Members = "1=a:7201/a:7101, n2=b:7201/b:7101".parse().expect("a good line");
-        let table: Members = toml::from_str(
+        let line: FoundingMembers = "1=a:7201/a:7101, n2=b:7201/b:7101".parse().expect("a good line");
+        let table: FoundingMembers = toml::from_str(
             "1 = { peer = 'a:7201', http = 'a:7101' }\n2 = { peer = 'b:7201', http = 'b:7101' }",
         )
         .expect("a good table");
         assert_eq!(line, table);
         assert_eq!(line.0[&NodeId(2)].http, "b:7101");
-        let again: Members =
+        let again: FoundingMembers =
             toml::from_str(&toml::to_string(&table).expect("plain data")).expect("its own output");
         assert_eq!(again, table);
     }
@@ -109,7 +109,8 @@ mod tests {
     /// The line notation inside the table is rejected with the expected form.
     #[test]
     fn lines_in_tables() {
-        let error = toml::from_str::<Members>("1 = 'a:7201/a:7101'").expect_err("it is no table").to_string();
+        let error =
+            toml::from_str::<FoundingMembers>("1 = 'a:7201/a:7101'").expect_err("it is no table").to_string();
         assert!(error.contains("expected a member as { peer = \"host:port\""), "{error}");
     }
 
@@ -123,7 +124,7 @@ mod tests {
             ("x=a:1/a:2", "from 1"),
             ("1=a:1/a:2,1=b:1/b:2", "twice"),
         ] {
-            let error = bad.parse::<Members>().expect_err(bad);
+            let error = bad.parse::<FoundingMembers>().expect_err(bad);
             assert!(error.contains(reason), "{error}");
         }
     }

@@ -65,7 +65,7 @@ pub(super) fn resolve(config: &mut Config, layer_of: LayerOf<'_>) -> Vec<String>
             }
         }
     }
-    warnings.extend(disabled_services(config, layer_of));
+    warnings.extend(disabled_service_warnings(config, layer_of));
     warnings
 }
 
@@ -80,14 +80,14 @@ impl AddressFields {
             Some(listed) if advertise.is_empty() => self.compare_with_members(config, &listen, &listed, layer_of),
             Some(listed) if !joins && (listed == advertise || layer_of(self.advertise) > layer_of("members")) => {
                 (self.settings)(config).1.clear();
-                self.set_own(config, advertise);
+                self.set_own_address(config, advertise);
                 None
             }
             Some(listed) if !joins && layer_of("members") > layer_of(self.advertise) => {
                 (self.settings)(config).1.clear();
                 Some(format!("members lists {node} at {listed}, which overrides {advertise_field} = {advertise}"))
             }
-            _ => (layer_of(self.listen) > layer_of(self.advertise) && !may_lead_to(&advertise, &listen)).then(|| {
+            _ => (layer_of(self.listen) > layer_of(self.advertise) && !can_reach_listener(&advertise, &listen)).then(|| {
                 format!(
                     "{listen_field} is {listen}, but others look for {node} at {advertise_field} = {advertise}: set \
                      {advertise_field} together with {listen_field}"
@@ -104,7 +104,7 @@ impl AddressFields {
         listed: &str,
         layer_of: LayerOf<'_>,
     ) -> Option<String> {
-        if may_lead_to(listed, listen) {
+        if can_reach_listener(listed, listen) {
             return None;
         }
         let (node, listen_field, advertise_field) = (NodeId(config.node), self.listen, self.advertise);
@@ -128,11 +128,11 @@ impl AddressFields {
             "{listen_field} overrides the address of {node} in members: it is {moved}, not {listed}; update members, or set \
              {advertise_field} = {listed} if that address is forwarded to this node"
         );
-        self.set_own(config, moved);
+        self.set_own_address(config, moved);
         Some(warning)
     }
 
-    fn set_own(&self, config: &mut Config, address: String) {
+    fn set_own_address(&self, config: &mut Config, address: String) {
         if let Some(own) = config.members.0.get_mut(&NodeId(config.node)) {
             *(self.of_member)(own) = address;
         }
@@ -141,7 +141,7 @@ impl AddressFields {
 
 /// Whether a connection to `advertised` can arrive at `listen` without forwarding. Names are not looked up, and malformed addresses
 /// are left to validation.
-fn may_lead_to(advertised: &str, listen: &str) -> bool {
+fn can_reach_listener(advertised: &str, listen: &str) -> bool {
     let (Some((host, port)), Some((listen_host, listen_port))) =
         (split_address(advertised), split_address(listen))
     else {
@@ -171,7 +171,7 @@ fn moved_address(listed: &str, listen: &str) -> Option<String> {
 }
 
 /// Warnings about services that get an address from a later layer than the one that leaves them off.
-fn disabled_services(config: &Config, layer_of: LayerOf<'_>) -> Vec<String> {
+fn disabled_service_warnings(config: &Config, layer_of: LayerOf<'_>) -> Vec<String> {
     let disabled = config.services.0.iter().filter(|(_, settings)| !settings.is_enabled);
     let warning = |name: &String| {
         let (listen, enabled) = (format!("services.{name}.listen"), format!("services.{name}.enabled"));
@@ -183,7 +183,7 @@ fn disabled_services(config: &Config, layer_of: LayerOf<'_>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, Layers, load};
+    use crate::config::{Config, ConfigOverrides, load};
 
     /// n2's configuration from a file with `own` as its peer address in `members`, and `lines` above that.
     fn resolved(own: &str, lines: &str, environment: &[(&str, &str)], flags: &[&str]) -> (Config, String) {
@@ -196,7 +196,8 @@ mod tests {
         std::fs::write(&file, text).expect("written");
         let environment = environment.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
         let flags: Vec<String> = ["node=2"].iter().chain(flags).map(|flag| (*flag).to_owned()).collect();
-        let (config, warnings) = load(Some(&file), &Layers { environment, flags: &flags }).expect("valid");
+        let (config, warnings) =
+            load(Some(&file), &ConfigOverrides { environment, flags: &flags }).expect("valid");
         (config, warnings.join("\n"))
     }
 

@@ -2,7 +2,7 @@
 //! docs/reference/configuration.md.
 
 use super::Config;
-use super::schema::{Field, fields};
+use super::schema::{ConfigField, fields};
 use crate::services;
 
 const HEADER: &str = "\
@@ -14,40 +14,40 @@ const HEADER: &str = "\
 ";
 
 /// What `flotilla server --sample-config` prints: every setting with its default and its description.
-pub(crate) fn sample() -> String {
+pub(crate) fn sample_config() -> String {
     let mut text = HEADER.to_owned();
     for section in fields(Config::default()).chunk_by(|one, next| one.section() == next.section()) {
-        text += &heading(section[0].section());
-        text.extend(section.iter().map(entry));
+        text += &format_heading(section[0].section());
+        text.extend(section.iter().map(format_setting));
     }
     text
 }
 
-fn heading(section: &str) -> String {
+fn format_heading(section: &str) -> String {
     if section.is_empty() {
         return String::new();
     }
     let service = services::all().into_iter().find(|it| section.strip_prefix("services.") == Some(it.name()));
     let sentences = service.iter().flat_map(|service| service.description().split_inclusive(". "));
-    format!("\n[{section}]\n{}", comment(sentences))
+    format!("\n[{section}]\n{}", format_comment(sentences))
 }
 
-fn entry(Field { setting, value, .. }: &Field) -> String {
+fn format_setting(ConfigField { setting, value, .. }: &ConfigField) -> String {
     let range = setting.range.map(|range| format!("Range: {range}."));
     let reload = setting.is_reloadable.then_some("SIGHUP applies a new value.");
     let (name, comment) =
-        (setting.name, comment(setting.description.lines().chain(range.as_deref()).chain(reload)));
+        (setting.name, format_comment(setting.description.lines().chain(range.as_deref()).chain(reload)));
     if value.is_table() { format!("\n[{name}]\n{comment}") } else { format!("\n{comment}{name} = {value}\n") }
 }
 
-fn comment<'a>(lines: impl Iterator<Item = &'a str>) -> String {
+fn format_comment<'a>(lines: impl Iterator<Item = &'a str>) -> String {
     lines.map(|line| format!("# {}\n", line.trim())).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Layers, load};
+    use crate::config::{ConfigOverrides, load};
     use std::fs;
 
     const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
@@ -62,16 +62,19 @@ mod tests {
     #[test]
     fn sample_equals_defaults() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(file.path(), sample()).unwrap();
-        assert_eq!(load(Some(file.path()), &Layers::default()).unwrap(), (Config::default(), Vec::new()));
+        fs::write(file.path(), sample_config()).unwrap();
+        assert_eq!(
+            load(Some(file.path()), &ConfigOverrides::default()).unwrap(),
+            (Config::default(), Vec::new())
+        );
     }
 
     /// The sample holds every setting, each right below its description.
     #[test]
     fn sample_holds_and_explains_every_field() {
-        let sample = sample();
+        let sample = sample_config();
         let table = toml::Value::Table(sample.parse().unwrap());
-        for Field { path, value, .. } in fields(Config::default()) {
+        for ConfigField { path, value, .. } in fields(Config::default()) {
             assert_eq!(path.split('.').try_fold(&table, |at, name| at.get(name)), Some(&value), "{path}");
         }
         for (above, line) in sample.lines().zip(sample.lines().skip(1)) {
@@ -98,7 +101,7 @@ mod tests {
     fn tables() -> String {
         let mut config = Config::default();
         config.services.0 = [("NAME".to_owned(), service_host::Settings::listening(""))].into();
-        let (tuning, main): (Vec<Field>, Vec<Field>) =
+        let (tuning, main): (Vec<ConfigField>, Vec<ConfigField>) =
             fields(config).into_iter().partition(|field| TUNING_SECTIONS.contains(&field.section()));
         let mut text = "\n| Setting | Default | Meaning |\n|---|---|---|\n".to_owned();
         for field in &main {
@@ -116,14 +119,14 @@ mod tests {
         text
     }
 
-    fn default(field: &Field) -> String {
+    fn default(field: &ConfigField) -> String {
         match field.path.as_str() {
             "services.NAME.enabled" | "services.NAME.listen" => "varies".to_owned(),
             _ => format!("`{}`", field.value),
         }
     }
 
-    fn range(field: &Field) -> Option<String> {
+    fn range(field: &ConfigField) -> Option<String> {
         let range = field.setting.range?;
         Some(range.max.map_or(format!("≥{}", range.min), |max| format!("{}–{max}", range.min)))
     }

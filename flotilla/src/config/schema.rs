@@ -1,7 +1,7 @@
 //! Reads and writes settings by path, as in `raft.heartbeat_interval_ms`. Walks the declarations of [`Config`], so that no
 //! second list of settings exists.
 
-use super::{Config, List, Members, Services, Traces};
+use super::{Config, FoundingMembers, List, ServicesConfig, TracesConfig};
 use proto::{Setting, SettingVisitor};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -14,16 +14,16 @@ const ENABLED: Setting = Setting::new("enabled", "Whether this node runs the ser
 
 /// One setting of a configuration.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Field {
+pub(crate) struct ConfigField {
     pub(crate) path: String,
     pub(crate) setting: Setting,
     /// Also determines the setting's type.
     pub(crate) value: Value,
 }
 
-impl Field {
+impl ConfigField {
     /// The environment variable that sets this field: `FLOTILLA_RAFT_HEARTBEAT_INTERVAL_MS`.
-    pub(super) fn variable(&self) -> String {
+    pub(super) fn variable_name(&self) -> String {
         format!("FLOTILLA_{}", self.path.replace('.', "_").to_uppercase())
     }
 
@@ -51,7 +51,7 @@ impl Field {
             return Ok(());
         }
         let mut stored = Ok(());
-        walk(config, &mut |section, setting, slot| {
+        walk_settings(config, &mut |section, setting, slot| {
             if (section, setting.name) == (self.section(), self.setting.name) {
                 stored = slot.set(value.clone());
             }
@@ -83,49 +83,53 @@ pub(super) fn section_of(path: &str) -> &str {
 }
 
 /// Every setting with its value in `config`, in the order of declaration.
-pub(crate) fn fields(mut config: Config) -> Vec<Field> {
+pub(crate) fn fields(mut config: Config) -> Vec<ConfigField> {
     let mut fields = Vec::new();
-    walk(&mut config, &mut |section, setting, slot| {
+    walk_settings(&mut config, &mut |section, setting, slot| {
         let dot = if section.is_empty() { "" } else { "." };
-        fields.push(Field { path: format!("{section}{dot}{}", setting.name), setting, value: slot.get() });
+        fields.push(ConfigField {
+            path: format!("{section}{dot}{}", setting.name),
+            setting,
+            value: slot.get(),
+        });
     });
     fields
 }
 
 /// Receives a setting's section, its declaration and its storage.
-type Callback<'a> = dyn FnMut(&str, Setting, &mut dyn Slot) + 'a;
+type Callback<'a> = dyn FnMut(&str, Setting, &mut dyn SettingSlot) + 'a;
 
-fn walk(config: &mut Config, callback: &mut Callback<'_>) {
-    config.visit(&mut Walker { section: "", callback });
+fn walk_settings(config: &mut Config, callback: &mut Callback<'_>) {
+    config.visit(&mut SettingsWalker { section: "", callback });
 }
 
 /// Passes the settings of one section to `callback`, and descends into the sections within it.
-struct Walker<'a> {
+struct SettingsWalker<'a> {
     section: &'a str,
     callback: &'a mut Callback<'a>,
 }
 
 /// The storage of one setting.
-trait Slot {
+trait SettingSlot {
     fn get(&self) -> Value;
     fn set(&mut self, value: Value) -> Result<(), toml::de::Error>;
 }
 
 /// The type of a setting, as opposed to that of a section.
-trait Scalar: Serialize + DeserializeOwned {}
+trait ScalarSetting: Serialize + DeserializeOwned {}
 
-impl Scalar for bool {}
-impl Scalar for u32 {}
-impl Scalar for u64 {}
-impl Scalar for usize {}
-impl Scalar for f64 {}
-impl Scalar for String {}
-impl Scalar for PathBuf {}
-impl Scalar for Members {}
-impl Scalar for access::TokenMode {}
-impl Scalar for tls::TlsMode {}
+impl ScalarSetting for bool {}
+impl ScalarSetting for u32 {}
+impl ScalarSetting for u64 {}
+impl ScalarSetting for usize {}
+impl ScalarSetting for f64 {}
+impl ScalarSetting for String {}
+impl ScalarSetting for PathBuf {}
+impl ScalarSetting for FoundingMembers {}
+impl ScalarSetting for access::TokenMode {}
+impl ScalarSetting for tls::TlsMode {}
 
-impl<T: Scalar> Slot for T {
+impl<T: ScalarSetting> SettingSlot for T {
     fn get(&self) -> Value {
         Value::try_from(self).expect("settings are plain data that TOML can hold")
     }
@@ -136,7 +140,7 @@ impl<T: Scalar> Slot for T {
 }
 
 /// A list is written as an array, or as one line with commas.
-impl Slot for List {
+impl SettingSlot for List {
     fn get(&self) -> Value {
         self.join(",").into()
     }
@@ -153,9 +157,9 @@ impl Slot for List {
 }
 
 /// The text of a service's custom setting, which the service parses. The file may also give a list, a number or a flag.
-struct CustomText<'a>(&'a mut String);
+struct CustomSettingSlot<'a>(&'a mut String);
 
-impl Slot for CustomText<'_> {
+impl SettingSlot for CustomSettingSlot<'_> {
     fn get(&self) -> Value {
         self.0.get()
     }
@@ -170,7 +174,7 @@ impl Slot for CustomText<'_> {
     }
 }
 
-impl<T: Slot> SettingVisitor<T> for Walker<'_> {
+impl<T: SettingSlot> SettingVisitor<T> for SettingsWalker<'_> {
     fn visit(&mut self, setting: Setting, value: &mut T) {
         (self.callback)(self.section, setting, value);
     }
@@ -179,27 +183,27 @@ impl<T: Slot> SettingVisitor<T> for Walker<'_> {
 /// Makes each of these types a section, named after its field in [`Config`].
 macro_rules! sections {
     ($($type:ty),*) => {$(
-        impl SettingVisitor<$type> for Walker<'_> {
+        impl SettingVisitor<$type> for SettingsWalker<'_> {
             fn visit(&mut self, setting: Setting, section: &mut $type) {
-                section.visit(&mut Walker { section: setting.name, callback: self.callback });
+                section.visit(&mut SettingsWalker { section: setting.name, callback: self.callback });
             }
         }
     )*};
 }
 
 sections!(proto::Limits, raftstore::RaftConfig, raftstore::StorageConfig, raftstore::TransportConfig);
-sections!(kvserver::http::Config, super::Tls, Traces, super::Access, super::Audit);
+sections!(kvserver::http::Config, super::TlsConfig, TracesConfig, super::AccessConfig, super::AuditConfig);
 
-impl SettingVisitor<Services> for Walker<'_> {
-    fn visit(&mut self, _: Setting, Services(common, custom): &mut Services) {
+impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {
+    fn visit(&mut self, _: Setting, ServicesConfig(common, custom): &mut ServicesConfig) {
         for (name, settings) in common {
             let section = &format!("services.{name}");
             (self.callback)(section, ENABLED, &mut settings.is_enabled);
             if let Some(doors) = &mut settings.doors {
-                doors.visit(&mut Walker { section, callback: self.callback });
+                doors.visit(&mut SettingsWalker { section, callback: self.callback });
             }
             for custom in custom.get_mut(name).into_iter().flatten() {
-                (self.callback)(section, custom.setting, &mut CustomText(custom.value.to_mut()));
+                (self.callback)(section, custom.setting, &mut CustomSettingSlot(custom.value.to_mut()));
             }
         }
     }
@@ -208,7 +212,7 @@ impl SettingVisitor<Services> for Walker<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Layers, load};
+    use crate::config::{ConfigOverrides, load};
     use std::collections::BTreeSet;
 
     fn set(path: &str, value: impl Into<Value>) -> Result<Config, String> {
@@ -221,7 +225,7 @@ mod tests {
     #[test]
     fn variables_are_distinct() {
         let fields = fields(Config::default());
-        let variables: BTreeSet<String> = fields.iter().map(Field::variable).collect();
+        let variables: BTreeSet<String> = fields.iter().map(ConfigField::variable_name).collect();
         assert_eq!(variables.len(), fields.len());
         assert!(variables.contains("FLOTILLA_RAFT_HEARTBEAT_INTERVAL_MS"));
         assert!(variables.contains("FLOTILLA_MEMBERS"));
@@ -260,7 +264,7 @@ mod tests {
         assert_eq!(set("join", " a:1, b:2,").unwrap(), array);
         assert!(set("join", 7).is_err());
         let flags = ["join=a:1,b:2", "peer_advertise=c:1", "http_advertise=c:1"].map(str::to_owned);
-        let (flag, _) = load(None, &Layers { flags: &flags, ..Layers::default() }).unwrap();
+        let (flag, _) = load(None, &ConfigOverrides { flags: &flags, ..ConfigOverrides::default() }).unwrap();
         assert_eq!(flag.join, array.join);
         let allow = "services.web.proxy_allow";
         assert_eq!(set(allow, vec!["::1", "10.0.0.0/8"]).unwrap(), set(allow, "::1,10.0.0.0/8").unwrap());

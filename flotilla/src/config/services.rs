@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 /// By service name: the common settings, and the custom ones.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Services(
+pub(crate) struct ServicesConfig(
     pub(crate) BTreeMap<String, Settings>,
     pub(crate) BTreeMap<String, Vec<CustomSetting>>,
 );
 
-impl Default for Services {
+impl Default for ServicesConfig {
     fn default() -> Self {
         let (common, custom) = services::all()
             .iter()
@@ -22,7 +22,7 @@ impl Default for Services {
     }
 }
 
-impl Services {
+impl ServicesConfig {
     /// The names and listen addresses of the enabled services.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (&str, &str)> {
         let on = self.0.iter().filter(|(_, settings)| settings.is_enabled);
@@ -49,15 +49,15 @@ impl Services {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Layers, load};
+    use crate::config::{Config, ConfigOverrides, load};
 
     /// A setting may come from any layer; the others keep the service's defaults.
     #[test]
     fn one_setting_leaves_the_others() {
         let environment = vec![("FLOTILLA_SERVICES_SAMPLE_CONNECTIONS_MAX".into(), "7".into())];
         let flags = ["services.sample.enabled=true".to_owned()];
-        let (config, _) = load(None, &Layers { environment, flags: &flags }).expect("good settings");
-        let (sample, default) = (&config.services.0["sample"], &Services::default().0["sample"]);
+        let (config, _) = load(None, &ConfigOverrides { environment, flags: &flags }).expect("good settings");
+        let (sample, default) = (&config.services.0["sample"], &ServicesConfig::default().0["sample"]);
         let doors = default.doors.clone().map(|doors| ListenerSettings { connections_max: 7, ..doors });
         assert_eq!(*sample, Settings { is_enabled: true, doors });
         assert_eq!(config.services.addresses().collect::<Vec<_>>(), [("sample", "127.0.0.1:7301")]);
@@ -74,7 +74,8 @@ mod tests {
             ("services.sample.connections_max=0", "services.sample.connections_max must be 1 to"),
             ("services.sample.idle_timeout_ms=-1", "services.sample.idle_timeout_ms must be a whole number"),
         ] {
-            let refused = load(None, &Layers { flags: &[flag.to_owned()], ..Layers::default() });
+            let refused =
+                load(None, &ConfigOverrides { flags: &[flag.to_owned()], ..ConfigOverrides::default() });
             let message = refused.expect_err(flag).to_string();
             assert!(message.contains(why), "{message}");
         }
@@ -82,7 +83,7 @@ mod tests {
 
     /// An enabled service needs an explicit setting to listen beyond loopback.
     #[test]
-    fn open_doors_need_insecure() {
+    fn open_listeners_need_insecure() {
         let mut config = Config::default();
         let sample = config.services.0.get_mut("sample").expect("the sample");
         sample.doors.as_mut().expect("a door").listen = "0.0.0.0:7301".into();

@@ -1,7 +1,7 @@
 //! Maps OpenTelemetry's standard variables to `[traces]`. They override the file, and flotilla's own variables override
 //! them. They are often set for other programs, so an unusable value only causes a warning.
 
-use super::traces::Traces;
+use super::traces::TracesConfig;
 use std::fmt::Display;
 use toml::{Table, Value};
 
@@ -29,119 +29,119 @@ pub(crate) const VARIABLES: [&str; 9] = [
 ];
 
 /// The valid `[traces]` settings in `environment`, and warnings about ignored values.
-pub(super) fn traces(environment: &[(String, String)]) -> (Table, Vec<String>) {
-    let mut reading = Reading { environment, warnings: Vec::new() };
+pub(super) fn read_trace_settings(environment: &[(String, String)]) -> (Table, Vec<String>) {
+    let mut reading = OtelVariableReader { environment, warnings: Vec::new() };
     let endpoint = if reading.is_off() { Some(String::new()) } else { reading.endpoint() };
     let settings = [
         ("endpoint", endpoint.map(Value::String)),
         ("service", reading.service().map(Value::String)),
-        ("share", reading.share().map(Value::Float)),
+        ("share", reading.sampling_ratio().map(Value::Float)),
     ];
     let said = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
     (said.collect(), reading.warnings)
 }
 
 /// Reads the variables and collects warnings.
-struct Reading<'e> {
+struct OtelVariableReader<'e> {
     environment: &'e [(String, String)],
     warnings: Vec<String>,
 }
 
-impl<'e> Reading<'e> {
-    fn said(&self, name: &str) -> Option<&'e str> {
+impl<'e> OtelVariableReader<'e> {
+    fn variable(&self, name: &str) -> Option<&'e str> {
         self.environment.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    fn ignore(&mut self, name: &str, why: impl Display) {
+    fn warn_ignored(&mut self, name: &str, why: impl Display) {
         self.warnings.push(format!("environment variable {name} is ignored: {why}"));
     }
 
     /// Whether any variable turns traces off.
     fn is_off(&mut self) -> bool {
-        let is_disabled = match self.said(DISABLED) {
+        let is_disabled = match self.variable(DISABLED) {
             Some(said) if said.eq_ignore_ascii_case("true") => true,
             Some(said) if !said.eq_ignore_ascii_case("false") => {
-                self.ignore(DISABLED, format!("it is true or false, not {said}"));
+                self.warn_ignored(DISABLED, format!("it is true or false, not {said}"));
                 false
             }
             _ => false,
         };
-        let exports_none = match self.said(EXPORTER) {
+        let exports_none = match self.variable(EXPORTER) {
             Some("none") => true,
             Some(said) if said.split(',').all(|exporter| exporter.trim() != "otlp") => {
-                self.ignore(EXPORTER, format!("{said} is not known here"));
+                self.warn_ignored(EXPORTER, format!("{said} is not known here"));
                 false
             }
             _ => false,
         };
-        is_disabled || exports_none || self.said(SAMPLER) == Some("always_off")
+        is_disabled || exports_none || self.variable(SAMPLER) == Some("always_off")
     }
 
     /// The collector's URL from the first usable variable.
     fn endpoint(&mut self) -> Option<String> {
         let protocol =
-            [TRACES_PROTOCOL, PROTOCOL].into_iter().find_map(|name| Some((name, self.said(name)?)));
+            [TRACES_PROTOCOL, PROTOCOL].into_iter().find_map(|name| Some((name, self.variable(name)?)));
         let said = [
-            (TRACES_ENDPOINT, self.said(TRACES_ENDPOINT).map(whole)),
-            (ENDPOINT, self.said(ENDPOINT).map(below)),
+            (TRACES_ENDPOINT, self.variable(TRACES_ENDPOINT).map(signal_endpoint)),
+            (ENDPOINT, self.variable(ENDPOINT).map(append_traces_path)),
         ];
         for (name, endpoint) in said {
             let Some(endpoint) = endpoint else { continue };
             let checked = match protocol {
                 Some((by, "grpc")) => Err(format!("{by} is grpc, and traces are sent by HTTP")),
-                _ => Traces { endpoint: endpoint.clone(), ..Traces::default() }.validate(),
+                _ => TracesConfig { endpoint: endpoint.clone(), ..TracesConfig::default() }.validate(),
             };
             match checked {
                 Ok(()) => return Some(endpoint),
-                Err(why) => self.ignore(name, why),
+                Err(why) => self.warn_ignored(name, why),
             }
         }
         None
     }
 
     fn service(&mut self) -> Option<String> {
-        let service = self.said(SERVICE)?.to_owned();
-        match (Traces { service: service.clone(), ..Traces::default() }).validate() {
+        let service = self.variable(SERVICE)?.to_owned();
+        match (TracesConfig { service: service.clone(), ..TracesConfig::default() }).validate() {
             Ok(()) => Some(service),
             Err(why) => {
-                self.ignore(SERVICE, why);
+                self.warn_ignored(SERVICE, why);
                 None
             }
         }
     }
 
     /// The sampling ratio for requests without a trace context. With any sampler, the others follow their caller's decision.
-    fn share(&mut self) -> Option<f64> {
-        match self.said(SAMPLER)? {
+    fn sampling_ratio(&mut self) -> Option<f64> {
+        match self.variable(SAMPLER)? {
             "always_on" | "parentbased_always_on" => Some(1.0),
             "parentbased_always_off" => Some(0.0),
             "traceidratio" | "parentbased_traceidratio" => Some(self.ratio().unwrap_or(1.0)),
             "always_off" => None,
             other => {
-                self.ignore(SAMPLER, format!("{other} is not known here"));
+                self.warn_ignored(SAMPLER, format!("{other} is not known here"));
                 None
             }
         }
     }
 
     fn ratio(&mut self) -> Option<f64> {
-        let said = self.said(SAMPLER_ARGUMENT)?;
+        let said = self.variable(SAMPLER_ARGUMENT)?;
         let ratio = said.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
         if ratio.is_none() {
-            self.ignore(SAMPLER_ARGUMENT, format!("it is a number from 0 to 1, not {said}"));
+            self.warn_ignored(SAMPLER_ARGUMENT, format!("it is a number from 0 to 1, not {said}"));
         }
         ratio
     }
 }
 
 /// A signal-specific endpoint is used as is; without a path it means the root.
-fn whole(endpoint: &str) -> String {
+fn signal_endpoint(endpoint: &str) -> String {
     let path = endpoint.split_once("://").and_then(|(_, rest)| rest.find('/'));
     if path.is_some() { endpoint.to_owned() } else { format!("{endpoint}/") }
 }
 
 /// Appends the traces path to the generic endpoint.
-fn below(endpoint: &str) -> String {
+fn append_traces_path(endpoint: &str) -> String {
     format!("{}/v1/traces", endpoint.trim_end_matches('/'))
 }
 
@@ -152,7 +152,7 @@ mod tests {
     fn read(said: &[(&str, &str)]) -> (String, usize) {
         let environment: Vec<_> =
             said.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-        let (traces, warnings) = traces(&environment);
+        let (traces, warnings) = read_trace_settings(&environment);
         (traces.to_string().replace('\n', " ").trim().to_owned(), warnings.len())
     }
 

@@ -6,7 +6,7 @@ use tls::{CertificateFiles, TlsMode, TlsSettings, is_peer_hostname};
 
 proto::settings! {
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct Tls {
+    pub(crate) struct TlsConfig {
         /// Encryption: `off`, `accept`, `prefer` or `required`. `accept` and `prefer` take both plain and encrypted
         /// connections; `accept` connects to peers in plain, `prefer` encrypted. Move all nodes one step before the next.
         pub(crate) mode: TlsMode = TlsMode::Off; reloadable = true,
@@ -24,7 +24,7 @@ proto::settings! {
     }
 }
 
-impl Tls {
+impl TlsConfig {
     /// Checks the values alone; the message starts with the name of the offending field.
     pub(super) fn validate(&self) -> Result<(), String> {
         if let Some(name) = self.peer_allowed_hostnames.iter().find(|name| !is_peer_hostname(name)) {
@@ -52,14 +52,14 @@ impl Tls {
 #[cfg(test)]
 mod tests {
     use crate::config::Config;
-    use crate::config::schema::{Field, fields};
+    use crate::config::schema::{ConfigField, fields};
 
     /// Peer hostnames come as a list or a line; an invalid one is rejected with the field's name.
     #[test]
     fn hostnames_of_peers() {
         let read = |text: &str| {
             let mut config = Config::default();
-            let is_wanted = |field: &Field| field.path == "tls.peer_allowed_hostnames";
+            let is_wanted = |field: &ConfigField| field.path == "tls.peer_allowed_hostnames";
             let field = fields(config.clone()).into_iter().find(is_wanted).unwrap();
             field.set(&mut config, text.parse().unwrap()).unwrap();
             config.tls

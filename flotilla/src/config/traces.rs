@@ -1,6 +1,6 @@
 //! `[traces]`: the trace collector and sampling.
 
-use crate::exporting::Destination;
+use crate::exporting::TraceDestination;
 use reqwest::Url;
 
 /// The default path of a collector.
@@ -11,7 +11,7 @@ const SERVICE_BYTES_MAX: usize = 255;
 
 proto::settings! {
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct Traces {
+    pub(crate) struct TracesConfig {
         /// URL of an OTLP/HTTP collector; empty disables tracing. For example `http://127.0.0.1:4318`; a URL without a path
         /// gets /v1/traces.
         pub(crate) endpoint: String = String::new(),
@@ -22,7 +22,7 @@ proto::settings! {
     }
 }
 
-impl Traces {
+impl TracesConfig {
     /// Checks the values alone; the message starts with the name of the offending field.
     pub(crate) fn validate(&self) -> Result<(), String> {
         self.url()?;
@@ -42,9 +42,9 @@ impl Traces {
     ///
     /// # Errors
     /// As [`validate`](Self::validate).
-    pub(crate) fn destination(&self) -> Result<Option<Destination>, String> {
+    pub(crate) fn destination(&self) -> Result<Option<TraceDestination>, String> {
         let Self { service, share, .. } = self.clone();
-        Ok(self.url()?.map(|url| Destination { url, service, share }))
+        Ok(self.url()?.map(|url| TraceDestination { url, service, share }))
     }
 
     /// Where traces are posted. A URL without a path gets the usual one.
@@ -68,8 +68,8 @@ impl Traces {
 mod tests {
     use super::*;
 
-    fn of(endpoint: &str) -> Traces {
-        Traces { endpoint: endpoint.to_owned(), ..Traces::default() }
+    fn of(endpoint: &str) -> TracesConfig {
+        TracesConfig { endpoint: endpoint.to_owned(), ..TracesConfig::default() }
     }
 
     /// A collector is found by its address alone, and any other path is kept.
@@ -94,13 +94,13 @@ mod tests {
             (of("c:4318"), "endpoint "),
             (of("collector"), "endpoint "),
             (of("grpc://c:4317"), "endpoint "),
-            (Traces { service: String::new(), ..Traces::default() }, "service "),
-            (Traces { share: 1.5, ..Traces::default() }, "share "),
-            (Traces { share: f64::NAN, ..Traces::default() }, "share "),
+            (TracesConfig { service: String::new(), ..TracesConfig::default() }, "service "),
+            (TracesConfig { share: 1.5, ..TracesConfig::default() }, "share "),
+            (TracesConfig { share: f64::NAN, ..TracesConfig::default() }, "share "),
         ] {
             let why = wrong.validate().unwrap_err();
             assert!(why.starts_with(field), "{why}");
         }
-        Traces::default().validate().unwrap();
+        TracesConfig::default().validate().unwrap();
     }
 }

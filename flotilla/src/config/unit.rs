@@ -1,12 +1,12 @@
 //! The configuration of a node as `deploy/debian/flotilla.service` starts it. Drop-ins that change the unit are not read.
 
-use super::layers::{self, Layers};
+use super::layers::{self, ConfigOverrides};
 use super::{Config, STANDARD_VARIABLES, environment_file};
 use service_cli::Failure;
 use std::path::{Path, PathBuf};
 
 /// The paths and user of a node's systemd unit.
-pub(crate) struct Unit<'a> {
+pub(crate) struct SystemdUnit<'a> {
     pub(crate) config: &'a Path,
     pub(crate) environment_file: &'a Path,
     /// The working directory, which systemd creates and gives to `user`.
@@ -21,10 +21,10 @@ pub(crate) struct LoadedConfig<'a> {
     /// The files that were read.
     pub(crate) files: Vec<PathBuf>,
     /// The unit, if the configuration is its node's.
-    pub(crate) unit: Option<Unit<'a>>,
+    pub(crate) unit: Option<SystemdUnit<'a>>,
 }
 
-impl<'a> Unit<'a> {
+impl<'a> SystemdUnit<'a> {
     /// The unit that comes with flotilla.
     pub(crate) fn packaged() -> Self {
         Self {
@@ -40,7 +40,7 @@ impl<'a> Unit<'a> {
     pub(crate) fn load(
         self,
         file: Option<&Path>,
-        mut layers: Layers<'_>,
+        mut layers: ConfigOverrides<'_>,
     ) -> Result<LoadedConfig<'a>, Failure> {
         let file = file.or_else(|| may_exist(self.config).then_some(self.config));
         let mut files: Vec<PathBuf> = file.map(Path::to_owned).into_iter().collect();
@@ -74,7 +74,7 @@ impl<'a> Unit<'a> {
     /// Adds the node's variables that `environment` lacks. Returns warnings about those that systemd ignores.
     fn add_variables(&self, environment: &mut Vec<(String, String)>) -> Result<Vec<String>, Failure> {
         let mut warnings = Vec::new();
-        for (name, value) in environment_file::parse(&layers::read(self.environment_file)?) {
+        for (name, value) in environment_file::parse(&layers::read_config_file(self.environment_file)?) {
             let is_valid = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
             let is_setting = name.starts_with("FLOTILLA_") || STANDARD_VARIABLES.contains(&&*name);
             if !is_valid {
@@ -104,7 +104,7 @@ mod tests {
     /// The paths and the user are those of the unit file.
     #[test]
     fn the_packaged_unit_is_described() {
-        let (unit, text) = (Unit::packaged(), include_str!("../../../deploy/debian/flotilla.service"));
+        let (unit, text) = (SystemdUnit::packaged(), include_str!("../../../deploy/debian/flotilla.service"));
         for line in [
             format!("ExecStart=/usr/bin/flotilla server --config {}", unit.config.display()),
             format!("EnvironmentFile=-{}", unit.environment_file.display()),
@@ -121,17 +121,19 @@ mod tests {
         let folder = tempfile::tempdir().expect("a directory");
         let [config, variables, other] =
             ["unit.toml", "default", "other.toml"].map(|name| folder.path().join(name));
-        let load = |file: Option<&Path>, layers: Layers<'_>| {
-            Unit { config: &config, environment_file: &variables, ..Unit::packaged() }.load(file, layers)
+        let load = |file: Option<&Path>, layers: ConfigOverrides<'_>| {
+            SystemdUnit { config: &config, environment_file: &variables, ..SystemdUnit::packaged() }
+                .load(file, layers)
         };
-        let node = |file: Option<&Path>, layers: Layers<'_>| load(file, layers).expect("valid").config.node;
+        let node =
+            |file: Option<&Path>, layers: ConfigOverrides<'_>| load(file, layers).expect("valid").config.node;
         std::fs::write(&variables, "FLOTILLA_NODE='3'\nFLOTILLA_DATA=\nexport FLOTILLA_ZONE=a\n")
             .expect("written");
-        assert!(load(None, Layers::default()).expect("defaults").files.is_empty());
+        assert!(load(None, ConfigOverrides::default()).expect("defaults").files.is_empty());
         for file in [&config, &other] {
             std::fs::write(file, "node = 2").expect("written");
         }
-        let loaded = load(None, Layers::default()).expect("valid");
+        let loaded = load(None, ConfigOverrides::default()).expect("valid");
         assert_eq!((loaded.config.node, loaded.files), (3, vec![config.clone(), variables.clone()]));
         assert_eq!(loaded.config.data, Path::new("/var/lib/flotilla/flotilla-data"));
         assert!(
@@ -139,12 +141,15 @@ mod tests {
             "{:?}",
             loaded.warnings
         );
-        assert_eq!((node(Some(&config), Layers::default()), node(Some(&other), Layers::default())), (3, 2));
+        assert_eq!(
+            (node(Some(&config), ConfigOverrides::default()), node(Some(&other), ConfigOverrides::default())),
+            (3, 2)
+        );
         let environment = vec![("FLOTILLA_NODE".to_owned(), "4".to_owned())];
-        assert_eq!(node(None, Layers { environment, flags: &[] }), 4);
-        assert_eq!(node(None, Layers { environment: Vec::new(), flags: &["node=5".to_owned()] }), 5);
+        assert_eq!(node(None, ConfigOverrides { environment, flags: &[] }), 4);
+        assert_eq!(node(None, ConfigOverrides { environment: Vec::new(), flags: &["node=5".to_owned()] }), 5);
         std::fs::write(&variables, "FLOTILLA_NODE=3 # third").expect("written");
-        let error = load(None, Layers::default()).err().expect("no id").to_string();
+        let error = load(None, ConfigOverrides::default()).err().expect("no id").to_string();
         assert!(error.contains(&variables.display().to_string()), "{error}");
     }
 }

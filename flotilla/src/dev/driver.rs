@@ -8,10 +8,10 @@
 //! A paused node receives nothing from peers or clients. A node that is cut off still answers clients, which shows how it
 //! behaves in a partition.
 
-use super::fleet::{Order, Seat};
-use super::switch::{Position, SwitchedNetwork};
-use crate::running::{self, Running};
-use crate::services::Surroundings;
+use super::fleet::{DevNodeCommand, DriverChannels};
+use super::switch::{LinkState, SwitchedNetwork};
+use crate::running::{self, RunningNode};
+use crate::services::ServiceDependencies;
 use kvserver::{NodeConfig, NodeDependencies};
 use raftstore::{DiskError, SledDisk, TcpNetwork};
 use service_cli::Failure;
@@ -33,33 +33,33 @@ const READY_DEADLINE: Duration = Duration::from_secs(30);
 const STOP_DEADLINE: Duration = Duration::from_secs(1);
 
 /// How long a paused node still answers clients, since the pause command may have come through it.
-const LAST_WORDS_TIME: Duration = Duration::from_millis(200);
+const PAUSE_GRACE: Duration = Duration::from_millis(200);
 
 /// Timeout and poll interval for a stopped node's tasks to release its data directory.
 const RELEASE_TIME: Duration = Duration::from_secs(10);
-const RELEASE_PACE: Duration = Duration::from_millis(20);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs one dev node and executes the commands for it.
-pub(super) struct Driver {
+pub(super) struct DevNodeDriver {
     config: NodeConfig,
-    surroundings: Surroundings,
-    seat: Seat,
+    surroundings: ServiceDependencies,
+    seat: DriverChannels,
     peers: SwitchedNetwork,
     clients: SwitchedNetwork,
 }
 
-impl Driver {
+impl DevNodeDriver {
     /// Creates a driver without starting the node.
-    pub(super) fn new(config: NodeConfig, surroundings: Surroundings, seat: Seat) -> Self {
+    pub(super) fn new(config: NodeConfig, surroundings: ServiceDependencies, seat: DriverChannels) -> Self {
         let network = Arc::new(TcpNetwork::default());
         let (peers, clients) = (SwitchedNetwork::new(network.clone()), SwitchedNetwork::new(network));
         Self { config, surroundings, seat, peers, clients }
     }
 
     /// Starts the node on its data.
-    pub(super) async fn start(&self) -> Result<Running, Failure> {
-        self.peers.turn(Position::Open);
-        self.clients.turn(Position::Open);
+    pub(super) async fn start(&self) -> Result<RunningNode, Failure> {
+        self.peers.set_link_state(LinkState::Open);
+        self.clients.set_link_state(LinkState::Open);
         let parts = NodeDependencies {
             network: Arc::new(self.peers.clone()),
             clients: Arc::new(self.clients.clone()),
@@ -70,10 +70,10 @@ impl Driver {
 
     /// Waits until `node` serves, unless its data is outdated: then the others serve without it, and [`drive`](Self::drive)
     /// restarts it.
-    pub(super) async fn ready(&self, node: &Running) -> Result<(), Failure> {
+    pub(super) async fn wait_ready(&self, node: &RunningNode) -> Result<(), Failure> {
         let id = self.config.node;
         tokio::select! {
-            ready = node.ready(READY_DEADLINE) => ready
+            ready = node.wait_ready(READY_DEADLINE) => ready
                 .map_err(|missing| Failure::Failed(format!("{id} is not ready after {READY_DEADLINE:?}: {missing}"))),
             failure = node.failure() => match failure {
                 kvserver::NodeFailure::Outdated(_) => Ok(()),
@@ -88,7 +88,7 @@ impl Driver {
     /// If the node exits unexpectedly or does not shut down cleanly.
     pub(super) async fn drive(
         mut self,
-        mut node: Running,
+        mut node: RunningNode,
         mut ending: watch::Receiver<bool>,
     ) -> Result<(), Failure> {
         loop {
@@ -103,20 +103,20 @@ impl Driver {
                 outcome => outcome?,
             }
             node = tokio::select! {
-                node = self.start_again() => node?,
-                () = until_ending(&mut ending) => return Ok(()),
+                node = self.restart_when_requested() => node?,
+                () = wait_for_shutdown(&mut ending) => return Ok(()),
             };
         }
     }
 
     /// Runs `node` until a command or `ending` stops it, or it exits.
-    async fn run(&mut self, node: Running, ending: &mut watch::Receiver<bool>) -> Result<(), Failure> {
+    async fn run(&mut self, node: RunningNode, ending: &mut watch::Receiver<bool>) -> Result<(), Failure> {
         let (stop, stopped) = watch::channel(false);
-        let mut running = pin!(running::until_stopped(node, stopped, STOP_DEADLINE));
+        let mut running = pin!(running::run_until_stopped(node, stopped, STOP_DEADLINE));
         tokio::select! {
             ended = &mut running => return ended,
-            () = self.obey() => {}
-            () = until_ending(ending) => {}
+            () = self.handle_commands() => {}
+            () = wait_for_shutdown(ending) => {}
         }
         // A paused network would block a graceful shutdown.
         self.peers.release();
@@ -126,13 +126,13 @@ impl Driver {
     }
 
     /// Executes commands for the running node until one stops it.
-    async fn obey(&mut self) {
+    async fn handle_commands(&mut self) {
         loop {
-            let Order { action, answer } = self.seat.next_order().await;
+            let DevNodeCommand { action, answer } = self.seat.next_command().await;
             let state = match self.next_state(action) {
                 Ok(state) => state,
                 Err(why) => {
-                    reply(answer, Err(why));
+                    send_reply(answer, Err(why));
                     continue;
                 }
             };
@@ -145,45 +145,45 @@ impl Driver {
             };
             tracing::info!(node = %self.config.node, "node {what} on request");
             let (peers, clients) = match state {
-                NodeState::Running => (Position::Open, Position::Open),
-                NodeState::CutOff => (Position::Cut, Position::Open),
-                NodeState::Paused => (Position::Held, Position::Held),
+                NodeState::Running => (LinkState::Open, LinkState::Open),
+                NodeState::CutOff => (LinkState::Cut, LinkState::Open),
+                NodeState::Paused => (LinkState::Held, LinkState::Held),
                 // Reply before stopping: the command may have come through this node.
-                NodeState::Stopped => return reply(answer, Ok(())),
+                NodeState::Stopped => return send_reply(answer, Ok(())),
             };
-            self.peers.turn(peers);
-            reply(answer, Ok(()));
-            if clients == Position::Held {
-                sleep(LAST_WORDS_TIME).await;
+            self.peers.set_link_state(peers);
+            send_reply(answer, Ok(()));
+            if clients == LinkState::Held {
+                sleep(PAUSE_GRACE).await;
             }
-            self.clients.turn(clients);
+            self.clients.set_link_state(clients);
         }
     }
 
     /// Restarts the node, first waiting for a start command if a command stopped it. If that start fails, the node stays
     /// stopped and the caller gets the error.
-    async fn start_again(&mut self) -> Result<Running, Failure> {
+    async fn restart_when_requested(&mut self) -> Result<RunningNode, Failure> {
         if !self.is_stopped() {
             return self.restart().await;
         }
         loop {
-            let Order { action, answer } = self.seat.next_order().await;
+            let DevNodeCommand { action, answer } = self.seat.next_command().await;
             let outcome = match self.next_state(action) {
                 Ok(NodeState::Running) => match self.restart().await {
                     Ok(node) => {
-                        reply(answer, Ok(()));
+                        send_reply(answer, Ok(()));
                         return Ok(node);
                     }
                     Err(error) => Err(error.to_string()),
                 },
                 outcome => outcome.map(drop),
             };
-            reply(answer, outcome);
+            send_reply(answer, outcome);
         }
     }
 
-    async fn restart(&self) -> Result<Running, Failure> {
-        released(&self.config.data).await;
+    async fn restart(&self) -> Result<RunningNode, Failure> {
+        wait_for_data_release(&self.config.data).await;
         let node = self.start().await?;
         self.seat.state.send_replace(NodeState::Running);
         Ok(node)
@@ -195,12 +195,12 @@ impl Driver {
 
     /// The node's state after `action`, or why it is not allowed.
     fn next_state(&self, action: Action) -> Result<NodeState, String> {
-        after(*self.seat.state.borrow(), action).map_err(|why| format!("{} is {why}", self.config.node))
+        transition(*self.seat.state.borrow(), action).map_err(|why| format!("{} is {why}", self.config.node))
     }
 }
 
 /// The state transition for `action`, or why it is not allowed. Actions are idempotent.
-fn after(state: NodeState, action: Action) -> Result<NodeState, &'static str> {
+fn transition(state: NodeState, action: Action) -> Result<NodeState, &'static str> {
     use NodeState::{CutOff, Paused, Running, Stopped};
     match (action, state) {
         (Action::Stop, _) => Ok(Stopped),
@@ -215,22 +215,22 @@ fn after(state: NodeState, action: Action) -> Result<NodeState, &'static str> {
     }
 }
 
-fn reply(answer: oneshot::Sender<Result<(), String>>, outcome: Result<(), String>) {
+fn send_reply(answer: oneshot::Sender<Result<(), String>>, outcome: Result<(), String>) {
     // The caller may have given up.
     drop(answer.send(outcome));
 }
 
 /// Waits for the cluster's shutdown.
-async fn until_ending(ending: &mut watch::Receiver<bool>) {
+async fn wait_for_shutdown(ending: &mut watch::Receiver<bool>) {
     // A dropped sender also means shutdown.
     drop(ending.wait_for(|ending| *ending).await);
 }
 
 /// Waits until a stopped node's tasks have released its data directory.
-async fn released(data: &Path) {
+async fn wait_for_data_release(data: &Path) {
     let released = async {
         while matches!(SledDisk::open(data), Err(DiskError::InUse(_))) {
-            sleep(RELEASE_PACE).await;
+            sleep(RELEASE_POLL_INTERVAL).await;
         }
     };
     if timeout(RELEASE_TIME, released).await.is_err() {
@@ -254,9 +254,9 @@ mod tests {
             (NodeState::Stopped, &[Stop, Start]),
         ] {
             for action in [Stop, Start, Pause, Resume, CutOff, Rejoin] {
-                let next = after(state, action);
+                let next = transition(state, action);
                 assert_eq!(next.is_ok(), ways.contains(&action), "{state:?}, {action:?}: {next:?}");
-                let again = next.map(|next| after(next, action));
+                let again = next.map(|next| transition(next, action));
                 assert_eq!(again.unwrap_or(next), next, "{state:?}, {action:?} twice");
             }
         }

@@ -6,49 +6,49 @@ use service_host::{Action, NodeState, Playground, PlaygroundNode};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Maximum queued commands per node.
-const ORDERS_MAX: usize = 16;
+const COMMANDS_MAX: usize = 16;
 
 /// Handles to all dev nodes.
-pub(super) struct Fleet {
+pub(super) struct DevClusterControl {
     /// In the order of their ids.
-    members: Vec<Member>,
+    members: Vec<DevNodeHandle>,
 }
 
-struct Member {
+struct DevNodeHandle {
     id: NodeId,
     http: String,
     state: watch::Receiver<NodeState>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<DevNodeCommand>,
 }
 
 /// The driver's end of a node's channels.
-pub(super) struct Seat {
+pub(super) struct DriverChannels {
     pub(super) state: watch::Sender<NodeState>,
-    orders: mpsc::Receiver<Order>,
+    orders: mpsc::Receiver<DevNodeCommand>,
 }
 
 /// An action for a node, with its reply channel.
-pub(super) struct Order {
+pub(super) struct DevNodeCommand {
     pub(super) action: Action,
     pub(super) answer: oneshot::Sender<Result<(), String>>,
 }
 
-impl Fleet {
+impl DevClusterControl {
     /// Creates handles for these ids and HTTP addresses, and the drivers' ends.
-    pub(super) fn new(nodes: impl IntoIterator<Item = (NodeId, String)>) -> (Self, Vec<Seat>) {
+    pub(super) fn new(nodes: impl IntoIterator<Item = (NodeId, String)>) -> (Self, Vec<DriverChannels>) {
         let join = |(id, http)| {
             let (state, told) = watch::channel(NodeState::Running);
-            let (order, orders) = mpsc::channel(ORDERS_MAX);
-            (Member { id, http, state: told, orders: order }, Seat { state, orders })
+            let (order, orders) = mpsc::channel(COMMANDS_MAX);
+            (DevNodeHandle { id, http, state: told, orders: order }, DriverChannels { state, orders })
         };
         let (members, seats) = nodes.into_iter().map(join).unzip();
         (Self { members }, seats)
     }
 }
 
-impl Seat {
+impl DriverChannels {
     /// Waits for the next command.
-    pub(super) async fn next_order(&mut self) -> Order {
+    pub(super) async fn next_command(&mut self) -> DevNodeCommand {
         match self.orders.recv().await {
             Some(order) => order,
             // All senders are gone.
@@ -57,9 +57,9 @@ impl Seat {
     }
 }
 
-impl Playground for Fleet {
+impl Playground for DevClusterControl {
     fn nodes(&self) -> Vec<PlaygroundNode> {
-        let tell = |member: &Member| PlaygroundNode {
+        let tell = |member: &DevNodeHandle| PlaygroundNode {
             id: member.id,
             http: member.http.clone(),
             state: *member.state.borrow(),
@@ -73,7 +73,7 @@ impl Playground for Fleet {
             let member = member.ok_or_else(|| format!("this cluster has no {node}"))?;
             let (answer, answered) = oneshot::channel();
             let ends = || "the cluster is shutting down".to_owned();
-            member.orders.send(Order { action, answer }).await.map_err(|_| ends())?;
+            member.orders.send(DevNodeCommand { action, answer }).await.map_err(|_| ends())?;
             answered.await.map_err(|_| ends())?
         })
     }

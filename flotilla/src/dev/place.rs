@@ -6,10 +6,10 @@ use service_cli::Failure;
 use std::path::{Path, PathBuf};
 
 /// Records the layout at the first start.
-const BIRTH_FILE: &str = "dev.toml";
+const LAYOUT_FILE: &str = "dev.toml";
 
 /// The file's name while it is being written.
-const BIRTH_DRAFT: &str = "dev.draft";
+const LAYOUT_DRAFT: &str = "dev.draft";
 
 /// An entry that every node's data directory has.
 const NODE_DATA: &str = "cells";
@@ -38,15 +38,15 @@ impl Drop for DevDirectory {
 
 /// The arguments that must be the same when a directory is reused.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Birth {
+struct DevClusterLayout {
     nodes: u16,
     groups: u32,
     port: u16,
 }
 
 /// Whether `path` is a dev cluster's directory, with a subfolder per node.
-pub(crate) fn is_of_dev(path: &Path) -> bool {
-    path.join(BIRTH_FILE).is_file()
+pub(crate) fn is_dev_directory(path: &Path) -> bool {
+    path.join(LAYOUT_FILE).is_file()
 }
 
 impl DevDirectory {
@@ -65,8 +65,8 @@ impl DevDirectory {
                 Ok(Self { path: temporary.path().to_owned(), temporary: Some(temporary) })
             }
             Some(path) => {
-                let birth = Birth { nodes: args.nodes, groups: args.groups, port: args.port };
-                remember(path, &birth)?;
+                let birth = DevClusterLayout { nodes: args.nodes, groups: args.groups, port: args.port };
+                record_or_check_layout(path, &birth)?;
                 Ok(Self { path: path.clone(), temporary: None })
             }
         }
@@ -78,14 +78,14 @@ impl DevDirectory {
     }
 }
 
-fn remember(path: &Path, birth: &Birth) -> Result<(), Failure> {
+fn record_or_check_layout(path: &Path, birth: &DevClusterLayout) -> Result<(), Failure> {
     let refuse = |what: &str, why: String| Failure::on_path(what, path, why);
     std::fs::create_dir_all(path).map_err(|error| refuse("make", error.to_string()))?;
-    let file = path.join(BIRTH_FILE);
+    let file = path.join(LAYOUT_FILE);
     match std::fs::read_to_string(&file) {
         Ok(text) => {
-            let first: Birth = toml::from_str(&text).map_err(|error| {
-                refuse("use", format!("its {BIRTH_FILE} is damaged: {}", error.message()))
+            let first: DevClusterLayout = toml::from_str(&text).map_err(|error| {
+                refuse("use", format!("its {LAYOUT_FILE} is damaged: {}", error.message()))
             })?;
             if first == *birth {
                 return Ok(());
@@ -99,15 +99,18 @@ fn remember(path: &Path, birth: &Birth) -> Result<(), Failure> {
             )))
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            refuse_strangers(path, strangers(path).map_err(|error| refuse("read", error.to_string()))?)?;
+            reject_foreign_files(
+                path,
+                list_foreign_files(path).map_err(|error| refuse("read", error.to_string()))?,
+            )?;
             let text = toml::to_string(birth).expect("three numbers are plain data that TOML can hold");
-            write_whole(&file, &text).map_err(|error| refuse("write into", error.to_string()))
+            write_atomically(&file, &text).map_err(|error| refuse("write into", error.to_string()))
         }
         Err(error) => Err(refuse("read", error.to_string())),
     }
 }
 
-fn refuse_strangers(path: &Path, strangers: Vec<String>) -> Result<(), Failure> {
+fn reject_foreign_files(path: &Path, strangers: Vec<String>) -> Result<(), Failure> {
     let Some(first) = strangers.first() else { return Ok(()) };
     let whose = match strangers.iter().any(|name| name == NODE_DATA) {
         true => "it is the data directory of a node of flotilla server".to_owned(),
@@ -118,17 +121,17 @@ fn refuse_strangers(path: &Path, strangers: Vec<String>) -> Result<(), Failure> 
 }
 
 /// The sorted entries of a directory, except leftovers of an interrupted first start.
-fn strangers(path: &Path) -> std::io::Result<Vec<String>> {
+fn list_foreign_files(path: &Path) -> std::io::Result<Vec<String>> {
     let names = std::fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let mut names = names.collect::<std::io::Result<Vec<String>>>()?;
-    names.retain(|name| name != BIRTH_DRAFT);
+    names.retain(|name| name != LAYOUT_DRAFT);
     names.sort();
     Ok(names)
 }
 
 /// Writes beside `file` and renames, so that a crash leaves no half of it.
-fn write_whole(file: &Path, text: &str) -> std::io::Result<()> {
-    let draft = file.with_file_name(BIRTH_DRAFT);
+fn write_atomically(file: &Path, text: &str) -> std::io::Result<()> {
+    let draft = file.with_file_name(LAYOUT_DRAFT);
     std::fs::write(&draft, text)?;
     std::fs::rename(draft, file)
 }
@@ -143,7 +146,7 @@ mod tests {
 
     /// A temporary directory is removed on drop, with its contents.
     #[test]
-    fn temporary_place_goes() {
+    fn a_temporary_directory_is_removed() {
         let place = DevDirectory::prepare(&args(None, 3)).expect("a place");
         let path = place.path().to_owned();
         std::fs::write(path.join("data"), "x").expect("written");
@@ -153,7 +156,7 @@ mod tests {
 
     /// A kept directory accepts the same layout and rejects another, naming the original.
     #[test]
-    fn kept_place_remembers() {
+    fn a_kept_directory_records_its_layout() {
         let outer = tempfile::tempdir().expect("a directory");
         let path = outer.path().join("kept");
         drop(DevDirectory::prepare(&args(Some(path.clone()), 3)).expect("made"));
@@ -170,7 +173,7 @@ mod tests {
             Err(Failure::Usage(why)) => why,
             other => panic!("expected a refusal, got {other:?}"),
         };
-        let left = |path: &Path| strangers(path).expect("a directory");
+        let left = |path: &Path| list_foreign_files(path).expect("a directory");
         let outer = tempfile::tempdir().expect("a directory");
         std::fs::write(outer.path().join("letters.txt"), "x").expect("written");
         let why = refused(outer.path());
@@ -182,7 +185,7 @@ mod tests {
         assert!(why.contains("the data directory of a node of flotilla server"), "{why}");
         let cut_short = outer.path().join("cut-short");
         std::fs::create_dir(&cut_short).expect("made");
-        std::fs::write(cut_short.join(BIRTH_DRAFT), "nodes = ").expect("written");
+        std::fs::write(cut_short.join(LAYOUT_DRAFT), "nodes = ").expect("written");
         DevDirectory::prepare(&args(Some(cut_short), 3)).expect("nothing is lost there");
     }
 }

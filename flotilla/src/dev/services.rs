@@ -1,6 +1,6 @@
 //! Which services a dev cluster runs, and on which ports.
 
-use crate::config::Services;
+use crate::config::ServicesConfig;
 use crate::services::all;
 use clap::builder::PossibleValuesParser;
 use std::collections::BTreeSet;
@@ -12,15 +12,15 @@ pub(super) const PEER_PORTS_ABOVE: u16 = 100;
 const PORT_BLOCK: usize = 10;
 
 /// Accepts the name of a service, and lists all names in its error.
-pub(super) fn names() -> PossibleValuesParser {
+pub(super) fn service_name_parser() -> PossibleValuesParser {
     PossibleValuesParser::new(all().iter().map(|service| service.name()))
 }
 
-/// The services of the node that serves HTTP on `http_port`: those in `only` and what they require, or all if `only` is
+/// The services of the node that serves HTTP on `http_port_mistake`: those in `only` and what they require, or all if `only` is
 /// empty. A service has the same port whichever others run.
-pub(crate) fn settings(http_port: u16, only: &[String]) -> Services {
+pub(crate) fn service_settings(http_port: u16, only: &[String]) -> ServicesConfig {
     let selected = with_required(only);
-    let mut services = Services::default();
+    let mut services = ServicesConfig::default();
     let mut offsets =
         (0..u16::MAX).step_by(PORT_BLOCK).filter(|offset| ![0, PEER_PORTS_ABOVE].contains(offset));
     // In the order of the list, so that a service that is added at its end moves no other.
@@ -59,7 +59,7 @@ mod tests {
     fn ports_are_apart() {
         let mut ports: BTreeSet<u16> = (7101..=7109).chain(7201..=7209).collect();
         for node in 1..=9 {
-            let services = settings(7100 + node, &[]);
+            let services = service_settings(7100 + node, &[]);
             assert!(services.0.values().all(|settings| settings.is_enabled));
             for (name, address) in services.addresses() {
                 let (_, port) = proto::split_address(address).unwrap();
@@ -71,7 +71,7 @@ mod tests {
     /// `--only` runs the named services and what they require, each on its usual port.
     #[test]
     fn only_selects_services_and_keeps_their_ports() {
-        let services = settings(7101, &["redis".to_owned(), "schedule".to_owned()]);
+        let services = service_settings(7101, &["redis".to_owned(), "schedule".to_owned()]);
         let enabled = services.0.iter().filter(|(_, settings)| settings.is_enabled);
         let enabled: Vec<&String> = enabled.map(|(name, _)| name).collect();
         assert_eq!(enabled, ["bus", "mapreduce", "redis", "schedule", "work"]);
@@ -81,7 +81,7 @@ mod tests {
     /// A service requires only services that exist.
     #[test]
     fn required_services_exist() {
-        let known = Services::default().0;
+        let known = ServicesConfig::default().0;
         for service in all() {
             assert!(service.requires().iter().all(|name| known.contains_key(*name)), "{}", service.name());
         }

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 /// What a switch lets through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Position {
+pub(super) enum LinkState {
     /// All traffic passes.
     Open,
     /// Traffic is delayed.
@@ -30,18 +30,18 @@ pub(super) enum Position {
 #[derive(Clone)]
 pub(super) struct SwitchedNetwork {
     network: Arc<dyn Network>,
-    switch: Arc<Switch>,
+    switch: Arc<NetworkSwitch>,
 }
 
-struct Switch {
-    position: watch::Sender<Position>,
+struct NetworkSwitch {
+    position: watch::Sender<LinkState>,
     /// Connections made since the last cut. Locked while the switch changes, so that none is missed.
-    connections: Mutex<Vec<Weak<Connection>>>,
+    connections: Mutex<Vec<Weak<SwitchedConnectionState>>>,
 }
 
 /// State shared by the switch and a stream.
 #[derive(Default)]
-struct Connection {
+struct SwitchedConnectionState {
     is_broken: AtomicBool,
     reader: AtomicWaker,
     writer: AtomicWaker,
@@ -50,56 +50,57 @@ struct Connection {
 impl SwitchedNetwork {
     /// `network` with an open switch.
     pub(super) fn new(network: Arc<dyn Network>) -> Self {
-        let switch = Switch { position: watch::Sender::new(Position::Open), connections: Mutex::default() };
+        let switch =
+            NetworkSwitch { position: watch::Sender::new(LinkState::Open), connections: Mutex::default() };
         Self { network, switch: Arc::new(switch) }
     }
 
     /// Sets the switch for existing and new connections.
-    pub(super) fn turn(&self, position: Position) {
+    pub(super) fn set_link_state(&self, position: LinkState) {
         let mut connections = self.switch.connections.lock().unwrap_or_else(PoisonError::into_inner);
         self.switch.position.send_replace(position);
         for connection in connections.iter().filter_map(Weak::upgrade) {
-            connection.is_broken.fetch_or(position == Position::Cut, Ordering::AcqRel);
+            connection.is_broken.fetch_or(position == LinkState::Cut, Ordering::AcqRel);
             connection.reader.wake();
             connection.writer.wake();
         }
-        if position == Position::Cut {
+        if position == LinkState::Cut {
             connections.clear();
         }
     }
 
     /// Opens the switch if it is held.
     pub(super) fn release(&self) {
-        let is_held = *self.switch.position.borrow() == Position::Held;
+        let is_held = *self.switch.position.borrow() == LinkState::Held;
         if is_held {
-            self.turn(Position::Open);
+            self.set_link_state(LinkState::Open);
         }
     }
 }
 
-impl Switch {
+impl NetworkSwitch {
     /// Waits until the switch is not held, and returns its position.
-    async fn released(&self) -> Position {
+    async fn wait_until_not_held(&self) -> LinkState {
         let mut position = self.position.subscribe();
-        let released = position.wait_for(|position| *position != Position::Held).await;
+        let released = position.wait_for(|position| *position != LinkState::Held).await;
         // Cannot fail: the sender lives in `self`.
-        released.map_or(Position::Cut, |position| *position)
+        released.map_or(LinkState::Cut, |position| *position)
     }
 
     /// Puts a new connection behind the switch.
-    fn connect(self: &Arc<Self>, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+    fn wrap_stream(self: &Arc<Self>, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
-        if *self.position.borrow() == Position::Cut {
-            return Err(cut_off());
+        if *self.position.borrow() == LinkState::Cut {
+            return Err(cut_off_error());
         }
         connections.retain(|connection| connection.strong_count() > 0);
-        let connection = Arc::new(Connection::default());
+        let connection = Arc::new(SwitchedConnectionState::default());
         connections.push(Arc::downgrade(&connection));
         Ok(Box::new(SwitchedStream { stream, connection, switch: Arc::clone(self) }))
     }
 }
 
-fn cut_off() -> io::Error {
+fn cut_off_error() -> io::Error {
     io::Error::new(io::ErrorKind::NetworkUnreachable, "this node is cut off")
 }
 
@@ -116,9 +117,11 @@ impl Network for SwitchedNetwork {
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            match self.switch.released().await {
-                Position::Cut => Err(cut_off()),
-                Position::Open | Position::Held => self.switch.connect(self.network.connect(address).await?),
+            match self.switch.wait_until_not_held().await {
+                LinkState::Cut => Err(cut_off_error()),
+                LinkState::Open | LinkState::Held => {
+                    self.switch.wrap_stream(self.network.connect(address).await?)
+                }
             }
         })
     }
@@ -133,17 +136,17 @@ impl Network for SwitchedNetwork {
 
 struct SwitchedListener {
     listener: Box<dyn Listener>,
-    switch: Arc<Switch>,
+    switch: Arc<NetworkSwitch>,
 }
 
 impl Listener for SwitchedListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>> {
         Box::pin(async move {
             loop {
-                let _open_or_cut = self.switch.released().await;
+                let _open_or_cut = self.switch.wait_until_not_held().await;
                 let (stream, peer) = self.listener.accept().await?;
                 // While cut, the peer only sees the connection close.
-                if let Ok(stream) = self.switch.connect(stream) {
+                if let Ok(stream) = self.switch.wrap_stream(stream) {
                     return Ok((stream, peer));
                 }
             }
@@ -157,21 +160,21 @@ impl Listener for SwitchedListener {
 
 struct SwitchedStream {
     stream: Box<dyn Stream>,
-    connection: Arc<Connection>,
-    switch: Arc<Switch>,
+    connection: Arc<SwitchedConnectionState>,
+    switch: Arc<NetworkSwitch>,
 }
 
 impl SwitchedStream {
     /// Ready while bytes may pass; an error once the connection is broken. `waker` is woken when the switch changes.
-    fn poll_passage(&self, waker: &AtomicWaker, task: &Waker) -> Poll<io::Result<()>> {
+    fn poll_link_open(&self, waker: &AtomicWaker, task: &Waker) -> Poll<io::Result<()>> {
         // Register before checking, so that no change is missed.
         waker.register(task);
         if self.connection.is_broken.load(Ordering::Acquire) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         match *self.switch.position.borrow() {
-            Position::Held => Poll::Pending,
-            Position::Open | Position::Cut => Poll::Ready(Ok(())),
+            LinkState::Held => Poll::Pending,
+            LinkState::Open | LinkState::Cut => Poll::Ready(Ok(())),
         }
     }
 }
@@ -182,7 +185,7 @@ impl AsyncRead for SwitchedStream {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.poll_passage(&self.connection.reader, context.waker()))?;
+        ready!(self.poll_link_open(&self.connection.reader, context.waker()))?;
         Pin::new(&mut self.stream).poll_read(context, into)
     }
 }
@@ -193,7 +196,7 @@ impl AsyncWrite for SwitchedStream {
         context: &mut Context<'_>,
         from: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_passage(&self.connection.writer, context.waker()))?;
+        ready!(self.poll_link_open(&self.connection.writer, context.waker()))?;
         Pin::new(&mut self.stream).poll_write(context, from)
     }
 
@@ -202,7 +205,7 @@ impl AsyncWrite for SwitchedStream {
         context: &mut Context<'_>,
         from: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_passage(&self.connection.writer, context.waker()))?;
+        ready!(self.poll_link_open(&self.connection.writer, context.waker()))?;
         Pin::new(&mut self.stream).poll_write_vectored(context, from)
     }
 
@@ -232,14 +235,14 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     /// A host `near` behind a switch, and a host without one.
-    struct Pair {
+    struct HostPair {
         near: SwitchedNetwork,
         far: Arc<dyn Network>,
         near_listener: Box<dyn Listener>,
         far_listener: Box<dyn Listener>,
     }
 
-    impl Pair {
+    impl HostPair {
         async fn new() -> Self {
             let network = SimulatedNetwork::new();
             let (near, far) = (SwitchedNetwork::new(network.host("near")), network.host("far"));
@@ -255,7 +258,7 @@ mod tests {
         }
     }
 
-    async fn crosses(from: &mut Box<dyn Stream>, to: &mut Box<dyn Stream>) {
+    async fn assert_delivers(from: &mut Box<dyn Stream>, to: &mut Box<dyn Stream>) {
         from.write_all(b"word").await.unwrap();
         let mut heard = [0; 4];
         to.read_exact(&mut heard).await.unwrap();
@@ -265,9 +268,9 @@ mod tests {
     /// Bytes sent while the switch is held arrive when it opens, in both directions; new connections wait too.
     #[tokio::test(start_paused = true)]
     async fn held_bytes_arrive_later() {
-        let mut pair = Pair::new().await;
+        let mut pair = HostPair::new().await;
         for (mut near, mut far) in pair.connect().await {
-            crosses(&mut near, &mut far).await;
+            assert_delivers(&mut near, &mut far).await;
             let (mut heard_near, mut heard_far) = ([0; 2], [0; 2]);
             // The reader waits already when the switch turns.
             let reading = async {
@@ -276,12 +279,12 @@ mod tests {
                 assert!(timeout(LONG, near.write_all(b"up")).await.is_err(), "written while held");
             };
             let turning = async {
-                pair.near.turn(Position::Held);
+                pair.near.set_link_state(LinkState::Held);
                 far.write_all(b"in").await.unwrap();
             };
             tokio::join!(reading, turning);
             assert!(timeout(LONG, pair.near.connect("far:1")).await.is_err(), "connected while held");
-            let opening = async { pair.near.turn(Position::Open) };
+            let opening = async { pair.near.set_link_state(LinkState::Open) };
             let going_on = async {
                 near.read_exact(&mut heard_near).await.unwrap();
                 near.write_all(b"up").await.unwrap();
@@ -296,10 +299,10 @@ mod tests {
     /// A cut breaks every connection, even with a blocked reader, and prevents new ones until the switch opens.
     #[tokio::test(start_paused = true)]
     async fn a_cut_breaks_connections() {
-        let mut pair = Pair::new().await;
+        let mut pair = HostPair::new().await;
         let [(mut begun, mut its_peer), (mut accepted, _other)] = pair.connect().await;
         let waiting = begun.read_u8();
-        let cutting = async { pair.near.turn(Position::Cut) };
+        let cutting = async { pair.near.set_link_state(LinkState::Cut) };
         let (waited, ()) = tokio::join!(waiting, cutting);
         assert_eq!(waited.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         assert_eq!(accepted.write_all(b"x").await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
@@ -313,13 +316,13 @@ mod tests {
             _ = refused => {}
             _ = pair.near_listener.accept() => panic!("accepted while cut off"),
         }
-        pair.near.turn(Position::Open);
+        pair.near.set_link_state(LinkState::Open);
         assert!(begun.read_u8().await.is_err(), "a broken connection stays broken");
         drop(begun);
         assert!(its_peer.read_u8().await.is_err(), "the peer hears of it");
         for (mut near, mut far) in pair.connect().await {
-            crosses(&mut near, &mut far).await;
-            crosses(&mut far, &mut near).await;
+            assert_delivers(&mut near, &mut far).await;
+            assert_delivers(&mut far, &mut near).await;
         }
     }
 }

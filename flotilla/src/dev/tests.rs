@@ -1,7 +1,7 @@
 //! Tests that inject faults into the nodes of a `flotilla dev` cluster.
 
 use super::*;
-use crate::status::survey::HttpReader;
+use crate::status::survey::HttpNodeReader;
 use cluster_health::NodeReader;
 use kvserver::service::{GroupStatus, NodeStatus, Role};
 use service_host::{Action, NodeState};
@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// Timeout for conditions that normally take seconds, generous for busy machines.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The poll interval.
-const PACE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The open-file limit per node.
 const FILES: usize = 3_000;
@@ -23,28 +23,28 @@ static TRIALS: AtomicU32 = AtomicU32::new(0);
 
 /// Polls until `look` returns a value.
 async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         if let Ok(Some(found)) = timeout_at(until, look()).await {
             return found;
         }
-        assert!(Instant::now() < until, "waited {PATIENCE:?} in vain until {what}");
-        sleep(PACE).await;
+        assert!(Instant::now() < until, "waited {TIMEOUT:?} in vain until {what}");
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// A three-node cluster with one data group, and a client for it.
-struct Trial {
+struct TestDevCluster {
     args: DevArgs,
     http: reqwest::Client,
     playground: Arc<dyn Playground>,
-    end: watch::Sender<bool>,
+    shutdown: watch::Sender<bool>,
     running: JoinSet<Result<(), Failure>>,
     // Dropped last: the nodes write there.
     _place: DevDirectory,
 }
 
-impl Trial {
+impl TestDevCluster {
     async fn start() -> Self {
         // Below the ephemeral port range. Each cluster starts its search at another port.
         let serial = std::process::id().wrapping_add(TRIALS.fetch_add(17, Ordering::Relaxed));
@@ -55,19 +55,21 @@ impl Trial {
         let args = candidates.find(|args| args.check_ports().is_ok()).expect("there are free ports");
         let place = DevDirectory::prepare(&args).expect("a temporary directory can be made");
         let log = Arc::new(LogTail::new(1));
-        let (playground, drivers) = crew(&args, place.path(), 3 * FILES, &log).expect("a good configuration");
-        let nodes = start(drivers, "").await.expect("the cluster starts");
+        let (playground, drivers) =
+            create_drivers(&args, place.path(), 3 * FILES, &log).expect("a good configuration");
+        let nodes = start_cluster(drivers, "").await.expect("the cluster starts");
         let (end, ending) = watch::channel(false);
         let running = nodes.into_iter().map(|(driver, node)| driver.drive(node, ending.clone())).collect();
         let http =
             client::Credentials::default().http().pool_max_idle_per_host(0).timeout(Duration::from_secs(5));
         let http = http.build().expect("a client without certificates can be built");
-        Self { args, http, playground, end, running, _place: place }
+        Self { args, http, playground, shutdown: end, running, _place: place }
     }
 
     /// The group of data as node `node` sees it.
     async fn group(&self, node: u16) -> Option<GroupStatus> {
-        let status: NodeStatus = HttpReader(self.http.clone()).status(&self.args.http(node)).await.ok()?;
+        let status: NodeStatus =
+            HttpNodeReader(self.http.clone()).status(&self.args.http_address(node)).await.ok()?;
         status.groups.into_iter().find(|group| group.id == 1)
     }
 
@@ -95,7 +97,7 @@ impl Trial {
 
     /// Writes `key` through `node`, with retries.
     async fn put(&self, node: u16, key: &str) {
-        let url = format!("http://{}/v1/kv/{key}", self.args.http(node));
+        let url = format!("http://{}/v1/kv/{key}", self.args.http_address(node));
         eventually("the write is acknowledged", async || {
             let answer = self.http.put(&url).body(key.to_owned()).send().await.ok()?;
             answer.status().is_success().then_some(())
@@ -104,8 +106,8 @@ impl Trial {
     }
 
     /// Reads `key` through `node`, with retries.
-    async fn reads(&self, node: u16, key: &str) {
-        let url = format!("http://{}/v1/kv/{key}", self.args.http(node));
+    async fn assert_readable(&self, node: u16, key: &str) {
+        let url = format!("http://{}/v1/kv/{key}", self.args.http_address(node));
         eventually("the key is read", async || {
             let answer = self.http.get(&url).send().await.ok()?;
             (answer.text().await.ok()? == key).then_some(())
@@ -113,8 +115,8 @@ impl Trial {
         .await;
     }
 
-    async fn end(mut self) {
-        self.end.send_replace(true);
+    async fn shutdown(mut self) {
+        self.shutdown.send_replace(true);
         while let Some(ended) = self.running.join_next().await {
             ended.expect("no driver panics").expect("every node ends in good order");
         }
@@ -125,7 +127,7 @@ impl Trial {
 /// follows.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_is_cut_off_and_rejoins() {
-    let trial = Trial::start().await;
+    let trial = TestDevCluster::start().await;
     let old = trial.leader(&[1, 2, 3]).await;
     trial.put(old, "before").await;
     trial.act(old, Action::CutOff).await.expect("a node that runs can be cut off");
@@ -143,23 +145,23 @@ async fn a_leader_is_cut_off_and_rejoins() {
         (follows && leader.role == Role::Leader).then_some(())
     })
     .await;
-    trial.reads(old, "meanwhile").await;
+    trial.assert_readable(old, "meanwhile").await;
     assert_eq!(trial.states(), [NodeState::Running; 3]);
-    trial.end().await;
+    trial.shutdown().await;
 }
 
 /// A stopped node restarts on its data and ports; a paused one answers only after resuming. The cluster shuts down cleanly
 /// in any state.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_stop_and_pause() {
-    let trial = Trial::start().await;
+    let trial = TestDevCluster::start().await;
     trial.put(1, "before").await;
     for _ in 0..2 {
         trial.act(1, Action::Stop).await.expect("a node that runs can be stopped");
         trial.put(2, "meanwhile").await;
         assert_eq!(trial.states()[0], NodeState::Stopped);
         trial.act(1, Action::Start).await.expect("it starts again");
-        trial.reads(1, "before").await;
+        trial.assert_readable(1, "before").await;
     }
     let leader = trial.leader(&[1, 2, 3]).await;
     trial.act(leader, Action::Pause).await.expect("a node that runs can be paused");
@@ -167,11 +169,11 @@ async fn nodes_stop_and_pause() {
     trial.leader(&others).await;
     eventually("it is silent", async || trial.group(leader).await.is_none().then_some(())).await;
     trial.act(leader, Action::Resume).await.expect("it resumes");
-    trial.reads(leader, "meanwhile").await;
+    trial.assert_readable(leader, "meanwhile").await;
     trial.act(1, Action::Stop).await.expect("it is stopped");
     trial.act(2, Action::Pause).await.expect("it is paused");
     trial.act(3, Action::CutOff).await.expect("it is cut off");
     let distinct: BTreeSet<String> = trial.states().iter().map(|state| format!("{state:?}")).collect();
     assert_eq!(distinct.len(), 3);
-    trial.end().await;
+    trial.shutdown().await;
 }

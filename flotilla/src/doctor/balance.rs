@@ -1,6 +1,6 @@
 //! Compares the nodes with each other: which one is much slower than the rest, and which has no work.
 
-use super::finding::Finding;
+use super::finding::DoctorFinding;
 use crate::status::summary::{IDLE, IDLE_ADVICE};
 use cluster_health::Metrics;
 use kvserver::service::{GroupJson, MapJson};
@@ -14,16 +14,16 @@ const EXCESS_MS_MIN: f64 = 20.0;
 
 /// A node's `flotilla_node_latency_seconds`, in milliseconds.
 #[derive(Clone, Copy)]
-struct Latency {
+struct NodeLatency {
     /// `None` while the node writes too little to tell.
     disk_ms: Option<f64>,
     cpu_ms: f64,
     network_ms: f64,
 }
 
-impl Latency {
+impl NodeLatency {
     /// `None` for a node that has just started or runs an earlier build.
-    fn of(metrics: &Metrics) -> Option<Self> {
+    fn from_metrics(metrics: &Metrics) -> Option<Self> {
         let ms = |resource| {
             let mut samples = metrics.samples("flotilla_node_latency_seconds");
             samples.find(|sample| sample.label("resource") == resource).map(|sample| sample.value * 1e3)
@@ -46,7 +46,7 @@ impl Latency {
     }
 }
 
-impl fmt::Display for Latency {
+impl fmt::Display for NodeLatency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.1} ms (", self.total_ms())?;
         if let Some(disk_ms) = self.disk_ms {
@@ -57,29 +57,35 @@ impl fmt::Display for Latency {
 }
 
 /// The findings on latency and idle nodes, from each node's metrics.
-pub(super) fn examine<'a>(
+pub(super) fn check_balance<'a>(
     metrics: impl Iterator<Item = (u64, &'a Metrics)>,
     map: Option<&MapJson>,
-) -> Vec<Finding> {
-    let latencies: BTreeMap<u64, Latency> =
-        metrics.filter_map(|(node, metrics)| Some((node, Latency::of(metrics)?))).collect();
-    let mut findings: Vec<Finding> =
-        latencies.keys().filter_map(|node| slow_node(*node, &latencies, map)).collect();
+) -> Vec<DoctorFinding> {
+    let latencies: BTreeMap<u64, NodeLatency> =
+        metrics.filter_map(|(node, metrics)| Some((node, NodeLatency::from_metrics(metrics)?))).collect();
+    let mut findings: Vec<DoctorFinding> =
+        latencies.keys().filter_map(|node| check_slow_node(*node, &latencies, map)).collect();
     if findings.is_empty() && latencies.len() > 1 {
         let totals = || latencies.values().map(|latency| latency.total_ms());
         let (least, most) = (totals().fold(f64::MAX, f64::min), totals().fold(0.0, f64::max));
-        findings.push(Finding::ok("latency", format!("no node stands out: {least:.1} to {most:.1} ms")));
+        findings
+            .push(DoctorFinding::ok("latency", format!("no node stands out: {least:.1} to {most:.1} ms")));
     }
     let idle = map.map(MapJson::idle_nodes).unwrap_or_default().into_iter();
-    findings.extend(idle.map(|node| Finding::warning("placement", format!("n{node} {IDLE}"), IDLE_ADVICE)));
+    findings
+        .extend(idle.map(|node| DoctorFinding::warning("placement", format!("n{node} {IDLE}"), IDLE_ADVICE)));
     findings
 }
 
 /// A warning if `node` is far above at least half of the other nodes.
-fn slow_node(node: u64, latencies: &BTreeMap<u64, Latency>, map: Option<&MapJson>) -> Option<Finding> {
+fn check_slow_node(
+    node: u64,
+    latencies: &BTreeMap<u64, NodeLatency>,
+    map: Option<&MapJson>,
+) -> Option<DoctorFinding> {
     let own = *latencies.get(&node)?;
     let faster = latencies.iter().filter(|(_, other)| own.is_far_above(**other));
-    let mut faster: Vec<(u64, Latency)> = faster.map(|(node, latency)| (*node, *latency)).collect();
+    let mut faster: Vec<(u64, NodeLatency)> = faster.map(|(node, latency)| (*node, *latency)).collect();
     faster.sort_by(|(_, one), (_, other)| one.total_ms().total_cmp(&other.total_ms()));
     let (reference, usual) = faster.get(latencies.len().checked_sub(2)? / 2)?;
     let groups = map.into_iter().flat_map(|map| map.groups.iter().chain(&map.controller));
@@ -95,16 +101,16 @@ fn slow_node(node: u64, latencies: &BTreeMap<u64, Latency>, map: Option<&MapJson
         "{}check n{node}'s disk, CPU limit or link, whichever is highest",
         transfer.unwrap_or_default()
     );
-    Some(Finding::warning("latency", saw, advice))
+    Some(DoctorFinding::warning("latency", saw, advice))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::finding::Level;
+    use super::super::finding::FindingSeverity;
     use super::*;
 
     /// The warnings for three nodes with these milliseconds of disk, CPU and network; n1 leads, and `spare` is n4's state.
-    fn warnings(nodes: [[f64; 3]; 3], spare: &str) -> Vec<Finding> {
+    fn warnings(nodes: [[f64; 3]; 3], spare: &str) -> Vec<DoctorFinding> {
         let page = |ms: [f64; 3]| {
             let line = |(resource, ms): (&str, f64)| {
                 format!("flotilla_node_latency_seconds{{resource=\"{resource}\"}} {}\n", ms / 1e3)
@@ -117,8 +123,8 @@ mod tests {
             "groups": [{"id": 1, "state": "serving", "weight": 1, "replicas": [1, 2, 3], "voters": [1, 2, 3],
                 "learners": [], "leader": 1}]});
         let (pages, map) = (nodes.map(page), serde_json::from_value(map).expect("a map"));
-        let mut findings = examine((1..).zip(&pages), Some(&map));
-        findings.retain(|finding| finding.level != Level::Ok);
+        let mut findings = check_balance((1..).zip(&pages), Some(&map));
+        findings.retain(|finding| finding.level != FindingSeverity::Ok);
         findings
     }
 

@@ -1,6 +1,6 @@
 //! Checks for certificates that are about to expire.
 
-use super::finding::Finding;
+use super::finding::DoctorFinding;
 use service_cli::terminal::human_time;
 
 /// Seconds before expiry at which to warn, and to report as bad; the same as the alerts in `deploy/`.
@@ -14,35 +14,43 @@ const VERY_SOON_PART: f64 = 0.1;
 const ADVICE: &str = "make new ones, as by flotilla cert, and put them in the place of the old: they hold within seconds, without a restart";
 
 /// The finding for `whom`'s first certificate to expire, with `left` seconds of its `lifetime` (infinite if unknown).
-pub(super) fn judge(whom: &str, left: f64, lifetime: f64) -> Finding {
+pub(super) fn check_expiry(whom: &str, left: f64, lifetime: f64) -> DoctorFinding {
     let time = human_time((left.abs() * 1e3) as u64);
     let saw = match left > 0.0 {
         true => format!("{whom} shows a certificate that is good for {time}"),
         false => format!("{whom} shows a certificate that ended {time} ago"),
     };
     match left {
-        _ if left < VERY_SOON.min(lifetime * VERY_SOON_PART) => Finding::bad("certificates", saw, ADVICE),
-        _ if left < SOON.min(lifetime * SOON_PART) => Finding::warning("certificates", saw, ADVICE),
-        _ => Finding::ok("certificates", saw),
+        _ if left < VERY_SOON.min(lifetime * VERY_SOON_PART) => {
+            DoctorFinding::bad("certificates", saw, ADVICE)
+        }
+        _ if left < SOON.min(lifetime * SOON_PART) => DoctorFinding::warning("certificates", saw, ADVICE),
+        _ => DoctorFinding::ok("certificates", saw),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::finding::Level;
+    use super::super::finding::FindingSeverity;
     use super::*;
 
     /// Severity rises towards expiry, by days and by the fraction of the lifetime left.
     #[test]
-    fn ends_are_judged() {
-        let of = |days: f64, lifetime: f64| judge("n1", days * 86_400.0, lifetime * 86_400.0);
+    fn severity_rises_towards_expiry() {
+        let of = |days: f64, lifetime: f64| check_expiry("n1", days * 86_400.0, lifetime * 86_400.0);
         let judged = |days: f64| of(days, f64::INFINITY);
         let levels = [90.0, 13.0, 2.0, -2.0].map(|days| judged(days).level);
-        assert_eq!(levels, [Level::Ok, Level::Warning, Level::Bad, Level::Bad]);
+        assert_eq!(
+            levels,
+            [FindingSeverity::Ok, FindingSeverity::Warning, FindingSeverity::Bad, FindingSeverity::Bad]
+        );
         let levels = [0.9, 0.2, 0.05, -0.1].map(|days| of(days, 1.0).level);
-        assert_eq!(levels, [Level::Ok, Level::Warning, Level::Bad, Level::Bad]);
+        assert_eq!(
+            levels,
+            [FindingSeverity::Ok, FindingSeverity::Warning, FindingSeverity::Bad, FindingSeverity::Bad]
+        );
         let levels = [15.0, 13.0, 2.0].map(|days| of(days, 90.0).level);
-        assert_eq!(levels, [Level::Ok, Level::Warning, Level::Bad]);
+        assert_eq!(levels, [FindingSeverity::Ok, FindingSeverity::Warning, FindingSeverity::Bad]);
         assert_eq!(judged(90.0).saw, "n1 shows a certificate that is good for 90d0h");
         assert_eq!(judged(-2.0).saw, "n1 shows a certificate that ended 2d0h ago");
     }

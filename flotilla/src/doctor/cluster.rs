@@ -1,9 +1,9 @@
 //! Evaluates a running cluster from its nodes' reports. Does no I/O.
 
-use super::finding::Finding;
+use super::finding::DoctorFinding;
 use super::{balance, certificates};
-use crate::status::summary::lagging;
-use crate::status::survey::{Report, Survey};
+use crate::status::summary::describe_lagging_replicas;
+use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::{ClusterHealth, Metrics, ResourceShortage};
 use kvserver::service::{ClusterLimits, MapJson, NodeStatus};
 use service_cli::Remedy;
@@ -20,41 +20,42 @@ const FILES_SHARE_MAX: f64 = 0.9;
 
 /// A node's clock offset from this machine's, with its error bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ahead {
+pub(crate) struct MeasuredClockOffset {
     pub(crate) ms: i64,
     pub(crate) within_ms: i64,
 }
 
 /// A node's data beyond its status.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Answers {
+pub(crate) struct NodeDiagnostics {
     /// `None` if the node reports no time.
-    pub(crate) clock: Option<Ahead>,
+    pub(crate) clock: Option<MeasuredClockOffset>,
     pub(crate) metrics: Metrics,
     pub(crate) limits: Option<ClusterLimits>,
 }
 
 /// All findings for a cluster; `answers` is keyed by node.
-pub(crate) fn examine(
-    survey: &Survey,
+pub(crate) fn evaluate_cluster(
+    survey: &ClusterStatusReports,
     map: Option<&MapJson>,
-    answers: &BTreeMap<u64, Answers>,
-) -> Vec<Finding> {
-    let mut findings = reach(&survey.reports, map);
+    answers: &BTreeMap<u64, NodeDiagnostics>,
+) -> Vec<DoctorFinding> {
+    let mut findings = check_reachability(&survey.reports, map);
     let statuses: Vec<NodeStatus> = survey.statuses().cloned().collect();
-    findings.push(serving(&survey.health()));
-    findings.extend(balance::examine(answers.iter().map(|(node, answers)| (*node, &answers.metrics)), map));
-    findings.push(clocks(answers, survey.reports.len()));
-    findings.extend(statuses.iter().map(room));
-    findings.extend(answers.iter().filter_map(|(node, answers)| syncs(*node, &answers.metrics)));
-    findings.extend(answers.iter().filter_map(|(node, answers)| files(*node, &answers.metrics)));
-    findings.extend(answers.iter().filter_map(|(node, answers)| certificate(*node, &answers.metrics)));
-    findings.extend(settings(&statuses, answers));
+    findings.push(check_groups(&survey.health()));
+    findings
+        .extend(balance::check_balance(answers.iter().map(|(node, answers)| (*node, &answers.metrics)), map));
+    findings.push(check_clocks(answers, survey.reports.len()));
+    findings.extend(statuses.iter().map(check_capacity));
+    findings.extend(answers.iter().filter_map(|(node, answers)| check_sync_latency(*node, &answers.metrics)));
+    findings.extend(answers.iter().filter_map(|(node, answers)| check_open_files(*node, &answers.metrics)));
+    findings.extend(answers.iter().filter_map(|(node, answers)| check_certificate(*node, &answers.metrics)));
+    findings.extend(check_settings_match(&statuses, answers));
     findings
 }
 
 /// Checks that nodes are reachable from here and, according to the map, from each other.
-fn reach(reports: &[Report], map: Option<&MapJson>) -> Vec<Finding> {
+fn check_reachability(reports: &[NodeStatusReport], map: Option<&MapJson>) -> Vec<DoctorFinding> {
     let mut silent: BTreeMap<Option<Remedy>, Vec<String>> = BTreeMap::new();
     for report in reports.iter().filter(|report| report.status.is_none()) {
         let name =
@@ -64,13 +65,13 @@ fn reach(reports: &[Report], map: Option<&MapJson>) -> Vec<Finding> {
         silent.entry(remedy).or_default().push(format!("{name}: {why}"));
     }
     if !silent.is_empty() {
-        return silent.into_iter().map(|(remedy, silent)| unanswered(remedy, &silent)).collect();
+        return silent.into_iter().map(|(remedy, silent)| unreachable_finding(remedy, &silent)).collect();
     }
-    vec![hearing(reports, map)]
+    vec![check_peer_connectivity(reports, map)]
 }
 
 /// The finding for nodes that fail to respond for the same reason.
-fn unanswered(remedy: Option<Remedy>, silent: &[String]) -> Finding {
+fn unreachable_finding(remedy: Option<Remedy>, silent: &[String]) -> DoctorFinding {
     let check = match remedy {
         None => "ports",
         Some(Remedy::Token) => "access",
@@ -80,11 +81,11 @@ fn unanswered(remedy: Option<Remedy>, silent: &[String]) -> Finding {
         "start it with the directory that it had; where it runs, check for a firewall",
         Remedy::advice,
     );
-    Finding::bad(check, format!("no answer from {}", silent.join("; ")), advice)
+    DoctorFinding::bad(check, format!("no answer from {}", silent.join("; ")), advice)
 }
 
 /// Checks that nodes which respond here also reach each other.
-fn hearing(reports: &[Report], map: Option<&MapJson>) -> Finding {
+fn check_peer_connectivity(reports: &[NodeStatusReport], map: Option<&MapJson>) -> DoctorFinding {
     let answers = |id| reports.iter().any(|report| report.id == Some(id));
     let cut_off = map.into_iter().flat_map(|map| &map.nodes);
     let cut_off = cut_off.filter(|node| node.state == "dead" && answers(node.id));
@@ -93,36 +94,38 @@ fn hearing(reports: &[Report], map: Option<&MapJson>) -> Finding {
         let saw = format!("other nodes do not hear {}, which answers here", cut_off.join(", "));
         let advice = "let the nodes reach each other's peer_listen, both ways; see whether its address is the one it has, and what \
                       its log and theirs say of certificates";
-        return Finding::bad("ports", saw, advice);
+        return DoctorFinding::bad("ports", saw, advice);
     }
-    Finding::ok("ports", format!("{} nodes answer", reports.len()))
+    DoctorFinding::ok("ports", format!("{} nodes answer", reports.len()))
 }
 
 /// Checks that every group serves reads and writes and has all its replicas.
-fn serving(ClusterHealth { groups, .. }: &ClusterHealth) -> Finding {
+fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth) -> DoctorFinding {
     let failing: Vec<String> =
         groups.iter().filter(|it| !it.serves()).map(|it| format!("g{}", it.id)).collect();
     if !failing.is_empty() {
         let advice = "start the nodes that are down: a group needs a majority of its replicas; wipe no directory meanwhile";
-        return Finding::bad("groups", format!("not served: {}", failing.join(", ")), advice);
+        return DoctorFinding::bad("groups", format!("not served: {}", failing.join(", ")), advice);
     }
-    let behind: Vec<String> =
-        groups.iter().filter_map(|it| Some(format!("g{}: {}", it.id, lagging(it)?))).collect();
+    let behind: Vec<String> = groups
+        .iter()
+        .filter_map(|it| Some(format!("g{}: {}", it.id, describe_lagging_replicas(it)?)))
+        .collect();
     if !behind.is_empty() {
         let advice =
             "a replica that catches up needs no help; one that is away leaves its group without a spare";
-        return Finding::warning("groups", format!("behind: {}", behind.join("; ")), advice);
+        return DoctorFinding::warning("groups", format!("behind: {}", behind.join("; ")), advice);
     }
-    Finding::ok("groups", "all are served, and no replica is behind")
+    DoctorFinding::ok("groups", "all are served, and no replica is behind")
 }
 
 /// How far each clock is ahead of those of a majority of `node_count` nodes, in milliseconds, for the clocks that are not among them.
 /// `None` if no majority agrees. This machine's clock is only the common reference, and cancels out.
-fn outliers(clocks: &[(u64, Ahead)], node_count: usize) -> Option<Vec<(u64, i64)>> {
-    let agrees = |one: &Ahead, other: &Ahead| {
+fn clock_outliers(clocks: &[(u64, MeasuredClockOffset)], node_count: usize) -> Option<Vec<(u64, i64)>> {
+    let agrees = |one: &MeasuredClockOffset, other: &MeasuredClockOffset| {
         (one.ms - other.ms).abs() - one.within_ms - other.within_ms <= CLOCK_SKEW_MS_MAX.cast_signed()
     };
-    let mut sorted: Vec<Ahead> = clocks.iter().map(|(_, clock)| *clock).collect();
+    let mut sorted: Vec<MeasuredClockOffset> = clocks.iter().map(|(_, clock)| *clock).collect();
     sorted.sort_by_key(|clock| clock.ms);
     let majorities = sorted.windows(node_count / 2 + 1);
     let closest = majorities.min_by_key(|clocks| clocks[clocks.len() - 1].ms - clocks[0].ms)?;
@@ -134,36 +137,37 @@ fn outliers(clocks: &[(u64, Ahead)], node_count: usize) -> Option<Vec<(u64, i64)
 
 /// Names the nodes whose clocks differ from the majority's. Without an agreeing majority, uses the nodes' own measurements,
 /// or else reports the clocks furthest apart.
-fn clocks(answers: &BTreeMap<u64, Answers>, node_count: usize) -> Finding {
+fn check_clocks(answers: &BTreeMap<u64, NodeDiagnostics>, node_count: usize) -> DoctorFinding {
     let advice = "have chrony or systemd-timesyncd set the clocks; data is safe, and so are schedules while most clocks are right";
     let clocks = answers.iter().filter_map(|(node, answers)| Some((*node, answers.clock?)));
-    let clocks: Vec<(u64, Ahead)> = clocks.collect();
-    let skews = outliers(&clocks, node_count).unwrap_or_else(|| {
-        let own_skew_ms =
-            |answers: &Answers| Some((answers.metrics.sum("flotilla_clock_skew_seconds")? * 1e3) as i64);
+    let clocks: Vec<(u64, MeasuredClockOffset)> = clocks.collect();
+    let skews = clock_outliers(&clocks, node_count).unwrap_or_else(|| {
+        let own_skew_ms = |answers: &NodeDiagnostics| {
+            Some((answers.metrics.sum("flotilla_clock_skew_seconds")? * 1e3) as i64)
+        };
         answers.iter().filter_map(|(node, answers)| Some((*node, own_skew_ms(answers)?))).collect()
     });
     let describe = |(node, skew_ms)| Some(format!("n{node}'s clock is {}", ClockSkew::describe(skew_ms)?));
     let skewed: Vec<String> = skews.into_iter().filter_map(describe).collect();
     if !skewed.is_empty() {
-        return Finding::warning("clocks", skewed.join("; "), advice);
+        return DoctorFinding::warning("clocks", skewed.join("; "), advice);
     }
     let slowest = clocks.iter().min_by_key(|(_, clock)| clock.ms);
     let fastest = clocks.iter().max_by_key(|(_, clock)| clock.ms);
     let Some(((slow, behind), (fast, ahead))) = slowest.zip(fastest) else {
-        return Finding::ok("clocks", "no node tells the time");
+        return DoctorFinding::ok("clocks", "no node tells the time");
     };
     let (apart, within) = (ahead.ms - behind.ms, ahead.within_ms + behind.within_ms);
     if apart - within > CLOCK_SKEW_MS_MAX.cast_signed() {
         let saw =
             format!("n{fast} is {apart} ms ahead of n{slow}, and no majority shows which of them is wrong");
-        return Finding::warning("clocks", saw, advice);
+        return DoctorFinding::warning("clocks", saw, advice);
     }
-    Finding::ok("clocks", format!("{} nodes within {} ms of each other", clocks.len(), apart + within))
+    DoctorFinding::ok("clocks", format!("{} nodes within {} ms of each other", clocks.len(), apart + within))
 }
 
 /// Checks a node's reported free memory and disk space.
-fn room(status: &NodeStatus) -> Finding {
+fn check_capacity(status: &NodeStatus) -> DoctorFinding {
     let node = status.id;
     let mut saw = format!("n{node} takes {} of memory", human_bytes(status.memory_rss_bytes));
     if let Some(room) = status.disk_room {
@@ -173,77 +177,80 @@ fn room(status: &NodeStatus) -> Finding {
     match ResourceShortage::from_status(status) {
         Some(ResourceShortage::RefusesData(reasons)) => {
             let advice = "delete keys, or give the node more: it resumes accepting writes automatically";
-            Finding::bad("room", format!("n{node} takes no new data: {}", reasons.join("; ")), advice)
+            DoctorFinding::bad("room", format!("n{node} takes no new data: {}", reasons.join("; ")), advice)
         }
         Some(ResourceShortage::DiskLow(_)) => {
-            Finding::warning("room", saw, "make room on the disk before new data is refused")
+            DoctorFinding::warning("room", saw, "make room on the disk before new data is refused")
         }
-        None => Finding::ok("room", saw),
+        None => DoctorFinding::ok("room", saw),
     }
 }
 
 /// Checks the log's sync latency since the node started.
-fn syncs(node: u64, metrics: &Metrics) -> Option<Finding> {
+fn check_sync_latency(node: u64, metrics: &Metrics) -> Option<DoctorFinding> {
     let times = metrics.histogram("flotilla_log_sync_seconds", |_| true);
     let (usual, slowest) = (times.quantile(0.5)?, times.quantile(0.99)?);
     let saw = format!("n{node}'s syncs take {usual:.1?}, 1 of 100 more than {slowest:.1?}");
     Some(match slowest > SYNC_TIME_MAX {
         true => {
             let advice = "every write waits for a majority of disks: check what else writes to this disk, or replace it";
-            Finding::warning("disk", saw, advice)
+            DoctorFinding::warning("disk", saw, advice)
         }
-        false => Finding::ok("disk", saw),
+        false => DoctorFinding::ok("disk", saw),
     })
 }
 
-fn files(node: u64, metrics: &Metrics) -> Option<Finding> {
+fn check_open_files(node: u64, metrics: &Metrics) -> Option<DoctorFinding> {
     let (open, max) = (metrics.sum("process_open_fds")?, metrics.sum("process_max_fds")?);
     let saw = format!("n{node} has {open} of {max} files and sockets open");
     Some(match open > max * FILES_SHARE_MAX {
-        true => Finding::warning(
+        true => DoctorFinding::warning(
             "files",
             saw,
             "raise its hard limit (LimitNOFILE=, ulimit -Hn), and start it again",
         ),
-        false => Finding::ok("files", saw),
+        false => DoctorFinding::ok("files", saw),
     })
 }
 
 /// Checks certificate expiry by the node's own clock; `None` if it has no certificate.
-fn certificate(node: u64, metrics: &Metrics) -> Option<Finding> {
+fn check_certificate(node: u64, metrics: &Metrics) -> Option<DoctorFinding> {
     let expires = metrics.sum("flotilla_certificate_expires_timestamp_seconds")?;
     let left = expires - metrics.sum("flotilla_clock_seconds")?;
     // Older builds do not report this.
     let not_before = metrics.sum("flotilla_certificate_not_before_timestamp_seconds");
     let lifetime = expires - not_before.unwrap_or(f64::NEG_INFINITY);
-    left.is_finite().then(|| certificates::judge(&format!("n{node}"), left, lifetime))
+    left.is_finite().then(|| certificates::check_expiry(&format!("n{node}"), left, lifetime))
 }
 
 /// Checks the settings that must be equal on all nodes.
-fn settings(statuses: &[NodeStatus], answers: &BTreeMap<u64, Answers>) -> Vec<Finding> {
+fn check_settings_match(
+    statuses: &[NodeStatus],
+    answers: &BTreeMap<u64, NodeDiagnostics>,
+) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
-    let releases = by_value(statuses.iter().map(|status| (status.id, status.version.clone())));
+    let releases = group_nodes_by_value(statuses.iter().map(|status| (status.id, status.version.clone())));
     if releases.len() > 1 {
-        let saw = format!("releases differ: {}", told(&releases));
-        findings.push(Finding::warning("settings", saw, "finish the upgrade"));
+        let saw = format!("releases differ: {}", format_values(&releases));
+        findings.push(DoctorFinding::warning("settings", saw, "finish the upgrade"));
     }
     let limits = answers.iter().filter_map(|(node, answers)| {
         let ClusterLimits { key_bytes_max, value_bytes_max, batch_bytes_max } = answers.limits?;
         Some((*node, format!("{key_bytes_max}/{value_bytes_max}/{batch_bytes_max}")))
     });
-    let limits = by_value(limits);
+    let limits = group_nodes_by_value(limits);
     if limits.len() > 1 {
-        let saw = format!("limits of keys/values/batches differ: {}", told(&limits));
+        let saw = format!("limits of keys/values/batches differ: {}", format_values(&limits));
         let advice = "give all nodes the same limits: otherwise one node rejects what another accepts";
-        findings.push(Finding::bad("settings", saw, advice));
+        findings.push(DoctorFinding::bad("settings", saw, advice));
     }
     if findings.is_empty() {
-        findings.push(Finding::ok("settings", "release and limits are the same on all nodes"));
+        findings.push(DoctorFinding::ok("settings", "release and limits are the same on all nodes"));
     }
     findings
 }
 
-fn by_value(values: impl Iterator<Item = (u64, String)>) -> BTreeMap<String, Vec<u64>> {
+fn group_nodes_by_value(values: impl Iterator<Item = (u64, String)>) -> BTreeMap<String, Vec<u64>> {
     let mut nodes: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for (node, value) in values {
         nodes.entry(value).or_default().push(node);
@@ -251,7 +258,7 @@ fn by_value(values: impl Iterator<Item = (u64, String)>) -> BTreeMap<String, Vec
     nodes
 }
 
-fn told(values: &BTreeMap<String, Vec<u64>>) -> String {
+fn format_values(values: &BTreeMap<String, Vec<u64>>) -> String {
     let of = |(value, nodes): (&String, &Vec<u64>)| {
         let nodes: Vec<String> = nodes.iter().map(|node| format!("n{node}")).collect();
         format!("{value} on {}", nodes.join(", "))
@@ -261,14 +268,14 @@ fn told(values: &BTreeMap<String, Vec<u64>>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::finding::Level;
+    use super::super::finding::FindingSeverity;
     use super::*;
     use kvserver::service::DiskSpaceStatus;
     use service_cli::cause::Cause;
 
-    fn answers(ms: i64, page: &str) -> Answers {
-        let clock = Some(Ahead { ms, within_ms: 5 });
-        Answers { clock, metrics: Metrics::parse(page), limits: Some(ClusterLimits::default()) }
+    fn answers(ms: i64, page: &str) -> NodeDiagnostics {
+        let clock = Some(MeasuredClockOffset { ms, within_ms: 5 });
+        NodeDiagnostics { clock, metrics: Metrics::parse(page), limits: Some(ClusterLimits::default()) }
     }
 
     /// Clocks are compared with each other, not with this machine's; differences within the error bound are ignored.
@@ -276,11 +283,11 @@ mod tests {
     fn clocks_are_compared() {
         let level = |ahead: [i64; 2]| {
             let answers = [1, 2].into_iter().zip(ahead.map(|ms| answers(ms, ""))).collect();
-            clocks(&answers, 2).level
+            check_clocks(&answers, 2).level
         };
-        assert_eq!(level([90_000, 90_900]), Level::Ok);
-        assert_eq!(level([0, 1_005]), Level::Ok);
-        assert_eq!(level([-700, 700]), Level::Warning);
+        assert_eq!(level([90_000, 90_900]), FindingSeverity::Ok);
+        assert_eq!(level([0, 1_005]), FindingSeverity::Ok);
+        assert_eq!(level([-700, 700]), FindingSeverity::Warning);
     }
 
     /// The nodes whose clocks differ from the majority's are named and no others, however wrong this machine's clock is.
@@ -288,7 +295,7 @@ mod tests {
     fn the_minority_clock_is_named() {
         let saw = |ahead: &[i64]| {
             let answers = (1..).zip(ahead.iter().map(|ms| answers(*ms, ""))).collect();
-            clocks(&answers, ahead.len()).saw
+            check_clocks(&answers, ahead.len()).saw
         };
         assert_eq!(saw(&[0, 0, 60_000]), "n3's clock is 60.0 s ahead of most nodes'");
         assert_eq!(saw(&[60_000, 0, 60_000]), "n2's clock is 60.0 s behind most nodes'");
@@ -303,15 +310,21 @@ mod tests {
         let disk_room = Some(DiskSpaceStatus { room_bytes: 9, needed_bytes: 5, total_bytes: 99, low: true });
         let low = NodeStatus { id: 1, disk_room, ..NodeStatus::default() };
         let full = NodeStatus { refuses_data: vec!["disk is full".into()], ..low.clone() };
-        assert_eq!((room(&low).level, room(&full).level), (Level::Warning, Level::Bad));
+        assert_eq!(
+            (check_capacity(&low).level, check_capacity(&full).level),
+            (FindingSeverity::Warning, FindingSeverity::Bad)
+        );
         let page = "process_open_fds 95\nprocess_max_fds 100\nflotilla_log_sync_seconds_bucket{le=\"0.5\"} 9\n\
                     flotilla_log_sync_seconds_bucket{le=\"+Inf\"} 9\n";
         let metrics = Metrics::parse(page);
-        for finding in [syncs(1, &metrics), files(1, &metrics)] {
+        for finding in [check_sync_latency(1, &metrics), check_open_files(1, &metrics)] {
             let finding = finding.expect("the page tells");
-            assert!(finding.level == Level::Warning && finding.advice.is_some(), "{finding:?}");
+            assert!(finding.level == FindingSeverity::Warning && finding.advice.is_some(), "{finding:?}");
         }
-        assert_eq!((syncs(1, &Metrics::default()), files(1, &Metrics::default())), (None, None));
+        assert_eq!(
+            (check_sync_latency(1, &Metrics::default()), check_open_files(1, &Metrics::default())),
+            (None, None)
+        );
     }
 
     /// Certificates are judged by the node's own clock, and only where there are any.
@@ -321,33 +334,34 @@ mod tests {
             let page = format!(
                 "flotilla_clock_seconds 1000000.5\nflotilla_certificate_expires_timestamp_seconds {expires}\n"
             );
-            certificate(1, &Metrics::parse(&page)).map(|finding| finding.level)
+            check_certificate(1, &Metrics::parse(&page)).map(|finding| finding.level)
         };
         assert_eq!(
             (level("9000000"), level("1600000"), level("+Inf")),
-            (Some(Level::Ok), Some(Level::Warning), None)
+            (Some(FindingSeverity::Ok), Some(FindingSeverity::Warning), None)
         );
         let of_a_day = "1080000\nflotilla_certificate_not_before_timestamp_seconds 993600";
-        assert_eq!(level(of_a_day), Some(Level::Ok));
+        assert_eq!(level(of_a_day), Some(FindingSeverity::Ok));
     }
 
     /// Advice for an unresponsive node depends on whether it is down or rejects this command.
     #[test]
     fn silence_has_its_reason() {
-        let report = |id, remedy| Report {
+        let report = |id, remedy| NodeStatusReport {
             id: Some(id),
             address: format!("h{id}:1"),
             status: None,
             error: Some(Cause { why: "it does not".to_owned(), remedy }),
         };
         let remedies = [None, Some(Remedy::Token), Some(Remedy::Certificate), Some(Remedy::Authority), None];
-        let reports: Vec<Report> = (1..).zip(remedies).map(|(id, remedy)| report(id, remedy)).collect();
-        let found = reach(&reports, None);
+        let reports: Vec<NodeStatusReport> =
+            (1..).zip(remedies).map(|(id, remedy)| report(id, remedy)).collect();
+        let found = check_reachability(&reports, None);
         let told: Vec<(&str, &str)> = found
             .iter()
             .map(|finding| (finding.check, finding.advice.as_deref().unwrap_or_default()))
             .collect();
-        assert!(found.iter().all(|finding| finding.level == Level::Bad));
+        assert!(found.iter().all(|finding| finding.level == FindingSeverity::Bad));
         assert!(told[0].0 == "ports" && told[0].1.contains("firewall"), "{told:?}");
         assert!(found[0].saw.contains("n1 at h1:1") && found[0].saw.contains("n5 at h5:1"), "{found:?}");
         let others = [Remedy::Authority, Remedy::Certificate, Remedy::Token].map(Remedy::advice);
@@ -363,10 +377,11 @@ mod tests {
         let status = |id, version: &str| NodeStatus { id, version: version.into(), ..NodeStatus::default() };
         let statuses = [status(1, "0.1.0"), status(2, "0.2.0"), status(3, "0.1.0")];
         let larger = ClusterLimits { value_bytes_max: 7, ..ClusterLimits::default() };
-        let answers = [(1, answers(0, "")), (2, Answers { limits: Some(larger), ..answers(0, "") })].into();
-        let found = settings(&statuses, &answers);
+        let answers =
+            [(1, answers(0, "")), (2, NodeDiagnostics { limits: Some(larger), ..answers(0, "") })].into();
+        let found = check_settings_match(&statuses, &answers);
         assert_eq!(found[0].saw, "releases differ: 0.1.0 on n1, n3; 0.2.0 on n2");
         assert_eq!(found[1].saw, "limits of keys/values/batches differ: 0/0/0 on n1; 0/7/0 on n2");
-        assert_eq!(settings(&statuses[..1], &BTreeMap::new())[0].level, Level::Ok);
+        assert_eq!(check_settings_match(&statuses[..1], &BTreeMap::new())[0].level, FindingSeverity::Ok);
     }
 }

@@ -6,7 +6,7 @@ use service_cli::terminal::columns;
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Level {
+pub(crate) enum FindingSeverity {
     /// No problem.
     Ok,
     /// Works now, but may cause trouble.
@@ -17,8 +17,8 @@ pub(crate) enum Level {
 
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Finding {
-    pub(crate) level: Level,
+pub(crate) struct DoctorFinding {
+    pub(crate) level: FindingSeverity,
     /// The check's name: `clocks`, `disk` and so on.
     pub(crate) check: &'static str,
     /// The observation, naming the node if it concerns one.
@@ -28,28 +28,28 @@ pub(crate) struct Finding {
     pub(crate) advice: Option<String>,
 }
 
-impl Finding {
+impl DoctorFinding {
     pub(crate) fn ok(check: &'static str, saw: impl Into<String>) -> Self {
-        Self { level: Level::Ok, check, saw: saw.into(), advice: None }
+        Self { level: FindingSeverity::Ok, check, saw: saw.into(), advice: None }
     }
 
     pub(crate) fn warning(check: &'static str, saw: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { level: Level::Warning, check, saw: saw.into(), advice: Some(advice.into()) }
+        Self { level: FindingSeverity::Warning, check, saw: saw.into(), advice: Some(advice.into()) }
     }
 
     pub(crate) fn bad(check: &'static str, saw: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { level: Level::Bad, check, saw: saw.into(), advice: Some(advice.into()) }
+        Self { level: FindingSeverity::Bad, check, saw: saw.into(), advice: Some(advice.into()) }
     }
 }
 
 /// One line per finding, followed by its advice.
-pub(crate) fn to_text(findings: &[Finding]) -> String {
+pub(crate) fn to_text(findings: &[DoctorFinding]) -> String {
     let mut rows = Vec::new();
-    for Finding { level, check, saw, advice } in findings {
+    for DoctorFinding { level, check, saw, advice } in findings {
         let level = match level {
-            Level::Ok => "ok",
-            Level::Warning => "warning",
-            Level::Bad => "BAD",
+            FindingSeverity::Ok => "ok",
+            FindingSeverity::Warning => "warning",
+            FindingSeverity::Bad => "BAD",
         };
         rows.push(vec![level.to_owned(), (*check).to_owned(), saw.clone()]);
         rows.extend(advice.iter().map(|advice| vec![String::new(), String::new(), format!("-> {advice}")]));
@@ -58,7 +58,7 @@ pub(crate) fn to_text(findings: &[Finding]) -> String {
 }
 
 /// One JSON object per line.
-pub(crate) fn to_json(findings: &[Finding]) -> String {
+pub(crate) fn to_json(findings: &[DoctorFinding]) -> String {
     let line = |finding| serde_json::to_string(finding).expect("plain data with text keys is JSON") + "\n";
     findings.iter().map(line).collect()
 }

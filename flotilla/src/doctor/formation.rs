@@ -1,11 +1,11 @@
 //! Why a cluster does not form: by what its nodes report at `/readyz`, which needs no token, or by probing the peers of a
 //! configuration from this machine.
 
-use super::finding::{Finding, Level};
+use super::finding::{DoctorFinding, FindingSeverity};
 use crate::config::Config;
 use crate::ownership::NEW_ID_ADVICE;
 use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerCheck, PeerCheckContext};
-use crate::secured::Secured;
+use crate::secured::TlsNetwork;
 use proto::{NodeId, split_address};
 use raftstore::{SledDisk, TcpNetwork};
 use std::io::ErrorKind;
@@ -21,15 +21,15 @@ const START_ALL: &str = "a new cluster forms once all its members run at the sam
 /// The results of probing the local node's peers.
 #[derive(Default)]
 pub(super) struct PeerFindings {
-    pub(super) findings: Vec<Finding>,
+    pub(super) findings: Vec<DoctorFinding>,
     /// Whether the node runs and answers at its peer address.
     pub(super) is_running: bool,
-    pub(super) own_address: OwnAddress,
+    pub(super) own_address: OwnAddressValidity,
 }
 
 /// Whether other checks can rely on the address that `members` has for this node.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum OwnAddress {
+pub(super) enum OwnAddressValidity {
     #[default]
     Plausible,
     /// A bad finding says so, and other checks leave out what follows from it.
@@ -37,7 +37,7 @@ pub(super) enum OwnAddress {
 }
 
 /// The findings among the reasons for which nodes are not ready, given by their HTTP addresses.
-pub(super) fn of_cluster(unready: &[(String, String)]) -> Vec<Finding> {
+pub(super) fn unready_node_findings(unready: &[(String, String)]) -> Vec<DoctorFinding> {
     let finding = |(address, why): &(String, String)| {
         let advice = match (why.contains(LIKELY_MISTAKE), why.starts_with(NOT_FORMED)) {
             (true, _) => {
@@ -46,13 +46,13 @@ pub(super) fn of_cluster(unready: &[(String, String)]) -> Vec<Finding> {
             (false, true) => START_ALL,
             (false, false) => return None,
         };
-        Some(Finding::bad(CHECK, format!("{address}: {why}"), advice))
+        Some(DoctorFinding::bad(CHECK, format!("{address}: {why}"), advice))
     };
     unready.iter().filter_map(finding).collect()
 }
 
 /// Probes the addresses in `members` or `join` as the node of `config` would; nothing for a node that is alone.
-pub(super) async fn of_machine(config: &Config) -> PeerFindings {
+pub(super) async fn probe_peers(config: &Config) -> PeerFindings {
     let is_alone = config.members.0.len() <= 1 && config.join.is_empty();
     // The check of the certificates reports files that cannot be used.
     let (false, Ok(tls)) = (is_alone, Tls::new(config.tls.mode, config.tls.settings())) else {
@@ -62,11 +62,11 @@ pub(super) async fn of_machine(config: &Config) -> PeerFindings {
     let own_peer = config.own_address().peer;
     let is_certified = !uses_tls || tls.unnamed(split_address(&own_peer).map(|(host, _)| host)).is_empty();
     let network =
-        Secured { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: ListenerAudience::Nodes };
+        TlsNetwork { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: ListenerAudience::Nodes };
     let check = PeerCheck { config: config.into(), network: Arc::new(network) };
     let is_listening =
         TcpListener::bind(&config.peer_listen).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
-    let observations = check.observe(None).await;
+    let observations = check.probe_peers(None).await;
     let diagnosis = check.diagnose(&observations, PeerCheckContext { is_running: is_listening, uses_tls });
     let own =
         observations.iter().find(|own| own.expected == Some(node) && own.answer == Ok(node) && is_listening);
@@ -75,14 +75,14 @@ pub(super) async fn of_machine(config: &Config) -> PeerFindings {
         Some(own) => own.members.is_none(),
         None => !is_listening && SledDisk::was_used(&config.data),
     };
-    let level = if may_have_formed { Finding::warning } else { Finding::bad };
+    let level = if may_have_formed { DoctorFinding::warning } else { DoctorFinding::bad };
     // An answer at a foreign address shows that it is forwarded, unless this is another member's machine: then the id is used twice.
-    let foreign =
-        foreign_address(config, is_certified).filter(|foreign| own.is_none() || foreign.level == Level::Bad);
+    let foreign = check_address_is_local(config, is_certified)
+        .filter(|foreign| own.is_none() || foreign.level == FindingSeverity::Bad);
     let port = |address: &str| split_address(address).map(|(_, port)| port);
     let has_other_port = is_listening && own.is_none() && port(&own_peer) != port(&config.peer_listen);
     let is_suspect = foreign.is_some() || has_other_port;
-    let mut findings: Vec<Finding> = foreign.into_iter().collect();
+    let mut findings: Vec<DoctorFinding> = foreign.into_iter().collect();
     for mistake in &diagnosis.mistakes {
         findings.push(level(
             CHECK,
@@ -90,25 +90,25 @@ pub(super) async fn of_machine(config: &Config) -> PeerFindings {
             "correct the configuration as described",
         ));
     }
-    let is_wrong = is_suspect && findings.iter().any(|finding| finding.level == Level::Bad);
-    let own_address = if is_wrong { OwnAddress::Wrong } else { OwnAddress::Plausible };
+    let is_wrong = is_suspect && findings.iter().any(|finding| finding.level == FindingSeverity::Bad);
+    let own_address = if is_wrong { OwnAddressValidity::Wrong } else { OwnAddressValidity::Plausible };
     let absent = diagnosis.absent.join(", ");
     if is_listening && !may_have_formed && !absent.is_empty() {
-        findings.push(Finding::bad(CHECK, format!("{NOT_FORMED}; waiting for {absent}"), START_ALL));
+        findings.push(DoctorFinding::bad(CHECK, format!("{NOT_FORMED}; waiting for {absent}"), START_ALL));
     } else if findings.is_empty() {
         let saw = if absent.is_empty() {
             "all other nodes answer".to_owned()
         } else {
             format!("not running: {absent}")
         };
-        findings.push(Finding::ok(CHECK, saw));
+        findings.push(DoctorFinding::ok(CHECK, saw));
     }
     PeerFindings { findings, is_running: own.is_some() && !is_wrong, own_address }
 }
 
 /// A finding if `members` has this node at a host that this machine is not. `is_certified` is false if the node's certificate
 /// lacks that host, so that forwarding it to this machine would not help.
-fn foreign_address(config: &Config, is_certified: bool) -> Option<Finding> {
+fn check_address_is_local(config: &Config, is_certified: bool) -> Option<DoctorFinding> {
     let is_local =
         |address: &str| split_address(address).is_some_and(|(host, _)| TcpListener::bind((host, 0)).is_ok());
     let node = NodeId(config.node);
@@ -123,14 +123,18 @@ fn foreign_address(config: &Config, is_certified: bool) -> Option<Finding> {
                 "members has {other} on this machine: set node = {}, or two nodes have the same id ({NEW_ID_ADVICE})",
                 other.0
             );
-            Finding::bad(CHECK, saw, advice)
+            DoctorFinding::bad(CHECK, saw, advice)
         }
-        None if !is_certified => {
-            Finding::bad(CHECK, saw, "correct members; the node's certificate does not name that host either")
-        }
-        None => {
-            Finding::warning(CHECK, saw, "correct members, unless that address is forwarded to this machine")
-        }
+        None if !is_certified => DoctorFinding::bad(
+            CHECK,
+            saw,
+            "correct members; the node's certificate does not name that host either",
+        ),
+        None => DoctorFinding::warning(
+            CHECK,
+            saw,
+            "correct members, unless that address is forwarded to this machine",
+        ),
     })
 }
 
@@ -143,9 +147,12 @@ mod tests {
     fn the_own_address_must_be_local() {
         let members = "1=192.0.2.1:1/192.0.2.1:2,2=127.0.0.1:1/127.0.0.1:2".parse().expect("members");
         let config = Config { members, ..Config::default() };
-        let found = foreign_address(&config, true).expect("n1 is elsewhere");
-        assert!(found.level == Level::Bad && found.advice.is_some_and(|advice| advice.contains("node = 2")));
-        assert_eq!(foreign_address(&Config { node: 2, ..config }, true), None);
+        let found = check_address_is_local(&config, true).expect("n1 is elsewhere");
+        assert!(
+            found.level == FindingSeverity::Bad
+                && found.advice.is_some_and(|advice| advice.contains("node = 2"))
+        );
+        assert_eq!(check_address_is_local(&Config { node: 2, ..config }, true), None);
     }
 
     /// An address of no member's machine may be forwarded to this one, unless the certificate lacks it, too.
@@ -153,7 +160,8 @@ mod tests {
     fn a_forwarded_address_needs_the_certificate() {
         let config =
             Config { members: "1=192.0.2.1:1/192.0.2.1:2".parse().expect("members"), ..Config::default() };
-        let level = |is_certified| foreign_address(&config, is_certified).expect("n1 is elsewhere").level;
-        assert_eq!((level(true), level(false)), (Level::Warning, Level::Bad));
+        let level =
+            |is_certified| check_address_is_local(&config, is_certified).expect("n1 is elsewhere").level;
+        assert_eq!((level(true), level(false)), (FindingSeverity::Warning, FindingSeverity::Bad));
     }
 }

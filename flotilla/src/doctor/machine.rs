@@ -1,12 +1,12 @@
 //! Checks this machine for the configured node, before its first start or while it runs. Leaves no files behind.
 
 use super::certificates;
-use super::finding::{Finding, Level};
-use super::formation::OwnAddress;
+use super::finding::{DoctorFinding, FindingSeverity};
+use super::formation::OwnAddressValidity;
 use crate::config::Config;
 use crate::exporting;
 use crate::ownership;
-use crate::server::first_token;
+use crate::server::read_first_token;
 use kvserver::memory_bound;
 use kvserver::service::NodeStatus;
 use proto::{NodeId, split_address};
@@ -39,33 +39,35 @@ const FILES_WANTED: usize = 8_320;
 const MEMORY_BYTES_MIN: u64 = 1 << 30;
 
 /// Runs all checks. `running` is the status of the node at the configured address, and `files` the open-file limit.
-pub(super) async fn examine(
+pub(super) async fn run_machine_checks(
     config: &Config,
     running: Option<NodeStatus>,
     files: usize,
-    own_address: OwnAddress,
-) -> Vec<Finding> {
+    own_address: OwnAddressValidity,
+) -> Vec<DoctorFinding> {
     // A node that is not found at its address may itself hold the ports.
-    let is_unidentified = own_address == OwnAddress::Wrong && running.is_none();
-    let ports =
-        Some(ports(config, running.as_ref())).filter(|ports| !is_unidentified || ports.level == Level::Ok);
-    let mut findings: Vec<Finding> = ports.into_iter().collect();
+    let is_unidentified = own_address == OwnAddressValidity::Wrong && running.is_none();
+    let ports = Some(check_ports(config, running.as_ref()))
+        .filter(|ports| !is_unidentified || ports.level == FindingSeverity::Ok);
+    let mut findings: Vec<DoctorFinding> = ports.into_iter().collect();
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
-    findings.extend(disk(config, &data));
-    findings.push(open_files(files));
-    findings.extend(memory(config));
-    findings.extend(certificate(config, own_address));
-    findings.extend(token_file(config));
-    findings.push(clock().await);
-    findings.extend(collector(config).await);
+    findings.extend(check_disk(config, &data));
+    findings.push(check_open_file_limit(files));
+    findings.extend(check_memory(config));
+    findings.extend(check_certificate(config, own_address));
+    findings.extend(check_token_file(config));
+    findings.push(check_clock_sync().await);
+    findings.extend(check_trace_collector(config).await);
     findings
 }
 
 /// Whether the node would accept `access.first_token_file`; none if it needs no such file.
-fn token_file(config: &Config) -> Option<Finding> {
-    Some(match first_token(config).transpose()? {
-        Ok(_) => Finding::ok("access", format!("{} holds a token", config.access.first_token_file.display())),
-        Err(error) => Finding::bad(
+fn check_token_file(config: &Config) -> Option<DoctorFinding> {
+    Some(match read_first_token(config).transpose()? {
+        Ok(_) => {
+            DoctorFinding::ok("access", format!("{} holds a token", config.access.first_token_file.display()))
+        }
+        Err(error) => DoctorFinding::bad(
             "access",
             error.to_string(),
             "access.first_token_file must name a readable copy of the file from flotilla token first",
@@ -74,12 +76,12 @@ fn token_file(config: &Config) -> Option<Finding> {
 }
 
 /// Checks that the trace collector accepts traces, if one is configured.
-async fn collector(config: &Config) -> Option<Finding> {
+async fn check_trace_collector(config: &Config) -> Option<DoctorFinding> {
     let url = config.traces.url().ok()??;
     let host = url.host_str().unwrap_or_default().to_owned();
-    Some(match exporting::try_out(url).await {
-        Ok(()) => Finding::ok("traces", format!("{host} takes them")),
-        Err(why) => Finding::warning(
+    Some(match exporting::probe_collector(url).await {
+        Ok(()) => DoctorFinding::ok("traces", format!("{host} takes them")),
+        Err(why) => DoctorFinding::warning(
             "traces",
             format!("{host} does not take them: {why}"),
             "see whether a collector listens at traces.endpoint for OTLP over HTTP: usually port 4318; 4317 is for gRPC",
@@ -88,28 +90,31 @@ async fn collector(config: &Config) -> Option<Finding> {
 }
 
 /// Checks that the node can bind its ports.
-fn ports(config: &Config, running: Option<&NodeStatus>) -> Finding {
+fn check_ports(config: &Config, running: Option<&NodeStatus>) -> DoctorFinding {
     let nodes = [config.peer_listen.as_str(), &config.http_listen];
     let addresses: Vec<&str> =
         nodes.into_iter().chain(config.services.addresses().map(|(_, address)| address)).collect();
     if let Some(status) = running.filter(|status| status.id == config.node) {
-        return Finding::ok("ports", format!("n{} runs and answers at {}", status.id, config.http_listen));
+        return DoctorFinding::ok(
+            "ports",
+            format!("n{} runs and answers at {}", status.id, config.http_listen),
+        );
     }
     let taken = |address: &&str| Some(format!("{address}: {}", TcpListener::bind(address).err()?));
     let taken: Vec<String> = addresses.iter().filter_map(taken).collect();
     if taken.is_empty() {
-        return Finding::ok("ports", format!("free: {}", addresses.join(", ")));
+        return DoctorFinding::ok("ports", format!("free: {}", addresses.join(", ")));
     }
     let advice = "stop what listens there (ss -ltnp names it), or set another address in peer_listen, http_listen or \
                   services.….listen";
-    Finding::bad("ports", format!("cannot listen on {}", taken.join("; ")), advice)
+    DoctorFinding::bad("ports", format!("cannot listen on {}", taken.join("; ")), advice)
 }
 
 /// Checks that the data directory is writable, has free space and syncs quickly.
-fn disk(config: &Config, data: &Path) -> Vec<Finding> {
+fn check_disk(config: &Config, data: &Path) -> Vec<DoctorFinding> {
     let path = data.display();
-    if let Err(why) = ownership::check(NodeId(config.node), data) {
-        return vec![Finding::bad("disk", why.to_string(), "or set data to another directory")];
+    if let Err(why) = ownership::check_data_writable(NodeId(config.node), data) {
+        return vec![DoctorFinding::bad("disk", why.to_string(), "or set data to another directory")];
     }
     let mut findings = Vec::new();
     match SledDisk::room_in(data) {
@@ -117,28 +122,28 @@ fn disk(config: &Config, data: &Path) -> Vec<Finding> {
             let saw = format!("{path} has room for {}", human_bytes(bytes));
             let needed = ROOM_BYTES_MIN + config.storage.reserve_bytes;
             findings.push(match bytes {
-                _ if bytes < needed => Finding::bad(
+                _ if bytes < needed => DoctorFinding::bad(
                     "disk",
                     saw,
                     format!("make room: a node needs {} to begin with", human_bytes(needed)),
                 ),
-                _ if bytes < config.storage.low_room_bytes => Finding::warning(
+                _ if bytes < config.storage.low_room_bytes => DoctorFinding::warning(
                     "disk",
                     saw,
                     "free disk space: the node will warn of low space from the start",
                 ),
-                _ => Finding::ok("disk", saw),
+                _ => DoctorFinding::ok("disk", saw),
             });
         }
         Err(error) => {
-            findings.push(Finding::warning("disk", error.to_string(), "see whether data names a disk"))
+            findings.push(DoctorFinding::warning("disk", error.to_string(), "see whether data names a disk"))
         }
     }
     let folder =
         data.ancestors().find(|folder| folder.is_dir()).map_or_else(|| PathBuf::from("."), Path::to_owned);
-    findings.push(match sync_times(&folder) {
-        Ok(times) => judge_syncs(&folder, times),
-        Err(error) => Finding::bad(
+    findings.push(match measure_syncs(&folder) {
+        Ok(times) => check_sync_times(&folder, times),
+        Err(error) => DoctorFinding::bad(
             "disk",
             format!("{} cannot be written and synced: {error}", folder.display()),
             "see whether the disk is mounted for writing, and what the system's log says of it",
@@ -148,7 +153,7 @@ fn disk(config: &Config, data: &Path) -> Vec<Finding> {
 }
 
 /// Times several syncs in `folder`, fastest first.
-fn sync_times(folder: &Path) -> io::Result<Vec<Duration>> {
+fn measure_syncs(folder: &Path) -> io::Result<Vec<Duration>> {
     let mut file: File = tempfile::tempfile_in(folder)?;
     let mut times = Vec::with_capacity(SYNCS);
     for _ in 0..SYNCS {
@@ -161,7 +166,7 @@ fn sync_times(folder: &Path) -> io::Result<Vec<Duration>> {
     Ok(times)
 }
 
-fn judge_syncs(folder: &Path, times: Vec<Duration>) -> Finding {
+fn check_sync_times(folder: &Path, times: Vec<Duration>) -> DoctorFinding {
     let (usual, slowest) = (times[times.len() / 2], times[times.len() - 1]);
     let saw = format!(
         "a sync in {} takes {usual:.1?}, the slowest of {} took {slowest:.1?}",
@@ -171,43 +176,43 @@ fn judge_syncs(folder: &Path, times: Vec<Duration>) -> Finding {
     if usual > SYNC_TIME_MAX {
         let advice =
             "every write waits for one on a majority of nodes: a local SSD takes a millisecond or less";
-        return Finding::warning("disk", saw, advice);
+        return DoctorFinding::warning("disk", saw, advice);
     }
-    Finding::ok("disk", saw)
+    DoctorFinding::ok("disk", saw)
 }
 
-fn open_files(files: usize) -> Finding {
+fn check_open_file_limit(files: usize) -> DoctorFinding {
     let saw = format!("{files} files and sockets may be open");
     match files < FILES_WANTED {
         true => {
             let advice = format!(
                 "the node serves fewer connections: raise the hard limit to {FILES_WANTED} (LimitNOFILE=, ulimit -Hn)"
             );
-            Finding::warning("files", saw, advice)
+            DoctorFinding::warning("files", saw, advice)
         }
-        false => Finding::ok("files", saw),
+        false => DoctorFinding::ok("files", saw),
     }
 }
 
 /// Checks the memory limit of the container, machine or configuration; `None` if unknown.
-fn memory(config: &Config) -> Option<Finding> {
+fn check_memory(config: &Config) -> Option<DoctorFinding> {
     let (bytes, whose) = memory_bound(config.memory_bytes_max)?;
     let saw = format!("the node may take {} ({whose})", human_bytes(bytes));
     Some(match bytes < MEMORY_BYTES_MIN {
-        true => Finding::warning(
+        true => DoctorFinding::warning(
             "memory",
             saw,
             "a node holds its data in memory and refuses more when a quarter of it is left: give it 1 GiB or more",
         ),
-        false => Finding::ok("memory", saw),
+        false => DoctorFinding::ok("memory", saw),
     })
 }
 
 /// Checks that the TLS files are usable, and that the certificate is acceptable to others and not expiring; `None` without
 /// TLS.
-fn certificate(config: &Config, own_address: OwnAddress) -> Option<Finding> {
+fn check_certificate(config: &Config, own_address: OwnAddressValidity) -> Option<DoctorFinding> {
     match Tls::new(config.tls.mode, config.tls.settings()) {
-        Ok(tls) if !tls.is_peer() => Some(Finding::warning(
+        Ok(tls) if !tls.is_peer() => Some(DoctorFinding::warning(
             "certificates",
             "the node's certificate has no name that tls.peer_allowed_hostnames allows",
             "nodes with the same setting refuse this one: add its name there, or make a certificate with one that is there",
@@ -215,27 +220,35 @@ fn certificate(config: &Config, own_address: OwnAddress) -> Option<Finding> {
         Ok(tls) => {
             let now = SystemClock.now_ms() as f64 / 1e3;
             let (expires, not_before) = (tls.expires()? as f64, tls.not_before()? as f64);
-            let lasting = certificates::judge("the node", expires - now, expires - not_before);
-            Some(if expires < now { lasting } else { refused(config, &tls, own_address).unwrap_or(lasting) })
+            let lasting = certificates::check_expiry("the node", expires - now, expires - not_before);
+            Some(if expires < now {
+                lasting
+            } else {
+                check_certificate_accepted(config, &tls, own_address).unwrap_or(lasting)
+            })
         }
         Err(error) => {
             let advice = "flotilla cert makes an authority, and certificates with their keys";
-            Some(Finding::bad("certificates", error.to_string(), advice))
+            Some(DoctorFinding::bad("certificates", error.to_string(), advice))
         }
     }
 }
 
 /// Why others would reject the certificate, judged by the node's own authority and addresses.
-fn refused(config: &Config, tls: &Tls, own_address: OwnAddress) -> Option<Finding> {
+fn check_certificate_accepted(
+    config: &Config,
+    tls: &Tls,
+    own_address: OwnAddressValidity,
+) -> Option<DoctorFinding> {
     if let Some(flaw) = tls.flaw() {
         let advice = "other nodes refuse this one with it, and so does any client that trusts tls.authority";
-        return Some(Finding::bad("certificates", flaw.to_string(), advice));
+        return Some(DoctorFinding::bad("certificates", flaw.to_string(), advice));
     }
     let Address { peer, http } = config.own_address();
     let hosts: BTreeSet<&str> =
         [&peer, &http].into_iter().filter_map(|at| Some(split_address(at)?.0)).collect();
     let unnamed = tls.unnamed(hosts);
-    if unnamed.is_empty() || own_address == OwnAddress::Wrong {
+    if unnamed.is_empty() || own_address == OwnAddressValidity::Wrong {
         return None;
     }
     let (file, unnamed) = (config.tls.certificate.display(), unnamed.join(","));
@@ -244,21 +257,21 @@ fn refused(config: &Config, tls: &Tls, own_address: OwnAddress) -> Option<Findin
         "correct the address if it is mistyped, or make a certificate for it: flotilla cert FOLDER n{}={unnamed}",
         config.node
     );
-    Some(Finding::bad("certificates", saw, advice))
+    Some(DoctorFinding::bad("certificates", saw, advice))
 }
 
 /// Asks systemd whether the clock is synchronised.
-async fn clock() -> Finding {
+async fn check_clock_sync() -> DoctorFinding {
     let asked =
         Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output().await;
     match asked.as_ref().map(|asked| asked.stdout.trim_ascii()) {
-        Ok(b"yes") => Finding::ok("clocks", "the clock is synchronised by NTP"),
-        Ok(b"no") => Finding::warning(
+        Ok(b"yes") => DoctorFinding::ok("clocks", "the clock is synchronised by NTP"),
+        Ok(b"no") => DoctorFinding::warning(
             "clocks",
             "nothing sets this machine's clock",
             "install chrony, or enable systemd-timesyncd: schedules and logs go by the clock",
         ),
-        Ok(_) | Err(_) => Finding::ok("clocks", "cannot tell whether the clock is synchronised"),
+        Ok(_) | Err(_) => DoctorFinding::ok("clocks", "cannot tell whether the clock is synchronised"),
     }
 }
 
@@ -275,20 +288,20 @@ mod tests {
         let address = listener.local_addr().expect("a bound address").to_string();
         let config =
             Config { http_listen: address.clone(), peer_listen: "127.0.0.1:0".into(), ..Config::default() };
-        let found = ports(&config, None);
-        assert!(found.level == Level::Bad && found.saw.contains(&address), "{found:?}");
+        let found = check_ports(&config, None);
+        assert!(found.level == FindingSeverity::Bad && found.saw.contains(&address), "{found:?}");
         let status = |id| NodeStatus { id, ..NodeStatus::default() };
-        assert_eq!(ports(&config, Some(&status(config.node))).level, Level::Ok);
-        assert_eq!(ports(&config, Some(&status(config.node + 1))).level, Level::Bad);
+        assert_eq!(check_ports(&config, Some(&status(config.node))).level, FindingSeverity::Ok);
+        assert_eq!(check_ports(&config, Some(&status(config.node + 1))).level, FindingSeverity::Bad);
         drop(listener);
-        assert_eq!(ports(&config, None).level, Level::Ok);
+        assert_eq!(check_ports(&config, None).level, FindingSeverity::Ok);
     }
 
     /// A missing directory is checked at its parent, and nothing is left there.
     #[test]
     fn the_disk_is_left_as_it_was() {
         let scratch = tempfile::tempdir().expect("a directory");
-        let found = disk(&Config::default(), &scratch.path().join("a/b"));
+        let found = check_disk(&Config::default(), &scratch.path().join("a/b"));
         assert!(
             found.len() == 2 && found[1].saw.contains(&scratch.path().display().to_string()),
             "{found:?}"
@@ -305,14 +318,17 @@ mod tests {
         let params = CertificateParams::new(vec!["n1.nodes.test".to_owned()]).expect("a name");
         std::fs::write(&certificate, params.self_signed(&own).expect("signed").pem()).expect("written");
         std::fs::write(&key, own.serialize_pem()).expect("written");
-        for (names, level) in [("*.nodes.test", Level::Ok), ("n2.nodes.test", Level::Warning)] {
+        for (names, level) in
+            [("*.nodes.test", FindingSeverity::Ok), ("n2.nodes.test", FindingSeverity::Warning)]
+        {
             let authority = certificate.clone();
             let (certificate, key, mode) = (certificate.clone(), key.clone(), ::tls::TlsMode::Required);
             let peer_allowed_hostnames = vec![names.into()];
-            let tls = config::Tls { mode, certificate, key, authority, peer_allowed_hostnames };
+            let tls = config::TlsConfig { mode, certificate, key, authority, peer_allowed_hostnames };
             let members = "1=n1.nodes.test:1/n1.nodes.test:2".parse().expect("members");
             let config = Config { tls, members, ..Config::default() };
-            let found = super::certificate(&config, OwnAddress::Plausible).expect("it encrypts");
+            let found =
+                super::check_certificate(&config, OwnAddressValidity::Plausible).expect("it encrypts");
             assert_eq!(found.level, level, "{found:?}");
         }
     }
@@ -336,14 +352,20 @@ mod tests {
         config.tls.key = path(&scratch, "key.pem");
         config.tls.authority = path(&scratch, "own.pem");
         config.members = "1=10.0.0.1:1/db1:2".parse().expect("members");
-        let found = certificate(&config, OwnAddress::Plausible).expect("it encrypts");
-        assert!(found.level == Level::Bad && found.saw.contains(" is not for db1,"), "{found:?}");
-        assert_eq!(certificate(&config, OwnAddress::Wrong).expect("it encrypts").level, Level::Ok);
+        let found = check_certificate(&config, OwnAddressValidity::Plausible).expect("it encrypts");
+        assert!(found.level == FindingSeverity::Bad && found.saw.contains(" is not for db1,"), "{found:?}");
+        assert_eq!(
+            check_certificate(&config, OwnAddressValidity::Wrong).expect("it encrypts").level,
+            FindingSeverity::Ok
+        );
         config.members = "1=10.0.0.1:1/10.0.0.1:2".parse().expect("members");
-        assert_eq!(certificate(&config, OwnAddress::Plausible).expect("it encrypts").level, Level::Ok);
+        assert_eq!(
+            check_certificate(&config, OwnAddressValidity::Plausible).expect("it encrypts").level,
+            FindingSeverity::Ok
+        );
         config.tls.authority = path(&other, "own.pem");
-        let found = certificate(&config, OwnAddress::Plausible).expect("it encrypts");
-        assert!(found.level == Level::Bad && found.saw.contains("none of those in"), "{found:?}");
+        let found = check_certificate(&config, OwnAddressValidity::Plausible).expect("it encrypts");
+        assert!(found.level == FindingSeverity::Bad && found.saw.contains("none of those in"), "{found:?}");
     }
 
     /// A first token's file that is missing or holds no token is found before the node refuses it.
@@ -351,12 +373,13 @@ mod tests {
     fn the_token_file_is_read() {
         let folder = tempfile::tempdir().expect("a directory");
         let mut config = Config { data: folder.path().join("data"), ..Config::default() };
-        assert_eq!(token_file(&config), None);
+        assert_eq!(check_token_file(&config), None);
         config.access.first_token_file = folder.path().join("first-token");
-        let level = || token_file(&config).expect("a file is named").level;
-        assert_eq!(level(), Level::Bad);
+        let level = || check_token_file(&config).expect("a file is named").level;
+        assert_eq!(level(), FindingSeverity::Bad);
         let token = kvserver::fresh_token("first");
-        for (text, expected) in [("nonsense", Level::Bad), (&*token.reveal(), Level::Ok)] {
+        for (text, expected) in [("nonsense", FindingSeverity::Bad), (&*token.reveal(), FindingSeverity::Ok)]
+        {
             std::fs::write(&config.access.first_token_file, text).expect("written");
             assert_eq!(level(), expected);
         }
@@ -365,14 +388,18 @@ mod tests {
     /// Slow syncs, little memory and a low open-file limit are reported.
     #[test]
     fn judgements() {
-        let level = |ms| judge_syncs(Path::new("/"), vec![Duration::from_millis(ms); 3]).level;
-        assert_eq!((level(1), level(30)), (Level::Ok, Level::Warning));
+        let level = |ms| check_sync_times(Path::new("/"), vec![Duration::from_millis(ms); 3]).level;
+        assert_eq!((level(1), level(30)), (FindingSeverity::Ok, FindingSeverity::Warning));
         let small = Config { memory_bytes_max: 64 << 20, ..Config::default() };
-        let found = memory(&small).expect("Linux tells");
+        let found = check_memory(&small).expect("Linux tells");
         assert!(
-            found.level == Level::Warning && found.saw == "the node may take 64.0 MiB (memory_bytes_max)",
+            found.level == FindingSeverity::Warning
+                && found.saw == "the node may take 64.0 MiB (memory_bytes_max)",
             "{found:?}"
         );
-        assert_eq!((open_files(256).level, open_files(1 << 20).level), (Level::Warning, Level::Ok));
+        assert_eq!(
+            (check_open_file_limit(256).level, check_open_file_limit(1 << 20).level),
+            (FindingSeverity::Warning, FindingSeverity::Ok)
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Whether the user of the systemd unit may use the node's files. Root may use them all, so this goes by owners and modes.
 
-use super::finding::Finding;
-use crate::config::{Config, Unit};
+use super::finding::DoctorFinding;
+use crate::config::{Config, SystemdUnit};
 use crate::ownership;
 use proto::NodeId;
 use service_cli::Failure;
@@ -25,29 +25,35 @@ struct ServiceUser<'a> {
 }
 
 /// Checks the files and the data directory of the unit's node. Fails if this process runs as a third user who cannot examine them.
-pub(super) async fn examine(config: &Config, unit: &Unit<'_>) -> Result<Vec<Finding>, Failure> {
+pub(super) async fn check_permissions(
+    config: &Config,
+    unit: &SystemdUnit<'_>,
+) -> Result<Vec<DoctorFinding>, Failure> {
     let name = unit.user;
     let Some(user) = ServiceUser::find(name).await else {
         let saw = format!("not checked: `id {name}` does not find the user of the systemd unit");
-        return Ok(vec![Finding::warning(CHECK, saw, format!("useradd --system --user-group {name}"))]);
+        return Ok(vec![DoctorFinding::warning(CHECK, saw, format!("useradd --system --user-group {name}"))]);
     };
     let mut files = vec![unit.config, &config.access.first_token_file];
     if config.tls.mode != tls::TlsMode::Off {
         files.extend([&config.tls.key, &config.tls.certificate, &config.tls.authority].map(PathBuf::as_path));
     }
     let is_denied = files.iter().any(|file| !service_cli::credentials::read_hint(file).is_empty())
-        || ownership::check(NodeId(config.node), &config.data).is_err();
+        || ownership::check_data_writable(NodeId(config.node), &config.data).is_err();
     if is_denied && ![0, user.uid].contains(&rustix::process::geteuid().as_raw()) {
         return Err(Failure::Usage(format!(
             "this user may not examine the files that {} names: run the command as root or as {name}",
             unit.config.display()
         )));
     }
-    let mut findings: Vec<Finding> = files.into_iter().filter_map(|file| user.unreadable(file)).collect();
-    findings.extend(user.unwritable(&config.data, unit.state_directory));
+    let mut findings: Vec<DoctorFinding> =
+        files.into_iter().filter_map(|file| user.check_readable(file)).collect();
+    findings.extend(user.check_writable(&config.data, unit.state_directory));
     if findings.is_empty() {
-        findings
-            .push(Finding::ok(CHECK, format!("user {name} may read the node's files and write its data")));
+        findings.push(DoctorFinding::ok(
+            CHECK,
+            format!("user {name} may read the node's files and write its data"),
+        ));
     }
     Ok(findings)
 }
@@ -83,23 +89,27 @@ impl<'a> ServiceUser<'a> {
     }
 
     /// A finding if the user may not enter a directory above `path`.
-    fn unreachable(&self, path: &Path) -> Option<Finding> {
+    fn check_reachable(&self, path: &Path) -> Option<DoctorFinding> {
         let closed = path.ancestors().skip(1).find(|folder| self.is_denied(folder, ENTER))?.display();
         let saw = format!("user {} may not enter {closed}, which holds {}", self.name, path.display());
-        Some(Finding::bad(CHECK, saw, format!("move it elsewhere, or: chmod a+x {closed}")))
+        Some(DoctorFinding::bad(CHECK, saw, format!("move it elsewhere, or: chmod a+x {closed}")))
     }
 
-    fn unreadable(&self, file: &Path) -> Option<Finding> {
+    fn check_readable(&self, file: &Path) -> Option<DoctorFinding> {
         if !self.is_denied(file, READ) {
-            return self.unreachable(file);
+            return self.check_reachable(file);
         }
         let (name, path) = (self.name, file.display());
         let advice =
             if self.owns(file) { format!("chmod u+r {path}") } else { format!("chown {name} {path}") };
-        Some(Finding::bad(CHECK, format!("user {name}, who runs the node, may not read {path}"), advice))
+        Some(DoctorFinding::bad(
+            CHECK,
+            format!("user {name}, who runs the node, may not read {path}"),
+            advice,
+        ))
     }
 
-    fn unwritable(&self, data: &Path, state_directory: &Path) -> Option<Finding> {
+    fn check_writable(&self, data: &Path, state_directory: &Path) -> Option<DoctorFinding> {
         // systemd creates the state directory, or gives all of it to the user if another one owns it.
         if data.starts_with(state_directory) && !self.owns(state_directory) {
             return None;
@@ -108,22 +118,23 @@ impl<'a> ServiceUser<'a> {
         let existing = data.ancestors().find(|folder| folder.exists())?;
         if existing != data && self.is_denied(existing, WRITE | ENTER) {
             let saw = format!("user {name}, who runs the node, may not create {path}");
-            return Some(Finding::bad(CHECK, saw, format!("mkdir -p {path} && chown {name}: {path}")));
+            return Some(DoctorFinding::bad(CHECK, saw, format!("mkdir -p {path} && chown {name}: {path}")));
         }
         let rights = |entry: &Path| READ | WRITE | if entry.is_dir() { ENTER } else { 0 };
-        let Some(denied) = entries(data).into_iter().find(|entry| self.is_denied(entry, rights(entry)))
+        let Some(denied) =
+            list_data_files(data).into_iter().find(|entry| self.is_denied(entry, rights(entry)))
         else {
-            return self.unreachable(data);
+            return self.check_reachable(data);
         };
         let command =
             if self.owns(&denied) { "chmod -R u+rwX".to_owned() } else { format!("chown -R {name}:") };
         let saw = format!("user {name}, who runs the node, may not write to {}", denied.display());
-        Some(Finding::bad(CHECK, saw, format!("{command} {path}")))
+        Some(DoctorFinding::bad(CHECK, saw, format!("{command} {path}")))
     }
 }
 
 /// `data` and what can be listed below it, breadth first, except the `lost+found` of a disk that is mounted there.
-fn entries(data: &Path) -> Vec<PathBuf> {
+fn list_data_files(data: &Path) -> Vec<PathBuf> {
     let (mut entries, mut next) = (vec![data.to_owned()], 0);
     while let Some(listing) = entries.get(next).map(std::fs::read_dir) {
         let paths = listing.into_iter().flatten().flatten().map(|entry| entry.path());
@@ -146,27 +157,33 @@ mod tests {
         let folder = tempfile::tempdir_in("/tmp").expect("a directory");
         let (root, key, data) = (folder.path(), folder.path().join("key"), folder.path().join("data"));
         let chmod = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).expect("set");
-        let advice = |finding: Option<Finding>| finding.expect("a finding").advice.expect("advice");
+        let advice = |finding: Option<DoctorFinding>| finding.expect("a finding").advice.expect("advice");
         fs::write(&key, "").expect("written");
         let metadata = key.metadata().expect("a file");
         let user = ServiceUser { name: "svc", uid: metadata.uid() + 1, groups: Vec::new() };
         chmod(root, 0o755);
         chmod(&key, 0o640);
-        assert_eq!(advice(user.unreadable(&key)), format!("chown svc {}", key.display()));
-        assert_eq!(ServiceUser { groups: vec![metadata.gid()], ..user }.unreadable(&key), None);
-        assert_eq!(ServiceUser { uid: metadata.uid(), groups: Vec::new(), ..user }.unreadable(&key), None);
+        assert_eq!(advice(user.check_readable(&key)), format!("chown svc {}", key.display()));
+        assert_eq!(ServiceUser { groups: vec![metadata.gid()], ..user }.check_readable(&key), None);
+        assert_eq!(
+            ServiceUser { uid: metadata.uid(), groups: Vec::new(), ..user }.check_readable(&key),
+            None
+        );
 
         let elsewhere = Path::new("/var/lib/svc");
-        assert_eq!(user.unwritable(&data, root), None, "systemd hands over its state directory");
-        assert!(advice(user.unwritable(&data, elsewhere)).starts_with("mkdir -p "));
+        assert_eq!(user.check_writable(&data, root), None, "systemd hands over its state directory");
+        assert!(advice(user.check_writable(&data, elsewhere)).starts_with("mkdir -p "));
         fs::create_dir(&data).expect("created");
         chmod(&data, 0o777);
-        assert_eq!(user.unwritable(&data, elsewhere), None);
+        assert_eq!(user.check_writable(&data, elsewhere), None);
         fs::copy(&key, data.join("lock")).expect("copied");
-        assert_eq!(advice(user.unwritable(&data, elsewhere)), format!("chown -R svc: {}", data.display()));
+        assert_eq!(
+            advice(user.check_writable(&data, elsewhere)),
+            format!("chown -R svc: {}", data.display())
+        );
 
         chmod(&key, 0o644);
         chmod(root, 0o700);
-        assert!(advice(user.unreadable(&key)).ends_with(&format!("chmod a+x {}", root.display())));
+        assert!(advice(user.check_readable(&key)).ends_with(&format!("chmod a+x {}", root.display())));
     }
 }

@@ -3,18 +3,18 @@
 pub(super) mod render;
 mod target;
 
-use super::format::{self, Format};
-use super::progress::bar;
+use super::format::{self, KvFileFormat};
+use super::progress::progress_bar;
 use clap::Args;
 use client::{Client, Range, Record};
-use render::Rendering;
+use render::ExportFormatter;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
 use service_cli::signals::Signals;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use target::Target;
+use target::ExportTarget;
 
 pub(crate) const ABOUT: &str = "Write keys and values to a file
 
@@ -38,7 +38,7 @@ pub(crate) struct ExportArgs {
     prefix: OsString,
     /// File format [default: what the file's ending says, jsonl where it has none]
     #[arg(long, value_enum)]
-    format: Option<Format>,
+    format: Option<KvFileFormat>,
     /// Write bytes unescaped, for tsv and lines; import such a file with --raw
     #[arg(long)]
     raw: bool,
@@ -46,19 +46,19 @@ pub(crate) struct ExportArgs {
 
 pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs) -> Result<(), Failure> {
     let ExportArgs { file, prefix, format, raw } = args;
-    let format = format.map_or_else(|| of_ending(&file), Ok)?;
-    if raw && !format.has_raw() {
+    let format = format.map_or_else(|| format_from_extension(&file), Ok)?;
+    if raw && !format.supports_raw() {
         return Err(Failure::Usage("--raw is for --format tsv and --format lines".into()));
     }
-    let (prefix, rendering) = (prefix.into_encoded_bytes(), Rendering::new(format, raw));
+    let (prefix, rendering) = (prefix.into_encoded_bytes(), ExportFormatter::new(format, raw));
     if file.as_os_str() == "-" {
-        return write(client, Target::stdout(), &prefix, format, rendering).await.map(drop);
+        return export_keys(client, ExportTarget::stdout(), &prefix, format, rendering).await.map(drop);
     }
     // Only a file needs cleanup. Catch signals before creating it.
     let mut signals = Signals::catch()?;
-    let target = Target::file(&file)?;
+    let target = ExportTarget::file(&file)?;
     let keys = tokio::select! {
-        keys = write(client, target, &prefix, format, rendering) => keys?,
+        keys = export_keys(client, target, &prefix, format, rendering) => keys?,
         signal = signals.recv() => {
             let message = format!("export was ended by {signal}, nothing was written: {}", file.display());
             return Err(Failure::Interrupted(signal, message));
@@ -68,10 +68,10 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs)
 }
 
 /// The format that the file's extension implies.
-fn of_ending(file: &Path) -> Result<Format, Failure> {
-    match (Format::of_ending(file), file.extension()) {
+fn format_from_extension(file: &Path) -> Result<KvFileFormat, Failure> {
+    match (KvFileFormat::from_extension(file), file.extension()) {
         (Some(format), _) => Ok(format),
-        (None, None) => Ok(Format::Jsonl),
+        (None, None) => Ok(KvFileFormat::Jsonl),
         (None, Some(ending)) => Err(Failure::Usage(format!(
             "the ending .{} stands for no format: .csv, .tsv and .jsonl do, and --format lines, tsv, csv or jsonl \
             goes with any file name",
@@ -81,14 +81,14 @@ fn of_ending(file: &Path) -> Result<Format, Failure> {
 }
 
 /// Writes all keys to `target`, completes it, and returns the key count.
-async fn write(
+async fn export_keys(
     client: &Client,
-    mut target: Target,
+    mut target: ExportTarget,
     prefix: &[u8],
-    format: Format,
-    mut rendering: Rendering,
+    format: KvFileFormat,
+    mut rendering: ExportFormatter,
 ) -> Result<u64, Failure> {
-    let progress = bar(None, "keys");
+    let progress = progress_bar(None, "keys");
     let range = Range { page_bytes: 1 << 20, page_records: 10_000, ..Range::prefix(prefix) };
     target.write(rendering.header())?;
     let mut line = Vec::new();
@@ -103,8 +103,8 @@ async fn write(
     while let Some(page) = scan.next_page().await? {
         keys += page.records.len() as u64;
         for Record { key, value, .. } in page.records {
-            if format == Format::Lines {
-                numbered.push((line_number(&key, &value).map_err(Failure::Failed)?, key));
+            if format == KvFileFormat::Lines {
+                numbered.push((parse_line_number(&key, &value).map_err(Failure::Failed)?, key));
             } else {
                 write_record(&key, &value)?;
             }
@@ -119,7 +119,7 @@ async fn write(
 }
 
 /// Parses the line number that an import as lines stored.
-fn line_number(key: &[u8], value: &[u8]) -> Result<u64, String> {
+fn parse_line_number(key: &[u8], value: &[u8]) -> Result<u64, String> {
     let number = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
     number.ok_or_else(|| {
         format!("value is no line number, use another --format or --prefix: {}", key.escape_ascii())
@@ -133,11 +133,13 @@ mod tests {
     /// The extension selects the format; none means jsonl, and an unknown one is rejected.
     #[test]
     fn endings_tell_formats() {
-        for (file, format) in [("a.CSV", Format::Csv), ("a.b/keys", Format::Jsonl), ("-", Format::Jsonl)] {
-            assert_eq!(of_ending(Path::new(file)).expect("it is known"), format, "{file}");
+        for (file, format) in
+            [("a.CSV", KvFileFormat::Csv), ("a.b/keys", KvFileFormat::Jsonl), ("-", KvFileFormat::Jsonl)]
+        {
+            assert_eq!(format_from_extension(Path::new(file)).expect("it is known"), format, "{file}");
         }
         for file in ["words.txt", "keys.json", "keys.csv.gz"] {
-            match of_ending(Path::new(file)) {
+            match format_from_extension(Path::new(file)) {
                 Err(Failure::Usage(why)) => assert!(why.contains(".csv, .tsv and .jsonl"), "{why}"),
                 other => panic!("{file}: {other:?}"),
             }
@@ -147,7 +149,7 @@ mod tests {
     /// Only what an import as lines stored counts as a line number.
     #[test]
     fn line_numbers_are_told_apart() {
-        assert_eq!(line_number(b"k", b"12"), Ok(12));
-        assert!(line_number(b"k", b"1x").is_err() && line_number(b"k", b"").is_err());
+        assert_eq!(parse_line_number(b"k", b"12"), Ok(12));
+        assert!(parse_line_number(b"k", b"1x").is_err() && parse_line_number(b"k", b"").is_err());
     }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 /// The format of an import or export file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum KvFileFormat {
     /// The line is a key; its value is its line number, from 1
     #[value(alias = "words")]
     Lines,
@@ -21,26 +21,26 @@ pub(crate) enum Format {
 }
 
 /// File extensions and their formats; case-insensitive.
-const ENDINGS: [(&str, Format); 5] = [
-    ("csv", Format::Csv),
-    ("tsv", Format::Tsv),
-    ("tab", Format::Tsv),
-    ("jsonl", Format::Jsonl),
-    ("ndjson", Format::Jsonl),
+const EXTENSIONS: [(&str, KvFileFormat); 5] = [
+    ("csv", KvFileFormat::Csv),
+    ("tsv", KvFileFormat::Tsv),
+    ("tab", KvFileFormat::Tsv),
+    ("jsonl", KvFileFormat::Jsonl),
+    ("ndjson", KvFileFormat::Jsonl),
 ];
 
 /// The optional UTF-8 prefix, which is not part of the text.
 pub(crate) const BYTE_ORDER_MARK: &str = "\u{feff}";
 
-impl Format {
+impl KvFileFormat {
     /// The format that the file's extension implies.
-    pub(crate) fn of_ending(file: &Path) -> Option<Self> {
+    pub(crate) fn from_extension(file: &Path) -> Option<Self> {
         let ending = file.extension()?.to_str()?.to_ascii_lowercase();
-        ENDINGS.iter().find(|(known, _)| *known == ending).map(|(_, format)| *format)
+        EXTENSIONS.iter().find(|(known, _)| *known == ending).map(|(_, format)| *format)
     }
 
     /// Whether the format supports `--raw`.
-    pub(crate) fn has_raw(self) -> bool {
+    pub(crate) fn supports_raw(self) -> bool {
         matches!(self, Self::Tsv | Self::Lines)
     }
 }
@@ -59,7 +59,7 @@ pub(crate) fn is_number(text: &str) -> bool {
 }
 
 /// Whether a header cell equals `name`, ignoring case and surrounding whitespace.
-pub(crate) fn is_called(cell: &str, name: &str) -> bool {
+pub(crate) fn matches_column_name(cell: &str, name: &str) -> bool {
     cell.trim().to_lowercase() == name.trim().to_lowercase()
 }
 
@@ -81,7 +81,7 @@ impl JsonPair {
     }
 
     /// Decodes the key and value.
-    pub(crate) fn bytes(self) -> Result<(Vec<u8>, Vec<u8>), String> {
+    pub(crate) fn into_bytes(self) -> Result<(Vec<u8>, Vec<u8>), String> {
         let decode = |text: String| match self.b64 {
             true => STANDARD.decode(&text).map_err(|error| format!("base64 is malformed: {error}")),
             false => Ok(text.into_bytes()),
@@ -98,16 +98,16 @@ mod tests {
     #[test]
     fn formats_by_ending() {
         for (file, format) in [
-            ("keys.tsv", Some(Format::Tsv)),
-            ("KEYS.CSV", Some(Format::Csv)),
-            ("a.tsv/keys.JsonL", Some(Format::Jsonl)),
-            ("keys.ndjson", Some(Format::Jsonl)),
+            ("keys.tsv", Some(KvFileFormat::Tsv)),
+            ("KEYS.CSV", Some(KvFileFormat::Csv)),
+            ("a.tsv/keys.JsonL", Some(KvFileFormat::Jsonl)),
+            ("keys.ndjson", Some(KvFileFormat::Jsonl)),
             ("words.txt", None),
             ("keys.csv.gz", None),
             ("keys", None),
             ("-", None),
         ] {
-            assert_eq!(Format::of_ending(Path::new(file)), format, "{file}");
+            assert_eq!(KvFileFormat::from_extension(Path::new(file)), format, "{file}");
         }
     }
 
@@ -132,7 +132,7 @@ mod tests {
             assert_eq!(pair.b64, b64);
             let text = serde_json::to_string(&pair).unwrap();
             let again: JsonPair = serde_json::from_str(&text).unwrap();
-            assert_eq!(again.bytes().unwrap(), (key.to_vec(), value.to_vec()));
+            assert_eq!(again.into_bytes().unwrap(), (key.to_vec(), value.to_vec()));
         }
     }
 }

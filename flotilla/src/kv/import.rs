@@ -23,13 +23,13 @@ mod text;
 #[cfg(test)]
 use super::export::render;
 use super::format;
-use super::progress::bar;
+use super::progress::progress_bar;
 use clap::Args;
 use client::Client;
-use fault::Fault;
-use options::Reading;
-use puts::Puts;
-use records::{Record, Records};
+use fault::ImportReadError;
+use options::ImportParseOptions;
+use puts::PutPipeline;
+use records::{ImportRecord, ImportRecordReader};
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
 use service_cli::signals::Signals;
@@ -65,7 +65,7 @@ pub(crate) struct ImportArgs {
     /// The file; - for standard input
     file: PathBuf,
     #[command(flatten)]
-    reading: Reading,
+    reading: ImportParseOptions,
     /// Maximum number of lines in flight
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=4096))]
     concurrency: u16,
@@ -74,18 +74,18 @@ pub(crate) struct ImportArgs {
 pub(crate) async fn run(client: &Client, output: OutputFormat, args: ImportArgs) -> Result<(), Failure> {
     let ImportArgs { file, reading, concurrency } = args;
     let mut signals = Signals::catch()?;
-    let (source, bytes) = open(&file)?;
+    let (source, bytes) = open_input(&file)?;
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
-    let progress = bar(bytes, "bytes");
+    let progress = progress_bar(bytes, "bytes");
     let first_line = reading.first_line();
     let thread = tokio::task::spawn_blocking({
         let source = Box::new(progress.wrap_read(source));
-        move || match Records::open(source, &file, &reading) {
-            Ok(records) => hand_over(records, &sender),
-            Err(why) => refuse(why, &sender),
+        move || match ImportRecordReader::open(source, &file, &reading) {
+            Ok(records) => send_chunks(records, &sender),
+            Err(why) => send_rejection(why, &sender),
         }
     });
-    let mut puts = Puts::new(client, concurrency.into(), first_line);
+    let mut puts = PutPipeline::new(client, concurrency.into(), first_line);
     puts.put_all(receiver, &mut signals).await;
     progress.finish_and_clear();
     let mut outcome = puts.into_outcome();
@@ -97,7 +97,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ImportArgs)
     outcome.report(output)
 }
 
-fn open(file: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
+fn open_input(file: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
     if file.as_os_str() == "-" {
         return Ok((Box::new(std::io::stdin()), None));
     }
@@ -112,12 +112,12 @@ fn open(file: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
 
 /// Sends records in chunks until the input ends or fails or the receiver is gone, and returns remarks for the user. Flushes
 /// before blocking on input. If the file is rejected within the first chunk, sends only the error.
-fn hand_over(mut records: Records, sender: &mpsc::Sender<Vec<Record>>) -> Vec<String> {
+fn send_chunks(mut records: ImportRecordReader, sender: &mpsc::Sender<Vec<ImportRecord>>) -> Vec<String> {
     let mut is_first = true;
     loop {
         let mut chunk = Vec::new();
-        let end = fill(&mut chunk, &mut records);
-        if is_first && let Some(Record { pair: Err(Fault::File(_)), .. }) = chunk.last() {
+        let end = fill_chunk(&mut chunk, &mut records);
+        if is_first && let Some(ImportRecord { pair: Err(ImportReadError::File(_)), .. }) = chunk.last() {
             chunk.drain(..chunk.len() - 1);
         }
         is_first = false;
@@ -129,18 +129,20 @@ fn hand_over(mut records: Records, sender: &mpsc::Sender<Vec<Record>>) -> Vec<St
 }
 
 /// Fills `chunk` until it is full or reading would block; returns whether the input has ended.
-fn fill(chunk: &mut Vec<Record>, records: &mut Records) -> bool {
+fn fill_chunk(chunk: &mut Vec<ImportRecord>, records: &mut ImportRecordReader) -> bool {
     let mut bytes = 0;
-    while chunk.is_empty() || chunk.len() < CHUNK_RECORDS && bytes < CHUNK_BYTES && records.is_at_hand() {
+    while chunk.is_empty()
+        || chunk.len() < CHUNK_RECORDS && bytes < CHUNK_BYTES && records.has_buffered_input()
+    {
         let record = match records.read() {
             Ok(Some(record)) => record,
             Ok(None) => return true,
-            Err(error) => Record::refused(records.next_line(), format!("reading stopped: {error}")),
+            Err(error) => ImportRecord::rejected(records.next_line(), format!("reading stopped: {error}")),
         };
         if let Ok(Some((key, value))) = &record.pair {
             bytes += key.len() + value.len();
         }
-        let is_refused = matches!(record.pair, Err(Fault::File(_)));
+        let is_refused = matches!(record.pair, Err(ImportReadError::File(_)));
         chunk.push(record);
         if is_refused {
             return true;
@@ -150,8 +152,8 @@ fn fill(chunk: &mut Vec<Record>, records: &mut Records) -> bool {
 }
 
 /// Sends the reason why the whole file is rejected.
-fn refuse(why: String, sender: &mpsc::Sender<Vec<Record>>) -> Vec<String> {
-    match sender.blocking_send(vec![Record::refused(0, why)]) {
+fn send_rejection(why: String, sender: &mpsc::Sender<Vec<ImportRecord>>) -> Vec<String> {
+    match sender.blocking_send(vec![ImportRecord::rejected(0, why)]) {
         // An interrupted receiver reports that itself.
         Ok(()) | Err(_) => Vec::new(),
     }
@@ -163,20 +165,23 @@ mod tests {
     use std::io;
 
     /// The sizes of the chunks sent for `reader`, and the last record's error.
-    fn chunks(reader: impl Read + Send + 'static, format: format::Format) -> (Vec<usize>, Option<Fault>) {
+    fn chunks(
+        reader: impl Read + Send + 'static,
+        format: format::KvFileFormat,
+    ) -> (Vec<usize>, Option<ImportReadError>) {
         let (sender, mut receiver) = mpsc::channel(CHUNKS_AHEAD);
-        let reading = Reading { format: Some(format), ..Reading::default() };
-        let records = Records::open(Box::new(reader), Path::new("-"), &reading);
-        hand_over(records.expect("it can be read"), &sender);
-        let chunks: Vec<Vec<Record>> = std::iter::from_fn(|| receiver.try_recv().ok()).collect();
+        let reading = ImportParseOptions { format: Some(format), ..ImportParseOptions::default() };
+        let records = ImportRecordReader::open(Box::new(reader), Path::new("-"), &reading);
+        send_chunks(records.expect("it can be read"), &sender);
+        let chunks: Vec<Vec<ImportRecord>> = std::iter::from_fn(|| receiver.try_recv().ok()).collect();
         let last = chunks.last().and_then(|chunk| chunk.last()).and_then(|record| record.pair.clone().err());
         (chunks.iter().map(Vec::len).collect(), last)
     }
 
     /// Yields one text per read, then fails.
-    struct Broken(Vec<&'static str>);
+    struct FailingReader(Vec<&'static str>);
 
-    impl Read for Broken {
+    impl Read for FailingReader {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             if self.0.is_empty() {
                 return Err(io::Error::other("pulled out"));
@@ -188,13 +193,13 @@ mod tests {
     /// Lines read before an error are sent, and lines before a pause are sent without delay.
     #[test]
     fn read_errors_and_pauses_drop_nothing() {
-        for format in [format::Format::Lines, format::Format::Tsv] {
-            let (chunks, end) = chunks(Broken(vec!["a\t1\nb\t2\n", "c\t3\n", "d\t4\ne"]), format);
+        for format in [format::KvFileFormat::Lines, format::KvFileFormat::Tsv] {
+            let (chunks, end) = chunks(FailingReader(vec!["a\t1\nb\t2\n", "c\t3\n", "d\t4\ne"]), format);
             // The line that was cut short is not handed over, but why.
             assert_eq!(chunks, [2, 1, 2], "{format:?}");
-            assert_eq!(end, Some(Fault::File("reading stopped: pulled out".into())));
+            assert_eq!(end, Some(ImportReadError::File("reading stopped: pulled out".into())));
         }
-        assert_eq!(chunks(&b"a\n\nb"[..], format::Format::Lines), (vec![3], None));
+        assert_eq!(chunks(&b"a\n\nb"[..], format::KvFileFormat::Lines), (vec![3], None));
     }
 
     /// A file rejected in its first lines sends only the error; after that, earlier records are sent too.
@@ -202,8 +207,8 @@ mod tests {
     fn refused_files_are_not_begun() {
         let refused = |lines: usize| {
             let file = "a\t1\n".repeat(lines) + "b\t\"2\"\n";
-            let (chunks, end) = chunks(io::Cursor::new(file), format::Format::Tsv);
-            assert!(matches!(end, Some(Fault::File(_))), "{end:?}");
+            let (chunks, end) = chunks(io::Cursor::new(file), format::KvFileFormat::Tsv);
+            assert!(matches!(end, Some(ImportReadError::File(_))), "{end:?}");
             chunks
         };
         assert_eq!(refused(3), [1]);

@@ -12,10 +12,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// A lease is renewed after its TTL divided by this.
-const RENEWAL: u32 = 3;
+const RENEWALS_PER_TTL: u32 = 3;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Command {
+pub(super) enum LeaseCommand {
     /// Grant a lease and print its id
     Grant {
         /// The TTL, which each renewal restarts: 500ms, 30s, 5m
@@ -47,14 +47,14 @@ pub(super) enum Command {
 
 /// A node's response about a lease.
 #[derive(Deserialize)]
-struct View {
+struct LeaseTtlResponse {
     ttl_ms: u64,
     left_ms: u64,
 }
 
-pub(super) async fn run(client: &Client, output: OutputFormat, command: Command) -> Result<(), Failure> {
+pub(super) async fn run(client: &Client, output: OutputFormat, command: LeaseCommand) -> Result<(), Failure> {
     match command {
-        Command::Grant { ttl, near } => {
+        LeaseCommand::Grant { ttl, near } => {
             let lease = match near {
                 Some(near) => client.lease_near(near.into_encoded_bytes(), ttl).await?,
                 None => client.lease(ttl).await?,
@@ -62,42 +62,44 @@ pub(super) async fn run(client: &Client, output: OutputFormat, command: Command)
             let (number, ttl_ms) = (lease.id(), lease.ttl().as_millis());
             output.write(number, json!({"lease": number.0, "ttl_ms": ttl_ms}))?;
         }
-        Command::Look { lease } => look(client, output, lease).await?,
-        Command::Keep { lease, once } => {
-            let mut kept = client.resume_lease(LeaseId(lease)).await.map_err(|error| ended(lease, error))?;
+        LeaseCommand::Look { lease } => show_lease(client, output, lease).await?,
+        LeaseCommand::Keep { lease, once } => {
+            let mut kept =
+                client.resume_lease(LeaseId(lease)).await.map_err(|error| lease_failure(lease, error))?;
             if once {
                 return Ok(());
             }
             loop {
-                let next: Instant = kept.until() - kept.ttl() + kept.ttl() / RENEWAL;
+                let next: Instant = kept.until() - kept.ttl() + kept.ttl() / RENEWALS_PER_TTL;
                 sleep_until(next).await;
                 match kept.keep_alive().await {
                     // There is time for another attempt.
                     Err(error) if error.retryable() && Instant::now() < kept.until() => {
                         tracing::warn!(%error, "lease renewal failed; retrying");
                     }
-                    kept => kept.map_err(|error| ended(lease, error))?,
+                    kept => kept.map_err(|error| lease_failure(lease, error))?,
                 }
             }
         }
-        Command::Revoke { lease } => {
-            let kept = client.resume_lease(LeaseId(lease)).await.map_err(|error| ended(lease, error))?;
+        LeaseCommand::Revoke { lease } => {
+            let kept =
+                client.resume_lease(LeaseId(lease)).await.map_err(|error| lease_failure(lease, error))?;
             kept.revoke().await?;
         }
     }
     Ok(())
 }
 
-async fn look(client: &Client, output: OutputFormat, lease: u64) -> Result<(), Failure> {
+async fn show_lease(client: &Client, output: OutputFormat, lease: u64) -> Result<(), Failure> {
     let seen = client.look_anywhere(&format!("/v1/leases/{lease}")).await;
-    let seen = seen.map_err(|error| ended(lease, error))?;
+    let seen = seen.map_err(|error| lease_failure(lease, error))?;
     let text = String::from_utf8_lossy(&seen).into_owned();
-    let View { ttl_ms, left_ms } = serde_json::from_str(&text)
+    let LeaseTtlResponse { ttl_ms, left_ms } = serde_json::from_str(&text)
         .map_err(|error| Failure::Failed(format!("answer is none: {error}: {text}")))?;
     Ok(output.write(format!("{left_ms} ms left of {ttl_ms}"), text)?)
 }
 
-fn ended(lease: u64, error: Error) -> Failure {
+fn lease_failure(lease: u64, error: Error) -> Failure {
     match error {
         Error::NotFound => Failure::Failed(format!("there is no lease {lease}: it has ended or never was")),
         error => error.into(),

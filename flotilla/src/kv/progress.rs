@@ -4,7 +4,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 
 /// A bar if `total` is known, otherwise a counter. Bytes are shown as KiB, MiB and so on.
-pub(crate) fn bar(total: Option<u64>, unit: &str) -> ProgressBar {
+pub(crate) fn progress_bar(total: Option<u64>, unit: &str) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

@@ -3,8 +3,8 @@
 //! A bulk delete needs confirmation on the terminal or `--yes`. It proceeds page by page; after a signal the current page is
 //! finished, so that the count is accurate.
 
-use super::progress::bar;
-use super::{bytes, key_parser, single};
+use super::progress::progress_bar;
+use super::{argument_bytes, key_parser, single};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::{Client, Error, FailureOutcome, Operation, Page, Range, WritePrecondition};
 use serde_json::json;
@@ -30,7 +30,7 @@ Exit codes:
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 /// How many keys are read for the confirmation prompt, and how many it shows.
-const LOOK_KEYS: u32 = 1_000;
+const PREVIEW_KEYS: u32 = 1_000;
 const SHOWN_KEYS: usize = 5;
 
 /// The longest part of a key that is shown, in characters.
@@ -42,7 +42,7 @@ const PAGE_BYTES: u32 = 1 << 20;
 
 /// The keys to remove.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(crate) struct DeleteArgs {
     /// The key
     #[arg(value_parser = key_parser(), required_unless_present_any = ["prefix", "all"], conflicts_with_all = ["prefix", "all"])]
     key: Option<OsString>,
@@ -68,62 +68,63 @@ fn prefix_parser() -> impl TypedValueParser<Value = OsString> {
     })
 }
 
-impl Args {
+impl DeleteArgs {
     /// Fails early if confirmation is needed and there is no terminal.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        if self.key.is_some() || self.yes { Ok(()) } else { check_terminal(What::of(self)) }
+        if self.key.is_some() || self.yes { Ok(()) } else { check_terminal(DeleteScope::from_args(self)) }
     }
 }
 
 /// The keys to delete.
-struct What {
+struct DeleteScope {
     /// Empty for all.
     prefix: Vec<u8>,
 }
 
-impl What {
-    fn of(args: &Args) -> Self {
-        Self { prefix: args.prefix.clone().map_or_else(Vec::new, bytes) }
+impl DeleteScope {
+    fn from_args(args: &DeleteArgs) -> Self {
+        Self { prefix: args.prefix.clone().map_or_else(Vec::new, argument_bytes) }
     }
 }
 
-impl std::fmt::Display for What {
+impl std::fmt::Display for DeleteScope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.prefix.is_empty() {
             true => f.write_str("every key of the cluster"),
-            false => write!(f, "all keys that start with {}", shown(&self.prefix)),
+            false => write!(f, "all keys that start with {}", format_key(&self.prefix)),
         }
     }
 }
 
-pub(super) async fn run(client: &Client, output: OutputFormat, args: Args) -> Result<(), Failure> {
-    let what = What::of(&args);
+pub(super) async fn run(client: &Client, output: OutputFormat, args: DeleteArgs) -> Result<(), Failure> {
+    let what = DeleteScope::from_args(&args);
     if let Some(key) = args.key {
-        return single::delete(client, output, &bytes(key), args.version).await;
+        return single::delete(client, output, &argument_bytes(key), args.version).await;
     }
     if !args.yes {
-        let range = Range { page_records: LOOK_KEYS, ..Range::prefix(&what.prefix) };
+        let range = Range { page_records: PREVIEW_KEYS, ..Range::prefix(&what.prefix) };
         match client.scan(range).next_page().await? {
-            Some(page) if !page.records.is_empty() => confirm(question(&what, &page)).await?,
+            Some(page) if !page.records.is_empty() => confirm(confirmation_prompt(&what, &page)).await?,
             _ => {}
         }
     }
     // Until here nothing has changed, so signals keep their default action.
-    let removed = remove(client, &what, Signals::catch()?).await?;
+    let removed = delete_keys(client, &what, Signals::catch()?).await?;
     Ok(output.write(format!("{removed} keys deleted"), json!({ "deleted": removed }))?)
 }
 
 /// The confirmation prompt, based on the first page.
-fn question(what: &What, page: &Page) -> String {
+fn confirmation_prompt(what: &DeleteScope, page: &Page) -> String {
     let count = page.records.len();
-    let keys: Vec<String> = page.records.iter().take(SHOWN_KEYS).map(|record| shown(&record.key)).collect();
+    let keys: Vec<String> =
+        page.records.iter().take(SHOWN_KEYS).map(|record| format_key(&record.key)).collect();
     let more = if count > SHOWN_KEYS || page.cursor.is_some() { ", …" } else { "" };
     let least = if page.cursor.is_some() { "more than " } else { "" };
     format!("This removes {what}, {least}{count}: {}{more}\nRemove them? [y/N] ", keys.join(", "))
 }
 
 /// A key, escaped and shortened for a terminal.
-fn shown(key: &[u8]) -> String {
+fn format_key(key: &[u8]) -> String {
     let text = String::from_utf8_lossy(key);
     let cut = if text.chars().count() > SHOWN_CHARS { "…" } else { "" };
     format!("\"{}{cut}\"", text.chars().take(SHOWN_CHARS).collect::<String>().escape_debug())
@@ -153,15 +154,15 @@ pub(crate) async fn confirm(question: String) -> Result<(), Failure> {
 }
 
 /// Deletes page by page and returns the number of keys deleted.
-async fn remove(client: &Client, what: &What, mut signals: Signals) -> Result<u64, Failure> {
-    let progress = bar(None, "keys");
+async fn delete_keys(client: &Client, what: &DeleteScope, mut signals: Signals) -> Result<u64, Failure> {
+    let progress = progress_bar(None, "keys");
     let range = Range { page_records: PAGE_KEYS, page_bytes: PAGE_BYTES, ..Range::prefix(&what.prefix) };
     let mut scan = client.scan(range);
     let mut removed = 0;
     let failure = loop {
         let page = tokio::select! {
             page = scan.next_page() => page,
-            signal = signals.recv() => break interrupted(signal, what, removed),
+            signal = signals.recv() => break interrupted_failure(signal, what, removed),
         };
         let page = match page {
             Ok(Some(page)) => page,
@@ -169,7 +170,7 @@ async fn remove(client: &Client, what: &What, mut signals: Signals) -> Result<u6
                 progress.finish_and_clear();
                 return Ok(removed);
             }
-            Err(error) => break incomplete(&error, removed),
+            Err(error) => break incomplete_failure(&error, removed),
         };
         let mut batch = pin!(
             client.batch(page.records.iter().map(|it| Operation::delete(&it.key, WritePrecondition::Any)))
@@ -178,7 +179,7 @@ async fn remove(client: &Client, what: &What, mut signals: Signals) -> Result<u6
             replies = &mut batch => (replies, None),
             signal = signals.recv() => tokio::select! {
                 replies = &mut batch => (replies, Some(signal)),
-                signal = signals.recv_order() => break interrupted(signal, what, removed),
+                signal = signals.recv_order() => break interrupted_failure(signal, what, removed),
             },
         };
         removed += replies.iter().filter(|reply| reply.is_ok()).count() as u64;
@@ -187,23 +188,23 @@ async fn remove(client: &Client, what: &What, mut signals: Signals) -> Result<u6
         let failed =
             replies.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::NotFound));
         if let Some(error) = failed {
-            break incomplete(&error, removed);
+            break incomplete_failure(&error, removed);
         }
         if let Some(signal) = signal {
-            break interrupted(signal, what, removed);
+            break interrupted_failure(signal, what, removed);
         }
     };
     progress.finish_and_clear();
     Err(failure)
 }
 
-fn interrupted(signal: Signal, what: &What, removed: u64) -> Failure {
+fn interrupted_failure(signal: Signal, what: &DeleteScope, removed: u64) -> Failure {
     let why =
         format!("{signal} ended it: {removed} keys were deleted, not yet {what}; the same command goes on");
     Failure::Interrupted(signal, why)
 }
 
-fn incomplete(error: &Error, removed: u64) -> Failure {
+fn incomplete_failure(error: &Error, removed: u64) -> Failure {
     let why = format!("{removed} keys were deleted, then: {error}; the same command goes on");
     if error.outcome() == FailureOutcome::Unknown { Failure::Unknown(why) } else { Failure::Failed(why) }
 }
@@ -227,13 +228,13 @@ mod tests {
             let cursor = records.last().filter(|_| more).map(|record| record.key.clone());
             Page { records, cursor }
         };
-        let what = What { prefix: b"a/".to_vec() };
-        let few = question(&what, &page(2, false));
+        let what = DeleteScope { prefix: b"a/".to_vec() };
+        let few = confirmation_prompt(&what, &page(2, false));
         assert!(
             few.starts_with(r#"This removes all keys that start with "a/", 2: "a/0\u{1b}", "a/1\u{1b}""#),
             "{few}"
         );
-        let many = question(&What { prefix: vec![] }, &page(1_000, true));
+        let many = confirmation_prompt(&DeleteScope { prefix: vec![] }, &page(1_000, true));
         assert!(many.starts_with("This removes every key of the cluster, more than 1000: "), "{many}");
         assert!(many.contains(", …\n") && !many.contains('\u{1b}'), "{many}");
     }

@@ -65,7 +65,7 @@ pub(crate) async fn get(client: &Client, output: OutputFormat, key: &[u8]) -> Re
 
 /// A key's expiry, and the lease that its write requires.
 #[derive(Debug, Args)]
-pub(crate) struct StayArgs {
+pub(crate) struct ExpiryArgs {
     /// Expire the key after this time, unless it is overwritten first: 500ms, 30s, 5m
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "lease")]
     ttl: Option<Duration>,
@@ -81,17 +81,17 @@ pub(crate) async fn put(
     client: &Client,
     output: OutputFormat,
     key: &[u8],
-    (value, stay): (ValueArgs, StayArgs),
+    (value, stay): (ValueArgs, ExpiryArgs),
 ) -> Result<(), Failure> {
     let (value, transaction) = (value.read().await?, client.transaction());
     let transaction = match stay {
-        StayArgs { ttl: None, lease: None, if_lease: None } => {
+        ExpiryArgs { ttl: None, lease: None, if_lease: None } => {
             let client = client.following("")?;
             return report_written(output, &client, client.put(key, value).await?);
         }
-        StayArgs { ttl: Some(ttl), .. } => transaction.put_for(key, value, ttl),
-        StayArgs { lease: Some(lease), .. } => transaction.put_leased(key, value, LeaseId(lease)),
-        StayArgs { .. } => transaction.put(key, value),
+        ExpiryArgs { ttl: Some(ttl), .. } => transaction.put_for(key, value, ttl),
+        ExpiryArgs { lease: Some(lease), .. } => transaction.put_leased(key, value, LeaseId(lease)),
+        ExpiryArgs { .. } => transaction.put(key, value),
     };
     let demanded = stay.if_lease.map(LeaseId);
     demanded.into_iter().fold(transaction, Transaction::while_alive).commit().await?;
@@ -177,7 +177,7 @@ pub(crate) async fn scan(
     {
         let mut lines = Vec::new();
         for record in page.records.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
-            render(output, record, keys_only, &mut lines);
+            format_record(output, record, keys_only, &mut lines);
             left -= 1;
         }
         write_bytes(&lines)?;
@@ -185,7 +185,7 @@ pub(crate) async fn scan(
     Ok(())
 }
 
-fn render(output: OutputFormat, record: &Record, keys_only: bool, lines: &mut Vec<u8>) {
+fn format_record(output: OutputFormat, record: &Record, keys_only: bool, lines: &mut Vec<u8>) {
     match output {
         OutputFormat::Text => {
             lines.extend_from_slice(&field(&record.key));

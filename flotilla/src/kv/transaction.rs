@@ -24,20 +24,20 @@ unless \"else\" says what to do.";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Asked {
+struct TxnInput {
     #[serde(default)]
     leases: Vec<u64>,
     #[serde(default, rename = "if")]
-    conditions: Vec<Condition>,
+    conditions: Vec<TxnInputCondition>,
     #[serde(default)]
-    then: Vec<Action>,
+    then: Vec<TxnInputAction>,
     #[serde(rename = "else")]
-    otherwise: Option<Vec<Action>>,
+    otherwise: Option<Vec<TxnInputAction>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Condition {
+struct TxnInputCondition {
     key: String,
     space: Option<String>,
     exists: Option<bool>,
@@ -50,8 +50,8 @@ struct Condition {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Action {
-    op: Op,
+struct TxnInputAction {
+    op: TxnInputOperation,
     key: String,
     space: Option<String>,
     value: Option<String>,
@@ -63,23 +63,23 @@ struct Action {
 
 #[derive(Clone, Copy, Deserialize, PartialEq)]
 #[serde(rename_all = "lowercase")]
-enum Op {
+enum TxnInputOperation {
     Get,
     Put,
     Delete,
 }
 
-fn wrong(why: impl std::fmt::Display) -> Failure {
+fn invalid_transaction(why: impl std::fmt::Display) -> Failure {
     Failure::Usage(format!("the transaction is not as expected: {why}"))
 }
 
-fn bytes(text: &str, b64: bool) -> Result<Vec<u8>, Failure> {
-    if b64 { STANDARD.decode(text).map_err(wrong) } else { Ok(text.into()) }
+fn decode_field(text: &str, b64: bool) -> Result<Vec<u8>, Failure> {
+    if b64 { STANDARD.decode(text).map_err(invalid_transaction) } else { Ok(text.into()) }
 }
 
-impl Condition {
+impl TxnInputCondition {
     fn add_to(&self, transaction: Transaction) -> Result<Transaction, Failure> {
-        let key = bytes(&self.key, self.b64)?;
+        let key = decode_field(&self.key, self.b64)?;
         let expect = match (self.exists, &self.value, self.version, self.revision) {
             (Some(true), None, None, None) => WritePrecondition::Present,
             (Some(false), None, None, None) | (None, None, Some(0), None) => WritePrecondition::Absent,
@@ -88,28 +88,30 @@ impl Condition {
                 WritePrecondition::Exactly { version: Version(version), revision: Revision(revision) }
             }
             (None, Some(value), None, None) => {
-                return Ok(transaction.when_value(key, bytes(value, self.b64)?));
+                return Ok(transaction.when_value(key, decode_field(value, self.b64)?));
             }
-            _ => return Err(wrong("a condition has one of exists, value and version")),
+            _ => return Err(invalid_transaction("a condition has one of exists, value and version")),
         };
         Ok(transaction.when(key, expect))
     }
 }
 
-impl Action {
+impl TxnInputAction {
     fn add_to(&self, transaction: Transaction) -> Result<Transaction, Failure> {
-        let key = bytes(&self.key, self.b64)?;
-        let value = self.value.as_deref().map(|value| bytes(value, self.b64)).transpose()?;
+        let key = decode_field(&self.key, self.b64)?;
+        let value = self.value.as_deref().map(|value| decode_field(value, self.b64)).transpose()?;
         Ok(match (self.op, value, self.lease, self.ttl) {
-            (Op::Get, None, None, None) => transaction.get(key),
-            (Op::Delete, None, None, None) => transaction.delete(key),
-            (Op::Put, Some(value), None, None) => transaction.put(key, value),
-            (Op::Put, Some(value), Some(lease), None) => transaction.put_leased(key, value, LeaseId(lease)),
-            (Op::Put, Some(value), None, Some(ttl)) => {
+            (TxnInputOperation::Get, None, None, None) => transaction.get(key),
+            (TxnInputOperation::Delete, None, None, None) => transaction.delete(key),
+            (TxnInputOperation::Put, Some(value), None, None) => transaction.put(key, value),
+            (TxnInputOperation::Put, Some(value), Some(lease), None) => {
+                transaction.put_leased(key, value, LeaseId(lease))
+            }
+            (TxnInputOperation::Put, Some(value), None, Some(ttl)) => {
                 transaction.put_for(key, value, Duration::from_millis(ttl))
             }
             _ => {
-                return Err(wrong(
+                return Err(invalid_transaction(
                     "put has a value, and a lease or a ttl or neither; others have nothing but a key",
                 ));
             }
@@ -122,7 +124,7 @@ pub(super) async fn run(
     output: OutputFormat,
     (space, text): (&str, ValueArgs),
 ) -> Result<(), Failure> {
-    let asked: Asked = serde_json::from_slice(&text.read().await?).map_err(wrong)?;
+    let asked: TxnInput = serde_json::from_slice(&text.read().await?).map_err(invalid_transaction)?;
     let in_space =
         |transaction: Transaction, of: &Option<String>| transaction.space(of.as_deref().unwrap_or(space));
     let mut transaction =
@@ -143,8 +145,10 @@ pub(super) async fn run(
     if output == OutputFormat::Json {
         write_line(&json!({"held": done.held}).to_string())?;
     }
-    for (action, found) in actions.iter().zip(&done.results).filter(|(action, _)| action.op == Op::Get) {
-        let key = bytes(&action.key, action.b64)?;
+    for (action, found) in
+        actions.iter().zip(&done.results).filter(|(action, _)| action.op == TxnInputOperation::Get)
+    {
+        let key = decode_field(&action.key, action.b64)?;
         match (output, found) {
             (OutputFormat::Text, Some(found)) => {
                 write_bytes(&[&field(&key)[..], b"\t", &field(&found.bytes), b"\n"].concat())?;

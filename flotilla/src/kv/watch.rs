@@ -1,6 +1,6 @@
 //! `flotilla kv watch`: prints a line per change until stopped.
 
-use super::bytes;
+use super::argument_bytes;
 use super::format::JsonPair;
 use client::{Change, ChangeKind, Client, WatchTarget};
 use serde_json::json;
@@ -16,7 +16,7 @@ and the revision of its shard, and the last line of a batch has the token for --
 missing because the token is too old, a line says compacted: list the keys again; what follows comes after that.";
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Args {
+pub(super) struct KvWatchArgs {
     /// The key
     #[arg(required_unless_present_any = ["prefix", "all"])]
     key: Option<OsString>,
@@ -34,10 +34,10 @@ pub(super) struct Args {
     keys_only: bool,
 }
 
-pub(super) async fn run(client: &Client, output: OutputFormat, args: Args) -> Result<(), Failure> {
+pub(super) async fn run(client: &Client, output: OutputFormat, args: KvWatchArgs) -> Result<(), Failure> {
     let watched = match (args.key, args.prefix) {
-        (Some(key), _) => WatchTarget::key(bytes(key)),
-        (None, prefix) => WatchTarget::prefix(bytes(prefix.unwrap_or_default())),
+        (Some(key), _) => WatchTarget::key(argument_bytes(key)),
+        (None, prefix) => WatchTarget::prefix(argument_bytes(prefix.unwrap_or_default())),
     };
     let watched = if args.keys_only { watched } else { watched.with_values() };
     let mut watch = match args.from {
@@ -52,16 +52,16 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: Args) -> Re
         let last = told.changes.len();
         for (change, number) in told.changes.iter().zip(1..) {
             match output {
-                OutputFormat::Text => write_bytes(&line(change))?,
+                OutputFormat::Text => write_bytes(&change_line(change))?,
                 OutputFormat::Json => {
-                    write_line(&object(change, (number == last).then(|| watch.token())).to_string())?;
+                    write_line(&change_json(change, (number == last).then(|| watch.token())).to_string())?;
                 }
             }
         }
     }
 }
 
-fn line(change: &Change) -> Vec<u8> {
+fn change_line(change: &Change) -> Vec<u8> {
     let name: &[u8] = if change.kind == ChangeKind::Delete { b"delete" } else { b"put" };
     let value = change.value.as_deref();
     let parts = [Some(name), Some(&change.key), value];
@@ -70,7 +70,7 @@ fn line(change: &Change) -> Vec<u8> {
     line
 }
 
-fn object(change: &Change, token: Option<&str>) -> serde_json::Value {
+fn change_json(change: &Change, token: Option<&str>) -> serde_json::Value {
     let pair = JsonPair::new(&change.key, change.value.as_deref().unwrap_or_default());
     let name = if change.kind == ChangeKind::Delete { "delete" } else { "put" };
     let mut object = json!({"type": name, "key": pair.key, "revision": change.revision.0});
@@ -112,13 +112,16 @@ mod tests {
             value: None,
             ..put.clone()
         };
-        assert_eq!((line(&put), line(&deleted)), (b"put\tk\tv\n".to_vec(), b"delete\t\xff\n".to_vec()));
         assert_eq!(
-            object(&put, Some("T")),
+            (change_line(&put), change_line(&deleted)),
+            (b"put\tk\tv\n".to_vec(), b"delete\t\xff\n".to_vec())
+        );
+        assert_eq!(
+            change_json(&put, Some("T")),
             json!({"type": "put", "key": "k", "revision": 7, "version": 2, "value": "v", "token": "T"})
         );
         assert_eq!(
-            object(&deleted, None),
+            change_json(&deleted, None),
             json!({"type": "delete", "key": "/w==", "revision": 7, "b64": true})
         );
     }

@@ -21,10 +21,12 @@ pub(super) async fn run(
         return Err(Failure::Usage(format!("no space can have this name: {space}")));
     }
     let change = LastChangeJson::from(client.space(space).last_change(key).await?);
-    Ok(output.write(text(&change), json!(change))?)
+    Ok(output.write(format_last_change(&change), json!(change))?)
 }
 
-fn text(LastChangeJson { who, at_ms, deleted, version, revision, .. }: &LastChangeJson) -> String {
+fn format_last_change(
+    LastChangeJson { who, at_ms, deleted, version, revision, .. }: &LastChangeJson,
+) -> String {
     let time = i64::try_from(*at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let time = time.map_or_else(|| format!("{at_ms} ms"), |time| time.to_string());
     match deleted {

@@ -1,7 +1,7 @@
 //! Normalises a user's log filter for `tracing_subscriber::EnvFilter`. That would treat an unknown word as a module and
 //! silence everything else, so such words are rejected here.
 
-use crate::likeness::nearest;
+use crate::likeness::closest_match;
 
 /// The spellings of each level; the first is ours, the others are those of syslog and of other programs.
 const LEVELS: [(&str, &[&str]); 6] = [
@@ -58,11 +58,11 @@ const OWN_PREFIXES: [&str; 10] = [
     "bench",
 ];
 
-/// A [`canonical`] filter whose bare level holds for our crates alone. Libraries log at most warnings, and openraft nothing, unless
+/// A [`normalize_filter`] filter whose bare level holds for our crates alone. Libraries log at most warnings, and openraft nothing, unless
 /// the filter names them.
 pub(super) fn with_quiet_libraries(filter: &str) -> String {
     let (levels, named): (Vec<&str>, Vec<&str>) =
-        split(filter).into_iter().partition(|part| level(part).is_ok());
+        split_directives(filter).into_iter().partition(|part| parse_level(part).is_ok());
     let Some(&own_level) = levels.last() else { return filter.to_owned() };
     // The directive with the longer name wins, so omit defaults that would override the user's.
     let is_named = |module: &str| {
@@ -81,9 +81,9 @@ pub(super) fn with_quiet_libraries(filter: &str) -> String {
 ///
 /// # Errors
 /// A message to follow the setting's name.
-pub(crate) fn canonical(text: &str) -> Result<String, String> {
-    let parts = split(text).into_iter().map(str::trim).filter(|part| !part.is_empty());
-    let parts = parts.map(directive).collect::<Result<Vec<String>, String>>();
+pub(crate) fn normalize_filter(text: &str) -> Result<String, String> {
+    let parts = split_directives(text).into_iter().map(str::trim).filter(|part| !part.is_empty());
+    let parts = parts.map(normalize_directive).collect::<Result<Vec<String>, String>>();
     parts.map(|parts| parts.join(",")).map_err(|why| {
         let levels = LEVELS.map(|(level, _)| level).join(", ");
         format!("must be a level ({levels}), or levels by module as in warn,raftstore=debug: {why}")
@@ -91,7 +91,7 @@ pub(crate) fn canonical(text: &str) -> Result<String, String> {
 }
 
 /// Splits at commas outside a span's brackets.
-fn split(text: &str) -> Vec<&str> {
+fn split_directives(text: &str) -> Vec<&str> {
     let mut depth = 0_usize;
     text.split(|c| {
         match c {
@@ -104,7 +104,7 @@ fn split(text: &str) -> Vec<&str> {
     .collect()
 }
 
-fn directive(part: &str) -> Result<String, String> {
+fn normalize_directive(part: &str) -> Result<String, String> {
     // An equals sign in brackets belongs to a span's field.
     let brackets = part.rfind(']').map_or(0, |at| at + 1);
     match part[brackets..].find('=').map(|at| part.split_at(brackets + at)) {
@@ -112,10 +112,10 @@ fn directive(part: &str) -> Result<String, String> {
             check_module(module)?;
             let level = level[1..].trim();
             // As in `EnvFilter`, a module without a level logs everything.
-            let level = if level.is_empty() { "trace" } else { self::level(level)? };
+            let level = if level.is_empty() { "trace" } else { self::parse_level(level)? };
             Ok(format!("{}={level}", module.trim()))
         }
-        None => match self::level(part) {
+        None => match self::parse_level(part) {
             Ok(level) => Ok(level.to_owned()),
             Err(_) if brackets > 0 || part.contains("::") || is_module(part) => Ok(part.to_owned()),
             Err(why) => Err(why),
@@ -123,13 +123,13 @@ fn directive(part: &str) -> Result<String, String> {
     }
 }
 
-fn level(text: &str) -> Result<&'static str, String> {
+fn parse_level(text: &str) -> Result<&'static str, String> {
     let said = text.to_lowercase();
     let known = LEVELS.iter().find(|(level, others)| *level == said || others.contains(&said.as_str()));
     known.map(|(level, _)| *level).ok_or_else(|| {
         // Very short words are all close to each other.
         let spellings = LEVELS.iter().flat_map(|(level, others)| std::iter::once(level).chain(*others));
-        let near = nearest(&said, spellings.copied().filter(|spelling| spelling.len() > 3));
+        let near = closest_match(&said, spellings.copied().filter(|spelling| spelling.len() > 3));
         let hint = near.map_or_else(String::new, |near| format!(", did you mean {near}?"));
         format!("\"{text}\" is no level{hint}")
     })
@@ -144,7 +144,7 @@ fn check_module(path: &str) -> Result<(), String> {
     let name = path.split([':', '[']).next().unwrap_or(path).trim();
     // The filter matches names by prefix.
     let begins_one = OWN_MODULES.iter().chain(&OTHER_MODULES).any(|module| module.starts_with(name));
-    match nearest(name, OWN_MODULES).filter(|_| !begins_one) {
+    match closest_match(name, OWN_MODULES).filter(|_| !begins_one) {
         Some(near) => Err(format!("\"{name}\" is no module, did you mean {near}?")),
         None => Ok(()),
     }
@@ -176,13 +176,13 @@ mod tests {
             ("raft=debug", "raft=debug"),
             ("info,kvserver[put{key=a,b=c}]=trace,[scan]", "info,kvserver[put{key=a,b=c}]=trace,[scan]"),
         ] {
-            assert_eq!(canonical(text).as_deref(), Ok(filter), "{text}");
+            assert_eq!(normalize_filter(text).as_deref(), Ok(filter), "{text}");
         }
     }
 
     /// Any other word is rejected with a suggestion.
     #[test]
-    fn slips() {
+    fn typos_are_rejected() {
         for (text, why) in [
             ("warnin", "\"warnin\" is no level, did you mean warning?"),
             ("fatl", "did you mean fatal?"),
@@ -192,7 +192,7 @@ mod tests {
             ("debug raftstore", "is no level"),
             ("raftsotre=debug", "\"raftsotre\" is no module, did you mean raftstore?"),
         ] {
-            let refused = canonical(text).expect_err(text);
+            let refused = normalize_filter(text).expect_err(text);
             assert!(
                 refused.starts_with("must be a level (off, error, ") && refused.contains(why),
                 "{refused}"

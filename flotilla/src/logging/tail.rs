@@ -15,7 +15,7 @@ pub(super) struct TailLayer(pub(super) Arc<LogTail>);
 
 impl<S: Subscriber> Layer<S> for TailLayer {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
-        let mut fields = Fields::default();
+        let mut fields = LogFieldVisitor::default();
         event.record(&mut fields);
         let metadata = event.metadata();
         self.0.push(LogLine {
@@ -31,14 +31,14 @@ impl<S: Subscriber> Layer<S> for TailLayer {
 
 /// Collects an event's fields.
 #[derive(Default)]
-struct Fields {
+struct LogFieldVisitor {
     /// The field `node`, which most of our own events have.
     node: Option<String>,
     /// The message, then the other fields as `name=value`.
-    text: PlainText,
+    text: EscapedLine,
 }
 
-impl Visit for Fields {
+impl Visit for LogFieldVisitor {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         let written = match field.name() {
             "node" => return self.node = Some(format!("{value:?}")),
@@ -55,9 +55,9 @@ impl Visit for Fields {
 
 /// A line with control characters escaped.
 #[derive(Default)]
-struct PlainText(String);
+struct EscapedLine(String);
 
-impl Write for PlainText {
+impl Write for EscapedLine {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for char in text.chars() {
             match escape::is_control(char) {

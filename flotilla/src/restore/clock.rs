@@ -3,7 +3,7 @@
 //! Services store deadlines in cluster time, which lags the time of day by as long as their cluster was down. The clock must
 //! therefore come before any other key: by a new cluster's own time those deadlines would pass early.
 
-use crate::backup::{self, Backup, Entries, Entry, Thing};
+use crate::backup::{self, Backup, BackupEntry, BackupValue, SortedEntrySource};
 use client::{Client, Error, WritePrecondition};
 use service_cli::Failure;
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
@@ -13,14 +13,18 @@ use tokio::task::coop::consume_budget;
 ///
 /// # Errors
 /// What cannot be read or written.
-pub(super) async fn restore(chain: &[Backup], client: &Client, is_new: bool) -> Result<(), Failure> {
+pub(super) async fn restore_cluster_time(
+    chain: &[Backup],
+    client: &Client,
+    is_new: bool,
+) -> Result<(), Failure> {
     let Some(space) = chain[0].manifest.spaces.iter().find(|space| space.name == CLOCK_SPACE) else {
         return Ok(());
     };
-    let mut entries = backup::merged(chain)?;
-    while let Some(Entry { place, held }) = entries.next()? {
+    let mut entries = backup::merge_chain(chain)?;
+    while let Some(BackupEntry { place, held }) = entries.next()? {
         consume_budget().await;
-        if let Some(Thing::Key { value, .. }) = held
+        if let Some(BackupValue::Key { value, .. }) = held
             && place.space == space.id
             && place.key == CLOCK_KEY.as_bytes()
         {

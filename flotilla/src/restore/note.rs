@@ -4,7 +4,7 @@
 //! Fences concurrent commands, as after a machine slept mid-restore: only the latest to take over may change the checkpoint.
 
 pub(super) use crate::backup::RESTORE_SPACE as SPACE;
-use crate::backup::{Place, random};
+use crate::backup::{EntrySortKey, random_u64};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use client::{Client, Code, Error, Transacted, Transaction, WritePrecondition};
@@ -17,21 +17,21 @@ const KEY: &str = "note";
 /// The key of the id of the [`RestoreRun`] that may write.
 const RUN: &str = "run";
 
-/// The key of [`Before`], as JSON.
+/// The key of [`PreRestoreState`], as JSON.
 const BEFORE: &str = "before";
 
 /// A restore's progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Note {
+pub(super) struct RestoreCheckpoint {
     /// The backup's id, then a space and the options that select its spaces, if any.
     backup: String,
     /// Everything up to here is restored.
-    place: Option<Place>,
+    place: Option<EntrySortKey>,
 }
 
 /// The cluster's state before the restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Before {
+pub(super) struct PreRestoreState {
     /// Whether the cluster was new. False if unknown, so that its tokens are left alone.
     pub(super) is_new: bool,
     /// Spaces whose rules are lifted for the restore, with the rules to reinstate if it is interrupted.
@@ -48,10 +48,10 @@ pub(super) struct RestoreRun {
 }
 
 /// The state of an unfinished restore; `None` if there is none.
-pub(super) async fn read(
+pub(super) async fn read_checkpoint(
     client: &Client,
     spaces: &[SpaceJson],
-) -> Result<Option<(Note, Before, RestoreRun)>, Failure> {
+) -> Result<Option<(RestoreCheckpoint, PreRestoreState, RestoreRun)>, Failure> {
     if spaces.iter().all(|space| space.name != SPACE) {
         return Ok(None);
     }
@@ -59,18 +59,24 @@ pub(super) async fn read(
     // Read first, so that taking over fails if another run intervenes.
     let number = client.get(RUN).await?.map(|number| number.bytes);
     let Some(note) = client.get(KEY).await? else { return Ok(None) };
-    let note = proto::decode(&note.bytes).map_err(|error| unread(&error))?;
+    let note = proto::decode(&note.bytes).map_err(|error| unreadable_checkpoint_error(&error))?;
     let before = match client.get(BEFORE).await? {
-        Some(before) => serde_json::from_slice(&before.bytes).map_err(|error| unread(&error))?,
+        Some(before) => {
+            serde_json::from_slice(&before.bytes).map_err(|error| unreadable_checkpoint_error(&error))?
+        }
         // An earlier build began it.
-        None => Before::default(),
+        None => PreRestoreState::default(),
     };
     Ok(Some((note, before, RestoreRun { client, number })))
 }
 
 /// Records the start of a restore of `backup`; returns false if one has begun already.
-pub(super) async fn begin(client: &Client, backup: &str, before: &Before) -> Result<bool, Failure> {
-    let note = Note { backup: backup.to_owned(), place: None };
+pub(super) async fn create_checkpoint(
+    client: &Client,
+    backup: &str,
+    before: &PreRestoreState,
+) -> Result<bool, Failure> {
+    let note = RestoreCheckpoint { backup: backup.to_owned(), place: None };
     let begun = client.space(SPACE).transaction().when(KEY, WritePrecondition::Absent);
     let begun = begun.put(BEFORE, before.json()).put(KEY, proto::encode(&note)).commit().await?;
     Ok(begun.held)
@@ -78,7 +84,7 @@ pub(super) async fn begin(client: &Client, backup: &str, before: &Before) -> Res
 
 impl RestoreRun {
     /// A transaction that commits only if no other run has taken over.
-    fn change(&self) -> Transaction {
+    fn fenced_transaction(&self) -> Transaction {
         let change = self.client.transaction();
         match &self.number {
             Some(number) => change.when_value(RUN, number),
@@ -91,15 +97,15 @@ impl RestoreRun {
     /// # Errors
     /// If another run took over first.
     pub(super) async fn take_over(&mut self) -> Result<(), Failure> {
-        let number = Bytes::from(format!("{:016x}", random()));
-        done(self.change().put(RUN, &number).commit().await)?;
+        let number = Bytes::from(format!("{:016x}", random_u64()));
+        check_not_superseded(self.fenced_transaction().put(RUN, &number).commit().await)?;
         self.number = Some(number);
         Ok(())
     }
 
     async fn write(&self, key: &str, value: &[u8]) -> Result<(), Failure> {
-        let write = || self.change().put(key, value).commit();
-        done(match write().await {
+        let write = || self.fenced_transaction().put(key, value).commit();
+        check_not_superseded(match write().await {
             // A node may have died. The write is idempotent.
             Err(Error::Indeterminate { .. }) => write().await,
             written => written,
@@ -110,13 +116,13 @@ impl RestoreRun {
     ///
     /// # Errors
     /// Also if the checkpoint's space is gone.
-    pub(super) async fn is_last(&self) -> Result<bool, Failure> {
+    pub(super) async fn is_current(&self) -> Result<bool, Failure> {
         Ok(self.client.get(RUN).await?.map(|number| number.bytes) == self.number)
     }
 }
 
 /// Converts the result of a fenced transaction.
-fn done(change: Result<Transacted, Error>) -> Result<(), Failure> {
+fn check_not_superseded(change: Result<Transacted, Error>) -> Result<(), Failure> {
     match change {
         Ok(Transacted { held: true, .. }) => Ok(()),
         Ok(_) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Err(Failure::Failed(
@@ -126,9 +132,9 @@ fn done(change: Result<Transacted, Error>) -> Result<(), Failure> {
     }
 }
 
-impl Note {
+impl RestoreCheckpoint {
     /// Rejects resuming with another backup or other spaces.
-    pub(super) fn check(&self, backup: &str) -> Result<(), Failure> {
+    pub(super) fn check_same_backup(&self, backup: &str) -> Result<(), Failure> {
         if self.backup == backup {
             return Ok(());
         }
@@ -142,7 +148,7 @@ impl Note {
         )))
     }
 
-    pub(super) fn place(&self) -> Option<&Place> {
+    pub(super) fn place(&self) -> Option<&EntrySortKey> {
         self.place.as_ref()
     }
 
@@ -150,15 +156,19 @@ impl Note {
     ///
     /// # Errors
     /// Also if another run has taken over.
-    pub(super) async fn write(&mut self, run: &RestoreRun, place: Option<Place>) -> Result<(), Failure> {
+    pub(super) async fn write(
+        &mut self,
+        run: &RestoreRun,
+        place: Option<EntrySortKey>,
+    ) -> Result<(), Failure> {
         self.place = place.or(self.place.take());
         run.write(KEY, &proto::encode(self)).await
     }
 }
 
-impl Before {
+impl PreRestoreState {
     /// # Errors
-    /// As [`Note::write`].
+    /// As [`RestoreCheckpoint::write`].
     pub(super) async fn write(&self, run: &RestoreRun) -> Result<(), Failure> {
         run.write(BEFORE, self.json().as_bytes()).await
     }
@@ -168,7 +178,7 @@ impl Before {
     }
 }
 
-fn unread(why: &dyn std::fmt::Display) -> Failure {
+fn unreadable_checkpoint_error(why: &dyn std::fmt::Display) -> Failure {
     Failure::Failed(format!(
         "another build began a restore here, and its note in {SPACE} cannot be read: {why}"
     ))
@@ -182,14 +192,17 @@ mod tests {
     /// The checkpoint's format is stable across builds.
     #[test]
     fn golden_notes() {
-        let note = Note { backup: "ab".into(), place: Some(Place { key: b"k".into(), ..Place::default() }) };
+        let note = RestoreCheckpoint {
+            backup: "ab".into(),
+            place: Some(EntrySortKey { key: b"k".into(), ..EntrySortKey::default() }),
+        };
         let golden = [1, 2, b'a', b'b', 1, 0, 0, 0, 1, b'k'];
         assert_eq!(proto::encode(&note), golden);
-        assert_eq!(proto::decode::<Note>(&golden), Ok(note));
+        assert_eq!(proto::decode::<RestoreCheckpoint>(&golden), Ok(note));
         let space = SpaceJson { name: "s".into(), id: 3, access: AccessJson::Closed, ..SpaceJson::default() };
-        let before = Before { is_new: true, spaces: vec![space] };
+        let before = PreRestoreState { is_new: true, spaces: vec![space] };
         let golden = r#"{"is_new":true,"spaces":[{"name":"s","id":3,"keys":0,"bytes":0,"access":"closed","keys_max":null,"bytes_max":null,"value_bytes_max":null}]}"#;
         assert_eq!(serde_json::to_string(&before).expect("JSON"), golden);
-        assert_eq!(serde_json::from_str::<Before>(golden).expect("a note"), before);
+        assert_eq!(serde_json::from_str::<PreRestoreState>(golden).expect("a note"), before);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! This must precede restoring keys: otherwise a client could take the number of a key that is yet to be restored.
 
-use crate::backup::{self, Backup, Entries, Entry, Thing};
+use crate::backup::{self, Backup, BackupEntry, BackupValue, SortedEntrySource};
 use client::{Client, Code, Error};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -12,34 +12,40 @@ use std::collections::BTreeMap;
 use tokio::task::coop::consume_budget;
 
 /// How many sequences are raised at once.
-const AT_ONCE_MAX: usize = 100;
+const IN_FLIGHT_MAX: usize = 100;
 
 /// Raises all sequences of `spaces`. Idempotent.
 ///
 /// # Errors
 /// What cannot be read or written.
-pub(super) async fn raise(chain: &[Backup], client: &Client, spaces: &[&SpaceJson]) -> Result<(), Failure> {
+pub(super) async fn raise_sequences(
+    chain: &[Backup],
+    client: &Client,
+    spaces: &[&SpaceJson],
+) -> Result<(), Failure> {
     if spaces.is_empty() {
         return Ok(());
     }
     let homes: BTreeMap<u32, Client> =
         spaces.iter().map(|space| (space.id, client.space(&space.name))).collect();
-    let ends = chain.iter().map(end).collect::<Result<Vec<_>, _>>()?;
-    let (mut entries, mut raising) = (backup::merged(&ends)?, FuturesUnordered::new());
-    while let Some(Entry { place, held }) = entries.next()? {
+    let ends = chain.iter().map(sequence_parts).collect::<Result<Vec<_>, _>>()?;
+    let (mut entries, mut raising) = (backup::merge_chain(&ends)?, FuturesUnordered::new());
+    while let Some(BackupEntry { place, held }) = entries.next()? {
         consume_budget().await;
-        let (Some(Thing::Sequence(last)), Some(client)) = (held, homes.get(&place.space)) else { continue };
-        if raising.len() >= AT_ONCE_MAX {
+        let (Some(BackupValue::Sequence(last)), Some(client)) = (held, homes.get(&place.space)) else {
+            continue;
+        };
+        if raising.len() >= IN_FLIGHT_MAX {
             raising.next().await.transpose()?;
         }
         let client = client.clone();
-        raising.push(async move { client.raise_sequence(place.key, last).await.map_err(failure) });
+        raising.push(async move { client.raise_sequence(place.key, last).await.map_err(sequence_failure) });
     }
     while raising.next().await.transpose()?.is_some() {}
     Ok(())
 }
 
-fn failure(error: Error) -> Failure {
+fn sequence_failure(error: Error) -> Failure {
     match error {
         Error::Rejected { code: Code::NotFound, .. } => Failure::Failed(
             "a node runs an earlier build, which cannot continue the backup's sequences: upgrade it first"
@@ -50,12 +56,12 @@ fn failure(error: Error) -> Failure {
 }
 
 /// The backup reduced to its last parts, since sequences sort after all keys.
-fn end(backup: &Backup) -> Result<Backup, Failure> {
+fn sequence_parts(backup: &Backup) -> Result<Backup, Failure> {
     let mut end = backup.clone();
     for name in std::mem::take(&mut end.manifest.parts).into_iter().rev() {
         end.manifest.parts.insert(0, name);
         // A tombstone does not show what kind of value it replaced.
-        if let Some(Entry { held: Some(Thing::Key { .. }), .. }) = end.read().next()? {
+        if let Some(BackupEntry { held: Some(BackupValue::Key { .. }), .. }) = end.read().next()? {
             break;
         }
     }
@@ -65,7 +71,7 @@ fn end(backup: &Backup) -> Result<Backup, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::{Place, Stay};
+    use crate::backup::{BackupKeyExpiry, EntrySortKey};
     use flate2::Compression;
     use flate2::write::GzEncoder;
     use std::io::Write;
@@ -74,8 +80,8 @@ mod tests {
     #[test]
     fn sequences_are_at_the_end() {
         let folder = tempfile::tempdir().expect("a folder");
-        let key = Some(Thing::Key { value: b"v".into(), version: 1, stay: Stay::Forever });
-        let sequence = |last| Some(Thing::Sequence(last));
+        let key = Some(BackupValue::Key { value: b"v".into(), version: 1, stay: BackupKeyExpiry::Forever });
+        let sequence = |last| Some(BackupValue::Sequence(last));
         let parts = [
             ("1", vec![("a", key.clone())]),
             ("2", vec![("b", key), ("c", sequence(3))]),
@@ -87,15 +93,15 @@ mod tests {
             let mut file = GzEncoder::new(file, Compression::fast());
             file.write_all(b"flotilla backup 1\n").expect("written");
             for (key, held) in entries {
-                let place = Place { key: key.as_bytes().into(), ..Place::default() };
-                Entry { place, held: held.clone() }.write(&mut file).expect("written");
+                let place = EntrySortKey { key: key.as_bytes().into(), ..EntrySortKey::default() };
+                BackupEntry { place, held: held.clone() }.write(&mut file).expect("written");
             }
             file.finish().expect("written");
         }
         let mut backup =
             Backup { folder: folder.path().to_owned(), manifest: Default::default(), _lock: None };
         backup.manifest.parts = parts.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let end = end(&backup).expect("readable");
+        let end = sequence_parts(&backup).expect("readable");
         assert_eq!(end.manifest.parts, ["2", "3", "4"]);
     }
 }

@@ -9,26 +9,26 @@ use service_host::CLOCK_SPACE;
 use std::collections::BTreeSet;
 
 /// The keys' prefixes.
-const OWN: [&[u8]; 2] = [b"tasks/", b"gossip/"];
+const NODE_KEY_PREFIXES: [&[u8]; 2] = [b"tasks/", b"gossip/"];
 
 /// Upper bound on such keys per space.
-const OWN_MAX: u32 = 1_000;
+const NODE_KEYS_MAX: u32 = 1_000;
 
 /// Recognises the keys that nodes write about themselves.
-pub(super) struct Own(BTreeSet<&'static str>);
+pub(super) struct NodeKeyFilter(BTreeSet<&'static str>);
 
-impl Own {
+impl NodeKeyFilter {
     pub(super) fn new() -> Self {
         Self(services::all().iter().map(|service| service.name()).collect())
     }
 
     /// Whether a key only describes a node.
-    pub(super) fn has(&self, space: &str, key: &[u8]) -> bool {
+    pub(super) fn is_node_key(&self, space: &str, key: &[u8]) -> bool {
         match space {
             access::SPACE => kvserver::is_node_token(key),
             // Its key is restored apart from the others.
             CLOCK_SPACE => true,
-            _ => self.0.contains(space) && OWN.iter().any(|own| key.starts_with(own)),
+            _ => self.0.contains(space) && NODE_KEY_PREFIXES.iter().any(|own| key.starts_with(own)),
         }
     }
 
@@ -36,15 +36,15 @@ impl Own {
     ///
     /// # Errors
     /// If the scan fails.
-    pub(super) async fn is_all_of(&self, client: &Client, space: &str) -> Result<bool, Failure> {
-        let range = Range { page_records: OWN_MAX, ..Range::default() };
+    pub(super) async fn has_only_node_keys(&self, client: &Client, space: &str) -> Result<bool, Failure> {
+        let range = Range { page_records: NODE_KEYS_MAX, ..Range::default() };
         let client = client.space(space).with_consistency(Consistency::Linearizable);
         let page = client.scan(range).next_page().await;
         let page = page.map_err(|error| {
             Failure::Failed(format!("it is not known whether the space {space} holds keys: {error}"))
         })?;
         Ok(page.is_none_or(|page| {
-            page.cursor.is_none() && page.records.iter().all(|record| self.has(space, &record.key))
+            page.cursor.is_none() && page.records.iter().all(|record| self.is_node_key(space, &record.key))
         }))
     }
 }
@@ -56,7 +56,7 @@ mod tests {
     /// Node keys are recognised by space and prefix; other keys are not.
     #[test]
     fn nodes_own_little() {
-        let own = Own::new();
+        let own = NodeKeyFilter::new();
         for (space, key, is_own) in [
             ("redis", "tasks/run", true),
             ("redis", "jobs/nightly", false),
@@ -66,7 +66,7 @@ mod tests {
             ("access", "audit/0000000001", false),
             ("default", "{tokens}/node-3", false),
         ] {
-            assert_eq!(own.has(space, key.as_bytes()), is_own, "{space} {key}");
+            assert_eq!(own.is_node_key(space, key.as_bytes()), is_own, "{space} {key}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Writes a backup's keys to a cluster concurrently.
 
-use crate::backup::{Place, Stay};
+use crate::backup::{BackupKeyExpiry, EntrySortKey};
 use client::{Client, Error, WritePrecondition};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -14,26 +14,26 @@ const KEYS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 16 << 20;
 
 /// The checkpoint interval.
-const NOTE_PACE: Duration = Duration::from_secs(5);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The restore's puts in flight.
-pub(super) struct Puts {
+pub(super) struct RestoreWriter {
     /// The time of the backup.
     taken_ms: u64,
     /// Each yields its size in bytes.
-    on_the_way: FuturesUnordered<BoxFuture<'static, Result<usize, Error>>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, Result<usize, Error>>>,
     bytes: usize,
-    last: Option<Place>,
+    last: Option<EntrySortKey>,
     noted: Instant,
 }
 
 /// A value and its expiry.
-pub(super) type Held = (Vec<u8>, Stay);
+pub(super) type ValueWithExpiry = (Vec<u8>, BackupKeyExpiry);
 
-impl Puts {
+impl RestoreWriter {
     pub(super) fn new(taken_ms: u64) -> Self {
         let (on_the_way, noted) = (FuturesUnordered::new(), Instant::now());
-        Self { taken_ms, on_the_way, bytes: 0, last: None, noted }
+        Self { taken_ms, in_flight: on_the_way, bytes: 0, last: None, noted }
     }
 
     /// Starts writing a key to `client`'s space, subject to `expect`.
@@ -43,25 +43,25 @@ impl Puts {
     pub(super) async fn put(
         &mut self,
         client: &Client,
-        place: Place,
-        held: Held,
+        place: EntrySortKey,
+        held: ValueWithExpiry,
         expect: WritePrecondition,
     ) -> Result<(), Failure> {
         let bytes = place.key.len() + held.0.len();
-        while self.on_the_way.len() >= KEYS_MAX || (self.bytes > 0 && self.bytes + bytes > BYTES_MAX) {
-            self.settle_one().await?;
+        while self.in_flight.len() >= KEYS_MAX || (self.bytes > 0 && self.bytes + bytes > BYTES_MAX) {
+            self.await_one().await?;
         }
         self.bytes += bytes;
         let (client, key, taken_ms) = (client.clone(), place.key.clone(), self.taken_ms);
-        self.on_the_way.push(Box::pin(async move {
-            write(&client, &key, held, expect, taken_ms).await.map(|()| bytes)
+        self.in_flight.push(Box::pin(async move {
+            restore_key(&client, &key, held, expect, taken_ms).await.map(|()| bytes)
         }));
         self.last = Some(place);
         Ok(())
     }
 
-    async fn settle_one(&mut self) -> Result<(), Failure> {
-        if let Some(written) = self.on_the_way.next().await {
+    async fn await_one(&mut self) -> Result<(), Failure> {
+        if let Some(written) = self.in_flight.next().await {
             self.bytes -= written?;
         }
         Ok(())
@@ -71,9 +71,9 @@ impl Puts {
     ///
     /// # Errors
     /// If a write failed.
-    pub(super) async fn settle(&mut self) -> Result<Option<Place>, Failure> {
-        while !self.on_the_way.is_empty() {
-            self.settle_one().await?;
+    pub(super) async fn flush(&mut self) -> Result<Option<EntrySortKey>, Failure> {
+        while !self.in_flight.is_empty() {
+            self.await_one().await?;
         }
         Ok(self.last.clone())
     }
@@ -81,36 +81,38 @@ impl Puts {
     /// If a checkpoint is due, flushes and returns the last position written.
     ///
     /// # Errors
-    /// As [`settle`](Self::settle).
-    pub(super) async fn settled_now_and_then(&mut self) -> Result<Option<Place>, Failure> {
-        if self.noted.elapsed() < NOTE_PACE {
+    /// As [`flush`](Self::settle).
+    pub(super) async fn flush_if_due(&mut self) -> Result<Option<EntrySortKey>, Failure> {
+        if self.noted.elapsed() < CHECKPOINT_INTERVAL {
             return Ok(None);
         }
-        let place = self.settle().await?;
+        let place = self.flush().await?;
         self.noted = Instant::now();
         Ok(place)
     }
 }
 
-async fn write(
+async fn restore_key(
     client: &Client,
     key: &[u8],
-    (value, stay): Held,
+    (value, stay): ValueWithExpiry,
     expect: WritePrecondition,
     taken_ms: u64,
 ) -> Result<(), Error> {
     let for_ms = |ms| client.transaction().put_for(key, &value, Duration::from_millis(ms));
     match stay {
-        Stay::Forever => match client.put_if(key, &value, expect).await {
+        BackupKeyExpiry::Forever => match client.put_if(key, &value, expect).await {
             // With `WritePrecondition::Absent`, an existing key stays.
             Ok(_) | Err(Error::VersionMismatch { .. }) => Ok(()),
             Err(error) => Err(error),
         },
-        Stay::Until(until_ms) => match until_ms.saturating_sub(taken_ms) {
+        BackupKeyExpiry::Until(until_ms) => match until_ms.saturating_sub(taken_ms) {
             0 => Ok(()),
             left_ms => for_ms(left_ms).when(key, expect).commit().await.map(drop),
         },
         // Do not overwrite the key's current holder.
-        Stay::Lease(ttl_ms) => for_ms(ttl_ms).when(key, WritePrecondition::Absent).commit().await.map(drop),
+        BackupKeyExpiry::Lease(ttl_ms) => {
+            for_ms(ttl_ms).when(key, WritePrecondition::Absent).commit().await.map(drop)
+        }
     }
 }

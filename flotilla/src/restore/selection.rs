@@ -40,13 +40,13 @@ impl SpaceSelection {
                 "the space {name} belongs to the cluster itself: --space and --as cannot name it"
             )));
         }
-        let mut spaces = names.iter().map(|name| find(backup, name)).collect::<Result<Vec<_>, _>>()?;
+        let mut spaces = names.iter().map(|name| find_space(backup, name)).collect::<Result<Vec<_>, _>>()?;
         let mut options: Vec<String> = names.iter().map(|name| format!("--space {name}")).collect();
         if let Some(new_name) = new_name {
             let [space] = &mut spaces[..] else {
                 return Err(Failure::Usage("--as renames one space: give --space once".to_owned()));
             };
-            *space = renamed(space, new_name)?;
+            *space = rename_space(space, new_name)?;
             options.push(format!("--as {new_name}"));
         }
         Ok(Some(Self { spaces, options: options.join(" ") }))
@@ -58,7 +58,7 @@ impl SpaceSelection {
     }
 }
 
-fn find(backup: &[SpaceJson], name: &str) -> Result<SpaceJson, Failure> {
+fn find_space(backup: &[SpaceJson], name: &str) -> Result<SpaceJson, Failure> {
     backup.iter().find(|space| space.name == name).cloned().ok_or_else(|| {
         let names = backup.iter().map(|space| space.name.as_str());
         let names: Vec<&str> = names.filter(|name| !WHOLE_CLUSTER_ONLY.contains(name)).collect();
@@ -66,7 +66,7 @@ fn find(backup: &[SpaceJson], name: &str) -> Result<SpaceJson, Failure> {
     })
 }
 
-fn renamed(space: &SpaceJson, name: &str) -> Result<SpaceJson, Failure> {
+fn rename_space(space: &SpaceJson, name: &str) -> Result<SpaceJson, Failure> {
     if !is_space_name(name) {
         return Err(Failure::Usage(format!("no space can have this name: {name}")));
     }

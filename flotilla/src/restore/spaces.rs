@@ -3,10 +3,10 @@
 //! The rules are recorded before they are lifted and reinstated however the restore ends; after a kill, the next restore
 //! does so. Changes that others made to a space meanwhile are left alone.
 
-use super::note::{self, Before, RestoreRun};
-use crate::admin::{self, AdminArgs, Asking};
+use super::note::{self, PreRestoreState, RestoreRun};
+use crate::admin::{self, AdminArgs, AdminRequest};
 use crate::backup;
-use crate::space::command_for;
+use crate::space::set_rules_command;
 use client::Client;
 use kvserver::service::{MapChangeJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
 use serde_json::json;
@@ -14,30 +14,30 @@ use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::{Failure, Nodes};
 
 /// Lifts and reinstates the rules of the spaces being restored.
-pub(super) struct Spaces {
+pub(super) struct RestoreSpaceRules {
     admin: AdminArgs,
     client: Client,
     /// The spaces when the command began.
-    there: Vec<SpaceJson>,
-    before: Before,
+    existing: Vec<SpaceJson>,
+    before: PreRestoreState,
     run: RestoreRun,
     /// Those that were given the backup's rules.
     settled: Vec<SpaceJson>,
 }
 
-impl Spaces {
+impl RestoreSpaceRules {
     /// `there` lists the existing spaces; `before` has the rules that an earlier restore lifted.
     pub(super) fn new(
         nodes: Nodes,
         client: Client,
         there: Vec<SpaceJson>,
-        mut before: Before,
+        mut before: PreRestoreState,
         run: RestoreRun,
     ) -> Self {
         // A space that has rules was given them since.
-        before.spaces.retain(|space| named(&there, &space.name).is_some_and(is_open));
-        let admin = AdminArgs::asking(nodes, REQUEST_TIMEOUT);
-        Self { admin, client, there, before, run, settled: Vec::new() }
+        before.spaces.retain(|space| find_space(&there, &space.name).is_some_and(is_unrestricted));
+        let admin = AdminArgs::for_nodes(nodes, REQUEST_TIMEOUT);
+        Self { admin, client, existing: there, before, run, settled: Vec::new() }
     }
 
     /// Takes over the restore from any previous run.
@@ -50,13 +50,16 @@ impl Spaces {
     }
 
     /// Creates the backup's spaces and lifts their rules.
-    pub(super) async fn open(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
-        self.before.spaces = rules(&self.there, wanted, std::mem::take(&mut self.before.spaces));
+    pub(super) async fn lift_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
+        self.before.spaces =
+            rules_to_reinstate(&self.existing, wanted, std::mem::take(&mut self.before.spaces));
         self.before.write(&self.run).await?;
         for space in wanted {
-            match named(&self.there, &space.name) {
-                None => add(&self.admin, &space.name).await?,
-                Some(known) if !is_open(known) => rule(&self.admin, &open(&space.name)).await?,
+            match find_space(&self.existing, &space.name) {
+                None => create_space(&self.admin, &space.name).await?,
+                Some(known) if !is_unrestricted(known) => {
+                    set_rules(&self.admin, &unrestricted_space(&space.name)).await?
+                }
                 Some(_) => {}
             }
         }
@@ -64,10 +67,10 @@ impl Spaces {
     }
 
     /// Applies the backup's rules permanently.
-    pub(super) async fn settle(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
-        for space in wanted.iter().filter(|space| !is_open(space)) {
+    pub(super) async fn apply_backup_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
+        for space in wanted.iter().filter(|space| !is_unrestricted(space)) {
             self.settled.push((*space).clone());
-            rule(&self.admin, space).await?;
+            set_rules(&self.admin, space).await?;
         }
         self.before.spaces.clear();
         Ok(())
@@ -77,44 +80,44 @@ impl Spaces {
     ///
     /// # Errors
     /// If the removal is not confirmed.
-    pub(super) async fn end(&self) -> Result<(), Failure> {
-        let removal = Asking::delete(format!("/v1/spaces/{}", note::SPACE));
+    pub(super) async fn finish_restore(&self) -> Result<(), Failure> {
+        let removal = AdminRequest::delete(format!("/v1/spaces/{}", note::SPACE));
         let Err(failure) = admin::fetch::<MapChangeJson>(&self.admin, removal).await else { return Ok(()) };
         // It may be gone though the answer was lost.
-        match self.listed().await {
-            Ok(there) if named(&there, note::SPACE).is_none() => Ok(()),
+        match self.list_spaces().await {
+            Ok(there) if find_space(&there, note::SPACE).is_none() => Ok(()),
             _ => Err(failure),
         }
     }
 
-    async fn listed(&self) -> Result<Vec<SpaceJson>, Failure> {
-        backup::spaces(&self.client, &self.admin.nodes).await
+    async fn list_spaces(&self) -> Result<Vec<SpaceJson>, Failure> {
+        backup::fetch_spaces(&self.client, &self.admin.nodes).await
     }
 
     /// Excludes spaces that others have changed from reinstatement, or all if another run has taken over.
-    async fn look_again(&mut self) -> Result<(), Failure> {
-        let there = self.listed().await?;
+    async fn exclude_changed_spaces(&mut self) -> Result<(), Failure> {
+        let there = self.list_spaces().await?;
         let settled = &self.settled;
         let is_as_left = |space: &SpaceJson| {
-            let given = named(settled, &space.name);
-            is_open(space) || given.is_some_and(|given| rules_of(given) == rules_of(space))
+            let given = find_space(settled, &space.name);
+            is_unrestricted(space) || given.is_some_and(|given| rules_of(given) == rules_of(space))
         };
-        self.before.spaces.retain(|space| named(&there, &space.name).is_some_and(is_as_left));
-        if !self.run.is_last().await? {
+        self.before.spaces.retain(|space| find_space(&there, &space.name).is_some_and(is_as_left));
+        if !self.run.is_current().await? {
             self.before.spaces.clear();
         }
         Ok(())
     }
 
-    /// Reinstates the previous rules. Spaces not done remain in [`left`](Self::left), even if this future is dropped.
-    pub(super) async fn close(&mut self) {
-        if let Err(error) = self.look_again().await {
+    /// Reinstates the previous rules. Spaces not done remain in [`pending_spaces`](Self::pending_spaces), even if this future is dropped.
+    pub(super) async fn reinstate_rules(&mut self) {
+        if let Err(error) = self.exclude_changed_spaces().await {
             tracing::debug!(%error, "cannot determine which spaces need their rules back");
             return;
         }
         let mut at = 0;
         while let Some(space) = self.before.spaces.get(at) {
-            let ruled = rule(&self.admin, space).await;
+            let ruled = set_rules(&self.admin, space).await;
             match ruled {
                 Ok(()) => drop(self.before.spaces.remove(at)),
                 Err(error) => {
@@ -129,28 +132,28 @@ impl Spaces {
     }
 
     /// The spaces still without their rules, each with the command that reinstates them.
-    pub(super) fn left(&self) -> impl Iterator<Item = (&str, String)> {
-        self.before.spaces.iter().map(|space| (space.name.as_str(), command_for(space)))
+    pub(super) fn pending_spaces(&self) -> impl Iterator<Item = (&str, String)> {
+        self.before.spaces.iter().map(|space| (space.name.as_str(), set_rules_command(space)))
     }
 
-    pub(super) fn is_any_left(&self) -> bool {
+    pub(super) fn has_pending_spaces(&self) -> bool {
         !self.before.spaces.is_empty()
     }
 }
 
 /// Creates a space without rules.
-pub(super) async fn add(admin: &AdminArgs, name: &str) -> Result<(), Failure> {
+pub(super) async fn create_space(admin: &AdminArgs, name: &str) -> Result<(), Failure> {
     let new = NewSpaceJson { name: name.to_owned(), ..NewSpaceJson::default() };
-    match admin::fetch::<MapChangeJson>(admin, Asking::post("/v1/spaces", json!(new))).await {
+    match admin::fetch::<MapChangeJson>(admin, AdminRequest::post("/v1/spaces", json!(new))).await {
         Ok(_) => Ok(()),
         // A service may have done so meanwhile, or another restore.
-        Err(_) => rule(admin, &open(name)).await,
+        Err(_) => set_rules(admin, &unrestricted_space(name)).await,
     }
 }
 
 /// Sets a space's limits and access.
-async fn rule(admin: &AdminArgs, space: &SpaceJson) -> Result<(), Failure> {
-    let asking = Asking::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
+async fn set_rules(admin: &AdminArgs, space: &SpaceJson) -> Result<(), Failure> {
+    let asking = AdminRequest::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
     admin::fetch::<MapChangeJson>(admin, asking).await.map(drop)
 }
 
@@ -163,25 +166,25 @@ fn rules_of(space: &SpaceJson) -> SpaceChangeJson {
     }
 }
 
-fn named<'a>(spaces: &'a [SpaceJson], name: &str) -> Option<&'a SpaceJson> {
+fn find_space<'a>(spaces: &'a [SpaceJson], name: &str) -> Option<&'a SpaceJson> {
     spaces.iter().find(|space| space.name == name)
 }
 
-fn open(name: &str) -> SpaceJson {
+fn unrestricted_space(name: &str) -> SpaceJson {
     SpaceJson { name: name.to_owned(), ..SpaceJson::default() }
 }
 
 /// Whether a space has no rules.
-fn is_open(space: &SpaceJson) -> bool {
+fn is_unrestricted(space: &SpaceJson) -> bool {
     rules_of(space) == rules_of(&SpaceJson::default())
 }
 
 /// The rules to reinstate after an interruption: those `left` by an earlier restore, else the existing space's, else the
 /// backup's.
-fn rules(there: &[SpaceJson], wanted: &[&SpaceJson], left: Vec<SpaceJson>) -> Vec<SpaceJson> {
-    let others = wanted.iter().filter(|space| named(&left, &space.name).is_none());
-    let others = others.map(|space| named(there, &space.name).unwrap_or(space));
-    let others: Vec<SpaceJson> = others.filter(|space| !is_open(space)).cloned().collect();
+fn rules_to_reinstate(there: &[SpaceJson], wanted: &[&SpaceJson], left: Vec<SpaceJson>) -> Vec<SpaceJson> {
+    let others = wanted.iter().filter(|space| find_space(&left, &space.name).is_none());
+    let others = others.map(|space| find_space(there, &space.name).unwrap_or(space));
+    let others: Vec<SpaceJson> = others.filter(|space| !is_unrestricted(space)).cloned().collect();
     [left, others].concat()
 }
 
@@ -190,16 +193,16 @@ mod tests {
     use super::*;
 
     fn limited(name: &str, keys_max: u64) -> SpaceJson {
-        SpaceJson { keys_max: Some(keys_max), ..open(name) }
+        SpaceJson { keys_max: Some(keys_max), ..unrestricted_space(name) }
     }
 
     /// After an interruption a space gets its earlier rules, or the backup's if it is new; one without rules gets none.
     #[test]
     fn old_rules_are_known() {
-        let there = [limited("limited", 1), open("left"), open("open")];
+        let there = [limited("limited", 1), unrestricted_space("left"), unrestricted_space("open")];
         let wanted = ["limited", "left", "open", "new"].map(|name| limited(name, 9));
         let wanted: Vec<&SpaceJson> = wanted.iter().collect();
-        let rules = rules(&there, &wanted, vec![limited("left", 2)]);
+        let rules = rules_to_reinstate(&there, &wanted, vec![limited("left", 2)]);
         assert_eq!(rules, [limited("left", 2), limited("limited", 1), limited("new", 9)]);
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use traces::Tracer;
 
 /// Timeout for creating a space.
-const CREATION_TIME: Duration = Duration::from_secs(5);
+const CREATE_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Passes services' requests directly to their node.
 #[derive(Clone)]
@@ -88,7 +88,7 @@ impl InProcessTransport {
 
     async fn create_space(&self, space: &str) {
         let change = ControllerChange::SpaceAdd(Space { name: space.to_owned(), ..Space::default() });
-        if let Err(error) = self.node.change(None, change, Instant::now() + CREATION_TIME).await {
+        if let Err(error) = self.node.change(None, change, Instant::now() + CREATE_SPACE_TIMEOUT).await {
             // Another node may have been faster; the repeated request shows that.
             tracing::debug!(space, %error, "the service's space was not created here");
         }

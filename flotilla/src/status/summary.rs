@@ -1,6 +1,6 @@
 //! Prints a cluster's health for `flotilla status`, as tables or JSON. `top` and `doctor` share its words for groups.
 
-use super::survey::{Report, Survey};
+use super::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::status::{MoveStatus, NodeStatus, Role};
 use cluster_health::{ClusterHealth, GroupHealth, GroupState, ReplicaHealth, ResourceShortage};
 use kvserver::service::SpaceJson;
@@ -16,9 +16,9 @@ pub(crate) const IDLE_ADVICE: &str =
 
 /// The output of `flotilla status`.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Summary {
+pub(super) struct ClusterStatusSummary {
     pub(super) cluster: String,
-    pub(super) nodes: Vec<Report>,
+    pub(super) nodes: Vec<NodeStatusReport>,
     #[serde(flatten)]
     pub(super) health: ClusterHealth,
     /// The moves in progress, by shard, as reported by the nodes that drive them.
@@ -31,9 +31,9 @@ pub(super) struct Summary {
     pub(super) idle_nodes: Vec<u64>,
 }
 
-impl Summary {
+impl ClusterStatusSummary {
     /// What the statuses alone show: without spaces, clocks and idle nodes.
-    pub(super) fn of(survey: Survey) -> Self {
+    pub(super) fn from_survey(survey: ClusterStatusReports) -> Self {
         let cluster = survey.statuses().next().map(|status| status.cluster.clone()).unwrap_or_default();
         let mut moves: Vec<MoveStatus> = survey.statuses().flat_map(|status| status.moves.clone()).collect();
         moves.sort_by_key(|of| (of.shard, of.id));
@@ -43,7 +43,7 @@ impl Summary {
     /// Tables of nodes and groups, plus spaces and moves if there are any besides `default`.
     pub(super) fn to_text(&self) -> String {
         let header = ["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"];
-        let nodes = table(&header, self.nodes.iter().map(Report::row));
+        let nodes = table(&header, self.nodes.iter().map(NodeStatusReport::row));
         let mut words: String = self.health.shortages.iter().map(shortage_lines).collect();
         words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
             Some(format!("n{node}: clock is {}\n", ClockSkew::describe(*skew_ms)?))
@@ -51,7 +51,7 @@ impl Summary {
         words.extend(self.idle_nodes.iter().map(|node| format!("n{node} {IDLE}: {IDLE_ADVICE}\n")));
         let mut text = format!("cluster {}\n\n{nodes}{words}\n{}", self.cluster, groups_table(&self.health));
         if self.spaces.len() > 1 {
-            text += &format!("\n{}", crate::space::table(&self.spaces));
+            text += &format!("\n{}", crate::space::format_spaces(&self.spaces));
         }
         if !self.moves.is_empty() {
             let header = ["MOVE", "FROM", "TO", "PHASE", "COPIED", "LEFT", "RATE", "TIME"];
@@ -68,8 +68,8 @@ pub(crate) fn groups_table(health: &ClusterHealth) -> String {
 }
 
 /// The lagging or unreachable replicas of `group`, as `n2 by 7, n3 (unreachable)`; `None` if all are healthy.
-pub(crate) fn lagging(group: &GroupHealth) -> Option<String> {
-    let complaints: Vec<String> = group.replicas.iter().filter_map(complaint).collect();
+pub(crate) fn describe_lagging_replicas(group: &GroupHealth) -> Option<String> {
+    let complaints: Vec<String> = group.replicas.iter().filter_map(describe_replica_problem).collect();
     (!complaints.is_empty()).then(|| complaints.join(", "))
 }
 
@@ -124,12 +124,12 @@ fn group_row(group: &GroupHealth) -> Vec<String> {
         data(group.keys.to_string()),
         data(human_bytes(group.bytes)),
         human_bytes(group.log_bytes),
-        lagging(group).unwrap_or_else(|| "-".into()),
+        describe_lagging_replicas(group).unwrap_or_else(|| "-".into()),
     ]
 }
 
 /// What is wrong with `replica`. An unreachable one is named even without lag: it may have lost its data since.
-fn complaint(replica: &ReplicaHealth) -> Option<String> {
+fn describe_replica_problem(replica: &ReplicaHealth) -> Option<String> {
     let behind =
         replica.lag_entries.filter(|lag| *lag > 0).map(|lag| format!(" by {lag}")).unwrap_or_default();
     let away = match replica.role {
@@ -141,7 +141,7 @@ fn complaint(replica: &ReplicaHealth) -> Option<String> {
     (!is_well).then(|| format!("n{}{behind}{away}", replica.node))
 }
 
-impl Report {
+impl NodeStatusReport {
     fn row(&self) -> Vec<String> {
         match &self.status {
             None => vec![
@@ -174,14 +174,14 @@ mod tests {
 
     const CONTROLLER: u64 = 0;
 
-    fn summary_of(reports: Vec<Report>, groups: &[ClusterGroup]) -> Summary {
-        Summary::of(Survey {
+    fn summary_of(reports: Vec<NodeStatusReport>, groups: &[ClusterGroup]) -> ClusterStatusSummary {
+        ClusterStatusSummary::from_survey(ClusterStatusReports {
             cluster: ClusterView { groups: groups.to_vec(), ..ClusterView::default() },
             reports,
         })
     }
 
-    fn report(node: u64, role: Role, term: u64, leader: Option<u64>) -> Report {
+    fn report(node: u64, role: Role, term: u64, leader: Option<u64>) -> NodeStatusReport {
         let followers = match role {
             Role::Leader => vec![
                 FollowerStatus { node: 2, matched_index: 7, lag_entries: 0 },
@@ -193,15 +193,15 @@ mod tests {
         let group = GroupStatus { serving: true, last_index: 7, ..status };
         let status =
             NodeStatus { id: node, cluster: "c".into(), groups: vec![group], ..NodeStatus::default() };
-        Report { id: Some(node), address: format!("h{node}:1"), status: Some(status), error: None }
+        NodeStatusReport { id: Some(node), address: format!("h{node}:1"), status: Some(status), error: None }
     }
 
-    fn unreachable(node: u64) -> Report {
+    fn unreachable(node: u64) -> NodeStatusReport {
         let error = Some("connection refused".to_owned().into());
-        Report { id: Some(node), address: format!("h{node}:1"), status: None, error }
+        NodeStatusReport { id: Some(node), address: format!("h{node}:1"), status: None, error }
     }
 
-    fn summary(reports: Vec<Report>) -> Summary {
+    fn summary(reports: Vec<NodeStatusReport>) -> ClusterStatusSummary {
         let group = ClusterGroup { id: 1, replicas: vec![1, 2, 3], ..ClusterGroup::default() };
         summary_of(reports, &[group])
     }
@@ -247,7 +247,7 @@ mod tests {
     fn spaces_are_shown() {
         let of = |names: &[&str]| {
             let space = |name: &&str| SpaceJson { name: (*name).to_owned(), ..SpaceJson::default() };
-            Summary {
+            ClusterStatusSummary {
                 spaces: names.iter().map(space).collect(),
                 ..summary(vec![report(1, Role::Leader, 7, Some(1))])
             }

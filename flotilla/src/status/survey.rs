@@ -19,20 +19,20 @@ use tokio::time::{Instant, timeout_at};
 const NODES_MAX: usize = 1 << 10;
 
 /// How long to wait for other seeds after the first responds, since one may know a later map.
-const OTHERS_TIME: Duration = Duration::from_millis(250);
+const OTHER_SEEDS_WAIT: Duration = Duration::from_millis(250);
 
 /// Maximum response size.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// The cluster, and one report for each of its nodes, by id.
-pub(crate) struct Survey {
+pub(crate) struct ClusterStatusReports {
     pub(crate) cluster: ClusterView,
-    pub(crate) reports: Vec<Report>,
+    pub(crate) reports: Vec<NodeStatusReport>,
 }
 
 /// One node's status, or why there is none.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct NodeStatusReport {
     /// The node's id, from its status or else from the cluster's map.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) id: Option<u64>,
@@ -43,7 +43,7 @@ pub(crate) struct Report {
     pub(crate) error: Option<Cause>,
 }
 
-impl Survey {
+impl ClusterStatusReports {
     pub(crate) fn health(&self) -> ClusterHealth {
         ClusterHealth::from_statuses(
             self.statuses(),
@@ -76,47 +76,52 @@ impl Survey {
 }
 
 /// Surveys the cluster that `seeds` belong to.
-pub(crate) struct Surveyor {
-    pub(crate) reader: HttpReader,
+pub(crate) struct ClusterStatusCollector {
+    pub(crate) reader: HttpNodeReader,
     pub(crate) seeds: BTreeSet<String>,
 }
 
-impl Surveyor {
+impl ClusterStatusCollector {
     /// Uses `nodes`, or those of `flotilla dev`, as seeds, with `timeout` per request.
     pub(crate) fn new(nodes: &Nodes, timeout: Duration) -> Result<Self, Failure> {
         let http = credentials::own().http().timeout(timeout).build();
         let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
         let seeds = BTreeSet::from_iter(nodes.seeds()?);
         match seeds.len() {
-            ..=NODES_MAX => Ok(Self { reader: HttpReader(http), seeds }),
+            ..=NODES_MAX => Ok(Self { reader: HttpNodeReader(http), seeds }),
             more => Err(Failure::Usage(format!("--nodes names more than {NODES_MAX} nodes: {more}"))),
         }
     }
 
     /// Asks the seeds for the members, and then all of them for their status. Fails if none answers.
-    pub(crate) async fn survey(&self) -> Result<Survey, Failure> {
-        let cluster = cluster(&self.reader, &self.seeds).await;
-        let reports =
-            by_address(&cluster, &self.seeds).into_iter().map(|(address, id)| self.report(address, id));
-        let reports = one_for_each(&cluster, join_all(reports).await);
-        let Some(unreachable) = all_unreachable(&reports) else { return Ok(Survey { cluster, reports }) };
+    pub(crate) async fn collect_reports(&self) -> Result<ClusterStatusReports, Failure> {
+        let cluster = fetch_latest_view(&self.reader, &self.seeds).await;
+        let reports = addresses_to_query(&cluster, &self.seeds)
+            .into_iter()
+            .map(|(address, id)| self.fetch_report(address, id));
+        let reports = dedup_reports(&cluster, join_all(reports).await);
+        let Some(unreachable) = all_unreachable_message(&reports) else {
+            return Ok(ClusterStatusReports { cluster, reports });
+        };
         let unready = first_unready(self.seeds.clone()).await?;
         Err(Failure::Failed(unready.unwrap_or_else(|| format!("no node answered: {unreachable}"))))
     }
 
-    async fn report(&self, address: String, id: Option<u64>) -> Report {
+    async fn fetch_report(&self, address: String, id: Option<u64>) -> NodeStatusReport {
         match self.reader.status(&address).await {
-            Ok(status) => Report { id: Some(status.id), address, status: Some(status), error: None },
-            Err(error) => Report { id, address, status: None, error: Some(error) },
+            Ok(status) => {
+                NodeStatusReport { id: Some(status.id), address, status: Some(status), error: None }
+            }
+            Err(error) => NodeStatusReport { id, address, status: None, error: Some(error) },
         }
     }
 }
 
 /// Reads nodes with this process's credentials.
 #[derive(Clone)]
-pub(crate) struct HttpReader(pub(crate) reqwest::Client);
+pub(crate) struct HttpNodeReader(pub(crate) reqwest::Client);
 
-impl NodeReader for HttpReader {
+impl NodeReader for HttpNodeReader {
     type Error = Cause;
 
     async fn get_bytes(&self, address: &str, path: &str) -> Result<Vec<u8>, Cause> {
@@ -129,8 +134,8 @@ impl NodeReader for HttpReader {
         let mut body = Vec::new();
         loop {
             match response.chunk().await {
-                Ok(Some(chunk)) if body.len() + chunk.len() > ANSWER_BYTES_MAX => {
-                    return Err(format!("answered more than {ANSWER_BYTES_MAX} bytes").into());
+                Ok(Some(chunk)) if body.len() + chunk.len() > RESPONSE_BYTES_MAX => {
+                    return Err(format!("answered more than {RESPONSE_BYTES_MAX} bytes").into());
                 }
                 Ok(Some(chunk)) => body.extend_from_slice(&chunk),
                 Ok(None) => break,
@@ -154,7 +159,7 @@ impl NodeReader for HttpReader {
 
 /// The view with the latest map among the seeds that respond promptly; empty if none does. A partitioned or lagging seed
 /// would list outdated members.
-async fn cluster(reader: &HttpReader, seeds: &BTreeSet<String>) -> ClusterView {
+async fn fetch_latest_view(reader: &HttpNodeReader, seeds: &BTreeSet<String>) -> ClusterView {
     let mut asking = JoinSet::new();
     for seed in seeds {
         let (reader, seed) = (reader.clone(), seed.clone());
@@ -170,7 +175,7 @@ async fn cluster(reader: &HttpReader, seeds: &BTreeSet<String>) -> ClusterView {
         match answer {
             None => return latest.unwrap_or_default(),
             Some(Ok(Ok(cluster))) => {
-                until = until.or_else(|| Some(Instant::now() + OTHERS_TIME));
+                until = until.or_else(|| Some(Instant::now() + OTHER_SEEDS_WAIT));
                 latest = latest.into_iter().chain([cluster]).max_by_key(|cluster| cluster.epoch);
             }
             Some(Ok(Err(_)) | Err(_)) => {}
@@ -179,7 +184,7 @@ async fn cluster(reader: &HttpReader, seeds: &BTreeSet<String>) -> ClusterView {
 }
 
 /// The addresses to query: the members' with their ids, and other seeds, which may be the only route to a member.
-fn by_address(cluster: &ClusterView, seeds: &BTreeSet<String>) -> BTreeMap<String, Option<u64>> {
+fn addresses_to_query(cluster: &ClusterView, seeds: &BTreeSet<String>) -> BTreeMap<String, Option<u64>> {
     let nodes = cluster.nodes.iter().take(NODES_MAX).map(|node| (node.http.clone(), Some(node.id)));
     // A seed that is a member's address is known by its id.
     seeds.iter().map(|seed| (seed.clone(), None)).chain(nodes).collect()
@@ -187,8 +192,8 @@ fn by_address(cluster: &ClusterView, seeds: &BTreeSet<String>) -> BTreeMap<Strin
 
 /// Keeps one report per node, sorted by id, unknown ids last. Prefers one with a status, then the advertised address. If the
 /// members are known, drops non-members.
-fn one_for_each(cluster: &ClusterView, mut reports: Vec<Report>) -> Vec<Report> {
-    let is_member = |report: &Report| {
+fn dedup_reports(cluster: &ClusterView, mut reports: Vec<NodeStatusReport>) -> Vec<NodeStatusReport> {
+    let is_member = |report: &NodeStatusReport| {
         let of_ours = report.status.as_ref().is_none_or(|status| status.cluster == cluster.cluster);
         of_ours && cluster.nodes.iter().any(|node| report.id == Some(node.id))
     };
@@ -202,7 +207,7 @@ fn one_for_each(cluster: &ClusterView, mut reports: Vec<Report>) -> Vec<Report> 
 }
 
 /// The errors with advice, if no node responded.
-fn all_unreachable(reports: &[Report]) -> Option<String> {
+fn all_unreachable_message(reports: &[NodeStatusReport]) -> Option<String> {
     let errors =
         reports.iter().filter_map(|report| Some(format!("{}: {}", report.address, report.error.as_ref()?)));
     let errors: Vec<String> = errors.collect();
@@ -243,15 +248,15 @@ mod tests {
     /// A node is shown once, at an address that responds; non-members only if no member is known.
     #[test]
     fn each_node_is_shown_once() {
-        let report = |id: Option<u64>, address: &str, cluster: Option<&str>| Report {
+        let report = |id: Option<u64>, address: &str, cluster: Option<&str>| NodeStatusReport {
             id,
             address: address.to_owned(),
             status: cluster
                 .map(|cluster| NodeStatus { cluster: cluster.to_owned(), ..NodeStatus::default() }),
             error: cluster.is_none().then(|| "connection refused".to_owned().into()),
         };
-        let shown = |cluster: &ClusterView, reports: &[Report]| -> Vec<String> {
-            one_for_each(cluster, reports.to_vec()).into_iter().map(|report| report.address).collect()
+        let shown = |cluster: &ClusterView, reports: &[NodeStatusReport]| -> Vec<String> {
+            dedup_reports(cluster, reports.to_vec()).into_iter().map(|report| report.address).collect()
         };
         // n1 is known by an inner address, and reached through a tunnel; n2 by both of its.
         let node = |id, http: &str| ClusterNode { id, http: http.to_owned() };
@@ -278,7 +283,9 @@ mod tests {
             seeds.insert(node_at(&mut tasks, epoch).await);
         }
         assert_eq!(
-            cluster(&HttpReader(credentials::own().http().build().expect("a client")), &seeds).await.epoch,
+            fetch_latest_view(&HttpNodeReader(credentials::own().http().build().expect("a client")), &seeds)
+                .await
+                .epoch,
             9
         );
     }

@@ -1,7 +1,7 @@
 //! Computes the load between two samples of a cluster and formats it as tables or JSON. No I/O.
 
 use crate::status::summary::{group_names, groups_table};
-use crate::status::survey::{Report, Survey};
+use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::{Histogram, Metrics, Sample};
 use serde::Serialize;
 use service_cli::terminal::{human_bytes, table};
@@ -13,31 +13,31 @@ use tokio::time::Instant;
 const SHARDS_SHOWN: usize = 10;
 
 /// One sample of all nodes.
-pub(super) struct Moment {
+pub(super) struct ClusterMetricsSample {
     pub(super) at: Instant,
-    pub(super) survey: Survey,
+    pub(super) survey: ClusterStatusReports,
     /// Each node's metrics, by id.
     pub(super) metrics: BTreeMap<u64, Metrics>,
 }
 
 /// A cluster's load between two samples.
 #[derive(Debug, Serialize)]
-pub(super) struct Scene {
+pub(super) struct ClusterLoadReport {
     cluster: String,
     /// The total over all nodes.
-    requests: Load,
-    nodes: Vec<Node>,
+    requests: RateAndLatency,
+    nodes: Vec<NodeLoad>,
     /// The members that `nodes` lacks.
     down: Vec<DownNode>,
     /// The busiest first.
-    shards: Vec<Shard>,
+    shards: Vec<ShardLoad>,
     #[serde(skip)]
     groups: String,
 }
 
 /// A rate per second with its latencies.
 #[derive(Debug, PartialEq, Serialize)]
-struct Load {
+struct RateAndLatency {
     per_second: f64,
     /// The median and 99th percentile in microseconds; `None` without samples.
     median_us: Option<u64>,
@@ -46,14 +46,14 @@ struct Load {
 
 /// One node's load.
 #[derive(Debug, Serialize)]
-struct Node {
+struct NodeLoad {
     id: u64,
     address: String,
     /// The groups that it leads.
     leads: Vec<u64>,
-    requests: Load,
+    requests: RateAndLatency,
     /// The log's syncs.
-    syncs: Load,
+    syncs: RateAndLatency,
     /// How many processors it kept busy.
     processors: f64,
     memory_bytes: u64,
@@ -70,7 +70,7 @@ struct DownNode {
 }
 
 impl DownNode {
-    fn of(report: &Report) -> Self {
+    fn from_report(report: &NodeStatusReport) -> Self {
         let error = report.error.as_ref().map_or("it does not answer /metrics", |error| &error.why);
         Self { id: report.id, address: report.address.clone(), error: error.to_owned() }
     }
@@ -83,7 +83,7 @@ impl DownNode {
 
 /// A shard's operations per second.
 #[derive(Debug, PartialEq, Serialize)]
-struct Shard {
+struct ShardLoad {
     id: u32,
     /// The group that serves it, if known.
     group: Option<u64>,
@@ -91,8 +91,8 @@ struct Shard {
     writes_per_second: f64,
 }
 
-impl Load {
-    fn of(times: &Histogram, seconds: f64) -> Self {
+impl RateAndLatency {
+    fn from_histogram(times: &Histogram, seconds: f64) -> Self {
         Self {
             per_second: times.count() / seconds,
             median_us: times.quantile_us(0.5),
@@ -102,17 +102,17 @@ impl Load {
 
     fn cells(&self) -> [String; 3] {
         let time = |us: Option<u64>| us.map_or("-".into(), |us| format!("{:.1?}", Duration::from_micros(us)));
-        [rate(self.per_second), time(self.median_us), time(self.p99_us)]
+        [format_rate(self.per_second), time(self.median_us), time(self.p99_us)]
     }
 }
 
 /// A counter's increase; its whole value after a restart.
-fn growth(before: f64, after: f64) -> f64 {
+fn counter_increase(before: f64, after: f64) -> f64 {
     if after < before { after } else { after - before }
 }
 
-impl Scene {
-    pub(super) fn between(before: &Moment, after: &Moment) -> Self {
+impl ClusterLoadReport {
+    pub(super) fn between(before: &ClusterMetricsSample, after: &ClusterMetricsSample) -> Self {
         let seconds = (after.at - before.at).as_secs_f64().max(0.001);
         let mut all = Histogram::default();
         let nodes = after.survey.reports.iter().filter_map(|report| {
@@ -122,18 +122,23 @@ impl Scene {
             let earlier = earlier.unwrap_or(metrics);
             let requests = metrics.request_latencies().since(&earlier.request_latencies());
             all.merge(&requests);
-            Node::between(report, Load::of(&requests, seconds), (earlier, metrics), seconds)
+            NodeLoad::between(
+                report,
+                RateAndLatency::from_histogram(&requests, seconds),
+                (earlier, metrics),
+                seconds,
+            )
         });
-        let nodes: Vec<Node> = nodes.collect();
+        let nodes: Vec<NodeLoad> = nodes.collect();
         let down =
             after.survey.reports.iter().filter(|report| nodes.iter().all(|node| Some(node.id) != report.id));
-        let down = down.map(DownNode::of).collect();
+        let down = down.map(DownNode::from_report).collect();
         Self {
             cluster: after.survey.cluster.cluster.clone(),
-            requests: Load::of(&all, seconds),
+            requests: RateAndLatency::from_histogram(&all, seconds),
             nodes,
             down,
-            shards: hottest(before, after, seconds),
+            shards: hottest_shards(before, after, seconds),
             groups: groups_table(&after.survey.health()),
         }
     }
@@ -169,22 +174,26 @@ impl Scene {
         text += &format!("\n{}", self.groups);
         if !self.shards.is_empty() {
             let heads = ["HOTTEST SHARD", "GROUP", "READS/S", "WRITES/S"];
-            text += &format!("\n{}", table(&heads, self.shards.iter().map(Shard::row)));
+            text += &format!("\n{}", table(&heads, self.shards.iter().map(ShardLoad::row)));
         }
         text
     }
 }
 
 /// The busiest shards, in descending order.
-fn hottest(before: &Moment, after: &Moment, seconds: f64) -> Vec<Shard> {
+fn hottest_shards(
+    before: &ClusterMetricsSample,
+    after: &ClusterMetricsSample,
+    seconds: f64,
+) -> Vec<ShardLoad> {
     let mut grown: BTreeMap<u32, (f64, f64)> = BTreeMap::new();
     for (id, metrics) in &after.metrics {
         let Some(earlier) = before.metrics.get(id) else { continue };
-        let then = operations(earlier);
-        for ((shard, is_read), count) in operations(metrics) {
+        let then = shard_operation_counts(earlier);
+        for ((shard, is_read), count) in shard_operation_counts(metrics) {
             let earlier = then.get(&(shard, is_read)).copied().unwrap_or_default();
             let (reads, writes) = grown.entry(shard).or_default();
-            *(if is_read { reads } else { writes }) += growth(earlier, count);
+            *(if is_read { reads } else { writes }) += counter_increase(earlier, count);
         }
     }
     let mut busy: Vec<(u32, (f64, f64))> =
@@ -192,7 +201,7 @@ fn hottest(before: &Moment, after: &Moment, seconds: f64) -> Vec<Shard> {
     busy.sort_by(|(_, one), (_, other)| (other.0 + other.1).total_cmp(&(one.0 + one.1)));
     let runs = &after.survey.cluster.shard_groups;
     let group = |shard: u32| runs.iter().find(|(first, last, _)| (*first..=*last).contains(&shard));
-    let shard = |(id, (reads, writes)): (u32, (f64, f64))| Shard {
+    let shard = |(id, (reads, writes)): (u32, (f64, f64))| ShardLoad {
         id,
         group: group(id).map(|(.., group)| *group),
         reads_per_second: reads / seconds,
@@ -202,7 +211,7 @@ fn hottest(before: &Moment, after: &Moment, seconds: f64) -> Vec<Shard> {
 }
 
 /// A node's operations so far, by shard and whether they were reads.
-fn operations(metrics: &Metrics) -> BTreeMap<(u32, bool), f64> {
+fn shard_operation_counts(metrics: &Metrics) -> BTreeMap<(u32, bool), f64> {
     let samples = metrics.samples("flotilla_shard_operations_total");
     let of = |sample: &Sample| {
         Some(((sample.label("shard").parse().ok()?, sample.label("kind") == "read"), sample.value))
@@ -210,11 +219,11 @@ fn operations(metrics: &Metrics) -> BTreeMap<(u32, bool), f64> {
     samples.filter_map(of).collect()
 }
 
-impl Node {
+impl NodeLoad {
     /// A node's load between two samples.
     fn between(
-        report: &Report,
-        requests: Load,
+        report: &NodeStatusReport,
+        requests: RateAndLatency,
         (earlier, metrics): (&Metrics, &Metrics),
         seconds: f64,
     ) -> Option<Self> {
@@ -226,8 +235,8 @@ impl Node {
             address: report.address.clone(),
             leads: status.led_groups(),
             requests,
-            syncs: Load::of(&syncs(metrics).since(&syncs(earlier)), seconds),
-            processors: growth(busy(earlier), busy(metrics)) / seconds,
+            syncs: RateAndLatency::from_histogram(&syncs(metrics).since(&syncs(earlier)), seconds),
+            processors: counter_increase(busy(earlier), busy(metrics)) / seconds,
             memory_bytes: status.memory_rss_bytes,
             connections: metrics.sum("flotilla_http_connections").unwrap_or_default(),
         })
@@ -247,19 +256,19 @@ impl Node {
     }
 }
 
-impl Shard {
+impl ShardLoad {
     fn row(&self) -> Vec<String> {
         vec![
             format!("s{}", self.id),
             self.group.map_or("-".into(), |group| format!("g{group}")),
-            rate(self.reads_per_second),
-            rate(self.writes_per_second),
+            format_rate(self.reads_per_second),
+            format_rate(self.writes_per_second),
         ]
     }
 }
 
 /// Formats a rate, with one decimal below 10.
-fn rate(per_second: f64) -> String {
+fn format_rate(per_second: f64) -> String {
     if per_second < 10.0 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
 }
 
@@ -268,17 +277,18 @@ mod tests {
     use super::*;
     use kvserver::service::{ClusterView, NodeStatus};
 
-    fn moment(at: Instant, page: &str) -> Moment {
+    fn moment(at: Instant, page: &str) -> ClusterMetricsSample {
         let status = NodeStatus { id: 1, ..NodeStatus::default() };
-        let report = Report { id: Some(1), address: "h:1".into(), status: Some(status), error: None };
+        let report =
+            NodeStatusReport { id: Some(1), address: "h:1".into(), status: Some(status), error: None };
         let cluster = ClusterView {
             cluster: "c".into(),
             shard_groups: vec![(0, 7, 1), (8, 9, 2)],
             ..ClusterView::default()
         };
-        Moment {
+        ClusterMetricsSample {
             at,
-            survey: Survey { cluster, reports: vec![report] },
+            survey: ClusterStatusReports { cluster, reports: vec![report] },
             metrics: [(1, Metrics::parse(page))].into(),
         }
     }
@@ -288,8 +298,13 @@ mod tests {
     fn a_node_that_is_down_is_shown() {
         let mut moment = moment(Instant::now(), "");
         let error = Some("connection refused".to_owned().into());
-        moment.survey.reports.push(Report { id: Some(2), address: "h:2".into(), status: None, error });
-        let scene = Scene::between(&moment, &moment);
+        moment.survey.reports.push(NodeStatusReport {
+            id: Some(2),
+            address: "h:2".into(),
+            status: None,
+            error,
+        });
+        let scene = ClusterLoadReport::between(&moment, &moment);
         let text = scene.to_text();
         assert!(text.contains("\nn2    h:2      down or unreachable: connection refused\n"), "{text}");
         assert!(
@@ -309,12 +324,12 @@ mod tests {
         };
         let at = Instant::now();
         let (before, after) = (moment(at, &page(10, 5)), moment(at + Duration::from_secs(2), &page(30, 105)));
-        let scene = Scene::between(&before, &after);
+        let scene = ClusterLoadReport::between(&before, &after);
         assert_eq!(scene.requests.per_second, 10.0);
-        let shard = Shard { id: 8, group: Some(2), reads_per_second: 50.0, writes_per_second: 0.0 };
+        let shard = ShardLoad { id: 8, group: Some(2), reads_per_second: 50.0, writes_per_second: 0.0 };
         assert_eq!(scene.shards, [shard]);
         assert!(scene.to_text().contains("s8             g2     50       0.0"), "{}", scene.to_text());
         // It has started anew: what it counts since is all that is known.
-        assert_eq!(Scene::between(&after, &before).requests.per_second, 10.0 / 0.001);
+        assert_eq!(ClusterLoadReport::between(&after, &before).requests.per_second, 10.0 / 0.001);
     }
 }

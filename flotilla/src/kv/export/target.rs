@@ -1,6 +1,6 @@
 //! Where an export goes: to stdout, or to a file that appears when it is complete. It replaces only a regular file.
 
-use crate::whole_file::WholeFile;
+use crate::whole_file::AtomicFile;
 use service_cli::Failure;
 use service_cli::output::DataWriter;
 use std::io::{self, BufWriter, ErrorKind, Write};
@@ -9,26 +9,26 @@ use std::path::{Path, PathBuf};
 /// The usual mode of a new file, before the umask.
 const MODE: u32 = 0o666;
 
-pub(super) enum Target {
+pub(super) enum ExportTarget {
     Stdout(BufWriter<DataWriter>),
-    File(WholeFile),
+    File(AtomicFile),
 }
 
-impl Target {
+impl ExportTarget {
     pub(super) fn stdout() -> Self {
         Self::Stdout(BufWriter::new(DataWriter::default()))
     }
 
     /// A file that replaces `place`, or its link target.
     pub(super) fn file(place: &Path) -> Result<Self, Failure> {
-        let place = resolve(place)?;
-        WholeFile::create(place.clone(), MODE).map(Self::File).map_err(|error| failed(&place, &error))
+        let place = resolve_target_path(place)?;
+        AtomicFile::create(place.clone(), MODE).map(Self::File).map_err(|error| io_failure(&place, &error))
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         match self {
             Self::Stdout(stdout) => Ok(stdout.write_all(bytes)?),
-            Self::File(new) => new.file.write_all(bytes).map_err(|error| failed(&new.place, &error)),
+            Self::File(new) => new.file.write_all(bytes).map_err(|error| io_failure(&new.place, &error)),
         }
     }
 
@@ -38,27 +38,27 @@ impl Target {
             Self::Stdout(mut stdout) => Ok(stdout.flush()?),
             Self::File(new) => {
                 let place = new.place.clone();
-                new.put("").map_err(|error| failed(&place, &error))
+                new.commit("").map_err(|error| io_failure(&place, &error))
             }
         }
     }
 }
 
 /// Resolves links in `place`; returns it unchanged if it does not exist.
-fn resolve(place: &Path) -> Result<PathBuf, Failure> {
+fn resolve_target_path(place: &Path) -> Result<PathBuf, Failure> {
     let refused = |what| Err(Failure::Usage(format!("expected a file, not {what}: {}", place.display())));
     match place.metadata() {
-        Ok(about) if about.is_file() => place.canonicalize().map_err(|error| failed(place, &error)),
+        Ok(about) if about.is_file() => place.canonicalize().map_err(|error| io_failure(place, &error)),
         Ok(about) if about.is_dir() => refused("a folder"),
         Ok(_) => refused("a device or a pipe (- writes to standard output)"),
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(place, &error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(io_failure(place, &error)),
         Err(_) if place.is_symlink() => refused("a link to nothing"),
         Err(_) if place.file_name().is_none() => refused("a folder"),
         Err(_) => Ok(place.to_path_buf()),
     }
 }
 
-fn failed(place: &Path, error: &io::Error) -> Failure {
+fn io_failure(place: &Path, error: &io::Error) -> Failure {
     Failure::Failed(format!("{}: {error}", place.display()))
 }
 
@@ -72,14 +72,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let place = folder.path().join("words");
         std::fs::write(&place, "earlier").unwrap();
-        let mut target = Target::file(&place).unwrap();
+        let mut target = ExportTarget::file(&place).unwrap();
         target.write(b"new").unwrap();
-        let is_seen = crate::whole_file::unnamed(folder.path(), MODE).is_none();
+        let is_seen = crate::whole_file::open_unnamed_file(folder.path(), MODE).is_none();
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1 + usize::from(is_seen));
         drop(target);
         assert_eq!(std::fs::read(&place).unwrap(), b"earlier");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
-        let mut target = Target::file(&place).unwrap();
+        let mut target = ExportTarget::file(&place).unwrap();
         target.write(b"new").unwrap();
         target.complete().unwrap();
         assert_eq!(std::fs::read(&place).unwrap(), b"new");
@@ -93,7 +93,7 @@ mod tests {
         let (link, place) = (folder.path().join("link"), elsewhere.path().join("words"));
         std::fs::write(&place, "earlier").unwrap();
         std::os::unix::fs::symlink(&place, &link).unwrap();
-        let mut target = Target::file(&link).unwrap();
+        let mut target = ExportTarget::file(&link).unwrap();
         target.write(b"new").unwrap();
         target.complete().unwrap();
         assert!(link.is_symlink());
@@ -108,7 +108,7 @@ mod tests {
         std::os::unix::fs::symlink("nothing", &link).unwrap();
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         for place in [Path::new("/dev/null"), folder.path(), &link, &socket, Path::new("..")] {
-            assert!(matches!(Target::file(place), Err(Failure::Usage(_))), "{}", place.display());
+            assert!(matches!(ExportTarget::file(place), Err(Failure::Usage(_))), "{}", place.display());
         }
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
     }

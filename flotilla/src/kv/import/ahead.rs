@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read};
 /// Maximum lookahead.
 const BYTES_MAX: usize = 64 << 10;
 
-pub(super) struct Ahead<R> {
+pub(super) struct LookaheadReader<R> {
     rest: R,
     seen: Vec<u8>,
     /// Bytes of `seen` already consumed.
@@ -16,16 +16,16 @@ pub(super) struct Ahead<R> {
     failed: Option<io::Error>,
 }
 
-impl<R: Read> Ahead<R> {
+impl<R: Read> LookaheadReader<R> {
     pub(super) fn new(rest: R) -> Self {
         Self { rest, seen: Vec::new(), read: 0, is_over: false, failed: None }
     }
 
     /// Peeks until `is_enough`, the end of input or the lookahead limit. It may return more, depending on how input arrives,
     /// so callers must not rely on the excess.
-    pub(super) fn look(&mut self, is_enough: impl Fn(&[u8]) -> bool) -> &[u8] {
+    pub(super) fn peek(&mut self, is_enough: impl Fn(&[u8]) -> bool) -> &[u8] {
         let mut more = [0; 8 << 10];
-        while !self.is_over && self.coming().len() < BYTES_MAX && !is_enough(self.coming()) {
+        while !self.is_over && self.buffered().len() < BYTES_MAX && !is_enough(self.buffered()) {
             match self.rest.read(&mut more) {
                 Ok(0) => self.is_over = true,
                 Ok(read) => self.seen.extend_from_slice(&more[..read]),
@@ -36,7 +36,7 @@ impl<R: Read> Ahead<R> {
                 }
             }
         }
-        self.coming()
+        self.buffered()
     }
 
     /// Skips `bytes` that were already peeked.
@@ -45,13 +45,13 @@ impl<R: Read> Ahead<R> {
         self.read += bytes;
     }
 
-    fn coming(&self) -> &[u8] {
+    fn buffered(&self) -> &[u8] {
         let coming = &self.seen[self.read..];
         &coming[..coming.len().min(BYTES_MAX)]
     }
 }
 
-impl<R: Read> Read for Ahead<R> {
+impl<R: Read> Read for LookaheadReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.read < self.seen.len() {
             let read = (&self.seen[self.read..]).read(buffer)?;
@@ -75,7 +75,7 @@ mod tests {
 
     /// Peeked bytes are still read, and peeking waits for no more than requested.
     #[test]
-    fn looking_takes_nothing() {
+    fn peeking_consumes_nothing() {
         struct Pieces(Vec<&'static str>);
         impl Read for Pieces {
             fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -85,10 +85,10 @@ mod tests {
                 }
             }
         }
-        let mut ahead = Ahead::new(Pieces(vec!["ab", "cd", "ef"]));
-        assert_eq!(ahead.look(|seen| seen.len() >= 3), b"abcd");
+        let mut ahead = LookaheadReader::new(Pieces(vec!["ab", "cd", "ef"]));
+        assert_eq!(ahead.peek(|seen| seen.len() >= 3), b"abcd");
         ahead.skip(1);
-        assert_eq!(ahead.look(|_| false), b"bcdef");
+        assert_eq!(ahead.peek(|_| false), b"bcdef");
         let mut read = Vec::new();
         assert_eq!(ahead.read_to_end(&mut read).unwrap_err().to_string(), "pulled out");
         assert_eq!(read, b"bcdef");

@@ -1,10 +1,10 @@
 //! Detects a table's delimiter, header, title lines and key and value columns from its first lines. Ambiguity is an error
 //! that names the option to resolve it.
 
-use super::format::{Format, is_called, is_number};
-use super::lines::{Ends, Lines};
-use super::options::Reading;
-use super::rows::Rows;
+use super::format::{KvFileFormat, is_number, matches_column_name};
+use super::lines::{LineEnding, LineReader};
+use super::options::ImportParseOptions;
+use super::rows::CsvRowReader;
 
 /// The number of lines examined.
 const LINES: usize = 20;
@@ -16,7 +16,7 @@ const DELIMITERS: [u8; 3] = *b",;\t";
 const NUMBERS_BELOW: usize = 3;
 
 #[derive(Debug)]
-pub(super) struct Columns {
+pub(super) struct TableLayout {
     pub(super) delimiter: u8,
     /// Zero-based, like `value`.
     pub(super) key: usize,
@@ -34,7 +34,7 @@ pub(super) struct Columns {
 }
 
 /// A row among the table's first.
-struct Row {
+struct SampledRow {
     number: u64,
     /// The number of the line that follows it.
     next: u64,
@@ -43,7 +43,7 @@ struct Row {
     is_padded: Option<bool>,
 }
 
-impl Row {
+impl SampledRow {
     fn is_blank(&self) -> bool {
         self.cells.iter().all(|cell| cell.trim().is_empty())
     }
@@ -68,58 +68,67 @@ impl Row {
     }
 
     fn position(&self, name: &str) -> Option<usize> {
-        self.cells.iter().position(|cell| is_called(cell, name))
+        self.cells.iter().position(|cell| matches_column_name(cell, name))
     }
 }
 
 /// Detects the layout of a table that starts with `head`. `is_plain` means it may be an export, with no spreadsheet
 /// features, and is taken literally.
-pub(super) fn find(
+pub(super) fn detect_layout(
     head: &[u8],
-    ends: Ends,
-    format: Format,
+    ends: LineEnding,
+    format: KvFileFormat,
     is_plain: bool,
-    reading: &Reading,
-) -> Result<Columns, String> {
-    let hint = hint(head).filter(|_| !is_plain);
+    reading: &ImportParseOptions,
+) -> Result<TableLayout, String> {
+    let hint = declared_delimiter(head).filter(|_| !is_plain);
     let delimiter = match reading.delimiter.or(hint) {
         Some(delimiter) => delimiter,
-        None if format == Format::Tsv => b'\t',
+        None if format == KvFileFormat::Tsv => b'\t',
         None => find_delimiter(head, ends, reading)?,
     };
-    let mut rows = rows(head, ends, delimiter);
+    let mut rows = sample_rows(head, ends, delimiter);
     rows.retain(|row| hint.is_none() || row.number > 1);
     let first_line = if hint.is_some() { 2 } else { 1 };
     let is_padded = delimiter != b'\t' && is_padded(&rows);
-    if let Some((row, key, value)) = header(&rows, is_plain, reading)? {
+    if let Some((row, key, value)) = find_header(&rows, is_plain, reading)? {
         let (width, first_line) = (row.width(), row.next);
         let remark = Some(row.remark([key, value]));
-        return Ok(Columns { delimiter, key, value, width, first_line, has_header: true, remark, is_padded });
+        return Ok(TableLayout {
+            delimiter,
+            key,
+            value,
+            width,
+            first_line,
+            has_header: true,
+            remark,
+            is_padded,
+        });
     }
     let from_line = reading.first_line();
-    let rows: Vec<Row> =
+    let rows: Vec<SampledRow> =
         rows.into_iter().skip_while(|row| row.number < from_line || row.is_blank()).collect();
     if !reading.no_header {
-        doubt(&rows, is_plain)?;
+        reject_ambiguous_first_row(&rows, is_plain)?;
     }
-    let (key, value) = numbered(reading, rows.first().map_or(0, Row::width))?;
+    let (key, value) = columns_by_number(reading, rows.first().map_or(0, SampledRow::width))?;
     let is_asked = reading.key_column.is_some() || reading.value_column.is_some();
     let width = if is_asked { usize::MAX } else { 2 };
     let remark = rows
         .first()
         .filter(|_| !is_plain && !reading.no_header)
         .map(|row| format!("line {} was taken for data (--header if it names the columns)", row.number));
-    Ok(Columns { delimiter, key, value, width, first_line, has_header: false, remark, is_padded })
+    Ok(TableLayout { delimiter, key, value, width, first_line, has_header: false, remark, is_padded })
 }
 
 /// The lines to examine, once `head` holds them all.
-pub(super) fn first_lines(head: &[u8], ends: Ends) -> Option<&[u8]> {
+pub(super) fn first_lines(head: &[u8], ends: LineEnding) -> Option<&[u8]> {
     let ended = |(at, byte): (usize, &u8)| (*byte == ends.last_byte()).then_some(at + 1);
     head.iter().enumerate().filter_map(ended).nth(LINES - 1).map(|length| &head[..length])
 }
 
 /// Whether a complete line of `head` is certainly data or a header: two tab-separated cells, and not a comment.
-pub(super) fn is_data(head: &[u8], ends: Ends) -> bool {
+pub(super) fn has_data_line(head: &[u8], ends: LineEnding) -> bool {
     let lines = head.split_inclusive(|byte| *byte == ends.last_byte());
     lines.filter(|line| line.ends_with(&[ends.last_byte()]) && !line.starts_with(b"#")).any(|line| {
         line.split(|byte| *byte == b'\t').filter(|cell| !cell.trim_ascii().is_empty()).count() > 1
@@ -127,13 +136,15 @@ pub(super) fn is_data(head: &[u8], ends: Ends) -> bool {
 }
 
 /// Whether `head` declares a delimiter or has a header with the requested columns.
-pub(super) fn are_named(head: &[u8], ends: Ends, reading: &Reading) -> bool {
-    let has_names = |delimiter| rows(head, ends, delimiter).iter().any(|row| names(row, reading).is_some());
-    hint(head).is_some() || DELIMITERS.into_iter().any(has_names)
+pub(super) fn has_known_header(head: &[u8], ends: LineEnding, reading: &ImportParseOptions) -> bool {
+    let has_names = |delimiter| {
+        sample_rows(head, ends, delimiter).iter().any(|row| columns_by_name(row, reading).is_some())
+    };
+    declared_delimiter(head).is_some() || DELIMITERS.into_iter().any(has_names)
 }
 
 /// The delimiter that a table names in its first line, `sep=;`, for spreadsheets.
-fn hint(head: &[u8]) -> Option<u8> {
+fn declared_delimiter(head: &[u8]) -> Option<u8> {
     match head {
         [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', delimiter, b'\r' | b'\n', ..] => Some(*delimiter),
         _ => None,
@@ -141,8 +152,8 @@ fn hint(head: &[u8]) -> Option<u8> {
 }
 
 /// The readable first rows; errors in others are reported when they are imported.
-fn rows(head: &[u8], ends: Ends, delimiter: u8) -> Vec<Row> {
-    let mut rows = Rows::new(Lines::new(head, ends), delimiter);
+fn sample_rows(head: &[u8], ends: LineEnding, delimiter: u8) -> Vec<SampledRow> {
+    let mut rows = CsvRowReader::new(LineReader::new(head, ends), delimiter);
     let mut found = Vec::new();
     loop {
         let number = rows.lines().next_number();
@@ -154,7 +165,7 @@ fn rows(head: &[u8], ends: Ends, delimiter: u8) -> Vec<Row> {
                     bare.map(|(text, _)| text.starts_with(b" ")).reduce(|one, other| one && other);
                 let cells =
                     cells.iter().map(|(text, _)| String::from_utf8_lossy(text).into_owned()).collect();
-                found.push(Row { number, next: rows.lines().next_number(), cells, is_padded });
+                found.push(SampledRow { number, next: rows.lines().next_number(), cells, is_padded });
             }
             Ok(Some(Err(_))) => {}
             // Reading from memory cannot fail.
@@ -164,11 +175,11 @@ fn rows(head: &[u8], ends: Ends, delimiter: u8) -> Vec<Row> {
 }
 
 /// The character that separates columns in the most rows.
-fn find_delimiter(head: &[u8], ends: Ends, reading: &Reading) -> Result<u8, String> {
+fn find_delimiter(head: &[u8], ends: LineEnding, reading: &ImportParseOptions) -> Result<u8, String> {
     let mut found = Vec::new();
     for delimiter in DELIMITERS {
-        let rows = rows(head, ends, delimiter);
-        if rows.iter().any(|row| names(row, reading).is_some()) {
+        let rows = sample_rows(head, ends, delimiter);
+        if rows.iter().any(|row| columns_by_name(row, reading).is_some()) {
             return Ok(delimiter);
         }
         let separated = rows.iter().filter(|row| !row.is_blank() && row.cells.len() > 1).count();
@@ -181,7 +192,7 @@ fn find_delimiter(head: &[u8], ends: Ends, reading: &Reading) -> Result<u8, Stri
     match found[..] {
         [(_, delimiter)] => Ok(delimiter),
         // Nothing to read, or nothing but empty lines.
-        [] if rows(head, ends, b',').iter().all(Row::is_blank) => Ok(b','),
+        [] if sample_rows(head, ends, b',').iter().all(SampledRow::is_blank) => Ok(b','),
         [] => Err(
             "no comma, semicolon or tab separates a key from a value: --delimiter names another character; \
             for a list of words, add --format lines"
@@ -189,13 +200,13 @@ fn find_delimiter(head: &[u8], ends: Ends, reading: &Reading) -> Result<u8, Stri
         ),
         _ => Err(format!(
             "its columns may be separated by {}: --delimiter says by which",
-            found.iter().map(|(_, delimiter)| name(*delimiter)).collect::<Vec<_>>().join(" or by ")
+            found.iter().map(|(_, delimiter)| delimiter_name(*delimiter)).collect::<Vec<_>>().join(" or by ")
         )),
     }
 }
 
 /// A delimiter's name for messages.
-pub(super) fn name(delimiter: u8) -> String {
+pub(super) fn delimiter_name(delimiter: u8) -> String {
     match delimiter {
         b'\t' => "tab".into(),
         b',' => "comma".into(),
@@ -205,27 +216,27 @@ pub(super) fn name(delimiter: u8) -> String {
 }
 
 /// The header row and its key and value columns. Rows above it are titles or, unless the table `is_plain`, skipped rows.
-fn header<'r>(
-    rows: &'r [Row],
+fn find_header<'r>(
+    rows: &'r [SampledRow],
     is_plain: bool,
-    reading: &Reading,
-) -> Result<Option<(&'r Row, usize, usize)>, String> {
+    reading: &ImportParseOptions,
+) -> Result<Option<(&'r SampledRow, usize, usize)>, String> {
     let asked = [&reading.key_column, &reading.value_column].map(Option::as_deref);
-    let are_named = asked.into_iter().flatten().any(|column| number(column).is_none());
+    let are_named = asked.into_iter().flatten().any(|column| parse_column_number(column).is_none());
     let is_expected = reading.header || are_named;
     if reading.no_header {
         return Ok(None);
     }
     for row in rows {
-        if let Some((key, value)) = names(row, reading) {
+        if let Some((key, value)) = columns_by_name(row, reading) {
             return Ok(Some((row, key, value)));
         }
         // With `--header`, `,count` and `#word,count` are headers; `Report` and `# made, today` are not.
         let is_remark = row.width() < 2 || row.cells[0].starts_with("# ");
-        if row.is_title() && (is_remark || !reading.header || pair(row, asked).is_none()) {
+        if row.is_title() && (is_remark || !reading.header || columns_in_header(row, asked).is_none()) {
             continue;
         }
-        if is_expected && let Some((key, value)) = pair(row, asked) {
+        if is_expected && let Some((key, value)) = columns_in_header(row, asked) {
             return Ok(Some((row, key, value)));
         }
         if !is_plain && !reading.header && row.number < reading.first_line() {
@@ -247,10 +258,11 @@ fn header<'r>(
 }
 
 /// The key and value columns, if `row` names them.
-fn names(row: &Row, reading: &Reading) -> Option<(usize, usize)> {
+fn columns_by_name(row: &SampledRow, reading: &ImportParseOptions) -> Option<(usize, usize)> {
     let mut asked = [&reading.key_column, &reading.value_column].into_iter().flatten().peekable();
     // Plain numbers are positions: a data row might contain the same numbers.
-    if !reading.header && asked.peek().is_some() && asked.all(|column| number(column).is_some()) {
+    if !reading.header && asked.peek().is_some() && asked.all(|column| parse_column_number(column).is_some())
+    {
         return None;
     }
     let position = |asked: &Option<String>, usual| row.position(asked.as_deref().unwrap_or(usual));
@@ -258,8 +270,8 @@ fn names(row: &Row, reading: &Reading) -> Option<(usize, usize)> {
 }
 
 /// The key and value columns of a known header: by name, by number, or as the other of two.
-fn pair(row: &Row, asked: [Option<&str>; 2]) -> Option<(usize, usize)> {
-    let numbered = |column: &str| number(column).filter(|column| *column < row.cells.len());
+fn columns_in_header(row: &SampledRow, asked: [Option<&str>; 2]) -> Option<(usize, usize)> {
+    let numbered = |column: &str| parse_column_number(column).filter(|column| *column < row.cells.len());
     let position = |name: Option<&str>, usual| match name {
         Some(name) => row.position(name).or_else(|| numbered(name)),
         None => row.position(usual),
@@ -276,13 +288,13 @@ fn pair(row: &Row, asked: [Option<&str>; 2]) -> Option<(usize, usize)> {
 }
 
 /// Parses a one-based column number into an index.
-fn number(column: &str) -> Option<usize> {
+fn parse_column_number(column: &str) -> Option<usize> {
     column.trim().parse::<usize>().ok()?.checked_sub(1)
 }
 
 /// The key and value columns of a table without a header.
-fn numbered(reading: &Reading, width: usize) -> Result<(usize, usize), String> {
-    let asked = |column: &Option<String>| column.as_deref().and_then(number);
+fn columns_by_number(reading: &ImportParseOptions, width: usize) -> Result<(usize, usize), String> {
+    let asked = |column: &Option<String>| column.as_deref().and_then(parse_column_number);
     match (asked(&reading.key_column), asked(&reading.value_column)) {
         (Some(key), Some(value)) => Ok((key, value)),
         (Some(key @ (0 | 1)), None) if width <= 2 => Ok((key, 1 - key)),
@@ -296,7 +308,7 @@ fn numbered(reading: &Reading, width: usize) -> Result<(usize, usize), String> {
 }
 
 /// Rejects a table whose first non-empty row may be a title or header, if no option decides.
-fn doubt(rows: &[Row], is_plain: bool) -> Result<(), String> {
+fn reject_ambiguous_first_row(rows: &[SampledRow], is_plain: bool) -> Result<(), String> {
     let [first, below @ ..] = rows else { return Ok(()) };
     if first.is_title() && below.first().is_some_and(|row| row.cells.iter().all(String::is_empty)) {
         let next = below.iter().find(|row| !row.is_blank()).map_or(first.next, |row| row.number);
@@ -308,7 +320,7 @@ fn doubt(rows: &[Row], is_plain: bool) -> Result<(), String> {
     if is_plain {
         return Ok(());
     }
-    let names = |row: &&Row| row.position("key").is_some() && row.position("value").is_some();
+    let names = |row: &&SampledRow| row.position("key").is_some() && row.position("value").is_some();
     if let Some(names) = below.iter().find(names) {
         return Err(format!(
             "line {0} names the columns, though line {1} stands above it: --from-line {0} leaves that out, \
@@ -316,8 +328,8 @@ fn doubt(rows: &[Row], is_plain: bool) -> Result<(), String> {
             names.number, first.number
         ));
     }
-    let has_number = |row: &Row| row.cells.get(1).is_some_and(|value| is_number(value.trim()));
-    let below: Vec<&Row> = below.iter().filter(|row| !row.is_blank()).collect();
+    let has_number = |row: &SampledRow| row.cells.get(1).is_some_and(|value| is_number(value.trim()));
+    let below: Vec<&SampledRow> = below.iter().filter(|row| !row.is_blank()).collect();
     if below.len() >= NUMBERS_BELOW && below.iter().all(|row| has_number(row)) && !has_number(first) {
         return Err(format!(
             "line {} may name the columns ({}), as all values below it are numbers: add --header if it does, \
@@ -330,7 +342,7 @@ fn doubt(rows: &[Row], is_plain: bool) -> Result<(), String> {
 }
 
 /// Whether a blank follows each delimiter, in more than one row.
-fn is_padded(rows: &[Row]) -> bool {
+fn is_padded(rows: &[SampledRow]) -> bool {
     let mut padded = rows.iter().filter_map(|row| row.is_padded);
     rows.len() > 1 && padded.next() == Some(true) && padded.all(|is_padded| is_padded)
 }
@@ -340,12 +352,18 @@ mod tests {
     use super::super::lines::SEPARATORS;
     use super::*;
 
-    fn read(text: &str, reading: &Reading) -> Result<Columns, String> {
-        find(text.as_bytes(), Ends::of(text.as_bytes(), SEPARATORS), Format::Csv, false, reading)
+    fn read(text: &str, reading: &ImportParseOptions) -> Result<TableLayout, String> {
+        detect_layout(
+            text.as_bytes(),
+            LineEnding::detect(text.as_bytes(), SEPARATORS),
+            KvFileFormat::Csv,
+            false,
+            reading,
+        )
     }
 
     /// Delimiter, the columns of keys and values from 0, and the first line of data.
-    fn found(text: &str, reading: &Reading) -> (char, usize, usize, u64) {
+    fn found(text: &str, reading: &ImportParseOptions) -> (char, usize, usize, u64) {
         let found = read(text, reading).unwrap_or_else(|why| panic!("{text:?}: {why}"));
         (char::from(found.delimiter), found.key, found.value, found.first_line)
     }
@@ -353,7 +371,7 @@ mod tests {
     /// The columns are found whatever separates them, in any order, and below titles.
     #[test]
     fn columns_are_found() {
-        let usual = Reading::default();
+        let usual = ImportParseOptions::default();
         for (text, columns) in [
             ("town,Oslo\nrate,12\n", (',', 0, 1, 1)),
             ("town, Oslo\nport, \"a, b\"\n", (',', 0, 1, 1)),
@@ -376,7 +394,7 @@ mod tests {
     #[test]
     fn decimal_commas_are_no_columns() {
         for text in ["rent;950,00\npower;80,50;estimated\n", "a;1,5\nb;2,5\n"] {
-            let why = read(text, &Reading::default()).err();
+            let why = read(text, &ImportParseOptions::default()).err();
             assert!(why.is_some_and(|why| why.contains("--delimiter")), "{text:?}");
         }
     }
@@ -384,7 +402,7 @@ mod tests {
     /// Omitted columns are reported.
     #[test]
     fn other_columns_are_told() {
-        let remark = |text| read(text, &Reading::default()).expect("columns").remark;
+        let remark = |text| read(text, &ImportParseOptions::default()).expect("columns").remark;
         assert_eq!(remark("key,value,\na,1,\n").as_deref(), Some("line 1 named the columns"));
         let said = "line 1 named the columns, without note and by";
         assert_eq!(remark("key,note,value,by\na,x,1,me\n").as_deref(), Some(said));
@@ -394,34 +412,37 @@ mod tests {
     /// Options select columns by name or number.
     #[test]
     fn columns_are_named() {
-        let named = |key: &str, value: &str| Reading {
+        let named = |key: &str, value: &str| ImportParseOptions {
             key_column: Some(key.into()),
             value_column: Some(value.into()),
-            ..Reading::default()
+            ..ImportParseOptions::default()
         };
         let text = "id,Name,town\n7,Anna,Oslo\n";
         assert_eq!(found(text, &named("name", "TOWN")), (',', 1, 2, 2));
         assert_eq!(found(text, &named("1", "3")), (',', 0, 2, 1));
-        assert_eq!(found(text, &Reading { header: true, ..named("1", "3") }), (',', 0, 2, 2));
+        assert_eq!(found(text, &ImportParseOptions { header: true, ..named("1", "3") }), (',', 0, 2, 2));
         assert_eq!(found("3,2,10\n4,5,6\n", &named("2", "3")), (',', 1, 2, 1), "numbers are places");
         assert_eq!(
-            found("word,count\na,1\n", &Reading { header: true, ..Reading::default() }),
+            found("word,count\na,1\n", &ImportParseOptions { header: true, ..ImportParseOptions::default() }),
             (',', 0, 1, 2)
         );
         assert_eq!(
-            found(",count\na,5\nb,6\n", &Reading { header: true, ..Reading::default() }),
+            found(
+                ",count\na,5\nb,6\n",
+                &ImportParseOptions { header: true, ..ImportParseOptions::default() }
+            ),
             (',', 0, 1, 2)
         );
-        let skipped = Reading { from_line: Some(2), ..Reading::default() };
+        let skipped = ImportParseOptions { from_line: Some(2), ..ImportParseOptions::default() };
         assert_eq!(found("all,of it\nkey,value\na,1\n", &skipped), (',', 0, 1, 3));
     }
 
     /// An ambiguous table is rejected with the option that resolves it.
     #[test]
-    fn doubts_are_told() {
-        let usual = Reading::default();
-        let header = Reading { header: true, ..Reading::default() };
-        let named = Reading { key_column: Some("name".into()), ..Reading::default() };
+    fn ambiguous_tables_are_rejected() {
+        let usual = ImportParseOptions::default();
+        let header = ImportParseOptions { header: true, ..ImportParseOptions::default() };
+        let named = ImportParseOptions { key_column: Some("name".into()), ..ImportParseOptions::default() };
         for (text, reading, option) in [
             ("town;Oslo, Norway\n", &usual, "--delimiter"),
             ("town\nrate\n", &usual, "--format lines"),
@@ -435,7 +456,7 @@ mod tests {
             let why = read(text, reading).expect_err(text);
             assert!(why.contains(option), "{text:?}: {why}");
         }
-        let without = Reading { no_header: true, ..Reading::default() };
+        let without = ImportParseOptions { no_header: true, ..ImportParseOptions::default() };
         assert_eq!(found("word,count\na,1\nb,2\nc,3\n", &without), (',', 0, 1, 1));
     }
 }

@@ -1,18 +1,19 @@
 //! Fuzz target and property tests for import files.
 
-use super::format::Format;
-use super::options::Reading;
-use super::records::Records;
-use super::render::Rendering;
+use super::format::KvFileFormat;
+use super::options::ImportParseOptions;
+use super::records::ImportRecordReader;
+use super::render::ExportFormatter;
 use super::table::Pair;
 use clap::ValueEnum;
 use std::io::Cursor;
 use std::path::Path;
 
 /// The pairs of a file in `format`, and whether it was read without errors.
-pub(crate) fn pairs(file: &[u8], format: Format, is_raw: bool) -> (Vec<Pair>, bool) {
-    let reading = Reading { format: Some(format), raw: is_raw, ..Reading::default() };
-    let Ok(mut records) = Records::open(Box::new(Cursor::new(file.to_vec())), Path::new("-"), &reading)
+pub(crate) fn import_pairs(file: &[u8], format: KvFileFormat, is_raw: bool) -> (Vec<Pair>, bool) {
+    let reading = ImportParseOptions { format: Some(format), raw: is_raw, ..ImportParseOptions::default() };
+    let Ok(mut records) =
+        ImportRecordReader::open(Box::new(Cursor::new(file.to_vec())), Path::new("-"), &reading)
     else {
         return (Vec::new(), false);
     };
@@ -29,8 +30,8 @@ pub(crate) fn pairs(file: &[u8], format: Format, is_raw: bool) -> (Vec<Pair>, bo
 }
 
 /// The export of `pairs`, or `None` if the format cannot hold them.
-pub(crate) fn written(pairs: &[Pair], format: Format, is_raw: bool) -> Option<Vec<u8>> {
-    let mut rendering = Rendering::new(format, is_raw);
+pub(crate) fn export_pairs(pairs: &[Pair], format: KvFileFormat, is_raw: bool) -> Option<Vec<u8>> {
+    let mut rendering = ExportFormatter::new(format, is_raw);
     let mut file = rendering.header().to_vec();
     pairs.iter().try_for_each(|(key, value)| rendering.add(key, value, &mut file)).ok()?;
     Some(file)
@@ -38,9 +39,9 @@ pub(crate) fn written(pairs: &[Pair], format: Format, is_raw: bool) -> Option<Ve
 
 /// Reads `file` in every format, and checks that the result round-trips through every format that can hold it.
 pub(crate) fn read(file: &[u8]) {
-    for format in Format::value_variants() {
+    for format in KvFileFormat::value_variants() {
         for is_raw in [false, true] {
-            let (pairs, _) = pairs(file, *format, is_raw);
+            let (pairs, _) = import_pairs(file, *format, is_raw);
             check_exports(&pairs);
         }
     }
@@ -48,11 +49,11 @@ pub(crate) fn read(file: &[u8]) {
 
 /// An export of `pairs` in any format is refused, or an import of it gives the same.
 pub(crate) fn check_exports(pairs: &[Pair]) {
-    for format in Format::value_variants() {
+    for format in KvFileFormat::value_variants() {
         for is_raw in [false, true] {
-            let Some(file) = written(pairs, *format, is_raw) else { continue };
-            let (mut again, is_whole) = self::pairs(&file, *format, is_raw && format.has_raw());
-            if *format == Format::Lines {
+            let Some(file) = export_pairs(pairs, *format, is_raw) else { continue };
+            let (mut again, is_whole) = self::import_pairs(&file, *format, is_raw && format.supports_raw());
+            if *format == KvFileFormat::Lines {
                 // The values are the numbers of the lines.
                 again.iter_mut().zip(pairs).for_each(|(again, pair)| again.1.clone_from(&pair.1));
             }
@@ -75,7 +76,7 @@ mod tests {
     /// Memory bound: the parsed, exported and reparsed data, plus read buffers.
     const BOUND: Bound = Bound { own: 2 << 20, each: 400 };
 
-    fn bounded(file: &[u8]) {
+    fn read_within_bound(file: &[u8]) {
         BOUND.hold(file, || read(file));
     }
 
@@ -83,17 +84,17 @@ mod tests {
     #[test]
     fn samples_are_read() {
         for file in samples() {
-            let reads = |format: &Format| {
-                let (pairs, is_whole) = pairs(&file, *format, false);
+            let reads = |format: &KvFileFormat| {
+                let (pairs, is_whole) = import_pairs(&file, *format, false);
                 is_whole && !pairs.is_empty()
             };
             let is_raw = file.contains(&0xff) && file.starts_with(b"\t");
-            assert!(is_raw || Format::value_variants().iter().any(reads), "{}", file.escape_ascii());
-            bounded(&file);
+            assert!(is_raw || KvFileFormat::value_variants().iter().any(reads), "{}", file.escape_ascii());
+            read_within_bound(&file);
         }
         for (open, depth) in [("[", 100_000), (r#"{"key":"#, 100_000), (r#"{"other":["#, 50_000)] {
             let file = open.repeat(depth).into_bytes();
-            let (pairs, is_whole) = BOUND.hold(&file, || pairs(&file, Format::Jsonl, false));
+            let (pairs, is_whole) = BOUND.hold(&file, || import_pairs(&file, KvFileFormat::Jsonl, false));
             assert!(pairs.is_empty() && !is_whole);
         }
     }
@@ -124,10 +125,10 @@ mod tests {
             ),
             table in prop::collection::vec(text(), 0..12),
         ) {
-            bounded(&any);
-            bounded(&damaged);
-            bounded(json.concat().as_bytes());
-            bounded(&table.concat());
+            read_within_bound(&any);
+            read_within_bound(&damaged);
+            read_within_bound(json.concat().as_bytes());
+            read_within_bound(&table.concat());
         }
 
     }

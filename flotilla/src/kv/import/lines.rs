@@ -1,6 +1,6 @@
 //! Reads lines that end in LF, CRLF or, in a file without line feeds, CR.
 
-use super::fault::Fault;
+use super::fault::ImportReadError;
 use std::io::{self, BufRead, BufReader, Read};
 
 /// Maximum line length. It fits the largest configurable value, below 4 MiB, even with every byte JSON-escaped.
@@ -8,7 +8,7 @@ pub(super) const LINE_BYTES_MAX: usize = 32 << 20;
 
 /// A file's line ending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ends {
+pub(super) enum LineEnding {
     /// LF; some lines may still end in CRLF.
     LineFeed,
     /// CRLF.
@@ -20,10 +20,10 @@ pub(super) enum Ends {
 /// Candidate cell separators if no option sets one.
 pub(super) const SEPARATORS: &[u8] = b",;\t| ";
 
-impl Ends {
+impl LineEnding {
     /// Detects the line ending from `head`, if possible yet. Ignores line breaks in quoted cells, which start after one of
     /// `separators`.
-    pub(super) fn told_by(head: &[u8], separators: &[u8]) -> Option<Self> {
+    pub(super) fn try_detect(head: &[u8], separators: &[u8]) -> Option<Self> {
         let (mut is_quoted, mut closed, mut has_return) = (false, None, false);
         for (at, byte) in head.iter().enumerate() {
             let last = at.checked_sub(1).map(|last| head[last]);
@@ -46,9 +46,9 @@ impl Ends {
     }
 
     /// Detects the line ending when no more than `head` is available.
-    pub(super) fn of(head: &[u8], separators: &[u8]) -> Self {
+    pub(super) fn detect(head: &[u8], separators: &[u8]) -> Self {
         let without_feeds = || if head.contains(&b'\r') { Self::Return } else { Self::LineFeed };
-        Self::told_by(head, separators).unwrap_or_else(without_feeds)
+        Self::try_detect(head, separators).unwrap_or_else(without_feeds)
     }
 
     /// The last byte of each line.
@@ -61,21 +61,21 @@ impl Ends {
 }
 
 /// `line` without its line ending.
-pub(super) fn without_end(line: &[u8]) -> &[u8] {
+pub(super) fn strip_line_ending(line: &[u8]) -> &[u8] {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     line.strip_suffix(b"\r").unwrap_or(line)
 }
 
 /// Reads and counts a file's lines.
-pub(super) struct Lines<R> {
+pub(super) struct LineReader<R> {
     reader: BufReader<R>,
     last_byte: u8,
     /// The number of lines read.
     count: u64,
 }
 
-impl<R: Read> Lines<R> {
-    pub(super) fn new(reader: R, ends: Ends) -> Self {
+impl<R: Read> LineReader<R> {
+    pub(super) fn new(reader: R, ends: LineEnding) -> Self {
         Self { reader: BufReader::with_capacity(256 << 10, reader), last_byte: ends.last_byte(), count: 0 }
     }
 
@@ -85,7 +85,7 @@ impl<R: Read> Lines<R> {
     }
 
     /// Whether part of the next line is buffered.
-    pub(super) fn is_at_hand(&self) -> bool {
+    pub(super) fn has_buffered_input(&self) -> bool {
         !self.reader.buffer().is_empty()
     }
 
@@ -98,7 +98,7 @@ impl<R: Read> Lines<R> {
     }
 
     /// Appends the next line and its ending to `text`; `None` at the end of the file.
-    pub(super) fn read(&mut self, text: &mut Vec<u8>) -> io::Result<Option<Result<(), Fault>>> {
+    pub(super) fn read(&mut self, text: &mut Vec<u8>) -> io::Result<Option<Result<(), ImportReadError>>> {
         let read = self.reader.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_until(self.last_byte, text)?;
         if read == 0 {
             return Ok(None);
@@ -106,7 +106,9 @@ impl<R: Read> Lines<R> {
         self.count += 1;
         if read > LINE_BYTES_MAX && text.last() != Some(&self.last_byte) {
             self.reader.skip_until(self.last_byte)?;
-            return Ok(Some(Err(Fault::Line(format!("line is longer than {LINE_BYTES_MAX} bytes")))));
+            return Ok(Some(Err(ImportReadError::Line(format!(
+                "line is longer than {LINE_BYTES_MAX} bytes"
+            )))));
         }
         Ok(Some(Ok(())))
     }
@@ -118,24 +120,27 @@ mod tests {
 
     /// The first unquoted line ending decides; CR alone is chosen only if no line feed is seen.
     #[test]
-    fn ends_are_told() {
+    fn line_endings_are_detected() {
         for (head, told, ends) in [
-            ("a\nb\r\n", Some(Ends::LineFeed), Ends::LineFeed),
-            ("a\r\nb\n", Some(Ends::Windows), Ends::Windows),
-            ("a\rb\r", None, Ends::Return),
-            ("a\r\"b\nc\"\rd\r", None, Ends::Return),
-            ("a\"b\t\"x\ry\"\nc\n", Some(Ends::LineFeed), Ends::LineFeed),
-            ("a\rb\nc", Some(Ends::LineFeed), Ends::LineFeed),
-            ("{\"a\\\"\": 1}\n", Some(Ends::LineFeed), Ends::LineFeed),
-            ("\"a\r\nb\"\n", Some(Ends::LineFeed), Ends::LineFeed),
-            ("a", None, Ends::LineFeed),
+            ("a\nb\r\n", Some(LineEnding::LineFeed), LineEnding::LineFeed),
+            ("a\r\nb\n", Some(LineEnding::Windows), LineEnding::Windows),
+            ("a\rb\r", None, LineEnding::Return),
+            ("a\r\"b\nc\"\rd\r", None, LineEnding::Return),
+            ("a\"b\t\"x\ry\"\nc\n", Some(LineEnding::LineFeed), LineEnding::LineFeed),
+            ("a\rb\nc", Some(LineEnding::LineFeed), LineEnding::LineFeed),
+            ("{\"a\\\"\": 1}\n", Some(LineEnding::LineFeed), LineEnding::LineFeed),
+            ("\"a\r\nb\"\n", Some(LineEnding::LineFeed), LineEnding::LineFeed),
+            ("a", None, LineEnding::LineFeed),
         ] {
-            let found = (Ends::told_by(head.as_bytes(), SEPARATORS), Ends::of(head.as_bytes(), SEPARATORS));
+            let found = (
+                LineEnding::try_detect(head.as_bytes(), SEPARATORS),
+                LineEnding::detect(head.as_bytes(), SEPARATORS),
+            );
             assert_eq!(found, (told, ends), "{head:?}");
         }
         assert_eq!(
-            Ends::of(b"a,\"\t\"\r\"\nb\tc\n", b"\t"),
-            Ends::LineFeed,
+            LineEnding::detect(b"a,\"\t\"\r\"\nb\tc\n", b"\t"),
+            LineEnding::LineFeed,
             "a comma separates nothing here"
         );
     }
@@ -143,7 +148,7 @@ mod tests {
     /// Skipped lines are counted too, and the last line may lack its ending.
     #[test]
     fn lines_are_counted() {
-        let mut lines = Lines::new(&b"a\nb\n\nd"[..], Ends::LineFeed);
+        let mut lines = LineReader::new(&b"a\nb\n\nd"[..], LineEnding::LineFeed);
         lines.skip_to(3).unwrap();
         let mut text = Vec::new();
         assert_eq!(lines.read(&mut text).unwrap(), Some(Ok(())));

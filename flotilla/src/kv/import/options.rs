@@ -1,12 +1,12 @@
 //! Options for parsing an import file.
 
-use super::format::Format;
+use super::format::KvFileFormat;
 use clap::Args;
 use encoding_rs::Encoding;
 
 /// How to treat whitespace around unquoted keys and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Spaces {
+pub(crate) enum WhitespacePolicy {
     /// Keep it
     Keep,
     /// Remove it
@@ -14,10 +14,10 @@ pub(crate) enum Spaces {
 }
 
 #[derive(Clone, Debug, Default, Args)]
-pub(crate) struct Reading {
+pub(crate) struct ImportParseOptions {
     /// File format [default: what the file's ending says, otherwise what its first lines show]
     #[arg(long, value_enum)]
-    pub(super) format: Option<Format>,
+    pub(super) format: Option<KvFileFormat>,
     /// Text encoding: windows-1252, latin1, utf-16le, … [default: as its byte-order mark says, otherwise utf-8]
     #[arg(long, value_name = "NAME", alias = "charset", value_parser = parse_encoding)]
     pub(super) encoding: Option<&'static Encoding>,
@@ -38,7 +38,7 @@ pub(crate) struct Reading {
     pub(super) value_column: Option<String>,
     /// How to treat whitespace around unquoted keys and values [default: kept in a tsv, elsewhere refused]
     #[arg(long, value_enum)]
-    pub(super) spaces: Option<Spaces>,
+    pub(super) spaces: Option<WhitespacePolicy>,
     /// Read bytes literally, for tsv and lines: only a line feed ends a line, and the value follows the first tab
     #[arg(long, conflicts_with_all = ["encoding", "delimiter", "header", "key_column", "value_column", "spaces"])]
     pub(super) raw: bool,
@@ -47,14 +47,14 @@ pub(crate) struct Reading {
     pub(super) from_line: Option<u64>,
 }
 
-impl Reading {
+impl ImportParseOptions {
     /// The first line to import.
     pub(super) fn first_line(&self) -> u64 {
         self.from_line.unwrap_or(1)
     }
 
     /// Whether a table-only option is set.
-    pub(super) fn asks_for_table(&self) -> bool {
+    pub(super) fn has_table_options(&self) -> bool {
         let names = self.key_column.is_some() || self.value_column.is_some();
         names || self.delimiter.is_some() || self.header || self.no_header
     }

@@ -14,12 +14,12 @@ const FAILURES_NAMED: usize = 10;
 
 /// Why the import stopped.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum ImportStopReason {
     /// The input ended.
     #[default]
     Read,
     /// Too many have failed, or the cluster did not answer in time.
-    GaveUp,
+    Aborted,
     /// The file is unreadable or ambiguous from this line on; 0 means the whole file.
     Refused(u64, String),
     /// A signal came.
@@ -27,8 +27,8 @@ pub(super) enum End {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
-    pub(super) end: End,
+pub(super) struct ImportOutcome {
+    pub(super) end: ImportStopReason,
     created: u64,
     replaced: u64,
     /// Empty lines.
@@ -46,12 +46,12 @@ pub(super) struct Outcome {
     pub(super) remarks: Vec<String>,
 }
 
-impl Outcome {
+impl ImportOutcome {
     pub(super) fn new(first_line: u64) -> Self {
         Self { next_line: first_line, ..Self::default() }
     }
 
-    pub(super) fn settle(&mut self, line: u64, result: Result<Written, Error>) {
+    pub(super) fn record_result(&mut self, line: u64, result: Result<Written, Error>) {
         match result {
             Ok(written) if written.version.0 == 1 => self.created += 1,
             Ok(_) => self.replaced += 1,
@@ -59,12 +59,12 @@ impl Outcome {
                 self.is_unanswered |=
                     matches!(error, Error::Unavailable { .. } | Error::Indeterminate { .. });
                 self.is_unknown |= error.outcome() == client::FailureOutcome::Unknown;
-                self.fail(line, error.to_string());
+                self.record_failure(line, error.to_string());
             }
         }
     }
 
-    pub(super) fn fail(&mut self, line: u64, why: String) {
+    pub(super) fn record_failure(&mut self, line: u64, why: String) {
         self.failures += 1;
         self.named.push((line, why));
         self.named.sort();
@@ -72,19 +72,19 @@ impl Outcome {
     }
 
     /// Whether to stop trying further lines.
-    pub(super) fn is_hopeless(&self) -> bool {
+    pub(super) fn should_abort(&self) -> bool {
         self.failures >= FAILURES_MAX || self.is_unanswered
     }
 
     /// Records that the puts from `line` on have an unknown outcome.
-    pub(super) fn leave_open(&mut self, line: u64) {
+    pub(super) fn mark_unconfirmed(&mut self, line: u64) {
         self.next_line = line;
         self.is_unknown = true;
     }
 
     /// Whether the file was read as far as it can be.
     pub(super) fn was_read(&self) -> bool {
-        matches!(self.end, End::Read | End::Refused(..))
+        matches!(self.end, ImportStopReason::Read | ImportStopReason::Refused(..))
     }
 
     /// Prints the summary. The failure is built first, so that a closed pipe does not hide it.
@@ -98,9 +98,9 @@ impl Outcome {
     }
 
     /// The first unconfirmed line, if any.
-    fn way_on(&self) -> Option<u64> {
+    fn resume_line(&self) -> Option<u64> {
         let failed = self.named.first().map(|(line, _)| *line);
-        let untried = (self.end != End::Read).then_some(self.next_line);
+        let untried = (self.end != ImportStopReason::Read).then_some(self.next_line);
         failed.into_iter().chain(untried).min()
     }
 
@@ -119,7 +119,7 @@ impl Outcome {
                     "confirmed": confirmed, "created": created, "replaced": replaced, "skipped": skipped,
                     "failed": failures,
                 });
-                if let Some(line) = self.way_on() {
+                if let Some(line) = self.resume_line() {
                     summary["from_line"] = line.into();
                 }
                 summary.to_string()
@@ -128,31 +128,37 @@ impl Outcome {
     }
 
     fn failure(&self) -> Option<Failure> {
-        let from_line = self.way_on()?;
+        let from_line = self.resume_line()?;
         let failures = match self.failures {
             0 => String::new(),
             failures => format!(", {failures} failed"),
         };
         let done = match &self.end {
             _ if self.created + self.replaced == 0 && !self.is_unknown => "nothing was written".to_owned(),
-            End::Read => "all other lines are done".to_owned(),
+            ImportStopReason::Read => "all other lines are done".to_owned(),
             _ if from_line == 1 => "importing the file again does no harm".to_owned(),
             _ => {
                 format!("all lines before line {from_line} are done (--from-line {from_line} goes on there)")
             }
         };
         let mut message = match &self.end {
-            End::Read => format!("import is incomplete{failures}; {done}"),
-            End::GaveUp => format!("import is incomplete{failures}, the rest was not tried; {done}"),
-            End::Refused(0, why) => format!("{done}: {why}"),
-            End::Refused(line, why) => format!("import stopped at line {line}{failures}; {done}: {why}"),
-            End::Interrupted(signal) => format!("import was ended by {signal}{failures}; {done}"),
+            ImportStopReason::Read => format!("import is incomplete{failures}; {done}"),
+            ImportStopReason::Aborted => {
+                format!("import is incomplete{failures}, the rest was not tried; {done}")
+            }
+            ImportStopReason::Refused(0, why) => format!("{done}: {why}"),
+            ImportStopReason::Refused(line, why) => {
+                format!("import stopped at line {line}{failures}; {done}: {why}")
+            }
+            ImportStopReason::Interrupted(signal) => {
+                format!("import was ended by {signal}{failures}; {done}")
+            }
         };
         for (line, why) in &self.named {
             write!(message, "\n  line {line}: {why}").expect("writing to a string cannot fail");
         }
         Some(match self.end {
-            End::Interrupted(signal) => Failure::Interrupted(signal, message),
+            ImportStopReason::Interrupted(signal) => Failure::Interrupted(signal, message),
             _ if self.is_unknown => Failure::Unknown(message),
             _ => Failure::Failed(message),
         })
@@ -163,17 +169,17 @@ impl Outcome {
 mod tests {
     use super::*;
 
-    fn ended(end: End, created: u64, named: &[u64], next_line: u64) -> Outcome {
-        let mut outcome = Outcome { end, created, ..Outcome::new(next_line) };
-        named.iter().for_each(|line| outcome.fail(*line, "too large".into()));
+    fn ended(end: ImportStopReason, created: u64, named: &[u64], next_line: u64) -> ImportOutcome {
+        let mut outcome = ImportOutcome { end, created, ..ImportOutcome::new(next_line) };
+        named.iter().for_each(|line| outcome.record_failure(*line, "too large".into()));
         outcome
     }
 
     /// The resume line is the first that failed, or else the first not tried.
     #[test]
-    fn the_way_on_is_told() {
-        let interrupted = || End::Interrupted(Signal::Interrupt);
-        let refused = || End::Refused(9, "is it?".into());
+    fn the_resume_line_is_reported() {
+        let interrupted = || ImportStopReason::Interrupted(Signal::Interrupt);
+        let refused = || ImportStopReason::Refused(9, "is it?".into());
         for (outcome, line, said) in [
             (ended(interrupted(), 5, &[], 6), 6, "SIGINT; all lines before line 6 are done (--from-line 6"),
             (ended(interrupted(), 5, &[3], 7), 3, "SIGINT, 1 failed; all lines before line 3 are done"),
@@ -184,25 +190,29 @@ mod tests {
             ),
             (ended(refused(), 0, &[], 1), 1, "at line 9; nothing was written: is it?"),
             (
-                ended(End::GaveUp, 5, &[8, 4], 10),
+                ended(ImportStopReason::Aborted, 5, &[8, 4], 10),
                 4,
                 "2 failed, the rest was not tried; all lines before line 4",
             ),
             (
-                ended(End::GaveUp, 5, &[1], 10),
+                ended(ImportStopReason::Aborted, 5, &[1], 10),
                 1,
                 "not tried; importing the file again does no harm\n  line 1: too",
             ),
-            (ended(End::Read, 5, &[2], 10), 2, "1 failed; all other lines are done\n  line 2: too large"),
+            (
+                ended(ImportStopReason::Read, 5, &[2], 10),
+                2,
+                "1 failed; all other lines are done\n  line 2: too large",
+            ),
         ] {
-            assert_eq!(outcome.way_on(), Some(line), "{outcome:?}");
+            assert_eq!(outcome.resume_line(), Some(line), "{outcome:?}");
             let failure = outcome.failure().expect("it is incomplete").to_string();
             assert!(failure.contains(said), "{failure}");
             let summary: serde_json::Value =
                 serde_json::from_str(&outcome.summary(OutputFormat::Json)).expect("it is JSON");
             assert_eq!(summary["from_line"], line);
         }
-        let mut done = ended(End::Read, 5, &[], 6);
+        let mut done = ended(ImportStopReason::Read, 5, &[], 6);
         assert!(done.failure().is_none());
         done.remarks.push("line 1 named the columns".into());
         assert_eq!(

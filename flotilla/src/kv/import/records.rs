@@ -1,85 +1,89 @@
 //! Reads keys and values from an import file in any format and encoding.
 
-use super::ahead::Ahead;
+use super::ahead::LookaheadReader;
 use super::columns;
-use super::fault::Fault;
-use super::format::{Format, JsonPair};
-use super::lines::{Ends, Lines, SEPARATORS, without_end};
-use super::options::{Reading, Spaces};
-use super::rows::Rows;
-use super::table::{Blanks, Pair, Table};
-use super::text::{self, Letters, Text};
+use super::fault::ImportReadError;
+use super::format::{JsonPair, KvFileFormat};
+use super::lines::{LineEnding, LineReader, SEPARATORS, strip_line_ending};
+use super::options::{ImportParseOptions, WhitespacePolicy};
+use super::rows::CsvRowReader;
+use super::table::{Pair, TablePairReader, WhitespaceTrimmer};
+use super::text::{self, Text, Utf8Validator};
 use std::io::{self, Read};
 use std::path::Path;
 
 /// One record of an import file.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct ImportRecord {
     /// Its line, or the first of several.
     pub(crate) line: u64,
     /// The line that follows it.
     pub(crate) next_line: u64,
     /// `None` for an empty line.
-    pub(crate) pair: Result<Option<Pair>, Fault>,
+    pub(crate) pair: Result<Option<Pair>, ImportReadError>,
 }
 
-impl Record {
+impl ImportRecord {
     /// A record that rejects the file from `line` on; 0 means the whole file.
-    pub(crate) fn refused(line: u64, why: String) -> Self {
-        Self { line, next_line: line, pair: Err(Fault::File(why)) }
+    pub(crate) fn rejected(line: u64, why: String) -> Self {
+        Self { line, next_line: line, pair: Err(ImportReadError::File(why)) }
     }
 }
 
-pub(crate) struct Records {
-    source: Source,
-    letters: Letters,
+pub(crate) struct ImportRecordReader {
+    source: RecordSource,
+    letters: Utf8Validator,
 }
 
-enum Source {
-    Table(Box<Table<Text>>),
+enum RecordSource {
+    Table(Box<TablePairReader<Text>>),
     /// One record per line.
     Lines {
-        lines: Lines<Text>,
-        kind: Kind,
+        lines: LineReader<Text>,
+        kind: LineFormat,
         /// The current line.
         line: Vec<u8>,
     },
 }
 
-enum Kind {
+enum LineFormat {
     /// The line is the key, and its number is the value.
-    Word(Blanks),
+    Word(WhitespaceTrimmer),
     Json,
     /// As `tsv` or `lines`, byte for byte.
-    Raw(Format),
+    Raw(KvFileFormat),
 }
 
-impl Records {
+impl ImportRecordReader {
     /// Opens `file`, whose bytes come from `source`. Errors include advice.
-    pub(crate) fn open(source: Box<dyn Read + Send>, file: &Path, reading: &Reading) -> Result<Self, String> {
-        let format = reading.format.or_else(|| Format::of_ending(file));
+    pub(crate) fn open(
+        source: Box<dyn Read + Send>,
+        file: &Path,
+        reading: &ImportParseOptions,
+    ) -> Result<Self, String> {
+        let format = reading.format.or_else(|| KvFileFormat::from_extension(file));
         let mut source = match reading.raw {
-            true => as_bytes(source, format)?,
-            false => as_text(source, format, reading)?,
+            true => open_raw(source, format)?,
+            false => open_text(source, format, reading)?,
         };
         let first_line = match &source {
-            Source::Table(table) => table.columns.first_line,
-            Source::Lines { .. } => 1,
+            RecordSource::Table(table) => table.columns.first_line,
+            RecordSource::Lines { .. } => 1,
         };
         let from_line = reading.first_line().max(first_line);
         source.lines().skip_to(from_line).map_err(|error| error.to_string())?;
         if source.lines().next_number() < from_line {
             return Err(format!("the file ends before line {from_line}"));
         }
-        Ok(Self { source, letters: Letters::default() })
+        Ok(Self { source, letters: Utf8Validator::default() })
     }
 
     /// The next record, if there is one.
-    pub(crate) fn read(&mut self) -> io::Result<Option<Record>> {
+    pub(crate) fn read(&mut self) -> io::Result<Option<ImportRecord>> {
         let number = self.next_line();
         let pair = match &mut self.source {
-            Source::Table(table) => table.read(&mut self.letters)?,
-            Source::Lines { lines, kind, line } => {
+            RecordSource::Table(table) => table.read(&mut self.letters)?,
+            RecordSource::Lines { lines, kind, line } => {
                 line.clear();
                 let read = lines.read(line)?;
                 read.map(|read| read.and_then(|()| kind.parse(number, line, &mut self.letters)))
@@ -87,10 +91,10 @@ impl Records {
         };
         let Some(pair) = pair else { return Ok(None) };
         let pair = match pair {
-            Ok(Some((key, _))) if key.is_empty() => Err(Fault::Line("line has no key".into())),
+            Ok(Some((key, _))) if key.is_empty() => Err(ImportReadError::Line("line has no key".into())),
             pair => pair,
         };
-        Ok(Some(Record { line: number, next_line: self.next_line(), pair }))
+        Ok(Some(ImportRecord { line: number, next_line: self.next_line(), pair }))
     }
 
     /// The number of the line that the next record begins with.
@@ -99,16 +103,16 @@ impl Records {
     }
 
     /// Whether part of the next record is buffered.
-    pub(crate) fn is_at_hand(&mut self) -> bool {
-        self.source.lines().is_at_hand()
+    pub(crate) fn has_buffered_input(&mut self) -> bool {
+        self.source.lines().has_buffered_input()
     }
 
     /// Remarks for the user on how the file was parsed.
     pub(crate) fn remarks(&self) -> Vec<String> {
         let (columns, blanks) = match &self.source {
-            Source::Table(table) => (table.columns.remark.clone(), table.blanks.kept),
-            Source::Lines { kind: Kind::Word(blanks), .. } => (None, blanks.kept),
-            Source::Lines { .. } => (None, 0),
+            RecordSource::Table(table) => (table.columns.remark.clone(), table.blanks.kept),
+            RecordSource::Lines { kind: LineFormat::Word(blanks), .. } => (None, blanks.kept),
+            RecordSource::Lines { .. } => (None, 0),
         };
         let blanks = (blanks > 0).then(|| {
             format!("{blanks} keys or values begin or end in blanks (--spaces trim leaves them out)")
@@ -117,8 +121,8 @@ impl Records {
     }
 }
 
-impl Source {
-    fn lines(&mut self) -> &mut Lines<Text> {
+impl RecordSource {
+    fn lines(&mut self) -> &mut LineReader<Text> {
         match self {
             Self::Table(table) => table.rows.lines(),
             Self::Lines { lines, .. } => lines,
@@ -126,45 +130,49 @@ impl Source {
     }
 }
 
-impl Kind {
+impl LineFormat {
     /// Parses line `number`.
-    fn parse(&mut self, number: u64, line: &[u8], letters: &mut Letters) -> Result<Option<Pair>, Fault> {
+    fn parse(
+        &mut self,
+        number: u64,
+        line: &[u8],
+        letters: &mut Utf8Validator,
+    ) -> Result<Option<Pair>, ImportReadError> {
         match self {
-            Self::Raw(format) => {
-                parse_raw(*format, number, line.strip_suffix(b"\n").unwrap_or(line)).map_err(Fault::Line)
-            }
-            Self::Json => match letters.read(line)?.trim() {
+            Self::Raw(format) => parse_raw(*format, number, line.strip_suffix(b"\n").unwrap_or(line))
+                .map_err(ImportReadError::Line),
+            Self::Json => match letters.validate(line)?.trim() {
                 "" => Ok(None),
-                text => parse_json(text).map(Some).map_err(Fault::Line),
+                text => parse_json(text).map(Some).map_err(ImportReadError::Line),
             },
-            Self::Word(blanks) => match letters.read(without_end(line))? {
+            Self::Word(blanks) => match letters.validate(strip_line_ending(line))? {
                 text if text.trim().is_empty() => Ok(None),
-                text if text.contains(['\r', '\n']) => Err(Fault::File(
+                text if text.contains(['\r', '\n']) => Err(ImportReadError::File(
                     "a carriage return or a line feed stands within the line and may end it; --raw keeps it"
                         .into(),
                 )),
-                text => Ok(Some((blanks.of(text, false)?.into(), number.to_string().into()))),
+                text => Ok(Some((blanks.apply(text, false)?.into(), number.to_string().into()))),
             },
         }
     }
 }
 
 /// Opens the source for `--raw`.
-fn as_bytes(source: Box<dyn Read + Send>, format: Option<Format>) -> Result<Source, String> {
+fn open_raw(source: Box<dyn Read + Send>, format: Option<KvFileFormat>) -> Result<RecordSource, String> {
     match format {
-        Some(format @ (Format::Tsv | Format::Lines)) => {
-            let lines = Lines::new(Ahead::new(source), Ends::LineFeed);
-            Ok(Source::Lines { lines, kind: Kind::Raw(format), line: Vec::new() })
+        Some(format @ (KvFileFormat::Tsv | KvFileFormat::Lines)) => {
+            let lines = LineReader::new(LookaheadReader::new(source), LineEnding::LineFeed);
+            Ok(RecordSource::Lines { lines, kind: LineFormat::Raw(format), line: Vec::new() })
         }
         _ => Err("--raw is for --format tsv and --format lines".into()),
     }
 }
 
-fn parse_raw(format: Format, number: u64, line: &[u8]) -> Result<Option<Pair>, String> {
+fn parse_raw(format: KvFileFormat, number: u64, line: &[u8]) -> Result<Option<Pair>, String> {
     if line.is_empty() {
         return Ok(None);
     }
-    if format == Format::Lines {
+    if format == KvFileFormat::Lines {
         return Ok(Some((line.to_vec(), number.to_string().into())));
     }
     let tab = line.iter().position(|&byte| byte == b'\t').ok_or("line has no tab")?;
@@ -178,67 +186,71 @@ fn parse_json(text: &str) -> Result<Pair, String> {
         let what = what.split(" at line ").next().unwrap_or_default();
         format!("line is not {{\"key\": \"…\", \"value\": \"…\"}}: {what} at column {}", error.column())
     })?;
-    pair.bytes()
+    pair.into_bytes()
 }
 
 /// Opens the source as text, detecting its layout from the first lines.
-fn as_text(
+fn open_text(
     source: Box<dyn Read + Send>,
-    format: Option<Format>,
-    reading: &Reading,
-) -> Result<Source, String> {
-    let (mut text, has_mark) = text::open(source, reading.encoding)?;
+    format: Option<KvFileFormat>,
+    reading: &ImportParseOptions,
+) -> Result<RecordSource, String> {
+    let (mut text, has_mark) = text::open_decoded(source, reading.encoding)?;
     let separators = match format {
-        Some(Format::Tsv) if reading.delimiter.is_none() => &b"\t"[..],
+        Some(KvFileFormat::Tsv) if reading.delimiter.is_none() => &b"\t"[..],
         _ => SEPARATORS,
     };
-    let ends = Ends::of(text.look(|head| Ends::told_by(head, separators).is_some()), separators);
-    let first = first_line(text.look(|head| first_line(head, ends).ends_with(&[ends.last_byte()])), ends);
-    let first = without_end(first).to_vec();
+    let ends =
+        LineEnding::detect(text.peek(|head| LineEnding::try_detect(head, separators).is_some()), separators);
+    let first = first_line(text.peek(|head| first_line(head, ends).ends_with(&[ends.last_byte()])), ends);
+    let first = strip_line_ending(first).to_vec();
     let format = match format {
         Some(format) => format,
-        None if reading.asks_for_table() => Format::Csv,
-        None => guess(&mut text, ends, &first, reading)?,
+        None if reading.has_table_options() => KvFileFormat::Csv,
+        None => detect_format(&mut text, ends, &first, reading)?,
     };
     let (spaces, line) = (reading.spaces, Vec::new());
     match format {
-        Format::Lines => {
-            let kind = Kind::Word(Blanks { spaces, kept: 0 });
-            Ok(Source::Lines { lines: Lines::new(text, ends), kind, line })
+        KvFileFormat::Lines => {
+            let kind = LineFormat::Word(WhitespaceTrimmer { spaces, kept: 0 });
+            Ok(RecordSource::Lines { lines: LineReader::new(text, ends), kind, line })
         }
-        Format::Jsonl => {
+        KvFileFormat::Jsonl => {
             if reading.first_line() == 1 {
                 check_json(&first)?;
             }
-            Ok(Source::Lines { lines: Lines::new(text, ends), kind: Kind::Json, line })
+            Ok(RecordSource::Lines { lines: LineReader::new(text, ends), kind: LineFormat::Json, line })
         }
-        Format::Tsv | Format::Csv => {
-            let is_plain = format == Format::Tsv && ends == Ends::LineFeed && !has_mark;
-            table(text, ends, format, is_plain, reading).map(|table| Source::Table(Box::new(table)))
+        KvFileFormat::Tsv | KvFileFormat::Csv => {
+            let is_plain = format == KvFileFormat::Tsv && ends == LineEnding::LineFeed && !has_mark;
+            open_table(text, ends, format, is_plain, reading)
+                .map(|table| RecordSource::Table(Box::new(table)))
         }
     }
 }
 
-fn table(
+fn open_table(
     mut text: Text,
-    ends: Ends,
-    format: Format,
+    ends: LineEnding,
+    format: KvFileFormat,
     is_plain: bool,
-    reading: &Reading,
-) -> Result<Table<Text>, String> {
+    reading: &ImportParseOptions,
+) -> Result<TablePairReader<Text>, String> {
     // If the first line settles the layout, do not wait for more: a program may be writing line by line.
-    let is_enough =
-        |head: &[u8]| columns::first_lines(head, ends).is_some() || is_plain && columns::is_data(head, ends);
-    let head = text.look(is_enough);
+    let is_enough = |head: &[u8]| {
+        columns::first_lines(head, ends).is_some() || is_plain && columns::has_data_line(head, ends)
+    };
+    let head = text.peek(is_enough);
     let head = columns::first_lines(head, ends).unwrap_or(head);
-    let columns = columns::find(head, ends, format, is_plain, reading)?;
+    let columns = columns::detect_layout(head, ends, format, is_plain, reading)?;
     let is_plain = is_plain && !columns.has_header;
     // No program pads a tab.
     let keeps = columns.delimiter == b'\t';
-    let blanks = Blanks { spaces: reading.spaces.or(keeps.then_some(Spaces::Keep)), kept: 0 };
-    let is_csv = format == Format::Csv;
-    Ok(Table {
-        rows: Rows::new(Lines::new(text, ends), columns.delimiter),
+    let blanks =
+        WhitespaceTrimmer { spaces: reading.spaces.or(keeps.then_some(WhitespacePolicy::Keep)), kept: 0 };
+    let is_csv = format == KvFileFormat::Csv;
+    Ok(TablePairReader {
+        rows: CsvRowReader::new(LineReader::new(text, ends), columns.delimiter),
         columns,
         is_csv,
         is_plain,
@@ -247,23 +259,28 @@ fn table(
 }
 
 /// The first non-blank line of `head`, with its ending if present.
-fn first_line(head: &[u8], ends: Ends) -> &[u8] {
+fn first_line(head: &[u8], ends: LineEnding) -> &[u8] {
     let mut lines = head.split_inclusive(|byte| *byte == ends.last_byte());
     lines.find(|line| !line.trim_ascii().is_empty()).unwrap_or_default()
 }
 
 /// Detects the format of a file that starts with the line `first`.
-fn guess(text: &mut Text, ends: Ends, first: &[u8], reading: &Reading) -> Result<Format, String> {
+fn detect_format(
+    text: &mut Text,
+    ends: LineEnding,
+    first: &[u8],
+    reading: &ImportParseOptions,
+) -> Result<KvFileFormat, String> {
     if matches!(first.trim_ascii(), [] | [b'{' | b'[', ..]) {
-        return Ok(Format::Jsonl);
+        return Ok(KvFileFormat::Jsonl);
     }
-    if columns::is_data(&[first, b"\n"].concat(), Ends::LineFeed) {
-        return Ok(Format::Tsv);
+    if columns::has_data_line(&[first, b"\n"].concat(), LineEnding::LineFeed) {
+        return Ok(KvFileFormat::Tsv);
     }
-    let head = text.look(|head| columns::first_lines(head, ends).is_some());
+    let head = text.peek(|head| columns::first_lines(head, ends).is_some());
     let head = columns::first_lines(head, ends).unwrap_or(head);
-    if columns::are_named(head, ends, reading) {
-        return Ok(Format::Csv);
+    if columns::has_known_header(head, ends, reading) {
+        return Ok(KvFileFormat::Csv);
     }
     Err("no --format was given, and neither the file's ending nor its first lines tell what a line means: \
         the formats are lines, tsv, csv and jsonl"

@@ -3,39 +3,39 @@
 //! csv-core removes the quotes but tolerates malformed quoting. Keys and values must not be guessed, so its output is
 //! compared with the file's bytes and rejected if they disagree.
 
-use super::fault::Fault;
-use super::lines::{LINE_BYTES_MAX, Lines, without_end};
+use super::fault::ImportReadError;
+use super::lines::{LINE_BYTES_MAX, LineReader, strip_line_ending};
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 use std::io::{self, Read};
 use std::ops::Range;
 
-struct Cell {
-    /// In `Rows::text`.
+struct CellSpan {
+    /// In `CsvRowReader::text`.
     place: Range<usize>,
     is_quoted: bool,
 }
 
-pub(super) struct Rows<R> {
-    lines: Lines<R>,
+pub(super) struct CsvRowReader<R> {
+    lines: LineReader<R>,
     delimiter: u8,
     parser: Reader,
     /// The row's raw bytes.
     raw: Vec<u8>,
     /// The cells' contents, concatenated.
     text: Vec<u8>,
-    cells: Vec<Cell>,
+    cells: Vec<CellSpan>,
     /// The cells' end offsets in `text`.
     ends: Vec<usize>,
 }
 
-impl<R: Read> Rows<R> {
-    pub(super) fn new(lines: Lines<R>, delimiter: u8) -> Self {
-        let parser = parser(delimiter);
+impl<R: Read> CsvRowReader<R> {
+    pub(super) fn new(lines: LineReader<R>, delimiter: u8) -> Self {
+        let parser = new_csv_parser(delimiter);
         let (raw, text, cells, ends) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         Self { lines, delimiter, parser, raw, text, cells, ends }
     }
 
-    pub(super) fn lines(&mut self) -> &mut Lines<R> {
+    pub(super) fn lines(&mut self) -> &mut LineReader<R> {
         &mut self.lines
     }
 
@@ -56,36 +56,40 @@ impl<R: Read> Rows<R> {
     }
 
     /// Reads the next row, if there is one.
-    pub(super) fn read(&mut self) -> io::Result<Option<Result<(), Fault>>> {
+    pub(super) fn read(&mut self) -> io::Result<Option<Result<(), ImportReadError>>> {
         self.raw.clear();
         self.cells.clear();
         let line = self.lines.read(&mut self.raw)?;
         if !matches!(line, Some(Ok(()))) {
             return Ok(line);
         }
-        if self.raw.contains(&b'"') { self.unquote().map(Some) } else { Ok(Some(self.split())) }
+        if self.raw.contains(&b'"') {
+            self.parse_quoted_row().map(Some)
+        } else {
+            Ok(Some(self.split_unquoted_row()))
+        }
     }
 
     /// Finds the cells of a row without quotes.
-    fn split(&mut self) -> Result<(), Fault> {
+    fn split_unquoted_row(&mut self) -> Result<(), ImportReadError> {
         self.text.clear();
-        self.text.extend_from_slice(without_end(&self.raw));
+        self.text.extend_from_slice(strip_line_ending(&self.raw));
         if self.text.contains(&b'\r') || self.text.contains(&b'\n') {
-            return Err(stray_break());
+            return Err(stray_line_break_error());
         }
         let mut start = 0;
         for cell in self.text.split(|byte| *byte == self.delimiter) {
-            self.cells.push(Cell { place: start..start + cell.len(), is_quoted: false });
+            self.cells.push(CellSpan { place: start..start + cell.len(), is_quoted: false });
             start += cell.len() + 1;
         }
         Ok(())
     }
 
     /// Parses a row with quotes, reading more lines while a quote is open.
-    fn unquote(&mut self) -> io::Result<Result<(), Fault>> {
+    fn parse_quoted_row(&mut self) -> io::Result<Result<(), ImportReadError>> {
         let (mut read, mut written, mut cells) = (0, 0, 0);
         let mut is_over = false;
-        self.close_gaps(0);
+        self.strip_spaces_before_quotes(0);
         loop {
             // Oversize both buffers, so that the parser does not run out of space.
             self.text.resize(self.raw.len() + 1, 0);
@@ -100,28 +104,28 @@ impl<R: Read> Rows<R> {
                 ReadRecordResult::Record => break,
                 ReadRecordResult::OutputFull | ReadRecordResult::OutputEndsFull => {}
                 ReadRecordResult::InputEmpty | ReadRecordResult::End if is_over => {
-                    return Ok(Err(self.unclosed("by the end of the file")));
+                    return Ok(Err(self.unclosed_quote_error("by the end of the file")));
                 }
                 ReadRecordResult::InputEmpty | ReadRecordResult::End => {
                     if self.raw.len() > LINE_BYTES_MAX {
-                        return Ok(Err(self.unclosed("for 32 MiB")));
+                        return Ok(Err(self.unclosed_quote_error("for 32 MiB")));
                     }
                     match self.lines.read(&mut self.raw)? {
-                        Some(Ok(())) => self.close_gaps(read),
-                        Some(Err(_)) => return Ok(Err(self.unclosed("for 32 MiB"))),
+                        Some(Ok(())) => self.strip_spaces_before_quotes(read),
+                        Some(Err(_)) => return Ok(Err(self.unclosed_quote_error("for 32 MiB"))),
                         None => is_over = true,
                     }
                 }
             }
         }
-        Ok(self.check(read, cells))
+        Ok(self.verify_quoting(read, cells))
     }
 
     /// Removes spaces between a delimiter and an opening quote. `raw` from `line` on is the row's first line, or continues a
     /// quoted cell.
-    fn close_gaps(&mut self, line: usize) {
+    fn strip_spaces_before_quotes(&mut self, line: usize) {
         #[derive(Clone, Copy, PartialEq)]
-        enum At {
+        enum CellScanState {
             /// The beginning of a cell, or a blank there.
             Start,
             Plain,
@@ -133,40 +137,42 @@ impl<R: Read> Rows<R> {
         if self.delimiter == b'\t' || !self.raw[line..].windows(2).any(has_gap) {
             return;
         }
-        let mut at = if line == 0 { At::Start } else { At::Quoted };
+        let mut at = if line == 0 { CellScanState::Start } else { CellScanState::Quoted };
         let (mut kept, mut start) = (line, line);
         for index in line..self.raw.len() {
             let byte = self.raw[index];
             at = match (at, byte) {
-                (At::Start, b'"') => {
+                (CellScanState::Start, b'"') => {
                     kept = start;
-                    At::Quoted
+                    CellScanState::Quoted
                 }
-                (At::Start, b' ') => At::Start,
-                (At::Quoted, b'"') => At::Closed,
-                (At::Closed, b'"') | (At::Quoted, _) => At::Quoted,
-                (_, byte) if byte == self.delimiter => At::Start,
-                _ => At::Plain,
+                (CellScanState::Start, b' ') => CellScanState::Start,
+                (CellScanState::Quoted, b'"') => CellScanState::Closed,
+                (CellScanState::Closed, b'"') | (CellScanState::Quoted, _) => CellScanState::Quoted,
+                (_, byte) if byte == self.delimiter => CellScanState::Start,
+                _ => CellScanState::Plain,
             };
             self.raw[kept] = byte;
             kept += 1;
-            if at == At::Start && byte == self.delimiter {
+            if at == CellScanState::Start && byte == self.delimiter {
                 start = kept;
             }
         }
         self.raw.truncate(kept);
     }
 
-    fn unclosed(&mut self, until: &str) -> Fault {
-        self.parser = parser(self.delimiter);
-        Fault::File(format!("a quotation mark opens a cell in this line that is not closed {until}"))
+    fn unclosed_quote_error(&mut self, until: &str) -> ImportReadError {
+        self.parser = new_csv_parser(self.delimiter);
+        ImportReadError::File(format!(
+            "a quotation mark opens a cell in this line that is not closed {until}"
+        ))
     }
 
     /// Verifies that the first `cells` parsed cells match the row's first `read` bytes.
-    fn check(&mut self, read: usize, cells: usize) -> Result<(), Fault> {
+    fn verify_quoting(&mut self, read: usize, cells: usize) -> Result<(), ImportReadError> {
         if !matches!(&self.raw[read..], b"" | b"\n") {
-            self.parser = parser(self.delimiter);
-            return Err(stray_break());
+            self.parser = new_csv_parser(self.delimiter);
+            return Err(stray_line_break_error());
         }
         let (mut at, mut start) = (0, 0);
         for &end in &self.ends[..cells] {
@@ -175,11 +181,11 @@ impl<R: Read> Rows<R> {
             let length = if is_quoted { length_in_quotes(&self.raw[at..], text) } else { Some(text.len()) };
             let Some(length) = length else {
                 let text = String::from_utf8_lossy(&text[..text.len().min(40)]);
-                return Err(Fault::File(format!(
+                return Err(ImportReadError::File(format!(
                     "quotation marks contradict each other around {text:?}: within a cell in quotes, each is doubled"
                 )));
             };
-            self.cells.push(Cell { place: start..end, is_quoted });
+            self.cells.push(CellSpan { place: start..end, is_quoted });
             at += length + 1;
             start = end;
         }
@@ -188,7 +194,7 @@ impl<R: Read> Rows<R> {
 }
 
 /// Creates a parser and feeds it an empty line, so that it does not strip a byte-order mark from the first row.
-fn parser(delimiter: u8) -> Reader {
+fn new_csv_parser(delimiter: u8) -> Reader {
     let mut parser = ReaderBuilder::new().delimiter(delimiter).build();
     parser.read_record(b"\n", &mut [0], &mut [0]);
     parser
@@ -208,15 +214,15 @@ fn length_in_quotes(raw: &[u8], text: &[u8]) -> Option<usize> {
     (raw_bytes.next() == Some(&b'"')).then_some(length)
 }
 
-fn stray_break() -> Fault {
-    Fault::File(
+fn stray_line_break_error() -> ImportReadError {
+    ImportReadError::File(
         "a carriage return or a line feed stands within the line, in no quotes, and may end it".into(),
     )
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::lines::{Ends, SEPARATORS};
+    use super::super::lines::{LineEnding, SEPARATORS};
     use super::*;
     use csv_core::{QuoteStyle, Terminator, WriteResult, WriterBuilder};
     use proptest::prelude::*;
@@ -224,9 +230,11 @@ mod tests {
 
     type Row = (u64, Vec<String>);
 
-    fn rows(text: &str, delimiter: u8) -> Result<Vec<Row>, Fault> {
-        let mut rows =
-            Rows::new(Lines::new(text.as_bytes(), Ends::of(text.as_bytes(), SEPARATORS)), delimiter);
+    fn rows(text: &str, delimiter: u8) -> Result<Vec<Row>, ImportReadError> {
+        let mut rows = CsvRowReader::new(
+            LineReader::new(text.as_bytes(), LineEnding::detect(text.as_bytes(), SEPARATORS)),
+            delimiter,
+        );
         let mut all = Vec::new();
         loop {
             let number = rows.lines().next_number();
@@ -280,7 +288,7 @@ mod tests {
             ("a,\"b\"\rc,d\ne,f\n", "within the line"),
         ] {
             match rows(text, b',') {
-                Err(Fault::File(why)) => assert!(why.contains(cause), "{text:?}: {why}"),
+                Err(ImportReadError::File(why)) => assert!(why.contains(cause), "{text:?}: {why}"),
                 other => panic!("{text:?}: {other:?}"),
             }
         }

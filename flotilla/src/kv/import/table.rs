@@ -1,41 +1,44 @@
 //! Keys and values from the rows of a table.
 
-use super::columns::{Columns, name};
-use super::fault::Fault;
+use super::columns::{TableLayout, delimiter_name};
+use super::fault::ImportReadError;
 use super::format::reads_as_formula;
-use super::options::Spaces;
-use super::rows::Rows;
-use super::text::Letters;
+use super::options::WhitespacePolicy;
+use super::rows::CsvRowReader;
+use super::text::Utf8Validator;
 use std::io::{self, Read};
 
 /// A key and its value.
 pub(super) type Pair = (Vec<u8>, Vec<u8>);
 
-pub(super) struct Table<R> {
-    pub(super) rows: Rows<R>,
-    pub(super) columns: Columns,
+pub(super) struct TablePairReader<R> {
+    pub(super) rows: CsvRowReader<R>,
+    pub(super) columns: TableLayout,
     /// Only in a csv may an apostrophe escape a formula.
     pub(super) is_csv: bool,
     /// The file may be an export rather than a spreadsheet's, so apostrophes and quotes may be data.
     pub(super) is_plain: bool,
-    pub(super) blanks: Blanks,
+    pub(super) blanks: WhitespaceTrimmer,
 }
 
-impl<R: Read> Table<R> {
+impl<R: Read> TablePairReader<R> {
     /// The next row's key and value; no pair for an empty row.
-    pub(super) fn read(&mut self, letters: &mut Letters) -> io::Result<Option<Result<Option<Pair>, Fault>>> {
+    pub(super) fn read(
+        &mut self,
+        letters: &mut Utf8Validator,
+    ) -> io::Result<Option<Result<Option<Pair>, ImportReadError>>> {
         Ok(match self.rows.read()? {
             None => None,
             Some(Err(fault)) => Some(Err(fault)),
             Some(Ok(())) => {
-                let is_text = letters.read(self.rows.raw()).map(|_| ());
-                Some(is_text.and_then(|()| self.pair()))
+                let is_text = letters.validate(self.rows.raw()).map(|_| ());
+                Some(is_text.and_then(|()| self.current_pair()))
             }
         })
     }
 
-    fn pair(&mut self) -> Result<Option<Pair>, Fault> {
-        let Columns { key, value, width: most, delimiter, .. } = self.columns;
+    fn current_pair(&mut self) -> Result<Option<Pair>, ImportReadError> {
+        let TableLayout { key, value, width: most, delimiter, .. } = self.columns;
         let cells = self.rows.width();
         let width =
             (0..cells).rev().find(|cell| !self.rows.cell(*cell).0.is_empty()).map_or(0, |last| last + 1);
@@ -44,71 +47,74 @@ impl<R: Read> Table<R> {
         }
         if cells <= key.max(value) {
             let what = match cells {
-                1 => format!("line has no {}", name(delimiter)),
+                1 => format!("line has no {}", delimiter_name(delimiter)),
                 _ => format!("line has {cells} columns, and no column {}", key.max(value) + 1),
             };
-            return Err(Fault::Line(what));
+            return Err(ImportReadError::Line(what));
         }
         if width > most {
-            return Err(Fault::Line(self.too_wide(width)));
+            return Err(ImportReadError::Line(self.too_many_columns_message(width)));
         }
         Ok(Some((self.cell(key)?, self.cell(value)?)))
     }
 
-    fn too_wide(&self, width: usize) -> String {
-        let Columns { width: most, delimiter, .. } = self.columns;
+    fn too_many_columns_message(&self, width: usize) -> String {
+        let TableLayout { width: most, delimiter, .. } = self.columns;
         let remedy = match self.is_plain {
             true => "--raw takes all behind the first tab for the value",
             false => "a value with one stands in quotes",
         };
-        format!("line has {width} columns instead of {most}, separated by {}: {remedy}", name(delimiter))
+        format!(
+            "line has {width} columns instead of {most}, separated by {}: {remedy}",
+            delimiter_name(delimiter)
+        )
     }
 
-    fn cell(&mut self, index: usize) -> Result<Vec<u8>, Fault> {
+    fn cell(&mut self, index: usize) -> Result<Vec<u8>, ImportReadError> {
         let (text, is_quoted) = self.rows.cell(index);
         // Already validated as UTF-8.
         let text = String::from_utf8_lossy(text);
         if !is_quoted {
-            let text = self.blanks.of(&text, self.columns.is_padded)?;
-            return Ok(if self.is_csv { shown(text) } else { text }.into());
+            let text = self.blanks.apply(&text, self.columns.is_padded)?;
+            return Ok(if self.is_csv { strip_formula_escape(text) } else { text }.into());
         }
         if self.is_plain && !text.contains(['\t', '\r', '\n', '"']) {
-            return Err(Fault::File(format!(
+            return Err(ImportReadError::File(format!(
                 "the quotation marks around {text:?} may belong to it: --raw keeps them, --format csv takes them away"
             )));
         }
-        Ok(if self.is_csv { shown(&text) } else { &*text }.into())
+        Ok(if self.is_csv { strip_formula_escape(&text) } else { &*text }.into())
     }
 }
 
 /// Removes the apostrophe that escapes a formula.
-fn shown(text: &str) -> &str {
+fn strip_formula_escape(text: &str) -> &str {
     text.strip_prefix('\'').filter(|text| reads_as_formula(text)).unwrap_or(text)
 }
 
 /// Applies the policy for whitespace around unquoted keys and values.
-pub(super) struct Blanks {
+pub(super) struct WhitespaceTrimmer {
     /// `None` rejects such whitespace as ambiguous.
-    pub(super) spaces: Option<Spaces>,
+    pub(super) spaces: Option<WhitespacePolicy>,
     /// The number of keys and values that kept whitespace.
     pub(super) kept: u64,
 }
 
-impl Blanks {
+impl WhitespaceTrimmer {
     /// Applies the policy to `text`; with `is_padded`, one leading space belongs to the delimiter.
-    pub(super) fn of<'t>(&mut self, text: &'t str, is_padded: bool) -> Result<&'t str, Fault> {
+    pub(super) fn apply<'t>(&mut self, text: &'t str, is_padded: bool) -> Result<&'t str, ImportReadError> {
         let trimmed = text.trim_matches([' ', '\t']);
         if trimmed.len() == text.len() {
             return Ok(text);
         }
         match self.spaces {
-            Some(Spaces::Trim) => Ok(trimmed),
-            Some(Spaces::Keep) => {
+            Some(WhitespacePolicy::Trim) => Ok(trimmed),
+            Some(WhitespacePolicy::Keep) => {
                 self.kept += 1;
                 Ok(text)
             }
             None if is_padded && text.strip_prefix(' ') == Some(trimmed) => Ok(trimmed),
-            None => Err(Fault::File(format!(
+            None => Err(ImportReadError::File(format!(
                 "the blanks around {text:?} may belong to it or not: --spaces keep or --spaces trim decides"
             ))),
         }

@@ -1,12 +1,12 @@
 //! Decodes a file to UTF-8: byte-order marks, encodings and detection of binary files.
 
-use super::ahead::Ahead;
-use super::fault::Fault;
+use super::ahead::LookaheadReader;
+use super::fault::ImportReadError;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, WINDOWS_1252};
 use std::io::{self, ErrorKind, Read};
 
 /// Magic bytes of binary files that users mistake for tables, with advice.
-const NO_TEXT: [(&[u8], &str); 8] = [
+const BINARY_SIGNATURES: [(&[u8], &str); 8] = [
     (b"\x1f\x8b", "the file is compressed: unpack it first, as with gunzip"),
     (b"\x28\xb5\x2f\xfd", "the file is compressed: unpack it first, as with unzstd"),
     (b"\xfd7zXZ\0", "the file is compressed: unpack it first, as with unxz"),
@@ -21,20 +21,20 @@ const NO_TEXT: [(&[u8], &str); 8] = [
 const ARCHIVE_BYTES: usize = 100;
 
 /// Text in UTF-8, without a byte-order mark.
-pub(super) type Text = Ahead<Box<dyn Read + Send>>;
+pub(super) type Text = LookaheadReader<Box<dyn Read + Send>>;
 
 /// Decodes `source` by its byte-order mark, or else as `encoding`. Also returns whether it had a mark.
-pub(super) fn open(
+pub(super) fn open_decoded(
     source: Box<dyn Read + Send>,
     encoding: Option<&'static Encoding>,
 ) -> Result<(Text, bool), String> {
-    let mut source = Ahead::new(source);
+    let mut source = LookaheadReader::new(source);
     // Do not wait for more input after a short typed line.
-    let head = source.look(|head| head.len() >= 16 || head.contains(&b'\n'));
+    let head = source.peek(|head| head.len() >= 16 || head.contains(&b'\n'));
     if head.starts_with(b"PK\x03\x04") {
-        return Err(archive(source.look(|head| head.len() >= ARCHIVE_BYTES)).into());
+        return Err(describe_archive(source.peek(|head| head.len() >= ARCHIVE_BYTES)).into());
     }
-    if let Some((_, what)) = NO_TEXT.iter().find(|(start, _)| head.starts_with(start)) {
+    if let Some((_, what)) = BINARY_SIGNATURES.iter().find(|(start, _)| head.starts_with(start)) {
         return Err((*what).into());
     }
     let mark = Encoding::for_bom(head);
@@ -43,12 +43,12 @@ pub(super) fn open(
     }
     let encoding = mark.map(|(encoding, _)| encoding).or(encoding).unwrap_or(UTF_8);
     let text: Box<dyn Read + Send> =
-        if encoding == UTF_8 { Box::new(source) } else { Box::new(Decoded::new(source, encoding)) };
-    Ok((Ahead::new(text), mark.is_some()))
+        if encoding == UTF_8 { Box::new(source) } else { Box::new(Utf8Transcoder::new(source, encoding)) };
+    Ok((LookaheadReader::new(text), mark.is_some()))
 }
 
 /// Describes the archive that starts with `head`.
-fn archive(head: &[u8]) -> &'static str {
+fn describe_archive(head: &[u8]) -> &'static str {
     let holds = |name: &[u8]| head.windows(name.len()).any(|part| part == name);
     if holds(b"[Content_Types].xml") || holds(b"opendocument") || holds(b"xl/") {
         "the file is a workbook (.xlsx, .ods): save its table as CSV first"
@@ -58,29 +58,36 @@ fn archive(head: &[u8]) -> &'static str {
 }
 
 /// A reader that transcodes to UTF-8.
-struct Decoded<R> {
+struct Utf8Transcoder<R> {
     rest: R,
     decoder: Decoder,
     bytes: Vec<u8>,
     /// Decoded text, unread from `read` on.
     text: Vec<u8>,
     read: usize,
-    state: State,
+    state: TranscoderState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum TranscoderState {
     Decoding,
     /// Nothing follows `text`.
     Done,
     /// Malformed input follows `text`.
-    Torn,
+    Malformed,
 }
 
-impl<R: Read> Decoded<R> {
+impl<R: Read> Utf8Transcoder<R> {
     fn new(rest: R, encoding: &'static Encoding) -> Self {
         let decoder = encoding.new_decoder_without_bom_handling();
-        Self { rest, decoder, bytes: vec![0; 64 << 10], text: Vec::new(), read: 0, state: State::Decoding }
+        Self {
+            rest,
+            decoder,
+            bytes: vec![0; 64 << 10],
+            text: Vec::new(),
+            read: 0,
+            state: TranscoderState::Decoding,
+        }
     }
 
     /// Decodes what comes next into `text`.
@@ -94,21 +101,21 @@ impl<R: Read> Decoded<R> {
         self.text.truncate(written);
         self.read = 0;
         self.state = match result {
-            DecoderResult::InputEmpty if read == 0 => State::Done,
-            DecoderResult::InputEmpty => State::Decoding,
-            DecoderResult::Malformed(..) => State::Torn,
+            DecoderResult::InputEmpty if read == 0 => TranscoderState::Done,
+            DecoderResult::InputEmpty => TranscoderState::Decoding,
+            DecoderResult::Malformed(..) => TranscoderState::Malformed,
             DecoderResult::OutputFull => unreachable!("there is room for all"),
         };
         Ok(())
     }
 }
 
-impl<R: Read> Read for Decoded<R> {
+impl<R: Read> Read for Utf8Transcoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.read == self.text.len() && self.state == State::Decoding {
+        while self.read == self.text.len() && self.state == TranscoderState::Decoding {
             self.decode()?;
         }
-        if self.read == self.text.len() && self.state == State::Torn {
+        if self.read == self.text.len() && self.state == TranscoderState::Malformed {
             let name = self.decoder.encoding().name();
             let message = format!("what follows is not text in {name}; --encoding names another");
             return Err(io::Error::new(ErrorKind::InvalidData, message));
@@ -121,25 +128,27 @@ impl<R: Read> Read for Decoded<R> {
 
 /// Validates UTF-8 line by line.
 #[derive(Debug, Default)]
-pub(super) struct Letters {
+pub(super) struct Utf8Validator {
     /// Whether valid non-ASCII UTF-8 has been seen.
     has_more_than_ascii: bool,
 }
 
-impl Letters {
+impl Utf8Validator {
     /// Returns `line` as text, or an error with the likely encoding.
-    pub(super) fn read<'l>(&mut self, line: &'l [u8]) -> Result<&'l str, Fault> {
+    pub(super) fn validate<'l>(&mut self, line: &'l [u8]) -> Result<&'l str, ImportReadError> {
         let text = match std::str::from_utf8(line) {
             Ok(text) if !text.contains('\0') => text,
-            Ok(_) => return Err(Fault::File(explain_nul(line))),
-            Err(error) => return Err(Fault::File(self.explain(line, error.valid_up_to()))),
+            Ok(_) => return Err(ImportReadError::File(explain_nul(line))),
+            Err(error) => {
+                return Err(ImportReadError::File(self.explain_invalid_utf8(line, error.valid_up_to())));
+            }
         };
         self.has_more_than_ascii |= !self.has_more_than_ascii && !text.is_ascii();
         Ok(text)
     }
 
     /// Explains why `line` is invalid UTF-8 at byte `at`.
-    fn explain(&self, line: &[u8], at: usize) -> String {
+    fn explain_invalid_utf8(&self, line: &[u8], at: usize) -> String {
         let (before, after) = line.split_at(at);
         if after.contains(&0) {
             return explain_nul(line);
@@ -181,7 +190,7 @@ mod tests {
     use super::*;
 
     fn text(bytes: &[u8], encoding: Option<&'static Encoding>) -> Result<String, String> {
-        let (mut text, _) = open(Box::new(io::Cursor::new(bytes.to_vec())), encoding)?;
+        let (mut text, _) = open_decoded(Box::new(io::Cursor::new(bytes.to_vec())), encoding)?;
         let mut all = String::new();
         text.read_to_string(&mut all).map_err(|error| error.to_string())?;
         Ok(all)
@@ -208,12 +217,12 @@ mod tests {
 
     /// Text before malformed input is returned, and then the error repeats.
     #[test]
-    fn torn_text_is_told() {
+    fn malformed_text_is_reported() {
         let mut bytes = b"\xff\xfe".to_vec();
         bytes.extend(utf_16("ab", u16::to_le_bytes));
         bytes.extend([0x00, 0xdc]);
         bytes.extend(utf_16("cd", u16::to_le_bytes));
-        let (mut torn, _) = open(Box::new(io::Cursor::new(bytes)), None).unwrap();
+        let (mut torn, _) = open_decoded(Box::new(io::Cursor::new(bytes)), None).unwrap();
         let mut read = Vec::new();
         let error = torn.read_to_end(&mut read).unwrap_err();
         assert_eq!(read, b"ab");
@@ -237,13 +246,13 @@ mod tests {
 
     /// Invalid UTF-8 is rejected with a likely reading and advice.
     #[test]
-    fn other_letters_are_explained() {
+    fn other_encodings_are_explained() {
         let why = |lines: &[&[u8]]| {
-            let mut letters = Letters::default();
+            let mut letters = Utf8Validator::default();
             let (last, others) = lines.split_last().expect("a line");
-            assert!(others.iter().all(|line| letters.read(line).is_ok()));
-            match letters.read(last) {
-                Err(Fault::File(why)) => why,
+            assert!(others.iter().all(|line| letters.validate(line).is_ok()));
+            match letters.validate(last) {
+                Err(ImportReadError::File(why)) => why,
                 other => panic!("{other:?}"),
             }
         };
