@@ -2,8 +2,8 @@
 
 use crate::config::Pool;
 use crate::http2_pool::Http2Pool;
-use crate::proxy::announcement;
-use crate::symptom::Symptom;
+use crate::proxy::encode_proxy_header;
+use crate::symptom::FailureKind;
 use rustix::io::Errno;
 use service_host::ConnectionKind;
 use service_http1::Wire;
@@ -29,8 +29,8 @@ const FRESH_IDLE_TIME: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 5;
 
 /// The ejection time, which grows with each ejection up to the maximum.
-const REST: Duration = Duration::from_secs(5);
-const REST_MAX: Duration = Duration::from_secs(60);
+const EJECTION_TIME: Duration = Duration::from_secs(5);
+const EJECTION_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// An upstream server. Its state survives configuration changes.
 #[derive(Debug)]
@@ -38,22 +38,22 @@ pub(crate) struct Backend {
     /// `host:port`.
     pub(crate) address: String,
     /// The parsed address, unless it is a host name.
-    place: Option<SocketAddr>,
+    socket_address: Option<SocketAddr>,
     idle: Mutex<Vec<(Http1Connection, Instant)>>,
-    http2: Mutex<Http2Pool>,
+    http2_pool: Mutex<Http2Pool>,
     /// Requests and connections in flight.
-    at_work: AtomicU32,
+    in_flight: AtomicU32,
     /// Whether the last health check passed; true without checks.
-    is_well: AtomicBool,
+    is_healthy: AtomicBool,
     /// The symptom and the output of the last check, if that failed.
-    check_failure: Mutex<Option<(Symptom, String)>>,
+    check_failure: Mutex<Option<(FailureKind, String)>>,
     /// How a request or connection last failed.
-    last_failure: Mutex<Option<Symptom>>,
+    last_failure: Mutex<Option<FailureKind>>,
     failures_in_a_row: AtomicU32,
     /// Ejections since its last success.
-    rests: AtomicU32,
+    is_ejected: AtomicU32,
     /// The end of its ejection, in ms since `began`.
-    rests_until: AtomicU64,
+    ejected_until: AtomicU64,
     began: Instant,
     pub(crate) requests: AtomicU64,
     pub(crate) failures: AtomicU64,
@@ -75,57 +75,57 @@ impl Http1Connection {
 
 /// Counts a request as in flight until dropped.
 #[derive(Debug)]
-pub(crate) struct AtWork(Arc<Backend>);
+pub(crate) struct InflightGuard(Arc<Backend>);
 
-impl Drop for AtWork {
+impl Drop for InflightGuard {
     fn drop(&mut self) {
-        self.0.at_work.fetch_sub(1, Relaxed);
+        self.0.in_flight.fetch_sub(1, Relaxed);
     }
 }
 
 impl Backend {
     pub(crate) fn new(address: String) -> Self {
         Self {
-            place: address.parse().ok(),
+            socket_address: address.parse().ok(),
             address,
             idle: Mutex::default(),
-            http2: Mutex::default(),
+            http2_pool: Mutex::default(),
             check_failure: Mutex::default(),
             last_failure: Mutex::default(),
-            at_work: AtomicU32::new(0),
-            is_well: AtomicBool::new(true),
+            in_flight: AtomicU32::new(0),
+            is_healthy: AtomicBool::new(true),
             failures_in_a_row: AtomicU32::new(0),
-            rests: AtomicU32::new(0),
-            rests_until: AtomicU64::new(0),
+            is_ejected: AtomicU32::new(0),
+            ejected_until: AtomicU64::new(0),
             began: Instant::now(),
             requests: AtomicU64::new(0),
             failures: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn begin(self: &Arc<Self>) -> AtWork {
+    pub(crate) fn begin_request(self: &Arc<Self>) -> InflightGuard {
         self.requests.fetch_add(1, Relaxed);
-        self.at_work.fetch_add(1, Relaxed);
-        AtWork(self.clone())
+        self.in_flight.fetch_add(1, Relaxed);
+        InflightGuard(self.clone())
     }
 
-    pub(crate) fn at_work(&self) -> u32 {
-        self.at_work.load(Relaxed)
+    pub(crate) fn in_flight(&self) -> u32 {
+        self.in_flight.load(Relaxed)
     }
 
     /// Records the result of a health check, and logs a change.
-    pub(crate) fn checked(&self, failure: Option<(Symptom, String)>) {
+    pub(crate) fn record_check(&self, failure: Option<(FailureKind, String)>) {
         let is_well = failure.is_none();
-        match (&failure, self.is_well()) {
+        match (&failure, self.is_healthy()) {
             (Some((_, output)), true) => tracing::warn!(backend = self.address, output, "health check fails"),
             (None, false) => tracing::info!(backend = self.address, "backend is healthy again"),
             _ => {}
         }
         *lock(&self.check_failure) = failure;
-        self.is_well.store(is_well, Relaxed);
+        self.is_healthy.store(is_well, Relaxed);
     }
 
-    pub(crate) fn check_symptom(&self) -> Option<Symptom> {
+    pub(crate) fn check_symptom(&self) -> Option<FailureKind> {
         lock(&self.check_failure).as_ref().map(|(symptom, _)| *symptom)
     }
 
@@ -133,17 +133,17 @@ impl Backend {
         lock(&self.check_failure).as_ref().map(|(_, output)| output.clone())
     }
 
-    pub(crate) fn last_failure(&self) -> Option<Symptom> {
+    pub(crate) fn last_failure(&self) -> Option<FailureKind> {
         *lock(&self.last_failure)
     }
 
-    pub(crate) fn is_well(&self) -> bool {
-        self.is_well.load(Relaxed)
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.is_healthy.load(Relaxed)
     }
 
     /// Whether it is ejected because of failures.
-    pub(crate) fn rests(&self) -> bool {
-        match self.rests_until.load(Relaxed) {
+    pub(crate) fn is_ejected(&self) -> bool {
+        match self.ejected_until.load(Relaxed) {
             0 => false,
             until => until > self.now(),
         }
@@ -153,34 +153,35 @@ impl Backend {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    pub(crate) fn succeeded(&self) {
+    pub(crate) fn record_success(&self) {
         // Avoids writes in the common case.
         if self.failures_in_a_row.load(Relaxed) != 0 {
             self.failures_in_a_row.store(0, Relaxed);
-            self.rests.store(0, Relaxed);
+            self.is_ejected.store(0, Relaxed);
         }
     }
 
     /// Counts a failure, and ejects the backend after too many if `may_rest` allows it. After an ejection, one failure
     /// ejects it again.
-    pub(crate) fn failed(&self, symptom: Symptom, may_rest: impl FnOnce() -> bool) {
+    pub(crate) fn record_failure(&self, symptom: FailureKind, may_rest: impl FnOnce() -> bool) {
         *lock(&self.last_failure) = Some(symptom);
         self.failures.fetch_add(1, Relaxed);
-        if self.failures_in_a_row.fetch_add(1, Relaxed) + 1 < FAILURES_MAX || self.rests() || !may_rest() {
+        if self.failures_in_a_row.fetch_add(1, Relaxed) + 1 < FAILURES_MAX || self.is_ejected() || !may_rest()
+        {
             return;
         }
-        let rest = (REST * (self.rests.fetch_add(1, Relaxed) + 1)).min(REST_MAX);
-        self.rests_until.store(self.now() + u64::try_from(rest.as_millis()).unwrap_or(u64::MAX), Relaxed);
+        let rest = (EJECTION_TIME * (self.is_ejected.fetch_add(1, Relaxed) + 1)).min(EJECTION_TIME_MAX);
+        self.ejected_until.store(self.now() + u64::try_from(rest.as_millis()).unwrap_or(u64::MAX), Relaxed);
         tracing::warn!(backend = self.address, "backend keeps failing: ejected for {rest:?}");
     }
 
-    pub(crate) fn http2(&self) -> MutexGuard<'_, Http2Pool> {
-        lock(&self.http2)
+    pub(crate) fn http2_pool(&self) -> MutexGuard<'_, Http2Pool> {
+        lock(&self.http2_pool)
     }
 
     /// Takes an idle connection with no unread data. `is_safe` means that the request can be resent if the backend closes
     /// the connection meanwhile.
-    pub(crate) fn waiting(&self, is_safe: bool) -> Option<Http1Connection> {
+    pub(crate) fn take_idle_connection(&self, is_safe: bool) -> Option<Http1Connection> {
         loop {
             let (connection, since) = lock(&self.idle).pop()?;
             let stream: &TcpStream = connection.writer.as_ref();
@@ -200,7 +201,7 @@ impl Backend {
     }
 
     /// Returns a connection to the idle pool.
-    pub(crate) fn keep(&self, connection: Http1Connection) {
+    pub(crate) fn release_connection(&self, connection: Http1Connection) {
         let mut idle = lock(&self.idle);
         if idle.len() < IDLE_MAX {
             idle.push((connection, Instant::now()));
@@ -215,13 +216,13 @@ impl Backend {
     ) -> io::Result<TcpStream> {
         ConnectionKind::Upstream.admit()?;
         let connecting = async {
-            let mut stream = match self.place {
+            let mut stream = match self.socket_address {
                 Some(place) => TcpStream::connect(place).await?,
                 None => TcpStream::connect(&self.address).await?,
             };
             stream.set_nodelay(true)?;
             if let Some(version) = pool.proxy {
-                stream.write_all(&announcement(version, peer, local)).await?;
+                stream.write_all(&encode_proxy_header(version, peer, local)).await?;
             }
             Ok(stream)
         };
@@ -258,34 +259,39 @@ mod tests {
                 assert_eq!(stream.peek(&mut [0]).await.unwrap(), 0);
             }
             tokio::time::pause();
-            backend.keep(Http1Connection::new(stream));
+            backend.release_connection(Http1Connection::new(stream));
             advance(idle_time).await;
-            assert_eq!(backend.waiting(is_safe).is_some(), is_reused, "{idle_time:?} {is_closed} {is_safe}");
+            assert_eq!(
+                backend.take_idle_connection(is_safe).is_some(),
+                is_reused,
+                "{idle_time:?} {is_closed} {is_safe}"
+            );
             tokio::time::resume();
         }
     }
 
     /// A failing backend is ejected for longer each time, unless it is the last one; a success resets the count.
     #[tokio::test(start_paused = true)]
-    async fn who_fails_rests() {
+    async fn failing_backend_is_ejected() {
         let backend = Backend::new("10.0.0.7:80".into());
-        let fail = |times: u32| (0..times).for_each(|_| backend.failed(Symptom::Refused, || true));
+        let fail =
+            |times: u32| (0..times).for_each(|_| backend.record_failure(FailureKind::Refused, || true));
         fail(FAILURES_MAX - 1);
-        backend.succeeded();
+        backend.record_success();
         fail(FAILURES_MAX - 1);
-        assert!(!backend.rests());
+        assert!(!backend.is_ejected());
         fail(1);
-        assert!(backend.rests());
-        advance(REST).await;
-        assert!(!backend.rests());
+        assert!(backend.is_ejected());
+        advance(EJECTION_TIME).await;
+        assert!(!backend.is_ejected());
         fail(1);
-        advance(REST).await;
-        assert!(backend.rests());
-        advance(REST).await;
-        assert!(!backend.rests());
-        backend.succeeded();
+        advance(EJECTION_TIME).await;
+        assert!(backend.is_ejected());
+        advance(EJECTION_TIME).await;
+        assert!(!backend.is_ejected());
+        backend.record_success();
         fail(FAILURES_MAX - 1);
-        backend.failed(Symptom::Refused, || false);
-        assert!(!backend.rests());
+        backend.record_failure(FailureKind::Refused, || false);
+        assert!(!backend.is_ejected());
     }
 }

@@ -1,9 +1,9 @@
 //! A node's balancer state: the routing table, which follows the configuration and the registry.
 
 use crate::document::ConfigDocument;
-use crate::limit::Budget;
-use crate::store::{CONFIG, Kept};
-use crate::table::Table;
+use crate::limit::RetryBudget;
+use crate::store::{ActiveConfig, CONFIG};
+use crate::table::RoutingTable;
 use client::Error;
 use service_host::{Failure, Host};
 use service_recipes::Mirror;
@@ -15,21 +15,21 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// The health check interval of static backends.
-const CHECK_PACE: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long to wait so that a burst of changes causes one rebuild.
-const GATHERING_TIME: Duration = Duration::from_millis(10);
+const DEBOUNCE_TIME: Duration = Duration::from_millis(10);
 
 /// The state that a node's connections share.
 #[derive(Debug)]
 pub(crate) struct Balancer {
     pub(crate) host: Host,
-    table: RwLock<Arc<Table>>,
-    kept: Mirror<Kept>,
+    table: RwLock<Arc<RoutingTable>>,
+    kept: Mirror<ActiveConfig>,
     catalogue: Catalogue,
-    pub(crate) budget: Budget,
+    pub(crate) budget: RetryBudget,
     /// Counts of the balancer's own responses, by status.
-    refused: Mutex<BTreeMap<u16, u64>>,
+    count_rejection: Mutex<BTreeMap<u16, u64>>,
     pub(crate) connections: AtomicU64,
 }
 
@@ -38,15 +38,15 @@ impl Balancer {
         Arc::new(Self {
             host: host.clone(),
             table: RwLock::default(),
-            kept: Mirror::new(Kept::of),
+            kept: Mirror::new(ActiveConfig::from_record),
             catalogue: Catalogue::default(),
-            budget: Budget::default(),
-            refused: Mutex::default(),
+            budget: RetryBudget::default(),
+            count_rejection: Mutex::default(),
             connections: AtomicU64::new(0),
         })
     }
 
-    pub(crate) fn table(&self) -> Arc<Table> {
+    pub(crate) fn table(&self) -> Arc<RoutingTable> {
         self.table.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -58,15 +58,15 @@ impl Balancer {
     }
 
     /// Counts a response that the balancer generated.
-    pub(crate) fn refused(&self, status: u16) {
-        *self.refused.lock().unwrap_or_else(PoisonError::into_inner).entry(status).or_default() += 1;
+    pub(crate) fn count_rejection(&self, status: u16) {
+        *self.count_rejection.lock().unwrap_or_else(PoisonError::into_inner).entry(status).or_default() += 1;
     }
 
-    pub(crate) fn refusals(&self) -> BTreeMap<u16, u64> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn rejection_counts(&self) -> BTreeMap<u16, u64> {
+        self.count_rejection.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn connected(&self) {
+    pub(crate) fn count_connection(&self) {
         self.connections.fetch_add(1, Relaxed);
     }
 
@@ -81,7 +81,7 @@ impl Balancer {
     }
 
     /// Rebuilds the table after each change of the configuration or the registry.
-    pub(crate) async fn keep_table(&self) -> Result<(), Failure> {
+    pub(crate) async fn maintain_table(&self) -> Result<(), Failure> {
         let (mut configs, mut programs) = (self.kept.changes(), self.catalogue.changes());
         let mut readable = None;
         loop {
@@ -91,11 +91,11 @@ impl Balancer {
             readable = self.kept.get(CONFIG).or(readable);
             // Until the registry is known its pools would be empty.
             if self.catalogue.is_known()
-                && let Some(Kept { revision, config }) = &readable
+                && let Some(ActiveConfig { revision, config }) = &readable
             {
                 let before = self.table();
                 let serve = |service: &str| self.catalogue.programs(service).unwrap_or_default();
-                let table = Table::new(*revision, config, &before, serve);
+                let table = RoutingTable::new(*revision, config, &before, serve);
                 if *revision != before.revision {
                     tracing::info!(node = %self.host.node(), revision, "balancer follows a new configuration");
                 }
@@ -105,31 +105,31 @@ impl Balancer {
                 changed = configs.changed() => changed?,
                 changed = programs.changed() => changed?,
             }
-            sleep(GATHERING_TIME).await;
+            sleep(DEBOUNCE_TIME).await;
         }
     }
 
     /// Runs the health checks of static backends.
-    pub(crate) async fn check(&self) -> Result<(), Failure> {
+    pub(crate) async fn run_health_checks(&self) -> Result<(), Failure> {
         let prober = Prober::new()?;
         loop {
             let table = self.table();
             // A backend without a check is healthy, whatever an earlier configuration's check found.
             let unchecked = table.pools.values().filter(|pool| pool.config.check.is_none());
-            unchecked.flat_map(|pool| &pool.members).for_each(|member| member.backend.checked(None));
+            unchecked.flat_map(|pool| &pool.members).for_each(|member| member.backend.record_check(None));
             let prober = &prober;
             let asking = table.checks.iter().flat_map(|(pool, check)| {
                 table.pools[pool].members.iter().map(move |member| check.probe(prober, &member.backend))
             });
             futures_util::future::join_all(asking).await;
-            sleep(CHECK_PACE).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 }
 
-impl Kept {
+impl ActiveConfig {
     /// Parses the configuration's record.
-    fn of(record: &client::Record) -> Option<Self> {
+    fn from_record(record: &client::Record) -> Option<Self> {
         if record.key != CONFIG.as_bytes() {
             return None;
         }

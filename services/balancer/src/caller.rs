@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// A client's addresses and whether it is trusted.
 #[derive(Clone, Debug)]
-pub(crate) struct Caller {
+pub(crate) struct ClientInfo {
     /// The remote address, as far as it is known.
     pub(crate) peer: SocketAddr,
     /// The local address.
@@ -23,7 +23,7 @@ pub(crate) struct Caller {
     pub(crate) is_secure: bool,
 }
 
-impl Caller {
+impl ClientInfo {
     pub(crate) fn new(peer: SocketAddr, local: SocketAddr, trusts: &[TrustedRange]) -> Self {
         let address = peer.ip().to_canonical();
         let peer_text = address.to_string();
@@ -33,7 +33,7 @@ impl Caller {
     }
 
     /// The client behind a trusted proxy: the last address in `x-forwarded-for`. Some proxies append a separate header line.
-    pub(crate) fn behind<'l>(&self, lines: impl Iterator<Item = &'l [u8]>) -> Option<IpAddr> {
+    pub(crate) fn forwarded_client<'l>(&self, lines: impl Iterator<Item = &'l [u8]>) -> Option<IpAddr> {
         let last = lines.last().filter(|_| self.is_trusted)?;
         let last = last.rsplit(|byte| *byte == b',').next()?;
         std::str::from_utf8(last).ok()?.trim().parse().ok()

@@ -1,7 +1,7 @@
 //! Load balancing algorithms.
 
 use crate::backend::Backend;
-use crate::config::Choice;
+use crate::config::BalancingAlgorithm;
 use service_recipes::draw;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -10,26 +10,26 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const POINTS: u64 = 100;
 
 /// The size of the Maglev table: a prime, much larger than the number of backends.
-const PLACES: usize = 65_537;
+const MAGLEV_SLOTS: usize = 65_537;
 
 /// A backend with its weight.
 #[derive(Clone, Debug)]
-pub(crate) struct Member {
+pub(crate) struct WeightedBackend {
     pub(crate) backend: Arc<Backend>,
     pub(crate) weight: u16,
 }
 
 /// Selects a pool member by index.
 #[derive(Debug)]
-pub(crate) struct Chooser {
-    choice: Choice,
+pub(crate) struct BackendSelector {
+    choice: BalancingAlgorithm,
     /// The precomputed schedule, ring or Maglev table.
-    order: Order,
+    order: SelectionTable,
     turns: AtomicU64,
 }
 
 #[derive(Debug)]
-enum Order {
+enum SelectionTable {
     None,
     /// The smooth weighted round-robin schedule.
     Turns(Vec<u32>),
@@ -38,13 +38,13 @@ enum Order {
     Table(Vec<u32>),
 }
 
-impl Chooser {
-    pub(crate) fn new(choice: Choice, members: &[Member]) -> Self {
+impl BackendSelector {
+    pub(crate) fn new(choice: BalancingAlgorithm, members: &[WeightedBackend]) -> Self {
         let order = match choice {
-            Choice::TwoChoices | Choice::LeastConnections => Order::None,
-            Choice::RoundRobin => Order::Turns(turns(members)),
-            Choice::Ring => Order::Ring(ring(members)),
-            Choice::Maglev => Order::Table(table(members)),
+            BalancingAlgorithm::TwoChoices | BalancingAlgorithm::LeastConnections => SelectionTable::None,
+            BalancingAlgorithm::RoundRobin => SelectionTable::Turns(build_round_robin(members)),
+            BalancingAlgorithm::Ring => SelectionTable::Ring(build_ring(members)),
+            BalancingAlgorithm::Maglev => SelectionTable::Table(build_maglev_table(members)),
         };
         Self { choice, order, turns: AtomicU64::new(0) }
     }
@@ -52,27 +52,29 @@ impl Chooser {
     /// Selects a member that `is_free` for this hash key, if there is one.
     pub(crate) fn choose(
         &self,
-        members: &[Member],
+        members: &[WeightedBackend],
         key: u64,
         is_free: impl Fn(usize) -> bool,
     ) -> Option<usize> {
         let first_free = |mut places: Box<dyn Iterator<Item = u32> + '_>| {
             places.find_map(|place| Some(place as usize).filter(|place| is_free(*place)))
         };
-        let by_load = |one: &usize, other: &usize| load(&members[*one]).total_cmp(&load(&members[*other]));
+        let by_load = |one: &usize, other: &usize| {
+            weighted_load(&members[*one]).total_cmp(&weighted_load(&members[*other]))
+        };
         match &self.order {
-            Order::Turns(turns) => {
+            SelectionTable::Turns(turns) => {
                 // An unavailable member's turn is consumed, so the next member does not get two.
                 let next = || self.turns.fetch_add(1, Relaxed) % turns.len() as u64;
                 let taken = turns.iter().map(|_| turns[usize::try_from(next()).unwrap_or_default()]);
                 // Concurrent requests can take every turn of the free members, so the plain order follows.
                 first_free(Box::new(taken.chain(turns.iter().copied())))
             }
-            Order::Ring(points) => {
+            SelectionTable::Ring(points) => {
                 let from = points.partition_point(|(point, _)| *point < key);
                 first_free(Box::new(points[from..].iter().chain(&points[..from]).map(|(_, member)| *member)))
             }
-            Order::Table(table) if !table.is_empty() => {
+            SelectionTable::Table(table) if !table.is_empty() => {
                 let place = usize::try_from(key % table.len() as u64).unwrap_or_default();
                 // If that member is unavailable, rendezvous hashing spreads its share over the others.
                 let free = |member: &usize| is_free(*member);
@@ -80,9 +82,9 @@ impl Chooser {
                 first_free(Box::new([table[place]].into_iter()))
                     .or_else(|| (0..members.len()).filter(free).max_by_key(drawn))
             }
-            Order::None if self.choice == Choice::TwoChoices => {
+            SelectionTable::None if self.choice == BalancingAlgorithm::TwoChoices => {
                 let turn = self.turns.fetch_add(1, Relaxed);
-                let drawn = [1, 2].map(|of| self.drawn(members, draw(&turn.to_le_bytes(), of)));
+                let drawn = [1, 2].map(|of| self.random_member(members, draw(&turn.to_le_bytes(), of)));
                 let free = drawn.into_iter().flatten().filter(|member| is_free(*member)).min_by(by_load);
                 free.or_else(|| (0..members.len()).filter(|member| is_free(*member)).min_by(by_load))
             }
@@ -91,19 +93,19 @@ impl Chooser {
     }
 
     /// A member drawn at random.
-    fn drawn(&self, members: &[Member], number: u64) -> Option<usize> {
+    fn random_member(&self, members: &[WeightedBackend], number: u64) -> Option<usize> {
         let count = members.len() as u64;
         (count > 0).then(|| usize::try_from(number % count).unwrap_or_default())
     }
 }
 
 /// A member's load relative to its weight; infinite for weight 0.
-fn load(member: &Member) -> f64 {
-    f64::from(member.backend.at_work() + 1) / f64::from(member.weight)
+fn weighted_load(member: &WeightedBackend) -> f64 {
+    f64::from(member.backend.in_flight() + 1) / f64::from(member.weight)
 }
 
 /// Lists each member as often as its weight, spread evenly.
-fn turns(members: &[Member]) -> Vec<u32> {
+fn build_round_robin(members: &[WeightedBackend]) -> Vec<u32> {
     let total: i64 = members.iter().map(|member| i64::from(member.weight)).sum();
     let mut credit = vec![0; members.len()];
     (0..total)
@@ -119,10 +121,10 @@ fn turns(members: &[Member]) -> Vec<u32> {
         .collect()
 }
 
-fn ring(members: &[Member]) -> Vec<(u64, u32)> {
+fn build_ring(members: &[WeightedBackend]) -> Vec<(u64, u32)> {
     let mut points: Vec<(u64, u32)> = (0..)
         .zip(members)
-        .flat_map(|(at, Member { backend, weight })| {
+        .flat_map(|(at, WeightedBackend { backend, weight })| {
             (0..POINTS * u64::from(*weight)).map(move |point| (draw(backend.address.as_bytes(), point), at))
         })
         .collect();
@@ -132,20 +134,20 @@ fn ring(members: &[Member]) -> Vec<(u64, u32)> {
 
 /// Builds the Maglev table: members take weighted turns, each claiming the next free slot in its own permutation (Eisenbud
 /// and others, 2016, section 3.4).
-fn table(members: &[Member]) -> Vec<u32> {
+fn build_maglev_table(members: &[WeightedBackend]) -> Vec<u32> {
     const FREE: u32 = u32::MAX;
-    let turns = turns(members);
+    let turns = build_round_robin(members);
     if turns.is_empty() {
         return Vec::new();
     }
-    let places = PLACES as u64;
-    let way = |member: &Member| {
+    let places = MAGLEV_SLOTS as u64;
+    let way = |member: &WeightedBackend| {
         let name = member.backend.address.as_bytes();
         (draw(name, 0) % places, draw(name, 1) % (places - 1) + 1)
     };
     let ways: Vec<(u64, u64)> = members.iter().map(way).collect();
-    let (mut table, mut steps) = (vec![FREE; PLACES], vec![0_u64; members.len()]);
-    for member in turns.iter().cycle().take(PLACES) {
+    let (mut table, mut steps) = (vec![FREE; MAGLEV_SLOTS], vec![0_u64; members.len()]);
+    for member in turns.iter().cycle().take(MAGLEV_SLOTS) {
         let (from, step) = ways[*member as usize];
         loop {
             let place = (from + steps[*member as usize] * step) % places;
@@ -164,17 +166,17 @@ fn table(members: &[Member]) -> Vec<u32> {
 mod tests {
     use super::*;
 
-    fn members(weights: &[u16]) -> Vec<Member> {
-        let member = |(at, weight): (usize, &u16)| Member {
+    fn members(weights: &[u16]) -> Vec<WeightedBackend> {
+        let member = |(at, weight): (usize, &u16)| WeightedBackend {
             backend: Arc::new(Backend::new(format!("10.0.0.{at}:80"))),
             weight: *weight,
         };
         weights.iter().enumerate().map(member).collect()
     }
 
-    fn counts(choice: Choice, weights: &[u16], is_free: impl Fn(usize) -> bool) -> Vec<usize> {
+    fn counts(choice: BalancingAlgorithm, weights: &[u16], is_free: impl Fn(usize) -> bool) -> Vec<usize> {
         let members = members(weights);
-        let chooser = Chooser::new(choice, &members);
+        let chooser = BackendSelector::new(choice, &members);
         let mut counts = vec![0; weights.len()];
         for key in 0..10_000_u64 {
             if let Some(chosen) = chooser.choose(&members, draw(&key.to_le_bytes(), 0), &is_free) {
@@ -187,19 +189,23 @@ mod tests {
     /// Every algorithm follows the weights, skips unavailable members, and returns nothing if none is available.
     #[test]
     fn shares_follow_weights() {
-        for choice in [Choice::RoundRobin, Choice::Ring, Choice::Maglev] {
+        for choice in [BalancingAlgorithm::RoundRobin, BalancingAlgorithm::Ring, BalancingAlgorithm::Maglev] {
             let shares = counts(choice, &[1, 3, 0], |_| true);
             assert!((2_000..3_000).contains(&shares[0]) && shares[2] == 0, "{choice:?}: {shares:?}");
             let others = counts(choice, &[1, 1, 1], |member| member != 1);
             assert!((4_000..6_000).contains(&others[0]) && others[1] == 0, "{choice:?}: {others:?}");
         }
-        for choice in
-            [Choice::TwoChoices, Choice::LeastConnections, Choice::RoundRobin, Choice::Ring, Choice::Maglev]
-        {
+        for choice in [
+            BalancingAlgorithm::TwoChoices,
+            BalancingAlgorithm::LeastConnections,
+            BalancingAlgorithm::RoundRobin,
+            BalancingAlgorithm::Ring,
+            BalancingAlgorithm::Maglev,
+        ] {
             assert_eq!(counts(choice, &[1, 1], |_| false), [0, 0], "{choice:?}");
             assert!(counts(choice, &[], |_| true).is_empty(), "{choice:?}");
         }
-        let equal = counts(Choice::TwoChoices, &[1, 1, 1, 1], |_| true);
+        let equal = counts(BalancingAlgorithm::TwoChoices, &[1, 1, 1, 1], |_| true);
         assert!(equal.iter().all(|count| *count > 500), "{equal:?}");
     }
 
@@ -207,7 +213,7 @@ mod tests {
     #[test]
     fn concurrent_requests_hide_no_free_member() {
         let members = members(&[1, 1]);
-        let chooser = Chooser::new(Choice::RoundRobin, &members);
+        let chooser = BackendSelector::new(BalancingAlgorithm::RoundRobin, &members);
         let is_free = |member| {
             assert!(chooser.choose(&members, 0, |_| true).is_some());
             member == 1
@@ -219,20 +225,23 @@ mod tests {
     #[test]
     fn load_counts() {
         let members = members(&[1, 2, 1]);
-        let chooser = Chooser::new(Choice::LeastConnections, &members);
-        let (_one, _two, _three) =
-            (members[0].backend.begin(), members[1].backend.begin(), members[2].backend.begin());
+        let chooser = BackendSelector::new(BalancingAlgorithm::LeastConnections, &members);
+        let (_one, _two, _three) = (
+            members[0].backend.begin_request(),
+            members[1].backend.begin_request(),
+            members[2].backend.begin_request(),
+        );
         assert_eq!(chooser.choose(&members, 0, |_| true), Some(1));
     }
 
     /// Removing a backend moves its own keys and few others.
     #[test]
     fn keys_stay() {
-        for (choice, moved_max) in [(Choice::Ring, 0), (Choice::Maglev, 600)] {
+        for (choice, moved_max) in [(BalancingAlgorithm::Ring, 0), (BalancingAlgorithm::Maglev, 600)] {
             let all = members(&[1; 10]);
             let mut left = all.clone();
             left.remove(3);
-            let (before, after) = (Chooser::new(choice, &all), Chooser::new(choice, &left));
+            let (before, after) = (BackendSelector::new(choice, &all), BackendSelector::new(choice, &left));
             let moved = (0..10_000_u64).map(|key| draw(&key.to_le_bytes(), 0)).filter(|key| {
                 let was =
                     before.choose(&all, *key, |_| true).map(|member| all[member].backend.address.clone());

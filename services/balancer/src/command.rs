@@ -2,7 +2,7 @@
 //! and leaves their audit entry.
 
 use crate::document::ConfigDocument;
-use crate::store::Revisions;
+use crate::store::ConfigRevisions;
 use client::Client;
 use reqwest::Method;
 use service_host::{Failure, send_change};
@@ -16,24 +16,27 @@ const OUTCOME_UNKNOWN: &str =
 pub(crate) async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let (revision, what) = match *words {
-        [] => return show(&client).await,
+        [] => return show_config(&client).await,
         ["set", file] => {
             let json = std::fs::read(file).map_err(|error| format!("cannot read {file}: {error}"))?;
             ConfigDocument::read(&json)?;
-            (change(&client, Method::PUT, "", json).await?, file)
+            (submit_change(&client, Method::PUT, "", json).await?, file)
         }
         ["back", revision] => {
             let number: u64 =
                 revision.parse().map_err(|_| format!("a revision is a number, not {revision}"))?;
-            (change(&client, Method::POST, &format!("/revisions/{number}"), Vec::new()).await?, revision)
+            (
+                submit_change(&client, Method::POST, &format!("/revisions/{number}"), Vec::new()).await?,
+                revision,
+            )
         }
         _ => return Err("say nothing, set FILE, or back REVISION".into()),
     };
     Ok(format!("revision {revision}: {what}\n"))
 }
 
-async fn show(client: &Client) -> Result<String, Failure> {
-    Ok(match Revisions::new(client.space(crate::SPACE)).current().await? {
+async fn show_config(client: &Client) -> Result<String, Failure> {
+    Ok(match ConfigRevisions::new(client.space(crate::SPACE)).current().await? {
         Some((revision, json)) => {
             format!("{}\nrevision {revision}\n", String::from_utf8_lossy(&json).trim_end())
         }
@@ -42,7 +45,7 @@ async fn show(client: &Client) -> Result<String, Failure> {
 }
 
 /// Returns the new revision.
-async fn change(client: &Client, method: Method, path: &str, body: Vec<u8>) -> Result<u64, Failure> {
+async fn submit_change(client: &Client, method: Method, path: &str, body: Vec<u8>) -> Result<u64, Failure> {
     let answer = send_change(client, (method, crate::SPACE, path), body, OUTCOME_UNKNOWN).await?;
     Ok(answer["revision"].as_u64().ok_or(format!("the answer names no revision; {OUTCOME_UNKNOWN}"))?)
 }

@@ -32,7 +32,7 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
     /// The path prefix to match.
-    #[serde(default = "everywhere")]
+    #[serde(default = "default_path")]
     pub path: String,
     /// The pool that receives the requests.
     pub pool: String,
@@ -44,14 +44,15 @@ pub struct Route {
     pub log: bool,
 }
 
-fn everywhere() -> String {
+fn default_path() -> String {
     "/".to_owned()
 }
 
 /// The load balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Choice {
+#[schemars(rename = "Choice")]
+pub enum BalancingAlgorithm {
     /// The less loaded of two random backends.
     #[default]
     TwoChoices,
@@ -68,7 +69,7 @@ pub enum Choice {
 /// The hash key for session affinity: `address`, `path`, `header:NAME` or `cookie:NAME`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub enum Key {
+pub enum AffinityKey {
     /// The client's address.
     #[default]
     Address,
@@ -80,7 +81,7 @@ pub enum Key {
     Cookie(String),
 }
 
-impl TryFrom<String> for Key {
+impl TryFrom<String> for AffinityKey {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -94,13 +95,13 @@ impl TryFrom<String> for Key {
     }
 }
 
-impl From<Key> for String {
-    fn from(key: Key) -> Self {
+impl From<AffinityKey> for String {
+    fn from(key: AffinityKey) -> Self {
         match key {
-            Key::Address => "address".to_owned(),
-            Key::Path => "path".to_owned(),
-            Key::Header(name) => format!("header:{name}"),
-            Key::Cookie(name) => format!("cookie:{name}"),
+            AffinityKey::Address => "address".to_owned(),
+            AffinityKey::Path => "path".to_owned(),
+            AffinityKey::Header(name) => format!("header:{name}"),
+            AffinityKey::Cookie(name) => format!("cookie:{name}"),
         }
     }
 }
@@ -132,9 +133,9 @@ pub struct Pool {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<String>,
     /// The balancing algorithm.
-    pub choose: Choice,
+    pub choose: BalancingAlgorithm,
     /// The hash key for `ring` and `maglev`.
-    pub key: Key,
+    pub key: AffinityKey,
     /// Whether to use HTTP/2 to the backends.
     pub http2: bool,
     /// The PROXY protocol version to send, if any.
@@ -157,8 +158,8 @@ impl Default for Pool {
             tag: None,
             backends: BTreeMap::new(),
             check: None,
-            choose: Choice::default(),
-            key: Key::default(),
+            choose: BalancingAlgorithm::default(),
+            key: AffinityKey::default(),
             http2: false,
             proxy: None,
             connections_max: 0,
@@ -170,7 +171,7 @@ impl Default for Pool {
 }
 
 impl Config {
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), String> {
         for (field, count) in [("routes", self.routes.len()), ("pools", self.pools.len())] {
             if count > ENTRIES_MAX {
                 return Err(format!("{field}: there are more than {ENTRIES_MAX}"));
@@ -182,7 +183,7 @@ impl Config {
         };
         for (index, route) in self.routes.iter().enumerate() {
             known(&route.pool)
-                .and_then(|()| route.check())
+                .and_then(|()| route.validate())
                 .map_err(|why| format!("routes[{index}]: {why}"))?;
             let same = |other: &&Route| other.path == route.path && other.host == route.host;
             if self.routes[..index].iter().any(|other| same(&other)) {
@@ -199,7 +200,7 @@ impl Config {
 }
 
 impl Route {
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         let is_of_host = |byte: u8| byte.is_ascii_alphanumeric() || b"-._[]:".contains(&byte);
         if let Some(host) = &self.host {
             let name = host.strip_prefix("*.").unwrap_or(host);
@@ -255,7 +256,7 @@ impl Pool {
 }
 
 /// Parses an instance's weight; 1 by default.
-pub(crate) fn weight_of(text: Option<&String>) -> u16 {
+pub(crate) fn parse_weight(text: Option<&String>) -> u16 {
     text.and_then(|text| text.parse().ok()).unwrap_or(1).min(WEIGHT_MAX)
 }
 
@@ -274,7 +275,7 @@ mod tests {
         }"#;
         let config = Config::read(json).unwrap();
         assert_eq!((config.routes[1].path.as_str(), config.pools["api"].retries), ("/", 2));
-        assert_eq!(config.pools["api"].key, Key::Cookie("id".into()));
+        assert_eq!(config.pools["api"].key, AffinityKey::Cookie("id".into()));
         let again = Config::read(&serde_json::to_vec(&config).unwrap()).unwrap();
         assert_eq!(again, config);
     }

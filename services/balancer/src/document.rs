@@ -3,7 +3,7 @@
 //! Format 1 is what `Config` holds. Format 2 adds ranges in `trusts` and objects in `check`. A balancer that knows only format 1
 //! cannot read a document that uses either.
 
-use crate::config::{Choice, Config, Key, Pool, ProxyProtocol, Route};
+use crate::config::{AffinityKey, BalancingAlgorithm, Config, Pool, ProxyProtocol, Route};
 use crate::health::{CheckField, HealthCheck};
 use crate::trusts::TrustedRange;
 use schemars::JsonSchema;
@@ -48,7 +48,7 @@ impl ConfigDocument {
             }
             config.pools.insert(name, pool);
         }
-        config.check()?;
+        config.validate()?;
         Ok(Self { config, trusts, checks, format_2_field })
     }
 }
@@ -58,7 +58,7 @@ impl Config {
     ///
     /// # Errors
     /// The field, and what it must be. A range in `trusts` and an object in `check` are errors here, because this struct would lose
-    /// them; [`Revisions::set`](crate::Revisions::set) accepts both.
+    /// them; [`ConfigRevisions::set`](crate::ConfigRevisions::set) accepts both.
     pub fn read(json: &[u8]) -> Result<Self, String> {
         let ConfigDocument { config, format_2_field, .. } = ConfigDocument::read(json)?;
         format_2_field
@@ -89,10 +89,10 @@ struct PoolFields {
     /// A path, or an object with `path`, `host` and `headers`.
     #[schemars(with = "Option<serde_json::Value>")]
     check: Option<CheckField>,
-    choose: Choice,
+    choose: BalancingAlgorithm,
     /// `address`, `path`, `header:NAME` or `cookie:NAME`.
     #[schemars(with = "String")]
-    key: Key,
+    key: AffinityKey,
     http2: bool,
     proxy: Option<ProxyProtocol>,
     connections_max: u32,

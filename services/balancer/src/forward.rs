@@ -1,9 +1,9 @@
 //! Forwards one request, whichever protocol its client speaks: tries backends, and answers for the balancer if none does.
 
-use crate::backend::{AtWork, Http1Connection};
+use crate::backend::{Http1Connection, InflightGuard};
 use crate::balancer::Balancer;
-use crate::plan::Plan;
-use crate::symptom::Symptom;
+use crate::plan::RoutedRequest;
+use crate::symptom::FailureKind;
 use crate::{http1_backend, http2_backend};
 use service_http1::proxy::{
     BodyPart, Exchange, ExchangeError, RequestDelivery, Responder, Source, UploadProgress,
@@ -18,15 +18,15 @@ pub(crate) enum ForwardOutcome {
     /// The client has the whole response, with this status.
     Answered(u16),
     /// The client has a 101, and the backend waits on this connection.
-    Upgraded(Http1Connection, AtWork),
-    /// The client has no final response: the caller sends this status and reason by [`refuse`].
+    Upgraded(Http1Connection, InflightGuard),
+    /// The client has no final response: the caller sends this status and reason by [`send_rejection`].
     Refused(u16, String),
 }
 
 /// Forwards the request of `plan`, whose body comes from `source`. After an error the caller must abort the response.
 pub(crate) async fn forward(
     balancer: &Balancer,
-    plan: &Plan<'_>,
+    plan: &RoutedRequest<'_>,
     source: &mut impl Source,
     responder: &mut impl Responder,
     timer: Pin<&mut Sleep>,
@@ -35,7 +35,7 @@ pub(crate) async fn forward(
     if plan.request.expects_continue {
         responder.send_continue().await?;
     }
-    balancer.budget.earn();
+    balancer.budget.deposit();
     let outcome = match Exchange::new(&plan.request, source, responder, &progress, timer) {
         Ok(ref mut exchange) => try_backends(balancer, plan, exchange).await?,
         Err(error) => client_failure(error)?,
@@ -52,13 +52,13 @@ pub(crate) async fn forward(
 }
 
 /// Sends a response of the balancer's own. `to_head` says that it answers `HEAD`.
-pub(crate) async fn refuse(
+pub(crate) async fn send_rejection(
     balancer: &Balancer,
     responder: &mut impl Responder,
     (status, why): (u16, &str),
     to_head: bool,
 ) -> io::Result<()> {
-    balancer.refused(status);
+    balancer.count_rejection(status);
     let text = format!("{why}\n");
     let mut headers = vec![Header { name: "content-type", value: b"text/plain; charset=utf-8" }];
     if matches!(status, 429 | 503) {
@@ -73,7 +73,7 @@ pub(crate) async fn refuse(
 /// Tries backends in turn, as long as none has started the request.
 async fn try_backends(
     balancer: &Balancer,
-    plan: &Plan<'_>,
+    plan: &RoutedRequest<'_>,
     exchange: &mut Exchange<'_, impl Source, impl Responder>,
 ) -> io::Result<ForwardOutcome> {
     let (pool, mut failed) = (&plan.route.pool, Vec::new());
@@ -90,7 +90,7 @@ async fn try_backends(
         };
         let (error, delivery) = match ended {
             Ok((status, tunnel)) => {
-                pool.answered(member, status);
+                pool.record_response(member, status);
                 let upgraded = tunnel.map(|connection| ForwardOutcome::Upgraded(connection, work));
                 return Ok(upgraded.unwrap_or(ForwardOutcome::Answered(status)));
             }
@@ -107,14 +107,14 @@ async fn try_backends(
         if error.kind() == io::ErrorKind::QuotaExceeded {
             return Ok(ForwardOutcome::Refused(503, "the balancer has too many connections".to_owned()));
         }
-        let symptom = Symptom::of_error(&error);
-        pool.failed(member, symptom);
+        let symptom = FailureKind::from_error(&error);
+        pool.record_failure(member, symptom);
         failed.push(member);
         let has_others = failed.len() <= pool.config.retries as usize && failed.len() < pool.members.len();
         // A request that no backend has started adds no load, so its retry needs no budget.
-        let is_affordable = || delivery == RequestDelivery::NotStarted || balancer.budget.spend();
+        let is_affordable = || delivery == RequestDelivery::NotStarted || balancer.budget.try_withdraw();
         if !(has_others && exchange.may_resend(delivery) && is_affordable()) {
-            let status = if symptom == Symptom::TimedOut { 504 } else { 502 };
+            let status = if symptom == FailureKind::TimedOut { 504 } else { 502 };
             return Ok(ForwardOutcome::Refused(status, format!("a backend of pool {} {symptom}", pool.name)));
         }
     }

@@ -1,7 +1,7 @@
 //! The health check of a pool with `backends`: how it is configured, and one probe of one backend.
 
 use crate::backend::Backend;
-use crate::symptom::Symptom;
+use crate::symptom::FailureKind;
 use axum::http::{HeaderName, HeaderValue};
 use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;
@@ -66,7 +66,8 @@ impl HealthCheck {
             ..Check::default()
         };
         let failure = prober.ask(&check).await.filter(|finding| finding.status == Status::Critical);
-        backend.checked(failure.map(|finding| (Symptom::of_check(&check, &finding), finding.output)));
+        backend
+            .record_check(failure.map(|finding| (FailureKind::from_check(&check, &finding), finding.output)));
     }
 }
 

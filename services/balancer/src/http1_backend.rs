@@ -1,7 +1,7 @@
 //! Sends a request to a backend by HTTP/1, and decides after a failure whether the backend can have started it.
 
 use crate::backend::{Backend, Http1Connection};
-use crate::plan::Plan;
+use crate::plan::RoutedRequest;
 use service_http1::proxy::{
     ConnectionMode, Download, Exchange, ExchangeError, RequestDelivery, Responder, Source,
 };
@@ -19,12 +19,12 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Sends the request on an idle connection, or else on a new one. Returns the status, and the connection after a 101.
 pub(crate) async fn send(
-    plan: &Plan<'_>,
+    plan: &RoutedRequest<'_>,
     exchange: &mut Exchange<'_, impl Source, impl Responder>,
     backend: &Backend,
 ) -> Result<(u16, Option<Http1Connection>), ExchangeError> {
     let may_reuse = plan.route.pool.config.proxy.is_none() && plan.request.mode != ConnectionMode::Upgrade;
-    let mut idle = if may_reuse { backend.waiting(plan.is_safe) } else { None };
+    let mut idle = if may_reuse { backend.take_idle_connection(plan.is_safe) } else { None };
     loop {
         let is_reused = idle.is_some();
         let mut connection = match idle.take() {
@@ -36,7 +36,7 @@ pub(crate) async fn send(
                 Ok((101, _)) => return Ok((101, Some(connection))),
                 Ok((status, is_reusable)) => {
                     if may_reuse && is_reusable {
-                        backend.keep(connection);
+                        backend.release_connection(connection);
                     }
                     return Ok((status, None));
                 }
@@ -69,7 +69,7 @@ pub(crate) async fn send(
 /// Whether `backend` refuses or drops a connection on which no request is sent. A backend that stops resets the connections in
 /// its accept queue, unread. One that still serves has reset a new connection on purpose, and may have read the request.
 async fn has_stopped(
-    plan: &Plan<'_>,
+    plan: &RoutedRequest<'_>,
     download: &mut Download<'_, impl Responder>,
     backend: &Backend,
 ) -> Result<bool, ExchangeError> {

@@ -4,7 +4,7 @@ use crate::backend::Backend;
 use crate::http2_body::{Http2Sink, Http2Source};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
 use crate::http2_pool::Http2Connection;
-use crate::plan::Plan;
+use crate::plan::RoutedRequest;
 use axum::http::{Method, Request};
 use bytes::Bytes;
 use h2::Reason;
@@ -30,11 +30,11 @@ const INITIAL_STREAMS_MAX: usize = 100;
 
 /// Sends the request on a shared connection, or on a new one if none takes more. Returns the status.
 pub(crate) async fn send(
-    plan: &Plan<'_>,
+    plan: &RoutedRequest<'_>,
     exchange: &mut Exchange<'_, impl Source, impl Responder>,
     backend: &Backend,
 ) -> Result<u16, ExchangeError> {
-    let mut shared = backend.http2().with_room();
+    let mut shared = backend.http2_pool().available_connection();
     loop {
         let request = http2_head::backend_request(plan, &backend.address).map_err(ExchangeError::Client)?;
         let is_reused = shared.is_some();
@@ -42,7 +42,7 @@ pub(crate) async fn send(
             Some(connection) => connection,
             None => handshake(plan.connect(backend, &mut exchange.download).await?, backend).await?,
         };
-        match attempt(exchange, SendRequest::clone(&connection), request).await {
+        match try_request(exchange, SendRequest::clone(&connection), request).await {
             // A backend that retires a connection has not failed.
             Err(ExchangeError::Upstream(_, delivery)) if is_reused && exchange.may_resend(delivery) => {}
             ended => return ended,
@@ -59,7 +59,7 @@ async fn handshake(stream: TcpStream, backend: &Backend) -> Result<Http2Connecti
         .initial_max_send_streams(INITIAL_STREAMS_MAX)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .handshake(stream);
-    let (sender, connection) = handshake.await.map_err(not_started)?;
+    let (sender, connection) = handshake.await.map_err(not_started_error)?;
     let address = backend.address.clone();
     // The task ends when the last sender and the last stream have been dropped.
     tokio::spawn(async move {
@@ -68,25 +68,25 @@ async fn handshake(stream: TcpStream, backend: &Backend) -> Result<Http2Connecti
         }
     });
     let sender = Http2Connection::new(sender);
-    backend.http2().share(&sender);
+    backend.http2_pool().share(&sender);
     Ok(sender)
 }
 
-async fn attempt(
+async fn try_request(
     Exchange { upload, download, .. }: &mut Exchange<'_, impl Source, impl Responder>,
     sender: SendRequest<Bytes>,
     request: Request<()>,
 ) -> Result<u16, ExchangeError> {
     let (has_ended, to_head) = (upload.is_empty(), request.method() == Method::HEAD);
-    let mut sender = sender.ready().await.map_err(not_started)?;
-    let (response, stream) = sender.send_request(request, has_ended).map_err(not_started)?;
+    let mut sender = sender.ready().await.map_err(not_started_error)?;
+    let (response, stream) = sender.send_request(request, has_ended).map_err(not_started_error)?;
     let mut sink = Http2Sink { stream, has_ended };
-    let ended = in_both_directions(upload.run(&mut sink), receive(response, to_head, download));
+    let ended = in_both_directions(upload.run(&mut sink), forward_responses(response, to_head, download));
     Ok(ended.await?.0)
 }
 
 /// Forwards interim responses and the final one.
-async fn receive<R: Responder>(
+async fn forward_responses<R: Responder>(
     mut response: ResponseFuture,
     to_head: bool,
     download: &mut Download<'_, R>,
@@ -112,11 +112,11 @@ async fn receive<R: Responder>(
 /// library reports a GOAWAY only to such streams.
 fn stream_failure(error: h2::Error) -> ExchangeError {
     match error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
-        true => not_started(error),
+        true => not_started_error(error),
         false => ExchangeError::delivered(io::Error::other(error)),
     }
 }
 
-fn not_started(error: h2::Error) -> ExchangeError {
+fn not_started_error(error: h2::Error) -> ExchangeError {
     ExchangeError::not_started(io::Error::other(error))
 }

@@ -3,11 +3,11 @@
 //! This uses the `h2` library directly, because hyper's server cannot send interim responses.
 
 use crate::balancer::Balancer;
-use crate::caller::Caller;
-use crate::forward::{ForwardOutcome, forward, refuse};
+use crate::caller::ClientInfo;
+use crate::forward::{ForwardOutcome, forward, send_rejection};
 use crate::http2_body::{Http2Sink, Http2Source};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
-use crate::plan::Plan;
+use crate::plan::RoutedRequest;
 use axum::http::{Method, Request, Response, request};
 use bytes::Bytes;
 use h2::server::{Builder, SendResponse};
@@ -37,7 +37,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn serve(
     balancer: &Arc<Balancer>,
     connection: Connection,
-    caller: Caller,
+    caller: ClientInfo,
 ) -> Result<(), Failure> {
     let handshake = Builder::new()
         .max_concurrent_streams(STREAMS_MAX)
@@ -46,7 +46,8 @@ pub(crate) async fn serve(
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .handshake::<_, Bytes>(connection);
     let mut connection = handshake.await?;
-    let mut silence = pin!(await_silence(connection.ping_pong().expect("the first call returns the handle")));
+    let mut silence =
+        pin!(await_ping_timeout(connection.ping_pong().expect("the first call returns the handle")));
     let (caller, mut streams) = (Arc::new(caller), JoinSet::new());
     let (mut stopping, mut is_stopping) = (balancer.host.stopping(), false);
     loop {
@@ -70,7 +71,7 @@ pub(crate) async fn serve(
     }
 }
 
-async fn await_silence(mut pings: PingPong) {
+async fn await_ping_timeout(mut pings: PingPong) {
     loop {
         sleep(PING_INTERVAL).await;
         if !matches!(timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
@@ -81,28 +82,30 @@ async fn await_silence(mut pings: PingPong) {
 
 async fn serve_stream(
     balancer: Arc<Balancer>,
-    caller: Arc<Caller>,
+    caller: Arc<ClientInfo>,
     request: Request<RecvStream>,
     stream: SendResponse<Bytes>,
 ) {
     let mut responder = Http2Responder { stream, head: None, body: None };
-    if let Err(error) = answer(&balancer, &caller, request, &mut responder).await {
+    if let Err(error) = handle_request(&balancer, &caller, request, &mut responder).await {
         tracing::debug!(%error, "an HTTP/2 request was aborted");
         responder.stream.send_reset(Reason::INTERNAL_ERROR);
     }
 }
 
-async fn answer(
+async fn handle_request(
     balancer: &Balancer,
-    caller: &Caller,
+    caller: &ClientInfo,
     request: Request<RecvStream>,
     responder: &mut Http2Responder,
 ) -> io::Result<()> {
     let (head, mut stream) = request.into_parts();
     let to_head = head.method == Method::HEAD;
-    let mut plan = match plan(balancer, caller, &head, stream.is_end_stream()) {
+    let mut plan = match route_request(balancer, caller, &head, stream.is_end_stream()) {
         Ok(plan) => plan,
-        Err(Refusal { status, why }) => return refuse(balancer, responder, (status, why), to_head).await,
+        Err(Refusal { status, why }) => {
+            return send_rejection(balancer, responder, (status, why), to_head).await;
+        }
     };
     // A client that has begun its body waits for no 100.
     plan.request.expects_continue &= stream.flow_control().used_capacity() == 0;
@@ -110,21 +113,23 @@ async fn answer(
     match forward(balancer, &plan, &mut source, responder, timer).await? {
         ForwardOutcome::Answered(_) => Ok(()),
         ForwardOutcome::Upgraded(..) => unreachable!("an HTTP/2 request offers no upgrade"),
-        ForwardOutcome::Refused(status, why) => refuse(balancer, responder, (status, &why), to_head).await,
+        ForwardOutcome::Refused(status, why) => {
+            send_rejection(balancer, responder, (status, &why), to_head).await
+        }
     }
 }
 
 /// Plans the request from its HTTP/1 form, so that both versions pass the same checks and filters.
-fn plan<'a>(
+fn route_request<'a>(
     balancer: &Balancer,
-    caller: &'a Caller,
+    caller: &'a ClientInfo,
     head: &request::Parts,
     has_ended: bool,
-) -> Result<Plan<'a>, Refusal> {
+) -> Result<RoutedRequest<'a>, Refusal> {
     let (text, mut headers) = (http2_head::to_http1(head, has_ended)?, Vec::new());
     let read = service_http1::Request::read_as_proxy(&text, &mut headers)?;
     let (request, _) = read.expect("the head was written to its end");
-    Plan::new(&balancer.table(), caller, &request)
+    RoutedRequest::new(&balancer.table(), caller, &request)
 }
 
 struct Http2Responder {

@@ -2,7 +2,7 @@
 //!
 //! The `http` types cannot hold CR, LF or NUL, nor a space in a method, name or path, so no field can break out of its line.
 
-use crate::plan::Plan;
+use crate::plan::RoutedRequest;
 use axum::http::header::{CONTENT_LENGTH, COOKIE, HOST, HeaderValue, TE};
 use axum::http::{Method, Request, Response, Version, request, response};
 use service_http1::proxy::{ConnectionMode, malformed};
@@ -39,7 +39,7 @@ pub(crate) fn to_http1(head: &request::Parts, has_ended: bool) -> Result<Vec<u8>
 }
 
 /// The request for an HTTP/2 backend at `address`, from the head that the balancer wrote for `plan`.
-pub(crate) fn backend_request(plan: &Plan<'_>, address: &str) -> io::Result<Request<()>> {
+pub(crate) fn backend_request(plan: &RoutedRequest<'_>, address: &str) -> io::Result<Request<()>> {
     let invalid = || malformed("the request has no HTTP/2 form");
     let mut lines = plan.request.head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
     let mut words = lines.next().ok_or_else(invalid)?.split(|byte| *byte == b' ');

@@ -19,13 +19,13 @@ pub(crate) struct Http2Pool(Vec<Http2Connection>);
 
 impl Http2Pool {
     /// The oldest connection with room for another stream. Closes unused connections, except for one spare.
-    pub(crate) fn with_room(&mut self) -> Option<Http2Connection> {
+    pub(crate) fn available_connection(&mut self) -> Option<Http2Connection> {
         self.0.retain(|connection| is_open(connection));
         let found = self
             .0
             .iter()
-            .position(|connection| streams(connection) < connection.current_max_send_streams())?;
-        while self.0.len() > found + 2 && self.0.last().is_some_and(|last| streams(last) == 0) {
+            .position(|connection| stream_count(connection) < connection.current_max_send_streams())?;
+        while self.0.len() > found + 2 && self.0.last().is_some_and(|last| stream_count(last) == 0) {
             self.0.pop();
         }
         Some(self.0[found].clone())
@@ -39,7 +39,7 @@ impl Http2Pool {
     }
 }
 
-fn streams(connection: &Http2Connection) -> usize {
+fn stream_count(connection: &Http2Connection) -> usize {
     Arc::strong_count(connection) - 1
 }
 

@@ -39,26 +39,33 @@ mod table;
 mod tcp;
 mod trusts;
 
-pub use config::{Choice, Config, Key, Pool, ProxyProtocol, Route};
-pub use store::Revisions;
+pub use config::{AffinityKey, BalancingAlgorithm, Config, Pool, ProxyProtocol, Route};
+pub use store::ConfigRevisions;
 
 use balancer::Balancer;
-use caller::Caller;
-use proxy::{Announced, announced};
+use caller::ClientInfo;
+use proxy::{ProxyHeaderParse, parse_proxy_header};
 use service_host::{
     Connection, Failure, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state,
 };
 use service_http1::Wire;
 use std::sync::Arc;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    AffinityKey as Key, BalancerService as Balance, BalancingAlgorithm as Choice,
+    ConfigRevisions as Revisions,
+};
+
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
-    Balance
+    BalancerService
 }
 
 /// The service.
 #[derive(Clone, Copy, Debug)]
-pub struct Balance;
+pub struct BalancerService;
 
 /// The service's name, and the space that stores its configuration.
 pub const SPACE: &str = "balancer";
@@ -69,7 +76,7 @@ const PORTS: [&str; 8] = ["tcp1", "tcp2", "tcp3", "tcp4", "tcp5", "tcp6", "tcp7"
 /// The HTTP/2 connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-impl Service for Balance {
+impl Service for BalancerService {
     fn name(&self) -> &'static str {
         SPACE
     }
@@ -96,8 +103,8 @@ impl Service for Balance {
         let config = with_state(&balancer, async |balancer, _| Err(balancer.follow_config().await.into()));
         let programs =
             with_state(&balancer, async |balancer, _| Err(balancer.follow_registry().await.into()));
-        let table = with_state(&balancer, async |balancer, _| balancer.keep_table().await);
-        let checks = with_state(&balancer, async |balancer, _| balancer.check().await);
+        let table = with_state(&balancer, async |balancer, _| balancer.maintain_table().await);
+        let checks = with_state(&balancer, async |balancer, _| balancer.run_health_checks().await);
         let serving = balancer.clone();
         let http =
             Listener::tcp("http", Right::Read, move |_, connection| serve(serving.clone(), connection));
@@ -119,31 +126,33 @@ impl Service for Balance {
         let seen = Arc::downgrade(&balancer);
         parts
             .ready_when(move || balancer.is_loaded())
-            .page(Page::new("Balancer", move |_, _| page::page(seen.clone())))
+            .page(Page::new("Balancer", move |_, _| page::render_page(seen.clone())))
     }
 }
 
 /// Detects a connection's HTTP version and serves it.
 async fn serve(balancer: Arc<Balancer>, connection: Connection) -> Result<(), Failure> {
-    balancer.connected();
-    let mut caller = Caller::new(connection.peer(), connection.local()?, &balancer.table().trusts);
+    balancer.count_connection();
+    let mut caller = ClientInfo::new(connection.peer(), connection.local()?, &balancer.table().trusts);
     let mut client = Wire::new(connection);
     let mut is_announced = !caller.is_trusted;
     loop {
         let arrived = client.arrived();
         if !is_announced {
-            match announced(arrived) {
-                Announced::No => is_announced = true,
-                Announced::Perhaps => {}
-                Announced::Yes(behind, count) => {
+            match parse_proxy_header(arrived) {
+                ProxyHeaderParse::Absent => is_announced = true,
+                ProxyHeaderParse::Incomplete => {}
+                ProxyHeaderParse::Complete(behind, count) => {
                     client.take(count);
                     if let Some(peer) = behind {
-                        caller = Caller { is_trusted: true, ..Caller::new(peer, caller.local, &[]) };
+                        caller = ClientInfo { is_trusted: true, ..ClientInfo::new(peer, caller.local, &[]) };
                     }
                     is_announced = true;
                     continue;
                 }
-                Announced::Broken => return Err("the connection begins with a broken PROXY header".into()),
+                ProxyHeaderParse::Malformed => {
+                    return Err("the connection begins with a broken PROXY header".into());
+                }
             }
         }
         if is_announced && !arrived.is_empty() {

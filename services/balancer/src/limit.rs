@@ -12,15 +12,15 @@ const CALLERS_MAX: usize = 100_000;
 
 /// Limits requests per second from each address, with a burst of one second.
 #[derive(Debug)]
-pub(crate) struct Limit {
-    pace: Duration,
+pub(crate) struct RateLimiter {
+    interval: Duration,
     /// Each client's theoretical arrival time.
     callers: Mutex<HashMap<IpAddr, Instant>>,
 }
 
-impl Limit {
+impl RateLimiter {
     pub(crate) fn new(per_second: u32) -> Self {
-        Self { pace: Duration::from_secs(1) / per_second, callers: Mutex::default() }
+        Self { interval: Duration::from_secs(1) / per_second, callers: Mutex::default() }
     }
 
     /// Whether a request from `caller` is allowed now.
@@ -34,7 +34,7 @@ impl Limit {
             }
         }
         let due = callers.entry(caller).or_insert(now);
-        let next = (*due).max(now) + self.pace;
+        let next = (*due).max(now) + self.interval;
         let may_pass = next <= now + Duration::from_secs(1);
         if may_pass {
             *due = next;
@@ -51,24 +51,24 @@ const RETRIES_MAX: i64 = 100;
 
 /// Limits retries to a fraction of requests, so that they do not worsen an outage.
 #[derive(Debug)]
-pub(crate) struct Budget(AtomicI64);
+pub(crate) struct RetryBudget(AtomicI64);
 
-impl Default for Budget {
+impl Default for RetryBudget {
     fn default() -> Self {
         Self(AtomicI64::new(RETRIES_MAX * REQUESTS_A_RETRY))
     }
 }
 
-impl Budget {
+impl RetryBudget {
     /// Counts a request.
-    pub(crate) fn earn(&self) {
+    pub(crate) fn deposit(&self) {
         if self.0.load(Relaxed) < RETRIES_MAX * REQUESTS_A_RETRY {
             self.0.fetch_add(1, Relaxed);
         }
     }
 
     /// Takes one retry from the budget, if it has one.
-    pub(crate) fn spend(&self) -> bool {
+    pub(crate) fn try_withdraw(&self) -> bool {
         let spent = self.0.fetch_sub(REQUESTS_A_RETRY, Relaxed) >= REQUESTS_A_RETRY;
         if !spent {
             self.0.fetch_add(REQUESTS_A_RETRY, Relaxed);
@@ -84,7 +84,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_address_has_its_share() {
-        let limit = Limit::new(10);
+        let limit = RateLimiter::new(10);
         let [one, other] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
         assert_eq!((0..20).filter(|_| limit.admits(one)).count(), 10);
         assert!(limit.admits(other));
@@ -94,9 +94,9 @@ mod tests {
 
     #[test]
     fn retries_are_a_part() {
-        let budget = Budget::default();
-        assert_eq!((0..1_000).filter(|_| budget.spend()).count(), 100);
-        (0..50).for_each(|_| budget.earn());
-        assert_eq!((0..1_000).filter(|_| budget.spend()).count(), 10);
+        let budget = RetryBudget::default();
+        assert_eq!((0..1_000).filter(|_| budget.try_withdraw()).count(), 100);
+        (0..50).for_each(|_| budget.deposit());
+        assert_eq!((0..1_000).filter(|_| budget.try_withdraw()).count(), 10);
     }
 }

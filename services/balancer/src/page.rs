@@ -1,16 +1,16 @@
 //! The balancer's page in the console.
 
 use crate::balancer::Balancer;
-use crate::routes::{Member, Status};
+use crate::routes::{BackendStatus, BalancerStatus};
 use maud::html;
 use service_host::html::table;
 use service_host::{Failure, Markup};
 use std::sync::Weak;
 
 /// `/balancer` in the console.
-pub(crate) async fn page(balancer: Weak<Balancer>) -> Result<Markup, Failure> {
+pub(crate) async fn render_page(balancer: Weak<Balancer>) -> Result<Markup, Failure> {
     let balancer = balancer.upgrade().ok_or("the balancer on this node has ended")?;
-    let Status { revision, pools, .. } = Status::of(&balancer);
+    let BalancerStatus { revision, pools, .. } = BalancerStatus::from_balancer(&balancer);
     Ok(html! {
         @if revision == 0 {
             p.soft { "Nothing is configured. " code { "PUT /v1/balancer" } " does it." }
@@ -21,7 +21,7 @@ pub(crate) async fn page(balancer: Weak<Balancer>) -> Result<Markup, Failure> {
                     @if members.is_empty() {
                         tr { td { (pool) } td colspan="5" { "nobody" } }
                     }
-                    @for Member { backend, state, at_work, requests, failures, .. } in members {
+                    @for BackendStatus { backend, state, at_work, requests, failures, .. } in members {
                         tr {
                             td { (pool) }
                             td { (backend) }

@@ -1,9 +1,9 @@
 //! Routes a request, and prepares it for the backends of its pool.
 
 use crate::backend::Backend;
-use crate::caller::Caller;
-use crate::config::Key;
-use crate::table::{Route, Table};
+use crate::caller::ClientInfo;
+use crate::config::AffinityKey;
+use crate::table::{Route, RoutingTable};
 use service_http1::proxy::{Download, ExchangeError, ProxyOptions, ProxyRequest, Responder};
 use service_http1::{FORWARDED_FOR, Framing, Refusal, Request, list_items};
 use service_recipes::draw;
@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// A routed request.
-pub(crate) struct Plan<'a> {
+pub(crate) struct RoutedRequest<'a> {
     pub(crate) route: Arc<Route>,
     pub(crate) request: ProxyRequest,
-    caller: &'a Caller,
+    caller: &'a ClientInfo,
     /// The client's address, also behind a trusted proxy.
     pub(crate) address: IpAddr,
     /// Requests with the same key go to the same backend, if the pool hashes.
@@ -29,17 +29,21 @@ pub(crate) struct Plan<'a> {
     pub(crate) line: Option<String>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> RoutedRequest<'a> {
     /// Finds the route of `request`, counts the request against its limit, and writes the head to forward.
-    pub(crate) fn new(table: &Table, caller: &'a Caller, request: &Request<'_, '_>) -> Result<Self, Refusal> {
+    pub(crate) fn new(
+        table: &RoutingTable,
+        caller: &'a ClientInfo,
+        request: &Request<'_, '_>,
+    ) -> Result<Self, Refusal> {
         // A backend that answers 2xx to it would stop reading the connection as HTTP.
         if request.method == "CONNECT" {
             return Err(Refusal { status: 400, why: "CONNECT is not supported" });
         }
         let target = request.origin_form();
-        let route = table.route(request.host, &target).cloned();
+        let route = table.find_route(request.host, &target).cloned();
         let route = route.ok_or(Refusal { status: 404, why: "no route leads from this host and path" })?;
-        let behind = caller.behind(request.headers_of(FORWARDED_FOR));
+        let behind = caller.forwarded_client(request.headers_of(FORWARDED_FOR));
         let address = behind.unwrap_or(caller.address);
         if route.limit.as_ref().is_some_and(|limit| !limit.admits(address)) {
             return Err(Refusal { status: 429, why: "too many requests come from this address" });
@@ -59,7 +63,7 @@ impl<'a> Plan<'a> {
             request: ProxyRequest::new(request, &options),
             caller,
             address,
-            key: key_of(&route.pool.config.key, (caller, behind), request, &target),
+            key: affinity_hash(&route.pool.config.key, (caller, behind), request, &target),
             line: route.config.log.then(|| format!("{} {}{target}", request.method, request.host)),
             route,
             is_safe: matches!(request.method, "GET" | "HEAD" | "OPTIONS")
@@ -80,9 +84,9 @@ impl<'a> Plan<'a> {
 }
 
 /// Hashes the request's affinity key.
-fn key_of(
-    key: &Key,
-    (caller, behind): (&Caller, Option<IpAddr>),
+fn affinity_hash(
+    key: &AffinityKey,
+    (caller, behind): (&ClientInfo, Option<IpAddr>),
     request: &Request<'_, '_>,
     target: &str,
 ) -> u64 {
@@ -92,10 +96,10 @@ fn key_of(
         pairs.find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
     };
     let said = match key {
-        Key::Address => None,
-        Key::Path => Some(target.as_bytes()),
-        Key::Header(name) => request.header(name),
-        Key::Cookie(name) => cookie(name),
+        AffinityKey::Address => None,
+        AffinityKey::Path => Some(target.as_bytes()),
+        AffinityKey::Header(name) => request.header(name),
+        AffinityKey::Cookie(name) => cookie(name),
     };
     match (said, behind) {
         (Some(said), _) => draw(said, 0),

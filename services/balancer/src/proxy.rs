@@ -15,7 +15,7 @@ const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
 
 /// Encodes the header for a connection from `peer` to `local`.
-pub(crate) fn announcement(version: ProxyProtocol, peer: SocketAddr, local: SocketAddr) -> Vec<u8> {
+pub(crate) fn encode_proxy_header(version: ProxyProtocol, peer: SocketAddr, local: SocketAddr) -> Vec<u8> {
     let (from, to) = (peer.ip().to_canonical(), local.ip().to_canonical());
     let ports = (peer.port(), local.port());
     match (version, from, to) {
@@ -23,78 +23,84 @@ pub(crate) fn announcement(version: ProxyProtocol, peer: SocketAddr, local: Sock
             format!("PROXY TCP4 {from} {to} {} {}\r\n", ports.0, ports.1).into_bytes()
         }
         (ProxyProtocol::V1, ..) => {
-            let (from, to) = (six(from), six(to));
+            let (from, to) = (to_ipv6(from), to_ipv6(to));
             format!("PROXY TCP6 {from} {to} {} {}\r\n", ports.0, ports.1).into_bytes()
         }
         (ProxyProtocol::V2, IpAddr::V4(from), IpAddr::V4(to)) => {
-            binary(TCP4, &[from.octets(), to.octets()].concat(), ports)
+            encode_v2_header(TCP4, &[from.octets(), to.octets()].concat(), ports)
         }
-        (ProxyProtocol::V2, ..) => binary(TCP6, &[six(from).octets(), six(to).octets()].concat(), ports),
+        (ProxyProtocol::V2, ..) => {
+            encode_v2_header(TCP6, &[to_ipv6(from).octets(), to_ipv6(to).octets()].concat(), ports)
+        }
     }
 }
 
 /// The result of parsing a PROXY header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Announced {
+pub(crate) enum ProxyHeaderParse {
     /// There is no header.
-    No,
+    Absent,
     /// More bytes are needed.
-    Perhaps,
+    Incomplete,
     /// The original client, if any, and the header's length in bytes.
-    Yes(Option<SocketAddr>, usize),
+    Complete(Option<SocketAddr>, usize),
     /// The header is malformed.
-    Broken,
+    Malformed,
 }
 
 /// Parses the PROXY header at the start of `bytes`.
-pub(crate) fn announced(bytes: &[u8]) -> Announced {
+pub(crate) fn parse_proxy_header(bytes: &[u8]) -> ProxyHeaderParse {
     const WORD: &[u8] = b"PROXY ";
     const LINE_MAX: usize = 107;
     if bytes.starts_with(&SIGNATURE) {
-        let Some(head) = bytes.first_chunk::<16>() else { return Announced::Perhaps };
+        let Some(head) = bytes.first_chunk::<16>() else { return ProxyHeaderParse::Incomplete };
         let end = 16 + usize::from(u16::from_be_bytes([head[14], head[15]]));
-        let Some(told) = bytes.get(16..end) else { return Announced::Perhaps };
+        let Some(told) = bytes.get(16..end) else { return ProxyHeaderParse::Incomplete };
         return match (head[12], head[13], told) {
-            (0x20, ..) => Announced::Yes(None, end),
+            (0x20, ..) => ProxyHeaderParse::Complete(None, end),
             (PROXY, TCP4, &[a, b, c, d, _, _, _, _, high, low, _, _, ..]) => {
-                Announced::Yes(Some(([a, b, c, d], u16::from_be_bytes([high, low])).into()), end)
+                ProxyHeaderParse::Complete(Some(([a, b, c, d], u16::from_be_bytes([high, low])).into()), end)
             }
             (PROXY, TCP6, told) => match (told.first_chunk::<16>(), told.get(32..34)) {
                 (Some(from), Some(&[high, low])) => {
-                    Announced::Yes(Some((*from, u16::from_be_bytes([high, low])).into()), end)
+                    ProxyHeaderParse::Complete(Some((*from, u16::from_be_bytes([high, low])).into()), end)
                 }
-                _ => Announced::Broken,
+                _ => ProxyHeaderParse::Malformed,
             },
-            (PROXY, 0, _) => Announced::Yes(None, end),
-            _ => Announced::Broken,
+            (PROXY, 0, _) => ProxyHeaderParse::Complete(None, end),
+            _ => ProxyHeaderParse::Malformed,
         };
     }
     if !bytes.starts_with(WORD) {
         let may_come = SIGNATURE.starts_with(bytes) || WORD.starts_with(bytes);
-        return if may_come { Announced::Perhaps } else { Announced::No };
+        return if may_come { ProxyHeaderParse::Incomplete } else { ProxyHeaderParse::Absent };
     }
     let Some(end) = bytes.windows(2).position(|pair| pair == b"\r\n") else {
-        return if bytes.len() > LINE_MAX { Announced::Broken } else { Announced::Perhaps };
+        return if bytes.len() > LINE_MAX {
+            ProxyHeaderParse::Malformed
+        } else {
+            ProxyHeaderParse::Incomplete
+        };
     };
-    let Ok(line) = std::str::from_utf8(&bytes[WORD.len()..end]) else { return Announced::Broken };
+    let Ok(line) = std::str::from_utf8(&bytes[WORD.len()..end]) else { return ProxyHeaderParse::Malformed };
     match *line.split(' ').collect::<Vec<_>>() {
-        ["UNKNOWN", ..] => Announced::Yes(None, end + 2),
+        ["UNKNOWN", ..] => ProxyHeaderParse::Complete(None, end + 2),
         ["TCP4" | "TCP6", from, _, port, _] => match (from.parse::<IpAddr>(), port.parse()) {
-            (Ok(from), Ok(port)) => Announced::Yes(Some(SocketAddr::new(from, port)), end + 2),
-            _ => Announced::Broken,
+            (Ok(from), Ok(port)) => ProxyHeaderParse::Complete(Some(SocketAddr::new(from, port)), end + 2),
+            _ => ProxyHeaderParse::Malformed,
         },
-        _ => Announced::Broken,
+        _ => ProxyHeaderParse::Malformed,
     }
 }
 
-fn six(address: IpAddr) -> std::net::Ipv6Addr {
+fn to_ipv6(address: IpAddr) -> std::net::Ipv6Addr {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
         IpAddr::V6(address) => address,
     }
 }
 
-fn binary(family: u8, addresses: &[u8], (from, to): (u16, u16)) -> Vec<u8> {
+fn encode_v2_header(family: u8, addresses: &[u8], (from, to): (u16, u16)) -> Vec<u8> {
     let length = u16::try_from(addresses.len() + 4).expect("two addresses are short");
     let head = [&SIGNATURE[..], &[PROXY, family], &length.to_be_bytes()].concat();
     [&head[..], addresses, &from.to_be_bytes(), &to.to_be_bytes()].concat()
@@ -106,29 +112,34 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn who_comes_is_told() {
+    fn client_address_round_trips() {
         let (peer, local) = ("10.0.0.7:4000".parse().unwrap(), "10.0.0.1:80".parse().unwrap());
-        assert_eq!(announcement(ProxyProtocol::V1, peer, local), b"PROXY TCP4 10.0.0.7 10.0.0.1 4000 80\r\n");
-        let bytes = announcement(ProxyProtocol::V2, peer, local);
+        assert_eq!(
+            encode_proxy_header(ProxyProtocol::V1, peer, local),
+            b"PROXY TCP4 10.0.0.7 10.0.0.1 4000 80\r\n"
+        );
+        let bytes = encode_proxy_header(ProxyProtocol::V2, peer, local);
         assert_eq!(bytes[12..], [0x21, 0x11, 0, 12, 10, 0, 0, 7, 10, 0, 0, 1, 0x0f, 0xa0, 0, 80]);
         let six: SocketAddr = "[2001:db8::7]:4000".parse().unwrap();
-        let mixed = announcement(ProxyProtocol::V1, six, local);
+        let mixed = encode_proxy_header(ProxyProtocol::V1, six, local);
         assert_eq!(mixed, b"PROXY TCP6 2001:db8::7 ::ffff:10.0.0.1 4000 80\r\n");
-        assert_eq!(announcement(ProxyProtocol::V2, six, local).len(), 52);
+        assert_eq!(encode_proxy_header(ProxyProtocol::V2, six, local).len(), 52);
         for version in [ProxyProtocol::V1, ProxyProtocol::V2] {
             for peer in [peer, six] {
-                let mut bytes = announcement(version, peer, local);
+                let mut bytes = encode_proxy_header(version, peer, local);
                 let end = bytes.len();
                 bytes.extend_from_slice(b"GET /");
-                assert_eq!(announced(&bytes), Announced::Yes(Some(peer), end));
-                assert!((0..end).all(|cut| announced(&bytes[..cut]) == Announced::Perhaps));
+                assert_eq!(parse_proxy_header(&bytes), ProxyHeaderParse::Complete(Some(peer), end));
+                assert!(
+                    (0..end).all(|cut| parse_proxy_header(&bytes[..cut]) == ProxyHeaderParse::Incomplete)
+                );
             }
         }
-        assert_eq!(announced(b"GET / HTTP/1.1"), Announced::No);
+        assert_eq!(parse_proxy_header(b"GET / HTTP/1.1"), ProxyHeaderParse::Absent);
         for broken in
             [&b"PROXY TCP4 a b c d\r\n"[..], b"PROXY x\r\n", &[b"PROXY ", &[b'a'; 200][..]].concat()]
         {
-            assert_eq!(announced(broken), Announced::Broken);
+            assert_eq!(parse_proxy_header(broken), ProxyHeaderParse::Malformed);
         }
     }
 
@@ -136,7 +147,7 @@ mod tests {
         /// No input causes a panic.
         #[test]
         fn any_bytes(kind in 0..3_usize, rest in prop::collection::vec(any::<u8>(), 0..60)) {
-            announced(&[[&SIGNATURE[..], b"PROXY TCP4 ", b""][kind], &rest].concat());
+            parse_proxy_header(&[[&SIGNATURE[..], b"PROXY TCP4 ", b""][kind], &rest].concat());
         }
     }
 }

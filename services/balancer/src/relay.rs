@@ -2,9 +2,9 @@
 
 use crate::backend::Http1Connection;
 use crate::balancer::Balancer;
-use crate::caller::Caller;
-use crate::forward::{ForwardOutcome, forward, refuse};
-use crate::plan::Plan;
+use crate::caller::ClientInfo;
+use crate::forward::{ForwardOutcome, forward, send_rejection};
+use crate::plan::RoutedRequest;
 use service_host::Connection;
 use service_http1::proxy::{ClientCapabilities, Http1Responder, Http1Source};
 use service_http1::{Request, Wire, slots};
@@ -15,7 +15,11 @@ use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, copy_bidirectional, join, sp
 use tokio::time::sleep;
 
 /// Forwards one request after the other, until the connection ends.
-pub(crate) async fn serve(balancer: &Balancer, connection: Connection, caller: &Caller) -> io::Result<()> {
+pub(crate) async fn serve(
+    balancer: &Balancer,
+    connection: Connection,
+    caller: &ClientInfo,
+) -> io::Result<()> {
     let (reader, writer) = split(connection);
     let mut reader = Wire::new(reader);
     let mut responder = Http1Responder::new(writer, ClientCapabilities::default());
@@ -30,7 +34,7 @@ pub(crate) async fn serve(balancer: &Balancer, connection: Connection, caller: &
             },
             Err(refusal) => break (refusal.status, refusal.why.to_owned(), false),
         };
-        let plan = match Plan::new(&balancer.table(), caller, &request) {
+        let plan = match RoutedRequest::new(&balancer.table(), caller, &request) {
             Ok(plan) => plan,
             Err(refusal) => break (refusal.status, refusal.why.to_owned(), request.method == "HEAD"),
         };
@@ -50,7 +54,7 @@ pub(crate) async fn serve(balancer: &Balancer, connection: Connection, caller: &
     };
     // Close the connection: the unread rest of a rejected request is indistinguishable from the next request.
     responder.client = ClientCapabilities::default();
-    refuse(balancer, &mut responder, (status, &why), is_head).await
+    send_rejection(balancer, &mut responder, (status, &why), is_head).await
 }
 
 /// Copies bytes both ways after a protocol upgrade.

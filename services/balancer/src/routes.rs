@@ -2,7 +2,7 @@
 
 use crate::balancer::Balancer;
 use crate::document::{ConfigFields, FORMAT};
-use crate::store::Revisions;
+use crate::store::ConfigRevisions;
 use crate::table::Pool;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
@@ -29,74 +29,89 @@ const CONFIG: BodyContent = BodyContent::request::<ConfigFields>();
 
 pub(crate) fn routes(balancer: &Arc<Balancer>) -> Routes {
     Routes::new()
-        .route("GET /", Read, current, "getConfig", "Read the configuration; the ETag is its revision")
+        .route("GET /", Read, get_config, "getConfig", "Read the configuration; the ETag is its revision")
         .returns(CONFIG)
-        .route("PUT /", Admin, set, "putConfig", "Replace the configuration; If-Match checks the revision")
+        .route(
+            "PUT /",
+            Admin,
+            put_config,
+            "putConfig",
+            "Replace the configuration; If-Match checks the revision",
+        )
         .json_body::<ConfigFields>()
         .body_bytes_max(BODY_BYTES_MAX)
-        .route("GET /revisions", Read, revisions, "listRevisions", "List the stored revisions")
-        .route("GET /revisions/{revision}", Read, revision, "getRevision", "Read a stored configuration")
+        .route("GET /revisions", Read, list_revisions, "listRevisions", "List the stored revisions")
+        .route("GET /revisions/{revision}", Read, get_revision, "getRevision", "Read a stored configuration")
         .returns(CONFIG)
         .route("POST /revisions/{revision}", Admin, roll_back, "rollBack", "Restore a stored configuration")
-        .route("GET /status", Read, status, "getStatus", "Show this node's view of the backends")
+        .route("GET /status", Read, get_status, "getStatus", "Show this node's view of the backends")
         .route("GET /metrics", Read, metrics, "getMetrics", "The status as Prometheus metrics")
         .extension(balancer)
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Revision {
+#[schemars(rename = "Revision")]
+struct RevisionResponse {
     revision: u64,
 }
 
-fn kept(host: &Host) -> Revisions {
-    Revisions::new(host.space())
+fn revision_store(host: &Host) -> ConfigRevisions {
+    ConfigRevisions::new(host.space())
 }
 
-fn document(revision: u64, json: Vec<u8>) -> Response {
+fn config_response(revision: u64, json: Vec<u8>) -> Response {
     ([(CONTENT_TYPE, "application/json".to_owned()), (ETAG, format!("\"{revision}\""))], json).into_response()
 }
 
-async fn current(State(host): State<Host>) -> Result<Response, Problem> {
-    let (revision, json) = kept(&host).current().await?.unwrap_or_else(|| (0, b"{}".to_vec()));
-    Ok(document(revision, json))
+async fn get_config(State(host): State<Host>) -> Result<Response, Problem> {
+    let (revision, json) = revision_store(&host).current().await?.unwrap_or_else(|| (0, b"{}".to_vec()));
+    Ok(config_response(revision, json))
 }
 
-async fn set(State(host): State<Host>, headers: HeaderMap, body: Bytes) -> Result<Json<Revision>, Problem> {
+async fn put_config(
+    State(host): State<Host>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Json<RevisionResponse>, Problem> {
     let expected = headers.get(IF_MATCH).map(|tag| {
         let number = tag.to_str().ok().and_then(|tag| tag.trim_matches('"').parse().ok());
         number
             .ok_or_else(|| Problem::bad_request("if-match must be the revision that GET returned, as \"7\""))
     });
-    let revision = kept(&host).set(&body, expected.transpose()?).await?;
-    Ok(Json(Revision { revision }))
+    let revision = revision_store(&host).set(&body, expected.transpose()?).await?;
+    Ok(Json(RevisionResponse { revision }))
 }
 
-async fn revisions(State(host): State<Host>) -> Result<Json<Vec<u64>>, Problem> {
-    Ok(Json(kept(&host).list().await?))
+async fn list_revisions(State(host): State<Host>) -> Result<Json<Vec<u64>>, Problem> {
+    Ok(Json(revision_store(&host).list().await?))
 }
 
-fn unknown(revision: u64) -> Problem {
+fn unknown_revision(revision: u64) -> Problem {
     Error::Rejected { code: Code::NotFound, message: format!("revision {revision} is not kept") }.into()
 }
 
-async fn revision(State(host): State<Host>, Path(revision): Path<u64>) -> Result<Response, Problem> {
-    let json = kept(&host).get(revision).await?.ok_or_else(|| unknown(revision))?;
-    Ok(document(revision, json))
+async fn get_revision(State(host): State<Host>, Path(revision): Path<u64>) -> Result<Response, Problem> {
+    let json = revision_store(&host).get(revision).await?.ok_or_else(|| unknown_revision(revision))?;
+    Ok(config_response(revision, json))
 }
 
-async fn roll_back(State(host): State<Host>, Path(revision): Path<u64>) -> Result<Json<Revision>, Problem> {
-    let kept = kept(&host);
-    let json = kept.get(revision).await?.ok_or_else(|| unknown(revision))?;
-    Ok(Json(Revision { revision: kept.set(&json, None).await? }))
+async fn roll_back(
+    State(host): State<Host>,
+    Path(revision): Path<u64>,
+) -> Result<Json<RevisionResponse>, Problem> {
+    let kept = revision_store(&host);
+    let json = kept.get(revision).await?.ok_or_else(|| unknown_revision(revision))?;
+    Ok(Json(RevisionResponse { revision: kept.set(&json, None).await? }))
 }
 
-async fn status(balancer: Extension<Arc<Balancer>>) -> Json<Status> {
-    Json(Status::of(&balancer))
+async fn get_status(balancer: Extension<Arc<Balancer>>) -> Json<BalancerStatus> {
+    Json(BalancerStatus::from_balancer(&balancer))
 }
 
 /// The state of one node's balancer.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct Status {
+#[schemars(rename = "Status")]
+pub(crate) struct BalancerStatus {
     /// The revision of the active configuration.
     pub(crate) revision: u64,
     /// The newest format of configurations that it reads.
@@ -105,13 +120,13 @@ pub(crate) struct Status {
     /// Responses generated by the balancer, by status.
     #[schemars(with = "BTreeMap<String, u64>")]
     pub(crate) refused: BTreeMap<u16, u64>,
-    pub(crate) pools: BTreeMap<String, Vec<Member>>,
+    pub(crate) pools: BTreeMap<String, Vec<BackendStatus>>,
 }
 
 /// One node's view of a backend.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Backend")]
-pub(crate) struct Member {
+pub(crate) struct BackendStatus {
     pub(crate) backend: String,
     pub(crate) weight: u16,
     /// `ready`, `unwell`, `resting` after failures, or `drained`.
@@ -127,32 +142,32 @@ pub(crate) struct Member {
     last_failure: Option<String>,
 }
 
-impl Status {
-    pub(crate) fn of(balancer: &Balancer) -> Self {
+impl BalancerStatus {
+    pub(crate) fn from_balancer(balancer: &Balancer) -> Self {
         let table = balancer.table();
         Self {
             revision: table.revision,
             format: FORMAT,
             connections: balancer.connections.load(Relaxed),
-            refused: balancer.refusals(),
-            pools: table.pools.iter().map(|(name, pool)| (name.clone(), members(pool))).collect(),
+            refused: balancer.rejection_counts(),
+            pools: table.pools.iter().map(|(name, pool)| (name.clone(), backend_statuses(pool))).collect(),
         }
     }
 }
 
-fn members(pool: &Pool) -> Vec<Member> {
-    let member = |member: &crate::choose::Member| {
+fn backend_statuses(pool: &Pool) -> Vec<BackendStatus> {
+    let member = |member: &crate::choose::WeightedBackend| {
         let backend = &member.backend;
-        Member {
+        BackendStatus {
             backend: backend.address.clone(),
             weight: member.weight,
             state: match () {
                 () if member.weight == 0 => "drained",
-                () if !backend.is_well() => "unwell",
-                () if backend.rests() => "resting",
+                () if !backend.is_healthy() => "unwell",
+                () if backend.is_ejected() => "resting",
                 () => "ready",
             },
-            at_work: backend.at_work(),
+            at_work: backend.in_flight(),
             requests: backend.requests.load(Relaxed),
             failures: backend.failures.load(Relaxed),
             check: backend.check_output(),
@@ -163,8 +178,8 @@ fn members(pool: &Pool) -> Vec<Member> {
 }
 
 async fn metrics(balancer: Extension<Arc<Balancer>>) -> ([(HeaderName, &'static str); 1], String) {
-    let status = Status::of(&balancer);
-    type Figure = fn(&Member) -> u64;
+    let status = BalancerStatus::from_balancer(&balancer);
+    type Figure = fn(&BackendStatus) -> u64;
     let families: [(&str, &str, &str, Figure); 4] = [
         ("up", "gauge", "Whether the backend receives requests.", |member| {
             u64::from(member.state == "ready")
@@ -183,7 +198,7 @@ async fn metrics(balancer: Extension<Arc<Balancer>>) -> ([(HeaderName, &'static 
         line(format_args!("# TYPE flotilla_balancer_backend_{name} {kind}"));
         for (pool, members) in &status.pools {
             for member in members {
-                let (pool, backend) = (escaped(pool), escaped(&member.backend));
+                let (pool, backend) = (escape_label(pool), escape_label(&member.backend));
                 let figure = figure(member);
                 line(format_args!(
                     "flotilla_balancer_backend_{name}{{pool=\"{pool}\",backend=\"{backend}\"}} {figure}"
@@ -205,6 +220,6 @@ async fn metrics(balancer: Extension<Arc<Balancer>>) -> ([(HeaderName, &'static 
 }
 
 /// Escapes a Prometheus label value.
-fn escaped(text: &str) -> String {
+fn escape_label(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

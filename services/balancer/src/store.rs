@@ -25,18 +25,18 @@ const FORMAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The active configuration and its revision.
 #[derive(Clone, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct ActiveConfig {
     pub(crate) revision: u64,
     pub(crate) config: Arc<ConfigDocument>,
 }
 
 /// Reads and writes configuration revisions.
 #[derive(Clone, Debug)]
-pub struct Revisions {
+pub struct ConfigRevisions {
     client: Client,
 }
 
-impl Revisions {
+impl ConfigRevisions {
     /// `client` must use the space `balancer`.
     pub fn new(client: Client) -> Self {
         Self { client }
@@ -79,9 +79,9 @@ impl Revisions {
             let revision = before + 1;
             let mut write = self.client.transaction().when(CONFIG, Value::unchanged(found.as_ref()));
             write = write.put(CONFIG, json);
-            write = write.put(name(revision), json);
+            write = write.put(revision_key(revision), json);
             if let Some(old) = revision.checked_sub(REVISIONS_KEPT).filter(|old| *old > 0) {
-                write = write.delete(name(old));
+                write = write.delete(revision_key(old));
             }
             match write.commit().await {
                 Ok(written) if written.held => return Ok(revision),
@@ -112,7 +112,7 @@ impl Revisions {
     /// # Errors
     /// As [`Client::get`].
     pub async fn get(&self, revision: u64) -> Result<Option<Vec<u8>>, Error> {
-        Ok(self.client.get(name(revision)).await?.map(|found| found.bytes.to_vec()))
+        Ok(self.client.get(revision_key(revision)).await?.map(|found| found.bytes.to_vec()))
     }
 
     /// The revisions that are kept, the oldest first.
@@ -127,6 +127,6 @@ impl Revisions {
     }
 }
 
-fn name(revision: u64) -> String {
+fn revision_key(revision: u64) -> String {
     format!("{REVISIONS}{revision:010}")
 }

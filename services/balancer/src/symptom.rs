@@ -12,7 +12,7 @@ const SYMPTOMS_MAX: usize = 5;
 
 /// The kind of a backend failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Symptom {
+pub(crate) enum FailureKind {
     Status(u16),
     Refused,
     TimedOut,
@@ -21,8 +21,8 @@ pub(crate) enum Symptom {
     Other,
 }
 
-impl Symptom {
-    pub(crate) fn of_error(error: &io::Error) -> Self {
+impl FailureKind {
+    pub(crate) fn from_error(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::ConnectionRefused => Self::Refused,
             io::ErrorKind::TimedOut => Self::TimedOut,
@@ -35,7 +35,7 @@ impl Symptom {
     }
 
     /// The symptom in the output of a failed probe, which has its result after the URL or address.
-    pub(crate) fn of_check(check: &Check, finding: &Finding) -> Self {
+    pub(crate) fn from_check(check: &Check, finding: &Finding) -> Self {
         let target = check.http.as_ref().or(check.tcp.as_ref());
         let Some((_, result)) = target.and_then(|target| finding.output.split_once(&format!("{target}: ")))
         else {
@@ -51,7 +51,7 @@ impl Symptom {
     }
 }
 
-impl fmt::Display for Symptom {
+impl fmt::Display for FailureKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match *self {
             Self::Status(code) => {
@@ -67,8 +67,8 @@ impl fmt::Display for Symptom {
 }
 
 /// Counts equal symptoms, the most frequent first: `2 answered 404 Not Found, 1 refused the connection`.
-pub(crate) fn summary(symptoms: impl Iterator<Item = Symptom>) -> String {
-    let mut counts = BTreeMap::<Symptom, usize>::new();
+pub(crate) fn summarize_failures(symptoms: impl Iterator<Item = FailureKind>) -> String {
+    let mut counts = BTreeMap::<FailureKind, usize>::new();
     symptoms.for_each(|symptom| *counts.entry(symptom).or_default() += 1);
     let mut counts = Vec::from_iter(counts);
     counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
@@ -84,8 +84,8 @@ mod tests {
     /// A summary stays short however many backends fail in however many ways.
     #[test]
     fn summaries_are_bounded() {
-        let symptoms = (400..1_000).map(Symptom::Status).chain([Symptom::Refused; 9_000]);
-        let text = summary(symptoms);
+        let symptoms = (400..1_000).map(FailureKind::Status).chain([FailureKind::Refused; 9_000]);
+        let text = summarize_failures(symptoms);
         assert!(text.starts_with("9000 refused the connection, 1 answered 400 Bad Request, "), "{text}");
         assert!(text.ends_with(", 596 more") && text.len() < 200, "{text}");
     }

@@ -1,13 +1,13 @@
 //! The routing table: the configuration joined with the registry's instances. It is replaced atomically; requests in flight
 //! keep the old one.
 
-use crate::backend::{AtWork, Backend};
-use crate::choose::{Chooser, Member};
-use crate::config::{Pool as PoolConfig, Route as RouteConfig, weight_of};
+use crate::backend::{Backend, InflightGuard};
+use crate::choose::{BackendSelector, WeightedBackend};
+use crate::config::{Pool as PoolConfig, Route as RouteConfig, parse_weight};
 use crate::document::ConfigDocument;
 use crate::health::HealthCheck;
-use crate::limit::Limit;
-use crate::symptom::{Symptom, summary};
+use crate::limit::RateLimiter;
+use crate::symptom::{FailureKind, summarize_failures};
 use crate::trusts::TrustedRange;
 use service_http1::name_of;
 use service_registry::{Program, Status};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// Routes and pools for one configuration revision.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
+pub(crate) struct RoutingTable {
     /// The configuration's revision; 0 before the first.
     pub(crate) revision: u64,
     /// Routes by exact host, longest path first.
@@ -35,20 +35,20 @@ pub(crate) struct Table {
 pub(crate) struct Route {
     pub(crate) config: RouteConfig,
     pub(crate) pool: Arc<Pool>,
-    pub(crate) limit: Option<Arc<Limit>>,
+    pub(crate) limit: Option<Arc<RateLimiter>>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Pool {
     pub(crate) name: String,
     pub(crate) config: PoolConfig,
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Vec<WeightedBackend>,
     /// One for each instance that is critical in the registry. Those are not members.
-    critical: Vec<Symptom>,
-    chooser: Chooser,
+    critical: Vec<FailureKind>,
+    chooser: BackendSelector,
 }
 
-impl Table {
+impl RoutingTable {
     /// Builds the table of `document`; `serve` lists a service's instances. Backend and rate limiter state carries over from
     /// `before`.
     pub(crate) fn new(
@@ -61,7 +61,7 @@ impl Table {
         let mut table = Self { revision, trusts: trusts.clone(), checks: checks.clone(), ..Self::default() };
         for (name, pool) in &config.pools {
             let (backends, critical) = match &pool.service {
-                Some(service) => registered(serve(service), pool.tag.as_ref()),
+                Some(service) => registry_backends(serve(service), pool.tag.as_ref()),
                 None => (pool.backends.clone(), Vec::new()),
             };
             let known = before.pools.get(name);
@@ -71,15 +71,14 @@ impl Table {
             };
             let member = |(address, weight): (String, u16)| {
                 let backend = known(&address).unwrap_or_else(|| Arc::new(Backend::new(address)));
-                Member { backend, weight }
+                WeightedBackend { backend, weight }
             };
-            let members: Vec<Member> = backends.into_iter().map(member).collect();
-            let same = before
-                .pools
-                .get(name)
-                .filter(|known| known.config == *pool && known.has(&members) && known.critical == critical);
+            let members: Vec<WeightedBackend> = backends.into_iter().map(member).collect();
+            let same = before.pools.get(name).filter(|known| {
+                known.config == *pool && known.has_members(&members) && known.critical == critical
+            });
             let pool = same.cloned().unwrap_or_else(|| {
-                let chooser = Chooser::new(pool.choose, &members);
+                let chooser = BackendSelector::new(pool.choose, &members);
                 Arc::new(Pool { name: name.clone(), config: pool.clone(), members, critical, chooser })
             });
             table.pools.insert(name.clone(), pool);
@@ -90,7 +89,8 @@ impl Table {
         for route in &config.routes {
             let limit = route.per_second.map(|per_second| {
                 let same = before.routes().find(|known| known.config == *route);
-                same.and_then(|known| known.limit.clone()).unwrap_or_else(|| Arc::new(Limit::new(per_second)))
+                same.and_then(|known| known.limit.clone())
+                    .unwrap_or_else(|| Arc::new(RateLimiter::new(per_second)))
             });
             let route = Arc::new(Route { config: route.clone(), pool: pool(&route.pool), limit });
             match route.config.host.as_deref().map(canonical_name) {
@@ -116,7 +116,7 @@ impl Table {
     }
 
     /// The most specific route for a request: by host, then by path.
-    pub(crate) fn route(&self, host: &str, target: &str) -> Option<&Arc<Route>> {
+    pub(crate) fn find_route(&self, host: &str, target: &str) -> Option<&Arc<Route>> {
         // `OPTIONS *` goes to the route for the root.
         let path = if target == "*" { "/" } else { target.split(['?', '#']).next().unwrap_or_default() };
         let of =
@@ -147,7 +147,10 @@ fn is_below(path: &str, above: &str) -> bool {
 }
 
 /// The addresses and weights of usable instances, and the symptoms of critical ones.
-fn registered(programs: Vec<Program>, tag: Option<&String>) -> (BTreeMap<String, u16>, Vec<Symptom>) {
+fn registry_backends(
+    programs: Vec<Program>,
+    tag: Option<&String>,
+) -> (BTreeMap<String, u16>, Vec<FailureKind>) {
     let selected = programs.into_iter().filter(|program| {
         let registration = &program.instance.registration;
         tag.is_none_or(|tag| registration.tags.contains(tag)) && registration.port != 0
@@ -156,19 +159,19 @@ fn registered(programs: Vec<Program>, tag: Option<&String>) -> (BTreeMap<String,
         selected.partition(|program| program.health == Status::Critical);
     let symptoms = critical.iter().map(|program| {
         let failed = program.checks.values().find(|checked| checked.finding.status == Status::Critical);
-        failed.map_or(Symptom::Other, |failed| Symptom::of_check(&failed.check, &failed.finding))
+        failed.map_or(FailureKind::Other, |failed| FailureKind::from_check(&failed.check, &failed.finding))
     });
     let placed = usable.into_iter().map(|program| {
         let registration = program.instance.registration;
-        (registration.endpoint(), weight_of(registration.meta.get("weight")))
+        (registration.endpoint(), parse_weight(registration.meta.get("weight")))
     });
     (placed.collect(), symptoms.collect())
 }
 
 impl Pool {
     /// Whether these are its members.
-    fn has(&self, members: &[Member]) -> bool {
-        let of = |member: &Member| (Arc::as_ptr(&member.backend), member.weight);
+    fn has_members(&self, members: &[WeightedBackend]) -> bool {
+        let of = |member: &WeightedBackend| (Arc::as_ptr(&member.backend), member.weight);
         self.members.iter().map(of).eq(members.iter().map(of))
     }
 
@@ -176,16 +179,20 @@ impl Pool {
     ///
     /// # Errors
     /// Why no backend is available.
-    pub(crate) fn choose(&self, key: u64, tried: &[usize]) -> Result<(usize, AtWork), String> {
+    pub(crate) fn choose(&self, key: u64, tried: &[usize]) -> Result<(usize, InflightGuard), String> {
         let most = self.config.connections_max;
         let is_free = |member: usize| {
-            let Member { backend, weight } = &self.members[member];
-            let has_room = most == 0 || backend.at_work() < most;
-            *weight > 0 && has_room && backend.is_well() && !backend.rests() && !tried.contains(&member)
+            let WeightedBackend { backend, weight } = &self.members[member];
+            let has_room = most == 0 || backend.in_flight() < most;
+            *weight > 0
+                && has_room
+                && backend.is_healthy()
+                && !backend.is_ejected()
+                && !tried.contains(&member)
         };
         let chosen = self.chooser.choose(&self.members, key, is_free);
         let member = chosen.ok_or_else(|| self.why_unavailable())?;
-        Ok((member, self.members[member].backend.begin()))
+        Ok((member, self.members[member].backend.begin_request()))
     }
 
     /// Explains to a client why no backend takes its request.
@@ -196,17 +203,18 @@ impl Pool {
             return format!("pool {name} has no programs");
         }
         let backends = || self.members.iter().map(|member| &*member.backend);
-        let unwell = backends().filter(|backend| !backend.is_well()).count() + self.critical.len();
-        let busy = backends().filter(|backend| most != 0 && backend.at_work() >= most).count();
-        let resting = || backends().filter(|backend| backend.rests());
+        let unwell = backends().filter(|backend| !backend.is_healthy()).count() + self.critical.len();
+        let busy = backends().filter(|backend| most != 0 && backend.in_flight() >= most).count();
+        let resting = || backends().filter(|backend| backend.is_ejected());
         let mut why = format!(
             "pool {name} has no available backend of {count}: {unwell} are unhealthy, {} are ejected after failures, {busy} have all \
              that they take",
             resting().count()
         );
-        let checks =
-            summary(backends().filter_map(Backend::check_symptom).chain(self.critical.iter().copied()));
-        let failures = summary(resting().filter_map(Backend::last_failure));
+        let checks = summarize_failures(
+            backends().filter_map(Backend::check_symptom).chain(self.critical.iter().copied()),
+        );
+        let failures = summarize_failures(resting().filter_map(Backend::last_failure));
         for (label, summary) in [("health checks", checks), ("last requests", failures)] {
             if !summary.is_empty() {
                 why.extend(["; ", label, ": ", &summary]);
@@ -216,20 +224,20 @@ impl Pool {
     }
 
     /// Records a backend's response. 502, 503 and 504 count as failures.
-    pub(crate) fn answered(&self, member: usize, status: u16) {
+    pub(crate) fn record_response(&self, member: usize, status: u16) {
         match status {
-            502..=504 => self.failed(member, Symptom::Status(status)),
-            _ => self.members[member].backend.succeeded(),
+            502..=504 => self.record_failure(member, FailureKind::Status(status)),
+            _ => self.members[member].backend.record_success(),
         }
     }
 
     /// Counts a backend's failure. At most half of a pool is ejected.
-    pub(crate) fn failed(&self, member: usize, symptom: Symptom) {
+    pub(crate) fn record_failure(&self, member: usize, symptom: FailureKind) {
         let others = || {
-            let resting = self.members.iter().filter(|member| member.backend.rests()).count();
+            let resting = self.members.iter().filter(|member| member.backend.is_ejected()).count();
             2 * (resting + 1) <= self.members.len()
         };
-        self.members[member].backend.failed(symptom, others);
+        self.members[member].backend.record_failure(symptom, others);
     }
 }
 
@@ -237,8 +245,13 @@ impl Pool {
 mod tests {
     use super::*;
 
-    fn table(json: &str) -> Table {
-        Table::new(1, &ConfigDocument::read(json.as_bytes()).unwrap(), &Table::default(), |_| Vec::new())
+    fn table(json: &str) -> RoutingTable {
+        RoutingTable::new(
+            1,
+            &ConfigDocument::read(json.as_bytes()).unwrap(),
+            &RoutingTable::default(),
+            |_| Vec::new(),
+        )
     }
 
     #[test]
@@ -252,7 +265,8 @@ mod tests {
                 {{"pool": "d", "host": "*.test"}}, {{"pool": "e", "host": "*.eu.test.", "path": "/x/"}}
             ], "pools": {{{pools}}}}}"#
         ));
-        let pool = |host: &str, target: &str| table.route(host, target).map(|route| route.pool.name.as_str());
+        let pool =
+            |host: &str, target: &str| table.find_route(host, target).map(|route| route.pool.name.as_str());
         for (host, target, wanted) in [
             ("", "/", "a"),
             ("other", "/api?x=/y", "b"),
@@ -270,12 +284,12 @@ mod tests {
         ] {
             assert_eq!(pool(host, target), Some(wanted), "{host}{target}");
         }
-        assert!(Table::default().route("a", "/").is_none());
+        assert!(RoutingTable::default().find_route("a", "/").is_none());
     }
 
     /// A pool explains why no backend is available, and ejects at most half of them.
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_explained() {
+    async fn unavailable_pool_is_explained() {
         let json =
             r#"{"pools": {"web": {"backends": {"a:1": 1, "b:1": 1, "c:1": 0}, "connections_max": 1}}}"#;
         let table = table(json);
@@ -286,16 +300,16 @@ mod tests {
         assert!(why.contains("of 3") && why.contains("2 have all"), "{why}");
         drop(work);
         assert_eq!(pool.choose(0, &[]).ok().map(|(chosen, _)| chosen), Some(other));
-        (0..20).for_each(|_| pool.failed(one, Symptom::Status(503)));
-        (0..20).for_each(|_| pool.failed(other, Symptom::Refused));
-        let rest: Vec<bool> = pool.members.iter().map(|member| member.backend.rests()).collect();
+        (0..20).for_each(|_| pool.record_failure(one, FailureKind::Status(503)));
+        (0..20).for_each(|_| pool.record_failure(other, FailureKind::Refused));
+        let rest: Vec<bool> = pool.members.iter().map(|member| member.backend.is_ejected()).collect();
         assert_eq!(rest.iter().filter(|rests| **rests).count(), 1);
         let why = pool.choose(0, &[other]).unwrap_err();
         assert!(why.ends_with("; last requests: 1 answered 503 Service Unavailable"), "{why}");
         // What is known of programs stays when the configuration changes.
         let config = ConfigDocument::read(json.as_bytes()).unwrap();
-        let next = Table::new(2, &config, &table, |_| Vec::new());
-        let same = next.pools["web"].members.iter().map(|member| member.backend.rests());
+        let next = RoutingTable::new(2, &config, &table, |_| Vec::new());
+        let same = next.pools["web"].members.iter().map(|member| member.backend.is_ejected());
         assert_eq!(same.collect::<Vec<_>>(), rest);
     }
 }

@@ -1,8 +1,8 @@
 //! Forwards TCP connections to backends.
 
 use crate::balancer::Balancer;
-use crate::caller::Caller;
-use crate::symptom::Symptom;
+use crate::caller::ClientInfo;
+use crate::symptom::FailureKind;
 use service_host::{Connection, Failure};
 use std::io;
 use tokio::io::copy_bidirectional;
@@ -13,17 +13,17 @@ pub(crate) async fn serve(
     port: &str,
     mut connection: Connection,
 ) -> Result<(), Failure> {
-    balancer.connected();
+    balancer.count_connection();
     let table = balancer.table();
     let Some(pool) = table.ports.get(port) else { return Err(format!("no pool is behind {port}").into()) };
-    let caller = Caller::new(connection.peer(), connection.local()?, &table.trusts);
+    let caller = ClientInfo::new(connection.peer(), connection.local()?, &table.trusts);
     let mut tried = Vec::new();
     loop {
         let (member, _work) = pool.choose(caller.key, &tried)?;
         let backend = &pool.members[member].backend;
         match backend.connect(&pool.config, (caller.peer, caller.local)).await {
             Ok(mut program) => {
-                backend.succeeded();
+                backend.record_success();
                 return match copy_bidirectional(&mut connection, &mut program).await {
                     Ok(_) => Ok(()),
                     // A reset is a normal way for a connection to end.
@@ -36,7 +36,7 @@ pub(crate) async fn serve(
             // No bytes were forwarded yet, so a retry is safe.
             Err(error) => {
                 tracing::debug!(backend = backend.address, %error, "a backend accepts no connection");
-                pool.failed(member, Symptom::of_error(&error));
+                pool.record_failure(member, FailureKind::from_error(&error));
                 tried.push(member);
             }
         }

@@ -28,12 +28,12 @@ impl TryFrom<String> for TrustedRange {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        parse(&text)
+        parse_trusted_range(&text)
             .ok_or_else(|| format!("must be an IP address or a CIDR range such as 10.0.0.0/8, not {text:?}"))
     }
 }
 
-fn parse(text: &str) -> Option<TrustedRange> {
+fn parse_trusted_range(text: &str) -> Option<TrustedRange> {
     let Some((address, bits)) = text.split_once('/') else {
         let address: IpAddr = text.parse().ok()?;
         return Some(TrustedRange { network: address.to_canonical().into(), single: Some(address) });
@@ -66,7 +66,7 @@ mod tests {
             ("2001:db8::/32", "2001:db8:ffff::1", "2001:db9::"),
             ("::1/128", "::1", "::2"),
         ] {
-            let range = parse(entry).unwrap();
+            let range = parse_trusted_range(entry).unwrap();
             assert!(
                 range.contains(inside.parse().unwrap()) && !range.contains(outside.parse().unwrap()),
                 "{entry}"
@@ -75,7 +75,7 @@ mod tests {
         for entry in
             ["", "a", "10.0.0.0/", "10.0.0.0/33", "10.0.0.0/-1", "10.0/8", "::/129", "::ffff:10.0.0.0/8"]
         {
-            assert_eq!(parse(entry), None, "{entry}");
+            assert_eq!(parse_trusted_range(entry), None, "{entry}");
         }
     }
 }
