@@ -1,9 +1,9 @@
 //! Tracks local and remote subscriptions, and routes published messages to them.
 
-use crate::feed::{Feed, Wanted};
-use crate::interest::Interest;
-use crate::message::{Message, Sent, put};
-use crate::queue::Queue;
+use crate::feed::{OutboundFeed, RemoteSubscription};
+use crate::interest::TopicFilter;
+use crate::message::{ForwardedMessage, Message, encode_part};
+use crate::queue::SubscriberQueue;
 use bytes::Bytes;
 use client::NodeId;
 use parking_lot::Mutex;
@@ -17,26 +17,26 @@ use tokio::time::timeout;
 
 /// How long to wait for other nodes to acknowledge a new subscription. A node that takes longer is unreachable, so its
 /// messages would not arrive either.
-const PATIENCE: Duration = Duration::from_millis(1_500);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A node's router for live messages.
 #[derive(Debug, Default)]
 pub struct Bus {
-    last_ear: AtomicU64,
-    state: Mutex<State>,
+    last_subscriber_id: AtomicU64,
+    state: Mutex<BusState>,
     /// The version of the local subscriptions; increases with each change.
-    pub(crate) wishes: watch::Sender<u64>,
+    pub(crate) subscription_version: watch::Sender<u64>,
     /// Increases whenever another node acknowledges a version or its link closes.
-    told: watch::Sender<u64>,
+    link_changes: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    ears: HashMap<u64, Arc<Queue>>,
+struct BusState {
+    subscribers: HashMap<u64, Arc<SubscriberQueue>>,
     /// Subscriptions to exact topics, by topic.
-    topics: HashMap<Bytes, Vec<Wish>>,
-    patterns: Vec<Wish>,
-    pub(crate) feeds: HashMap<u64, Arc<Feed>>,
+    topics: HashMap<Bytes, Vec<LocalSubscription>>,
+    patterns: Vec<LocalSubscription>,
+    pub(crate) feeds: HashMap<u64, Arc<OutboundFeed>>,
     /// The linked nodes, each with the last subscription version that it acknowledged.
     links: HashMap<NodeId, u64>,
     /// The feed for which each node last reported its subscriptions. After a partition, its earlier feed can stay open for a while.
@@ -46,15 +46,15 @@ struct State {
 }
 
 #[derive(Clone, Debug)]
-struct Wish {
-    ear: u64,
-    interest: Interest,
+struct LocalSubscription {
+    subscriber: u64,
+    interest: TopicFilter,
     group: Option<Bytes>,
 }
 
 /// A candidate to receive a consumer group's message.
-enum Member {
-    Ear(Arc<Queue>, Interest),
+enum GroupMember {
+    Local(Arc<SubscriberQueue>, TopicFilter),
     Feed(u64),
 }
 
@@ -65,9 +65,9 @@ impl Bus {
     }
 
     /// Registers a subscriber and returns its id.
-    pub(crate) fn add(&self, queue: Arc<Queue>) -> u64 {
-        let id = self.last_ear.fetch_add(1, Relaxed);
-        self.state.lock().ears.insert(id, queue);
+    pub(crate) fn add_subscriber(&self, queue: Arc<SubscriberQueue>) -> u64 {
+        let id = self.last_subscriber_id.fetch_add(1, Relaxed);
+        self.state.lock().subscribers.insert(id, queue);
         id
     }
 
@@ -75,8 +75,8 @@ impl Bus {
     pub fn say(&self, message: Message) -> usize {
         let message = Arc::new(message);
         let state = self.state.lock();
-        let (mut count, mut groups) = (0, BTreeMap::<Bytes, Vec<Member>>::new());
-        state.each_wish(&message.topic, |wish, queue| match &wish.group {
+        let (mut count, mut groups) = (0, BTreeMap::<Bytes, Vec<GroupMember>>::new());
+        state.for_each_subscription(&message.topic, |wish, queue| match &wish.group {
             None => {
                 queue.push(&wish.interest, &message);
                 count += 1;
@@ -85,21 +85,23 @@ impl Bus {
                 groups
                     .entry(group.clone())
                     .or_default()
-                    .push(Member::Ear(queue.clone(), wish.interest.clone()));
+                    .push(GroupMember::Local(queue.clone(), wish.interest.clone()));
             }
         });
-        let mut sent = HashMap::<u64, Sent>::new();
+        let mut sent = HashMap::<u64, ForwardedMessage>::new();
         for (id, feed) in &state.feeds {
-            for Wanted { group, ears, .. } in feed.wanted(&message.topic) {
+            for RemoteSubscription { group, subscribers: ears, .. } in
+                feed.matching_subscriptions(&message.topic)
+            {
                 match group {
                     None => {
-                        let to = sent.entry(*id).or_insert_with(|| Sent::of(&message));
+                        let to = sent.entry(*id).or_insert_with(|| ForwardedMessage::from_message(&message));
                         to.is_for_all = true;
                         count += if state.is_counted(*id, feed) { ears as usize } else { 0 };
                     }
                     Some(group) => {
                         let members = groups.entry(group).or_default();
-                        members.extend((0..ears).map(|_| Member::Feed(*id)));
+                        members.extend((0..ears).map(|_| GroupMember::Feed(*id)));
                     }
                 }
             }
@@ -110,13 +112,17 @@ impl Bus {
                 members.retain(|member| !state.is_silent(member));
             }
             match members.swap_remove(rand::random_range(0..members.len())) {
-                Member::Ear(queue, interest) => queue.push(&interest, &message),
-                Member::Feed(id) => sent.entry(id).or_insert_with(|| Sent::of(&message)).groups.push(group),
+                GroupMember::Local(queue, interest) => queue.push(&interest, &message),
+                GroupMember::Feed(id) => sent
+                    .entry(id)
+                    .or_insert_with(|| ForwardedMessage::from_message(&message))
+                    .groups
+                    .push(group),
             }
         }
         for (id, sent) in sent {
             if let Some(feed) = state.feeds.get(&id) {
-                feed.push(&sent.write());
+                feed.push(&sent.encode());
             }
         }
         count
@@ -125,11 +131,11 @@ impl Bus {
     /// What [`say`](Self::say) would return for a topic; nothing is sent.
     pub fn receiver_count(&self, topic: &Bytes) -> usize {
         let (state, mut count, mut groups) = (self.state.lock(), 0, BTreeSet::new());
-        state.each_wish(topic, |wish, _| {
+        state.for_each_subscription(topic, |wish, _| {
             count += usize::from(wish.group.as_ref().is_none_or(|group| groups.insert(group.clone())));
         });
         for (id, feed) in &state.feeds {
-            for Wanted { group, ears, .. } in feed.wanted(topic) {
+            for RemoteSubscription { group, subscribers: ears, .. } in feed.matching_subscriptions(topic) {
                 count += match group {
                     Some(group) => usize::from(groups.insert(group)),
                     None if state.is_counted(*id, feed) => ears as usize,
@@ -141,11 +147,14 @@ impl Bus {
     }
 
     /// Delivers a message from another node to the local subscribers.
-    pub(crate) fn arrived(&self, Sent { message, is_for_all, groups }: Sent) {
+    pub(crate) fn deliver_remote_message(
+        &self,
+        ForwardedMessage { message, is_for_all, groups }: ForwardedMessage,
+    ) {
         let message = Arc::new(message);
         let state = self.state.lock();
-        let mut members = BTreeMap::<Bytes, Vec<(Arc<Queue>, Interest)>>::new();
-        state.each_wish(&message.topic, |wish, queue| match &wish.group {
+        let mut members = BTreeMap::<Bytes, Vec<(Arc<SubscriberQueue>, TopicFilter)>>::new();
+        state.for_each_subscription(&message.topic, |wish, queue| match &wish.group {
             None if is_for_all => queue.push(&wish.interest, &message),
             Some(group) if groups.contains(group) => {
                 members.entry(group.clone()).or_default().push((queue.clone(), wish.interest.clone()));
@@ -159,31 +168,31 @@ impl Bus {
     }
 
     /// Notifies all local subscribers that messages were lost.
-    pub(crate) fn lost(&self, count: u64) {
-        self.state.lock().ears.values().for_each(|queue| queue.lose(count));
+    pub(crate) fn report_lost_messages(&self, count: u64) {
+        self.state.lock().subscribers.values().for_each(|queue| queue.record_lost(count));
     }
 
-    pub(crate) async fn want(&self, ear: u64, interest: Interest, group: Option<Bytes>) {
-        let wish = Wish { ear, interest, group };
+    pub(crate) async fn add_subscription(&self, ear: u64, interest: TopicFilter, group: Option<Bytes>) {
+        let wish = LocalSubscription { subscriber: ear, interest, group };
         {
             let mut state = self.state.lock();
             let known = match &wish.interest {
-                Interest::Topic(topic) => state.topics.entry(topic.clone()).or_default(),
+                TopicFilter::Topic(topic) => state.topics.entry(topic.clone()).or_default(),
                 _ => &mut state.patterns,
             };
-            if known.iter().any(|known| known.ear == ear && known.interest == wish.interest) {
+            if known.iter().any(|known| known.subscriber == ear && known.interest == wish.interest) {
                 return;
             }
             known.push(wish);
         }
-        self.wishes.send_modify(|wishes| *wishes += 1);
+        self.subscription_version.send_modify(|wishes| *wishes += 1);
         self.propagated().await;
     }
 
     /// Waits until the other nodes know this node's subscriptions as they are now. A silent node delays that by 1.5 s at most.
     pub async fn propagated(&self) {
-        let own = *self.wishes.borrow();
-        let mut told = self.told.subscribe();
+        let own = *self.subscription_version.borrow();
+        let mut told = self.link_changes.subscribe();
         let all_know = async {
             while self.state.lock().links.values().any(|known| *known < own) {
                 if told.changed().await.is_err() {
@@ -191,46 +200,46 @@ impl Bus {
                 }
             }
         };
-        if timeout(PATIENCE, all_know).await.is_err() {
+        if timeout(PROPAGATION_TIMEOUT, all_know).await.is_err() {
             tracing::debug!("another node did not acknowledge this node's subscriptions in time");
         }
     }
 
-    pub(crate) fn leave(&self, ear: u64, interest: &Interest) {
-        self.state.lock().drop_wishes(|wish| wish.ear == ear && wish.interest == *interest);
-        self.wishes.send_modify(|wishes| *wishes += 1);
+    pub(crate) fn remove_subscription(&self, ear: u64, interest: &TopicFilter) {
+        self.state.lock().remove_subscriptions(|wish| wish.subscriber == ear && wish.interest == *interest);
+        self.subscription_version.send_modify(|wishes| *wishes += 1);
     }
 
-    pub(crate) fn forget(&self, ear: u64) {
+    pub(crate) fn remove_subscriber(&self, ear: u64) {
         let mut state = self.state.lock();
-        state.ears.remove(&ear);
-        state.drop_wishes(|wish| wish.ear == ear);
+        state.subscribers.remove(&ear);
+        state.remove_subscriptions(|wish| wish.subscriber == ear);
         drop(state);
-        self.wishes.send_modify(|wishes| *wishes += 1);
+        self.subscription_version.send_modify(|wishes| *wishes += 1);
     }
 
     /// Returns the version of the local subscriptions and their encoding for other nodes.
-    pub(crate) fn wanted(&self) -> (u64, Vec<u8>) {
-        let number = *self.wishes.borrow();
+    pub(crate) fn encode_subscriptions(&self) -> (u64, Vec<u8>) {
+        let number = *self.subscription_version.borrow();
         let mut all = BTreeMap::<(Vec<u8>, Option<Bytes>), u32>::new();
         let state = self.state.lock();
         for wish in state.topics.values().flatten().chain(&state.patterns) {
             let mut interest = Vec::new();
-            wish.interest.write(&mut interest);
+            wish.interest.encode(&mut interest);
             *all.entry((interest, wish.group.clone())).or_default() += 1;
         }
         drop(state);
         let mut bytes = Vec::new();
         for ((interest, group), ears) in all {
             bytes.extend_from_slice(&interest);
-            put(&mut bytes, u8::from(group.is_some()), &group.unwrap_or_default());
-            put(&mut bytes, 0, &ears.to_be_bytes());
+            encode_part(&mut bytes, u8::from(group.is_some()), &group.unwrap_or_default());
+            encode_part(&mut bytes, 0, &ears.to_be_bytes());
         }
         (number, bytes)
     }
 
     /// Records the subscription version that a node acknowledged; `None` removes the link.
-    pub(crate) fn link(&self, node: NodeId, knows: Option<u64>) {
+    pub(crate) fn set_acked_version(&self, node: NodeId, knows: Option<u64>) {
         {
             let mut state = self.state.lock();
             match knows {
@@ -238,7 +247,7 @@ impl Bus {
                 None => state.links.remove(&node),
             };
         }
-        self.told.send_modify(|told| *told += 1);
+        self.link_changes.send_modify(|told| *told += 1);
     }
 
     /// A silent node gets no messages of a group that has a member elsewhere: they would wait until it wakes.
@@ -251,18 +260,23 @@ impl Bus {
         }
     }
 
-    pub(crate) fn feed(&self, id: u64) -> Option<Arc<Feed>> {
+    pub(crate) fn find_feed(&self, id: u64) -> Option<Arc<OutboundFeed>> {
         self.state.lock().feeds.get(&id).cloned()
     }
 
-    pub(crate) fn open_feed(&self, id: u64, feed: Arc<Feed>) {
+    pub(crate) fn open_feed(&self, id: u64, feed: Arc<OutboundFeed>) {
         self.state.lock().feeds.insert(id, feed);
     }
 
     /// Replaces the subscriptions of the node that listens to a feed.
-    pub(crate) fn report(&self, id: u64, feed: &Feed, subscriptions: Vec<Wanted>) {
+    pub(crate) fn set_feed_subscriptions(
+        &self,
+        id: u64,
+        feed: &OutboundFeed,
+        subscriptions: Vec<RemoteSubscription>,
+    ) {
         let mut state = self.state.lock();
-        feed.want(subscriptions);
+        feed.set_subscriptions(subscriptions);
         state.current_feeds.extend(feed.listener.map(|node| (node, id)));
     }
 
@@ -272,13 +286,15 @@ impl Bus {
 
     /// Returns the subscriber count of each topic and pattern across the cluster, without silent nodes. Sends no request,
     /// because other nodes report their changes.
-    pub fn subscriptions(&self) -> HashMap<Interest, usize> {
+    pub fn subscriptions(&self) -> HashMap<TopicFilter, usize> {
         let (state, mut all) = (self.state.lock(), HashMap::new());
         for wish in state.topics.values().flatten().chain(&state.patterns) {
             *all.entry(wish.interest.clone()).or_default() += 1;
         }
         let feeds = state.feeds.iter().filter(|(id, feed)| state.is_counted(**id, feed));
-        for Wanted { interest, ears, .. } in feeds.flat_map(|(_, feed)| feed.all_wanted()) {
+        for RemoteSubscription { interest, subscribers: ears, .. } in
+            feeds.flat_map(|(_, feed)| feed.all_subscriptions())
+        {
             *all.entry(interest).or_default() += ears as usize;
         }
         all
@@ -292,29 +308,33 @@ impl Bus {
     }
 }
 
-impl State {
+impl BusState {
     /// Whether the subscribers behind a feed count: its node is not silent, and has not replaced it.
-    fn is_counted(&self, id: u64, feed: &Feed) -> bool {
+    fn is_counted(&self, id: u64, feed: &OutboundFeed) -> bool {
         feed.listener
             .is_none_or(|node| !self.silent.contains(&node) && self.current_feeds.get(&node) == Some(&id))
     }
 
-    fn is_silent(&self, member: &Member) -> bool {
-        let Member::Feed(id) = member else { return false };
+    fn is_silent(&self, member: &GroupMember) -> bool {
+        let GroupMember::Feed(id) = member else { return false };
         self.feeds.get(id).and_then(|feed| feed.listener).is_some_and(|node| self.silent.contains(&node))
     }
 
     /// Calls the closure for each subscription that matches a topic, with its subscriber's queue.
-    fn each_wish(&self, topic: &Bytes, mut tell: impl FnMut(&Wish, &Arc<Queue>)) {
+    fn for_each_subscription(
+        &self,
+        topic: &Bytes,
+        mut tell: impl FnMut(&LocalSubscription, &Arc<SubscriberQueue>),
+    ) {
         let patterns = self.patterns.iter().filter(|wish| wish.interest.wants(topic));
         for wish in self.topics.get(topic).into_iter().flatten().chain(patterns) {
-            if let Some(queue) = self.ears.get(&wish.ear) {
+            if let Some(queue) = self.subscribers.get(&wish.subscriber) {
                 tell(wish, queue);
             }
         }
     }
 
-    fn drop_wishes(&mut self, is_over: impl Fn(&Wish) -> bool) {
+    fn remove_subscriptions(&mut self, is_over: impl Fn(&LocalSubscription) -> bool) {
         self.topics.retain(|_, wishes| {
             wishes.retain(|wish| !is_over(wish));
             !wishes.is_empty()
@@ -323,8 +343,8 @@ impl State {
     }
 }
 
-impl Sent {
-    fn of(message: &Message) -> Self {
+impl ForwardedMessage {
+    fn from_message(message: &Message) -> Self {
         Self { message: message.clone(), ..Self::default() }
     }
 }

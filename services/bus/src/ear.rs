@@ -1,50 +1,50 @@
 //! A subscriber's handle to the bus.
 
 use crate::bus::Bus;
-use crate::interest::Interest;
-use crate::queue::{Bounds, ByteBudget, Heard, Queue};
+use crate::interest::TopicFilter;
+use crate::queue::{ByteBudget, QueueLimits, SubscriberEvent, SubscriberQueue};
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
 
 /// Receives messages from the bus; created by [`Bus::listen`]. Dropping it cancels its subscriptions.
-pub struct Ear {
+pub struct Subscriber {
     pub(crate) id: u64,
     pub(crate) bus: Arc<Bus>,
-    pub(crate) queue: Arc<Queue>,
+    pub(crate) queue: Arc<SubscriberQueue>,
 }
 
 impl Bus {
     /// Creates a subscriber without subscriptions.
-    pub fn listen(self: &Arc<Self>, bounds: Bounds) -> Ear {
+    pub fn listen(self: &Arc<Self>, bounds: QueueLimits) -> Subscriber {
         self.listen_within(bounds, Arc::new(ByteBudget::new(usize::MAX)))
     }
 
     /// Like [`listen`](Self::listen), with a queue that also counts against `budget`.
-    pub fn listen_within(self: &Arc<Self>, bounds: Bounds, budget: Arc<ByteBudget>) -> Ear {
-        let queue = Arc::new(Queue::new(bounds, budget));
-        Ear { id: self.add(queue.clone()), bus: self.clone(), queue }
+    pub fn listen_within(self: &Arc<Self>, bounds: QueueLimits, budget: Arc<ByteBudget>) -> Subscriber {
+        let queue = Arc::new(SubscriberQueue::new(bounds, budget));
+        Subscriber { id: self.add_subscriber(queue.clone()), bus: self.clone(), queue }
     }
 }
 
-impl Ear {
+impl Subscriber {
     /// Adds a subscription. Once this returns, the subscriber receives matching messages published at any reachable node.
-    pub async fn want(&self, interest: Interest) {
-        self.bus.want(self.id, interest, None).await;
+    pub async fn want(&self, interest: TopicFilter) {
+        self.bus.add_subscription(self.id, interest, None).await;
     }
 
     /// Subscribes as a member of a consumer group: each message goes to only one member, at any node.
-    pub async fn want_with(&self, interest: Interest, group: Bytes) {
-        self.bus.want(self.id, interest, Some(group)).await;
+    pub async fn want_with(&self, interest: TopicFilter, group: Bytes) {
+        self.bus.add_subscription(self.id, interest, Some(group)).await;
     }
 
     /// Cancels a subscription.
-    pub fn leave(&self, interest: &Interest) {
-        self.bus.leave(self.id, interest);
+    pub fn leave(&self, interest: &TopicFilter) {
+        self.bus.remove_subscription(self.id, interest);
     }
 
     /// Waits for the next message; `None` once the subscriber is disconnected for being too slow. Cancel-safe.
-    pub async fn next(&self) -> Option<Heard> {
+    pub async fn next(&self) -> Option<SubscriberEvent> {
         loop {
             match self.queue.pop() {
                 Ok(Some(heard)) => return Some(heard),
@@ -62,18 +62,18 @@ impl Ear {
     }
 
     /// Returns the next message if one is queued.
-    pub fn try_next(&self) -> Option<Heard> {
+    pub fn try_next(&self) -> Option<SubscriberEvent> {
         self.queue.pop().ok().flatten()
     }
 }
 
-impl Drop for Ear {
+impl Drop for Subscriber {
     fn drop(&mut self) {
-        self.bus.forget(self.id);
+        self.bus.remove_subscriber(self.id);
     }
 }
 
-impl fmt::Debug for Ear {
+impl fmt::Debug for Subscriber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "subscriber {}", self.id)
     }
@@ -82,7 +82,7 @@ impl fmt::Debug for Ear {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::feed::{Feed, Wanted};
+    use crate::feed::{OutboundFeed, RemoteSubscription};
     use crate::message::Message;
     use client::NodeId;
 
@@ -93,13 +93,17 @@ mod tests {
     /// A group's messages go to members at nodes that respond; a silent node gets them only if it has the last member.
     #[tokio::test]
     async fn a_group_passes_over_a_silent_node() {
-        let (bus, interest) = (Arc::new(Bus::default()), Interest::Topic("a".into()));
-        let feed = Arc::new(Feed::new(Some(NodeId(2))));
-        feed.want(vec![Wanted { interest: interest.clone(), group: Some("g".into()), ears: 9 }]);
+        let (bus, interest) = (Arc::new(Bus::default()), TopicFilter::Topic("a".into()));
+        let feed = Arc::new(OutboundFeed::new(Some(NodeId(2))));
+        feed.set_subscriptions(vec![RemoteSubscription {
+            interest: interest.clone(),
+            group: Some("g".into()),
+            subscribers: 9,
+        }]);
         bus.open_feed(1, feed);
         bus.set_silent(NodeId(2), true);
         assert_eq!(bus.say(message("a")), 1);
-        let ear = bus.listen(Bounds::default());
+        let ear = bus.listen(QueueLimits::default());
         ear.want_with(interest, "g".into()).await;
         let is_received_here = |_| bus.say(message("a")) == 1 && ear.try_next().is_some();
         assert!((0..50).all(is_received_here));
@@ -110,11 +114,15 @@ mod tests {
     /// Another node's subscribers count once, though its earlier feed is still open, and not at all while it is silent.
     #[test]
     fn remote_subscribers_count_once() {
-        let (bus, interest) = (Bus::default(), Interest::Topic("a".into()));
+        let (bus, interest) = (Bus::default(), TopicFilter::Topic("a".into()));
         for (id, ears) in [(1, 5), (2, 3)] {
-            let feed = Arc::new(Feed::new(Some(NodeId(2))));
+            let feed = Arc::new(OutboundFeed::new(Some(NodeId(2))));
             bus.open_feed(id, feed.clone());
-            bus.report(id, &feed, vec![Wanted { interest: interest.clone(), group: None, ears }]);
+            bus.set_feed_subscriptions(
+                id,
+                &feed,
+                vec![RemoteSubscription { interest: interest.clone(), group: None, subscribers: ears }],
+            );
         }
         for (is_silent, count) in [(false, 3), (true, 0)] {
             bus.set_silent(NodeId(2), is_silent);
@@ -125,10 +133,10 @@ mod tests {
 
     /// Each subscriber receives the messages that match, and each group receives one copy.
     #[tokio::test]
-    async fn messages_find_their_way() {
+    async fn messages_reach_subscribers_and_groups() {
         let bus = Arc::new(Bus::default());
-        let ears: Vec<Ear> = (0..4).map(|_| bus.listen(Bounds::default())).collect();
-        let (one, all) = (Interest::Topic("a.b".into()), Interest::Words("a.>".into()));
+        let ears: Vec<Subscriber> = (0..4).map(|_| bus.listen(QueueLimits::default())).collect();
+        let (one, all) = (TopicFilter::Topic("a.b".into()), TopicFilter::Words("a.>".into()));
         ears[0].want(one.clone()).await;
         ears[0].want(one.clone()).await;
         ears[1].want(all.clone()).await;
@@ -136,7 +144,10 @@ mod tests {
         ears[3].want_with(all, "g".into()).await;
         assert_eq!(bus.say(message("a.b")), 3);
         assert_eq!(bus.say(message("b")), 0);
-        assert_eq!(ears[0].next().await, Some(Heard::Message(one.clone(), Arc::new(message("a.b")))));
+        assert_eq!(
+            ears[0].next().await,
+            Some(SubscriberEvent::Message(one.clone(), Arc::new(message("a.b"))))
+        );
         assert!(ears[0].try_next().is_none() && ears[1].try_next().is_some());
         assert!(ears[2].try_next().is_some() != ears[3].try_next().is_some());
         ears[0].leave(&one);

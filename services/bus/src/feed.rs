@@ -1,7 +1,7 @@
 //! The outgoing stream of messages that another node subscribes to.
 
-use crate::interest::Interest;
-use crate::message::put;
+use crate::interest::TopicFilter;
+use crate::message::encode_part;
 use bytes::Bytes;
 use client::NodeId;
 use parking_lot::Mutex;
@@ -18,48 +18,48 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// A subscription at another node, with its number of subscribers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
-    pub(crate) interest: Interest,
+pub(crate) struct RemoteSubscription {
+    pub(crate) interest: TopicFilter,
     pub(crate) group: Option<Bytes>,
-    pub(crate) ears: u32,
+    pub(crate) subscribers: u32,
 }
 
 /// Another node's subscriptions and the frames queued for it.
 #[derive(Debug, Default)]
-pub(crate) struct Feed {
+pub(crate) struct OutboundFeed {
     /// The receiving node; earlier releases do not send its id.
     pub(crate) listener: Option<NodeId>,
-    wanted: Mutex<Vec<Wanted>>,
-    waiting: Mutex<Waiting>,
+    matching_subscriptions: Mutex<Vec<RemoteSubscription>>,
+    waiting: Mutex<PendingFrames>,
     ready: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingFrames {
     frames: VecDeque<Bytes>,
     bytes: usize,
     lost: u64,
 }
 
-impl Feed {
+impl OutboundFeed {
     pub(crate) fn new(listener: Option<NodeId>) -> Self {
         Self { listener, ..Self::default() }
     }
 
     /// The other node's subscriptions that match a topic.
-    pub(crate) fn wanted(&self, topic: &[u8]) -> Vec<Wanted> {
-        let wanted = self.wanted.lock();
+    pub(crate) fn matching_subscriptions(&self, topic: &[u8]) -> Vec<RemoteSubscription> {
+        let wanted = self.matching_subscriptions.lock();
         wanted.iter().filter(|wanted| wanted.interest.wants(topic)).cloned().collect()
     }
 
     /// The other node's subscriptions.
-    pub(crate) fn all_wanted(&self) -> Vec<Wanted> {
-        self.wanted.lock().clone()
+    pub(crate) fn all_subscriptions(&self) -> Vec<RemoteSubscription> {
+        self.matching_subscriptions.lock().clone()
     }
 
     /// Replaces the other node's subscriptions.
-    pub(crate) fn want(&self, all: Vec<Wanted>) {
-        *self.wanted.lock() = all;
+    pub(crate) fn set_subscriptions(&self, all: Vec<RemoteSubscription>) {
+        *self.matching_subscriptions.lock() = all;
     }
 
     pub(crate) fn push(&self, frame: &Bytes) {
@@ -76,7 +76,7 @@ impl Feed {
     }
 
     /// Drains the queued frames into one chunk.
-    pub(crate) async fn next(&self) -> Bytes {
+    pub(crate) async fn next_chunk(&self) -> Bytes {
         let ready = async {
             while self.waiting.lock().frames.is_empty() {
                 self.ready.notified().await;
@@ -84,9 +84,9 @@ impl Feed {
         };
         // After a timeout, the chunk serves as a heartbeat.
         drop(timeout(HEARTBEAT, ready).await);
-        let Waiting { frames, bytes, lost } = std::mem::take(&mut *self.waiting.lock());
+        let PendingFrames { frames, bytes, lost } = std::mem::take(&mut *self.waiting.lock());
         let mut piece = Vec::with_capacity(bytes + 13);
-        put(&mut piece, b'l', &lost.to_be_bytes());
+        encode_part(&mut piece, b'l', &lost.to_be_bytes());
         frames.iter().for_each(|frame| piece.extend_from_slice(frame));
         piece.into()
     }

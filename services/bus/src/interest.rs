@@ -1,6 +1,6 @@
 //! Topic filters, and the topics reserved for services.
 
-use crate::message::{Cursor, put};
+use crate::message::{PartReader, encode_part};
 use crate::pattern::matches;
 use bytes::Bytes;
 
@@ -8,21 +8,21 @@ use bytes::Bytes;
 const CHAT: &[u8] = b"_chat.";
 
 /// Prefixes of internal topics: the chat's, reply inboxes, and the channels of Redis' `SSUBSCRIBE`.
-const OWN: [&[u8]; 3] = [CHAT, b"_inbox.", b"\0sharded\0"];
+const INTERNAL_PREFIXES: [&[u8]; 3] = [CHAT, b"_inbox.", b"\0sharded\0"];
 
 /// Whether a topic is internal to a service. A pattern matches such a topic only if it has the same prefix.
-pub fn is_own(topic: &[u8]) -> bool {
-    OWN.iter().any(|own| topic.starts_with(own))
+pub fn is_internal_topic(topic: &[u8]) -> bool {
+    INTERNAL_PREFIXES.iter().any(|own| topic.starts_with(own))
 }
 
 /// Whether a topic or pattern is private to a service: listeners must not let clients publish or subscribe to it.
-pub fn is_closed(name: &[u8]) -> bool {
+pub fn is_private_topic(name: &[u8]) -> bool {
     name.starts_with(CHAT)
 }
 
 /// Selects the topics of a subscription. Topics are arbitrary bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Interest {
+pub enum TopicFilter {
     /// One topic.
     Topic(Bytes),
     /// A pattern of dot-separated words: `*` matches one word, and a final `>` matches one or more.
@@ -31,13 +31,13 @@ pub enum Interest {
     Glob(Bytes),
 }
 
-impl Interest {
+impl TopicFilter {
     /// Whether the filter matches a topic.
     pub fn wants(&self, topic: &[u8]) -> bool {
         match self {
             Self::Topic(wanted) => wanted == topic,
-            Self::Words(pattern) => is_meant(pattern, topic) && is_like(pattern, topic),
-            Self::Glob(pattern) => is_meant(pattern, topic) && matches(pattern, topic),
+            Self::Words(pattern) => is_visible_to_pattern(pattern, topic) && matches_words(pattern, topic),
+            Self::Glob(pattern) => is_visible_to_pattern(pattern, topic) && matches(pattern, topic),
         }
     }
 
@@ -48,16 +48,16 @@ impl Interest {
         }
     }
 
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Topic(topic) => put(out, 0, topic),
-            Self::Words(pattern) => put(out, 1, pattern),
-            Self::Glob(pattern) => put(out, 2, pattern),
+            Self::Topic(topic) => encode_part(out, 0, topic),
+            Self::Words(pattern) => encode_part(out, 1, pattern),
+            Self::Glob(pattern) => encode_part(out, 2, pattern),
         }
     }
 
-    pub(crate) fn read(bytes: &mut Cursor) -> Option<Self> {
-        match bytes.take()? {
+    pub(crate) fn decode(bytes: &mut PartReader) -> Option<Self> {
+        match bytes.next_part()? {
             (0, topic) => Some(Self::Topic(topic)),
             (1, pattern) => Some(Self::Words(pattern)),
             (2, pattern) => Some(Self::Glob(pattern)),
@@ -67,11 +67,11 @@ impl Interest {
 }
 
 /// Whether a pattern may match a topic: for an internal topic it must have the same prefix.
-fn is_meant(pattern: &[u8], topic: &[u8]) -> bool {
-    OWN.iter().all(|own| !topic.starts_with(own) || pattern.starts_with(own))
+fn is_visible_to_pattern(pattern: &[u8], topic: &[u8]) -> bool {
+    INTERNAL_PREFIXES.iter().all(|own| !topic.starts_with(own) || pattern.starts_with(own))
 }
 
-fn is_like(pattern: &[u8], topic: &[u8]) -> bool {
+fn matches_words(pattern: &[u8], topic: &[u8]) -> bool {
     let (mut pattern, mut topic) = (pattern.split(|byte| *byte == b'.'), topic.split(|byte| *byte == b'.'));
     loop {
         match (pattern.next(), topic.next()) {
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_told_apart() {
+    fn word_patterns_match_by_word() {
         for (pattern, yes, no) in [
             ("a.b", "a.b", "a.bc"),
             ("a.*.c", "a.b.c", "a.c"),
@@ -97,8 +97,8 @@ mod tests {
             ("a.>", "a.b.c", "a"),
             (">", "a", "\n"),
         ] {
-            assert!(is_like(pattern.as_bytes(), yes.as_bytes()), "{pattern} {yes}");
-            assert!(pattern == ">" || !is_like(pattern.as_bytes(), no.as_bytes()), "{pattern} {no}");
+            assert!(matches_words(pattern.as_bytes(), yes.as_bytes()), "{pattern} {yes}");
+            assert!(pattern == ">" || !matches_words(pattern.as_bytes(), no.as_bytes()), "{pattern} {no}");
         }
     }
 
@@ -106,15 +106,20 @@ mod tests {
     #[test]
     fn patterns_pass_over_services_own_topics() {
         for topic in ["_chat.person.0a", "_inbox.0a", "\0sharded\0a"] {
-            let wants = |interest: fn(Bytes) -> Interest, pattern: &'static str| {
+            let wants = |interest: fn(Bytes) -> TopicFilter, pattern: &'static str| {
                 interest(Bytes::from_static(pattern.as_bytes())).wants(topic.as_bytes())
             };
-            assert!(!wants(Interest::Glob, "*") && !wants(Interest::Glob, "?[a-z]*"), "{topic}");
-            assert!(!wants(Interest::Words, ">") && !wants(Interest::Words, "*.*"), "{topic}");
-            assert!(Interest::Topic(topic.into()).wants(topic.as_bytes()) && is_own(topic.as_bytes()));
+            assert!(!wants(TopicFilter::Glob, "*") && !wants(TopicFilter::Glob, "?[a-z]*"), "{topic}");
+            assert!(!wants(TopicFilter::Words, ">") && !wants(TopicFilter::Words, "*.*"), "{topic}");
+            assert!(
+                TopicFilter::Topic(topic.into()).wants(topic.as_bytes())
+                    && is_internal_topic(topic.as_bytes())
+            );
         }
-        assert!(Interest::Words("_inbox.>".into()).wants(b"_inbox.me.7"));
-        assert!(Interest::Glob("*".into()).wants(b"_mine") && !is_own(b"_mine"));
-        assert!(is_closed(b"_chat.>") && !is_closed(b"_inbox.>") && !is_closed(b"_chatter"));
+        assert!(TopicFilter::Words("_inbox.>".into()).wants(b"_inbox.me.7"));
+        assert!(TopicFilter::Glob("*".into()).wants(b"_mine") && !is_internal_topic(b"_mine"));
+        assert!(
+            is_private_topic(b"_chat.>") && !is_private_topic(b"_inbox.>") && !is_private_topic(b"_chatter")
+        );
     }
 }

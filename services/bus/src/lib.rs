@@ -22,26 +22,34 @@ mod queue;
 mod routes;
 
 pub use bus::Bus;
-pub use ear::Ear;
+pub use ear::Subscriber;
 pub use escape::escape_controls;
-pub use interest::{Interest, is_closed, is_own};
+pub use interest::{TopicFilter, is_internal_topic, is_private_topic};
 pub use message::Message;
-pub use parting::{close_for_shutdown, part};
+pub use parting::{close_for_shutdown, close_websocket};
 pub use pattern::matches;
-pub use queue::{Bounds, ByteBudget, Heard, Policy};
+pub use queue::{ByteBudget, OverflowPolicy, QueueLimits, SubscriberEvent};
 
 use service_host::{Host, Parts, Service, Task};
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    BusService as Messages, OverflowPolicy as Policy, QueueLimits as Bounds, Subscriber as Ear,
+    SubscriberEvent as Heard, TopicFilter as Interest, close_websocket as part, is_internal_topic as is_own,
+    is_private_topic as is_closed,
+};
+
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
-    Messages
+    BusService
 }
 
 /// The message bus service.
 #[derive(Clone, Copy, Debug)]
-pub struct Messages;
+pub struct BusService;
 
-impl Service for Messages {
+impl Service for BusService {
     fn name(&self) -> &'static str {
         "bus"
     }
@@ -54,6 +62,6 @@ impl Service for Messages {
         // The links decide nothing, and a restart would drop the messages that wait in them.
         Parts::new()
             .routes(routes::routes())
-            .task(Task::on_every_node("links", link::keep).surviving_pauses())
+            .task(Task::on_every_node("links", link::maintain_links).surviving_pauses())
     }
 }

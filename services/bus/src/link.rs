@@ -2,7 +2,7 @@
 
 use crate::bus::Bus;
 use crate::feed::HEARTBEAT;
-use crate::message::{Cursor, PART_BYTES_MAX, Sent};
+use crate::message::{ForwardedMessage, PART_BYTES_MAX, PartReader};
 use bytes::{Bytes, BytesMut};
 use client::{Node, NodeId, Request, Transport};
 use futures_util::StreamExt;
@@ -14,17 +14,17 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 /// How often the cluster's membership is polled.
-const ROLL_CALL: Duration = Duration::from_secs(2);
+const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The delay before reconnecting to a node.
-const PAUSE: Duration = Duration::from_millis(300);
+const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 
 /// A node whose feed is quiet for this long counts as silent. The link stays for [`LINK_TIMEOUT`], so that a short pause loses nothing.
 const SILENCE_TIMEOUT: Duration = HEARTBEAT.saturating_mul(2);
 const LINK_TIMEOUT: Duration = HEARTBEAT.saturating_mul(4);
 
 /// Maintains a link to every other node.
-pub(crate) async fn keep(host: Host) -> Result<(), Failure> {
+pub(crate) async fn maintain_links(host: Host) -> Result<(), Failure> {
     let (bus, mut links) = (Bus::of(&host), HashMap::<NodeId, (String, AbortHandle)>::new());
     let mut tasks = JoinSet::new();
     loop {
@@ -34,31 +34,31 @@ pub(crate) async fn keep(host: Host) -> Result<(), Failure> {
             let stays = others.iter().any(|node| node.id == *id && node.http == *address);
             if !stays && !nodes.is_empty() {
                 task.abort();
-                bus.link(*id, None);
+                bus.set_acked_version(*id, None);
             }
             stays || nodes.is_empty()
         });
         for node in others {
             links.entry(node.id).or_insert_with(|| {
-                let listening = listen_to(host.transport(), bus.clone(), host.node(), node.clone());
+                let listening = run_link(host.transport(), bus.clone(), host.node(), node.clone());
                 (node.http.clone(), tasks.spawn(listening))
             });
         }
-        sleep(ROLL_CALL).await;
+        sleep(MEMBERSHIP_POLL_INTERVAL).await;
     }
 }
 
-async fn listen_to(transport: Arc<dyn Transport>, bus: Arc<Bus>, own: NodeId, node: Node) {
+async fn run_link(transport: Arc<dyn Transport>, bus: Arc<Bus>, own: NodeId, node: Node) {
     loop {
-        if let Err(error) = listen_once(&*transport, &bus, own, &node).await {
+        if let Err(error) = stream_feed(&*transport, &bus, own, &node).await {
             tracing::debug!(node = %node.id, %error, "the bus link to another node failed; reconnecting");
         }
-        bus.link(node.id, None);
-        sleep(PAUSE).await;
+        bus.set_acked_version(node.id, None);
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
-async fn listen_once(
+async fn stream_feed(
     transport: &dyn Transport,
     bus: &Arc<Bus>,
     own: NodeId,
@@ -68,10 +68,10 @@ async fn listen_once(
     let (status, mut pieces) = transport.listen(&node.http, &format!("{path}?node={}", own.0)).await?;
     check_status(status)?;
     let tell = async {
-        let mut wishes = bus.wishes.subscribe();
+        let mut wishes = bus.subscription_version.subscribe();
         loop {
             wishes.borrow_and_update();
-            let (number, wanted) = bus.wanted();
+            let (number, wanted) = bus.encode_subscriptions();
             let request = Request {
                 address: &node.http,
                 path: &path,
@@ -81,7 +81,7 @@ async fn listen_once(
             };
             let response = timeout(request.timeout, transport.send(request)).await;
             check_status(response.inspect_err(|_| bus.set_silent(node.id, true))??.status)?;
-            bus.link(node.id, Some(number));
+            bus.set_acked_version(node.id, Some(number));
             wishes.changed().await?;
         }
     };
@@ -97,13 +97,13 @@ async fn listen_once(
             };
             bus.set_silent(node.id, false);
             arrived.extend_from_slice(&piece.ok_or("the other node has ended it")??);
-            while let Some(frame) = frame(&mut arrived)? {
+            while let Some(frame) = decode_frame(&mut arrived)? {
                 match frame {
-                    (b'm', message) => bus.arrived(Sent::read(message)),
+                    (b'm', message) => bus.deliver_remote_message(ForwardedMessage::decode(message)),
                     (b'l', lost) => match lost.first_chunk::<8>().map_or(0, |lost| u64::from_be_bytes(*lost))
                     {
                         0 => {}
-                        lost => bus.lost(lost),
+                        lost => bus.report_lost_messages(lost),
                     },
                     _ => {}
                 }
@@ -124,7 +124,7 @@ fn check_status(status: u16) -> Result<(), Failure> {
 }
 
 /// Splits the next complete frame off the receive buffer.
-fn frame(arrived: &mut BytesMut) -> Result<Option<(u8, Bytes)>, Failure> {
+fn decode_frame(arrived: &mut BytesMut) -> Result<Option<(u8, Bytes)>, Failure> {
     let Some(length) = arrived.get(1..5).and_then(<[u8]>::first_chunk::<4>) else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
     if length > 2 * PART_BYTES_MAX {
@@ -133,5 +133,5 @@ fn frame(arrived: &mut BytesMut) -> Result<Option<(u8, Bytes)>, Failure> {
     if arrived.len() < 5 + length {
         return Ok(None);
     }
-    Ok(Cursor(arrived.split_to(5 + length).freeze()).take())
+    Ok(PartReader(arrived.split_to(5 + length).freeze()).next_part())
 }

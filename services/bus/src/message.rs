@@ -18,17 +18,17 @@ pub struct Message {
     pub number: u64,
 }
 
-pub(crate) fn put(out: &mut Vec<u8>, kind: u8, part: &[u8]) {
+pub(crate) fn encode_part(out: &mut Vec<u8>, kind: u8, part: &[u8]) {
     out.push(kind);
     out.extend_from_slice(&u32::try_from(part.len()).unwrap_or(u32::MAX).to_be_bytes());
     out.extend_from_slice(part);
 }
 
 /// Reads tagged parts in sequence.
-pub(crate) struct Cursor(pub(crate) Bytes);
+pub(crate) struct PartReader(pub(crate) Bytes);
 
-impl Cursor {
-    pub(crate) fn take(&mut self) -> Option<(u8, Bytes)> {
+impl PartReader {
+    pub(crate) fn next_part(&mut self) -> Option<(u8, Bytes)> {
         let length = u32::from_be_bytes(*self.0.get(1..5)?.first_chunk::<4>()?) as usize;
         if self.0.len() < 5 + length {
             return None;
@@ -41,32 +41,32 @@ impl Cursor {
 
 /// A message forwarded to another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sent {
+pub(crate) struct ForwardedMessage {
     pub(crate) message: Message,
     /// Whether subscribers outside consumer groups receive it, in addition to one member of each listed group.
     pub(crate) is_for_all: bool,
     pub(crate) groups: Vec<Bytes>,
 }
 
-impl Sent {
-    pub(crate) fn write(&self) -> Bytes {
+impl ForwardedMessage {
+    pub(crate) fn encode(&self) -> Bytes {
         let Self { message: Message { topic, payload, reply, number }, is_for_all, groups } = self;
         let mut parts = Vec::with_capacity(topic.len() + payload.len() + reply.len() + 30);
-        put(&mut parts, b't', topic);
-        put(&mut parts, b'p', payload);
-        put(&mut parts, b'r', reply);
-        put(&mut parts, b'n', &number.to_be_bytes());
-        put(&mut parts, b'a', &[u8::from(*is_for_all)]);
-        groups.iter().for_each(|group| put(&mut parts, b'g', group));
+        encode_part(&mut parts, b't', topic);
+        encode_part(&mut parts, b'p', payload);
+        encode_part(&mut parts, b'r', reply);
+        encode_part(&mut parts, b'n', &number.to_be_bytes());
+        encode_part(&mut parts, b'a', &[u8::from(*is_for_all)]);
+        groups.iter().for_each(|group| encode_part(&mut parts, b'g', group));
         let mut frame = Vec::with_capacity(parts.len() + 5);
-        put(&mut frame, b'm', &parts);
+        encode_part(&mut frame, b'm', &parts);
         frame.into()
     }
 
     /// Decodes a frame, skipping unknown parts.
-    pub(crate) fn read(frame: Bytes) -> Self {
-        let (mut parts, mut sent) = (Cursor(frame), Self::default());
-        while let Some((kind, part)) = parts.take() {
+    pub(crate) fn decode(frame: Bytes) -> Self {
+        let (mut parts, mut sent) = (PartReader(frame), Self::default());
+        while let Some((kind, part)) = parts.next_part() {
             match kind {
                 b't' => sent.message.topic = part,
                 b'p' => sent.message.payload = part,
@@ -91,17 +91,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_come_back(topic in ".{0,9}", payload in ".{0,99}", is_for_all: bool, groups in proptest::collection::vec(".{0,9}", 0..3)) {
+        fn messages_round_trip(topic in ".{0,9}", payload in ".{0,99}", is_for_all: bool, groups in proptest::collection::vec(".{0,9}", 0..3)) {
             let message = Message { topic: topic.into(), payload: payload.into(), reply: "r".into(), number: 7 };
-            let sent = Sent { message, is_for_all, groups: groups.into_iter().map(Bytes::from).collect() };
-            let mut frames = Cursor(sent.write());
-            let (kind, frame) = frames.take().unwrap();
-            prop_assert_eq!((kind, Sent::read(frame), frames.take()), (b'm', sent, None));
+            let sent = ForwardedMessage { message, is_for_all, groups: groups.into_iter().map(Bytes::from).collect() };
+            let mut frames = PartReader(sent.encode());
+            let (kind, frame) = frames.next_part().unwrap();
+            prop_assert_eq!((kind, ForwardedMessage::decode(frame), frames.next_part()), (b'm', sent, None));
         }
 
         #[test]
         fn any_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
-            Sent::read(bytes.into());
+            ForwardedMessage::decode(bytes.into());
         }
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long to wait for the peer's side of the handshake.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Replies to the peer's close frame, or sends a close code for the error in its last message.
-pub async fn part(mut socket: WebSocket, heard: Option<Result<Message, axum::Error>>) {
+pub async fn close_websocket(mut socket: WebSocket, heard: Option<Result<Message, axum::Error>>) {
     if let Some(Err(error)) = &heard {
         let text = error.to_string();
         let code = match () {
@@ -21,7 +21,7 @@ pub async fn part(mut socket: WebSocket, heard: Option<Result<Message, axum::Err
         }
     }
     // The next read flushes the reply to a close frame.
-    drop(timeout(PATIENCE, socket.recv()).await);
+    drop(timeout(CLOSE_TIMEOUT, socket.recv()).await);
 }
 
 /// Closes a connection with code 1001 because the node shuts down: the client may reconnect to another node at once.
@@ -33,7 +33,7 @@ pub async fn close_for_shutdown(mut socket: WebSocket) {
         while socket.recv().await.transpose()?.is_some() {}
         Ok::<(), axum::Error>(())
     };
-    if !matches!(timeout(PATIENCE, handshake).await, Ok(Ok(()))) {
+    if !matches!(timeout(CLOSE_TIMEOUT, handshake).await, Ok(Ok(()))) {
         tracing::debug!("a WebSocket client did not complete the closing handshake");
     }
 }

@@ -13,7 +13,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
         }
         let next = match (text.get(seen), pattern.get(at)) {
             (None, None) => return true,
-            (Some(byte), Some(_)) => one(&pattern[at..], *byte),
+            (Some(byte), Some(_)) => match_byte(&pattern[at..], *byte),
             _ => None,
         };
         match (next, star) {
@@ -28,7 +28,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// Returns the length of the pattern's first element if that matches the byte.
-fn one(pattern: &[u8], byte: u8) -> Option<usize> {
+fn match_byte(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),
         [b'\\', escaped, ..] => (*escaped == byte).then_some(2),

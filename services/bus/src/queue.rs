@@ -1,6 +1,6 @@
 //! A subscriber's bounded message queue and its overflow policy.
 
-use crate::interest::Interest;
+use crate::interest::TopicFilter;
 use crate::message::Message;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 /// What happens when a subscriber reads too slowly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Policy {
+pub enum OverflowPolicy {
     /// The oldest queued messages are dropped, and the subscriber receives their count.
     #[default]
     DropOldest,
@@ -20,22 +20,22 @@ pub enum Policy {
 
 /// The limits of a subscriber's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bounds {
+pub struct QueueLimits {
     /// The maximum number of messages.
     pub messages: usize,
     /// The maximum total size, in bytes.
     pub bytes: usize,
     /// What happens when a limit is exceeded.
-    pub policy: Policy,
+    pub policy: OverflowPolicy,
 }
 
-impl Default for Bounds {
+impl Default for QueueLimits {
     fn default() -> Self {
-        Self { messages: 65_536, bytes: 32 << 20, policy: Policy::DropOldest }
+        Self { messages: 65_536, bytes: 32 << 20, policy: OverflowPolicy::DropOldest }
     }
 }
 
-/// A bound on the bytes in several queues together. A queue that would exceed it applies its [`Policy`].
+/// A bound on the bytes in several queues together. A queue that would exceed it applies its [`OverflowPolicy`].
 #[derive(Debug)]
 pub struct ByteBudget {
     bytes_max: usize,
@@ -51,50 +51,50 @@ impl ByteBudget {
 
 /// What a subscriber receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum SubscriberEvent {
     /// A message and the filter that it matched.
-    Message(Interest, Arc<Message>),
+    Message(TopicFilter, Arc<Message>),
     /// This many messages were lost, because the subscriber or the link from another node was too slow.
     Lost(u64),
 }
 
 #[derive(Debug)]
-pub(crate) struct Queue {
-    bounds: Bounds,
+pub(crate) struct SubscriberQueue {
+    bounds: QueueLimits,
     budget: Arc<ByteBudget>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueuedMessages>,
     pub(crate) ready: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
-    messages: VecDeque<(Interest, Arc<Message>)>,
+struct QueuedMessages {
+    messages: VecDeque<(TopicFilter, Arc<Message>)>,
     bytes: usize,
     lost: u64,
-    is_over: bool,
+    is_closed: bool,
 }
 
-fn weight(message: &Message) -> usize {
+fn message_size(message: &Message) -> usize {
     message.topic.len() + message.payload.len() + 100
 }
 
-impl Queue {
-    pub(crate) fn new(bounds: Bounds, budget: Arc<ByteBudget>) -> Self {
+impl SubscriberQueue {
+    pub(crate) fn new(bounds: QueueLimits, budget: Arc<ByteBudget>) -> Self {
         Self { bounds, budget, waiting: Mutex::default(), ready: Notify::new() }
     }
 
-    pub(crate) fn push(&self, interest: &Interest, message: &Arc<Message>) {
+    pub(crate) fn push(&self, interest: &TopicFilter, message: &Arc<Message>) {
         let mut waiting = self.waiting.lock();
-        if waiting.is_over {
+        if waiting.is_closed {
             return;
         }
-        waiting.bytes += weight(message);
-        self.budget.bytes.fetch_add(weight(message), Relaxed);
+        waiting.bytes += message_size(message);
+        self.budget.bytes.fetch_add(message_size(message), Relaxed);
         waiting.messages.push_back((interest.clone(), message.clone()));
         while self.is_overfull(&waiting) {
-            if self.bounds.policy == Policy::Disconnect {
+            if self.bounds.policy == OverflowPolicy::Disconnect {
                 self.budget.bytes.fetch_sub(waiting.bytes, Relaxed);
-                *waiting = Waiting { is_over: true, ..Waiting::default() };
+                *waiting = QueuedMessages { is_closed: true, ..QueuedMessages::default() };
                 break;
             }
             self.take_oldest(&mut waiting);
@@ -104,45 +104,47 @@ impl Queue {
         self.ready.notify_one();
     }
 
-    pub(crate) fn lose(&self, count: u64) {
+    pub(crate) fn record_lost(&self, count: u64) {
         self.waiting.lock().lost += count;
         self.ready.notify_one();
     }
 
     /// Takes the next delivery; `None` if the queue is empty, an error if it is closed.
-    pub(crate) fn pop(&self) -> Result<Option<Heard>, ()> {
+    pub(crate) fn pop(&self) -> Result<Option<SubscriberEvent>, ()> {
         let mut waiting = self.waiting.lock();
-        if waiting.is_over {
+        if waiting.is_closed {
             return Err(());
         }
         if waiting.lost > 0 {
-            return Ok(Some(Heard::Lost(std::mem::take(&mut waiting.lost))));
+            return Ok(Some(SubscriberEvent::Lost(std::mem::take(&mut waiting.lost))));
         }
-        Ok(self.take_oldest(&mut waiting).map(|(interest, message)| Heard::Message(interest, message)))
+        Ok(self
+            .take_oldest(&mut waiting)
+            .map(|(interest, message)| SubscriberEvent::Message(interest, message)))
     }
 
     /// Whether [`pop`](Self::pop) would return `Ok(None)`.
     pub(crate) fn is_idle(&self) -> bool {
         let waiting = self.waiting.lock();
-        waiting.messages.is_empty() && waiting.lost == 0 && !waiting.is_over
+        waiting.messages.is_empty() && waiting.lost == 0 && !waiting.is_closed
     }
 
-    fn is_overfull(&self, waiting: &Waiting) -> bool {
+    fn is_overfull(&self, waiting: &QueuedMessages) -> bool {
         let count = waiting.messages.len();
         count > self.bounds.messages
             || (waiting.bytes > self.bounds.bytes && count > 1)
             || (self.budget.bytes.load(Relaxed) > self.budget.bytes_max && count > 0)
     }
 
-    fn take_oldest(&self, waiting: &mut Waiting) -> Option<(Interest, Arc<Message>)> {
+    fn take_oldest(&self, waiting: &mut QueuedMessages) -> Option<(TopicFilter, Arc<Message>)> {
         let (interest, message) = waiting.messages.pop_front()?;
-        waiting.bytes -= weight(&message);
-        self.budget.bytes.fetch_sub(weight(&message), Relaxed);
+        waiting.bytes -= message_size(&message);
+        self.budget.bytes.fetch_sub(message_size(&message), Relaxed);
         Some((interest, message))
     }
 }
 
-impl Drop for Queue {
+impl Drop for SubscriberQueue {
     fn drop(&mut self) {
         self.budget.bytes.fetch_sub(self.waiting.lock().bytes, Relaxed);
     }
@@ -160,14 +162,14 @@ mod tests {
     /// A full queue drops its oldest messages and reports that, or closes.
     #[test]
     fn queues_are_bounded() {
-        let interest = Interest::Topic(Bytes::new());
-        let bounds = Bounds { messages: 2, ..Bounds::default() };
-        let queue = Queue::new(bounds, Arc::new(ByteBudget::new(usize::MAX)));
+        let interest = TopicFilter::Topic(Bytes::new());
+        let bounds = QueueLimits { messages: 2, ..QueueLimits::default() };
+        let queue = SubscriberQueue::new(bounds, Arc::new(ByteBudget::new(usize::MAX)));
         ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload)));
-        assert_eq!(queue.pop(), Ok(Some(Heard::Lost(1))));
-        assert_eq!(queue.pop(), Ok(Some(Heard::Message(interest.clone(), message("b")))));
-        let queue = Queue::new(
-            Bounds { policy: Policy::Disconnect, ..bounds },
+        assert_eq!(queue.pop(), Ok(Some(SubscriberEvent::Lost(1))));
+        assert_eq!(queue.pop(), Ok(Some(SubscriberEvent::Message(interest.clone(), message("b")))));
+        let queue = SubscriberQueue::new(
+            QueueLimits { policy: OverflowPolicy::Disconnect, ..bounds },
             Arc::new(ByteBudget::new(usize::MAX)),
         );
         ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload)));
@@ -177,14 +179,15 @@ mod tests {
     /// Queues that share a budget hold no more than it together, and return their bytes when they are read or dropped.
     #[test]
     fn a_budget_bounds_queues_together() {
-        let (interest, message) = (Interest::Topic(Bytes::new()), message("a"));
-        let budget = Arc::new(ByteBudget::new(2 * weight(&message)));
-        let queues: Vec<Queue> = (0..3).map(|_| Queue::new(Bounds::default(), budget.clone())).collect();
+        let (interest, message) = (TopicFilter::Topic(Bytes::new()), message("a"));
+        let budget = Arc::new(ByteBudget::new(2 * message_size(&message)));
+        let queues: Vec<SubscriberQueue> =
+            (0..3).map(|_| SubscriberQueue::new(QueueLimits::default(), budget.clone())).collect();
         queues.iter().for_each(|queue| queue.push(&interest, &message));
-        assert_eq!((queues[2].pop(), queues[2].pop()), (Ok(Some(Heard::Lost(1))), Ok(None)));
-        assert!(matches!(queues[0].pop(), Ok(Some(Heard::Message(..)))));
+        assert_eq!((queues[2].pop(), queues[2].pop()), (Ok(Some(SubscriberEvent::Lost(1))), Ok(None)));
+        assert!(matches!(queues[0].pop(), Ok(Some(SubscriberEvent::Message(..)))));
         queues[2].push(&interest, &message);
-        assert!(matches!(queues[2].pop(), Ok(Some(Heard::Message(..)))));
+        assert!(matches!(queues[2].pop(), Ok(Some(SubscriberEvent::Message(..)))));
         drop(queues);
         assert_eq!(budget.bytes.load(Relaxed), 0);
     }

@@ -1,9 +1,9 @@
 //! `/v1/bus/feeds`: the routes by which other nodes subscribe to this node's messages.
 
 use crate::bus::Bus;
-use crate::feed::{Feed, Wanted};
-use crate::interest::Interest;
-use crate::message::Cursor;
+use crate::feed::{OutboundFeed, RemoteSubscription};
+use crate::interest::TopicFilter;
+use crate::message::PartReader;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
@@ -23,8 +23,20 @@ const INTEREST_BYTES_MAX: usize = 16 << 20;
 /// Only nodes call these. A feed can join consumer groups, so a token that only reads may not open one.
 pub(crate) fn routes() -> Routes {
     Routes::new()
-        .route("GET /feeds/{feed}", Write, listen, "openFeed", "Between nodes: stream this node's messages")
-        .route("POST /feeds/{feed}", Write, want, "setInterests", "Between nodes: replace a feed's interests")
+        .route(
+            "GET /feeds/{feed}",
+            Write,
+            stream_messages,
+            "openFeed",
+            "Between nodes: stream this node's messages",
+        )
+        .route(
+            "POST /feeds/{feed}",
+            Write,
+            replace_subscriptions,
+            "setInterests",
+            "Between nodes: replace a feed's interests",
+        )
         .body_bytes_max(INTEREST_BYTES_MAX)
 }
 
@@ -36,37 +48,47 @@ struct FeedQuery {
 }
 
 /// Removes a feed when its response stream is dropped.
-struct Open(Arc<Bus>, u64);
+struct FeedGuard(Arc<Bus>, u64);
 
-impl Drop for Open {
+impl Drop for FeedGuard {
     fn drop(&mut self) {
         self.0.close_feed(self.1);
     }
 }
 
-async fn listen(
+async fn stream_messages(
     State(host): State<Host>,
     Path(id): Path<u64>,
     Query(FeedQuery { node }): Query<FeedQuery>,
 ) -> Result<Response, Problem> {
-    let (bus, feed) = (Bus::of(&host), Arc::new(Feed::new(node.map(NodeId))));
+    let (bus, feed) = (Bus::of(&host), Arc::new(OutboundFeed::new(node.map(NodeId))));
     bus.open_feed(id, feed.clone());
-    let frames = stream::unfold((feed, Open(bus, id)), async |(feed, open)| {
-        Some((Ok::<_, io::Error>(feed.next().await), (feed, open)))
+    let frames = stream::unfold((feed, FeedGuard(bus, id)), async |(feed, open)| {
+        Some((Ok::<_, io::Error>(feed.next_chunk().await), (feed, open)))
     });
     // The stream also ends when this node shuts down.
     let frames = futures_util::StreamExt::take_until(frames, host.stopping());
     Ok(Response::new(Body::from_stream(frames)))
 }
 
-async fn want(State(host): State<Host>, Path(id): Path<u64>, body: Bytes) -> Result<(), Problem> {
-    let feed = Bus::of(&host).feed(id).ok_or_else(Problem::unknown_path)?;
-    let (mut bytes, mut all) = (Cursor(body), Vec::new());
-    while let Some(interest) = Interest::read(&mut bytes) {
-        let (Some((has_group, group)), Some((_, ears))) = (bytes.take(), bytes.take()) else { break };
+async fn replace_subscriptions(
+    State(host): State<Host>,
+    Path(id): Path<u64>,
+    body: Bytes,
+) -> Result<(), Problem> {
+    let feed = Bus::of(&host).find_feed(id).ok_or_else(Problem::unknown_path)?;
+    let (mut bytes, mut all) = (PartReader(body), Vec::new());
+    while let Some(interest) = TopicFilter::decode(&mut bytes) {
+        let (Some((has_group, group)), Some((_, ears))) = (bytes.next_part(), bytes.next_part()) else {
+            break;
+        };
         let ears = ears.first_chunk::<4>().map_or(1, |ears| u32::from_be_bytes(*ears));
-        all.push(Wanted { interest, group: (has_group == 1).then_some(group), ears });
+        all.push(RemoteSubscription {
+            interest,
+            group: (has_group == 1).then_some(group),
+            subscribers: ears,
+        });
     }
-    Bus::of(&host).report(id, &feed, all);
+    Bus::of(&host).set_feed_subscriptions(id, &feed, all);
     Ok(())
 }

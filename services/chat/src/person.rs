@@ -6,7 +6,7 @@ use crate::feed::Feed;
 use crate::names::{Speaker, check, identity};
 use crate::rooms::{Rooms, Said};
 use bytes::Bytes;
-use service_bus::{Bounds, Ear, Heard, Interest, Message};
+use service_bus::{Message, QueueLimits, Subscriber, SubscriberEvent, TopicFilter};
 use service_host::Problem;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(crate) struct Person {
     /// The joined rooms, each with the task that forwards its events.
     joined: BTreeMap<String, AbortHandle>,
     /// Receives private notifications and typing indicators.
-    ear: Ear,
+    ear: Subscriber,
     tell: mpsc::Sender<Told>,
     told: mpsc::Receiver<Told>,
     /// The rate limiter's tokens, and when they were counted.
@@ -75,7 +75,7 @@ impl Person {
         check("person", nick)?;
         let speaker = Speaker { nick: nick.to_owned(), identity: identity(secret) };
         let attendance = rooms.presence.register(speaker.clone());
-        let ear = rooms.bus.listen(Bounds { messages: 1_000, ..Bounds::default() });
+        let ear = rooms.bus.listen(QueueLimits { messages: 1_000, ..QueueLimits::default() });
         let (tell, told) = mpsc::channel(UNDER_WAY);
         let allowance = (BURST, Instant::now());
         let person = Self { rooms, speaker, attendance, joined: BTreeMap::new(), ear, tell, told, allowance };
@@ -84,8 +84,8 @@ impl Person {
         Ok(person)
     }
 
-    fn own_topic(&self) -> Interest {
-        Interest::Topic(format!("_chat.person.{}", self.speaker.identity).into())
+    fn own_topic(&self) -> TopicFilter {
+        TopicFilter::Topic(format!("_chat.person.{}", self.speaker.identity).into())
     }
 
     fn typing_topic(room: &str) -> Bytes {
@@ -103,7 +103,7 @@ impl Person {
             follow(self.rooms.clone(), room.to_owned(), after, self.speaker.clone(), self.tell.clone());
         self.joined.insert(room.to_owned(), tokio::spawn(following).abort_handle());
         self.attendance.enter(room);
-        self.ear.want(Interest::Topic(Self::typing_topic(room))).await;
+        self.ear.want(TopicFilter::Topic(Self::typing_topic(room))).await;
         Ok(())
     }
 
@@ -111,7 +111,7 @@ impl Person {
         let Some(following) = self.joined.remove(room) else { return false };
         following.abort();
         self.attendance.leave(room);
-        self.ear.leave(&Interest::Topic(Self::typing_topic(room)));
+        self.ear.leave(&TopicFilter::Topic(Self::typing_topic(room)));
         true
     }
 
@@ -190,7 +190,7 @@ impl Person {
                     None => std::future::pending().await,
                 },
                 heard = self.ear.next() => {
-                    if let Some(Heard::Message(interest, message)) = heard {
+                    if let Some(SubscriberEvent::Message(interest, message)) = heard {
                         let text = String::from_utf8_lossy(&message.payload).into_owned();
                         if interest == self.own_topic() {
                             let Some((room, nick)) = text.split_once(' ') else { continue };

@@ -8,7 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_bus::{close_for_shutdown, part};
+use service_bus::{close_for_shutdown, close_websocket};
 use service_host::{Host, Problem};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub(crate) async fn open(
 
 async fn talk(rooms: Arc<Rooms>, host: Host, mut socket: WebSocket) {
     tokio::select! {
-        last = serve(&rooms, &mut socket) => part(socket, last).await,
+        last = serve(&rooms, &mut socket) => close_websocket(socket, last).await,
         () = host.stopping() => close_for_shutdown(socket).await,
     }
 }

@@ -3,7 +3,7 @@
 use crate::setting::{check, is_pattern};
 use crate::window::PREFETCH_MAX;
 use bytes::Bytes;
-use service_bus::Interest;
+use service_bus::TopicFilter;
 use service_host::Problem;
 
 /// The longest name of a group or a subscriber, in bytes: what a stream can store.
@@ -43,8 +43,8 @@ impl Wanted {
         }
     }
 
-    pub(crate) fn interest(&self) -> Interest {
+    pub(crate) fn interest(&self) -> TopicFilter {
         let name = Bytes::copy_from_slice(self.name.as_bytes());
-        if is_pattern(&self.name) { Interest::Words(name) } else { Interest::Topic(name) }
+        if is_pattern(&self.name) { TopicFilter::Words(name) } else { TopicFilter::Topic(name) }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_bus::{Interest, is_closed};
+use service_bus::{TopicFilter, is_private_topic};
 use service_host::Problem;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -54,7 +54,7 @@ pub(crate) fn applicable<'a>(
     settings: &'a BTreeMap<String, Setting>,
     topic: &str,
 ) -> Option<(&'a String, &'a Setting)> {
-    let matches = |pattern: &str| Interest::Words(Bytes::from(pattern.to_owned())).wants(topic.as_bytes());
+    let matches = |pattern: &str| TopicFilter::Words(Bytes::from(pattern.to_owned())).wants(topic.as_bytes());
     let patterns = settings.iter().rev().filter(|(pattern, _)| matches(pattern));
     settings.get_key_value(topic).or_else(|| patterns.max_by_key(|(pattern, _)| pattern.len()))
 }
@@ -71,7 +71,7 @@ pub(crate) fn check(name: &str, may_be_pattern: bool) -> Result<(), Problem> {
             "a topic is dot-separated words, at most {NAME_BYTES_MAX} bytes, as orders.eu, not {name:?}"
         )));
     }
-    if is_closed(name.as_bytes()) {
+    if is_private_topic(name.as_bytes()) {
         return Err(Problem::bad_request(format!("this topic is reserved for the chat: {name}")));
     }
     match is_pattern(name) && !may_be_pattern {

@@ -6,7 +6,7 @@
 use crate::setting::Setting;
 use bytes::Bytes;
 use client::{Client, Error, Range, Record};
-use service_bus::Interest;
+use service_bus::TopicFilter;
 use service_host::{Host, Problem};
 use service_recipes::Mirror;
 use std::collections::BTreeMap;
@@ -148,7 +148,7 @@ fn prefer_longer(best: &mut Option<(String, Setting)>, topic: &str, key: &[u8], 
     let pattern = &key[SETTINGS.len()..];
     let is_longer = best.as_ref().is_none_or(|(other, _)| other.len() < pattern.len());
     let is_longer = is_longer && !pattern.ends_with(ACK_SUFFIX.as_bytes());
-    if is_longer && Interest::Words(Bytes::copy_from_slice(pattern)).wants(topic.as_bytes()) {
+    if is_longer && TopicFilter::Words(Bytes::copy_from_slice(pattern)).wants(topic.as_bytes()) {
         *best = Some((String::from_utf8_lossy(pattern).into_owned(), setting.clone()));
     }
 }

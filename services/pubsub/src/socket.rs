@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_bus::{close_for_shutdown, part};
+use service_bus::{close_for_shutdown, close_websocket};
 use service_host::{Host, Problem};
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub(crate) async fn open(
 
 async fn talk(topics: Arc<Topics>, host: Host, mut socket: WebSocket) {
     tokio::select! {
-        last = serve(Talk::new(topics), &mut socket) => part(socket, last).await,
+        last = serve(Talk::new(topics), &mut socket) => close_websocket(socket, last).await,
         () = host.stopping() => close_for_shutdown(socket).await,
     }
 }

@@ -9,7 +9,7 @@ use crate::request::Wanted;
 use crate::setting::is_pattern;
 use crate::topics::Topics;
 use bytes::Bytes;
-use service_bus::{Bounds, Heard, Policy};
+use service_bus::{OverflowPolicy, QueueLimits, SubscriberEvent};
 use service_host::Problem;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -83,8 +83,10 @@ async fn live(
     ready: &mut Ready,
     heard_before: &mut Since,
 ) -> Result<bool, Problem> {
-    let policy = if wanted.ends_when_slow { Policy::Disconnect } else { Policy::DropOldest };
-    let ear = topics.bus.listen_within(Bounds { policy, ..Bounds::default() }, outbox.live_budget.clone());
+    let policy = if wanted.ends_when_slow { OverflowPolicy::Disconnect } else { OverflowPolicy::DropOldest };
+    let ear = topics
+        .bus
+        .listen_within(QueueLimits { policy, ..QueueLimits::default() }, outbox.live_budget.clone());
     match &wanted.group {
         Some(group) => ear.want_with(wanted.interest(), group.clone().into()).await,
         None => ear.want(wanted.interest()).await,
@@ -129,19 +131,19 @@ async fn live(
         };
         let Ok(slot) = slot else { return Ok(false) };
         let heard = ear.next().await;
-        if let (Some((_, numbers)), Some(Heard::Message(_, message))) = (&mut known, &heard)
+        if let (Some((_, numbers)), Some(SubscriberEvent::Message(_, message))) = (&mut known, &heard)
             && message.number != 0
         {
             numbers.insert(message.number);
         }
         let told = match heard {
-            Some(Heard::Message(_, message)) => Told::Message {
+            Some(SubscriberEvent::Message(_, message)) => Told::Message {
                 topic: message.topic.clone(),
                 payload: message.payload.clone(),
                 reply: message.reply.clone(),
                 number: message.number,
             },
-            Some(Heard::Lost(count)) => Told::Lost { name: wanted.name.clone(), count },
+            Some(SubscriberEvent::Lost(count)) => Told::Lost { name: wanted.name.clone(), count },
             None => Told::Ended { name: wanted.name.clone(), why: "it reads too slowly".to_owned() },
         };
         let is_over = matches!(told, Told::Ended { .. });

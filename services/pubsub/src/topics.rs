@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::Serialize;
-use service_bus::{Bounds, Bus, Heard, Interest, Message};
+use service_bus::{Bus, Message, QueueLimits, SubscriberEvent, TopicFilter};
 use service_host::{Host, Problem};
 use service_redis::{Collections, Reply, refusal, words};
 use std::sync::Arc;
@@ -195,8 +195,8 @@ impl Topics {
     ) -> Result<Bytes, Problem> {
         check(topic, false)?;
         let inbox = format!("_inbox.{:016x}", rand::random::<u64>());
-        let ear = self.bus.listen(Bounds::default());
-        ear.want(Interest::Topic(inbox.clone().into())).await;
+        let ear = self.bus.listen(QueueLimits::default());
+        ear.want(TopicFilter::Topic(inbox.clone().into())).await;
         let said = Said { topic: topic.to_owned(), payload, reply: inbox, ..Said::default() };
         let published = self.publish(said).await?;
         if published.heard == 0 && published.number.is_none() {
@@ -205,8 +205,8 @@ impl Topics {
         let answer = async {
             loop {
                 match ear.next().await {
-                    Some(Heard::Message(_, message)) => return Some(message.payload.clone()),
-                    Some(Heard::Lost(_)) => {}
+                    Some(SubscriberEvent::Message(_, message)) => return Some(message.payload.clone()),
+                    Some(SubscriberEvent::Lost(_)) => {}
                     None => return None,
                 }
             }

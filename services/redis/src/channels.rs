@@ -4,7 +4,7 @@ use crate::reply::Reply;
 use crate::scan::check_pattern;
 use crate::stop::Stop;
 use bytes::Bytes;
-use service_bus::is_closed;
+use service_bus::is_private_topic;
 
 /// The longest channel name, in bytes: each is matched against all patterns.
 const CHANNEL_BYTES_MAX: usize = 4_096;
@@ -31,6 +31,6 @@ pub(crate) fn refusal(name: &str, channels: &[Bytes]) -> Option<Reply> {
         return Some(Reply::Error(why.into()));
     }
     let is_refused = matches!(name, "subscribe" | "psubscribe" | "publish")
-        && channels.iter().any(|channel| is_closed(channel));
+        && channels.iter().any(|channel| is_private_topic(channel));
     is_refused.then(|| Reply::Error(REFUSED.into()))
 }

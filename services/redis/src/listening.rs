@@ -8,7 +8,10 @@ use crate::scan::check_pattern;
 use crate::stop::{Done, invalid_subcommand, refused};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use service_bus::{Bounds, Bus, Ear, Heard, Interest, Message, Policy, is_own, matches};
+use service_bus::{
+    Bus, Message, OverflowPolicy, QueueLimits, Subscriber, SubscriberEvent, TopicFilter, is_internal_topic,
+    matches,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -22,7 +25,7 @@ const TOGETHER_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub(crate) struct Listening {
     bus: Arc<Bus>,
-    ear: Ear,
+    ear: Subscriber,
     /// Whether messages were lost, so that the connection must close.
     has_gap: bool,
     channels: BTreeSet<Bytes>,
@@ -41,7 +44,11 @@ pub(crate) fn is_subscription(command: &str) -> bool {
 
 impl Listening {
     pub(crate) fn new(bus: &Arc<Bus>) -> Self {
-        let bounds = Bounds { messages: usize::MAX, bytes: WAITING_BYTES_MAX, policy: Policy::Disconnect };
+        let bounds = QueueLimits {
+            messages: usize::MAX,
+            bytes: WAITING_BYTES_MAX,
+            policy: OverflowPolicy::Disconnect,
+        };
         Self {
             bus: bus.clone(),
             ear: bus.listen(bounds),
@@ -74,9 +81,9 @@ impl Listening {
         let (mut told, mut added) = (Vec::new(), Vec::new());
         for text in &names {
             let interest = match name.as_bytes()[0] {
-                b'p' => Interest::Glob(text.clone()),
-                b's' if name != "subscribe" => Interest::Topic(sharded(text)),
-                _ => Interest::Topic(text.clone()),
+                b'p' => TopicFilter::Glob(text.clone()),
+                b's' if name != "subscribe" => TopicFilter::Topic(sharded(text)),
+                _ => TopicFilter::Topic(text.clone()),
             };
             if begins {
                 self.names(name).insert(text.clone());
@@ -106,7 +113,7 @@ impl Listening {
         let mut messages = Vec::new();
         while let Some(heard) = self.ear.try_next() {
             match heard {
-                Heard::Message(interest, message) if !self.has_gap => {
+                SubscriberEvent::Message(interest, message) if !self.has_gap => {
                     messages.push(as_heard(&interest, &message))
                 }
                 _ => self.has_gap = true,
@@ -130,7 +137,7 @@ impl Listening {
             return false;
         }
         let mut heard = self.ear.next().await;
-        while let Some(Heard::Message(interest, message)) = heard {
+        while let Some(SubscriberEvent::Message(interest, message)) = heard {
             as_heard(&interest, &message).write(is_modern, out);
             if out.len() >= TOGETHER_BYTES {
                 return true;
@@ -144,14 +151,14 @@ impl Listening {
     }
 }
 
-fn as_heard(interest: &Interest, Message { topic, payload, .. }: &Message) -> Reply {
+fn as_heard(interest: &TopicFilter, Message { topic, payload, .. }: &Message) -> Reply {
     let payload = Reply::Bulk(payload.clone());
     if let Some(channel) = topic.strip_prefix(SHARDED) {
         return Reply::Push(vec![Reply::text("smessage"), Reply::text(channel), payload]);
     }
     let topic = Reply::Bulk(topic.clone());
     Reply::Push(match interest {
-        Interest::Topic(_) => vec![Reply::text("message"), topic, payload],
+        TopicFilter::Topic(_) => vec![Reply::text("message"), topic, payload],
         other => vec![Reply::text("pmessage"), Reply::Bulk(other.text().clone()), topic, payload],
     })
 }
@@ -169,8 +176,8 @@ pub(crate) fn about(bus: &Bus, arguments: &[Bytes]) -> Done {
     let is_about = |what: &[u8], word: &str| is(what, word) || is(what, &format!("SHARD{word}"));
     let is_sharded = arguments.first().is_some_and(|what| what.len() > 5 && is(&what[..5], "SHARD"));
     let channels = subscriptions.iter().filter_map(|(interest, count)| match interest {
-        Interest::Topic(topic) if is_sharded => Some((topic.strip_prefix(SHARDED)?, *count)),
-        Interest::Topic(topic) if !is_own(topic) => Some((&topic[..], *count)),
+        TopicFilter::Topic(topic) if is_sharded => Some((topic.strip_prefix(SHARDED)?, *count)),
+        TopicFilter::Topic(topic) if !is_internal_topic(topic) => Some((&topic[..], *count)),
         _ => None,
     });
     let channels: BTreeMap<&[u8], usize> = channels.collect();
@@ -185,7 +192,7 @@ pub(crate) fn about(bus: &Bus, arguments: &[Bytes]) -> Done {
             Ok(Reply::Array(names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect()))
         }
         [what] if is(what, "NUMPAT") => Ok(Reply::count(
-            subscriptions.keys().filter(|interest| matches!(interest, Interest::Glob(_))).count(),
+            subscriptions.keys().filter(|interest| matches!(interest, TopicFilter::Glob(_))).count(),
         )),
         [what, ..] => invalid_subcommand("PUBSUB", what),
         [] => refused("ERR wrong number of arguments for 'pubsub' command"),
