@@ -1,7 +1,7 @@
 //! One connection's claim on a name, and the rooms that it is in. The connection states them here; the node's presence task writes
 //! them to the cluster and reports back whether the name is held.
 
-use crate::names::Speaker;
+use crate::names::ChatUser;
 use client::{Error, WritePrecondition};
 use parking_lot::{Mutex, MutexGuard};
 use service_host::Problem;
@@ -27,7 +27,7 @@ pub(crate) enum NameStatus {
 /// The state that a connection shares with the presence task.
 #[derive(Debug)]
 pub(crate) struct PresenceState {
-    pub(crate) speaker: Speaker,
+    pub(crate) speaker: ChatUser,
     rooms: Mutex<BTreeSet<String>>,
     status: watch::Sender<NameStatus>,
     /// Wakes the presence task.
@@ -35,7 +35,7 @@ pub(crate) struct PresenceState {
 }
 
 impl PresenceState {
-    pub(crate) fn new(speaker: Speaker, changed: Arc<Notify>) -> Self {
+    pub(crate) fn new(speaker: ChatUser, changed: Arc<Notify>) -> Self {
         Self {
             speaker,
             rooms: Mutex::default(),
@@ -48,12 +48,12 @@ impl PresenceState {
         self.rooms.lock()
     }
 
-    pub(crate) fn enter(&self, room: &str) {
+    pub(crate) fn enter_room(&self, room: &str) {
         self.rooms().insert(room.to_owned());
         self.changed.notify_one();
     }
 
-    pub(crate) fn leave(&self, room: &str) {
+    pub(crate) fn leave_room(&self, room: &str) {
         self.rooms().remove(room);
         self.changed.notify_one();
     }
@@ -68,34 +68,34 @@ impl PresenceState {
     }
 
     /// The condition on the name's key under which this connection may write to a room.
-    pub(crate) async fn fence(&self) -> Result<WritePrecondition, Problem> {
+    pub(crate) async fn name_fence(&self) -> Result<WritePrecondition, Problem> {
         let mut status = self.status.subscribe();
         let confirmed =
             timeout(CONFIRM_TIMEOUT, status.wait_for(|status| *status != NameStatus::Unconfirmed)).await;
         match confirmed.map(|status| status.map(|status| *status)) {
             Ok(Ok(NameStatus::Held(fence))) => Ok(fence),
-            Ok(_) => Err(self.name_taken()),
-            Err(_) => Err(self.name_unconfirmed()),
+            Ok(_) => Err(self.name_taken_error()),
+            Err(_) => Err(self.name_unconfirmed_error()),
         }
     }
 
-    /// Makes the presence task read the name again, after a write has failed its [`fence`](Self::fence).
+    /// Makes the presence task read the name again, after a write has failed its [`name_fence`](Self::name_fence).
     pub(crate) fn reconfirm(&self) {
         self.set_status(NameStatus::Unconfirmed);
         self.changed.notify_one();
     }
 
     /// Returns once another person has the name.
-    pub(crate) async fn evicted(&self) {
+    pub(crate) async fn wait_for_eviction(&self) {
         let mut status = self.status.subscribe();
         status.wait_for(|status| *status == NameStatus::Taken).await.expect("the sender is a field of self");
     }
 
-    pub(crate) fn name_taken(&self) -> Problem {
+    pub(crate) fn name_taken_error(&self) -> Problem {
         Problem::bad_request(format!("the name {} is taken: choose another", self.speaker.nick))
     }
 
-    pub(crate) fn name_unconfirmed(&self) -> Problem {
+    pub(crate) fn name_unconfirmed_error(&self) -> Problem {
         let last = format!("the cluster does not confirm the name {}", self.speaker.nick);
         Error::Unavailable { attempts: 1, last }.into()
     }

@@ -6,7 +6,7 @@ use service_redis::Reply;
 
 /// A room event, as clients receive it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Event {
+pub(crate) struct RoomEvent {
     pub(crate) room: String,
     /// Starts at 1 and has no gaps.
     pub(crate) number: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Event {
 }
 
 /// Parses a stream command's reply into events, without their texts.
-pub(crate) fn events(room: &str, reply: &Reply) -> Option<Vec<Event>> {
+pub(crate) fn parse_events(room: &str, reply: &Reply) -> Option<Vec<RoomEvent>> {
     let rows = match reply {
         Reply::Array(rows) => rows.as_slice(),
         Reply::Nothing | Reply::NoArray => &[],
@@ -39,10 +39,10 @@ pub(crate) fn events(room: &str, reply: &Reply) -> Option<Vec<Event>> {
         let Reply::Array(parts) = row else { return None };
         let [Reply::Bulk(id), Reply::Array(fields)] = parts.as_slice() else { return None };
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let mut event = Event {
+        let mut event = RoomEvent {
             room: room.to_owned(),
             number: text(id).strip_prefix("0-")?.parse().ok()?,
-            ..Event::default()
+            ..RoomEvent::default()
         };
         for pair in fields.chunks(2) {
             let [Reply::Bulk(name), Reply::Bulk(value)] = pair else { return None };

@@ -1,39 +1,39 @@
 //! Watches a room for new events while it has members at this node.
 
-use crate::feed::Feed;
-use crate::rooms::Rooms;
+use crate::feed::RoomFeed;
+use crate::rooms::RoomStore;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// The retry delay after the cluster did not answer.
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-impl Rooms {
+impl RoomStore {
     /// Returns the feed that a room's local members share, starting it if necessary.
-    pub(crate) fn feed(self: &Arc<Self>, room: &str) -> Arc<Feed> {
+    pub(crate) fn room_feed(self: &Arc<Self>, room: &str) -> Arc<RoomFeed> {
         let mut feeds = self.feeds.lock();
         if let Some(feed) = feeds.get(room).and_then(Weak::upgrade) {
             return feed;
         }
         feeds.retain(|_, feed| feed.strong_count() > 0);
-        let feed = Arc::new(Feed::new(room));
+        let feed = Arc::new(RoomFeed::new(room));
         feeds.insert(room.to_owned(), Arc::downgrade(&feed));
-        tokio::spawn(follow(Arc::downgrade(self), Arc::downgrade(&feed)));
+        tokio::spawn(watch_room(Arc::downgrade(self), Arc::downgrade(&feed)));
         feed
     }
 }
 
 /// Fills a room's feed until the last local member drops it.
-async fn follow(rooms: Weak<Rooms>, feed: Weak<Feed>) {
+async fn watch_room(rooms: Weak<RoomStore>, feed: Weak<RoomFeed>) {
     let Some(mut changes) =
-        rooms.upgrade().zip(feed.upgrade()).map(|(rooms, feed)| rooms.changes(&feed.room))
+        rooms.upgrade().zip(feed.upgrade()).map(|(rooms, feed)| rooms.watch_log(&feed.room))
     else {
         return;
     };
     loop {
         let Some((rooms, feed)) = rooms.upgrade().zip(feed.upgrade()) else { return };
-        let mut feed_last = feed.last();
+        let mut feed_last = feed.watch_last_number();
         let known = *feed_last.borrow();
         let new = match known {
             Some(last) => rooms.events_after(&feed.room, last).await,
@@ -51,11 +51,11 @@ async fn follow(rooms: Weak<Rooms>, feed: Weak<Feed>) {
             }
             Ok(new) => {
                 let last = new.last().map_or(known.unwrap_or_default(), |event| event.number);
-                feed.add(new, last);
+                feed.append_events(new, last);
             }
             Err(problem) => {
                 tracing::debug!(room = feed.room, %problem, "cannot read a room's new events; retrying");
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }

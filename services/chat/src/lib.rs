@@ -20,20 +20,24 @@ mod presence_writer;
 mod rooms;
 mod socket;
 
-use rooms::Rooms;
+use rooms::RoomStore;
 use service_host::{Host, Listener, Page, Parts, Right, Routes, Service, Settings, Task, with_state};
 use std::sync::Arc;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::ChatService as Chat;
+
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
-    Chat
+    ChatService
 }
 
 /// The chat service.
 #[derive(Clone, Copy, Debug)]
-pub struct Chat;
+pub struct ChatService;
 
-impl Service for Chat {
+impl Service for ChatService {
     fn name(&self) -> &'static str {
         "chat"
     }
@@ -55,26 +59,38 @@ impl Service for Chat {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let rooms = Arc::new(Rooms::new(host));
-        let follow = with_state(&rooms, async |rooms, _| Err(rooms.presence.follow().await.into()));
+        let rooms = Arc::new(RoomStore::new(host));
+        let follow = with_state(&rooms, async |rooms, _| Err(rooms.presence.sync_mirror().await.into()));
         let be_there =
             with_state(&rooms, async |rooms, _| Err(presence_writer::run(&rooms.presence).await.into()));
         let [writes, sweep] = rooms.data.tasks();
         let routes = Routes::new()
-            .websocket("/socket", Right::Write, socket::open, "openSocket", "Chat over a WebSocket")
-            .route("GET /{asset}", Right::Read, page::asset, "getAsset", "The page's script, style or icon")
+            .websocket(
+                "/socket",
+                Right::Write,
+                socket::upgrade_websocket,
+                "openSocket",
+                "Chat over a WebSocket",
+            )
+            .route(
+                "GET /{asset}",
+                Right::Read,
+                page::serve_asset,
+                "getAsset",
+                "The page's script, style or icon",
+            )
             .extension(&rooms);
         Parts::new()
             .routes(routes)
-            .site(Routes::new().route("GET /chat", Right::Read, page::show, "getPage", "The chat page"))
+            .site(Routes::new().route("GET /chat", Right::Read, page::serve_page, "getPage", "The chat page"))
             .door(Listener::tcp("lines", Right::Write, move |_, connection| {
-                lines::talk(rooms.clone(), connection)
+                lines::serve_connection(rooms.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))
             // Its writes are conditional, and a restart would rewrite every key on a new lease.
             .task(Task::on_every_node("presence", be_there).surviving_pauses())
             .task(writes)
             .task(sweep)
-            .page(Page::new("Chat", page::stand_in))
+            .page(Page::new("Chat", page::render_console_link))
     }
 }

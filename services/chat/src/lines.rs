@@ -1,8 +1,8 @@
 //! The listener for `nc` and `telnet`: each line is a message, or a command if it begins with a slash.
 
-use crate::event::Event;
-use crate::person::{Person, Told};
-use crate::rooms::{Rooms, Said};
+use crate::event::RoomEvent;
+use crate::person::{ChatNotification, ChatSession};
+use crate::rooms::{NewChatMessage, RoomStore};
 use service_bus::escape_controls;
 use service_host::{Connection, Failure, Problem};
 use std::collections::BTreeMap;
@@ -22,17 +22,20 @@ const HELP: &str = "\
 /// The room that every user joins first.
 const LOBBY: &str = "lobby";
 
-pub(crate) async fn talk(rooms: Arc<Rooms>, mut connection: Connection) -> Result<(), Failure> {
+pub(crate) async fn serve_connection(
+    rooms: Arc<RoomStore>,
+    mut connection: Connection,
+) -> Result<(), Failure> {
     connection.write_all(b"Who are you?\n").await?;
     let secret = format!("{:032x}", rand::random::<u128>());
     let mut person = loop {
         let Some(nick) = connection.line().await? else { return Ok(()) };
-        match Person::new(rooms.clone(), nick.trim(), &secret).await {
+        match ChatSession::new(rooms.clone(), nick.trim(), &secret).await {
             Ok(person) => break person,
             Err(problem) => write_lines(&mut connection, &[format!("! {problem}")]).await?,
         }
     };
-    person.join(LOBBY, None).await?;
+    person.join_room(LOBBY, None).await?;
     let (mut room, mut names) = (LOBBY.to_owned(), BTreeMap::new());
     connection.write_all(b"You are in lobby. /help lists what you can do.\n").await?;
     loop {
@@ -40,24 +43,24 @@ pub(crate) async fn talk(rooms: Arc<Rooms>, mut connection: Connection) -> Resul
             line = connection.line() => match line? {
                 Some(line) if line.trim().is_empty() => continue,
                 Some(line) if line.trim() == "/quit" => return Ok(()),
-                Some(line) => match answer(&mut person, &mut room, &mut names, line.trim()).await {
+                Some(line) => match handle_line(&mut person, &mut room, &mut names, line.trim()).await {
                     Ok(answer) => answer,
                     Err(problem) => vec![format!("! {problem}")],
                 },
                 None => return Ok(()),
             },
-            told = person.next() => match told {
-                Told::Event(event) => vec![shown(&event, names.get(&event.room))],
-                Told::Banned { room } => vec![format!("! you are banned from {room}")],
-                Told::Evicted(problem) => return write_lines(&mut connection, &[format!("! {problem}")]).await,
-                Told::Private { room, nick } => {
+            told = person.next_notification() => match told {
+                ChatNotification::Event(event) => vec![format_event(&event, names.get(&event.room))],
+                ChatNotification::Banned { room } => vec![format!("! you are banned from {room}")],
+                ChatNotification::Evicted(problem) => return write_lines(&mut connection, &[format!("! {problem}")]).await,
+                ChatNotification::Private { room, nick } => {
                     names.insert(room.clone(), nick);
-                    if person.is_in(&room).is_err() {
-                        person.join(&room, None).await?;
+                    if person.require_membership(&room).is_err() {
+                        person.join_room(&room, None).await?;
                     }
                     continue;
                 }
-                Told::Here { .. } | Told::Typing { .. } => continue,
+                ChatNotification::Members { .. } | ChatNotification::Typing { .. } => continue,
             },
         };
         write_lines(&mut connection, &answer).await?;
@@ -71,8 +74,8 @@ async fn write_lines(connection: &mut Connection, lines: &[String]) -> Result<()
 }
 
 /// Formats an event as a line; `with` is the other user in a private conversation.
-fn shown(event: &Event, with: Option<&String>) -> String {
-    let Event { room, number, who, kind, text, of, .. } = event;
+fn format_event(event: &RoomEvent, with: Option<&String>) -> String {
+    let RoomEvent { room, number, who, kind, text, of, .. } = event;
     let room = with.map_or_else(|| room.clone(), |with| format!("@{with}"));
     let text = text.as_deref().unwrap_or("(deleted)").replace(['\n', '\r'], " ");
     match (kind.as_str(), of) {
@@ -84,14 +87,14 @@ fn shown(event: &Event, with: Option<&String>) -> String {
     }
 }
 
-async fn answer(
-    person: &mut Person,
+async fn handle_line(
+    person: &mut ChatSession,
     room: &mut String,
     names: &mut BTreeMap<String, String>,
     line: &str,
 ) -> Result<Vec<String>, Problem> {
     let Some(command) = line.strip_prefix('/') else {
-        person.say(room, Said { kind: "say", text: line, stamp: None }).await?;
+        person.post_message(room, NewChatMessage { kind: "say", text: line, stamp: None }).await?;
         return Ok(Vec::new());
     };
     let (command, rest) = command.split_once(' ').unwrap_or((command, ""));
@@ -105,11 +108,11 @@ async fn answer(
     match command {
         "help" => return Ok(HELP.lines().map(str::to_owned).collect()),
         "join" => {
-            if person.is_in(rest).is_err() {
-                person.join(rest, None).await?;
+            if person.require_membership(rest).is_err() {
+                person.join_room(rest, None).await?;
             }
             rest.clone_into(room);
-            let topic = person.rooms.topic(room).await?;
+            let topic = person.rooms.read_room_topic(room).await?;
             return Ok(vec![if topic.is_empty() {
                 format!("You are in {room}.")
             } else {
@@ -117,33 +120,41 @@ async fn answer(
             }]);
         }
         "leave" => {
-            person.leave(room);
+            person.leave_room(room);
             let left = std::mem::replace(room, LOBBY.to_owned());
             return Ok(vec![format!("You have left {left}.")]);
         }
         "who" => {
-            let people: Vec<String> = person.rooms.presence.people(room).into_iter().collect();
+            let people: Vec<String> = person.rooms.presence.room_members(room).into_iter().collect();
             return Ok(vec![format!("{room}: {}", people.join(" "))]);
         }
         "rooms" => {
-            let rooms = person.rooms.presence.rooms().into_iter();
+            let rooms = person.rooms.presence.room_sizes().into_iter();
             return Ok(rooms.map(|(room, people)| format!("{room} ({people})")).collect());
         }
         "search" => {
-            let found = person.rooms.search(room, rest, 10).await?;
-            return Ok(found.iter().rev().map(|event| shown(event, names.get(room))).collect());
+            let found = person.rooms.search_messages(room, rest, 10).await?;
+            return Ok(found.iter().rev().map(|event| format_event(event, names.get(room))).collect());
         }
-        "me" => drop(person.say(room, Said { kind: "me", text: rest, stamp: None }).await?),
-        "topic" => drop(person.say(room, Said { kind: "topic", text: rest, stamp: None }).await?),
+        "me" => {
+            drop(person.post_message(room, NewChatMessage { kind: "me", text: rest, stamp: None }).await?)
+        }
+        "topic" => {
+            drop(person.post_message(room, NewChatMessage { kind: "topic", text: rest, stamp: None }).await?)
+        }
         "msg" => {
-            let with = person.say_to(first, Said { kind: "say", text, stamp: None }).await?;
+            let with =
+                person.send_private_message(first, NewChatMessage { kind: "say", text, stamp: None }).await?;
             names.insert(with, first.to_owned());
         }
-        "edit" => drop(person.change(room, number()?, Some(text)).await?),
-        "delete" => drop(person.change(room, number()?, None).await?),
+        "edit" => drop(person.edit_message(room, number()?, Some(text)).await?),
+        "delete" => drop(person.edit_message(room, number()?, None).await?),
         "mute" | "unmute" | "ban" | "unban" => {
             let list = if command.ends_with("ban") { "banned" } else { "muted" };
-            person.rooms.judge(room, &person.speaker, list, first, !command.starts_with("un")).await?;
+            person
+                .rooms
+                .moderate_user(room, &person.speaker, list, first, !command.starts_with("un"))
+                .await?;
             return Ok(vec!["ok".to_owned()]);
         }
         other => return Err(Problem::bad_request(format!("unknown command /{other}; see /help"))),

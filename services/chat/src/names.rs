@@ -9,13 +9,13 @@ const LETTERS_MAX: usize = 30;
 
 /// A user's nickname and identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Speaker {
+pub(crate) struct ChatUser {
     pub(crate) nick: String,
     pub(crate) identity: String,
 }
 
 /// Rejects a name that could be mistaken for something else.
-pub(crate) fn check(what: &str, name: &str) -> Result<(), Problem> {
+pub(crate) fn validate_name(what: &str, name: &str) -> Result<(), Problem> {
     let is_bad = |letter: char| {
         // Also rejects invisible and bidirectional control characters.
         letter.is_whitespace()
@@ -34,13 +34,13 @@ pub(crate) fn check(what: &str, name: &str) -> Result<(), Problem> {
 }
 
 /// Derives a user's public identity from their secret.
-pub(crate) fn identity(secret: &str) -> String {
+pub(crate) fn derive_identity(secret: &str) -> String {
     let digest = Sha256::digest(secret.as_bytes());
     to_hex(&digest[..12])
 }
 
 /// The name of two users' private room, the same in either order.
-pub(crate) fn private(one: &str, other: &str) -> String {
+pub(crate) fn private_room_name(one: &str, other: &str) -> String {
     let (first, second) = if one < other { (one, other) } else { (other, one) };
     format!("@{first},{second}")
 }
@@ -62,17 +62,20 @@ mod tests {
 
     #[test]
     fn names_are_checked() {
-        assert!(["ann", "größe", "a-b_c.d", "日本"].iter().all(|name| check("person", name).is_ok()));
+        assert!(["ann", "größe", "a-b_c.d", "日本"].iter().all(|name| validate_name("person", name).is_ok()));
         let long = "x".repeat(31);
         let bad = ["", "a b", "@a", "a,b", "<b>", "a\u{202e}b", "a\u{200b}", long.as_str()];
-        assert!(bad.iter().all(|name| check("person", name).is_err()));
+        assert!(bad.iter().all(|name| validate_name("person", name).is_err()));
     }
 
     #[test]
-    fn rooms_of_two_are_theirs() {
-        let (ann, bob) = (identity("a"), identity("b"));
-        assert_eq!(private(&ann, &bob), private(&bob, &ann));
-        assert!(may_enter(&private(&ann, &bob), &ann) && !may_enter(&private(&ann, &bob), &identity("c")));
+    fn private_rooms_admit_only_their_users() {
+        let (ann, bob) = (derive_identity("a"), derive_identity("b"));
+        assert_eq!(private_room_name(&ann, &bob), private_room_name(&bob, &ann));
+        assert!(
+            may_enter(&private_room_name(&ann, &bob), &ann)
+                && !may_enter(&private_room_name(&ann, &bob), &derive_identity("c"))
+        );
         assert!(may_enter("lobby", &ann));
         assert!(
             !may_enter(&format!("@{ann},\x1b[2K"), &ann) && !may_enter(&format!("@{ann},{bob},{bob}"), &ann)

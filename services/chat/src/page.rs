@@ -12,7 +12,7 @@ const STYLE: &str = include_str!("../assets/chat.css");
 const ICON: &str = include_str!("../assets/chat.svg");
 
 /// Serves `GET /v1/chat/chat.js` and the other assets.
-pub(crate) async fn asset(Path(name): Path<String>) -> Result<Response, Problem> {
+pub(crate) async fn serve_asset(Path(name): Path<String>) -> Result<Response, Problem> {
     let (kind, text) = match name.as_str() {
         "chat.js" => ("text/javascript; charset=utf-8", SCRIPT),
         "chat.css" => ("text/css; charset=utf-8", STYLE),
@@ -23,11 +23,11 @@ pub(crate) async fn asset(Path(name): Path<String>) -> Result<Response, Problem>
 }
 
 /// `GET /chat`
-pub(crate) async fn show(State(host): State<Host>) -> Response {
+pub(crate) async fn serve_page(State(host): State<Host>) -> Response {
     // If this node stops responding, the page fails over to another one.
     let nodes = host.nodes().await.unwrap_or_default();
     let nodes: Vec<&str> =
-        nodes.iter().map(|node| node.http.as_str()).filter(|address| is_plain(address)).collect();
+        nodes.iter().map(|node| node.http.as_str()).filter(|address| is_header_safe(address)).collect();
     let others: String = nodes.iter().map(|address| format!(" {address}")).collect();
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'{others}; \
@@ -89,11 +89,11 @@ pub(crate) async fn show(State(host): State<Host>) -> Response {
 }
 
 /// Whether an address is safe to put in a header.
-fn is_plain(address: &str) -> bool {
+fn is_header_safe(address: &str) -> bool {
     address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-[]_".contains(&byte))
 }
 
 /// The console's entry for the chat, which links to the page.
-pub(crate) async fn stand_in(_host: Host, _request: PageRequest) -> Result<Markup, Failure> {
+pub(crate) async fn render_console_link(_host: Host, _request: PageRequest) -> Result<Markup, Failure> {
     Ok(html! { p { a href="/chat" { "To the rooms" } } })
 }

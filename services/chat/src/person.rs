@@ -1,10 +1,10 @@
 //! A connected user's session: its rooms and its notifications.
 
 use crate::attendance::PresenceState;
-use crate::event::Event;
-use crate::feed::Feed;
-use crate::names::{Speaker, check, identity};
-use crate::rooms::{Rooms, Said};
+use crate::event::RoomEvent;
+use crate::feed::RoomFeed;
+use crate::names::{ChatUser, derive_identity, validate_name};
+use crate::rooms::{NewChatMessage, RoomStore};
 use bytes::Bytes;
 use service_bus::{Message, QueueLimits, Subscriber, SubscriberEvent, TopicFilter};
 use service_host::Problem;
@@ -16,7 +16,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 /// The most notifications queued for a connection.
-const UNDER_WAY: usize = 64;
+const NOTIFICATIONS_MAX: usize = 64;
 
 /// The most rooms that a user may be in at once.
 const ROOMS_MAX: usize = 100;
@@ -26,29 +26,29 @@ const BURST: f64 = 10.0;
 const PACE_SECONDS: f64 = 0.5;
 
 /// The minimum interval between presence updates.
-const PRESENCE_PACE: Duration = Duration::from_millis(200);
+const PRESENCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A connected user.
-pub(crate) struct Person {
-    pub(crate) rooms: Arc<Rooms>,
-    pub(crate) speaker: Speaker,
-    attendance: Arc<PresenceState>,
+pub(crate) struct ChatSession {
+    pub(crate) rooms: Arc<RoomStore>,
+    pub(crate) speaker: ChatUser,
+    presence: Arc<PresenceState>,
     /// The joined rooms, each with the task that forwards its events.
     joined: BTreeMap<String, AbortHandle>,
     /// Receives private notifications and typing indicators.
-    ear: Subscriber,
-    tell: mpsc::Sender<Told>,
-    told: mpsc::Receiver<Told>,
+    subscriber: Subscriber,
+    notifier: mpsc::Sender<ChatNotification>,
+    notifications: mpsc::Receiver<ChatNotification>,
     /// The rate limiter's tokens, and when they were counted.
     allowance: (f64, Instant),
 }
 
 /// A notification for a connected user.
 #[derive(Clone, Debug)]
-pub(crate) enum Told {
-    Event(Arc<Event>),
+pub(crate) enum ChatNotification {
+    Event(Arc<RoomEvent>),
     /// A room's current members.
-    Here {
+    Members {
         room: String,
         people: BTreeSet<String>,
     },
@@ -69,22 +69,31 @@ pub(crate) enum Told {
     Evicted(Problem),
 }
 
-impl Person {
+impl ChatSession {
     /// Claims a nickname. The secret identifies the same user on a later connection.
-    pub(crate) async fn new(rooms: Arc<Rooms>, nick: &str, secret: &str) -> Result<Self, Problem> {
-        check("person", nick)?;
-        let speaker = Speaker { nick: nick.to_owned(), identity: identity(secret) };
+    pub(crate) async fn new(rooms: Arc<RoomStore>, nick: &str, secret: &str) -> Result<Self, Problem> {
+        validate_name("person", nick)?;
+        let speaker = ChatUser { nick: nick.to_owned(), identity: derive_identity(secret) };
         let attendance = rooms.presence.register(speaker.clone());
         let ear = rooms.bus.listen(QueueLimits { messages: 1_000, ..QueueLimits::default() });
-        let (tell, told) = mpsc::channel(UNDER_WAY);
+        let (tell, told) = mpsc::channel(NOTIFICATIONS_MAX);
         let allowance = (BURST, Instant::now());
-        let person = Self { rooms, speaker, attendance, joined: BTreeMap::new(), ear, tell, told, allowance };
-        person.attendance.fence().await?;
-        person.ear.want(person.own_topic()).await;
+        let person = Self {
+            rooms,
+            speaker,
+            presence: attendance,
+            joined: BTreeMap::new(),
+            subscriber: ear,
+            notifier: tell,
+            notifications: told,
+            allowance,
+        };
+        person.presence.name_fence().await?;
+        person.subscriber.want(person.private_topic()).await;
         Ok(person)
     }
 
-    fn own_topic(&self) -> TopicFilter {
+    fn private_topic(&self) -> TopicFilter {
         TopicFilter::Topic(format!("_chat.person.{}", self.speaker.identity).into())
     }
 
@@ -93,36 +102,41 @@ impl Person {
     }
 
     /// Joins a room and receives the events after a number, or without one the recent and all new events.
-    pub(crate) async fn join(&mut self, room: &str, after: Option<u64>) -> Result<(), Problem> {
-        self.rooms.enter(room, &self.speaker).await?;
-        self.leave(room);
+    pub(crate) async fn join_room(&mut self, room: &str, after: Option<u64>) -> Result<(), Problem> {
+        self.rooms.admit_user(room, &self.speaker).await?;
+        self.leave_room(room);
         if self.joined.len() >= ROOMS_MAX {
             return Err(Problem::bad_request(format!("cannot join more than {ROOMS_MAX} rooms")));
         }
-        let following =
-            follow(self.rooms.clone(), room.to_owned(), after, self.speaker.clone(), self.tell.clone());
+        let following = forward_room_updates(
+            self.rooms.clone(),
+            room.to_owned(),
+            after,
+            self.speaker.clone(),
+            self.notifier.clone(),
+        );
         self.joined.insert(room.to_owned(), tokio::spawn(following).abort_handle());
-        self.attendance.enter(room);
-        self.ear.want(TopicFilter::Topic(Self::typing_topic(room))).await;
+        self.presence.enter_room(room);
+        self.subscriber.want(TopicFilter::Topic(Self::typing_topic(room))).await;
         Ok(())
     }
 
-    pub(crate) fn leave(&mut self, room: &str) -> bool {
+    pub(crate) fn leave_room(&mut self, room: &str) -> bool {
         let Some(following) = self.joined.remove(room) else { return false };
         following.abort();
-        self.attendance.leave(room);
-        self.ear.leave(&TopicFilter::Topic(Self::typing_topic(room)));
+        self.presence.leave_room(room);
+        self.subscriber.leave(&TopicFilter::Topic(Self::typing_topic(room)));
         true
     }
 
-    pub(crate) fn is_in(&self, room: &str) -> Result<(), Problem> {
+    pub(crate) fn require_membership(&self, room: &str) -> Result<(), Problem> {
         match self.joined.contains_key(room) {
             true => Ok(()),
             false => Err(Problem::bad_request(format!("you are not in {room}"))),
         }
     }
 
-    fn may_speak(&mut self) -> Result<(), Problem> {
+    fn check_rate_limit(&mut self) -> Result<(), Problem> {
         let (before, since) = self.allowance;
         let now = (before + since.elapsed().as_secs_f64() / PACE_SECONDS).min(BURST);
         if now < 1.0 {
@@ -135,71 +149,79 @@ impl Person {
         Ok(())
     }
 
-    pub(crate) async fn say(&mut self, room: &str, said: Said<'_>) -> Result<u64, Problem> {
-        self.is_in(room)?;
-        self.may_speak()?;
-        self.rooms.say(room, &self.attendance, said).await
+    pub(crate) async fn post_message(
+        &mut self,
+        room: &str,
+        said: NewChatMessage<'_>,
+    ) -> Result<u64, Problem> {
+        self.require_membership(room)?;
+        self.check_rate_limit()?;
+        self.rooms.post_message(room, &self.presence, said).await
     }
 
     /// Edits or deletes a message.
-    pub(crate) async fn change(
+    pub(crate) async fn edit_message(
         &mut self,
         room: &str,
         number: u64,
         text: Option<&str>,
     ) -> Result<u64, Problem> {
-        self.is_in(room)?;
-        self.may_speak()?;
-        self.rooms.change(room, &self.attendance, number, text).await
+        self.require_membership(room)?;
+        self.check_rate_limit()?;
+        self.rooms.edit_message(room, &self.presence, number, text).await
     }
 
     /// Sends a private message and returns the name of the private room.
-    pub(crate) async fn say_to(&mut self, nick: &str, said: Said<'_>) -> Result<String, Problem> {
-        let Some(identity) = self.rooms.presence.identity(nick).await? else {
+    pub(crate) async fn send_private_message(
+        &mut self,
+        nick: &str,
+        said: NewChatMessage<'_>,
+    ) -> Result<String, Problem> {
+        let Some(identity) = self.rooms.presence.lookup_identity(nick).await? else {
             return Err(Problem::not_found(format!("{nick} is not here")));
         };
-        let other = Speaker { nick: nick.to_owned(), identity };
-        let room = self.rooms.pair(&self.speaker, &other).await;
+        let other = ChatUser { nick: nick.to_owned(), identity };
+        let room = self.rooms.open_private_room(&self.speaker, &other).await;
         if !self.joined.contains_key(&room) {
-            self.join(&room, None).await?;
+            self.join_room(&room, None).await?;
         }
-        self.say(&room, said).await?;
+        self.post_message(&room, said).await?;
         let topic = format!("_chat.person.{}", other.identity).into();
         let payload = format!("{room} {}", self.speaker.nick).into();
         self.rooms.bus.say(Message { topic, payload, ..Message::default() });
         Ok(room)
     }
 
-    pub(crate) fn types(&self, room: &str) {
+    pub(crate) fn notify_typing(&self, room: &str) {
         let payload = Bytes::copy_from_slice(self.speaker.nick.as_bytes());
         self.rooms.bus.say(Message { topic: Self::typing_topic(room), payload, ..Message::default() });
     }
 
     /// Waits for the next notification.
-    pub(crate) async fn next(&mut self) -> Told {
+    pub(crate) async fn next_notification(&mut self) -> ChatNotification {
         loop {
             tokio::select! {
-                () = self.attendance.evicted() => return Told::Evicted(self.attendance.name_taken()),
-                told = self.told.recv() => match told {
-                    Some(Told::Banned { room }) => {
-                        self.leave(&room);
-                        return Told::Banned { room };
+                () = self.presence.wait_for_eviction() => return ChatNotification::Evicted(self.presence.name_taken_error()),
+                told = self.notifications.recv() => match told {
+                    Some(ChatNotification::Banned { room }) => {
+                        self.leave_room(&room);
+                        return ChatNotification::Banned { room };
                     }
                     Some(told) => return told,
                     // Unreachable, because the session holds a sender.
                     None => std::future::pending().await,
                 },
-                heard = self.ear.next() => {
+                heard = self.subscriber.next() => {
                     if let Some(SubscriberEvent::Message(interest, message)) = heard {
                         let text = String::from_utf8_lossy(&message.payload).into_owned();
-                        if interest == self.own_topic() {
+                        if interest == self.private_topic() {
                             let Some((room, nick)) = text.split_once(' ') else { continue };
-                            return Told::Private { room: room.to_owned(), nick: nick.to_owned() };
+                            return ChatNotification::Private { room: room.to_owned(), nick: nick.to_owned() };
                         }
                         let topic = String::from_utf8_lossy(&message.topic).into_owned();
                         let room = topic.strip_prefix("_chat.typing.").unwrap_or_default().to_owned();
                         if text != self.speaker.nick {
-                            return Told::Typing { room, nick: text };
+                            return ChatNotification::Typing { room, nick: text };
                         }
                     }
                 }
@@ -208,16 +230,22 @@ impl Person {
     }
 }
 
-impl Drop for Person {
+impl Drop for ChatSession {
     fn drop(&mut self) {
         self.joined.values().for_each(AbortHandle::abort);
-        self.rooms.presence.deregister(&self.attendance);
+        self.rooms.presence.deregister(&self.presence);
     }
 }
 
 /// Forwards a room's events and presence changes until the receiver is dropped.
-async fn follow(rooms: Arc<Rooms>, room: String, after: Option<u64>, who: Speaker, tell: mpsc::Sender<Told>) {
-    let feed = rooms.feed(&room);
+async fn forward_room_updates(
+    rooms: Arc<RoomStore>,
+    room: String,
+    after: Option<u64>,
+    who: ChatUser,
+    tell: mpsc::Sender<ChatNotification>,
+) {
+    let feed = rooms.room_feed(&room);
     let presence = async {
         let (mut changes, mut known) = (rooms.presence.changes(), None);
         loop {
@@ -225,24 +253,24 @@ async fn follow(rooms: Arc<Rooms>, room: String, after: Option<u64>, who: Speake
             // A ban removes the user from the room, which triggers a presence change.
             match rooms.is_banned(&room, &who).await {
                 Ok(true) => {
-                    drop(tell.send(Told::Banned { room: room.clone() }).await);
+                    drop(tell.send(ChatNotification::Banned { room: room.clone() }).await);
                     return;
                 }
                 Ok(false) => {}
                 Err(problem) => {
                     tracing::debug!(room, %problem, "a room's bans cannot be read; retrying");
-                    sleep(PRESENCE_PACE).await;
+                    sleep(PRESENCE_INTERVAL).await;
                     continue;
                 }
             }
-            let people = rooms.presence.people(&room);
+            let people = rooms.presence.room_members(&room);
             if known.as_ref() != Some(&people) {
                 known = Some(people.clone());
-                if tell.send(Told::Here { room: room.clone(), people }).await.is_err() {
+                if tell.send(ChatNotification::Members { room: room.clone(), people }).await.is_err() {
                     return;
                 }
             }
-            sleep(PRESENCE_PACE).await;
+            sleep(PRESENCE_INTERVAL).await;
             if changes.changed().await.is_err() {
                 return;
             }
@@ -250,13 +278,19 @@ async fn follow(rooms: Arc<Rooms>, room: String, after: Option<u64>, who: Speake
     };
     tokio::select! {
         () = presence => {}
-        () = tell_events(&rooms, &room, &feed, after, &tell) => {}
+        () = forward_events(&rooms, &room, &feed, after, &tell) => {}
     }
 }
 
-async fn tell_events(rooms: &Rooms, room: &str, feed: &Feed, after: Option<u64>, tell: &mpsc::Sender<Told>) {
+async fn forward_events(
+    rooms: &RoomStore,
+    room: &str,
+    feed: &RoomFeed,
+    after: Option<u64>,
+    tell: &mpsc::Sender<ChatNotification>,
+) {
     const SHOWN: usize = 50;
-    let mut last = feed.last();
+    let mut last = feed.watch_last_number();
     if last.wait_for(Option::is_some).await.is_err() {
         return;
     }
@@ -266,13 +300,13 @@ async fn tell_events(rooms: &Rooms, room: &str, feed: &Feed, after: Option<u64>,
     };
     loop {
         last.borrow_and_update();
-        let new = match feed.after(known) {
+        let new = match feed.events_after(known) {
             Some(new) => new,
             None => match rooms.events_after(room, known).await {
                 Ok(new) => new.into_iter().map(Arc::new).collect(),
                 Err(problem) => {
                     tracing::debug!(room, %problem, "a room's events cannot be read; retrying");
-                    sleep(PRESENCE_PACE).await;
+                    sleep(PRESENCE_INTERVAL).await;
                     continue;
                 }
             },
@@ -280,7 +314,7 @@ async fn tell_events(rooms: &Rooms, room: &str, feed: &Feed, after: Option<u64>,
         let is_over = new.is_empty();
         for event in new {
             known = event.number;
-            if tell.send(Told::Event(event)).await.is_err() {
+            if tell.send(ChatNotification::Event(event)).await.is_err() {
                 return;
             }
         }

@@ -5,8 +5,8 @@
 //! of any length: if the lease has ended and another person has taken a name, it evicts this node's connections of that name.
 
 use crate::attendance::{NameStatus, PresenceState};
-use crate::names::Speaker;
-use crate::presence::{Presence, named, placed};
+use crate::names::ChatUser;
+use crate::presence::{PresenceTracker, membership_key, nickname_key};
 use client::{Client, Code, Error, Lease, LeaseId, Value, WritePrecondition};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,17 +26,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 const CONCURRENCY_MAX: usize = 32;
 
 /// Writes the keys of one person, who may have several connections at this node.
-struct PersonWriter {
+struct UserPresenceWriter {
     client: Client,
     lease: LeaseId,
-    speaker: Speaker,
+    speaker: ChatUser,
     connections: Vec<Arc<PresenceState>>,
     /// The keys written on this lease, each with the condition that it is unchanged.
     written: BTreeMap<String, WritePrecondition>,
 }
 
 /// Runs until an error that a new lease cannot cure.
-pub(crate) async fn run(presence: &Presence) -> Error {
+pub(crate) async fn run(presence: &PresenceTracker) -> Error {
     loop {
         let Err(error) = run_on_one_lease(presence).await;
         let is_transient = matches!(
@@ -52,16 +52,16 @@ pub(crate) async fn run(presence: &Presence) -> Error {
     }
 }
 
-async fn run_on_one_lease(presence: &Presence) -> Result<Infallible, Error> {
+async fn run_on_one_lease(presence: &PresenceTracker) -> Result<Infallible, Error> {
     let lease = presence.client.lease(LEASE_TTL).await?;
     let id = lease.id();
     tokio::select! {
-        failed = renew(lease) => failed,
+        failed = renew_lease(lease) => failed,
         failed = reconcile(presence, id) => failed,
     }
 }
 
-async fn renew(mut lease: Lease) -> Result<Infallible, Error> {
+async fn renew_lease(mut lease: Lease) -> Result<Infallible, Error> {
     loop {
         sleep(RENEWAL_INTERVAL).await;
         lease.keep_alive().await?;
@@ -69,12 +69,12 @@ async fn renew(mut lease: Lease) -> Result<Infallible, Error> {
 }
 
 /// Makes the keys match the connections, whenever either changes.
-async fn reconcile(presence: &Presence, lease: LeaseId) -> Result<Infallible, Error> {
-    let (mut writers, mut changes) = (BTreeMap::<Speaker, PersonWriter>::new(), presence.changes());
+async fn reconcile(presence: &PresenceTracker, lease: LeaseId) -> Result<Infallible, Error> {
+    let (mut writers, mut changes) = (BTreeMap::<ChatUser, UserPresenceWriter>::new(), presence.changes());
     loop {
         writers.values_mut().for_each(|writer| writer.connections.clear());
         for connection in presence.connections() {
-            let writer = writers.entry(connection.speaker.clone()).or_insert_with(|| PersonWriter {
+            let writer = writers.entry(connection.speaker.clone()).or_insert_with(|| UserPresenceWriter {
                 client: presence.client.clone(),
                 lease,
                 speaker: connection.speaker.clone(),
@@ -98,19 +98,19 @@ async fn reconcile(presence: &Presence, lease: LeaseId) -> Result<Infallible, Er
     }
 }
 
-impl PersonWriter {
-    async fn reconcile(&mut self, presence: &Presence) -> Result<(), Error> {
-        let (name_key, mut keys) = (named(&self.speaker.nick), BTreeSet::new());
+impl UserPresenceWriter {
+    async fn reconcile(&mut self, presence: &PresenceTracker) -> Result<(), Error> {
+        let (name_key, mut keys) = (nickname_key(&self.speaker.nick), BTreeSet::new());
         for connection in &self.connections {
             keys.insert(name_key.clone());
-            keys.extend(connection.rooms().iter().map(|room| placed(room, &self.speaker.nick)));
+            keys.extend(connection.rooms().iter().map(|room| membership_key(room, &self.speaker.nick)));
         }
         self.delete_all_but(&keys).await?;
         if !keys.remove(&name_key) {
             return Ok(());
         }
         let is_confirmed = self.written.contains_key(&name_key)
-            && presence.cached(&name_key).is_some_and(|identity| identity == self.speaker.identity)
+            && presence.cached_value(&name_key).is_some_and(|identity| identity == self.speaker.identity)
             && self.connections.iter().all(|connection| connection.status() != NameStatus::Unconfirmed);
         if !is_confirmed {
             let status = self.claim_name(&name_key).await?;
@@ -121,7 +121,7 @@ impl PersonWriter {
         }
         for key in keys {
             let is_present = self.written.contains_key(&key)
-                && (presence.cached(&key).is_some() || self.client.get(&key).await?.is_some());
+                && (presence.cached_value(&key).is_some() || self.client.get(&key).await?.is_some());
             if !is_present {
                 self.write_membership(&name_key, key).await?;
             }

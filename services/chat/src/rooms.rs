@@ -1,10 +1,10 @@
 //! Stores rooms: their messages, moderation lists and read marks.
 
 use crate::attendance::PresenceState;
-use crate::event::{Event, events};
-use crate::feed::Feed;
-use crate::names::{Speaker, check, may_enter};
-use crate::presence::{Presence, named};
+use crate::event::{RoomEvent, parse_events};
+use crate::feed::RoomFeed;
+use crate::names::{ChatUser, may_enter, validate_name};
+use crate::presence::{PresenceTracker, nickname_key};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use service_bus::Bus;
@@ -35,53 +35,53 @@ if mark < tonumber(ARGV[2]) then redis.call('hset', KEYS[1], ARGV[1], ARGV[2]) e
 
 /// A node's access to all chat rooms.
 #[derive(Debug)]
-pub(crate) struct Rooms {
+pub(crate) struct RoomStore {
     host: Host,
     pub(crate) data: Collections,
     pub(crate) bus: Arc<Bus>,
-    pub(crate) presence: Presence,
+    pub(crate) presence: PresenceTracker,
     /// The feeds of the rooms that this node watches.
-    pub(crate) feeds: Mutex<HashMap<String, Weak<Feed>>>,
+    pub(crate) feeds: Mutex<HashMap<String, Weak<RoomFeed>>>,
 }
 
 /// A message to post.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Said<'a> {
+pub(crate) struct NewChatMessage<'a> {
     pub(crate) kind: &'a str,
     pub(crate) text: &'a str,
     pub(crate) stamp: Option<&'a str>,
 }
 
-impl Rooms {
+impl RoomStore {
     pub(crate) fn new(host: &Host) -> Self {
         Self {
             host: host.clone(),
             data: Collections::new(host),
             bus: Bus::of(host),
-            presence: Presence::new(host.space()),
+            presence: PresenceTracker::new(host.space()),
             feeds: Mutex::default(),
         }
     }
 
-    pub(crate) fn changes(&self, room: &str) -> Changes {
+    pub(crate) fn watch_log(&self, room: &str) -> Changes {
         self.data.changes(format!("log:{{{room}}}").as_bytes())
     }
 
     /// Checks that a user may enter a room. The first user to enter becomes its owner.
-    pub(crate) async fn enter(&self, room: &str, who: &Speaker) -> Result<(), Problem> {
+    pub(crate) async fn admit_user(&self, room: &str, who: &ChatUser) -> Result<(), Problem> {
         if !may_enter(room, &who.identity) {
             return Err(Problem::bad_request("this private room belongs to other users"));
         }
         if !room.starts_with('@') {
-            check("room", room)?;
-            self.refuse_banned(room, who).await?;
+            validate_name("room", room)?;
+            self.reject_if_banned(room, who).await?;
             let owner = format!("owner:{{{room}}}");
             self.data.call([b"setnx", owner.as_bytes(), who.identity.as_bytes()]).await;
         }
         Ok(())
     }
 
-    async fn is_among(&self, list: &str, room: &str, identity: &str) -> Result<bool, Problem> {
+    async fn is_on_list(&self, list: &str, room: &str, identity: &str) -> Result<bool, Problem> {
         match self
             .data
             .call([b"sismember", format!("{list}:{{{room}}}").as_bytes(), identity.as_bytes()])
@@ -92,21 +92,21 @@ impl Rooms {
         }
     }
 
-    async fn refuse_banned(&self, room: &str, who: &Speaker) -> Result<(), Problem> {
+    async fn reject_if_banned(&self, room: &str, who: &ChatUser) -> Result<(), Problem> {
         match self.is_banned(room, who).await? {
             true => Err(Problem::bad_request(format!("you are banned from {room}"))),
             false => Ok(()),
         }
     }
 
-    async fn refuse_muted(&self, room: &str, who: &Speaker) -> Result<(), Problem> {
-        match self.is_among("muted", room, &who.identity).await? {
+    async fn reject_if_muted(&self, room: &str, who: &ChatUser) -> Result<(), Problem> {
+        match self.is_on_list("muted", room, &who.identity).await? {
             true => Err(Problem::bad_request(format!("you are muted in {room}"))),
             false => Ok(()),
         }
     }
 
-    async fn looks_after(&self, room: &str, identity: &str) -> Result<bool, Problem> {
+    async fn is_room_owner(&self, room: &str, identity: &str) -> Result<bool, Problem> {
         match self.data.call([b"get", format!("owner:{{{room}}}").as_bytes()]).await {
             Reply::Bulk(owner) => Ok(owner == identity.as_bytes()),
             Reply::Nothing => Ok(false),
@@ -115,43 +115,43 @@ impl Rooms {
     }
 
     /// Posts a message durably and returns its number.
-    pub(crate) async fn say(
+    pub(crate) async fn post_message(
         &self,
         room: &str,
         author: &PresenceState,
-        said: Said<'_>,
+        said: NewChatMessage<'_>,
     ) -> Result<u64, Problem> {
-        let (Said { kind, text, stamp }, who) = (said, &author.speaker);
+        let (NewChatMessage { kind, text, stamp }, who) = (said, &author.speaker);
         if text.trim().is_empty() || text.len() > TEXT_BYTES_MAX {
             return Err(Problem::bad_request(format!("a message must have 1 to {TEXT_BYTES_MAX} bytes")));
         }
         if !room.starts_with('@') {
-            tokio::try_join!(self.refuse_banned(room, who), self.refuse_muted(room, who))?;
+            tokio::try_join!(self.reject_if_banned(room, who), self.reject_if_muted(room, who))?;
         }
         let place = format!("{:016x}", rand::random::<u64>());
-        let texts = words(&[b"hset", texts_of(room).as_bytes(), place.as_bytes(), text.as_bytes()]);
+        let texts = words(&[b"hset", room_texts_key(room).as_bytes(), place.as_bytes(), text.as_bytes()]);
         let stamp = stamp.map(|stamp| format!("stamp:{{{room}}}:{}:{stamp}", who.identity));
         let wall_ms = self.host.time().await?.wall_ms();
-        let mut commands = vec![entry(room, who, kind, place.as_bytes(), None, wall_ms), texts];
+        let mut commands = vec![xadd_event_command(room, who, kind, place.as_bytes(), None, wall_ms), texts];
         if kind == "topic" {
             commands.push(words(&[b"set", format!("topic:{{{room}}}").as_bytes(), text.as_bytes()]));
         }
         if let Some(stamp) = &stamp {
             commands.push(words(&[b"set", stamp.as_bytes(), b"", b"PX", STAMP_MS.as_bytes()]));
         }
-        self.written(author, commands, stamp.as_deref()).await
+        self.append_event(author, commands, stamp.as_deref()).await
     }
 
     /// Adds an event while its author holds the name; its number, or 0 if the key `stamp` shows that it was added before.
-    async fn written(
+    async fn append_event(
         &self,
         author: &PresenceState,
         commands: Vec<Vec<Bytes>>,
         stamp: Option<&str>,
     ) -> Result<u64, Problem> {
-        let (name_key, stamp) = (named(&author.speaker.nick), stamp.map(str::as_bytes));
+        let (name_key, stamp) = (nickname_key(&author.speaker.nick), stamp.map(str::as_bytes));
         for _ in 0..WRITE_ATTEMPTS_MAX {
-            let fence = (name_key.as_bytes(), author.fence().await?);
+            let fence = (name_key.as_bytes(), author.name_fence().await?);
             match self.data.together_fenced(commands.clone(), stamp, fence).await.as_deref() {
                 Some([Reply::Bulk(id), ..]) => {
                     let number =
@@ -170,11 +170,11 @@ impl Rooms {
             }
             author.reconfirm();
         }
-        Err(author.name_unconfirmed())
+        Err(author.name_unconfirmed_error())
     }
 
     /// Edits the author's own message, or deletes it if `text` is `None`. The room's owner may delete any message.
-    pub(crate) async fn change(
+    pub(crate) async fn edit_message(
         &self,
         room: &str,
         author: &PresenceState,
@@ -183,18 +183,20 @@ impl Rooms {
     ) -> Result<u64, Problem> {
         let who = &author.speaker;
         if !room.starts_with('@') {
-            self.refuse_banned(room, who).await?;
+            self.reject_if_banned(room, who).await?;
         }
         let id = format!("0-{number}");
-        let log = log_of(room);
-        let found =
-            events(room, &self.data.call([b"xrange", log.as_bytes(), id.as_bytes(), id.as_bytes()]).await);
+        let log = room_log_key(room);
+        let found = parse_events(
+            room,
+            &self.data.call([b"xrange", log.as_bytes(), id.as_bytes(), id.as_bytes()]).await,
+        );
         let found = found.and_then(|mut found| found.pop());
         let Some(found) = found.filter(|event| event.of.is_none()) else {
             return Err(Problem::not_found(format!("there is no message {number} in {room}")));
         };
         let may =
-            found.by == who.identity || (text.is_none() && self.looks_after(room, &who.identity).await?);
+            found.by == who.identity || (text.is_none() && self.is_room_owner(room, &who.identity).await?);
         if !may {
             return Err(Problem::bad_request("this message belongs to another user"));
         }
@@ -203,42 +205,49 @@ impl Rooms {
                 return Err(Problem::bad_request(format!("a message must have 1 to {TEXT_BYTES_MAX} bytes")));
             }
             Some(text) => {
-                ("edit", words(&[b"hset", texts_of(room).as_bytes(), &found.place, text.as_bytes()]))
+                ("edit", words(&[b"hset", room_texts_key(room).as_bytes(), &found.place, text.as_bytes()]))
             }
-            None => ("delete", words(&[b"hdel", texts_of(room).as_bytes(), &found.place])),
+            None => ("delete", words(&[b"hdel", room_texts_key(room).as_bytes(), &found.place])),
         };
-        let event = entry(room, who, kind, &found.place, Some(number), self.host.time().await?.wall_ms());
-        self.written(author, vec![event, change], None).await
+        let event = xadd_event_command(
+            room,
+            who,
+            kind,
+            &found.place,
+            Some(number),
+            self.host.time().await?.wall_ms(),
+        );
+        self.append_event(author, vec![event, change], None).await
     }
 
     /// Adds a user to a room's `muted` or `banned` list, or removes them.
-    pub(crate) async fn judge(
+    pub(crate) async fn moderate_user(
         &self,
         room: &str,
-        who: &Speaker,
+        who: &ChatUser,
         list: &str,
         nick: &str,
         is_on: bool,
     ) -> Result<(), Problem> {
-        if !self.looks_after(room, &who.identity).await? {
+        if !self.is_room_owner(room, &who.identity).await? {
             return Err(Problem::bad_request(format!("only the owner may moderate {room}")));
         }
-        let Some(identity) = self.presence.identity(nick).await? else {
+        let Some(identity) = self.presence.lookup_identity(nick).await? else {
             return Err(Problem::not_found(format!("{nick} is not here")));
         };
         let command: &[u8] = if is_on { b"sadd" } else { b"srem" };
         match self.data.call([command, format!("{list}:{{{room}}}").as_bytes(), identity.as_bytes()]).await {
-            Reply::Integer(_) if is_on && list == "banned" => self.presence.remove(room, nick).await,
+            Reply::Integer(_) if is_on && list == "banned" => self.presence.remove_member(room, nick).await,
             Reply::Integer(_) => Ok(()),
             refused => Err(refusal(&refused)),
         }
     }
 
-    pub(crate) async fn is_banned(&self, room: &str, who: &Speaker) -> Result<bool, Problem> {
-        self.is_among("banned", room, &who.identity).await
+    pub(crate) async fn is_banned(&self, room: &str, who: &ChatUser) -> Result<bool, Problem> {
+        self.is_on_list("banned", room, &who.identity).await
     }
 
-    pub(crate) async fn topic(&self, room: &str) -> Result<String, Problem> {
+    pub(crate) async fn read_room_topic(&self, room: &str) -> Result<String, Problem> {
         match self.data.call([b"get", format!("topic:{{{room}}}").as_bytes()]).await {
             Reply::Bulk(topic) => Ok(String::from_utf8_lossy(&topic).into_owned()),
             Reply::Nothing => Ok(String::new()),
@@ -247,14 +256,14 @@ impl Rooms {
     }
 
     /// Reads the first page of events after a number.
-    pub(crate) async fn events_after(&self, room: &str, number: u64) -> Result<Vec<Event>, Problem> {
-        let (log, from) = (log_of(room), format!("0-{}", number + 1));
+    pub(crate) async fn events_after(&self, room: &str, number: u64) -> Result<Vec<RoomEvent>, Problem> {
+        let (log, from) = (room_log_key(room), format!("0-{}", number + 1));
         let page = PAGE.to_string();
         let found = self
             .data
             .call([b"xrange", log.as_bytes(), from.as_bytes(), b"+", b"COUNT", page.as_bytes()])
             .await;
-        self.with_texts(room, &found).await
+        self.load_texts(room, &found).await
     }
 
     /// Reads the latest events, optionally before a number, oldest first.
@@ -263,25 +272,25 @@ impl Rooms {
         room: &str,
         before: Option<u64>,
         count: usize,
-    ) -> Result<Vec<Event>, Problem> {
+    ) -> Result<Vec<RoomEvent>, Problem> {
         let to = before.map_or("+".to_owned(), |before| format!("(0-{before}"));
         let count = count.min(PAGE).to_string();
-        let log = log_of(room);
+        let log = room_log_key(room);
         let found = self
             .data
             .call([b"xrevrange", log.as_bytes(), to.as_bytes(), b"-", b"COUNT", count.as_bytes()])
             .await;
-        let mut found = self.with_texts(room, &found).await?;
+        let mut found = self.load_texts(room, &found).await?;
         found.reverse();
         Ok(found)
     }
 
-    async fn with_texts(&self, room: &str, found: &Reply) -> Result<Vec<Event>, Problem> {
-        let mut found = events(room, found).ok_or_else(|| refusal(found))?;
+    async fn load_texts(&self, room: &str, found: &Reply) -> Result<Vec<RoomEvent>, Problem> {
+        let mut found = parse_events(room, found).ok_or_else(|| refusal(found))?;
         if found.is_empty() {
             return Ok(found);
         }
-        let mut asked = words(&[b"hmget", texts_of(room).as_bytes()]);
+        let mut asked = words(&[b"hmget", room_texts_key(room).as_bytes()]);
         asked.extend(found.iter().map(|event| event.place.clone()));
         match self.data.ask(asked).await {
             Reply::Array(texts) => {
@@ -298,13 +307,18 @@ impl Rooms {
     }
 
     /// Finds the latest messages that contain a text, ignoring case.
-    pub(crate) async fn search(&self, room: &str, text: &str, count: usize) -> Result<Vec<Event>, Problem> {
+    pub(crate) async fn search_messages(
+        &self,
+        room: &str,
+        text: &str,
+        count: usize,
+    ) -> Result<Vec<RoomEvent>, Problem> {
         let (wanted, mut found, mut before, mut seen) = (text.to_lowercase(), Vec::new(), None, 0);
         while found.len() < count && seen < SEARCHED_MAX {
             let page = self.last_events(room, before, PAGE).await?;
             let Some(first) = page.first() else { break };
             (before, seen) = (Some(first.number), seen + page.len());
-            let is_meant = |event: &Event| {
+            let is_meant = |event: &RoomEvent| {
                 event.of.is_none()
                     && event.text.as_ref().is_some_and(|text| text.to_lowercase().contains(&wanted))
             };
@@ -315,7 +329,7 @@ impl Rooms {
     }
 
     /// Records how far a user has read.
-    pub(crate) async fn read(&self, room: &str, who: &Speaker, number: u64) -> Result<(), Problem> {
+    pub(crate) async fn mark_read(&self, room: &str, who: &ChatUser, number: u64) -> Result<(), Problem> {
         let key = format!("read:{}", who.identity);
         // Marks only rise, so one beyond the room's end would hide all later messages.
         let last = self.last_events(room, None, 1).await?.pop().map_or(0, |event| event.number);
@@ -331,15 +345,15 @@ impl Rooms {
     }
 
     /// Returns a user's read mark for each room.
-    pub(crate) async fn marks(&self, who: &Speaker) -> HashMap<String, u64> {
-        pairs(self.data.call([b"hgetall", format!("read:{}", who.identity).as_bytes()]).await)
+    pub(crate) async fn read_marks(&self, who: &ChatUser) -> HashMap<String, u64> {
+        parse_string_pairs(self.data.call([b"hgetall", format!("read:{}", who.identity).as_bytes()]).await)
             .filter_map(|(room, number)| Some((room, number.parse().ok()?)))
             .collect()
     }
 
     /// Records a private room for both of its users and returns its name.
-    pub(crate) async fn pair(&self, who: &Speaker, other: &Speaker) -> String {
-        let room = crate::names::private(&who.identity, &other.identity);
+    pub(crate) async fn open_private_room(&self, who: &ChatUser, other: &ChatUser) -> String {
+        let room = crate::names::private_room_name(&who.identity, &other.identity);
         for (one, with) in [(who, other), (other, who)] {
             let key = format!("private:{}", one.identity);
             self.data.call([b"hset", key.as_bytes(), room.as_bytes(), with.nick.as_bytes()]).await;
@@ -348,12 +362,13 @@ impl Rooms {
     }
 
     /// Returns a user's private rooms, each with the other user's nickname.
-    pub(crate) async fn pairs(&self, who: &Speaker) -> HashMap<String, String> {
-        pairs(self.data.call([b"hgetall", format!("private:{}", who.identity).as_bytes()]).await).collect()
+    pub(crate) async fn list_private_rooms(&self, who: &ChatUser) -> HashMap<String, String> {
+        parse_string_pairs(self.data.call([b"hgetall", format!("private:{}", who.identity).as_bytes()]).await)
+            .collect()
     }
 }
 
-fn pairs(reply: Reply) -> impl Iterator<Item = (String, String)> {
+fn parse_string_pairs(reply: Reply) -> impl Iterator<Item = (String, String)> {
     let pairs = if let Reply::Map(pairs) = reply { pairs } else { Vec::new() };
     let text = |reply| {
         if let Reply::Bulk(text) = reply {
@@ -365,20 +380,27 @@ fn pairs(reply: Reply) -> impl Iterator<Item = (String, String)> {
     pairs.into_iter().map(move |(name, value)| (text(name), text(value)))
 }
 
-fn log_of(room: &str) -> String {
+fn room_log_key(room: &str) -> String {
     format!("log:{{{room}}}")
 }
 
 /// Texts are stored apart from the log, so that deleting a message removes its text and keeps its number.
-fn texts_of(room: &str) -> String {
+fn room_texts_key(room: &str) -> String {
     format!("texts:{{{room}}}")
 }
 
-fn entry(room: &str, who: &Speaker, kind: &str, place: &[u8], of: Option<u64>, wall_ms: u64) -> Vec<Bytes> {
+fn xadd_event_command(
+    room: &str,
+    who: &ChatUser,
+    kind: &str,
+    place: &[u8],
+    of: Option<u64>,
+    wall_ms: u64,
+) -> Vec<Bytes> {
     let time = wall_ms.to_string();
     let mut entry = words(&[
         b"xadd",
-        log_of(room).as_bytes(),
+        room_log_key(room).as_bytes(),
         b"0-*",
         b"w",
         who.nick.as_bytes(),

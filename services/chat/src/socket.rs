@@ -1,7 +1,7 @@
 //! `GET /v1/chat/socket`: a WebSocket with one JSON object per command or event.
 
-use crate::person::{Person, Told};
-use crate::rooms::{Rooms, Said};
+use crate::person::{ChatNotification, ChatSession};
+use crate::rooms::{NewChatMessage, RoomStore};
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{Extension, State};
 use axum::response::Response;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// How long a client may take to identify itself.
-const PATIENCE: Duration = Duration::from_secs(30);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often an idle connection is pinged.
 const HEARTBEAT: Duration = Duration::from_secs(20);
@@ -26,7 +26,7 @@ const COMMAND_BYTES_MAX: usize = 64 << 10;
 /// A client's command and its arguments.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Asked {
+struct ChatRequest {
     r#do: String,
     /// Echoed in the reply.
     id: Option<Value>,
@@ -42,42 +42,42 @@ struct Asked {
     who: String,
 }
 
-pub(crate) async fn open(
-    Extension(rooms): Extension<Arc<Rooms>>,
+pub(crate) async fn upgrade_websocket(
+    Extension(rooms): Extension<Arc<RoomStore>>,
     State(host): State<Host>,
     upgrade: WebSocketUpgrade,
 ) -> Response {
-    upgrade.max_message_size(COMMAND_BYTES_MAX).on_upgrade(move |socket| talk(rooms, host, socket))
+    upgrade.max_message_size(COMMAND_BYTES_MAX).on_upgrade(move |socket| serve_websocket(rooms, host, socket))
 }
 
-async fn talk(rooms: Arc<Rooms>, host: Host, mut socket: WebSocket) {
+async fn serve_websocket(rooms: Arc<RoomStore>, host: Host, mut socket: WebSocket) {
     tokio::select! {
-        last = serve(&rooms, &mut socket) => close_websocket(socket, last).await,
+        last = run_session(&rooms, &mut socket) => close_websocket(socket, last).await,
         () = host.stopping() => close_for_shutdown(socket).await,
     }
 }
 
 /// Answers commands and sends events until the connection ends. Returns what the client sent last, if that ended it.
-async fn serve(rooms: &Arc<Rooms>, socket: &mut WebSocket) -> Heard {
-    let mut person = match timeout(PATIENCE, greet(rooms, socket)).await.ok()? {
+async fn run_session(rooms: &Arc<RoomStore>, socket: &mut WebSocket) -> LastFrame {
+    let mut person = match timeout(HELLO_TIMEOUT, await_hello(rooms, socket)).await.ok()? {
         Ok(person) => person,
         Err(heard) => return heard,
     };
     loop {
         let sent = tokio::select! {
             heard = socket.recv() => match heard {
-                Some(Ok(Message::Text(text))) => answer(&mut person, text.as_str()).await,
+                Some(Ok(Message::Text(text))) => handle_request(&mut person, text.as_str()).await,
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
                 Some(Ok(Message::Binary(_))) => json!({"error": "commands are text"}),
                 heard => return heard,
             },
-            told = person.next() => match told {
-                Told::Evicted(_) => {
-                    socket.send(Message::Text(shown(&told).to_string().into())).await.ok()?;
+            told = person.next_notification() => match told {
+                ChatNotification::Evicted(_) => {
+                    socket.send(Message::Text(notification_to_json(&told).to_string().into())).await.ok()?;
                     socket.send(Message::Close(None)).await.ok()?;
                     return None;
                 }
-                told => shown(&told),
+                told => notification_to_json(&told),
             },
             () = sleep(HEARTBEAT) => {
                 socket.send(Message::Ping(Bytes::new())).await.ok()?;
@@ -89,21 +89,21 @@ async fn serve(rooms: &Arc<Rooms>, socket: &mut WebSocket) -> Heard {
 }
 
 /// The frame or error that ended the connection.
-type Heard = Option<Result<Message, axum::Error>>;
+type LastFrame = Option<Result<Message, axum::Error>>;
 
-fn gone(error: axum::Error) -> Heard {
+fn wrap_socket_error(error: axum::Error) -> LastFrame {
     Some(Err(error))
 }
 
 /// Waits for the client to identify itself: `{"do":"hello","nick":"ann","secret":"…"}`.
-async fn greet(rooms: &Arc<Rooms>, socket: &mut WebSocket) -> Result<Person, Heard> {
+async fn await_hello(rooms: &Arc<RoomStore>, socket: &mut WebSocket) -> Result<ChatSession, LastFrame> {
     loop {
         let text = match socket.recv().await {
             Some(Ok(Message::Text(text))) => text,
             Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Binary(_))) => continue,
             heard => return Err(heard),
         };
-        let asked: Asked = serde_json::from_str(text.as_str()).unwrap_or_default();
+        let asked: ChatRequest = serde_json::from_str(text.as_str()).unwrap_or_default();
         let answer = match asked.r#do.as_str() {
             "hello" => {
                 // A client without a secret receives a new one.
@@ -111,13 +111,18 @@ async fn greet(rooms: &Arc<Rooms>, socket: &mut WebSocket) -> Result<Person, Hea
                     true => format!("{:032x}", rand::random::<u128>()),
                     false => asked.secret,
                 };
-                match Person::new(rooms.clone(), &asked.nick, &secret).await {
+                match ChatSession::new(rooms.clone(), &asked.nick, &secret).await {
                     Ok(person) => {
-                        let (marks, pairs) =
-                            tokio::join!(rooms.marks(&person.speaker), rooms.pairs(&person.speaker));
+                        let (marks, pairs) = tokio::join!(
+                            rooms.read_marks(&person.speaker),
+                            rooms.list_private_rooms(&person.speaker)
+                        );
                         let welcome = json!({"welcome": asked.nick, "secret": secret, "read": marks, "private": pairs,
-                            "rooms": rooms.presence.rooms()});
-                        socket.send(Message::Text(welcome.to_string().into())).await.map_err(gone)?;
+                            "rooms": rooms.presence.room_sizes()});
+                        socket
+                            .send(Message::Text(welcome.to_string().into()))
+                            .await
+                            .map_err(wrap_socket_error)?;
                         return Ok(person);
                     }
                     Err(problem) => json!({"error": problem.to_string(), "id": asked.id}),
@@ -127,28 +132,28 @@ async fn greet(rooms: &Arc<Rooms>, socket: &mut WebSocket) -> Result<Person, Hea
                 json!({"error": "say who you are first: {\"do\":\"hello\",\"nick\":\"ann\"}", "id": asked.id})
             }
         };
-        socket.send(Message::Text(answer.to_string().into())).await.map_err(gone)?;
+        socket.send(Message::Text(answer.to_string().into())).await.map_err(wrap_socket_error)?;
     }
 }
 
-fn shown(told: &Told) -> Value {
+fn notification_to_json(told: &ChatNotification) -> Value {
     match told {
-        Told::Event(event) => json!(**event),
-        Told::Here { room, people } => json!({"here": room, "people": people}),
-        Told::Typing { room, nick } => json!({"typing": room, "who": nick}),
-        Told::Private { room, nick } => json!({"private": room, "who": nick}),
-        Told::Banned { room } => json!({"banned": room}),
-        Told::Evicted(problem) => json!({"error": problem.to_string()}),
+        ChatNotification::Event(event) => json!(**event),
+        ChatNotification::Members { room, people } => json!({"here": room, "people": people}),
+        ChatNotification::Typing { room, nick } => json!({"typing": room, "who": nick}),
+        ChatNotification::Private { room, nick } => json!({"private": room, "who": nick}),
+        ChatNotification::Banned { room } => json!({"banned": room}),
+        ChatNotification::Evicted(problem) => json!({"error": problem.to_string()}),
     }
 }
 
-async fn answer(person: &mut Person, text: &str) -> Value {
-    let asked: Asked = match serde_json::from_str(text) {
+async fn handle_request(person: &mut ChatSession, text: &str) -> Value {
+    let asked: ChatRequest = match serde_json::from_str(text) {
         Ok(asked) => asked,
         Err(error) => return json!({"error": format!("this is no command: {error}")}),
     };
     let id = asked.id.clone();
-    let mut answer = match carry_out(person, &asked).await {
+    let mut answer = match execute_request(person, &asked).await {
         Ok(answer) => answer,
         Err(problem) => json!({"error": problem.to_string(), "room": asked.room}),
     };
@@ -158,43 +163,46 @@ async fn answer(person: &mut Person, text: &str) -> Value {
     answer
 }
 
-async fn carry_out(person: &mut Person, asked: &Asked) -> Result<Value, Problem> {
-    let Asked { room, text, number, who, .. } = asked;
-    let said = |kind| Said { kind, text, stamp: asked.stamp.as_deref() };
+async fn execute_request(person: &mut ChatSession, asked: &ChatRequest) -> Result<Value, Problem> {
+    let ChatRequest { room, text, number, who, .. } = asked;
+    let said = |kind| NewChatMessage { kind, text, stamp: asked.stamp.as_deref() };
     Ok(match asked.r#do.as_str() {
         "join" => {
-            person.join(room, asked.after).await?;
-            json!({"joined": room, "topic": person.rooms.topic(room).await?})
+            person.join_room(room, asked.after).await?;
+            json!({"joined": room, "topic": person.rooms.read_room_topic(room).await?})
         }
-        "leave" => json!({"left": room, "was_in": person.leave(room)}),
-        "say" => json!({"said": person.say(room, said("say")).await?, "room": room}),
-        "me" => json!({"said": person.say(room, said("me")).await?, "room": room}),
-        "topic" => json!({"said": person.say(room, said("topic")).await?, "room": room}),
-        "tell" => json!({"private": person.say_to(who, said("say")).await?, "who": who}),
-        "edit" => json!({"said": person.change(room, *number, Some(text)).await?, "room": room}),
-        "delete" => json!({"said": person.change(room, *number, None).await?, "room": room}),
+        "leave" => json!({"left": room, "was_in": person.leave_room(room)}),
+        "say" => json!({"said": person.post_message(room, said("say")).await?, "room": room}),
+        "me" => json!({"said": person.post_message(room, said("me")).await?, "room": room}),
+        "topic" => json!({"said": person.post_message(room, said("topic")).await?, "room": room}),
+        "tell" => json!({"private": person.send_private_message(who, said("say")).await?, "who": who}),
+        "edit" => json!({"said": person.edit_message(room, *number, Some(text)).await?, "room": room}),
+        "delete" => json!({"said": person.edit_message(room, *number, None).await?, "room": room}),
         "typing" => {
-            person.is_in(room)?;
-            person.types(room);
+            person.require_membership(room)?;
+            person.notify_typing(room);
             json!({"ok": "typing"})
         }
         "read" => {
-            person.rooms.read(room, &person.speaker, *number).await?;
+            person.rooms.mark_read(room, &person.speaker, *number).await?;
             json!({"ok": "read"})
         }
         "history" => {
-            person.is_in(room)?;
+            person.require_membership(room)?;
             let events = person.rooms.last_events(room, asked.before, 50).await?;
             json!({"history": room, "events": events})
         }
         "search" => {
-            person.is_in(room)?;
-            json!({"found": room, "events": person.rooms.search(room, text, 50).await?})
+            person.require_membership(room)?;
+            json!({"found": room, "events": person.rooms.search_messages(room, text, 50).await?})
         }
-        "rooms" => json!({"rooms": person.rooms.presence.rooms()}),
+        "rooms" => json!({"rooms": person.rooms.presence.room_sizes()}),
         "mute" | "unmute" | "ban" | "unban" => {
             let list = if asked.r#do.ends_with("ban") { "banned" } else { "muted" };
-            person.rooms.judge(room, &person.speaker, list, who, !asked.r#do.starts_with("un")).await?;
+            person
+                .rooms
+                .moderate_user(room, &person.speaker, list, who, !asked.r#do.starts_with("un"))
+                .await?;
             json!({"ok": asked.r#do})
         }
         other => return Err(Problem::bad_request(format!("unknown command: {other:?}"))),
