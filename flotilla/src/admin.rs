@@ -7,12 +7,12 @@ use kvserver::service::{MapChangeJson, MapJson};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use service_cli::arguments::{NOTICE, parse_timeout};
-use service_cli::cause::{self, Cause};
+use service_cli::arguments::{SLOW_RESPONSE_NOTICE, parse_timeout};
+use service_cli::cause::{self, RequestFailureCause};
 use service_cli::nodes::NO_ANSWER_ADVICE;
 use service_cli::output::OutputFormat;
-use service_cli::terminal::{print_data, say};
-use service_cli::{Failure, Nodes, Remedy, credentials, escape};
+use service_cli::terminal::{print_data, print_text};
+use service_cli::{ConnectionAdvice, Failure, Nodes, credentials, escape};
 use std::fmt::Display;
 use std::pin::pin;
 use std::time::Duration;
@@ -151,7 +151,7 @@ pub(crate) fn print_response(
 ) -> Result<(), Failure> {
     match args.output {
         OutputFormat::Json => print_data(&format!("{json}\n")),
-        OutputFormat::Text => say(&text()?),
+        OutputFormat::Text => print_text(&text()?),
     }
 }
 
@@ -226,7 +226,7 @@ async fn send_to_first_reachable(args: &AdminArgs, asking: &AdminRequest) -> Res
     if args.expect.is_some() && asking.method == Method::GET {
         return Err(Failure::Usage("--expect applies only to commands that change the map".into()));
     }
-    let credentials = credentials::own();
+    let credentials = credentials::process_credentials();
     let http = credentials
         .http()
         .timeout(args.timeout + GRACE)
@@ -245,11 +245,18 @@ async fn send_to_first_reachable(args: &AdminArgs, asking: &AdminRequest) -> Res
         }
         match warn_if_slow(&node, args.timeout, request.send()).await {
             Ok(response) => return read_response(asking, &node, response).await,
-            Err(error) => match Cause::misfit(&http, &node, &error).await {
+            Err(error) => match RequestFailureCause::from_tls_mismatch(&http, &node, &error).await {
                 // The node could not parse the request.
-                Some(cause) => return Err(Failure::Failed(format!("{node}: {}", cause.advised()))),
-                None if error.is_connect() => unreached.push(format!("{node}: {}", cause::chain(error))),
-                None => return Err(unknown_outcome(asking, format!("{node}: {}", cause::chain(error)))),
+                Some(cause) => return Err(Failure::Failed(format!("{node}: {}", cause.with_advice()))),
+                None if error.is_connect() => {
+                    unreached.push(format!("{node}: {}", cause::format_error_chain(error)))
+                }
+                None => {
+                    return Err(unknown_outcome(
+                        asking,
+                        format!("{node}: {}", cause::format_error_chain(error)),
+                    ));
+                }
             },
         }
     }
@@ -259,7 +266,7 @@ async fn send_to_first_reachable(args: &AdminArgs, asking: &AdminRequest) -> Res
 /// Warns on stderr if the node is slow to respond.
 async fn warn_if_slow<T>(node: &str, time_max: Duration, asked: impl Future<Output = T>) -> T {
     let mut asked = pin!(asked);
-    match timeout(NOTICE, &mut asked).await {
+    match timeout(SLOW_RESPONSE_NOTICE, &mut asked).await {
         Ok(answer) => answer,
         Err(_) => {
             tracing::warn!("{node} has not answered yet, waiting up to {} s", time_max.as_secs());
@@ -278,16 +285,18 @@ async fn read_response(
     if !is_empty && response.content_length().is_none_or(|length| length > RESPONSE_BYTES_MAX) {
         return Err(unknown_outcome(asking, format!("answered {status} with too long a body")));
     }
-    let body = response.text().await.map_err(|error| unknown_outcome(asking, cause::chain(error)))?;
+    let body =
+        response.text().await.map_err(|error| unknown_outcome(asking, cause::format_error_chain(error)))?;
     if status.is_success() {
         return Ok(AdminResponse::Success(body));
     }
-    if let Some(cause) = Cause::https_required(status, body.as_bytes()) {
-        return Err(Failure::Failed(format!("{node}: {}", cause.advised())));
+    if let Some(cause) = RequestFailureCause::https_required(status, body.as_bytes()) {
+        return Err(Failure::Failed(format!("{node}: {}", cause.with_advice())));
     }
     let problem: Value = serde_json::from_str(&body).unwrap_or_default();
     let detail = escape::line(problem["detail"].as_str().unwrap_or(body.trim_end()));
-    let detail = Cause { why: detail, remedy: Remedy::of_status(status) }.advised();
+    let detail =
+        RequestFailureCause { why: detail, remedy: ConnectionAdvice::for_status(status) }.with_advice();
     let failure = match problem["outcome"].as_str() {
         Some("none") if status == StatusCode::BAD_REQUEST => Failure::Usage(detail),
         Some("none") => Failure::Failed(detail),

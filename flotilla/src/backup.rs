@@ -43,7 +43,7 @@ use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::json;
 use service_cli::arguments::parse_bytes;
 use service_cli::output::OutputFormat;
-use service_cli::signals::Signals;
+use service_cli::signals::ShutdownSignals;
 use service_cli::terminal::human_bytes;
 use service_cli::{Failure, Nodes};
 pub(crate) use space_list::RESTORE_SPACE;
@@ -137,7 +137,7 @@ pub(crate) fn lower_priority() {
 
 /// Runs the command.
 pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
-    let mut signals = Signals::catch()?;
+    let mut signals = ShutdownSignals::catch()?;
     let work = async {
         match (&args.command, &args.folder) {
             (Some(BackupCommand::Check { folder }), _) => check_backup(folder, args.output).await,

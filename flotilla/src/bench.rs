@@ -1,7 +1,7 @@
 //! `flotilla bench …`: measures a running cluster, or clusters that it starts itself.
 
 use clap::{Args, Subcommand};
-use service_cli::signals::Signals;
+use service_cli::signals::ShutdownSignals;
 use service_cli::{Failure, Nodes, Signal, credentials};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -84,7 +84,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
     let starts_servers =
         matches!(args.command, BenchCommand::Peers(_) | BenchCommand::Growth(_) | BenchCommand::Rolling(_));
     let nodes = if starts_servers { Vec::new() } else { connect_to_cluster(&args).await? };
-    let mut signals = Signals::catch()?;
+    let mut signals = ShutdownSignals::catch()?;
     let mut signal = async || signals.recv().await;
     let run = match &args.command {
         BenchCommand::Load(load) => bench::load(&nodes, load, signal).await,
@@ -100,9 +100,10 @@ pub(crate) async fn run(args: BenchArgs) -> Result<(), Failure> {
 
 /// The nodes of the cluster to measure. Fails with the usual error if none responds.
 async fn connect_to_cluster(args: &BenchArgs) -> Result<Vec<String>, Failure> {
-    let nodes = args.nodes.seeds()?.iter().map(|node| credentials::own().url(node, "")).collect();
+    let nodes =
+        args.nodes.seeds()?.iter().map(|node| credentials::process_credentials().url(node, "")).collect();
     drop(args.nodes.connect_with_timeout(CONNECT_TIME).await?);
-    bench::set_credentials(credentials::own());
+    bench::set_credentials(credentials::process_credentials());
     Ok(nodes)
 }
 

@@ -15,7 +15,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use service_cli::Failure;
 use service_cli::arguments::parse_time;
-use service_cli::terminal::say;
+use service_cli::terminal::print_text;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -88,7 +88,7 @@ pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
         );
         write_pem(&key_path, &key.serialize_pem(), SECRET)?;
         write_pem(&path, &certificate.pem(), OPEN)?;
-        say(&format!("{} and {}\n", path.display(), key_path.display()))?;
+        print_text(&format!("{} and {}\n", path.display(), key_path.display()))?;
     }
     if let Some(node) = args.nodes.first() {
         note_required_owner("a node's key", Path::new(&format!("{}-key.pem", node.name)))?;
@@ -120,7 +120,7 @@ fn load_or_create_authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, F
             let key = KeyPair::generate().map_err(failed)?;
             write_pem(&key_path, &key.serialize_pem(), SECRET)?;
             write_pem(&path, &params.self_signed(&key).map_err(failed)?.pem(), OPEN)?;
-            say(&format!("{} and {}\n", path.display(), key_path.display()))?;
+            print_text(&format!("{} and {}\n", path.display(), key_path.display()))?;
             key
         }
         Err(error) => return Err(Failure::on_path("read", &key_path, error)),

@@ -27,8 +27,8 @@ use kvserver::NodeConfig;
 use proto::NodeId;
 use raftstore::Address;
 use service_cli::Failure;
-use service_cli::signals::Signals;
-use service_cli::terminal::say;
+use service_cli::signals::ShutdownSignals;
+use service_cli::terminal::print_text;
 use service_host::{Access, LogTail, Playground};
 use services::PEER_PORTS_ABOVE;
 use std::path::{Path, PathBuf};
@@ -142,7 +142,7 @@ pub(crate) async fn run(
     log: Arc<LogTail>,
 ) -> Result<ExitCode, Failure> {
     // Before there is anything to clean up.
-    let mut signals = Signals::catch()?;
+    let mut signals = ShutdownSignals::catch()?;
     let place = place.insert(DevDirectory::prepare(&args)?);
     let (_, drivers) = create_drivers(&args, place.path(), files, &log)?;
     let greeting = ready_message(&args, place.path());
@@ -162,7 +162,7 @@ pub(crate) async fn run(
             let reason = unexpected_exit_failure(ended);
             tokio::select! {
                 _ = running.join_all() => {}
-                _ = signals.recv_order() => {}
+                _ = signals.recv_force_quit() => {}
             }
             Err(reason)
         }
@@ -171,7 +171,7 @@ pub(crate) async fn run(
             end.send_replace(true);
             tokio::select! {
                 results = running.join_all() => results.into_iter().collect::<Result<(), _>>().map(|()| ExitCode::SUCCESS),
-                signal = signals.recv_order() => Ok(signal.exit_code()),
+                signal = signals.recv_force_quit() => Ok(signal.exit_code()),
             }
         }
     }
@@ -223,7 +223,7 @@ async fn start_cluster(
     greeting: &str,
 ) -> Result<Vec<(DevNodeDriver, RunningNode)>, Failure> {
     let mut nodes = Vec::new();
-    let outcome = start_nodes(drivers, &mut nodes).await.and_then(|()| say(greeting));
+    let outcome = start_nodes(drivers, &mut nodes).await.and_then(|()| print_text(greeting));
     if let Err(error) = outcome {
         let stops = nodes.into_iter().map(|(_, node)| node.shutdown(Duration::ZERO));
         let mut stopping: JoinSet<_> = stops.collect();

@@ -19,8 +19,8 @@ use kvserver::service::{ClusterView, NodeStatus};
 use raftstore::{Clock, SystemClock};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
-use service_cli::readyz::unready;
-use service_cli::terminal::say;
+use service_cli::readyz::unready_nodes;
+use service_cli::terminal::print_text;
 use service_cli::{Failure, Nodes};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -72,7 +72,7 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
     let (reader, survey) = (&surveyor.reader, surveyor.collect_reports().await);
     let members = survey.iter().flat_map(|survey| &survey.cluster.nodes).map(|node| node.http.clone());
     let addresses: BTreeSet<String> = members.chain(surveyor.seeds.iter().cloned()).collect();
-    let mut findings = formation::unready_node_findings(&unready(addresses).await?);
+    let mut findings = formation::unready_node_findings(&unready_nodes(addresses).await?);
     let survey = match survey {
         // Before a cluster has formed, its nodes know no tokens and reject other requests.
         Err(_) if !findings.is_empty() => return print_findings(&findings, args.output),
@@ -124,7 +124,7 @@ pub(crate) async fn check_machine(
 }
 
 fn print_findings(findings: &[DoctorFinding], output: OutputFormat) -> Result<ExitCode, Failure> {
-    say(&match output {
+    print_text(&match output {
         OutputFormat::Text => finding::to_text(findings),
         OutputFormat::Json => finding::to_json(findings),
     })?;

@@ -5,7 +5,7 @@ use kvserver::service::{GroupJson, MapJson};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::millis;
-use service_cli::terminal::{human_time, note};
+use service_cli::terminal::{human_time, print_note};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(crate) async fn wait_until_drained(
         }
         let progress = format_progress(map, node);
         if shown.replace(left) != left {
-            note(&progress);
+            print_note(&progress);
         }
         Some(progress)
     };

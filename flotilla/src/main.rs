@@ -119,7 +119,7 @@ fn main() -> ExitCode {
         Ok(code) => code,
         Err(Failure::ClosedPipe) => ExitCode::SUCCESS,
         Err(failure) => {
-            terminal::note_text(&format!("flotilla: {failure}\n"));
+            terminal::print_stderr(&format!("flotilla: {failure}\n"));
             failure.exit_code()
         }
     }

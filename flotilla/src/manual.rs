@@ -3,7 +3,7 @@
 use clap::Command;
 use clap_complete::Shell;
 use service_cli::Failure;
-use service_cli::terminal::say;
+use service_cli::terminal::print_text;
 use std::path::PathBuf;
 
 /// Print a shell completion script.
@@ -33,7 +33,7 @@ pub(crate) fn print_completions(args: &CompletionsArgs, mut command: Command) ->
     let name = command.get_name().to_owned();
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, name, &mut script);
-    say(&String::from_utf8_lossy(&script))
+    print_text(&String::from_utf8_lossy(&script))
 }
 
 /// Writes the pages of `command` and all below it.

@@ -3,7 +3,7 @@
 
 use service_cli::arguments::parse_wait;
 use service_cli::readyz::{http_client, probe};
-use service_cli::terminal::say;
+use service_cli::terminal::print_text;
 use service_cli::{Failure, Nodes};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
     if !missing.is_empty() {
         return Err(Failure::Failed(missing.join("; ")));
     }
-    say(&format!("ready: {}\n", nodes.join(" ")))?;
+    print_text(&format!("ready: {}\n", nodes.join(" ")))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -61,7 +61,7 @@ async fn wait_until_ready(http: &reqwest::Client, node: &str, until: Instant) ->
         match asked {
             Ok(()) => return Ok(()),
             // Waiting does not fix this.
-            Err(cause) if cause.remedy.is_some() => return Err(cause.advised()),
+            Err(cause) if cause.remedy.is_some() => return Err(cause.with_advice()),
             Err(cause) => missing = cause.why,
         }
         if Instant::now() + POLL_INTERVAL >= until {

@@ -7,7 +7,7 @@ use crate::logging::{LogHandle, NODE_FILTER};
 use access::AuditedSpaces;
 use raftstore::{Clock, SystemClock};
 use service_cli::Failure;
-use service_cli::credentials::read_hint;
+use service_cli::credentials::permission_hint;
 use service_cli::signals::catch;
 use service_cli::terminal::human_time;
 use std::path::PathBuf;
@@ -67,7 +67,8 @@ impl ConfigReloader {
     /// If a certificate or key is unusable.
     pub(crate) fn new(origin: ConfigSources, running: Config, log: LogHandle) -> Result<Self, Failure> {
         let tls = Tls::new(running.tls.mode, running.tls.settings());
-        let refused = |error: tls::Error| Failure::Usage(format!("tls: {error}{}", read_hint(&error.path)));
+        let refused =
+            |error: tls::Error| Failure::Usage(format!("tls: {error}{}", permission_hint(&error.path)));
         let tls = Arc::new(tls.map_err(refused)?);
         let audited_spaces = Arc::<AuditedSpaces>::default();
         audited_spaces.set(&running.audit.writes);

@@ -24,7 +24,7 @@ use selection::SpaceSelection;
 use serde_json::json;
 use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::output::{OutputFormat, write_line};
-use service_cli::signals::Signals;
+use service_cli::signals::ShutdownSignals;
 use service_cli::{Failure, Nodes};
 use spaces::RestoreSpaceRules;
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ pub(crate) struct RestoreArgs {
 
 /// Runs the command.
 pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
-    let mut signals = Signals::catch()?;
+    let mut signals = ShutdownSignals::catch()?;
     let mut opened = None;
     let restored = tokio::select! {
         restored = restore(&args, &mut opened) => restored,
@@ -104,7 +104,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
 }
 
 /// Finishes the restore. The first signal does not abort this, since a rerun would be rejected: the cluster holds keys.
-async fn finish_restore(spaces: &RestoreSpaceRules, signals: &mut Signals) -> Result<(), Failure> {
+async fn finish_restore(spaces: &RestoreSpaceRules, signals: &mut ShutdownSignals) -> Result<(), Failure> {
     let unended = |why: &dyn Display| {
         format!(
             "everything is restored, but the space {} may still be there: where `flotilla space list` shows it, the \
@@ -121,17 +121,17 @@ async fn finish_restore(spaces: &RestoreSpaceRules, signals: &mut Signals) -> Re
     tokio::select! {
         ended = ending => return ended,
         () = sleep(CLEANUP_TIMEOUT) => {}
-        _ = signals.recv_order() => {}
+        _ = signals.recv_force_quit() => {}
     }
     Err(Failure::Interrupted(signal, unended(&format!("ended by {signal}"))))
 }
 
 /// Reinstates the rules of spaces that the restore lifted, or logs how to do so.
-async fn reinstate_space_rules(spaces: &mut RestoreSpaceRules, signals: &mut Signals) {
+async fn reinstate_space_rules(spaces: &mut RestoreSpaceRules, signals: &mut ShutdownSignals) {
     tokio::select! {
         () = spaces.reinstate_rules() => {}
         () = sleep(CLEANUP_TIMEOUT) => {}
-        _ = signals.recv_order() => {}
+        _ = signals.recv_force_quit() => {}
     }
     for (name, command) in spaces.pending_spaces() {
         tracing::warn!(

@@ -16,8 +16,8 @@ use cluster_health::NodeReader;
 use kvserver::{NodeConfig, NodeDependencies, fresh_token};
 use proto::NodeId;
 use raftstore::{SledDisk, TcpNetwork};
-use service_cli::signals::Signals;
-use service_cli::terminal::say;
+use service_cli::signals::ShutdownSignals;
+use service_cli::terminal::print_text;
 use service_cli::{Failure, credentials};
 use service_host::{Access, LogTail};
 use std::path::PathBuf;
@@ -115,7 +115,7 @@ pub(crate) fn config_sources(
     environment: Vec<(String, String)>,
 ) -> Result<Option<ConfigSources>, Failure> {
     if args.sample_config {
-        say(&config::sample_config())?;
+        print_text(&config::sample_config())?;
         return Ok(None);
     }
     let log = log.map(|filter| format!("log={filter}"));
@@ -137,7 +137,7 @@ pub(crate) async fn serve(
         Err(Failure::Full(why)) => why,
         ended => return ended,
     };
-    let mut signals = Signals::catch_but_hangup()?;
+    let mut signals = ShutdownSignals::catch_except_hangup()?;
     tokio::select! {
         () = running::wait_for_disk_space(&data, &why) => Err(Failure::Full(why)),
         _ = signals.recv() => Ok(ExitCode::SUCCESS),
@@ -151,7 +151,7 @@ async fn serve_once(
     log: Arc<LogTail>,
     supervisor: SystemdNotifier,
 ) -> Result<ExitCode, Failure> {
-    let mut signals = Signals::catch_but_hangup()?;
+    let mut signals = ShutdownSignals::catch_except_hangup()?;
     let (tls, audited_spaces) = (reload.tls(), reload.audited_spaces());
     tokio::spawn(reload.on_hangup()?);
     if is_dev_directory(&config.data) {
@@ -261,7 +261,9 @@ async fn add_join_hint(error: Failure, seeds: &[String]) -> Failure {
         error => return error,
     };
     let asking = async {
-        let map = HttpNodeReader(credentials::own().http().build().ok()?).first_map(seeds.to_vec()).await?;
+        let map = HttpNodeReader(credentials::process_credentials().http().build().ok()?)
+            .first_map(seeds.to_vec())
+            .await?;
         let seed = seeds.iter().find_map(|seed| map.nodes.iter().find(|node| node.http == *seed));
         seed.or(map.nodes.first()).map(|node| node.peer.clone())
     };

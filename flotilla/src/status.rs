@@ -7,7 +7,7 @@ use cluster_health::NodeReader;
 use kvserver::service::SpacesJson;
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
-use service_cli::terminal::say;
+use service_cli::terminal::print_text;
 use service_cli::{Failure, Nodes};
 use service_host::{CLOCK_PATH, NodeClock};
 use std::process::ExitCode;
@@ -58,7 +58,7 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         clock_skew_ms,
         ..ClusterStatusSummary::from_survey(survey)
     };
-    say(&match args.output {
+    print_text(&match args.output {
         OutputFormat::Text => summary.to_text(),
         OutputFormat::Json => {
             let json = serde_json::to_string(&summary).expect("plain data with text keys is JSON");

@@ -10,7 +10,7 @@ use kvserver::service::{AuditEntryJson, AuditJson, IssuedTokenJson, TokenJson, T
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{millis, parse_time};
-use service_cli::terminal::{self, say};
+use service_cli::terminal::{self, print_text};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -141,11 +141,11 @@ pub(crate) async fn run(asked: AdminCommand<TokenCommand>) -> Result<(), Failure
         TokenCommand::First { name, goal } => {
             let token = format!("{}\n", fresh_token(&name).reveal());
             match goal.to {
-                None => say(&token),
+                None => print_text(&token),
                 Some(file) => {
                     let written = AtomicFile::replacing(&file, SECRET).and_then(|place| place.commit(&token));
                     written.map_err(|error| write_failure(&file, &error))?;
-                    say(&format!("{name} is in {}\n", file.display()))?;
+                    print_text(&format!("{name} is in {}\n", file.display()))?;
                     note_required_owner("this file", &file)
                 }
             }
@@ -165,7 +165,7 @@ async fn issue_token(admin: &AdminArgs, asking: AdminRequest, goal: TokenOutputA
     let token = format!("{token}\n");
     if let Err(error) = place.commit(&token) {
         // The cluster reveals it only once.
-        say(&token)?;
+        print_text(&token)?;
         return Err(Failure::Failed(format!("{}, and so was printed", write_failure(&file, &error))));
     }
     let said = format!("{} is in {}\n", about.name, file.display());

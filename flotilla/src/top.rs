@@ -8,8 +8,8 @@ use cluster_health::NodeReader;
 use scene::{ClusterLoadReport, ClusterMetricsSample};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
-use service_cli::signals::Signals;
-use service_cli::terminal::{draw, say};
+use service_cli::signals::ShutdownSignals;
+use service_cli::terminal::{draw_screen, print_text};
 use service_cli::{Failure, Nodes};
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -59,16 +59,16 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
     if !is_live {
         sleep_until(before.at + args.interval).await;
         let scene = ClusterLoadReport::between(&before, &sample_cluster(&surveyor).await?);
-        say(&match args.output {
+        print_text(&match args.output {
             OutputFormat::Text => scene.to_text(),
             OutputFormat::Json => scene.to_json(),
         })?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut signals = Signals::catch()?;
-    draw(ENTER_ALTERNATE_SCREEN, "")?;
+    let mut signals = ShutdownSignals::catch()?;
+    draw_screen(ENTER_ALTERNATE_SCREEN, "")?;
     let shown = async {
-        draw(
+        draw_screen(
             CLEAR_SCREEN,
             &format!("looks at {} nodes for {:?}", before.survey.reports.len(), args.interval),
         )?;
@@ -77,11 +77,11 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
             // If all nodes are briefly unreachable, show the error and continue.
             match sample_cluster(&surveyor).await {
                 Ok(after) => {
-                    draw(CLEAR_SCREEN, &ClusterLoadReport::between(&before, &after).to_text())?;
+                    draw_screen(CLEAR_SCREEN, &ClusterLoadReport::between(&before, &after).to_text())?;
                     before = after;
                 }
                 Err(error) => {
-                    draw(CLEAR_SCREEN, &format!("{error}\n"))?;
+                    draw_screen(CLEAR_SCREEN, &format!("{error}\n"))?;
                     before.at = Instant::now();
                 }
             }
@@ -91,7 +91,7 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
         ended = shown => ended,
         _ = signals.recv() => Ok(()),
     };
-    draw(LEAVE_ALTERNATE_SCREEN, "")?;
+    draw_screen(LEAVE_ALTERNATE_SCREEN, "")?;
     ended.map(|()| ExitCode::SUCCESS)
 }
 

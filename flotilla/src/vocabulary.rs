@@ -78,7 +78,7 @@ pub(crate) fn parse_command_line(mut top: clap::Command, arguments: Vec<OsString
         if error.use_stderr()
             && arguments.iter().any(|argument| argument.to_string_lossy().contains(escape::is_control))
         {
-            terminal::note_text(&error.render().to_string());
+            terminal::print_stderr(&error.render().to_string());
             std::process::exit(error.exit_code());
         }
         error.exit()

@@ -2,7 +2,7 @@
 //! a temporary one if the file system needs that, so an incomplete file leaves nothing behind.
 
 use rustix::fs::{AtFlags, CWD, linkat};
-use service_cli::arguments::folder_of;
+use service_cli::arguments::parent_folder;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, BufWriter, Error, ErrorKind, Write};
 use std::os::fd::AsRawFd;
@@ -34,12 +34,12 @@ pub(crate) struct AtomicFile {
 impl AtomicFile {
     /// A new file for `place`, which must not be a link.
     pub(crate) fn create(place: PathBuf, mode: u32) -> io::Result<Self> {
-        if let Some(file) = open_unnamed_file(folder_of(&place), mode) {
+        if let Some(file) = open_unnamed_file(parent_folder(&place), mode) {
             return Ok(Self { place, file: BufWriter::new(file), name: None });
         }
         let mut builder = tempfile::Builder::new();
         builder.prefix(TEMPORARY_PREFIX).permissions(Permissions::from_mode(mode));
-        let (file, name) = builder.tempfile_in(folder_of(&place))?.into_parts();
+        let (file, name) = builder.tempfile_in(parent_folder(&place))?.into_parts();
         Ok(Self { place, file: BufWriter::new(file), name: Some(name) })
     }
 
@@ -59,7 +59,7 @@ impl AtomicFile {
     /// Appends `text` and durably moves the file into place.
     pub(crate) fn commit(mut self, text: &str) -> io::Result<()> {
         self.file.write_all(text.as_bytes())?;
-        let (file, folder) = (self.file.into_inner()?, folder_of(&self.place));
+        let (file, folder) = (self.file.into_inner()?, parent_folder(&self.place));
         file.sync_all()?;
         let link = |path: &Path| Ok(linkat(CWD, descriptor_path(&file), CWD, path, AtFlags::SYMLINK_FOLLOW)?);
         let name = match self.name {
@@ -85,7 +85,7 @@ fn descriptor_path(file: &File) -> PathBuf {
 /// Gives `file` the owner of the file at `place` if root replaces that one: a node must still be able to read a key that root
 /// has renewed. Not in a directory such as /tmp, where any user may have created the old file to receive the secret.
 fn keep_owner(place: &Path, file: &File) -> io::Result<()> {
-    let is_shared = fs::metadata(folder_of(place))?.mode() & 0o002 != 0;
+    let is_shared = fs::metadata(parent_folder(place))?.mode() & 0o002 != 0;
     if is_shared || !rustix::process::geteuid().is_root() {
         return Ok(());
     }

@@ -3,7 +3,7 @@
 use super::manifest::{Backup, BaseBackupRef, CHAIN_MAX};
 use super::verify;
 use service_cli::Failure;
-use service_cli::arguments::folder_of;
+use service_cli::arguments::parent_folder;
 use std::path::{Path, PathBuf};
 
 /// The base of an incremental backup.
@@ -87,6 +87,6 @@ fn base_path(place: &Path, folder: &Path) -> Result<PathBuf, Failure> {
     let folder = whole(folder)?;
     let name = folder
         .file_name()
-        .filter(|_| whole(folder_of(place)).is_ok_and(|here| folder.parent() == Some(here.as_path())));
+        .filter(|_| whole(parent_folder(place)).is_ok_and(|here| folder.parent() == Some(here.as_path())));
     Ok(name.map_or_else(|| folder.clone(), PathBuf::from))
 }

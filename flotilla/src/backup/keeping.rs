@@ -5,7 +5,7 @@ use super::manifest::{Backup, CHAIN_MAX};
 use super::order::{BackupOrder, RankedBackup, is_dated};
 use jiff::Timestamp;
 use service_cli::Failure;
-use service_cli::arguments::folder_of;
+use service_cli::arguments::parent_folder;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -149,7 +149,7 @@ fn make_folder(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
-    let above = folder_of(folder);
+    let above = parent_folder(folder);
     make_folder(above)?;
     match std::fs::create_dir(folder) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !folder.is_dir() => Err(error),

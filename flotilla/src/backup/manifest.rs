@@ -12,7 +12,7 @@ use super::parts::{PartChecksum, PartReader, file_sha256};
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
-use service_cli::arguments::folder_of;
+use service_cli::arguments::parent_folder;
 use std::collections::HashMap;
 use std::fs::{File, Permissions, TryLockError};
 use std::io;
@@ -100,7 +100,7 @@ impl PartialBackup {
         let mut builder = tempfile::Builder::new();
         builder.prefix(&prefix).suffix(".partial").permissions(Permissions::from_mode(MODE));
         let folder = builder
-            .tempdir_in(folder_of(place))
+            .tempdir_in(parent_folder(place))
             .map_err(|error| Failure::on_path("make a folder beside", place, error))?;
         Ok(Self { folder, final_path: place.to_owned() })
     }
@@ -141,7 +141,7 @@ impl PartialBackup {
             }
             // The rename replaces only an empty folder.
             std::fs::rename(folder, place)?;
-            File::open(folder_of(place))?.sync_all()
+            File::open(parent_folder(place))?.sync_all()
         };
         put().map_err(|error| Failure::on_path("complete", place, error))?;
         // The folder has been renamed.
@@ -253,7 +253,7 @@ impl Backup {
     /// The base backup, if any.
     fn open_base(&self) -> Option<Result<Self, Failure>> {
         let since = self.manifest.since.as_ref()?;
-        let folder = folder_of(&self.folder).join(&since.folder);
+        let folder = parent_folder(&self.folder).join(&since.folder);
         let missing = |why: &dyn std::fmt::Display| {
             Failure::Failed(format!("{} builds on {}: {why}", self.folder.display(), folder.display()))
         };

@@ -6,7 +6,7 @@ use crate::status::summary::describe_lagging_replicas;
 use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::{ClusterHealth, Metrics, ResourceShortage};
 use kvserver::service::{ClusterLimits, MapJson, NodeStatus};
-use service_cli::Remedy;
+use service_cli::ConnectionAdvice;
 use service_cli::terminal::human_bytes;
 use service_host::{CLOCK_SKEW_MS_MAX, ClockSkew};
 use std::collections::BTreeMap;
@@ -56,7 +56,7 @@ pub(crate) fn evaluate_cluster(
 
 /// Checks that nodes are reachable from here and, according to the map, from each other.
 fn check_reachability(reports: &[NodeStatusReport], map: Option<&MapJson>) -> Vec<DoctorFinding> {
-    let mut silent: BTreeMap<Option<Remedy>, Vec<String>> = BTreeMap::new();
+    let mut silent: BTreeMap<Option<ConnectionAdvice>, Vec<String>> = BTreeMap::new();
     for report in reports.iter().filter(|report| report.status.is_none()) {
         let name =
             report.id.map_or_else(|| report.address.clone(), |id| format!("n{id} at {}", report.address));
@@ -71,15 +71,17 @@ fn check_reachability(reports: &[NodeStatusReport], map: Option<&MapJson>) -> Ve
 }
 
 /// The finding for nodes that fail to respond for the same reason.
-fn unreachable_finding(remedy: Option<Remedy>, silent: &[String]) -> DoctorFinding {
+fn unreachable_finding(remedy: Option<ConnectionAdvice>, silent: &[String]) -> DoctorFinding {
     let check = match remedy {
         None => "ports",
-        Some(Remedy::Token) => "access",
-        Some(Remedy::Authority | Remedy::Plain | Remedy::Certificate) => "certificates",
+        Some(ConnectionAdvice::Token) => "access",
+        Some(ConnectionAdvice::Authority | ConnectionAdvice::Plain | ConnectionAdvice::Certificate) => {
+            "certificates"
+        }
     };
     let advice = remedy.map_or(
         "start it with the directory that it had; where it runs, check for a firewall",
-        Remedy::advice,
+        ConnectionAdvice::advice,
     );
     DoctorFinding::bad(check, format!("no answer from {}", silent.join("; ")), advice)
 }
@@ -271,7 +273,7 @@ mod tests {
     use super::super::finding::FindingSeverity;
     use super::*;
     use kvserver::service::DiskSpaceStatus;
-    use service_cli::cause::Cause;
+    use service_cli::cause::RequestFailureCause;
 
     fn answers(ms: i64, page: &str) -> NodeDiagnostics {
         let clock = Some(MeasuredClockOffset { ms, within_ms: 5 });
@@ -351,9 +353,15 @@ mod tests {
             id: Some(id),
             address: format!("h{id}:1"),
             status: None,
-            error: Some(Cause { why: "it does not".to_owned(), remedy }),
+            error: Some(RequestFailureCause { why: "it does not".to_owned(), remedy }),
         };
-        let remedies = [None, Some(Remedy::Token), Some(Remedy::Certificate), Some(Remedy::Authority), None];
+        let remedies = [
+            None,
+            Some(ConnectionAdvice::Token),
+            Some(ConnectionAdvice::Certificate),
+            Some(ConnectionAdvice::Authority),
+            None,
+        ];
         let reports: Vec<NodeStatusReport> =
             (1..).zip(remedies).map(|(id, remedy)| report(id, remedy)).collect();
         let found = check_reachability(&reports, None);
@@ -364,7 +372,8 @@ mod tests {
         assert!(found.iter().all(|finding| finding.level == FindingSeverity::Bad));
         assert!(told[0].0 == "ports" && told[0].1.contains("firewall"), "{told:?}");
         assert!(found[0].saw.contains("n1 at h1:1") && found[0].saw.contains("n5 at h5:1"), "{found:?}");
-        let others = [Remedy::Authority, Remedy::Certificate, Remedy::Token].map(Remedy::advice);
+        let others = [ConnectionAdvice::Authority, ConnectionAdvice::Certificate, ConnectionAdvice::Token]
+            .map(ConnectionAdvice::advice);
         assert_eq!(
             told[1..],
             [("certificates", others[0]), ("certificates", others[1]), ("access", others[2])]

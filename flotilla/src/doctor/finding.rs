@@ -1,7 +1,7 @@
 //! The result of a check: its subject, the observation and the advice.
 
 use serde::Serialize;
-use service_cli::terminal::columns;
+use service_cli::terminal::format_columns;
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -54,7 +54,7 @@ pub(crate) fn to_text(findings: &[DoctorFinding]) -> String {
         rows.push(vec![level.to_owned(), (*check).to_owned(), saw.clone()]);
         rows.extend(advice.iter().map(|advice| vec![String::new(), String::new(), format!("-> {advice}")]));
     }
-    columns(&rows)
+    format_columns(&rows)
 }
 
 /// One JSON object per line.

@@ -38,7 +38,7 @@ pub(super) async fn check_permissions(
     if config.tls.mode != tls::TlsMode::Off {
         files.extend([&config.tls.key, &config.tls.certificate, &config.tls.authority].map(PathBuf::as_path));
     }
-    let is_denied = files.iter().any(|file| !service_cli::credentials::read_hint(file).is_empty())
+    let is_denied = files.iter().any(|file| !service_cli::credentials::permission_hint(file).is_empty())
         || ownership::check_data_writable(NodeId(config.node), &config.data).is_err();
     if is_denied && ![0, user.uid].contains(&rustix::process::geteuid().as_raw()) {
         return Err(Failure::Usage(format!(

@@ -11,7 +11,7 @@ use render::ExportFormatter;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
-use service_cli::signals::Signals;
+use service_cli::signals::ShutdownSignals;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use target::ExportTarget;
@@ -55,7 +55,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs)
         return export_keys(client, ExportTarget::stdout(), &prefix, format, rendering).await.map(drop);
     }
     // Only a file needs cleanup. Catch signals before creating it.
-    let mut signals = Signals::catch()?;
+    let mut signals = ShutdownSignals::catch()?;
     let target = ExportTarget::file(&file)?;
     let keys = tokio::select! {
         keys = export_keys(client, target, &prefix, format, rendering) => keys?,

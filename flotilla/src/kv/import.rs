@@ -32,7 +32,7 @@ use puts::PutPipeline;
 use records::{ImportRecord, ImportRecordReader};
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
-use service_cli::signals::Signals;
+use service_cli::signals::ShutdownSignals;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -73,7 +73,7 @@ pub(crate) struct ImportArgs {
 
 pub(crate) async fn run(client: &Client, output: OutputFormat, args: ImportArgs) -> Result<(), Failure> {
     let ImportArgs { file, reading, concurrency } = args;
-    let mut signals = Signals::catch()?;
+    let mut signals = ShutdownSignals::catch()?;
     let (source, bytes) = open_input(&file)?;
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let progress = progress_bar(bytes, "bytes");

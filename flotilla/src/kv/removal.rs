@@ -9,7 +9,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::{Client, Error, FailureOutcome, Operation, Page, Range, WritePrecondition};
 use serde_json::json;
 use service_cli::output::{OutputFormat, write_stderr};
-use service_cli::signals::Signals;
+use service_cli::signals::ShutdownSignals;
 use service_cli::{Failure, Signal};
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -109,7 +109,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: DeleteArgs)
         }
     }
     // Until here nothing has changed, so signals keep their default action.
-    let removed = delete_keys(client, &what, Signals::catch()?).await?;
+    let removed = delete_keys(client, &what, ShutdownSignals::catch()?).await?;
     Ok(output.write(format!("{removed} keys deleted"), json!({ "deleted": removed }))?)
 }
 
@@ -154,7 +154,11 @@ pub(crate) async fn confirm(question: String) -> Result<(), Failure> {
 }
 
 /// Deletes page by page and returns the number of keys deleted.
-async fn delete_keys(client: &Client, what: &DeleteScope, mut signals: Signals) -> Result<u64, Failure> {
+async fn delete_keys(
+    client: &Client,
+    what: &DeleteScope,
+    mut signals: ShutdownSignals,
+) -> Result<u64, Failure> {
     let progress = progress_bar(None, "keys");
     let range = Range { page_records: PAGE_KEYS, page_bytes: PAGE_BYTES, ..Range::prefix(&what.prefix) };
     let mut scan = client.scan(range);
@@ -179,7 +183,7 @@ async fn delete_keys(client: &Client, what: &DeleteScope, mut signals: Signals) 
             replies = &mut batch => (replies, None),
             signal = signals.recv() => tokio::select! {
                 replies = &mut batch => (replies, Some(signal)),
-                signal = signals.recv_order() => break interrupted_failure(signal, what, removed),
+                signal = signals.recv_force_quit() => break interrupted_failure(signal, what, removed),
             },
         };
         removed += replies.iter().filter(|reply| reply.is_ok()).count() as u64;

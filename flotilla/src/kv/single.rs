@@ -6,7 +6,7 @@ use client::{Client, Deleted, LeaseId, Range, Record, Transaction, Version, Writ
 use serde_json::{Value as Json, json};
 use service_cli::Failure;
 use service_cli::arguments::parse_time;
-use service_cli::output::{OutputFormat, field, write_bytes, write_line, write_value};
+use service_cli::output::{OutputFormat, escape_field, write_bytes, write_line, write_value};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read;
@@ -107,7 +107,7 @@ pub(crate) async fn put_next(
 ) -> Result<(), Failure> {
     let numbered = client.put_next(prefix, value.read().await?).await?;
     match output {
-        OutputFormat::Text => write_bytes(&[&field(&numbered.key)[..], b"\n"].concat())?,
+        OutputFormat::Text => write_bytes(&[&escape_field(&numbered.key)[..], b"\n"].concat())?,
         OutputFormat::Json => {
             let JsonPair { key, b64, .. } = JsonPair::new(&numbered.key, b"");
             let line =
@@ -188,10 +188,10 @@ pub(crate) async fn scan(
 fn format_record(output: OutputFormat, record: &Record, keys_only: bool, lines: &mut Vec<u8>) {
     match output {
         OutputFormat::Text => {
-            lines.extend_from_slice(&field(&record.key));
+            lines.extend_from_slice(&escape_field(&record.key));
             if !keys_only {
                 lines.push(b'\t');
-                lines.extend_from_slice(&field(&record.value));
+                lines.extend_from_slice(&escape_field(&record.value));
             }
         }
         OutputFormat::Json => {

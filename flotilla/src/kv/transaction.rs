@@ -8,7 +8,7 @@ use client::{Client, LeaseId, Revision, Transaction, Version, WritePrecondition}
 use serde::Deserialize;
 use serde_json::json;
 use service_cli::Failure;
-use service_cli::output::{OutputFormat, field, write_bytes, write_line};
+use service_cli::output::{OutputFormat, escape_field, write_bytes, write_line};
 use std::time::Duration;
 
 pub(super) const ABOUT: &str = "Run a transaction
@@ -151,7 +151,7 @@ pub(super) async fn run(
         let key = decode_field(&action.key, action.b64)?;
         match (output, found) {
             (OutputFormat::Text, Some(found)) => {
-                write_bytes(&[&field(&key)[..], b"\t", &field(&found.bytes), b"\n"].concat())?;
+                write_bytes(&[&escape_field(&key)[..], b"\t", &escape_field(&found.bytes), b"\n"].concat())?;
             }
             (OutputFormat::Text, None) => {}
             (OutputFormat::Json, Some(found)) => {

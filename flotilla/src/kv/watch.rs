@@ -5,7 +5,7 @@ use super::format::JsonPair;
 use client::{Change, ChangeKind, Client, WatchTarget};
 use serde_json::json;
 use service_cli::Failure;
-use service_cli::output::{OutputFormat, field, write_bytes, write_line};
+use service_cli::output::{OutputFormat, escape_field, write_bytes, write_line};
 use std::ffi::OsString;
 
 pub(super) const ABOUT: &str = "Print changes as they happen
@@ -65,7 +65,7 @@ fn change_line(change: &Change) -> Vec<u8> {
     let name: &[u8] = if change.kind == ChangeKind::Delete { b"delete" } else { b"put" };
     let value = change.value.as_deref();
     let parts = [Some(name), Some(&change.key), value];
-    let mut line = parts.into_iter().flatten().map(field).collect::<Vec<_>>().join(&b'\t');
+    let mut line = parts.into_iter().flatten().map(escape_field).collect::<Vec<_>>().join(&b'\t');
     line.push(b'\n');
     line
 }

@@ -6,10 +6,10 @@ use cluster_health::{ClusterHealth, NodeReader};
 use futures_util::future::join_all;
 use serde::Serialize;
 use serde_json::Value;
-use service_cli::cause::Cause;
+use service_cli::cause::RequestFailureCause;
 use service_cli::nodes::NO_ANSWER_ADVICE;
 use service_cli::readyz::first_unready;
-use service_cli::{Failure, Nodes, Remedy, credentials};
+use service_cli::{ConnectionAdvice, Failure, Nodes, credentials};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -40,7 +40,7 @@ pub(crate) struct NodeStatusReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) status: Option<NodeStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) error: Option<Cause>,
+    pub(crate) error: Option<RequestFailureCause>,
 }
 
 impl ClusterStatusReports {
@@ -84,7 +84,7 @@ pub(crate) struct ClusterStatusCollector {
 impl ClusterStatusCollector {
     /// Uses `nodes`, or those of `flotilla dev`, as seeds, with `timeout` per request.
     pub(crate) fn new(nodes: &Nodes, timeout: Duration) -> Result<Self, Failure> {
-        let http = credentials::own().http().timeout(timeout).build();
+        let http = credentials::process_credentials().http().timeout(timeout).build();
         let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
         let seeds = BTreeSet::from_iter(nodes.seeds()?);
         match seeds.len() {
@@ -122,13 +122,14 @@ impl ClusterStatusCollector {
 pub(crate) struct HttpNodeReader(pub(crate) reqwest::Client);
 
 impl NodeReader for HttpNodeReader {
-    type Error = Cause;
+    type Error = RequestFailureCause;
 
-    async fn get_bytes(&self, address: &str, path: &str) -> Result<Vec<u8>, Cause> {
+    async fn get_bytes(&self, address: &str, path: &str) -> Result<Vec<u8>, RequestFailureCause> {
         let http = &self.0;
-        let mut response = match http.get(credentials::own().url(address, path)).send().await {
+        let mut response = match http.get(credentials::process_credentials().url(address, path)).send().await
+        {
             Ok(response) => response,
-            Err(error) => return Err(Cause::of(http, address, error).await),
+            Err(error) => return Err(RequestFailureCause::from_error(http, address, error).await),
         };
         let status = response.status();
         let mut body = Vec::new();
@@ -139,18 +140,18 @@ impl NodeReader for HttpNodeReader {
                 }
                 Ok(Some(chunk)) => body.extend_from_slice(&chunk),
                 Ok(None) => break,
-                Err(error) => return Err(Cause::of(http, address, error).await),
+                Err(error) => return Err(RequestFailureCause::from_error(http, address, error).await),
             }
         }
-        if let Some(cause) = Cause::https_required(status, &body) {
+        if let Some(cause) = RequestFailureCause::https_required(status, &body) {
             return Err(cause);
         }
         if !status.is_success() {
             let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
             let detail = problem["detail"].as_str().map(|detail| format!(": {detail}")).unwrap_or_default();
-            return Err(Cause {
+            return Err(RequestFailureCause {
                 why: format!("answered {status}{detail}"),
-                remedy: Remedy::of_status(status),
+                remedy: ConnectionAdvice::for_status(status),
             });
         }
         Ok(body)
@@ -212,7 +213,7 @@ fn all_unreachable_message(reports: &[NodeStatusReport]) -> Option<String> {
         reports.iter().filter_map(|report| Some(format!("{}: {}", report.address, report.error.as_ref()?)));
     let errors: Vec<String> = errors.collect();
     let remedies = reports.iter().filter_map(|report| report.error.as_ref()?.remedy);
-    let remedies: BTreeSet<&str> = remedies.map(Remedy::advice).collect();
+    let remedies: BTreeSet<&str> = remedies.map(ConnectionAdvice::advice).collect();
     let advice = match remedies.is_empty() {
         true => NO_ANSWER_ADVICE.to_owned(),
         false => remedies.into_iter().collect::<Vec<_>>().join("; "),
@@ -283,9 +284,12 @@ mod tests {
             seeds.insert(node_at(&mut tasks, epoch).await);
         }
         assert_eq!(
-            fetch_latest_view(&HttpNodeReader(credentials::own().http().build().expect("a client")), &seeds)
-                .await
-                .epoch,
+            fetch_latest_view(
+                &HttpNodeReader(credentials::process_credentials().http().build().expect("a client")),
+                &seeds
+            )
+            .await
+            .epoch,
             9
         );
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// How long to wait before reporting a slow response on stderr.
-pub const NOTICE: Duration = Duration::from_secs(1);
+pub const SLOW_RESPONSE_NOTICE: Duration = Duration::from_secs(1);
 
 /// The maximum wait time.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
@@ -85,7 +85,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 }
 
 /// The folder that holds `path`; `.` for a bare name.
-pub fn folder_of(path: &Path) -> &Path {
+pub fn parent_folder(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

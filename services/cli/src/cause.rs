@@ -1,7 +1,7 @@
 //! Readable reasons for failed requests to a node, with advice. The command decides how to handle the failure.
 
 use crate::credentials;
-use crate::remedy::Remedy;
+use crate::remedy::ConnectionAdvice;
 use client::TlsMismatch;
 use reqwest::StatusCode;
 use serde::Serialize;
@@ -11,24 +11,28 @@ use std::fmt;
 /// Why a request to a node failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub struct Cause {
+pub struct RequestFailureCause {
     /// The reason, for people.
     pub why: String,
     /// What helps, if a retry does not.
     #[serde(skip)]
-    pub remedy: Option<Remedy>,
+    pub remedy: Option<ConnectionAdvice>,
 }
 
-impl Cause {
+impl RequestFailureCause {
     /// A short reason for the failed request that `http` sent to `address`.
-    pub async fn of(http: &reqwest::Client, address: &str, error: reqwest::Error) -> Self {
-        let misfit = Self::misfit(http, address, &error).await;
-        misfit.unwrap_or_else(|| innermost(error).into())
+    pub async fn from_error(http: &reqwest::Client, address: &str, error: reqwest::Error) -> Self {
+        let misfit = Self::from_tls_mismatch(http, address, &error).await;
+        misfit.unwrap_or_else(|| root_cause(error).into())
     }
 
     /// The cause, if it is a TLS mismatch or a rejected certificate.
-    pub async fn misfit(http: &reqwest::Client, address: &str, error: &reqwest::Error) -> Option<Self> {
-        credentials::own().misfit(http, address, error).await.map(Self::from)
+    pub async fn from_tls_mismatch(
+        http: &reqwest::Client,
+        address: &str,
+        error: &reqwest::Error,
+    ) -> Option<Self> {
+        credentials::process_credentials().misfit(http, address, error).await.map(Self::from)
     }
 
     /// The cause, if the response is that of a TLS port to plain HTTP.
@@ -37,7 +41,7 @@ impl Cause {
     }
 
     /// The reason with its advice, if any.
-    pub fn advised(&self) -> String {
+    pub fn with_advice(&self) -> String {
         match self.remedy {
             Some(remedy) => format!("{}; {}", self.why, remedy.advice()),
             None => self.why.clone(),
@@ -45,29 +49,29 @@ impl Cause {
     }
 }
 
-impl From<TlsMismatch> for Cause {
+impl From<TlsMismatch> for RequestFailureCause {
     fn from(misfit: TlsMismatch) -> Self {
-        Self { why: misfit.to_string(), remedy: Remedy::of_setting(misfit.setting()) }
+        Self { why: misfit.to_string(), remedy: ConnectionAdvice::for_setting(misfit.setting()) }
     }
 }
 
-impl From<String> for Cause {
+impl From<String> for RequestFailureCause {
     fn from(why: String) -> Self {
         Self { why, remedy: None }
     }
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for RequestFailureCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.why)
     }
 }
 
 /// The causes from the outermost in, without the URL, which the caller names anyway.
-pub fn chain(error: reqwest::Error) -> String {
+pub fn format_error_chain(error: reqwest::Error) -> String {
     let connects = error.is_connect();
     let timed_out = error.is_timeout();
-    let causes = causes(error.without_url());
+    let causes = error_messages(error.without_url());
     match causes.last() {
         // The intermediate causes only repeat that the connection failed.
         Some(innermost) if connects => format!("cannot connect: {innermost}"),
@@ -77,14 +81,14 @@ pub fn chain(error: reqwest::Error) -> String {
 }
 
 /// The cause at the end of the chain: "connection refused" rather than "error sending request".
-fn innermost(error: reqwest::Error) -> String {
+fn root_cause(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".into();
     }
-    causes(error).pop().unwrap_or_default()
+    error_messages(error).pop().unwrap_or_default()
 }
 
-fn causes(error: reqwest::Error) -> Vec<String> {
+fn error_messages(error: reqwest::Error) -> Vec<String> {
     let mut causes = vec![error.to_string()];
     let mut source = error.source();
     while let Some(cause) = source {

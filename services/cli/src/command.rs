@@ -41,7 +41,7 @@ impl Group {
     }
 }
 
-type Run = Box<dyn FnOnce(ArgMatches, Invocation) -> Result<ExitCode, Failure>>;
+type CommandRunner = Box<dyn FnOnce(ArgMatches, Invocation) -> Result<ExitCode, Failure>>;
 
 /// A subcommand. Its function returns `()` for success, or an [`ExitCode`].
 pub struct CliCommand {
@@ -53,7 +53,7 @@ pub struct CliCommand {
     pub summary: &'static str,
     /// Whether `main` starts the log and loads the credentials before the command runs.
     pub is_client: bool,
-    run: Run,
+    run: CommandRunner,
 }
 
 impl CliCommand {

@@ -24,10 +24,10 @@ const QUOTES: [char; 5] = ['"', '\'', '`', '“', '”'];
 /// Read limit for a token file.
 const FILE_BYTES_MAX: u64 = 4 << 10;
 
-static LOADED: OnceLock<Loaded> = OnceLock::new();
+static LOADED: OnceLock<ProcessCredentials> = OnceLock::new();
 
 /// How this process reaches the cluster.
-struct Loaded {
+struct ProcessCredentials {
     credentials: Credentials,
     ca_file: Option<PathBuf>,
     is_token_in_environment: bool,
@@ -36,7 +36,7 @@ struct Loaded {
 }
 
 /// The credentials of this process.
-pub fn own() -> Credentials {
+pub fn process_credentials() -> Credentials {
     LOADED.get().map(|loaded| loaded.credentials.clone()).unwrap_or_default()
 }
 
@@ -46,7 +46,7 @@ pub fn ca_file() -> Option<&'static Path> {
 }
 
 /// Whether programs that this process starts find a token in `FLOTILLA_TOKEN`.
-pub fn are_inherited() -> bool {
+pub fn is_token_inherited() -> bool {
     LOADED.get().is_some_and(|loaded| loaded.is_token_in_environment)
 }
 
@@ -64,7 +64,7 @@ pub fn load(invocation: &Invocation) -> Result<(), Failure> {
         let refused = |error: client::Error| Failure::Usage(format!("{}: {error}", file.display()));
         credentials = credentials.with_token(&read_token(&file)?).map_err(refused)?;
     } else if let Some(token) = inherited {
-        let token = bare(token).map_err(|why| Failure::Usage(format!("FLOTILLA_TOKEN: {why}")))?;
+        let token = trim_token(token).map_err(|why| Failure::Usage(format!("FLOTILLA_TOKEN: {why}")))?;
         credentials = credentials.with_token(token).map_err(wrong)?;
     }
     let ca_file = file(&invocation.ca_file, "FLOTILLA_CA_FILE");
@@ -72,7 +72,8 @@ pub fn load(invocation: &Invocation) -> Result<(), Failure> {
         credentials = credentials.with_authority(file).map_err(wrong)?;
     }
     let nodes = invocation.variable("FLOTILLA_NODES").map(str::to_owned);
-    let loaded = Loaded { credentials, ca_file, is_token_in_environment: inherited.is_some(), nodes };
+    let loaded =
+        ProcessCredentials { credentials, ca_file, is_token_in_environment: inherited.is_some(), nodes };
     assert!(LOADED.set(loaded).is_ok(), "credentials are loaded once");
     Ok(())
 }
@@ -86,10 +87,10 @@ fn is_number(text: &str) -> bool {
 pub fn read_token(file: &Path) -> Result<String, Failure> {
     let refuse = |why: String| Failure::Usage(format!("cannot read the token in {}: {why}", file.display()));
     let mut text = String::new();
-    let opened = File::open(file).map_err(|error| refuse(format!("{error}{}", read_hint(file))))?;
+    let opened = File::open(file).map_err(|error| refuse(format!("{error}{}", permission_hint(file))))?;
     let read = opened.take(FILE_BYTES_MAX).read_to_string(&mut text);
     read.map_err(|error| refuse(error.to_string()))?;
-    match bare(&text) {
+    match trim_token(&text) {
         Ok("") => Err(refuse(EMPTY.to_owned())),
         Ok(token) => Ok(token.to_owned()),
         Err(why) => Err(refuse(why.to_owned())),
@@ -97,7 +98,7 @@ pub fn read_token(file: &Path) -> Result<String, Failure> {
 }
 
 /// Says who must own `file` if this process may not read it; empty otherwise. The text continues an error message.
-pub fn read_hint(file: &Path) -> String {
+pub fn permission_hint(file: &Path) -> String {
     if access(file, Access::READ_OK) != Err(Errno::ACCESS) {
         return String::new();
     }
@@ -113,7 +114,7 @@ pub fn read_hint(file: &Path) -> String {
 }
 
 /// Strips whitespace and a byte order mark from a token. Rejects quotes, which only a shell removes.
-fn bare(text: &str) -> Result<&str, &'static str> {
+fn trim_token(text: &str) -> Result<&str, &'static str> {
     let token = text.trim_start_matches(BYTE_ORDER_MARK).trim();
     match token.starts_with(QUOTES) || token.ends_with(QUOTES) {
         true => Err("the token stands in quotes: leave them out"),

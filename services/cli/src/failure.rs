@@ -2,7 +2,7 @@
 
 use crate::escape;
 use crate::output::is_closed_pipe;
-use crate::remedy::Remedy;
+use crate::remedy::ConnectionAdvice;
 use client::Code;
 use std::path::Path;
 use std::process::ExitCode;
@@ -87,7 +87,7 @@ impl Failure {
 
 impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
-        match (Remedy::of(&error), error) {
+        match (ConnectionAdvice::for_error(&error), error) {
             (_, client::Error::NotFound) => Self::NotFound,
             (_, client::Error::VersionMismatch { current }) => Self::VersionMismatch(current),
             (_, error @ client::Error::Indeterminate { .. }) => {

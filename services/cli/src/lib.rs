@@ -41,4 +41,4 @@ pub use command::{CliCommand, Group, block_on};
 pub use failure::{Failure, Signal};
 pub use invocation::Invocation;
 pub use nodes::Nodes;
-pub use remedy::Remedy;
+pub use remedy::ConnectionAdvice;

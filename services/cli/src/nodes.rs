@@ -52,7 +52,7 @@ impl Nodes {
             deadline: timeout,
             // Several nodes can be tried within the deadline. A slow line needs a long `--timeout`.
             attempt_timeout: defaults.attempt_timeout.max(timeout / 5).min(client::ATTEMPT_TIMEOUT_MAX),
-            credentials: credentials::own(),
+            credentials: credentials::process_credentials(),
             ..defaults
         })
     }
@@ -79,7 +79,7 @@ fn parse_nodes(list: &str) -> Result<Vec<String>, Failure> {
     let mut nodes = Vec::new();
     for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let bare = match part.strip_prefix("https://") {
-            Some(_) if !credentials::own().encrypts() => {
+            Some(_) if !credentials::process_credentials().encrypts() => {
                 let advice = "--ca-file (FLOTILLA_CA_FILE) names the authority that it takes";
                 return Err(Failure::Usage(format!("{part} is to be asked by TLS: {advice}")));
             }

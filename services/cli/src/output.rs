@@ -54,7 +54,7 @@ pub fn write_value(bytes: &[u8]) -> io::Result<()> {
 
 /// A key, value or message as part of a line of data. On a terminal its line feeds and tabs are escaped too, so that it cannot
 /// pose as another record.
-pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
+pub fn escape_field(bytes: &[u8]) -> Cow<'_, [u8]> {
     if *STDOUT_IS_TERMINAL { Cow::Owned(escape::line(bytes).into_bytes()) } else { Cow::Borrowed(bytes) }
 }
 

@@ -11,8 +11,8 @@ pub use group::{ProcessGroup, signal_group};
 pub use signals::{ForwardedSignals, is_shutdown_request};
 
 use crate::failure::Failure;
-use descendants::{Descendants, Process, pid_of};
-use group::log_unsent;
+use descendants::{DescendantTracker, ProcessStat, pid_of};
+use group::log_signal_error;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process_group};
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -31,7 +31,7 @@ pub const END_TIME_MIN: Duration = Duration::from_secs(1);
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Poll interval for the program's remaining processes.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often adopted processes that have exited are reaped while the program runs.
 const REAP_INTERVAL: Duration = Duration::from_secs(5);
@@ -61,21 +61,21 @@ pub enum DaemonPolicy {
 }
 
 /// A supervised child process.
-pub struct Program {
+pub struct SupervisedProcess {
     child: Child,
     _awaited: AwaitedChild,
     /// The program's own process group. `None` at a terminal, where it shares the foreground group so that it can read
     /// input.
     group: Option<Pid>,
     /// `None` where daemons are kept.
-    descendants: Option<Descendants>,
+    descendants: Option<DescendantTracker>,
     _watchdog: Option<Watchdog>,
     next_reap: Instant,
     /// Its processes may have been asked to exit, so survivors do not indicate a daemon.
     was_interrupted: bool,
 }
 
-impl Program {
+impl SupervisedProcess {
     /// Starts the program with extra environment variables.
     pub fn start(
         command: &[OsString],
@@ -89,7 +89,8 @@ impl Program {
         if has_group {
             command.process_group(0);
         }
-        let mut descendants = (daemons == DaemonPolicy::Terminate).then(|| Descendants::track(has_group));
+        let mut descendants =
+            (daemons == DaemonPolicy::Terminate).then(|| DescendantTracker::track(has_group));
         let child = command.spawn().map_err(|error| {
             let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
             Failure::Exit(code, format!("cannot start {}: {error}", program.to_string_lossy()))
@@ -115,7 +116,7 @@ impl Program {
     }
 
     /// Waits for the program to exit; its descendants may still run.
-    pub async fn ended(&mut self) -> Result<ExitStatus, Failure> {
+    pub async fn wait(&mut self) -> Result<ExitStatus, Failure> {
         loop {
             tokio::select! {
                 waited = self.child.wait() => {
@@ -141,7 +142,7 @@ impl Program {
                 self.signal_group(Signal::CONT);
             }
             // A server's workers take these from their master, often with another meaning.
-            _ => pid_of(&self.child).into_iter().for_each(|pid| log_unsent(kill_process(pid, signal))),
+            _ => pid_of(&self.child).into_iter().for_each(|pid| log_signal_error(kill_process(pid, signal))),
         }
     }
 
@@ -150,7 +151,7 @@ impl Program {
         let left = self.reap();
         if pid_of(&self.child).is_none() && !self.was_interrupted && !left.is_empty() {
             tracing::warn!(
-                processes = names(&left),
+                processes = format_process_names(&left),
                 "the program has exited and left processes running, which are ended now; if it daemonizes, run it in the foreground"
             );
         }
@@ -159,7 +160,7 @@ impl Program {
         while self.is_anything_running() {
             if Instant::now() >= deadline + KILL_TIMEOUT {
                 return tracing::warn!(
-                    processes = names(&self.reap()),
+                    processes = format_process_names(&self.reap()),
                     "cannot kill the program's processes"
                 );
             }
@@ -167,7 +168,7 @@ impl Program {
                 // In each round: one of them may have forked since the last.
                 self.signal_all(Signal::KILL);
             }
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -178,15 +179,15 @@ impl Program {
     }
 
     /// The descendants that remain once those that have exited are reaped.
-    fn reap(&self) -> Vec<Process> {
-        self.descendants.as_ref().map(Descendants::reap).unwrap_or_default()
+    fn reap(&self) -> Vec<ProcessStat> {
+        self.descendants.as_ref().map(DescendantTracker::reap).unwrap_or_default()
     }
 
     /// Signals the program's process group, or at a terminal the program.
     fn signal_group(&self, signal: Signal) {
         match (self.group, pid_of(&self.child)) {
             (Some(group), _) => signal_group(group, signal),
-            (None, Some(pid)) => log_unsent(kill_process(pid, signal)),
+            (None, Some(pid)) => log_signal_error(kill_process(pid, signal)),
             (None, None) => {}
         }
     }
@@ -197,13 +198,13 @@ impl Program {
         for process in self.reap() {
             let is_in_group = self.group.is_some() && process.group == self.group;
             if !is_in_group && Some(process.pid) != pid_of(&self.child) {
-                log_unsent(kill_process(process.pid, signal));
+                log_signal_error(kill_process(process.pid, signal));
             }
         }
     }
 }
 
-fn names(processes: &[Process]) -> String {
+fn format_process_names(processes: &[ProcessStat]) -> String {
     let named = processes.iter().take(NAMED_PROCESSES_MAX);
     let names: Vec<_> =
         named.map(|process| format!("{} ({})", process.name, process.pid.as_raw_pid())).collect();

@@ -5,7 +5,7 @@ use reqwest::StatusCode;
 
 /// The fix for a failure that a retry cannot cure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Remedy {
+pub enum ConnectionAdvice {
     /// Name the certificate authority to trust.
     Authority,
     /// Connect without TLS.
@@ -16,18 +16,18 @@ pub enum Remedy {
     Token,
 }
 
-impl Remedy {
+impl ConnectionAdvice {
     /// The fix for a failed call.
-    pub fn of(error: &client::Error) -> Option<Self> {
+    pub fn for_error(error: &client::Error) -> Option<Self> {
         match error {
-            client::Error::Config { field, .. } => Self::of_setting(field),
+            client::Error::Config { field, .. } => Self::for_setting(field),
             client::Error::Rejected { code: Code::Unauthorized | Code::Forbidden, .. } => Some(Self::Token),
             _ => None,
         }
     }
 
     /// The fix for the client setting named in an error.
-    pub(crate) fn of_setting(field: &str) -> Option<Self> {
+    pub(crate) fn for_setting(field: &str) -> Option<Self> {
         match field {
             "authority" => Some(Self::Authority),
             "encryption" => Some(Self::Plain),
@@ -37,7 +37,7 @@ impl Remedy {
     }
 
     /// For an HTTP response.
-    pub fn of_status(status: StatusCode) -> Option<Self> {
+    pub fn for_status(status: StatusCode) -> Option<Self> {
         matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN).then_some(Self::Token)
     }
 

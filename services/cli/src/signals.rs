@@ -5,25 +5,25 @@ use crate::failure::{Failure, Signal};
 use tokio::signal::unix::{self, SignalKind};
 
 /// The signals, caught from its creation on: one that arrives before [`recv`](Self::recv) is not lost.
-pub struct Signals {
+pub struct ShutdownSignals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
     /// `None` if SIGHUP does not request shutdown.
     hangup: Option<unix::Signal>,
 }
 
-impl Signals {
+impl ShutdownSignals {
     /// Catches all three signals, except SIGHUP under `nohup`.
     pub fn catch() -> Result<Self, Failure> {
         let hangup = match is_ignored(SignalKind::hangup()) {
             true => None,
             false => Some(catch(SignalKind::hangup())?),
         };
-        Ok(Self { hangup, ..Self::catch_but_hangup()? })
+        Ok(Self { hangup, ..Self::catch_except_hangup()? })
     }
 
     /// Catches SIGINT and SIGTERM from now on.
-    pub fn catch_but_hangup() -> Result<Self, Failure> {
+    pub fn catch_except_hangup() -> Result<Self, Failure> {
         let (interrupt, terminate) = (catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?);
         Ok(Self { interrupt, terminate, hangup: None })
     }
@@ -45,7 +45,7 @@ impl Signals {
 
     /// Waits for a second signal, which forces an immediate stop. Ignores SIGHUP, which both a closing terminal and its
     /// shell send.
-    pub async fn recv_order(&mut self) -> Signal {
+    pub async fn recv_force_quit(&mut self) -> Signal {
         loop {
             match self.recv().await {
                 Signal::Hangup => {}
@@ -62,11 +62,11 @@ pub fn catch(kind: SignalKind) -> Result<unix::Signal, Failure> {
 
 /// Whether this process ignores a signal, as under `nohup`. Always false outside Linux.
 pub fn is_ignored(kind: SignalKind) -> bool {
-    std::fs::read_to_string("/proc/self/status").is_ok_and(|status| ignores(&status, kind))
+    std::fs::read_to_string("/proc/self/status").is_ok_and(|status| is_in_ignored_mask(&status, kind))
 }
 
 /// Reads the mask of ignored signals, whose lowest bit is that of signal 1.
-fn ignores(status: &str, kind: SignalKind) -> bool {
+fn is_in_ignored_mask(status: &str, kind: SignalKind) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| (mask >> (kind.as_raw_value() - 1)) & 1 == 1)
@@ -79,7 +79,7 @@ mod tests {
     /// What `nohup` does is read off the mask of ignored signals.
     #[test]
     fn nohup_is_noticed() {
-        let ignores_hangup = |status| ignores(status, SignalKind::hangup());
+        let ignores_hangup = |status| is_in_ignored_mask(status, SignalKind::hangup());
         assert!(ignores_hangup("Name:\tflotilla\nSigIgn:\t0000000000001001\nSigCgt:\t0000000000000000\n"));
         for other in ["SigIgn:\t0000000000001000\n", "SigCgt:\t0000000000000001\n", "SigIgn:\t?\n", ""] {
             assert!(!ignores_hangup(other), "{other}");

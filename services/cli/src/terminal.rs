@@ -6,33 +6,33 @@ use crate::{escape, output};
 use std::io;
 
 /// Prints `text` with control characters escaped; adds no line break.
-pub fn say(text: &str) -> Result<(), Failure> {
-    written(output::write_text(text))
+pub fn print_text(text: &str) -> Result<(), Failure> {
+    ignore_closed_pipe(output::write_text(text))
 }
 
 /// Prints data, which stays exact unless stdout is a terminal.
 pub fn print_data(data: &str) -> Result<(), Failure> {
-    written(output::write_bytes(data.as_bytes()))
+    ignore_closed_pipe(output::write_bytes(data.as_bytes()))
 }
 
-/// Prints one of the program's own control sequences, then `text` as [`say`] does.
-pub fn draw(control: &'static str, text: &str) -> Result<(), Failure> {
-    written(output::write_screen(control, text))
+/// Prints one of the program's own control sequences, then `text` as [`print_text`] does.
+pub fn draw_screen(control: &'static str, text: &str) -> Result<(), Failure> {
+    ignore_closed_pipe(output::write_screen(control, text))
 }
 
 /// Prints one line on stderr.
-pub fn note(line: &str) {
-    note_text(&format!("{}\n", escape::line(line)));
+pub fn print_note(line: &str) {
+    print_stderr(&format!("{}\n", escape::line(line)));
 }
 
 /// Prints `text` on stderr; adds no line break and ignores failure.
-pub fn note_text(text: &str) {
+pub fn print_stderr(text: &str) {
     if let Err(error) = output::write_stderr(text) {
         tracing::debug!(%error, "cannot write to stderr");
     }
 }
 
-fn written(result: io::Result<()>) -> Result<(), Failure> {
+fn ignore_closed_pipe(result: io::Result<()>) -> Result<(), Failure> {
     match result {
         Err(error) if !output::is_closed_pipe(&error) => {
             Err(Failure::Failed(format!("cannot write to stdout: {error}")))
@@ -70,19 +70,19 @@ pub fn text_lines(lines: impl IntoIterator<Item = String>) -> String {
     lines.into_iter().map(|line| escape::line(line) + "\n").collect()
 }
 
-/// `rows` in [`columns`] under a header.
+/// `rows` in [`format_columns`] under a header.
 pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let header = header.iter().map(ToString::to_string).collect();
-    columns(&[header].into_iter().chain(rows).collect::<Vec<_>>())
+    format_columns(&[header].into_iter().chain(rows).collect::<Vec<_>>())
 }
 
 /// `rows` in columns as wide as their widest cell, two spaces between them. Control characters in cells are escaped.
-pub fn columns(rows: &[Vec<String>]) -> String {
-    columns_within(rows, usize::MAX)
+pub fn format_columns(rows: &[Vec<String>]) -> String {
+    format_columns_within(rows, usize::MAX)
 }
 
-/// As [`columns`], but a cell of more than `chars_max` characters moves only the rest of its own row.
-pub fn columns_within(rows: &[Vec<String>], chars_max: usize) -> String {
+/// As [`format_columns`], but a cell of more than `chars_max` characters moves only the rest of its own row.
+pub fn format_columns_within(rows: &[Vec<String>], chars_max: usize) -> String {
     let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(escape::line).collect()).collect();
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn cells_are_escaped() {
         let rows = [["a\nb", "1"], ["c", "\x1b"]].map(|row| row.map(String::from).to_vec());
-        assert_eq!(columns(&rows), "a\\nb  1\nc     \\u001b\n");
+        assert_eq!(format_columns(&rows), "a\\nb  1\nc     \\u001b\n");
     }
 
     /// A long last cell, such as an error, does not push the other rows apart.
@@ -130,6 +130,9 @@ mod tests {
         let rows =
             [vec!["NODE", "ADDRESS", "DISK"], vec!["n1", "a:1", "1 B"], vec!["n2", "unreachable: refused"]];
         let rows = rows.map(|row| row.into_iter().map(String::from).collect());
-        assert_eq!(columns(&rows), "NODE  ADDRESS  DISK\nn1    a:1      1 B\nn2    unreachable: refused\n");
+        assert_eq!(
+            format_columns(&rows),
+            "NODE  ADDRESS  DISK\nn1    a:1      1 B\nn2    unreachable: refused\n"
+        );
     }
 }

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use reqwest::Method;
 use serde_json::Value;
 use service_cli::arguments::parse_time;
-use service_cli::terminal::{print_data, say};
+use service_cli::terminal::{print_data, print_text};
 use service_cli::{CliCommand, Group, Nodes, block_on};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -151,11 +151,11 @@ impl Command {
 
     async fn run_and_print(&self, args: WordArgs) -> Result<(), service_cli::Failure> {
         let print_line = Arc::new(|line: &str| {
-            if let Err(error) = say(&format!("{line}\n")) {
+            if let Err(error) = print_text(&format!("{line}\n")) {
                 tracing::debug!(%error, "a line of output is lost");
             }
         });
-        let print = if (self.prints_data)(&args.words) { print_data } else { say };
+        let print = if (self.prints_data)(&args.words) { print_data } else { print_text };
         let text = match self.run_alone(&args.words, print_line) {
             Some(text) => text.await,
             None => self.run(args.nodes.connect_with_timeout(args.timeout).await?, args.words).await,

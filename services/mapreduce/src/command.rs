@@ -19,8 +19,8 @@ use progress::Progress;
 use report::find;
 use service_cli::arguments::{millis, parse_bytes, parse_time};
 use service_cli::output::write_text;
-use service_cli::signals::Signals;
-use service_cli::terminal::note;
+use service_cli::signals::ShutdownSignals;
+use service_cli::terminal::print_note;
 use service_cli::{Failure, Nodes};
 use service_work::Orders;
 use std::collections::BTreeMap;
@@ -155,19 +155,19 @@ pub(crate) async fn run(args: MapReduceArgs) -> Result<(), Failure> {
             if detaches {
                 return Ok(write_text(&format!("{}\n", jobs.hand_in(None, &job).await?))?);
             }
-            let signals = Signals::catch()?;
+            let signals = ShutdownSignals::catch()?;
             follow(&jobs, &jobs.hand_in(None, &job).await?, signals, is_strict).await
         }
         Command::Again { id, strict } => {
             let earlier = find(&jobs, &id).await?;
             check_workers(&client).await?;
-            let signals = Signals::catch()?;
+            let signals = ShutdownSignals::catch()?;
             follow(&jobs, &jobs.again(&earlier.id).await?, signals, strict).await
         }
         Command::List => report::list(&jobs).await,
         Command::Show { id } => report::show(&client, &find(&jobs, &id).await?).await,
         Command::Cancel { id } => {
-            note(&wait::cancel(&jobs, &find(&jobs, &id).await?.id).await?);
+            print_note(&wait::cancel(&jobs, &find(&jobs, &id).await?.id).await?);
             Ok(())
         }
         Command::Logs { id, task } => report::logs(&jobs, &find(&jobs, &id).await?.id, task.as_deref()).await,
@@ -176,7 +176,7 @@ pub(crate) async fn run(args: MapReduceArgs) -> Result<(), Failure> {
 }
 
 /// Waits for a job to finish and shows its progress.
-async fn follow(jobs: &Jobs, id: &str, signals: Signals, is_strict: bool) -> Result<(), Failure> {
+async fn follow(jobs: &Jobs, id: &str, signals: ShutdownSignals, is_strict: bool) -> Result<(), Failure> {
     let mut progress = Progress::new(id);
     let ended = wait::wait(jobs, id, signals, |seen| progress.show(seen)).await;
     progress.end();

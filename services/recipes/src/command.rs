@@ -5,8 +5,8 @@ use clap::Args;
 use client::recipes::{Election, Held, Lock, whoami};
 use service_cli::arguments::parse_time;
 use service_cli::program::{
-    DaemonPolicy, END_TIME_MIN, EXIT_CLUSTER, EXIT_LOST, ForwardedSignals, Program, SIGNALS_HELP, exit_code,
-    is_shutdown_request,
+    DaemonPolicy, END_TIME_MIN, EXIT_CLUSTER, EXIT_LOST, ForwardedSignals, SIGNALS_HELP, SupervisedProcess,
+    exit_code, is_shutdown_request,
 };
 use service_cli::{CliCommand, Failure, Group, Nodes, credentials, escape};
 use std::ffi::OsString;
@@ -111,7 +111,7 @@ async fn lock(args: LockArgs) -> Result<ExitCode, Failure> {
     };
     let held = tokio::select! {
         held = acquired => held?,
-        code = signals.termination() => return Ok(code),
+        code = signals.wait_for_termination() => return Ok(code),
     };
     let code = common.run(held, daemons, &mut signals, &mut false).await?;
     code.ok_or_else(|| Failure::Exit(EXIT_LOST, format!("{name} was lost, and the program was ended")))
@@ -123,14 +123,14 @@ async fn elect(args: ElectArgs) -> Result<ExitCode, Failure> {
     let candidate = candidate.unwrap_or_else(whoami);
     let client = tokio::select! {
         client = common.nodes.connect() => client?,
-        code = signals.termination() => return Ok(code),
+        code = signals.wait_for_termination() => return Ok(code),
     };
     let election = Election::new(&client, &name, &candidate).ttl(common.ttl);
     let mut is_stopping = false;
     loop {
         let held = tokio::select! {
             held = campaign(&election) => held?,
-            code = signals.termination() => return Ok(code),
+            code = signals.wait_for_termination() => return Ok(code),
         };
         match common.run(held, DaemonPolicy::Terminate, &mut signals, &mut is_stopping).await? {
             Some(code) => return Ok(code),
@@ -169,8 +169,8 @@ impl HolderArgs {
         is_stopping: &mut bool,
     ) -> Result<Option<ExitCode>, Failure> {
         let (token, lease) = (held.token().to_string(), held.lease().to_string());
-        let variables = environment(&token, &lease, credentials::are_inherited());
-        let mut program = match Program::start(&self.command, &variables, daemons) {
+        let variables = environment(&token, &lease, credentials::is_token_inherited());
+        let mut program = match SupervisedProcess::start(&self.command, &variables, daemons) {
             Ok(program) => program,
             Err(failure) => {
                 release(held).await;
@@ -179,7 +179,7 @@ impl HolderArgs {
         };
         loop {
             tokio::select! {
-                status = program.ended() => {
+                status = program.wait() => {
                     program.terminate(Instant::now() + END_TIME_MIN).await;
                     release(held).await;
                     return status.map(|status| Some(exit_code(status).into()));

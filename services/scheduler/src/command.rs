@@ -17,7 +17,7 @@ use client::Client;
 use import::ImportArgs;
 use service_cli::output::OutputFormat;
 use service_cli::program::EXIT_CLUSTER;
-use service_cli::terminal::{note, say};
+use service_cli::terminal::{print_note, print_text};
 use service_cli::{Failure, Nodes};
 
 /// Run programs, HTTP requests and jobs at set times, like cron.
@@ -113,7 +113,7 @@ async fn execute(client: &Client, command: Command, output: OutputFormat) -> Res
         Command::History(Named { name }) => report::history(&schedules, &name, output).await,
         Command::Log(RunOf { name, run }) => report::log(client, &name, run.as_deref()).await,
         Command::Run(Named { name }) => {
-            say(&(schedules.run(&name).await? + "\n"))?;
+            print_text(&(schedules.run(&name).await? + "\n"))?;
             match schedules.get(&name).await? {
                 Some(known) => report::missing_worker(client, &known.schedule.target).await,
                 None => Ok(()),
@@ -132,7 +132,7 @@ async fn cancel(schedules: &Schedules, name: &str, run: Option<&str>) -> Result<
     if run.is_some()
         && let RunStatus::Ended(ended) = schedules.run_status(name, run).await?
     {
-        note(&format!("run {} has already ended: {}", ended.id, outcome(&ended)));
+        print_note(&format!("run {} has already ended: {}", ended.id, outcome(&ended)));
         return Ok(());
     }
     Ok(schedules.cancel(name, run).await?)

@@ -9,10 +9,10 @@ use crate::jobs::{Glance, Jobs, Pace, Part, Refusal, Shown};
 use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::{Map, Value, json};
-use service_cli::arguments::{folder_of, parse_time};
+use service_cli::arguments::{parent_folder, parse_time};
 use service_cli::output::{OutputFormat, write_line};
-use service_cli::signals::Signals;
-use service_cli::terminal::note;
+use service_cli::signals::ShutdownSignals;
+use service_cli::terminal::print_note;
 use service_cli::{Failure, Nodes, escape};
 use service_work::command::report_skipped;
 use service_work::{Orders, Sent, TextEncoding};
@@ -128,7 +128,7 @@ fn read(file: &Path) -> Result<Description, Failure> {
     let text = encoding.decode(&bytes).ok().and_then(|text| String::from_utf8(text.into_owned()).ok());
     let text = text.ok_or_else(|| wrong(format!("the file is not valid {encoding}")))?;
     let mut description = Description::parse(&text).map_err(wrong)?;
-    let folder = std::path::absolute(folder_of(file)).map_err(|error| wrong(error.to_string()))?;
+    let folder = std::path::absolute(parent_folder(file)).map_err(|error| wrong(error.to_string()))?;
     let whole = |path: &String| folder.join(path).to_string_lossy().into_owned();
     if !description.source.files.all().is_empty() {
         description.source.files = Names::Several(description.source.files.all().iter().map(whole).collect());
@@ -139,7 +139,7 @@ fn read(file: &Path) -> Result<Description, Failure> {
 }
 
 async fn send_files(jobs: &Jobs, description: &Description, file: &Path) -> Result<Vec<Sent>, Failure> {
-    jobs.send(description, folder_of(file)).await.map_err(|error| Failure::Failed(error.to_string()))
+    jobs.send(description, parent_folder(file)).await.map_err(|error| Failure::Failed(error.to_string()))
 }
 
 /// Starts a stream. It stays queued in the cluster if no worker is available.
@@ -152,7 +152,7 @@ async fn begin(client: &Client, file: &Path, pace: Pace) -> Result<(), Failure> 
     // In a new cluster, workers register once the first task is there.
     jobs.has_worker(NOTICE_TIME).await?;
     if let Some(reason) = Orders::new(client).roster().await?.obstacle(KIND, description.on.as_deref()) {
-        note(&format!("{name}: {reason}"));
+        print_note(&format!("{name}: {reason}"));
     }
     Ok(())
 }
@@ -161,7 +161,7 @@ async fn run_batch(jobs: &Jobs, file: &Path, is_strict: bool, output: OutputForm
     let description = read(file)?;
     let name = &description.name;
     if !jobs.has_worker(NOTICE_TIME).await? {
-        note(&format!("{name}: waiting for a worker"));
+        print_note(&format!("{name}: waiting for a worker"));
         if !jobs.has_worker(WORKER_TIME - NOTICE_TIME).await? {
             return Err(Failure::Failed(
                 "there is no worker to do it: `flotilla worker` starts one".to_owned(),
@@ -169,7 +169,7 @@ async fn run_batch(jobs: &Jobs, file: &Path, is_strict: bool, output: OutputForm
         }
     }
     let files = send_files(jobs, &description, file).await?;
-    let signals = Signals::catch()?;
+    let signals = ShutdownSignals::catch()?;
     batch::wait(jobs, &jobs.begin(&description, Pace::Batch, &files).await?, signals).await?;
     let skipped = jobs.skipped(name).await?;
     // A closed stdout must not hide what was skipped.
@@ -194,9 +194,9 @@ async fn show(
     }
     print(&shown, output)?;
     if shown.glance.why.is_some() {
-        note(&line(&shown.glance));
+        print_note(&line(&shown.glance));
     }
-    jobs.skipped(name).await?.iter().for_each(|line| note(line));
+    jobs.skipped(name).await?.iter().for_each(|line| print_note(line));
     Ok(())
 }
 
@@ -240,7 +240,7 @@ fn print(shown: &Shown, output: OutputFormat) -> Result<(), Failure> {
     shown.results.iter().try_for_each(|result| write_line(&escape::line(row(result))))?;
     if shown.has_more {
         write_line("…")?;
-        note(&format!(
+        print_note(&format!(
             "only {} results are shown; `flotilla stream show {} --limit N` shows more",
             shown.results.len(),
             shown.glance.name

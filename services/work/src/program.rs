@@ -130,7 +130,7 @@ async fn start(what: &What, turn: &Turn) -> Result<RunningProgram, Trouble> {
     let mut starts = 1;
     loop {
         match command.spawn() {
-            Ok(child) => return Ok(RunningProgram { group: ProcessGroup::of(&child), child }),
+            Ok(child) => return Ok(RunningProgram { group: ProcessGroup::led_by(&child), child }),
             Err(error) if error.kind() == ErrorKind::ExecutableFileBusy && starts < STARTS_MAX => {
                 starts += 1;
                 sleep(LOOK_PAUSE).await;

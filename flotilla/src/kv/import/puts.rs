@@ -7,7 +7,7 @@ use super::table::Pair;
 use client::{Client, Error, Written};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use service_cli::signals::Signals;
+use service_cli::signals::ShutdownSignals;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -72,7 +72,7 @@ impl<'c> PutPipeline<'c> {
     pub(super) async fn put_all(
         &mut self,
         records: mpsc::Receiver<Vec<ImportRecord>>,
-        signals: &mut Signals,
+        signals: &mut ShutdownSignals,
     ) {
         self.outcome.end = self.put_until_end(records, signals).await;
         if !matches!(self.outcome.end, ImportStopReason::Interrupted(_)) {
@@ -83,7 +83,7 @@ impl<'c> PutPipeline<'c> {
         }
         tokio::select! {
             () = self.drain_in_flight() => {}
-            _ = signals.recv_order() => {}
+            _ = signals.recv_force_quit() => {}
             () = tokio::time::sleep(DRAIN_TIMEOUT) => {}
         }
     }
@@ -91,7 +91,7 @@ impl<'c> PutPipeline<'c> {
     async fn put_until_end(
         &mut self,
         mut records: mpsc::Receiver<Vec<ImportRecord>>,
-        signals: &mut Signals,
+        signals: &mut ShutdownSignals,
     ) -> ImportStopReason {
         loop {
             if let Some(end) = self.put_waiting() {

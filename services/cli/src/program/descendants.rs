@@ -12,25 +12,25 @@ use tokio::process::Child;
 /// The children whose exit status tokio waits for. Like the list of children itself, it is the whole process's.
 static AWAITED: LazyLock<Mutex<HashSet<Pid>>> = LazyLock::new(Mutex::default);
 
-fn awaited() -> MutexGuard<'static, HashSet<Pid>> {
+fn lock_awaited_children() -> MutexGuard<'static, HashSet<Pid>> {
     AWAITED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps a [`Program`](super::Program)'s reaper from taking a child's exit status, until dropped. Create it before the next `await` after the spawn.
+/// Keeps a [`SupervisedProcess`](super::SupervisedProcess)'s reaper from taking a child's exit status, until dropped. Create it before the next `await` after the spawn.
 pub struct AwaitedChild(Option<Pid>);
 
 impl AwaitedChild {
     /// Marks `child` as awaited.
     pub fn new(child: &Child) -> Self {
         let pid = pid_of(child);
-        awaited().extend(pid);
+        lock_awaited_children().extend(pid);
         Self(pid)
     }
 }
 
 impl Drop for AwaitedChild {
     fn drop(&mut self) {
-        awaited().retain(|pid| Some(*pid) != self.0);
+        lock_awaited_children().retain(|pid| Some(*pid) != self.0);
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) fn pid_of(child: &Child) -> Option<Pid> {
 
 /// A process as `/proc/PID/stat` describes it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Process {
+pub(super) struct ProcessStat {
     pub(super) pid: Pid,
     pub(super) name: String,
     parent: Pid,
@@ -49,21 +49,21 @@ pub(super) struct Process {
 }
 
 /// Tracks and reaps a program's descendant processes.
-pub(super) struct Descendants {
+pub(super) struct DescendantTracker {
     /// Processes that are not the program's: a shell that ends in `exec flotilla` passes on its own children.
     unrelated: HashSet<Pid>,
     /// This process's group, if the program has another. What the unrelated ones start later is in it.
     unrelated_group: Option<Pid>,
 }
 
-impl Descendants {
+impl DescendantTracker {
     /// Tracks the processes of a program that is about to start, in a process group of its own or not.
     pub(super) fn track(has_own_group: bool) -> Self {
         #[cfg(target_os = "linux")]
         if let Err(error) = rustix::process::set_child_subreaper(Some(getpid())) {
             tracing::warn!(%error, "cannot become a subreaper: a program that daemonizes will not be noticed");
         }
-        let unrelated = tree(|_| true).iter().map(|process| process.pid).collect();
+        let unrelated = process_tree(|_| true).iter().map(|process| process.pid).collect();
         Self { unrelated, unrelated_group: has_own_group.then(getpgrp) }
     }
 
@@ -73,10 +73,10 @@ impl Descendants {
     }
 
     /// Reaps the adopted children that have exited, and returns the program's remaining processes.
-    pub(super) fn reap(&self) -> Vec<Process> {
+    pub(super) fn reap(&self) -> Vec<ProcessStat> {
         loop {
             let mut has_reaped = false;
-            let remaining = tree(|child| {
+            let remaining = process_tree(|child| {
                 let is_reaped = try_reap(child.pid);
                 has_reaped |= is_reaped;
                 !is_reaped && self.is_related(child)
@@ -88,16 +88,16 @@ impl Descendants {
         }
     }
 
-    fn is_related(&self, child: &Process) -> bool {
+    fn is_related(&self, child: &ProcessStat) -> bool {
         !self.unrelated.contains(&child.pid)
             && self.unrelated_group.is_none_or(|group| child.group != Some(group))
     }
 }
 
 /// This process's children that `is_wanted` accepts, and all their descendants.
-fn tree(is_wanted: impl FnMut(&Process) -> bool) -> Vec<Process> {
-    let mut by_parent: HashMap<Pid, Vec<Process>> = HashMap::new();
-    for process in processes() {
+fn process_tree(is_wanted: impl FnMut(&ProcessStat) -> bool) -> Vec<ProcessStat> {
+    let mut by_parent: HashMap<Pid, Vec<ProcessStat>> = HashMap::new();
+    for process in list_processes() {
         by_parent.entry(process.parent).or_default().push(process);
     }
     let mut pending = by_parent.remove(&getpid()).unwrap_or_default();
@@ -112,11 +112,12 @@ fn tree(is_wanted: impl FnMut(&Process) -> bool) -> Vec<Process> {
 
 /// Whether `child` has exited and is gone now.
 fn try_reap(child: Pid) -> bool {
-    !awaited().contains(&child) && !matches!(waitpid(Some(child), WaitOptions::NOHANG), Ok(None))
+    !lock_awaited_children().contains(&child)
+        && !matches!(waitpid(Some(child), WaitOptions::NOHANG), Ok(None))
 }
 
 /// All processes that can be read. One that exits meanwhile is left out.
-fn processes() -> impl Iterator<Item = Process> {
+fn list_processes() -> impl Iterator<Item = ProcessStat> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let numbered =
         entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
@@ -125,13 +126,13 @@ fn processes() -> impl Iterator<Item = Process> {
 }
 
 /// Reads `pid (name) state parent group …`, see proc_pid_stat(5). The name may contain anything.
-fn parse_stat(stat: &str) -> Option<Process> {
+fn parse_stat(stat: &str) -> Option<ProcessStat> {
     let to_pid = |text: &str| Pid::from_raw(text.parse::<i32>().ok().filter(|pid| *pid > 0)?);
     let (pid, rest) = stat.split_once(" (")?;
     let (name, rest) = rest.rsplit_once(") ")?;
     let mut fields = rest.split(' ').skip(1);
     let (parent, group) = (to_pid(fields.next()?)?, to_pid(fields.next()?));
-    Some(Process { pid: to_pid(pid)?, name: name.to_owned(), parent, group })
+    Some(ProcessStat { pid: to_pid(pid)?, name: name.to_owned(), parent, group })
 }
 
 #[cfg(test)]
@@ -143,7 +144,7 @@ mod tests {
     fn names_do_not_shift_fields() {
         let pid = |raw| Pid::from_raw(raw).unwrap();
         let expected =
-            Process { pid: pid(42), name: "a) S 1 1 (".into(), parent: pid(7), group: Some(pid(9)) };
+            ProcessStat { pid: pid(42), name: "a) S 1 1 (".into(), parent: pid(7), group: Some(pid(9)) };
         assert_eq!(parse_stat("42 (a) S 1 1 () S 7 9 9 0 -1"), Some(expected));
         for malformed in ["", "42", "42 (a)", "42 (a) S", "1 (init) S 0 1", "42 (a) X -1 -1"] {
             assert_eq!(parse_stat(malformed), None, "{malformed}");

@@ -10,7 +10,7 @@ pub struct ProcessGroup(Option<Pid>);
 
 impl ProcessGroup {
     /// The group that `child` leads.
-    pub fn of(child: &Child) -> Self {
+    pub fn led_by(child: &Child) -> Self {
         Self(pid_of(child))
     }
 
@@ -38,11 +38,11 @@ impl Drop for ProcessGroup {
 
 /// Signals every process of a group, if any is left.
 pub fn signal_group(group: Pid, signal: Signal) {
-    log_unsent(kill_process_group(group, signal));
+    log_signal_error(kill_process_group(group, signal));
 }
 
 /// A process that has just exited cannot be signalled.
-pub(super) fn log_unsent(sent: rustix::io::Result<()>) {
+pub(super) fn log_signal_error(sent: rustix::io::Result<()>) {
     if let Err(error) = sent {
         tracing::debug!(%error, "a signal was not sent");
     }

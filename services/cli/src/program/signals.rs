@@ -59,7 +59,7 @@ impl ForwardedSignals {
     }
 
     /// While there is no child: waits for a signal that ends the command, and returns the exit code that shells give for it.
-    pub async fn termination(&mut self) -> ExitCode {
+    pub async fn wait_for_termination(&mut self) -> ExitCode {
         loop {
             let signal = self.recv().await;
             if TERMINATING.contains(&signal) {

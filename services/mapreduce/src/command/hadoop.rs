@@ -12,8 +12,8 @@ use crate::record::State;
 use clap::Args;
 use files::Root;
 use service_cli::output::{write_stderr, write_text};
-use service_cli::signals::Signals;
-use service_cli::terminal::{note, note_text};
+use service_cli::signals::ShutdownSignals;
+use service_cli::terminal::{print_note, print_stderr};
 use service_cli::{Failure, Nodes};
 use service_work::command::DelayNotice;
 use std::collections::BTreeMap;
@@ -49,12 +49,12 @@ pub(super) async fn run(args: HadoopArgs, nodes: &Nodes) -> Result<(), Failure> 
         ["fs" | "dfs", ref words @ ..] => files::execute(&root, words),
         ["jar", _, ref words @ ..] => {
             let streaming = Streaming::parse(words).map_err(Failure::Usage)?;
-            streaming.settings.notes.iter().for_each(|line| note(&format!("note: {line}")));
+            streaming.settings.notes.iter().for_each(|line| print_note(&format!("note: {line}")));
             let client = nodes.connect().await?;
             check_workers(&client).await?;
             let job = streaming.job(&root, &client).await?;
             let jobs = Jobs::new(&client);
-            let signals = Signals::catch()?;
+            let signals = ShutdownSignals::catch()?;
             let id = jobs.hand_in(None, &job).await?;
             log(&format!("Running job: job_0_{id:0>4}"));
             let (mut last, mut notice) = (String::new(), DelayNotice::default());
@@ -73,7 +73,7 @@ pub(super) async fn run(args: HadoopArgs, nodes: &Nodes) -> Result<(), Failure> 
                 return report_skipped(&jobs, &ended, args.strict).await;
             }
             if let Err(failure) = explain(&jobs, &ended).await {
-                note(&format!("cannot show the log of the failed task: {failure}"));
+                print_note(&format!("cannot show the log of the failed task: {failure}"));
             }
             outcome(&ended)
         }
@@ -86,7 +86,7 @@ pub(super) async fn run(args: HadoopArgs, nodes: &Nodes) -> Result<(), Failure> 
 
 /// Prints a line in Hadoop's log format, without the timestamp, which callers ignore.
 fn log(message: &str) {
-    note_text(&format!("- INFO mapreduce.Job: {message}\n"));
+    print_stderr(&format!("- INFO mapreduce.Job: {message}\n"));
 }
 
 /// Formats counters by group, in the layout that callers parse.
@@ -111,6 +111,6 @@ async fn explain(jobs: &Jobs, ended: &Seen) -> Result<(), Failure> {
     let Some(task) = failed else { return Ok(()) };
     let output = jobs.output(task, task.attempt).await?;
     write_stderr(&String::from_utf8_lossy(&output.bytes(None)))?;
-    output.notices().iter().for_each(|notice| note(notice));
+    output.notices().iter().for_each(|notice| print_note(notice));
     Ok(())
 }

@@ -3,7 +3,7 @@
 use crate::jobs::{Jobs, Seen};
 use client::{Client, Code, Error};
 use service_cli::output::write_bytes;
-use service_cli::terminal::{columns, human_time, note, say, text_lines};
+use service_cli::terminal::{format_columns, human_time, print_note, print_text, text_lines};
 use service_cli::{Failure, escape};
 use service_work::{Orders, State as Task};
 
@@ -43,7 +43,7 @@ pub(super) async fn list(jobs: &Jobs) -> Result<(), Failure> {
     if rows[1..].iter().all(|row| row.last().is_some_and(String::is_empty)) {
         rows.iter_mut().for_each(|row| drop(row.pop()));
     }
-    say(&columns(&rows))
+    print_text(&format_columns(&rows))
 }
 
 pub(super) async fn show(client: &Client, seen: &Seen) -> Result<(), Failure> {
@@ -73,7 +73,7 @@ pub(super) async fn show(client: &Client, seen: &Seen) -> Result<(), Failure> {
             about,
         ]);
     }
-    say(&(text_lines(lines) + &columns(&rows)))
+    print_text(&(text_lines(lines) + &format_columns(&rows)))
 }
 
 /// Prints the logs of all tasks, or of those that `wanted` names: `map/00007/1`, `map/00007` or `map`.
@@ -94,7 +94,7 @@ pub(super) async fn logs(jobs: &Jobs, id: &str, wanted: Option<&str>) -> Result<
             for line in output.bytes(None).split_inclusive(|byte| *byte == b'\n') {
                 write_bytes(&[prefix.as_bytes(), line.strip_suffix(b"\n").unwrap_or(line), b"\n"].concat())?;
             }
-            output.notices().iter().for_each(|notice| note(&format!("{prefix}{notice}")));
+            output.notices().iter().for_each(|notice| print_note(&format!("{prefix}{notice}")));
         }
     }
     Ok(())

@@ -4,7 +4,7 @@ use crate::jobs::{Jobs, Seen};
 use crate::record::State;
 use client::{Client, Error};
 use service_cli::output::write_text;
-use service_cli::signals::Signals;
+use service_cli::signals::ShutdownSignals;
 use service_cli::{Failure, escape};
 use service_host::ensure_service_space;
 use service_work::Orders;
@@ -41,7 +41,7 @@ pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
 pub(super) async fn wait(
     jobs: &Jobs,
     id: &str,
-    signals: Signals,
+    signals: ShutdownSignals,
     show: impl FnMut(&Seen),
 ) -> Result<Seen, Failure> {
     let end = async {

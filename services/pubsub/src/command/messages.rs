@@ -2,7 +2,7 @@
 
 use clap::Args;
 use client::Delivery;
-use service_cli::output::{field, write_bytes, write_stderr};
+use service_cli::output::{escape_field, write_bytes, write_stderr};
 use service_cli::{Failure, Nodes};
 use std::io::{BufRead, stdin};
 
@@ -79,7 +79,7 @@ pub(super) async fn subscribe(args: SubArgs) -> Result<(), Failure> {
             }
             _ => continue,
         };
-        write_bytes(&[&field(&message.payload)[..], b"\n"].concat())?;
+        write_bytes(&[&escape_field(&message.payload)[..], b"\n"].concat())?;
         if message.number.is_some() && (args.name.is_some() || args.group.is_some()) {
             subscription.done(&message).await?;
         }

@@ -12,7 +12,8 @@ use client::{Client, Error};
 use rustix::process::Signal;
 use service_cli::arguments::{millis, parse_time};
 use service_cli::program::{
-    DaemonPolicy, END_TIME_MIN, ForwardedSignals, Program, SIGNALS_HELP, exit_code, is_shutdown_request,
+    DaemonPolicy, END_TIME_MIN, ForwardedSignals, SIGNALS_HELP, SupervisedProcess, exit_code,
+    is_shutdown_request,
 };
 use service_cli::{Failure, Nodes};
 use std::ffi::OsString;
@@ -148,11 +149,11 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     let mut signals = ForwardedSignals::catch()?;
     let registrar = tokio::select! {
         registrar = args.registrar() => registrar?,
-        code = signals.termination() => return Ok(code),
+        code = signals.wait_for_termination() => return Ok(code),
     };
     let variables =
         [("FLOTILLA_SERVICE", registrar.service.clone()), ("FLOTILLA_INSTANCE", registrar.instance.clone())];
-    let mut program = Program::start(&args.command, &variables, DaemonPolicy::Terminate)?;
+    let mut program = SupervisedProcess::start(&args.command, &variables, DaemonPolicy::Terminate)?;
     let ended = serve(&registrar, &mut program, &mut signals).await;
     program.terminate(Instant::now() + END_TIME_MIN).await;
     ended
@@ -161,7 +162,7 @@ pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
 /// Keeps the program registered until it exits or a signal stops it.
 async fn serve(
     registrar: &Registrar,
-    program: &mut Program,
+    program: &mut SupervisedProcess,
     signals: &mut ForwardedSignals,
 ) -> Result<ExitCode, Failure> {
     let signal = tokio::select! {
@@ -196,10 +197,10 @@ enum ProgramEvent {
 }
 
 /// Waits for the next event, and forwards all other signals meanwhile.
-async fn next_event(program: &mut Program, signals: &mut ForwardedSignals) -> ProgramEvent {
+async fn next_event(program: &mut SupervisedProcess, signals: &mut ForwardedSignals) -> ProgramEvent {
     loop {
         tokio::select! {
-            status = program.ended() => return ProgramEvent::Exited(status.map(|status| exit_code(status).into())),
+            status = program.wait() => return ProgramEvent::Exited(status.map(|status| exit_code(status).into())),
             signal = signals.recv() => match is_shutdown_request(signal) {
                 true => return ProgramEvent::Shutdown(signal),
                 false => program.forward(signal),

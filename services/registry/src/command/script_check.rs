@@ -35,7 +35,7 @@ impl Script {
         command.args(["-c", &self.0]).process_group(0).kill_on_drop(true);
         let shell = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         // A script that times out is killed with its group, or one process would be left behind for each check.
-        let (_awaited, mut group) = (AwaitedChild::new(&shell), ProcessGroup::of(&shell));
+        let (_awaited, mut group) = (AwaitedChild::new(&shell), ProcessGroup::led_by(&shell));
         let output = shell.wait_with_output().await?;
         group.release();
         Ok(output)

@@ -10,7 +10,7 @@ use clap::{ArgGroup, Args};
 use client::Client;
 use service_cli::Failure;
 use service_cli::arguments::{millis, parse_time};
-use service_cli::terminal::note;
+use service_cli::terminal::print_note;
 use service_work::Orders;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -86,8 +86,8 @@ impl AddArgs {
             ..Schedule::new(self.when(), self.target(&Orders::new(client)).await?)
         });
         match schedules.apply(name, &schedule).await? {
-            ApplyOutcome::Unchanged => note(&format!("the schedule {name} exists and is unchanged")),
-            ApplyOutcome::Changed => note(&format!("the schedule {name} existed and was changed")),
+            ApplyOutcome::Unchanged => print_note(&format!("the schedule {name} exists and is unchanged")),
+            ApplyOutcome::Changed => print_note(&format!("the schedule {name} existed and was changed")),
             _ => {}
         }
         report::next(&schedules, name, 1).await?;
@@ -116,7 +116,7 @@ impl AddArgs {
         }
         let directory = files::directory(self.directory.as_deref())?;
         if !directory.is_dir() {
-            note(&format!(
+            print_note(&format!(
                 "warning: this machine has no directory {}; the worker must have it",
                 directory.display()
             ));

@@ -16,7 +16,7 @@ use clap::Args;
 use client::{Client, Code, Error};
 use jiff::tz::TimeZone;
 use service_cli::Failure;
-use service_cli::terminal::{note, say, text_lines};
+use service_cli::terminal::{print_note, print_text, text_lines};
 use service_work::WORKDIR_VARIABLE;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,12 +86,15 @@ impl ImportArgs {
             match self.apply(&schedules, &name, &schedule, existing.get(&name)).await {
                 Ok(verb) => {
                     let when = when(&schedule.when);
-                    say(&text_lines([format!("line {}: {verb} {name}  {when}  {}", job.line, job.command)]))?;
+                    print_text(&text_lines([format!(
+                        "line {}: {verb} {name}  {when}  {}",
+                        job.line, job.command
+                    )]))?;
                     target = Some(schedule.target);
                 }
                 Err(Error::Rejected { code: Code::BadRequest, message }) => {
                     rejected += 1;
-                    note(&format!("line {}: rejected: {message}", job.line));
+                    print_note(&format!("line {}: rejected: {message}", job.line));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -107,10 +110,10 @@ impl ImportArgs {
             report::missing_worker(client, &target).await?;
         }
         if self.dry_run {
-            note("dry run: nothing was changed");
+            print_note("dry run: nothing was changed");
         }
         if rejected == 0 && names.is_empty() {
-            note("the crontab has no jobs");
+            print_note("the crontab has no jobs");
         }
         match rejected {
             0 => Ok(()),
@@ -171,7 +174,7 @@ impl ImportArgs {
             .iter()
             .filter_map(|job| Some((job.line, format!("warning: {}", user_warning(job)?))));
         let all: BTreeSet<_> = rejected.chain(warnings).chain(users).collect();
-        all.into_iter().for_each(|(line, message)| note(&format!("line {line}: {message}")));
+        all.into_iter().for_each(|(line, message)| print_note(&format!("line {line}: {message}")));
     }
 
     fn schedule(&self, job: &CronJob, accounts: &HomeDirectories) -> Result<Schedule, Failure> {
@@ -236,9 +239,9 @@ impl ImportArgs {
     /// Removes or reports a schedule of an earlier import whose job is not in the crontab.
     async fn handle_stale(&self, schedules: &Schedules, name: &str, prunes: bool) -> Result<(), Failure> {
         match (prunes, self.dry_run) {
-            (true, true) => say(&format!("would remove {name}\n"))?,
+            (true, true) => print_text(&format!("would remove {name}\n"))?,
             (true, false) => report::removed(name, &schedules.delete(name, false).await?)?,
-            (false, _) => note(&format!(
+            (false, _) => print_note(&format!(
                 "warning: {name} was imported before, is not in this crontab and still runs; --prune removes it if the crontab has \
                  jobs and no rejected line"
             )),

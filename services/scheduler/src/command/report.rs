@@ -10,7 +10,7 @@ use client::{Client, Error};
 use serde::Serialize;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
-use service_cli::terminal::{columns_within, note, say, text_lines};
+use service_cli::terminal::{format_columns_within, print_note, print_text, text_lines};
 use service_work::command::print_log;
 use service_work::{Orders, WaitReason};
 
@@ -20,7 +20,7 @@ const COLUMN_CHARS_MAX: usize = 40;
 /// One line for each definition. Scripts read this format, which is that of the last release.
 pub(super) async fn list(schedules: &Schedules) -> Result<(), Failure> {
     let all = schedules.statuses().await?;
-    say(&text_lines(all.iter().map(|Status { known, .. }| {
+    print_text(&text_lines(all.iter().map(|Status { known, .. }| {
         let paused = if known.state.is_paused { "  paused" } else { "" };
         format!("{}  {}  {}{paused}", known.name, when(&known.schedule.when), what(&known.schedule.target))
     })))?;
@@ -32,10 +32,10 @@ pub(super) async fn list(schedules: &Schedules) -> Result<(), Failure> {
 pub(super) async fn overview(schedules: &Schedules, output: OutputFormat) -> Result<(), Failure> {
     let all = schedules.statuses().await?;
     if output == OutputFormat::Json {
-        return say(&json_lines(&all));
+        return print_text(&json_lines(&all));
     }
     let rows: Vec<_> = all.iter().map(row).collect();
-    say(&columns_within(&rows, COLUMN_CHARS_MAX))?;
+    print_text(&format_columns_within(&rows, COLUMN_CHARS_MAX))?;
     print_warnings(&all);
     Ok(())
 }
@@ -43,7 +43,7 @@ pub(super) async fn overview(schedules: &Schedules, output: OutputFormat) -> Res
 fn print_warnings(all: &[Status]) {
     let warning =
         |status: &Status| Some(format!("warning: {}: {}", status.known.name, status.warning.as_ref()?));
-    all.iter().filter_map(warning).for_each(|warning| note(&warning));
+    all.iter().filter_map(warning).for_each(|warning| print_note(&warning));
 }
 
 fn row(Status { known, active, last, .. }: &Status) -> Vec<String> {
@@ -62,10 +62,10 @@ pub(super) async fn next(schedules: &Schedules, name: &str, count: usize) -> Res
     let preview = known.preview(schedules.now_ms().await?, count);
     let mut lines = preview.times;
     match &known.schedule.when {
-        _ if known.state.is_paused => note(&format!("{name} is paused: its times pass without a run")),
-        When::After { after } => note(&format!("{name} runs after each successful run of {after}")),
+        _ if known.state.is_paused => print_note(&format!("{name} is paused: its times pass without a run")),
+        When::After { after } => print_note(&format!("{name} runs after each successful run of {after}")),
         When::At { at } if lines.is_empty() && count > 0 => {
-            note(&format!("the time of {name} has passed: {at}"))
+            print_note(&format!("the time of {name} has passed: {at}"))
         }
         _ => {}
     }
@@ -74,7 +74,7 @@ pub(super) async fn next(schedules: &Schedules, name: &str, count: usize) -> Res
             if change.times.is_empty() { "no run around it".to_owned() } else { change.times.join(", ") };
         lines.push(format!("clocks change on {}: {times}", change.when));
     }
-    say(&text_lines(lines))
+    print_text(&text_lines(lines))
 }
 
 pub(super) async fn history(schedules: &Schedules, name: &str, output: OutputFormat) -> Result<(), Failure> {
@@ -83,10 +83,10 @@ pub(super) async fn history(schedules: &Schedules, name: &str, output: OutputFor
     // A run may have ended between the two reads.
     active.retain(|run| ended.iter().all(|ended| ended.id != run.id));
     if output == OutputFormat::Json {
-        return say(&(json_lines(&active) + &json_lines(&ended)));
+        return print_text(&(json_lines(&active) + &json_lines(&ended)));
     }
     let active = active.iter().map(|run| format!("{}  {}", run.id, run.status));
-    say(&text_lines(active.chain(ended.iter().map(|run| format!("{}  {}", run.id, outcome(run))))))
+    print_text(&text_lines(active.chain(ended.iter().map(|run| format!("{}  {}", run.id, outcome(run))))))
 }
 
 /// Prints a run's exact output, and on stderr its status unless it has succeeded.
@@ -97,9 +97,9 @@ pub(super) async fn log(client: &Client, name: &str, id: Option<&str>) -> Result
         print_log(&Orders::new(client), &task, task.attempt).await.map_err(Failure::failed)?;
     }
     match &run {
-        RunStatus::Active(run) => note(&format!("run {}: {}", run.id, run.status)),
+        RunStatus::Active(run) => print_note(&format!("run {}: {}", run.id, run.status)),
         RunStatus::Ended(run) if run.outcome != Outcome::Done => {
-            note(&format!("run {}: {}", run.id, outcome(run)))
+            print_note(&format!("run {}: {}", run.id, outcome(run)))
         }
         _ => {}
     }
@@ -118,7 +118,7 @@ pub(super) fn removed(name: &str, runs: &[ActiveRun]) -> Result<(), Failure> {
     };
     let idle = if runs.is_empty() { "; no run was in progress" } else { "" };
     let first = format!("removed {name} with its history and logs{idle}");
-    say(&text_lines([first].into_iter().chain(runs.iter().map(fate))))
+    print_text(&text_lines([first].into_iter().chain(runs.iter().map(fate))))
 }
 
 /// Warns if no worker that could run `target` is present.
@@ -130,7 +130,7 @@ pub(super) async fn missing_worker(client: &Client, target: &Target) -> Result<(
     };
     match Orders::new(client).roster().await?.obstacle(kind, on) {
         None | Some(WaitReason::Busy) => {}
-        Some(reason) => note(&format!("warning: a run would be {reason}")),
+        Some(reason) => print_note(&format!("warning: a run would be {reason}")),
     }
     Ok(())
 }

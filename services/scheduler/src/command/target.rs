@@ -5,7 +5,7 @@ use crate::schedule::Program;
 use service_cli::Failure;
 use service_cli::escape::shell_quote;
 use service_cli::program::is_on_path;
-use service_cli::terminal::note;
+use service_cli::terminal::print_note;
 use service_mapreduce::{Job, JobFiles, Map, Reduce};
 use service_work::command::read_file;
 use service_work::{Orders, Sent, WORKDIR_VARIABLE, shebang_problem};
@@ -25,7 +25,7 @@ pub(super) async fn program(
     let mut program = parse(words, directory);
     program.env.insert(WORKDIR_VARIABLE.to_owned(), directory_text(directory)?);
     if let Some(operator) = words.iter().find(|word| OPERATORS.contains(&word.as_str())) {
-        note(&format!(
+        print_note(&format!(
             "warning: {operator} is passed as an argument; quote the whole command line to run it in a shell"
         ));
     }
@@ -37,7 +37,7 @@ pub(super) async fn program(
     let is_sent = program.files.iter().any(|file| first.strip_prefix("./") == Some(&file.name));
     if !first.contains('/') || first.starts_with('/') {
         if !is_on_path(first) {
-            note(&format!("warning: this machine has no program {first}; the worker must have it"));
+            print_note(&format!("warning: this machine has no program {first}; the worker must have it"));
         }
     } else if path.is_file() && !is_sent {
         // Files of --send are placed next to the program. Without any, the program keeps its relative path, where a worker
@@ -45,7 +45,7 @@ pub(super) async fn program(
         let name = plain_path(first).filter(|_| files.is_empty()).map_or_else(|| file_name(&path), Ok)?;
         let sent = send(orders, &path, &name).await?;
         if !sent.is_executable {
-            note(&format!(
+            print_note(&format!(
                 "warning: {first} is not executable, so its runs will fail; use chmod +x and add it again"
             ));
         }
@@ -94,7 +94,7 @@ fn file_name(file: &Path) -> Result<String, Failure> {
 async fn send(orders: &Orders, file: &Path, name: &str) -> Result<Sent, Failure> {
     let (bytes, is_executable) = read_file(file).await?;
     if let Some(problem) = shebang_problem(name, &bytes) {
-        note(&format!("warning: {problem}"));
+        print_note(&format!("warning: {problem}"));
     }
     Ok(orders.send(name, bytes, is_executable).await?)
 }
@@ -110,7 +110,7 @@ pub(super) async fn job(orders: &Orders, file: &Path, directory: &Path) -> Resul
             && !input.starts_with("space:")
             && !input.contains(['*', '?', '[', '{']);
         if is_path && !job.folder.join(input).exists() {
-            note(&format!(
+            print_note(&format!(
                 "warning: this machine has no input {input}; the workers must have it at each run"
             ));
         }

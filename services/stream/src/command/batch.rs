@@ -1,7 +1,7 @@
 //! Waits for the end of a batch, and stops it on a signal.
 
 use crate::jobs::{Begun, Jobs};
-use service_cli::signals::Signals;
+use service_cli::signals::ShutdownSignals;
 use service_cli::{Failure, escape};
 use service_work::command::{DelayNotice, wait_or_cancel};
 use service_work::{Known, State};
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 /// How often the tasks are polled without a change, because workers join and leave without an event.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn wait(jobs: &Jobs, begun: &Begun, signals: Signals) -> Result<(), Failure> {
+pub(super) async fn wait(jobs: &Jobs, begun: &Begun, signals: ShutdownSignals) -> Result<(), Failure> {
     let name = &begun.name;
     let stop = async { jobs.stop_tasks(begun).await.map(|()| format!("the batch of {name} was stopped")) };
     let advice = format!("the batch of {name} may continue, `flotilla stream stop {name}` stops it");

@@ -4,7 +4,7 @@ use crate::order::Known;
 use crate::orders::Orders;
 use crate::output::Output;
 use crate::piece::Stream;
-use service_cli::terminal::{note, note_text};
+use service_cli::terminal::{print_note, print_stderr};
 use service_cli::{Failure, output};
 use std::io::{self, IsTerminal};
 use tokio::task::spawn_blocking;
@@ -45,7 +45,7 @@ impl OutputPrinter {
     /// Ends the program's last line on stderr, before a message that follows it there.
     pub(super) fn end_line(&mut self) {
         if std::mem::take(&mut self.is_line_open) {
-            note_text("\n");
+            print_stderr("\n");
         }
     }
 
@@ -84,5 +84,5 @@ pub async fn print_log(orders: &Orders, task: &Known, attempt: u32) -> Result<()
 
 /// Prints one of flotilla's own lines on stderr.
 pub(super) fn notify(notice: &str) {
-    note(&format!("flotilla: {notice}"));
+    print_note(&format!("flotilla: {notice}"));
 }

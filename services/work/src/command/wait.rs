@@ -1,7 +1,7 @@
 //! What a command does while it waits for a job: it explains delays, cancels the job on a signal, and reports skipped input.
 
-use service_cli::signals::Signals;
-use service_cli::terminal::note;
+use service_cli::signals::ShutdownSignals;
+use service_cli::terminal::print_note;
 use service_cli::{Failure, Signal};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -26,7 +26,7 @@ impl DelayNotice {
             return;
         };
         if self.since.get_or_insert_with(Instant::now).elapsed() >= DELAY_MIN && self.reported != reason {
-            note(&format!("{job}: {reason}"));
+            print_note(&format!("{job}: {reason}"));
             reason.clone_into(&mut self.reported);
         }
     }
@@ -35,7 +35,7 @@ impl DelayNotice {
 /// Waits for `end`, or runs `cancel` after a signal and fails with its message and exit code 130. `advice` tells the user how to stop
 /// the job if the cluster fails or a second signal arrives. Catch the `signals` before the job starts, or one could leave it running.
 pub async fn wait_or_cancel<T>(
-    mut signals: Signals,
+    mut signals: ShutdownSignals,
     end: impl Future<Output = Result<T, client::Error>>,
     cancel: impl Future<Output = Result<String, client::Error>>,
     advice: &str,
@@ -46,14 +46,14 @@ pub async fn wait_or_cancel<T>(
     }
     let message = tokio::select! {
         cancelled = cancel => cancelled.unwrap_or_else(|error| format!("{error}; {advice}")),
-        _ = signals.recv_order() => format!("interrupted again; {advice}"),
+        _ = signals.recv_force_quit() => format!("interrupted again; {advice}"),
     };
     Err(Failure::Interrupted(Signal::Interrupt, message))
 }
 
 /// Prints what a finished job has skipped. With `is_strict`, that is a failure.
 pub fn report_skipped(job: &str, skipped: &[String], is_strict: bool) -> Result<(), Failure> {
-    skipped.iter().for_each(|line| note(line));
+    skipped.iter().for_each(|line| print_note(line));
     if is_strict && !skipped.is_empty() {
         return Err(Failure::Failed(format!("{job} skipped some of its input, and --strict is set")));
     }

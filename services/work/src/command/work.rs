@@ -11,8 +11,8 @@ use clap::Args;
 use client::{Client, Error};
 use serde_json::json;
 use service_cli::arguments::{millis, parse_time};
-use service_cli::signals::Signals;
-use service_cli::terminal::{print_data, say};
+use service_cli::signals::ShutdownSignals;
+use service_cli::terminal::{print_data, print_text};
 use service_cli::{Failure, Nodes, Signal, escape};
 use service_host::ensure_service_space;
 use std::path::PathBuf;
@@ -86,7 +86,7 @@ pub(super) async fn run(args: WorkArgs) -> Result<(), Failure> {
         }
         _ => {
             let words = if args.all { &["--all"] } else { &words[..] };
-            say(&tasks::execute(&Orders::new(&client), words).await.map_err(Failure::failed)?)
+            print_text(&tasks::execute(&Orders::new(&client), words).await.map_err(Failure::failed)?)
         }
     }
 }
@@ -173,7 +173,7 @@ impl WorkArgs {
 
 /// Submits the task and follows it. A signal cancels the task; a second one ends the wait for that.
 async fn run_attached(orders: &Orders, order: &Order) -> Result<(), Failure> {
-    let mut signals = Signals::catch()?;
+    let mut signals = ShutdownSignals::catch()?;
     let mut submitted = pin!(orders.hand_in(std::slice::from_ref(order)));
     let mut followed = pin!(OutputFollower::owner(orders, order).follow());
     let (signal, is_submitted) = tokio::select! {
@@ -197,7 +197,7 @@ async fn run_attached(orders: &Orders, order: &Order) -> Result<(), Failure> {
     };
     let result = tokio::select! {
         result = stopped => result.map_err(|error| error.to_string()),
-        second = signals.recv_order() => Err(format!("{second} ended the wait")),
+        second = signals.recv_force_quit() => Err(format!("{second} ended the wait")),
     };
     Err(interrupted(signal, order, result))
 }

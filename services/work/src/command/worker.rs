@@ -9,7 +9,7 @@ use client::{Client, Code, Error};
 use service_cli::arguments::parse_time;
 use service_cli::nodes::{NO_ANSWER_ADVICE, REQUEST_TIMEOUT};
 use service_cli::program::EXIT_CLUSTER;
-use service_cli::signals::Signals;
+use service_cli::signals::ShutdownSignals;
 use service_cli::{Failure, Nodes, credentials};
 use service_host::ensure_service_space;
 use std::path::{self, Path, PathBuf};
@@ -156,7 +156,7 @@ pub(super) async fn run(
     args: WorkerArgs,
     hands: impl FnOnce(&str) -> Vec<Arc<dyn Hand>>,
 ) -> Result<ExitCode, Failure> {
-    let mut signals = Signals::catch().map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))?;
+    let mut signals = ShutdownSignals::catch().map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))?;
     // Dropping the sender stops the worker.
     let (stop, stopping) = tokio::sync::oneshot::channel::<()>();
     let hands = hands(&args.lend);
@@ -169,7 +169,7 @@ pub(super) async fn run(
     drop(stop);
     tokio::select! {
         ended = &mut work => ended.map(|()| ExitCode::SUCCESS),
-        order = signals.recv_order() => Ok(order.exit_code()),
+        order = signals.recv_force_quit() => Ok(order.exit_code()),
     }
 }
 
