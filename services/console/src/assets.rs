@@ -13,19 +13,19 @@ const ASSETS: [(&str, &str, &str); 3] = [
 ];
 
 /// Hash of all assets. It is part of their URLs, so browsers can cache them indefinitely.
-static EDITION: LazyLock<u64> = LazyLock::new(|| {
+static ASSETS_HASH: LazyLock<u64> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     ASSETS.hash(&mut hasher);
     hasher.finish()
 });
 
 /// Where `name` is served.
-pub(crate) fn address(name: &str) -> String {
-    format!("/console/{name}?edition={:x}", *EDITION)
+pub(crate) fn asset_url(name: &str) -> String {
+    format!("/console/{name}?edition={:x}", *ASSETS_HASH)
 }
 
 /// The asset `name`.
-pub(crate) fn answer(name: &str) -> Option<Response> {
+pub(crate) fn asset_response(name: &str) -> Option<Response> {
     let (_, kind, content) = ASSETS.into_iter().find(|(known, ..)| *known == name)?;
     Some(([(CONTENT_TYPE, kind), (CACHE_CONTROL, "max-age=31536000, immutable")], content).into_response())
 }

@@ -3,7 +3,7 @@
 //! Charts advance once a second, not every frame, because the browser may share its CPUs with a local cluster.
 
 use crate::figures;
-use crate::history::{Point, WINDOW_MS};
+use crate::history::{TrafficPoint, WINDOW_MS};
 use maud::{Markup, html};
 
 /// The width of the drawing; its height is 100.
@@ -17,53 +17,58 @@ const LATENCY_MIN_US: f64 = 100.0;
 const LATENCY_STEPS: f64 = 5.0;
 
 /// Requests a second.
-pub(crate) fn requests<'a>(points: impl Iterator<Item = &'a Point> + Clone, now_ms: u64) -> Markup {
+pub(crate) fn request_rate_chart<'a>(
+    points: impl Iterator<Item = &'a TrafficPoint> + Clone,
+    now_ms: u64,
+) -> Markup {
     let peak = points.clone().map(|point| point.per_second).fold(0.0, f64::max);
-    let top = round_top(peak);
-    let lines = lines(points.clone().map(|point| (point.at_ms, Some(point.per_second / top))), now_ms);
+    let top = round_axis_max(peak);
+    let lines =
+        build_polylines(points.clone().map(|point| (point.at_ms, Some(point.per_second / top))), now_ms);
     let now = points.last().map_or(0.0, |point| point.per_second);
-    let figure = figures::count(now.round() as u64);
-    let scale = [top, top / 2.0, 0.0].map(|value| figures::count(value as u64));
+    let figure = figures::format_count(now.round() as u64);
+    let scale = [top, top / 2.0, 0.0].map(|value| figures::format_count(value as u64));
     let drawing = html! {
-        path.area d=(lines.iter().map(|line| line.area()).collect::<String>()) {}
-        path.line d=(lines.iter().map(|line| line.path()).collect::<String>()) {}
+        path.area d=(lines.iter().map(|line| line.svg_area_path()).collect::<String>()) {}
+        path.line d=(lines.iter().map(|line| line.svg_path()).collect::<String>()) {}
     };
     let figures = html! { span.figure { b { (figure) } } };
-    chart(
+    render_chart(
         "Requests a second",
         &figures,
         &scale,
-        &format!("{figure} now, {} at most", figures::count(peak as u64)),
+        &format!("{figure} now, {} at most", figures::format_count(peak as u64)),
         &drawing,
     )
 }
 
 /// Chart of p50 and p99 request latency.
-pub(crate) fn latencies<'a>(
-    points: impl DoubleEndedIterator<Item = &'a Point> + Clone,
+pub(crate) fn latency_chart<'a>(
+    points: impl DoubleEndedIterator<Item = &'a TrafficPoint> + Clone,
     now_ms: u64,
 ) -> Markup {
     let height = |us: Option<u64>| us.map(|us| (us as f64 / LATENCY_MIN_US).log10() / LATENCY_STEPS);
-    let path = |latency: fn(&Point) -> Option<u64>| -> String {
+    let path = |latency: fn(&TrafficPoint) -> Option<u64>| -> String {
         let heights = points.clone().map(|point| (point.at_ms, height(latency(point))));
-        lines(heights, now_ms).iter().map(Line::path).collect()
+        build_polylines(heights, now_ms).iter().map(Polyline::svg_path).collect()
     };
-    let last = points.clone().rev().find_map(|point| Some((point.half_us?, point.most_us?)));
-    let words = last.map_or(["–".into(), "–".into()], |(half, most)| [half, most].map(figures::latency));
+    let last = points.clone().rev().find_map(|point| Some((point.p50_us?, point.p99_us?)));
+    let words =
+        last.map_or(["–".into(), "–".into()], |(half, most)| [half, most].map(figures::format_latency));
     let scale = ["10 s", "1 s", "100 ms", "10 ms", "1 ms", "0.1 ms"].map(str::to_owned);
     let figures = html! {
         span.figure { span.key-line {} b { (words[0]) } span.soft { " for half" } }
         span.figure { span.key-line.second {} b { (words[1]) } span.soft { " for 99 of 100" } }
     };
     let drawing = html! {
-        path.line.second d=(path(|point| point.most_us)) {}
-        path.line d=(path(|point| point.half_us)) {}
+        path.line.second d=(path(|point| point.p99_us)) {}
+        path.line d=(path(|point| point.p50_us)) {}
     };
     let told = format!("half of the requests within {}, 99 of 100 within {}", words[0], words[1]);
-    chart("Latency", &figures, &scale, &told, &drawing)
+    render_chart("Latency", &figures, &scale, &told, &drawing)
 }
 
-fn chart(title: &str, figures: &Markup, scale: &[String], told: &str, drawing: &Markup) -> Markup {
+fn render_chart(title: &str, figures: &Markup, scale: &[String], told: &str, drawing: &Markup) -> Markup {
     html! {
         figure.chart {
             figcaption { h2 { (title) } (figures) }
@@ -79,10 +84,10 @@ fn chart(title: &str, figures: &Markup, scale: &[String], told: &str, drawing: &
 }
 
 /// A run of connected points, in SVG coordinates.
-struct Line(Vec<(f64, f64)>);
+struct Polyline(Vec<(f64, f64)>);
 
-impl Line {
-    fn path(&self) -> String {
+impl Polyline {
+    fn svg_path(&self) -> String {
         let mut path = String::new();
         for (place, (x, y)) in self.0.iter().enumerate() {
             path.push_str(&format!("{}{x:.0},{y:.1}", if place == 0 { 'M' } else { 'L' }));
@@ -91,17 +96,17 @@ impl Line {
         path + "h0.1"
     }
 
-    fn area(&self) -> String {
+    fn svg_area_path(&self) -> String {
         let (Some((first, _)), Some((last, _))) = (self.0.first(), self.0.last()) else {
             return String::new();
         };
-        format!("{}L{last:.0},100L{first:.0},100Z", self.path())
+        format!("{}L{last:.0},100L{first:.0},100Z", self.svg_path())
     }
 }
 
 /// Splits timestamped `heights` (0 at the bottom, 1 at the top) into connected runs.
-fn lines(heights: impl Iterator<Item = (u64, Option<f64>)>, now_ms: u64) -> Vec<Line> {
-    let (mut lines, mut last_ms) = (Vec::<Line>::new(), None);
+fn build_polylines(heights: impl Iterator<Item = (u64, Option<f64>)>, now_ms: u64) -> Vec<Polyline> {
+    let (mut lines, mut last_ms) = (Vec::<Polyline>::new(), None);
     for (at_ms, height) in heights {
         let place = (at_ms + WINDOW_MS).checked_sub(now_ms);
         let (Some(place_ms), Some(height)) = (place, height) else {
@@ -111,7 +116,7 @@ fn lines(heights: impl Iterator<Item = (u64, Option<f64>)>, now_ms: u64) -> Vec<
         let point = (place_ms as f64 / WINDOW_MS as f64 * WIDTH, 100.0 - 100.0 * height.clamp(0.0, 1.0));
         match (last_ms, lines.last_mut()) {
             (Some(last_ms), Some(line)) if at_ms - last_ms <= GAP_MS => line.0.push(point),
-            _ => lines.push(Line(vec![point])),
+            _ => lines.push(Polyline(vec![point])),
         }
         last_ms = Some(at_ms);
     }
@@ -119,7 +124,7 @@ fn lines(heights: impl Iterator<Item = (u64, Option<f64>)>, now_ms: u64) -> Vec<
 }
 
 /// Rounds `peak` up to 10, 20, 50, 100, 200 … so that the axis stays stable while values fluctuate.
-fn round_top(peak: f64) -> f64 {
+fn round_axis_max(peak: f64) -> f64 {
     let mut top = 10.0;
     for factor in [2.0, 2.5, 2.0].into_iter().cycle() {
         if peak <= top {
@@ -138,17 +143,17 @@ mod tests {
     #[test]
     fn lines_have_gaps() {
         let heights = [(1_000, Some(0.0)), (2_000, Some(1.0)), (60_000, Some(0.5)), (61_000, None)];
-        let lines = lines(heights.into_iter(), 121_000);
-        let paths: Vec<String> = lines.iter().map(Line::path).collect();
+        let lines = build_polylines(heights.into_iter(), 121_000);
+        let paths: Vec<String> = lines.iter().map(Polyline::svg_path).collect();
         assert_eq!(paths, ["M0,100.0L10,0.0h0.1", "M590,50.0h0.1"]);
-        assert_eq!(lines[1].area(), "M590,50.0h0.1L590,100L590,100Z");
+        assert_eq!(lines[1].svg_area_path(), "M590,50.0h0.1L590,100L590,100Z");
     }
 
     /// A scale ends in a round number, whatever the peak.
     #[test]
     fn tops_are_round() {
         assert_eq!(
-            [0.0, 11.0, 21.0, 51.0, 4_999.0, 1e6].map(round_top),
+            [0.0, 11.0, 21.0, 51.0, 4_999.0, 1e6].map(round_axis_max),
             [10.0, 20.0, 50.0, 100.0, 5_000.0, 1e6]
         );
     }

@@ -1,6 +1,6 @@
 //! URL-encoded form and query parameters. Names and values are bytes, because keys are.
 
-use crate::notation::Notation;
+use crate::notation::ByteNotation;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 /// The characters that must be percent-encoded in a query.
@@ -8,15 +8,15 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 
 /// See the [module](self).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Fields(Vec<(Vec<u8>, Vec<u8>)>);
+pub(crate) struct FormFields(Vec<(Vec<u8>, Vec<u8>)>);
 
-impl Fields {
+impl FormFields {
     /// Reads `a=b&c=d` as browsers write it.
     pub(crate) fn parse(text: impl AsRef<[u8]>) -> Self {
         let pairs = text.as_ref().split(|byte| *byte == b'&').filter(|pair| !pair.is_empty());
         let split = |pair: &[u8]| {
             let end = pair.iter().position(|byte| *byte == b'=').unwrap_or(pair.len());
-            (decoded(&pair[..end]), decoded(pair.get(end + 1..).unwrap_or_default()))
+            (url_decode(&pair[..end]), url_decode(pair.get(end + 1..).unwrap_or_default()))
         };
         Self(pairs.map(split).collect())
     }
@@ -41,27 +41,27 @@ impl Fields {
     ///
     /// # Errors
     /// A user-facing message if the field cannot be decoded.
-    pub(crate) fn typed(&self, name: &str) -> Result<Vec<u8>, String> {
-        match Notation::named(self.text("as")) {
-            Some(notation) => notation.read(self.text(name)),
+    pub(crate) fn decode_field(&self, name: &str) -> Result<Vec<u8>, String> {
+        match ByteNotation::from_name(self.text("as")) {
+            Some(notation) => notation.decode(self.text(name)),
             None => Ok(self.bytes(name).unwrap_or_default().to_vec()),
         }
     }
 
     /// All names and values as text, for pages of other services.
-    pub(crate) fn texts(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn text_pairs(&self) -> impl Iterator<Item = (String, String)> {
         let text = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).into_owned();
         self.0.iter().map(move |(name, value)| (text(name), text(value)))
     }
 }
 
-fn decoded(part: &[u8]) -> Vec<u8> {
+fn url_decode(part: &[u8]) -> Vec<u8> {
     let spaced: Vec<u8> = part.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
     percent_encoding::percent_decode(&spaced).collect()
 }
 
 /// [`link`] with a `space` parameter, which is empty for `default`.
-pub(crate) fn link_in(space: &str, path: &str, fields: &[(&str, &[u8])]) -> String {
+pub(crate) fn link_in_space(space: &str, path: &str, fields: &[(&str, &[u8])]) -> String {
     let space = [("space", space.as_bytes())];
     link(path, &space.iter().chain(fields).copied().collect::<Vec<_>>())
 }
@@ -89,7 +89,7 @@ mod tests {
         let every: Vec<u8> = (0..=255).collect();
         let link = link("/keys/key", &[("key", &every), ("from", b""), ("as", b"hex")]);
         assert!(link.is_ascii() && !link.contains([' ', '"', '<', '+']), "{link}");
-        let fields = Fields::parse(link.strip_prefix("/keys/key?").unwrap());
+        let fields = FormFields::parse(link.strip_prefix("/keys/key?").unwrap());
         assert_eq!((fields.bytes("key"), fields.text("as")), (Some(&every[..]), "hex"));
         assert_eq!((fields.bytes("from"), fields.text("key")), (None, ""));
     }
@@ -97,13 +97,13 @@ mod tests {
     /// Forms are read as browsers write them.
     #[test]
     fn forms() {
-        let fields = Fields::parse("a=b+c%2B&n=7&empty=&bare&as=hex&key=ff+00");
+        let fields = FormFields::parse("a=b+c%2B&n=7&empty=&bare&as=hex&key=ff+00");
         assert_eq!(
             (fields.text("a"), fields.number("n"), fields.bytes("empty")),
             ("b c+", Some(7), Some(&b""[..]))
         );
         assert_eq!((fields.bytes("bare"), fields.bytes("none")), (Some(&b""[..]), None));
-        assert_eq!(fields.typed("key"), Ok(vec![255, 0]));
-        assert_eq!(Fields::parse("").texts().count(), 0);
+        assert_eq!(fields.decode_field("key"), Ok(vec![255, 0]));
+        assert_eq!(FormFields::parse("").text_pairs().count(), 0);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// `12,408`.
-pub(crate) fn count(number: u64) -> String {
+pub(crate) fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut grouped = String::with_capacity(digits.len() + digits.len() / 3);
     for (place, digit) in digits.chars().enumerate() {
@@ -16,23 +16,23 @@ pub(crate) fn count(number: u64) -> String {
 }
 
 /// `1 key`, `7 keys`.
-pub(crate) fn counted(number: u64, one: &str) -> String {
+pub(crate) fn pluralize(number: u64, one: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
-    format!("{} {one}{plural}", count(number))
+    format!("{} {one}{plural}", format_count(number))
 }
 
 /// `820 B`, `5.6 MB`, `56 MB`.
-pub(crate) fn bytes(bytes: u64) -> String {
-    scaled(bytes as f64, 1000.0, &["B", "kB", "MB", "GB", "TB", "PB"])
+pub(crate) fn format_bytes(bytes: u64) -> String {
+    format_scaled(bytes as f64, 1000.0, &["B", "kB", "MB", "GB", "TB", "PB"])
 }
 
 /// `80 µs`, `4.1 ms`, `1.3 s`.
-pub(crate) fn latency(us: u64) -> String {
-    scaled(us as f64, 1000.0, &["µs", "ms", "s"])
+pub(crate) fn format_latency(us: u64) -> String {
+    format_scaled(us as f64, 1000.0, &["µs", "ms", "s"])
 }
 
 /// `12 s`, `3 min`, `5 h`.
-pub(crate) fn span(span: Duration) -> String {
+pub(crate) fn format_duration(span: Duration) -> String {
     match span.as_secs() {
         seconds @ 0..60 => format!("{seconds} s"),
         seconds @ 60..3600 => format!("{} min", seconds / 60),
@@ -41,7 +41,7 @@ pub(crate) fn span(span: Duration) -> String {
 }
 
 /// Scales `number` to the largest fitting unit, with one decimal for scaled values below 10.
-fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
+fn format_scaled(mut number: f64, step: f64, units: &[&str]) -> String {
     let mut place = 0;
     while number >= step - 0.5 && place + 1 < units.len() {
         number /= step;
@@ -58,14 +58,14 @@ mod tests {
     /// Numbers have the digits that matter, and no more.
     #[test]
     fn numbers_are_short() {
-        let counts = [0, 999, 1_000, 12_408, 1_234_567].map(count);
+        let counts = [0, 999, 1_000, 12_408, 1_234_567].map(format_count);
         assert_eq!(counts, ["0", "999", "1,000", "12,408", "1,234,567"]);
-        let sizes = [0, 999, 1_000, 5_600_000, 56_400_000, u64::MAX].map(bytes);
+        let sizes = [0, 999, 1_000, 5_600_000, 56_400_000, u64::MAX].map(format_bytes);
         assert_eq!(sizes, ["0 B", "999 B", "1.0 kB", "5.6 MB", "56 MB", "18447 PB"]);
-        let times = [80, 4_100, 1_310_000, 60_000_000].map(latency);
+        let times = [80, 4_100, 1_310_000, 60_000_000].map(format_latency);
         assert_eq!(times, ["80 µs", "4.1 ms", "1.3 s", "60 s"]);
-        let spans = [5, 60, 7_300].map(|seconds| span(Duration::from_secs(seconds)));
+        let spans = [5, 60, 7_300].map(|seconds| format_duration(Duration::from_secs(seconds)));
         assert_eq!(spans, ["5 s", "1 min", "2 h"]);
-        assert_eq!([counted(1, "key"), counted(0, "key")], ["1 key", "0 keys"]);
+        assert_eq!([pluralize(1, "key"), pluralize(0, "key")], ["1 key", "0 keys"]);
     }
 }

@@ -11,42 +11,42 @@ use std::sync::Arc;
 
 /// See the [module](self).
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Fleet {
+pub(crate) struct ClusterView {
     /// The cluster's name; empty where no node answers.
     pub(crate) cluster: String,
     pub(crate) map: Arc<MapJson>,
     /// By id.
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<NodeView>,
     /// Data groups by id, then the controller.
-    pub(crate) groups: Vec<Group>,
+    pub(crate) groups: Vec<GroupView>,
     /// By node.
     pub(crate) shortages: BTreeMap<u64, ResourceShortage>,
 }
 
 /// A node.
 #[derive(Clone, Debug)]
-pub(crate) struct Node {
+pub(crate) struct NodeView {
     pub(crate) id: NodeId,
     /// `host:port`.
     pub(crate) http: String,
     /// Its status report; `None` while it is unreachable.
     pub(crate) report: Option<Arc<NodeStatus>>,
     /// Its playground state, in `flotilla dev`.
-    pub(crate) played: Option<NodeState>,
+    pub(crate) playground_state: Option<NodeState>,
     /// `up`, `draining` or `dead`, as the map says.
     pub(crate) state: String,
 }
 
 /// A Raft group and its replicas.
 #[derive(Clone, Debug)]
-pub(crate) struct Group {
+pub(crate) struct GroupView {
     pub(crate) id: GroupId,
     /// `None` unless a quorum confirms a leader.
     pub(crate) leader: Option<NodeId>,
     /// The leader's term, or the last that is known.
     pub(crate) term: u64,
     pub(crate) keys: u64,
-    pub(crate) replicas: BTreeMap<NodeId, Replica>,
+    pub(crate) replicas: BTreeMap<NodeId, ReplicaDisplayRole>,
     /// How many replicas elect a leader.
     pub(crate) voters: usize,
     /// How many voters are known to be active.
@@ -55,24 +55,24 @@ pub(crate) struct Group {
 
 /// A replica's role as the console shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Replica {
+pub(crate) enum ReplicaDisplayRole {
     /// Leads, and a quorum confirmed it.
-    Leads,
+    Leader,
     /// Claims leadership without a quorum's confirmation.
-    Led,
+    UnconfirmedLeader,
     /// Follows, so many entries behind.
-    Follows { behind: u64 },
+    Follower { behind: u64 },
     /// A candidate in an election.
-    Stands,
+    Candidate,
     /// Follows without a vote, so many entries behind.
-    Learns { behind: u64 },
+    Learner { behind: u64 },
     /// Does not run.
     Stopped,
     /// Its node does not answer.
-    Silent,
+    Unreachable,
 }
 
-impl Fleet {
+impl ClusterView {
     /// Combines the map with `reports`, the statuses of the reachable nodes.
     pub(crate) fn new(
         map: Arc<MapJson>,
@@ -85,39 +85,45 @@ impl Fleet {
             // A report from before the node was stopped or paused is stale.
             let is_mute = matches!(played, Some(NodeState::Stopped | NodeState::Paused));
             let report = reports.get(&id).filter(|_| !is_mute).cloned();
-            Node { id, http: place.http.clone(), report, played, state: place.state.clone() }
+            NodeView {
+                id,
+                http: place.http.clone(),
+                report,
+                playground_state: played,
+                state: place.state.clone(),
+            }
         });
-        let nodes: Vec<Node> = nodes.collect();
+        let nodes: Vec<NodeView> = nodes.collect();
         let members = || map.groups.iter().chain(&map.controller);
         let statuses = nodes.iter().filter_map(|node| node.report.as_deref());
         let health =
             ClusterHealth::from_statuses(statuses, members().map(|group| (group.id, &group.replicas[..])));
         let groups = members().filter_map(|members| {
-            Some(Group::new(health.groups.iter().find(|group| group.id == members.id)?, members, &nodes))
+            Some(GroupView::new(health.groups.iter().find(|group| group.id == members.id)?, members, &nodes))
         });
         let cluster = reports.values().next().map(|report| report.cluster.clone()).unwrap_or_default();
         Self { cluster, groups: groups.collect(), shortages: health.shortages, nodes, map }
     }
 
     /// The groups that hold data.
-    pub(crate) fn data(&self) -> impl Iterator<Item = &Group> + Clone {
+    pub(crate) fn data_groups(&self) -> impl Iterator<Item = &GroupView> + Clone {
         self.groups.iter().filter(|group| group.id != GroupId::CONTROLLER)
     }
 
     /// Keys in all groups.
-    pub(crate) fn keys(&self) -> u64 {
-        self.data().map(|group| group.keys).sum()
+    pub(crate) fn key_count(&self) -> u64 {
+        self.data_groups().map(|group| group.keys).sum()
     }
 
-    pub(crate) fn group(&self, id: GroupId) -> Option<&Group> {
+    pub(crate) fn group(&self, id: GroupId) -> Option<&GroupView> {
         self.groups.iter().find(|group| group.id == id)
     }
 }
 
-impl Node {
+impl NodeView {
     /// Why the node is unavailable, as a phrase that follows its name.
-    pub(crate) fn absence(&self) -> Option<&'static str> {
-        match (self.played, &self.report) {
+    pub(crate) fn unavailable_reason(&self) -> Option<&'static str> {
+        match (self.playground_state, &self.report) {
             (Some(NodeState::Stopped), _) => Some("is stopped"),
             (Some(NodeState::Paused), _) => Some("is paused"),
             (Some(NodeState::CutOff), _) => Some("is cut off"),
@@ -128,40 +134,48 @@ impl Node {
     }
 
     /// Whether the node was stopped, paused or partitioned in the playground.
-    fn is_held(&self) -> bool {
-        self.played.is_some_and(|state| state != NodeState::Running)
+    fn has_injected_fault(&self) -> bool {
+        self.playground_state.is_some_and(|state| state != NodeState::Running)
     }
 }
 
-impl Group {
+impl GroupView {
     /// How many voters a leader needs, itself among them.
     pub(crate) fn quorum(&self) -> usize {
         self.voters / 2 + 1
     }
 
-    fn new(health: &GroupHealth, members: &GroupJson, nodes: &[Node]) -> Self {
-        let is = |id: NodeId, what: fn(&Node) -> bool| nodes.iter().any(|node| node.id == id && what(node));
+    fn new(health: &GroupHealth, members: &GroupJson, nodes: &[NodeView]) -> Self {
+        let is =
+            |id: NodeId, what: fn(&NodeView) -> bool| nodes.iter().any(|node| node.id == id && what(node));
         // A node with an injected fault leads no group, although its peers may not know that yet.
-        let leader = health.leader.map(NodeId).filter(|node| health.serves() && !is(*node, Node::is_held));
+        let leader = health
+            .leader
+            .map(NodeId)
+            .filter(|node| health.serves() && !is(*node, NodeView::has_injected_fault));
         let shown = |replica: &ReplicaHealth| {
             let (node, behind) = (NodeId(replica.node), replica.lag_entries.unwrap_or(0));
             let shown = match replica.role {
-                None if !is(node, |node| node.report.is_some()) => Replica::Silent,
-                None | Some(Role::Stopped) => Replica::Stopped,
-                Some(Role::Leader) if leader == Some(node) => Replica::Leads,
-                Some(Role::Leader) => Replica::Led,
-                Some(Role::Follower) => Replica::Follows { behind },
-                Some(Role::Candidate) => Replica::Stands,
-                Some(Role::Learner) => Replica::Learns { behind },
+                None if !is(node, |node| node.report.is_some()) => ReplicaDisplayRole::Unreachable,
+                None | Some(Role::Stopped) => ReplicaDisplayRole::Stopped,
+                Some(Role::Leader) if leader == Some(node) => ReplicaDisplayRole::Leader,
+                Some(Role::Leader) => ReplicaDisplayRole::UnconfirmedLeader,
+                Some(Role::Follower) => ReplicaDisplayRole::Follower { behind },
+                Some(Role::Candidate) => ReplicaDisplayRole::Candidate,
+                Some(Role::Learner) => ReplicaDisplayRole::Learner { behind },
             };
             (node, shown)
         };
-        let replicas: BTreeMap<NodeId, Replica> = health.replicas.iter().map(shown).collect();
+        let replicas: BTreeMap<NodeId, ReplicaDisplayRole> = health.replicas.iter().map(shown).collect();
         let takes_part = |node: &&u64| match replicas.get(&NodeId(**node)) {
-            _ if is(NodeId(**node), |node| node.absence().is_some()) => false,
-            None | Some(Replica::Stopped | Replica::Silent) => false,
-            Some(Replica::Led | Replica::Stands) => leader.is_none(),
-            Some(Replica::Leads | Replica::Follows { .. } | Replica::Learns { .. }) => true,
+            _ if is(NodeId(**node), |node| node.unavailable_reason().is_some()) => false,
+            None | Some(ReplicaDisplayRole::Stopped | ReplicaDisplayRole::Unreachable) => false,
+            Some(ReplicaDisplayRole::UnconfirmedLeader | ReplicaDisplayRole::Candidate) => leader.is_none(),
+            Some(
+                ReplicaDisplayRole::Leader
+                | ReplicaDisplayRole::Follower { .. }
+                | ReplicaDisplayRole::Learner { .. },
+            ) => true,
         };
         let (voters, present) = (members.voters.len(), members.voters.iter().filter(takes_part).count());
         Self {
@@ -197,11 +211,11 @@ pub(crate) mod tests {
     }
 
     /// Nodes 1 to 3 with group 1; a node without a replica does not answer.
-    pub(crate) fn fleet(replicas: [Option<GroupStatus>; 3]) -> Fleet {
+    pub(crate) fn fleet(replicas: [Option<GroupStatus>; 3]) -> ClusterView {
         played(replicas, &[])
     }
 
-    fn played(replicas: [Option<GroupStatus>; 3], played: &[PlaygroundNode]) -> Fleet {
+    fn played(replicas: [Option<GroupStatus>; 3], played: &[PlaygroundNode]) -> ClusterView {
         let place = |id: u64| NodeJson {
             id,
             http: format!("127.0.0.1:710{id}"),
@@ -222,10 +236,10 @@ pub(crate) mod tests {
         let reports = (1..)
             .zip(replicas)
             .filter_map(|(node, replica)| Some((NodeId(node), Arc::new(report(node, replica?)))));
-        Fleet::new(Arc::new(map), &reports.collect(), played)
+        ClusterView::new(Arc::new(map), &reports.collect(), played)
     }
 
-    fn shown(fleet: &Fleet) -> (Option<u64>, u64, Vec<Replica>) {
+    fn shown(fleet: &ClusterView) -> (Option<u64>, u64, Vec<ReplicaDisplayRole>) {
         let group = &fleet.groups[0];
         (group.leader.map(|node| node.0), group.term, group.replicas.values().copied().collect())
     }
@@ -233,27 +247,27 @@ pub(crate) mod tests {
     /// A leader without a quorum is not shown as the leader, whatever terms its peers have reached.
     #[test]
     fn leaders_that_a_quorum_confirms() {
-        use Replica::{Follows, Leads, Led, Silent, Stands};
-        let follows = Follows { behind: 0 };
+        use Replica::{Candidate, Follower, Leader, UnconfirmedLeader, Unreachable};
+        let follows = Follower { behind: 0 };
         let (leader, follower) =
             (|term| replica(Role::Leader, term, 1, true), |of| replica(Role::Follower, 4, of, true));
         let calm = fleet([Some(leader(4)), Some(follower(1)), Some(follower(1))]);
-        assert_eq!(shown(&calm), (Some(1), 4, vec![Leads, follows, follows]));
+        assert_eq!(shown(&calm), (Some(1), 4, vec![Leader, follows, follows]));
 
         let cut_off = replica(Role::Leader, 4, 1, false);
         let elected = replica(Role::Leader, 5, 2, true);
         let split = fleet([Some(cut_off.clone()), Some(elected), Some(replica(Role::Follower, 5, 2, true))]);
-        assert_eq!(shown(&split), (Some(2), 5, vec![Led, Leads, follows]));
+        assert_eq!(shown(&split), (Some(2), 5, vec![UnconfirmedLeader, Leader, follows]));
 
         let alone = replica(Role::Candidate, 90, 1, false);
         let calm = fleet([Some(leader(4)), Some(follower(1)), Some(alone.clone())]);
-        assert_eq!(shown(&calm), (Some(1), 4, vec![Leads, follows, Stands]));
+        assert_eq!(shown(&calm), (Some(1), 4, vec![Leader, follows, Candidate]));
 
         let unreachable = fleet([None, Some(follower(1)), Some(follower(1))]);
-        assert_eq!(shown(&unreachable), (Some(1), 4, vec![Silent, follows, follows]));
+        assert_eq!(shown(&unreachable), (Some(1), 4, vec![Unreachable, follows, follows]));
 
         let none = fleet([None, Some(alone), None]);
-        assert_eq!(shown(&none), (None, 90, vec![Silent, Stands, Silent]));
+        assert_eq!(shown(&none), (None, 90, vec![Unreachable, Candidate, Unreachable]));
     }
 
     /// A paused leader stops being shown as the leader at once, despite earlier reports.
@@ -262,9 +276,9 @@ pub(crate) mod tests {
         let replicas = [replica(Role::Leader, 4, 1, true), replica(Role::Follower, 4, 1, true)];
         let [leader, follower] = replicas.map(Some);
         let paused = PlaygroundNode { id: NodeId(1), http: String::new(), state: NodeState::Paused };
-        let follows = Replica::Follows { behind: 0 };
+        let follows = ReplicaDisplayRole::Follower { behind: 0 };
         let fleet = played([leader, follower.clone(), follower], &[paused]);
-        assert_eq!(shown(&fleet), (None, 4, vec![Replica::Silent, follows, follows]));
+        assert_eq!(shown(&fleet), (None, 4, vec![ReplicaDisplayRole::Unreachable, follows, follows]));
         assert_eq!((fleet.groups[0].present, fleet.groups[0].quorum()), (2, 2));
     }
 
@@ -278,7 +292,10 @@ pub(crate) mod tests {
         ];
         let follower = || Some(replica(Role::Follower, 4, 1, true));
         let fleet = fleet([Some(leader), follower(), follower()]);
-        assert_eq!(shown(&fleet).2[1..], [Replica::Follows { behind: 0 }, Replica::Follows { behind: 312 }]);
-        assert_eq!((fleet.keys(), fleet.cluster.as_str()), (7, "dev"));
+        assert_eq!(
+            shown(&fleet).2[1..],
+            [ReplicaDisplayRole::Follower { behind: 0 }, ReplicaDisplayRole::Follower { behind: 312 }]
+        );
+        assert_eq!((fleet.key_count(), fleet.cluster.as_str()), (7, "dev"));
     }
 }

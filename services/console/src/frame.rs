@@ -4,7 +4,7 @@
 //! contact other nodes only to check that they are reachable.
 
 use crate::assets;
-use crate::fleet::Fleet;
+use crate::fleet::ClusterView;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
@@ -19,12 +19,12 @@ const PAGES: [(&str, &str); 5] =
 
 /// A page without its content.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Frame {
+pub(crate) struct PageLayout {
     pub(crate) title: String,
     /// The page's path, which its links are relative to.
     pub(crate) path: String,
     /// Which entry of the navigation it belongs to.
-    pub(crate) place: String,
+    pub(crate) nav_section: String,
     /// Where its live views come from.
     pub(crate) live: String,
     /// The node that serves the page.
@@ -38,19 +38,20 @@ pub(crate) struct Frame {
     pub(crate) instead_of: Option<u64>,
 }
 
-impl Frame {
+impl PageLayout {
     /// Renders the page: its static content, followed by its live content.
-    pub(crate) fn answer(&self, status: StatusCode, still: &Markup, live: &Markup) -> Response {
+    pub(crate) fn render_response(&self, status: StatusCode, still: &Markup, live: &Markup) -> Response {
         let headers = [
-            (CONTENT_SECURITY_POLICY, self.policy()),
+            (CONTENT_SECURITY_POLICY, self.content_security_policy()),
             // URLs contain keys, which must not leak to other sites. The node itself needs to see the origin.
             (REFERRER_POLICY, HeaderValue::from_static("same-origin")),
             (CACHE_CONTROL, HeaderValue::from_static("no-store")),
         ];
-        (status, headers, Html(with_relative_urls(&self.path, &self.page(still, live).0))).into_response()
+        (status, headers, Html(with_relative_urls(&self.path, &self.render_page(still, live).0)))
+            .into_response()
     }
 
-    fn page(&self, still: &Markup, live: &Markup) -> Markup {
+    fn render_page(&self, still: &Markup, live: &Markup) -> Markup {
         let services = self.services.iter().map(|(name, title)| (format!("/{name}"), *title));
         let pages = PAGES.iter().map(|(path, title)| ((*path).to_owned(), *title)).chain(services);
         html! {
@@ -61,25 +62,25 @@ impl Frame {
                     meta name="viewport" content="width=device-width, initial-scale=1";
                     meta name="color-scheme" content="light dark";
                     title { (self.title) " · " @if !self.cluster.is_empty() { (self.cluster) " · " } "flotilla" }
-                    link rel="icon" href=(assets::address("icon.svg")) type="image/svg+xml";
-                    link rel="stylesheet" href=(assets::address("console.css"));
-                    script type="module" src=(assets::address("console.js")) {}
+                    link rel="icon" href=(assets::asset_url("icon.svg")) type="image/svg+xml";
+                    link rel="stylesheet" href=(assets::asset_url("console.css"));
+                    script type="module" src=(assets::asset_url("console.js")) {}
                 }
                 body data-node=(self.node.0) data-nodes=(nodes_json(&self.nodes)) data-live=(self.live) {
                     a.skip href="#main" { "To the content" }
                     header.head {
-                        a.mark href="/" { (mark()) "flotilla" }
+                        a.mark href="/" { (logo_svg()) "flotilla" }
                         nav aria-label="Pages" {
                             ul.pages {
                                 @for (path, title) in pages {
-                                    li { a href=(path) aria-current=[(path == self.place).then_some("page")] { (title) } }
+                                    li { a href=(path) aria-current=[(path == self.nav_section).then_some("page")] { (title) } }
                                 }
                             }
                         }
                         p.through #through { "node " (self.node.0) @if !self.cluster.is_empty() { " of " (self.cluster) } }
                     }
                     div role="status" { p.notice #notice hidden {} }
-                    @if let Some(before) = self.instead_of { (self.standing_in(before)) }
+                    @if let Some(before) = self.instead_of { (self.failover_notice(before)) }
                     main #main tabindex="-1" { (still) div #live { (live) } }
                     footer.foot {
                         a href="/openapi.json" { "API" }
@@ -91,7 +92,7 @@ impl Frame {
         }
     }
 
-    fn standing_in(&self, before: u64) -> Markup {
+    fn failover_notice(&self, before: u64) -> Markup {
         let gone = self.nodes.iter().find(|(node, _)| node.0 == before);
         html! {
             p.notice.came {
@@ -102,7 +103,7 @@ impl Frame {
     }
 
     /// The Content-Security-Policy header.
-    fn policy(&self) -> HeaderValue {
+    fn content_security_policy(&self) -> HeaderValue {
         let others: String = self.nodes.iter().map(|(_, address)| format!(" {address}")).collect();
         // A form that stops its own node redirects to another node.
         let policy = format!(
@@ -115,7 +116,7 @@ impl Frame {
 
 /// The nodes that a page can fail over to. Excludes IPv6 addresses, which a CSP cannot express, and addresses that could
 /// break out of a directive.
-pub(crate) fn neighbours(fleet: &Fleet) -> Vec<(NodeId, String)> {
+pub(crate) fn failover_nodes(fleet: &ClusterView) -> Vec<(NodeId, String)> {
     let is_plain = |address: &str| {
         let host = split_address(address).map(|(host, _)| host);
         host.is_some_and(|host| {
@@ -134,7 +135,7 @@ pub(crate) fn nodes_json(nodes: &[(NodeId, String)]) -> String {
 }
 
 /// Three rafts, of which one leads.
-fn mark() -> PreEscaped<&'static str> {
+fn logo_svg() -> PreEscaped<&'static str> {
     PreEscaped(
         r#"<svg viewBox="0 0 24 24" aria-hidden="true"><rect x="1" y="4" width="11" height="4" rx="1.3" fill="currentColor"/><rect class="led" x="9" y="10" width="14" height="4" rx="1.3"/><rect x="4" y="16" width="11" height="4" rx="1.3" fill="currentColor"/></svg>"#,
     )
@@ -151,17 +152,17 @@ mod tests {
         let mut fleet = fleet([None, None, None]);
         fleet.nodes[0].http = "[::1]:7101".into();
         fleet.nodes[1].http = "a;script-src *:1".into();
-        let frame = Frame {
+        let frame = PageLayout {
             title: "</title><script>".into(),
             cluster: "\"><img>".into(),
-            nodes: neighbours(&fleet),
+            nodes: failover_nodes(&fleet),
             instead_of: Some(9),
-            ..Frame::default()
+            ..PageLayout::default()
         };
         assert_eq!(frame.nodes, [(NodeId(3), "127.0.0.1:7103".to_owned())]);
-        let page = frame.page(&html! {}, &html! {}).into_string();
+        let page = frame.render_page(&html! {}, &html! {}).into_string();
         assert!(!page.contains("<img>") && page.matches("<script").count() == 1, "{page}");
-        let policy = frame.policy();
+        let policy = frame.content_security_policy();
         assert!(policy.to_str().unwrap().contains("connect-src 'self' 127.0.0.1:7103;"), "{policy:?}");
     }
 }

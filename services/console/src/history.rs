@@ -11,28 +11,28 @@ const APART_MAX_MS: u64 = 5_000;
 
 /// One second of cluster-wide traffic. Times are relative to an arbitrary origin.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Point {
+pub(crate) struct TrafficPoint {
     pub(crate) at_ms: u64,
     pub(crate) per_second: f64,
     /// Median latency.
-    pub(crate) half_us: Option<u64>,
+    pub(crate) p50_us: Option<u64>,
     /// 99th percentile latency.
-    pub(crate) most_us: Option<u64>,
+    pub(crate) p99_us: Option<u64>,
 }
 
 /// See the [module](self).
 #[derive(Clone, Debug, Default)]
-pub(crate) struct History {
-    points: VecDeque<Point>,
+pub(crate) struct TrafficHistory {
+    points: VecDeque<TrafficPoint>,
     /// The last sample of each node, and its requests a second between the last two.
     nodes: BTreeMap<u64, (u64, Histogram, Option<f64>)>,
     /// Requests since the last point.
     since: Histogram,
 }
 
-impl History {
+impl TrafficHistory {
     /// Records `node`'s cumulative request histogram.
-    pub(crate) fn take(&mut self, node: u64, at_ms: u64, traffic: Histogram) {
+    pub(crate) fn record_sample(&mut self, node: u64, at_ms: u64, traffic: Histogram) {
         let mut rate = None;
         if let Some((before_ms, before, _)) = self.nodes.get(&node) {
             let apart_ms = at_ms.saturating_sub(*before_ms);
@@ -46,12 +46,17 @@ impl History {
     }
 
     /// Closes the current second and appends its point.
-    pub(crate) fn mark(&mut self, at_ms: u64) {
+    pub(crate) fn append_point(&mut self, at_ms: u64) {
         let since = std::mem::take(&mut self.since);
         let rates: Vec<f64> = self.nodes.keys().filter_map(|node| self.rate(*node, at_ms)).collect();
         if !rates.is_empty() {
             let (half_us, most_us) = (since.quantile_us(0.5), since.quantile_us(0.99));
-            self.points.push_back(Point { at_ms, per_second: rates.iter().sum(), half_us, most_us });
+            self.points.push_back(TrafficPoint {
+                at_ms,
+                per_second: rates.iter().sum(),
+                p50_us: half_us,
+                p99_us: most_us,
+            });
         }
         while self.points.front().is_some_and(|point| point.at_ms + WINDOW_MS < at_ms) {
             self.points.pop_front();
@@ -65,11 +70,11 @@ impl History {
     }
 
     /// Whether no sampled node has served a request yet.
-    pub(crate) fn is_untouched(&self) -> bool {
+    pub(crate) fn has_no_traffic(&self) -> bool {
         self.nodes.values().all(|(_, traffic, _)| traffic.count() == 0.0)
     }
 
-    pub(crate) fn points(&self) -> impl DoubleEndedIterator<Item = &Point> + Clone {
+    pub(crate) fn points(&self) -> impl DoubleEndedIterator<Item = &TrafficPoint> + Clone {
         self.points.iter()
     }
 }
@@ -86,20 +91,20 @@ mod tests {
     /// A point is the sum over the nodes that answer; a gap in looking makes no point, and old points go.
     #[test]
     fn points_of_several_nodes() {
-        let mut history = History::default();
+        let mut history = TrafficHistory::default();
         for (at_ms, first, second) in [(1_000, 10, 100), (2_000, 30, 110)] {
-            history.take(1, at_ms, answered(first));
-            history.take(2, at_ms, answered(second));
-            history.mark(at_ms);
+            history.record_sample(1, at_ms, answered(first));
+            history.record_sample(2, at_ms, answered(second));
+            history.append_point(at_ms);
         }
         let rates: Vec<f64> = history.points().map(|point| point.per_second).collect();
         assert_eq!(rates, [30.0]);
         assert_eq!((history.rate(1, 2_000), history.rate(2, 9_000)), (Some(20.0), None));
-        history.take(1, 60_000, answered(90_000));
-        history.mark(60_000);
+        history.record_sample(1, 60_000, answered(90_000));
+        history.append_point(60_000);
         assert_eq!(history.points().count(), 1, "an hour's requests are not a second's");
-        history.mark(2_001 + WINDOW_MS);
+        history.append_point(2_001 + WINDOW_MS);
         assert_eq!(history.points().count(), 0);
-        assert!(History::default().is_untouched() && !history.is_untouched());
+        assert!(TrafficHistory::default().has_no_traffic() && !history.has_no_traffic());
     }
 }

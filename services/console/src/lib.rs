@@ -46,15 +46,15 @@ mod site;
 mod watched;
 mod writer;
 
-use crate::desk::Desk;
-use crate::writer::Line;
+use crate::desk::ConsoleContext;
+use crate::writer::WriteProbe;
 use service_host::{Host, NodeState, Parts, PlaygroundNode, Service, Task};
 use std::sync::{Arc, LazyLock};
 
 /// See the [crate's chapter](crate). Nodes of one process share one, as clones.
 #[derive(Clone, Debug, Default)]
 pub struct Console {
-    line: Arc<Line>,
+    line: Arc<WriteProbe>,
 }
 
 /// The console for the binary's catalog. The nodes of one process share it, so they show the same data.
@@ -77,8 +77,8 @@ impl Service for Console {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let desk = Desk::new(host, self.line.clone());
-        let parts = Parts::new().routes(site::routes(&desk)).site(site::pages(&desk));
+        let desk = ConsoleContext::new(host, self.line.clone());
+        let parts = Parts::new().routes(site::api_routes(&desk)).site(site::page_routes(&desk));
         let Some(playground) = host.playground() else { return parts };
         let line = self.line.clone();
         parts.task(Task::on_every_node("writer", move |host| {
@@ -86,7 +86,7 @@ impl Service for Console {
             async move {
                 let is_own =
                     |node: &PlaygroundNode| node.id == host.node() && node.state == NodeState::Running;
-                line.draw(&host.space(), || playground.nodes().iter().any(is_own)).await;
+                line.run(&host.space(), || playground.nodes().iter().any(is_own)).await;
                 Ok(())
             }
         }))

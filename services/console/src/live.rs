@@ -1,11 +1,11 @@
 //! The event stream of an open page: its view after each change and heartbeats otherwise, so that the page can detect a dead
 //! node.
 
-use crate::desk::{Desk, View};
-use crate::fields::Fields;
+use crate::desk::{ConsoleContext, LiveView};
+use crate::fields::FormFields;
 use crate::frame;
-use crate::logbook::Entry;
-use crate::lookout::Scene;
+use crate::logbook::MergedLogLine;
+use crate::lookout::ClusterViewSnapshot;
 use axum::Extension;
 use axum::http::Uri;
 use axum::response::Sse;
@@ -19,14 +19,14 @@ use std::sync::Arc;
 use tokio::sync::watch::Receiver;
 
 /// The event stream state of one open page.
-struct Watcher {
-    desk: Desk,
+struct PageEventStream {
+    desk: ConsoleContext,
     /// The page's path and query.
     address: String,
-    view: View,
-    scenes: Receiver<Option<Arc<Scene>>>,
+    view: LiveView,
+    scenes: Receiver<Option<Arc<ClusterViewSnapshot>>>,
     /// Only for the log page.
-    entries: Option<Receiver<Option<Arc<Vec<Entry>>>>>,
+    entries: Option<Receiver<Option<Arc<Vec<MergedLogLine>>>>>,
     /// What the page has been sent last.
     shown: String,
     nodes: String,
@@ -34,39 +34,39 @@ struct Watcher {
 }
 
 /// The events for the page whose address is in the parameter `at`.
-pub(crate) async fn events(
-    Extension(desk): Extension<Desk>,
+pub(crate) async fn stream_page_events(
+    Extension(desk): Extension<ConsoleContext>,
     uri: Uri,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
-    let address = Fields::parse(uri.query().unwrap_or_default()).text("at").to_owned();
-    let view = View::at(&address);
-    let mut scenes = desk.lookout.watch().await;
+    let address = FormFields::parse(uri.query().unwrap_or_default()).text("at").to_owned();
+    let view = LiveView::from_url(&address);
+    let mut scenes = desk.poller.subscribe().await;
     scenes.mark_changed();
     let entries = match &view {
-        View::Log(_) => Some(desk.logbook.watch().await),
+        LiveView::Log(_) => Some(desk.logs.subscribe().await),
         _ => None,
     };
     let (shown, nodes, events) = Default::default();
-    let watcher = Watcher { desk, address, view, scenes, entries, shown, nodes, events };
+    let watcher = PageEventStream { desk, address, view, scenes, entries, shown, nodes, events };
     Sse::new(unfold(watcher, |mut watcher| async {
         let event = watcher.next().await?;
         Some((Ok(event), watcher))
     }))
 }
 
-impl Watcher {
+impl PageEventStream {
     /// The next event; `None` once the poller has stopped.
     async fn next(&mut self) -> Option<Event> {
         while self.events.is_empty() {
             self.scenes.changed().await.ok()?;
             let scene = self.scenes.borrow_and_update().clone();
-            self.look(&scene.unwrap_or_default());
+            self.queue_events(&scene.unwrap_or_default());
         }
         self.events.pop_front()
     }
 
-    fn look(&mut self, scene: &Scene) {
-        let nodes = frame::nodes_json(&frame::neighbours(&scene.fleet));
+    fn queue_events(&mut self, scene: &ClusterViewSnapshot) {
+        let nodes = frame::nodes_json(&frame::failover_nodes(&scene.fleet));
         if nodes != self.nodes {
             self.events.push_back(Event::default().event("nodes").data(&nodes));
             self.nodes = nodes;

@@ -1,6 +1,6 @@
 //! Merges the recent log lines of all nodes. Each node keeps its own, and is polled while the log page is open.
 
-use crate::watched::{Gatherer, Latest};
+use crate::watched::{PollResultSender, Poller};
 use futures_util::future::join_all;
 use proto::NodeId;
 use schemars::JsonSchema;
@@ -18,15 +18,15 @@ pub(crate) const PATH: &str = "/v1/console/log";
 /// How many lines are kept of all nodes together.
 const LINES_MAX: usize = 4_000;
 
-const PACE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node that takes longer is read in the next poll.
-const LOOK_MAX: Duration = Duration::from_millis(900);
+const POLL_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// A line, as a node tells it.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "LogLine")]
-pub(crate) struct Told {
+pub(crate) struct LogLineJson {
     number: u64,
     time_ms: u64,
     level: String,
@@ -36,7 +36,7 @@ pub(crate) struct Told {
 
 /// A line in the merged log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct MergedLogLine {
     /// Consecutive line number.
     pub(crate) id: u64,
     /// In milliseconds since 1970, by its node's clock.
@@ -49,33 +49,33 @@ pub(crate) struct Entry {
 }
 
 /// See the [module](self).
-pub(crate) struct Logbook {
+pub(crate) struct LogCollector {
     host: Host,
     /// By time, the latest last.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<MergedLogLine>,
     /// The number of the last line read from each node.
     read: BTreeMap<NodeId, u64>,
     last_id: u64,
 }
 
 /// The lines after line `after`, for another node's console; all lines if the process has restarted with its clock set back.
-pub(crate) fn tell(log: &LogTail, after: u64) -> Vec<Told> {
+pub(crate) fn log_lines_after(log: &LogTail, after: u64) -> Vec<LogLineJson> {
     let is_anew = || log.after(0).last().is_none_or(|last| last.number < after);
     let lines = if is_anew() { log.after(0) } else { log.after(after) };
-    lines.into_iter().map(Told::from).collect()
+    lines.into_iter().map(LogLineJson::from).collect()
 }
 
-impl From<LogLine> for Told {
+impl From<LogLine> for LogLineJson {
     fn from(LogLine { number, time_ms, level, node, target, text }: LogLine) -> Self {
         Self { number, time_ms, level: level.to_string(), node, text: format!("{target}: {text}") }
     }
 }
 
-impl Gatherer for Logbook {
-    type Seen = Vec<Entry>;
+impl Poller for LogCollector {
+    type Seen = Vec<MergedLogLine>;
 
-    async fn gather(&mut self, latest: &Latest<Vec<Entry>>) {
-        let mut ticks = interval(PACE);
+    async fn run_polling(&mut self, latest: &PollResultSender<Vec<MergedLogLine>>) {
+        let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut stopping = self.host.stopping();
         loop {
@@ -83,31 +83,32 @@ impl Gatherer for Logbook {
                 () = &mut stopping => return,
                 _ = ticks.tick() => {}
             }
-            let told = self.ask().await;
-            if self.take(told) || latest.borrow().is_none() {
+            let told = self.fetch_new_lines().await;
+            if self.append_lines(told) || latest.borrow().is_none() {
                 latest.send_replace(Some(Arc::new(self.entries.iter().cloned().collect())));
             }
         }
     }
 }
 
-impl Logbook {
+impl LogCollector {
     pub(crate) fn new(host: Host) -> Self {
         Self { host, entries: VecDeque::new(), read: BTreeMap::new(), last_id: 0 }
     }
 
     /// Fetches each node's new lines.
-    async fn ask(&self) -> Vec<(NodeId, Vec<Told>)> {
+    async fn fetch_new_lines(&self) -> Vec<(NodeId, Vec<LogLineJson>)> {
         let read = |node| self.read.get(&node).copied().unwrap_or_default();
         let own = self.host.node();
-        let mut told = vec![(own, tell(&self.host.log(), read(own)))];
+        let mut told = vec![(own, log_lines_after(&self.host.log(), read(own)))];
         if self.shares_its_log() {
             return told;
         }
-        let nodes = timeout(LOOK_MAX, self.host.nodes()).await.ok().and_then(Result::ok).unwrap_or_default();
+        let nodes =
+            timeout(POLL_TIMEOUT, self.host.nodes()).await.ok().and_then(Result::ok).unwrap_or_default();
         let others = nodes.into_iter().filter(|node| node.id != own).map(|node| async move {
             let path = format!("{PATH}?after={}", read(node.id));
-            let lines = timeout(LOOK_MAX, self.host.look(&node.http, &path)).await.ok()?.ok()?;
+            let lines = timeout(POLL_TIMEOUT, self.host.look(&node.http, &path)).await.ok()?.ok()?;
             Some((node.id, serde_json::from_slice(&lines).ok()?))
         });
         told.extend(join_all(others).await.into_iter().flatten());
@@ -115,7 +116,7 @@ impl Logbook {
     }
 
     /// Appends the fetched lines and returns whether there were any.
-    fn take(&mut self, told: Vec<(NodeId, Vec<Told>)>) -> bool {
+    fn append_lines(&mut self, told: Vec<(NodeId, Vec<LogLineJson>)>) -> bool {
         let shares_its_log = self.shares_its_log();
         let mut new = Vec::new();
         for (node, lines) in told {
@@ -131,10 +132,10 @@ impl Logbook {
         }
         new.sort_by_key(|line| line.time_ms);
         let is_news = !new.is_empty();
-        for Told { time_ms, level, node, text, .. } in new {
+        for LogLineJson { time_ms, level, node, text, .. } in new {
             self.last_id += 1;
             let level = level.parse().unwrap_or(Level::INFO);
-            self.entries.push_back(Entry { id: self.last_id, time_ms, node, level, text });
+            self.entries.push_back(MergedLogLine { id: self.last_id, time_ms, node, level, text });
         }
         self.entries.drain(..self.entries.len().saturating_sub(LINES_MAX));
         is_news
@@ -154,7 +155,7 @@ mod tests {
     #[test]
     fn lines_go_on() {
         let log = LogTail::new(8);
-        assert!(tell(&log, 0).is_empty());
+        assert!(log_lines_after(&log, 0).is_empty());
         for text in ["one", "two", "three"] {
             log.push(LogLine {
                 number: 0,
@@ -165,9 +166,9 @@ mod tests {
                 text: text.to_owned(),
             });
         }
-        let told = |after| tell(&log, after).into_iter().map(|line| line.text).collect::<Vec<_>>();
+        let told = |after| log_lines_after(&log, after).into_iter().map(|line| line.text).collect::<Vec<_>>();
         let all = ["test: one", "test: two", "test: three"];
-        let first = tell(&log, 0)[0].number;
+        let first = log_lines_after(&log, 0)[0].number;
         assert_eq!((told(first + 1), told(first + 2)), (vec![all[2].to_owned()], vec![]));
         assert_eq!((told(first + 70), told(first - 1)), (all.map(str::to_owned).into(), told(0)));
         assert_eq!("WARN".parse::<Level>().ok(), Some(Level::WARN));

@@ -3,11 +3,11 @@
 //! At most one request per node and endpoint is in flight, so a hung node neither delays the others nor accumulates
 //! requests.
 
-use crate::fleet::Fleet;
-use crate::history::History;
-use crate::moments::Moments;
-use crate::watched::{Gatherer, Latest};
-use crate::writer::{Line, Strokes};
+use crate::fleet::ClusterView;
+use crate::history::TrafficHistory;
+use crate::moments::RecentClusterEvents;
+use crate::watched::{PollResultSender, Poller};
+use crate::writer::{WriteProbe, WriteTimeline};
 use cluster_health::map::MapJson;
 use cluster_health::status::NodeStatus;
 use cluster_health::{Histogram, NodeReader};
@@ -21,73 +21,73 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 /// Poll interval in the playground, in ticks: an election takes a second.
-const QUICK: u32 = 1;
+const PLAYGROUND_POLL_TICKS: u32 = 1;
 
 /// Poll interval elsewhere, in ticks.
-const CALM: u32 = 4;
+const POLL_TICKS: u32 = 4;
 
 const TICK: Duration = Duration::from_millis(250);
 
 /// Ticks per second. Charts get a point and the map is fetched once a second.
-const SECOND: u32 = 4;
+const TICKS_PER_SECOND: u32 = 4;
 
 /// A slower poll counts as failed.
-const LOOK_MAX: Duration = Duration::from_millis(1_500);
+const POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Consecutive failures after which a node is unreachable; one lost connection is not enough.
 const FAILURES_MAX: u32 = 2;
 
 /// The state of the cluster at one instant.
 #[derive(Debug, Default)]
-pub(crate) struct Scene {
+pub(crate) struct ClusterViewSnapshot {
     /// Has the same origin as all other times in the snapshot.
     pub(crate) at_ms: u64,
-    pub(crate) fleet: Fleet,
-    pub(crate) history: History,
-    pub(crate) moments: Moments,
+    pub(crate) fleet: ClusterView,
+    pub(crate) history: TrafficHistory,
+    pub(crate) events: RecentClusterEvents,
     /// The results of the write probe of `flotilla dev`.
-    pub(crate) strokes: Option<Strokes>,
+    pub(crate) write_probe: Option<WriteTimeline>,
 }
 
 /// See the [module](self).
-pub(crate) struct Lookout {
+pub(crate) struct ClusterPoller {
     host: Host,
-    line: Arc<Line>,
+    line: Arc<WriteProbe>,
     began: Instant,
     map: Arc<MapJson>,
     reports: BTreeMap<NodeId, Arc<NodeStatus>>,
     /// Consecutive failed polls of each node.
     failures: BTreeMap<NodeId, u32>,
-    history: History,
-    moments: Moments,
-    under_way: BTreeSet<Subject>,
+    history: TrafficHistory,
+    moments: RecentClusterEvents,
+    in_flight: BTreeSet<PollTarget>,
 }
 
 /// What a poll fetches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Subject {
+enum PollTarget {
     Map,
     Status(NodeId),
     Traffic(NodeId),
 }
 
-enum Sight {
+enum PollResponse {
     Map(MapJson),
     Status(NodeStatus),
     Traffic(Histogram),
 }
 
-type Looks = FuturesUnordered<BoxFuture<'static, (Subject, Option<Sight>)>>;
+type InflightPolls = FuturesUnordered<BoxFuture<'static, (PollTarget, Option<PollResponse>)>>;
 
-impl Gatherer for Lookout {
-    type Seen = Scene;
+impl Poller for ClusterPoller {
+    type Seen = ClusterViewSnapshot;
 
-    async fn gather(&mut self, latest: &Latest<Scene>) {
-        self.under_way.clear();
-        let mut looks = Looks::new();
+    async fn run_polling(&mut self, latest: &PollResultSender<ClusterViewSnapshot>) {
+        self.in_flight.clear();
+        let mut looks = InflightPolls::new();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let pace = if self.host.playground().is_some() { QUICK } else { CALM };
+        let pace = if self.host.playground().is_some() { PLAYGROUND_POLL_TICKS } else { POLL_TICKS };
         let mut stopping = self.host.stopping();
         let mut tick = 0;
         loop {
@@ -95,27 +95,27 @@ impl Gatherer for Lookout {
                 () = &mut stopping => return,
                 _ = ticks.tick() => {
                     // A node hangs: publish without it, once every node has responded or timed out.
-                    if !looks.is_empty() && self.knows_each_node() {
-                        self.show(latest);
+                    if !looks.is_empty() && self.has_polled_all_nodes() {
+                        self.publish_snapshot(latest);
                     }
-                    if tick % SECOND == 0 {
-                        self.history.mark(self.now_ms());
-                        self.begin(&looks, Subject::Map);
+                    if tick % TICKS_PER_SECOND == 0 {
+                        self.history.append_point(self.now_ms());
+                        self.start_poll(&looks, PollTarget::Map);
                     }
                     if tick % pace == 0 {
-                        self.look_around(&looks, tick % SECOND == 0);
+                        self.poll_all_nodes(&looks, tick % TICKS_PER_SECOND == 0);
                     }
                     tick += 1;
                 }
                 Some((subject, sight)) = looks.next() => {
                     let known = self.map.nodes.len();
-                    self.take(subject, sight);
+                    self.record_response(subject, sight);
                     if self.map.nodes.len() != known {
                         // Poll new nodes at once.
-                        self.look_around(&looks, true);
+                        self.poll_all_nodes(&looks, true);
                     }
                     if looks.is_empty() {
-                        self.show(latest);
+                        self.publish_snapshot(latest);
                     }
                 }
             }
@@ -123,8 +123,8 @@ impl Gatherer for Lookout {
     }
 }
 
-impl Lookout {
-    pub(crate) fn new(host: Host, line: Arc<Line>) -> Self {
+impl ClusterPoller {
+    pub(crate) fn new(host: Host, line: Arc<WriteProbe>) -> Self {
         Self {
             host,
             line,
@@ -132,9 +132,9 @@ impl Lookout {
             map: Arc::default(),
             reports: BTreeMap::new(),
             failures: BTreeMap::new(),
-            history: History::default(),
-            moments: Moments::default(),
-            under_way: BTreeSet::new(),
+            history: TrafficHistory::default(),
+            moments: RecentClusterEvents::default(),
+            in_flight: BTreeSet::new(),
         }
     }
 
@@ -143,74 +143,80 @@ impl Lookout {
     }
 
     /// Whether each node on the map has answered, or had time to.
-    fn knows_each_node(&self) -> bool {
+    fn has_polled_all_nodes(&self) -> bool {
         let mut nodes = self.map.nodes.iter().map(|place| NodeId(place.id));
         nodes.all(|node| self.reports.contains_key(&node) || self.failures.contains_key(&node))
     }
 
     /// Polls the status of every node on the map, and its traffic if `and_traffic` is set.
-    fn look_around(&mut self, looks: &Looks, and_traffic: bool) {
+    fn poll_all_nodes(&mut self, looks: &InflightPolls, and_traffic: bool) {
         for node in self.map.clone().nodes.iter().map(|place| NodeId(place.id)) {
-            self.begin(looks, Subject::Status(node));
+            self.start_poll(looks, PollTarget::Status(node));
             if and_traffic {
-                self.begin(looks, Subject::Traffic(node));
+                self.start_poll(looks, PollTarget::Traffic(node));
             }
         }
     }
 
     /// Starts polling `subject`, unless that poll is in flight.
-    fn begin(&mut self, looks: &Looks, subject: Subject) {
-        if !self.under_way.insert(subject) {
+    fn start_poll(&mut self, looks: &InflightPolls, subject: PollTarget) {
+        if !self.in_flight.insert(subject) {
             return;
         }
-        let (reader, map) = (HostReader(self.host.clone()), self.map.clone());
+        let (reader, map) = (HostNodeReader(self.host.clone()), self.map.clone());
         looks.push(Box::pin(async move {
-            let sight = timeout(LOOK_MAX, look(&reader, &map, subject)).await;
+            let sight = timeout(POLL_TIMEOUT, poll_target(&reader, &map, subject)).await;
             (subject, sight.ok().flatten())
         }));
     }
 
-    fn take(&mut self, subject: Subject, sight: Option<Sight>) {
-        self.under_way.remove(&subject);
+    fn record_response(&mut self, subject: PollTarget, sight: Option<PollResponse>) {
+        self.in_flight.remove(&subject);
         match (subject, sight) {
-            (_, Some(Sight::Map(map))) if map.shard_map.epoch >= self.map.shard_map.epoch => {
+            (_, Some(PollResponse::Map(map))) if map.shard_map.epoch >= self.map.shard_map.epoch => {
                 self.map = Arc::new(map)
             }
-            (Subject::Status(node), Some(Sight::Status(report))) => {
+            (PollTarget::Status(node), Some(PollResponse::Status(report))) => {
                 self.failures.remove(&node);
                 self.reports.insert(node, Arc::new(report));
             }
-            (Subject::Status(node), None) => {
+            (PollTarget::Status(node), None) => {
                 let failures = self.failures.entry(node).or_default();
                 *failures += 1;
                 if *failures >= FAILURES_MAX {
                     self.reports.remove(&node);
                 }
             }
-            (Subject::Traffic(node), Some(Sight::Traffic(traffic))) => {
-                self.history.take(node.0, self.now_ms(), traffic);
+            (PollTarget::Traffic(node), Some(PollResponse::Traffic(traffic))) => {
+                self.history.record_sample(node.0, self.now_ms(), traffic);
             }
             _ => {}
         }
     }
 
-    fn show(&mut self, latest: &Latest<Scene>) {
+    fn publish_snapshot(&mut self, latest: &PollResultSender<ClusterViewSnapshot>) {
         let playground = self.host.playground();
         let played: Vec<PlaygroundNode> =
             playground.iter().flat_map(|playground| playground.nodes()).collect();
-        let fleet = Fleet::new(self.map.clone(), &self.reports, &played);
+        let fleet = ClusterView::new(self.map.clone(), &self.reports, &played);
         let at_ms = self.now_ms();
-        self.moments.take(at_ms, &fleet);
+        self.moments.record_changes(at_ms, &fleet);
         let (history, moments) = (self.history.clone(), self.moments.clone());
-        let strokes = playground.map(|_| self.line.look());
-        latest.send_replace(Some(Arc::new(Scene { at_ms, fleet, history, moments, strokes })));
+        let strokes = playground.map(|_| self.line.read_timeline());
+        latest.send_replace(Some(Arc::new(ClusterViewSnapshot {
+            at_ms,
+            fleet,
+            history,
+            events: moments,
+            write_probe: strokes,
+        })));
     }
 }
 
 /// Reads other nodes in this node's name.
-pub(crate) struct HostReader(pub(crate) Host);
+pub(crate) struct HostNodeReader(pub(crate) Host);
 
-impl NodeReader for HostReader {
+impl NodeReader for HostNodeReader {
     type Error = String;
 
     async fn get_bytes(&self, address: &str, path: &str) -> Result<Vec<u8>, String> {
@@ -219,17 +225,19 @@ impl NodeReader for HostReader {
 }
 
 /// Reads `subject`; `None` if there is no usable answer.
-async fn look(reader: &HostReader, map: &MapJson, subject: Subject) -> Option<Sight> {
+async fn poll_target(reader: &HostNodeReader, map: &MapJson, subject: PollTarget) -> Option<PollResponse> {
     let address = |node: NodeId| map.nodes.iter().find(|place| place.id == node.0).map(|place| &place.http);
     Some(match subject {
-        Subject::Map => Sight::Map(reader.first_map(addresses(&reader.0, map).await?).await?),
-        Subject::Status(node) => Sight::Status(reader.status(address(node)?).await.ok()?),
-        Subject::Traffic(node) => Sight::Traffic(reader.metrics(address(node)?).await?.request_latencies()),
+        PollTarget::Map => PollResponse::Map(reader.first_map(node_addresses(&reader.0, map).await?).await?),
+        PollTarget::Status(node) => PollResponse::Status(reader.status(address(node)?).await.ok()?),
+        PollTarget::Traffic(node) => {
+            PollResponse::Traffic(reader.metrics(address(node)?).await?.request_latencies())
+        }
     })
 }
 
 /// The nodes on the `known` map, or else those that the client knows; this node first.
-async fn addresses(host: &Host, known: &MapJson) -> Option<Vec<String>> {
+async fn node_addresses(host: &Host, known: &MapJson) -> Option<Vec<String>> {
     let mut nodes: Vec<(NodeId, String)> =
         known.nodes.iter().map(|place| (NodeId(place.id), place.http.clone())).collect();
     if nodes.is_empty() {

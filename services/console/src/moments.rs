@@ -1,7 +1,7 @@
 //! Events observed while a page was open: leader changes, unreachable nodes and shard moves.
 
 use crate::figures;
-use crate::fleet::Fleet;
+use crate::fleet::ClusterView;
 use proto::{GroupId, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 const KEPT: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct ClusterEvent {
     /// Has the same origin as all other console times.
     pub(crate) at_ms: u64,
     pub(crate) text: String,
@@ -17,9 +17,9 @@ pub(crate) struct Moment {
 
 /// See the [module](self).
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Moments {
+pub(crate) struct RecentClusterEvents {
     /// The latest first.
-    latest: VecDeque<Moment>,
+    latest: VecDeque<ClusterEvent>,
     /// The last leader of each group, also while it has none, with its term.
     leaders: BTreeMap<GroupId, (NodeId, u64)>,
     /// Whether each node responded to the last poll.
@@ -28,22 +28,24 @@ pub(crate) struct Moments {
     shards: BTreeMap<GroupId, u64>,
 }
 
-impl Moments {
+impl RecentClusterEvents {
     /// Compares `fleet` with what was seen before.
-    pub(crate) fn take(&mut self, at_ms: u64, fleet: &Fleet) {
-        let texts = [self.nodes(fleet), self.elections(fleet), self.arrivals(fleet)].concat();
+    pub(crate) fn record_changes(&mut self, at_ms: u64, fleet: &ClusterView) {
+        let texts =
+            [self.detect_node_changes(fleet), self.detect_elections(fleet), self.detect_shard_moves(fleet)]
+                .concat();
         for text in texts {
-            self.latest.push_front(Moment { at_ms, text });
+            self.latest.push_front(ClusterEvent { at_ms, text });
         }
         self.latest.truncate(KEPT);
     }
 
     /// The latest first.
-    pub(crate) fn latest(&self) -> impl Iterator<Item = &Moment> {
+    pub(crate) fn latest(&self) -> impl Iterator<Item = &ClusterEvent> {
         self.latest.iter()
     }
 
-    fn nodes(&mut self, fleet: &Fleet) -> Vec<String> {
+    fn detect_node_changes(&mut self, fleet: &ClusterView) -> Vec<String> {
         let now = fleet.nodes.iter().map(|node| (node.id, node.report.is_some()));
         let before = std::mem::replace(&mut self.answering, now.collect());
         let changed = self
@@ -57,7 +59,7 @@ impl Moments {
         changed.map(tell).collect()
     }
 
-    fn elections(&mut self, fleet: &Fleet) -> Vec<String> {
+    fn detect_elections(&mut self, fleet: &ClusterView) -> Vec<String> {
         let mut texts = Vec::new();
         for group in &fleet.groups {
             let Some(leader) = group.leader else { continue };
@@ -72,8 +74,8 @@ impl Moments {
         texts
     }
 
-    fn arrivals(&mut self, fleet: &Fleet) -> Vec<String> {
-        let mut now: BTreeMap<GroupId, u64> = fleet.data().map(|group| (group.id, 0)).collect();
+    fn detect_shard_moves(&mut self, fleet: &ClusterView) -> Vec<String> {
+        let mut now: BTreeMap<GroupId, u64> = fleet.data_groups().map(|group| (group.id, 0)).collect();
         for (first, last, group, _) in &fleet.map.shard_map.shard_runs {
             *now.entry(GroupId(*group)).or_default() += u64::from(last - first) + 1;
         }
@@ -83,7 +85,7 @@ impl Moments {
         }
         let arrived = self.shards.iter().filter_map(|(group, count)| {
             let new = count.saturating_sub(before.get(group).copied().unwrap_or_default());
-            (new > 0).then(|| format!("Group {} took over {}.", group.0, figures::counted(new, "shard")))
+            (new > 0).then(|| format!("Group {} took over {}.", group.0, figures::pluralize(new, "shard")))
         });
         arrived.collect()
     }
@@ -99,13 +101,13 @@ mod tests {
     #[test]
     fn an_election_is_told() {
         let follower = || Some(replica(Role::Follower, 4, 1, true));
-        let mut moments = Moments::default();
-        moments.take(1, &fleet([Some(replica(Role::Leader, 4, 1, true)), follower(), follower()]));
+        let mut moments = RecentClusterEvents::default();
+        moments.record_changes(1, &fleet([Some(replica(Role::Leader, 4, 1, true)), follower(), follower()]));
         assert_eq!(moments.latest().count(), 0);
-        moments.take(2, &fleet([None, follower(), follower()]));
+        moments.record_changes(2, &fleet([None, follower(), follower()]));
         let elected = || fleet([None, Some(replica(Role::Leader, 5, 2, true)), follower()]);
-        moments.take(3, &elected());
-        moments.take(4, &elected());
+        moments.record_changes(3, &elected());
+        moments.record_changes(4, &elected());
         let told: Vec<(u64, &str)> =
             moments.latest().map(|moment| (moment.at_ms, moment.text.as_str())).collect();
         assert_eq!(told, [(3, "Node 2 leads group 1, in term 5."), (2, "Node 1 does not answer any more.")]);

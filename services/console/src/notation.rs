@@ -9,7 +9,7 @@ use maud::{Markup, html};
 
 /// How bytes are written down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Notation {
+pub(crate) enum ByteNotation {
     /// Text whose lines end with LF, as most do.
     Text,
     /// Text whose lines end with CR and LF.
@@ -18,10 +18,10 @@ pub(crate) enum Notation {
     Base64,
 }
 
-impl Notation {
+impl ByteNotation {
     /// The notation in which `bytes` are best read, and come back as they were.
-    pub(crate) fn of(bytes: &[u8]) -> Self {
-        let Some(text) = text(bytes) else { return Self::Hex };
+    pub(crate) fn detect(bytes: &[u8]) -> Self {
+        let Some(text) = as_printable_text(bytes) else { return Self::Hex };
         let (returns, ends) = (text.matches('\r').count(), text.matches("\r\n").count());
         match text.matches('\n').count() {
             _ if returns == 0 => Self::Text,
@@ -31,7 +31,7 @@ impl Notation {
     }
 
     /// The notation by the name that links and forms give it.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         [Self::Text, Self::DosText, Self::Hex, Self::Base64]
             .into_iter()
             .find(|notation| notation.name() == name)
@@ -51,10 +51,10 @@ impl Notation {
     }
 
     /// Encodes `bytes` in this notation; invalid UTF-8 is converted lossily.
-    pub(crate) fn write(self, bytes: &[u8]) -> String {
+    pub(crate) fn encode(self, bytes: &[u8]) -> String {
         match self {
             Self::Text | Self::DosText => String::from_utf8_lossy(bytes).into_owned(),
-            Self::Hex => hex(bytes),
+            Self::Hex => to_hex(bytes),
             Self::Base64 => BASE64.encode(bytes),
         }
     }
@@ -63,7 +63,7 @@ impl Notation {
     ///
     /// # Errors
     /// A user-facing message if the input is malformed.
-    pub(crate) fn read(self, written: &str) -> Result<Vec<u8>, String> {
+    pub(crate) fn decode(self, written: &str) -> Result<Vec<u8>, String> {
         let dense = || written.split_whitespace().collect::<String>();
         match self {
             Self::Text => Ok(written.replace("\r\n", "\n").into_bytes()),
@@ -77,13 +77,13 @@ impl Notation {
 }
 
 /// `bytes` as text, if all of it is printable.
-fn text(bytes: &[u8]) -> Option<&str> {
+fn as_printable_text(bytes: &[u8]) -> Option<&str> {
     let text = str::from_utf8(bytes).ok()?;
     let is_readable = |letter: char| !letter.is_control() || matches!(letter, '\t' | '\n' | '\r');
     text.chars().all(is_readable).then_some(text)
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     let pairs: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     pairs.join(" ")
 }
@@ -95,13 +95,13 @@ fn from_hex(digits: &str) -> Option<Vec<u8>> {
 }
 
 /// A preview of `bytes` for a list, labelled if it is hex.
-pub(crate) fn beginning(bytes: &[u8], letters_max: usize) -> Markup {
+pub(crate) fn render_preview(bytes: &[u8], letters_max: usize) -> Markup {
     // The cut may fall inside a character.
     let piece = &bytes[..bytes.len().min(4 * letters_max)];
     let whole = piece.utf8_chunks().next().map_or("", |chunk| chunk.valid());
     let cut = whole.len() + 3 >= piece.len() && piece.len() < bytes.len();
     let piece = if cut { whole.as_bytes() } else { piece };
-    match text(piece) {
+    match as_printable_text(piece) {
         Some(text) => {
             let short: String = text.chars().take(letters_max).collect();
             let rest = if short.len() < bytes.len() { "…" } else { "" };
@@ -110,7 +110,7 @@ pub(crate) fn beginning(bytes: &[u8], letters_max: usize) -> Markup {
         None => {
             let short = &bytes[..bytes.len().min(letters_max / 3)];
             let rest = if short.len() < bytes.len() { " …" } else { "" };
-            html! { span.soft { "hex " } span.bytes { (hex(short)) } (rest) }
+            html! { span.soft { "hex " } span.bytes { (to_hex(short)) } (rest) }
         }
     }
 }
@@ -129,41 +129,48 @@ mod tests {
     fn bytes_come_back() {
         let every: Vec<u8> = (0..=255).collect();
         for (bytes, notation) in [
-            (&b""[..], Notation::Text),
-            (b"\nfirst line empty\n", Notation::Text),
-            ("é <b>&amp; 船 \u{202e}".as_bytes(), Notation::Text),
-            (b"a\r\nb\r\n", Notation::DosText),
-            (b"a\r\nb\n", Notation::Hex),
-            (b"a\rb", Notation::Hex),
-            (b"a\0", Notation::Hex),
-            (b"\x1b[2J", Notation::Hex),
-            (b"\xff\xfe", Notation::Hex),
-            (&every, Notation::Hex),
+            (&b""[..], ByteNotation::Text),
+            (b"\nfirst line empty\n", ByteNotation::Text),
+            ("é <b>&amp; 船 \u{202e}".as_bytes(), ByteNotation::Text),
+            (b"a\r\nb\r\n", ByteNotation::DosText),
+            (b"a\r\nb\n", ByteNotation::Hex),
+            (b"a\rb", ByteNotation::Hex),
+            (b"a\0", ByteNotation::Hex),
+            (b"\x1b[2J", ByteNotation::Hex),
+            (b"\xff\xfe", ByteNotation::Hex),
+            (&every, ByteNotation::Hex),
         ] {
-            assert_eq!(Notation::of(bytes), notation, "{bytes:?}");
-            for notation in [notation, Notation::Hex, Notation::Base64] {
-                let written = notation.write(bytes);
-                assert_eq!(notation.read(&sent(&written)).as_deref(), Ok(bytes), "{notation:?} {written:?}");
+            assert_eq!(ByteNotation::detect(bytes), notation, "{bytes:?}");
+            for notation in [notation, ByteNotation::Hex, ByteNotation::Base64] {
+                let written = notation.encode(bytes);
+                assert_eq!(
+                    notation.decode(&sent(&written)).as_deref(),
+                    Ok(bytes),
+                    "{notation:?} {written:?}"
+                );
             }
         }
     }
 
     /// Malformed input is rejected with a message.
     #[test]
-    fn slips_are_refused() {
-        for (notation, slip) in
-            [(Notation::Hex, "f"), (Notation::Hex, "0x10"), (Notation::Hex, "é"), (Notation::Base64, "a=b")]
-        {
-            assert!(notation.read(slip).is_err(), "{slip}");
+    fn malformed_input_is_rejected() {
+        for (notation, slip) in [
+            (ByteNotation::Hex, "f"),
+            (ByteNotation::Hex, "0x10"),
+            (ByteNotation::Hex, "é"),
+            (ByteNotation::Base64, "a=b"),
+        ] {
+            assert!(notation.decode(slip).is_err(), "{slip}");
         }
-        assert_eq!(Notation::Hex.read("FF\n 0a"), Ok(vec![255, 10]));
-        assert_eq!(Notation::named("text/html"), None);
+        assert_eq!(ByteNotation::Hex.decode("FF\n 0a"), Ok(vec![255, 10]));
+        assert_eq!(ByteNotation::from_name("text/html"), None);
     }
 
     /// Previews are escaped, cut at character boundaries, and labelled if they are hex.
     #[test]
     fn beginnings() {
-        let shown = |bytes: &[u8]| beginning(bytes, 6).into_string();
+        let shown = |bytes: &[u8]| render_preview(bytes, 6).into_string();
         assert_eq!(shown(b"<b>&"), "<bdi class=\"bytes\">&lt;b&gt;&amp;</bdi>");
         assert_eq!(
             shown("船".repeat(9).as_bytes()),

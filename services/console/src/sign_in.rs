@@ -2,7 +2,7 @@
 //! TLS.
 
 use crate::assets;
-use crate::fields::Fields;
+use crate::fields::FormFields;
 use access::COOKIE;
 use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, ORIGIN, SET_COOKIE};
@@ -20,7 +20,7 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; form
                       frame-ancestors 'none'";
 
 /// The sign-in form. `to` is the page to open afterwards.
-pub(crate) fn form(to: &str, why: Option<&str>) -> Response {
+pub(crate) fn sign_in_form(to: &str, why: Option<&str>) -> Response {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -29,8 +29,8 @@ pub(crate) fn form(to: &str, why: Option<&str>) -> Response {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
                 title { "Sign in · flotilla" }
-                link rel="icon" href=(assets::address("icon.svg")) type="image/svg+xml";
-                link rel="stylesheet" href=(assets::address("console.css"));
+                link rel="icon" href=(assets::asset_url("icon.svg")) type="image/svg+xml";
+                link rel="stylesheet" href=(assets::asset_url("console.css"));
             }
             body {
                 main #main {
@@ -58,14 +58,14 @@ pub(crate) fn form(to: &str, why: Option<&str>) -> Response {
 
 /// Handles the submitted form.
 pub(crate) async fn sign_in(State(host): State<Host>, headers: HeaderMap, sent: Bytes) -> Response {
-    let sent = Fields::parse(sent);
-    let (token, to) = (sent.text("token").trim(), own_page(sent.text("to")));
+    let sent = FormFields::parse(sent);
+    let (token, to) = (sent.text("token").trim(), local_redirect_target(sent.text("to")));
     match host.identify(token) {
         Ok(Caller::Holder(_)) => {}
         Ok(_) => return redirect(to).into_response(),
-        Err(error) => return form(to, Some(&error.message)),
+        Err(error) => return sign_in_form(to, Some(&error.message)),
     }
-    let secure = if came_securely(&headers).unwrap_or(host.is_secure()) { "; Secure" } else { "" };
+    let secure = if is_https_origin(&headers).unwrap_or(host.is_secure()) { "; Secure" } else { "" };
     // Without `Path` a browser limits the cookie to this page's folder: the node's root, or its prefix behind a proxy.
     let cookie = format!("{COOKIE}={token}; Max-Age={KEPT_S}; HttpOnly; SameSite=Lax{secure}");
     let cookie = HeaderValue::try_from(cookie).expect("a token that is known is plain text");
@@ -85,7 +85,7 @@ fn redirect(to: &str) -> Redirect {
 
 /// Whether the browser uses TLS, according to the form's `Origin` header: a proxy may use different schemes on its two
 /// sides.
-fn came_securely(headers: &HeaderMap) -> Option<bool> {
+fn is_https_origin(headers: &HeaderMap) -> Option<bool> {
     match headers.get(ORIGIN)?.to_str().ok()?.split_once("://")? {
         ("https", _) => Some(true),
         ("http", _) => Some(false),
@@ -94,7 +94,7 @@ fn came_securely(headers: &HeaderMap) -> Option<bool> {
 }
 
 /// `to` if it is a local path, else `/`; this prevents open redirects.
-fn own_page(to: &str) -> &str {
+fn local_redirect_target(to: &str) -> &str {
     let is_own = to.starts_with('/') && !to.starts_with("//") && !to.contains(['\\', '\n', '\r']);
     if is_own { to } else { "/" }
 }
@@ -114,7 +114,7 @@ mod tests {
             ("", "/"),
             ("/a\r\nset-cookie: b", "/"),
         ] {
-            assert_eq!(own_page(to), expected, "{to}");
+            assert_eq!(local_redirect_target(to), expected, "{to}");
         }
     }
 
@@ -128,8 +128,8 @@ mod tests {
             ("moz-extension://a", None),
         ] {
             let headers = HeaderMap::from_iter([(ORIGIN, HeaderValue::from_static(origin))]);
-            assert_eq!(came_securely(&headers), expected, "{origin}");
+            assert_eq!(is_https_origin(&headers), expected, "{origin}");
         }
-        assert_eq!(came_securely(&HeaderMap::new()), None);
+        assert_eq!(is_https_origin(&HeaderMap::new()), None);
     }
 }

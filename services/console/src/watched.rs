@@ -8,36 +8,36 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// How long a page waits for the first poll. An incomplete page is better than none.
-const FIRST_LOOK_MAX: Duration = Duration::from_secs(2);
+const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Polls and publishes each new result. Its future may be dropped at any await and restarted later.
-pub(crate) trait Gatherer: Send + 'static {
+pub(crate) trait Poller: Send + 'static {
     /// The published result.
     type Seen: Send + Sync + 'static;
 
     /// Runs until it is dropped or the node stops.
-    fn gather(&mut self, latest: &Latest<Self::Seen>) -> impl Future<Output = ()> + Send;
+    fn run_polling(&mut self, latest: &PollResultSender<Self::Seen>) -> impl Future<Output = ()> + Send;
 }
 
 /// The latest result; `None` if there is none or it is stale.
-pub(crate) type Latest<T> = watch::Sender<Option<Arc<T>>>;
+pub(crate) type PollResultSender<T> = watch::Sender<Option<Arc<T>>>;
 
 /// See the [module](self).
-pub(crate) struct Watched<G: Gatherer> {
-    latest: Latest<G::Seen>,
+pub(crate) struct OnDemandPoller<G: Poller> {
+    latest: PollResultSender<G::Seen>,
     gatherer: tokio::sync::Mutex<G>,
     /// `None` without subscribers. Starting and stopping hold this lock, so no subscriber is left without a task.
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
-impl<G: Gatherer> Watched<G> {
+impl<G: Poller> OnDemandPoller<G> {
     pub(crate) fn new(gatherer: G) -> Arc<Self> {
         let latest = watch::Sender::new(None);
         Arc::new(Self { latest, gatherer: tokio::sync::Mutex::new(gatherer), task: Mutex::default() })
     }
 
     /// Subscribes for the receiver's lifetime. The receiver already holds a result, unless the first poll is slow.
-    pub(crate) async fn watch(self: &Arc<Self>) -> watch::Receiver<Option<Arc<G::Seen>>> {
+    pub(crate) async fn subscribe(self: &Arc<Self>) -> watch::Receiver<Option<Arc<G::Seen>>> {
         let mut seen = self.latest.subscribe();
         {
             let mut task = self.task.lock();
@@ -45,7 +45,7 @@ impl<G: Gatherer> Watched<G> {
                 *task = Some(tokio::spawn(self.clone().run()));
             }
         }
-        if timeout(FIRST_LOOK_MAX, seen.wait_for(Option::is_some)).await.is_err() {
+        if timeout(FIRST_POLL_TIMEOUT, seen.wait_for(Option::is_some)).await.is_err() {
             tracing::debug!("first poll timed out; rendering the page without data");
         }
         seen
@@ -53,7 +53,7 @@ impl<G: Gatherer> Watched<G> {
 
     async fn run(self: Arc<Self>) {
         let mut gatherer = self.gatherer.lock().await;
-        let gathering = gatherer.gather(&self.latest);
+        let gathering = gatherer.run_polling(&self.latest);
         tokio::pin!(gathering);
         loop {
             tokio::select! {
@@ -79,10 +79,10 @@ mod tests {
     /// Counts its starts.
     struct Counter(u32);
 
-    impl Gatherer for Counter {
+    impl Poller for Counter {
         type Seen = u32;
 
-        async fn gather(&mut self, latest: &Latest<u32>) {
+        async fn run_polling(&mut self, latest: &PollResultSender<u32>) {
             self.0 += 1;
             latest.send_replace(Some(Arc::new(self.0)));
             pending().await
@@ -92,15 +92,15 @@ mod tests {
     /// Two subscribers share one poller. It stops when both are gone, and the next subscriber does not see its stale result.
     #[tokio::test(start_paused = true)]
     async fn gathered_once_for_all() {
-        let watched = Watched::new(Counter(0));
+        let watched = OnDemandPoller::new(Counter(0));
         let seen = |receiver: &watch::Receiver<Option<Arc<u32>>>| receiver.borrow().as_deref().copied();
-        let (first, second) = (watched.watch().await, watched.watch().await);
+        let (first, second) = (watched.subscribe().await, watched.subscribe().await);
         assert_eq!((seen(&first), seen(&second)), (Some(1), Some(1)));
         drop((first, second));
         while watched.task.lock().is_some() {
             tokio::task::yield_now().await;
         }
         assert!(watched.latest.borrow().is_none());
-        assert_eq!(seen(&watched.watch().await), Some(2));
+        assert_eq!(seen(&watched.subscribe().await), Some(2));
     }
 }

@@ -18,35 +18,35 @@ pub(crate) const KEY: &str = "writer";
 pub(crate) const WINDOW_MS: u64 = 60_000;
 
 /// The pause between a reply and the next write.
-const REST: Duration = Duration::from_millis(40);
+const WRITE_INTERVAL: Duration = Duration::from_millis(40);
 
 /// Replies further apart than this leave a gap in the timeline. A busy machine delays some replies.
 const GAP_MS: u64 = 400;
 
 /// The probe runs for this long after its last read, to bridge page changes and failovers.
-const ATTENTION_MS: u64 = 15_000;
+const IDLE_TIMEOUT_MS: u64 = 15_000;
 
 /// Writes continuously and records the time of each acknowledgement.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct WriteProbe {
     began: Instant,
-    marks: Mutex<Marks>,
+    marks: Mutex<WriteProbeSamples>,
     /// Held by the node that writes.
     turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct Marks {
+struct WriteProbeSamples {
     answered_ms: VecDeque<u64>,
     /// When the timeline was last read.
-    looked_ms: Option<u64>,
+    last_read_ms: Option<u64>,
     /// Writes that did not increase the key's version by exactly one.
-    odd: u64,
+    version_anomalies: u64,
 }
 
 /// The timeline for display. Times count from its left end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Strokes {
+pub(crate) struct WriteTimeline {
     /// Ascending intervals of successful writes; no write succeeded between them.
     pub(crate) written: Vec<(u64, u64)>,
     pub(crate) writes: usize,
@@ -54,53 +54,53 @@ pub(crate) struct Strokes {
     pub(crate) is_exact: bool,
 }
 
-impl Default for Line {
+impl Default for WriteProbe {
     fn default() -> Self {
         Self { began: Instant::now(), marks: Mutex::default(), turn: tokio::sync::Mutex::default() }
     }
 }
 
-impl Line {
+impl WriteProbe {
     /// Writes through `client` while the timeline was read recently, no other node writes and this node is running.
-    pub(crate) async fn draw(&self, client: &Client, takes_part: impl Fn() -> bool) {
+    pub(crate) async fn run(&self, client: &Client, takes_part: impl Fn() -> bool) {
         loop {
-            until(&takes_part).await;
+            wait_until(&takes_part).await;
             let _turn = self.turn.lock().await;
             tokio::select! {
-                () = self.write_on(client) => {}
-                () = until(|| !takes_part()) => {}
+                () = self.write_loop(client) => {}
+                () = wait_until(|| !takes_part()) => {}
             }
         }
     }
 
     /// Runs until it is dropped, which leaves the last write's outcome unknown.
-    async fn write_on(&self, client: &Client) {
+    async fn write_loop(&self, client: &Client) {
         let mut last = None;
         loop {
-            if self.marks.lock().rests(self.now_ms()) {
+            if self.marks.lock().clear_if_idle(self.now_ms()) {
                 last = None;
-                sleep(REST).await;
+                sleep(WRITE_INTERVAL).await;
                 continue;
             }
             match client.put(KEY, self.now_ms().to_string()).await {
                 Ok(written) => {
-                    self.marks.lock().answered(self.now_ms(), last, written.version);
+                    self.marks.lock().record_write(self.now_ms(), last, written.version);
                     last = Some(written.version);
                 }
                 // The outcome is unknown, and so is the next version.
                 Err(Error::Indeterminate { .. }) => last = None,
                 Err(error) => tracing::debug!(%error, "the console's writer could not write"),
             }
-            sleep(REST).await;
+            sleep(WRITE_INTERVAL).await;
         }
     }
 
     /// The last minute's timeline. Reading it keeps the probe running.
-    pub(crate) fn look(&self) -> Strokes {
+    pub(crate) fn read_timeline(&self) -> WriteTimeline {
         let now_ms = self.now_ms();
         let mut marks = self.marks.lock();
-        marks.looked_ms = Some(now_ms);
-        marks.strokes(now_ms)
+        marks.last_read_ms = Some(now_ms);
+        marks.timeline(now_ms)
     }
 
     fn now_ms(&self) -> u64 {
@@ -108,31 +108,32 @@ impl Line {
     }
 }
 
-async fn until(is_so: impl Fn() -> bool) {
+async fn wait_until(is_so: impl Fn() -> bool) {
     while !is_so() {
-        sleep(REST).await;
+        sleep(WRITE_INTERVAL).await;
     }
 }
 
-impl Marks {
+impl WriteProbeSamples {
     /// Whether the probe is idle for lack of readers. Idle time is not a gap, so the timeline restarts afterwards.
-    fn rests(&mut self, now_ms: u64) -> bool {
-        let rests = self.looked_ms.is_none_or(|looked_ms| now_ms.saturating_sub(looked_ms) >= ATTENTION_MS);
+    fn clear_if_idle(&mut self, now_ms: u64) -> bool {
+        let rests =
+            self.last_read_ms.is_none_or(|looked_ms| now_ms.saturating_sub(looked_ms) >= IDLE_TIMEOUT_MS);
         if rests {
             self.answered_ms.clear();
         }
         rests
     }
 
-    fn answered(&mut self, now_ms: u64, before: Option<Version>, after: Version) {
+    fn record_write(&mut self, now_ms: u64, before: Option<Version>, after: Version) {
         self.answered_ms.push_back(now_ms);
         while self.answered_ms.front().is_some_and(|at_ms| at_ms + WINDOW_MS < now_ms) {
             self.answered_ms.pop_front();
         }
-        self.odd += u64::from(before.is_some_and(|before| before.0 + 1 != after.0));
+        self.version_anomalies += u64::from(before.is_some_and(|before| before.0 + 1 != after.0));
     }
 
-    fn strokes(&self, now_ms: u64) -> Strokes {
+    fn timeline(&self, now_ms: u64) -> WriteTimeline {
         // The right end is now, even before the timeline is full.
         let shown = self.answered_ms.iter().filter_map(|at_ms| (at_ms + WINDOW_MS).checked_sub(now_ms));
         let mut written: Vec<(u64, u64)> = Vec::new();
@@ -146,11 +147,11 @@ impl Marks {
         if let Some((_, end)) = written.last_mut().filter(|(_, end)| WINDOW_MS - *end <= GAP_MS) {
             *end = WINDOW_MS;
         }
-        Strokes { written, writes: shown.count(), is_exact: self.odd == 0 }
+        WriteTimeline { written, writes: shown.count(), is_exact: self.version_anomalies == 0 }
     }
 }
 
-impl Strokes {
+impl WriteTimeline {
     /// The start and end of each gap, including one that is still open.
     pub(crate) fn gaps(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         let next = self.written.iter().skip(1).map(|(from, _)| *from).chain([WINDOW_MS]);
@@ -166,36 +167,39 @@ mod tests {
     /// Consecutive replies form one interval, and an election leaves a gap of its length.
     #[test]
     fn an_election_leaves_a_gap() {
-        let mut marks = Marks::default();
+        let mut marks = WriteProbeSamples::default();
         let times = (0..=10).map(|step| step * 100).chain((0..=10).map(|step| 2_300 + step * 100));
         for (at_ms, version) in times.zip(1..) {
-            marks.answered(at_ms, (version > 1).then(|| Version(version - 1)), Version(version));
+            marks.record_write(at_ms, (version > 1).then(|| Version(version - 1)), Version(version));
         }
-        let strokes = marks.strokes(3_400);
+        let strokes = marks.timeline(3_400);
         let left = WINDOW_MS - 3_400;
         assert_eq!(strokes.written, [(left, left + 1_000), (left + 2_300, WINDOW_MS)]);
         assert_eq!(strokes.gaps().collect::<Vec<_>>(), [(left + 1_000, left + 2_300)]);
         assert_eq!((strokes.writes, strokes.is_exact), (22, true));
-        let later = marks.strokes(5_000);
+        let later = marks.timeline(5_000);
         assert_eq!(later.gaps().last(), Some((WINDOW_MS - 1_700, WINDOW_MS)), "the gap is still open");
-        assert_eq!(marks.strokes(2 * WINDOW_MS).written, []);
+        assert_eq!(marks.timeline(2 * WINDOW_MS).written, []);
     }
 
     /// The probe idles without readers, and idle time leaves no gap.
     #[test]
     fn a_rest_is_no_gap() {
-        let mut marks = Marks { looked_ms: Some(1_000), ..Marks::default() };
-        marks.answered(1_000, None, Version(1));
-        assert!(!marks.rests(ATTENTION_MS));
-        assert!(marks.rests(1_000 + ATTENTION_MS) && marks.strokes(1_000 + ATTENTION_MS).written.is_empty());
+        let mut marks = WriteProbeSamples { last_read_ms: Some(1_000), ..WriteProbeSamples::default() };
+        marks.record_write(1_000, None, Version(1));
+        assert!(!marks.clear_if_idle(IDLE_TIMEOUT_MS));
+        assert!(
+            marks.clear_if_idle(1_000 + IDLE_TIMEOUT_MS)
+                && marks.timeline(1_000 + IDLE_TIMEOUT_MS).written.is_empty()
+        );
     }
 
     /// A write that was applied twice shows in the versions.
     #[test]
     fn a_write_carried_out_twice_shows() {
-        let mut marks = Marks::default();
-        marks.answered(0, None, Version(5));
-        marks.answered(50, Some(Version(5)), Version(7));
-        assert!(!marks.strokes(60).is_exact);
+        let mut marks = WriteProbeSamples::default();
+        marks.record_write(0, None, Version(5));
+        marks.record_write(50, Some(Version(5)), Version(7));
+        assert!(!marks.timeline(60).is_exact);
     }
 }

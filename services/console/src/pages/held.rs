@@ -2,7 +2,7 @@
 
 use crate::fields::link;
 use crate::figures;
-use crate::fleet::Fleet;
+use crate::fleet::ClusterView;
 use client::{Client, Error};
 use maud::{Markup, html};
 use service_recipes::{Claim, claims};
@@ -12,12 +12,12 @@ use std::time::Duration;
 /// More than these of each kind are not listed.
 const CLAIMS_MAX: usize = 100;
 
-fn span(ms: u64) -> String {
-    figures::span(Duration::from_millis(ms))
+fn format_ms(ms: u64) -> String {
+    figures::format_duration(Duration::from_millis(ms))
 }
 
 /// The page's content.
-pub(crate) async fn page(client: &Client, fleet: &Fleet) -> Markup {
+pub(crate) async fn render_page(client: &Client, fleet: &ClusterView) -> Markup {
     let held = claims(client, CLAIMS_MAX).await;
     html! {
         section.opening {
@@ -27,17 +27,17 @@ pub(crate) async fn page(client: &Client, fleet: &Fleet) -> Markup {
                 "page again to refresh it."
             }
         }
-        section { h2 { "Held" } (claims_held(&held, fleet)) }
-        section { h2 { "Leases" } (leases(fleet)) }
-        section { h2 { "Watches" } (watches(fleet)) }
+        section { h2 { "Held" } (render_claims(&held, fleet)) }
+        section { h2 { "Leases" } (render_leases(fleet)) }
+        section { h2 { "Watches" } (render_watches(fleet)) }
     }
 }
 
-fn claims_held(held: &Result<Vec<Claim>, Error>, fleet: &Fleet) -> Markup {
+fn render_claims(held: &Result<Vec<Claim>, Error>, fleet: &ClusterView) -> Markup {
     let left = |lease: u64| {
         let reports = fleet.nodes.iter().filter_map(|node| node.report.as_ref());
         let found = reports.flat_map(|report| &report.leases).find(|found| found.lease == lease)?;
-        Some(span(found.left_ms))
+        Some(format_ms(found.left_ms))
     };
     html! {
         @match held {
@@ -67,7 +67,7 @@ fn claims_held(held: &Result<Vec<Claim>, Error>, fleet: &Fleet) -> Markup {
     }
 }
 
-fn leases(fleet: &Fleet) -> Markup {
+fn render_leases(fleet: &ClusterView) -> Markup {
     let reports = fleet.nodes.iter().filter_map(|node| node.report.as_ref());
     let leases: BTreeMap<u64, _> =
         reports.flat_map(|report| &report.leases).map(|lease| (lease.lease, lease)).collect();
@@ -82,8 +82,8 @@ fn leases(fleet: &Fleet) -> Markup {
                         @for lease in leases.values() {
                             tr {
                                 td.number { (lease.lease) }
-                                td.number { (span(lease.ttl_ms)) }
-                                td.number { (span(lease.left_ms)) }
+                                td.number { (format_ms(lease.ttl_ms)) }
+                                td.number { (format_ms(lease.left_ms)) }
                             }
                         }
                     }
@@ -93,7 +93,7 @@ fn leases(fleet: &Fleet) -> Markup {
     }
 }
 
-fn watches(fleet: &Fleet) -> Markup {
+fn render_watches(fleet: &ClusterView) -> Markup {
     let watches = fleet.nodes.iter().flat_map(|node| {
         let watches = node.report.iter().flat_map(|report| &report.watches);
         watches.map(move |watch| (node.id, watch))
@@ -116,7 +116,7 @@ fn watches(fleet: &Fleet) -> Markup {
                                     @else if watch.key.is_empty() { "all" }
                                     @else { (watch.key) "…" }
                                 }
-                                td.number { (figures::count(watch.watchers)) }
+                                td.number { (figures::format_count(watch.watchers)) }
                             }
                         }
                     }

@@ -1,10 +1,10 @@
 //! The page of one key: its value and an edit form. A conflicting edit is rejected, and the page shows the current value
 //! beside the user's input.
 
-use crate::fields::{Fields, link, link_in};
+use crate::fields::{FormFields, link, link_in_space};
 use crate::figures;
-use crate::fleet::Fleet;
-use crate::notation::{self, Notation};
+use crate::fleet::ClusterView;
+use crate::notation::{self, ByteNotation};
 use crate::pages::keys::NOTATIONS;
 use axum::http::StatusCode;
 use client::{Client, Error, FailureOutcome, Revision, Value, Version, WritePrecondition};
@@ -21,45 +21,45 @@ const SAVED: &str = "Saved";
 const SHOWN_BYTES: usize = 2 << 10;
 
 /// The response to a request about a key.
-pub(crate) enum Answer {
+pub(crate) enum KeyPageResponse {
     /// A page.
     Page(StatusCode, Markup),
     /// A redirect.
-    Elsewhere(String),
+    Redirect(String),
 }
 
-impl Answer {
+impl KeyPageResponse {
     /// The status for the audit log: a redirect follows a successful change.
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::Page(status, _) => *status,
-            Self::Elsewhere(_) => StatusCode::OK,
+            Self::Redirect(_) => StatusCode::OK,
         }
     }
 }
 
 /// A key's page: its current value and the user's edit.
-struct Sheet<'a> {
+struct KeyEditorPage<'a> {
     /// The space that the key is in; empty for `default`.
     space: &'a str,
     key: &'a [u8],
-    holds: Holds<'a>,
+    holds: CurrentValue<'a>,
     /// The key's version when the form was rendered; only that version is overwritten or deleted. `None` if the key did not
     /// exist.
     base: Option<(Version, Revision)>,
     /// How the value is written in the form.
-    notation: Notation,
+    notation: ByteNotation,
     /// The form's content.
     written: String,
     /// The success or error message at the top of the page.
-    word: Option<(&'static str, String)>,
+    notice: Option<(&'static str, String)>,
     /// Set if the form shows the user's input after a conflict.
-    is_overtaken: bool,
+    has_conflict: bool,
 }
 
 /// What a key holds now.
 #[derive(Clone, Copy)]
-enum Holds<'a> {
+enum CurrentValue<'a> {
     Value(&'a Value),
     /// It does not exist.
     Nothing,
@@ -67,8 +67,8 @@ enum Holds<'a> {
     Unknown,
 }
 
-impl<'a> Holds<'a> {
-    fn of(value: Option<&'a Value>) -> Self {
+impl<'a> CurrentValue<'a> {
+    fn from_value(value: Option<&'a Value>) -> Self {
         value.map_or(Self::Nothing, Self::Value)
     }
 
@@ -79,7 +79,7 @@ impl<'a> Holds<'a> {
         }
     }
 
-    fn base(self) -> Option<(Version, Revision)> {
+    fn base_version(self) -> Option<(Version, Revision)> {
         match self {
             Self::Value(value) => Some((value.version, value.revision)),
             Self::Nothing | Self::Unknown => None,
@@ -88,30 +88,45 @@ impl<'a> Holds<'a> {
 }
 
 /// Shows the key that `fields` name.
-pub(crate) async fn show(client: &Client, fleet: &Fleet, fields: &Fields) -> Answer {
-    let key = match fields.typed("key") {
+pub(crate) async fn show_key(client: &Client, fleet: &ClusterView, fields: &FormFields) -> KeyPageResponse {
+    let key = match fields.decode_field("key") {
         Ok(key) if !key.is_empty() => key,
-        Ok(_) => return refused("A key has at least one byte."),
-        Err(why) => return refused(&why),
+        Ok(_) => return bad_request_page("A key has at least one byte."),
+        Err(why) => return bad_request_page(&why),
     };
     match client.get(&key).await {
         Ok(value) => {
             let word = fields.number("saved").map(|version| (SAVED, format!("That made version {version}.")));
-            let holds = Holds::of(value.as_ref());
-            let (notation, written) = editable(holds.content(), Notation::named(fields.text("show")));
-            let base = holds.base();
+            let holds = CurrentValue::from_value(value.as_ref());
+            let (notation, written) =
+                encode_for_form(holds.content(), ByteNotation::from_name(fields.text("show")));
+            let base = holds.base_version();
             let space = fields.text("space");
-            let sheet = Sheet { space, key: &key, holds, base, notation, written, word, is_overtaken: false };
-            Answer::Page(StatusCode::OK, sheet.view(fleet))
+            let sheet = KeyEditorPage {
+                space,
+                key: &key,
+                holds,
+                base,
+                notation,
+                written,
+                notice: word,
+                has_conflict: false,
+            };
+            KeyPageResponse::Page(StatusCode::OK, sheet.render(fleet))
         }
-        Err(error) => failed("Not read", &error),
+        Err(error) => error_page("Not read", &error),
     }
 }
 
 /// Executes the submitted form for the key named in `asked`: saves its value or deletes it.
-pub(crate) async fn change(client: &Client, fleet: &Fleet, asked: &Fields, sent: &Fields) -> Answer {
+pub(crate) async fn save_or_delete_key(
+    client: &Client,
+    fleet: &ClusterView,
+    asked: &FormFields,
+    sent: &FormFields,
+) -> KeyPageResponse {
     let Some(key) = asked.bytes("key").filter(|key| !key.is_empty()) else {
-        return refused("A key has at least one byte.");
+        return bad_request_page("A key has at least one byte.");
     };
     let space = asked.text("space");
     let base = sent.number("version").map(Version).zip(sent.number("revision").map(Revision));
@@ -121,128 +136,139 @@ pub(crate) async fn change(client: &Client, fleet: &Fleet, asked: &Fields, sent:
     });
     if sent.text("do") == "delete" {
         return match client.delete_if(key, expect).await {
-            Ok(_) | Err(Error::NotFound) => Answer::Elsewhere(link_in(space, "/keys", &[("deleted", key)])),
-            Err(Error::VersionMismatch { .. }) => overtaken(client, fleet, (space, key), None).await,
-            Err(error) => failed(outcome("Not deleted", &error), &error),
+            Ok(_) | Err(Error::NotFound) => {
+                KeyPageResponse::Redirect(link_in_space(space, "/keys", &[("deleted", key)]))
+            }
+            Err(Error::VersionMismatch { .. }) => conflict_page(client, fleet, (space, key), None).await,
+            Err(error) => error_page(failure_label("Not deleted", &error), &error),
         };
     }
-    let notation = Notation::named(sent.text("as")).unwrap_or(Notation::Text);
+    let notation = ByteNotation::from_name(sent.text("as")).unwrap_or(ByteNotation::Text);
     let Some(written) = sent.bytes("value").and_then(|value| str::from_utf8(value).ok()) else {
-        return refused("The form has no value, or one that is no text in UTF-8.");
+        return bad_request_page("The form has no value, or one that is no text in UTF-8.");
     };
     let written = written.to_owned();
-    let word = match notation.read(&written) {
+    let word = match notation.decode(&written) {
         Ok(value) => match client.put_if(key, &value, expect).await {
             Ok(written) => {
                 let (version, show) = (written.version.0.to_string(), notation.name());
                 let fields = [("key", key), ("saved", version.as_bytes()), ("show", show.as_bytes())];
-                return Answer::Elsewhere(link_in(space, "/keys/key", &fields));
+                return KeyPageResponse::Redirect(link_in_space(space, "/keys/key", &fields));
             }
             Err(Error::VersionMismatch { .. }) => {
-                return overtaken(client, fleet, (space, key), Some((notation, written))).await;
+                return conflict_page(client, fleet, (space, key), Some((notation, written))).await;
             }
-            Err(error) => (outcome("Not saved", &error), error.to_string()),
+            Err(error) => (failure_label("Not saved", &error), error.to_string()),
         },
         Err(why) => ("Not saved", why),
     };
     // Keep the user's input, and keep the save conditional on the original version.
-    let sheet = Sheet {
+    let sheet = KeyEditorPage {
         space,
         key,
-        holds: Holds::Unknown,
+        holds: CurrentValue::Unknown,
         base,
         notation,
         written,
-        word: Some(word),
-        is_overtaken: false,
+        notice: Some(word),
+        has_conflict: false,
     };
-    Answer::Page(StatusCode::UNPROCESSABLE_ENTITY, sheet.view(fleet))
+    KeyPageResponse::Page(StatusCode::UNPROCESSABLE_ENTITY, sheet.render(fleet))
 }
 
 /// Encodes `content` for the form, in the `wished` notation unless that would not round-trip.
-fn editable(content: &[u8], wished: Option<Notation>) -> (Notation, String) {
-    let notation = wished.filter(|wished| !wished.is_text()).unwrap_or_else(|| Notation::of(content));
-    (notation, notation.write(&content[..content.len().min(EDITED_BYTES_MAX)]))
+fn encode_for_form(content: &[u8], wished: Option<ByteNotation>) -> (ByteNotation, String) {
+    let notation = wished.filter(|wished| !wished.is_text()).unwrap_or_else(|| ByteNotation::detect(content));
+    (notation, notation.encode(&content[..content.len().min(EDITED_BYTES_MAX)]))
 }
 
 /// Returns `not_done`, unless the outcome is unknown.
-fn outcome(not_done: &'static str, error: &Error) -> &'static str {
+fn failure_label(not_done: &'static str, error: &Error) -> &'static str {
     if error.outcome() == FailureOutcome::Unknown { "Perhaps done" } else { not_done }
 }
 
 /// The page for a version conflict: the current value beside the user's input.
-async fn overtaken(
+async fn conflict_page(
     client: &Client,
-    fleet: &Fleet,
+    fleet: &ClusterView,
     (space, key): (&str, &[u8]),
-    typed: Option<(Notation, String)>,
-) -> Answer {
+    typed: Option<(ByteNotation, String)>,
+) -> KeyPageResponse {
     let value = match client.get(key).await {
         Ok(value) => value,
-        Err(error) => return failed("Not changed: somebody else was faster", &error),
+        Err(error) => return error_page("Not changed: somebody else was faster", &error),
     };
     let what = if value.is_some() { "changed" } else { "deleted" };
     let word = Some(("Not done", format!("The key was {what} by somebody else in the meantime.")));
-    let (is_overtaken, holds) = (typed.is_some(), Holds::of(value.as_ref()));
-    let (notation, written) = typed.unwrap_or_else(|| editable(holds.content(), None));
-    let sheet = Sheet { space, key, holds, base: holds.base(), notation, written, word, is_overtaken };
-    Answer::Page(StatusCode::CONFLICT, sheet.view(fleet))
+    let (is_overtaken, holds) = (typed.is_some(), CurrentValue::from_value(value.as_ref()));
+    let (notation, written) = typed.unwrap_or_else(|| encode_for_form(holds.content(), None));
+    let sheet = KeyEditorPage {
+        space,
+        key,
+        holds,
+        base: holds.base_version(),
+        notation,
+        written,
+        notice: word,
+        has_conflict: is_overtaken,
+    };
+    KeyPageResponse::Page(StatusCode::CONFLICT, sheet.render(fleet))
 }
 
 /// The page for a change that the reader's token does not allow.
-pub(crate) fn forbidden(why: &str) -> Answer {
+pub(crate) fn forbidden_page(why: &str) -> KeyPageResponse {
     let page = html! { section.opening { h1 { "Not allowed" } p.below role="alert" { (why) } } };
-    Answer::Page(StatusCode::FORBIDDEN, page)
+    KeyPageResponse::Page(StatusCode::FORBIDDEN, page)
 }
 
-fn refused(why: &str) -> Answer {
+fn bad_request_page(why: &str) -> KeyPageResponse {
     let page = html! {
         section.opening { h1 { "No such key" } p.below { (why) } p.next { a.button href="/keys" { "All keys" } } }
     };
-    Answer::Page(StatusCode::BAD_REQUEST, page)
+    KeyPageResponse::Page(StatusCode::BAD_REQUEST, page)
 }
 
-fn failed(what: &str, error: &Error) -> Answer {
+fn error_page(what: &str, error: &Error) -> KeyPageResponse {
     let page = html! { section.opening { h1 { (what) } p.below role="alert" { (error.to_string()) } } };
-    Answer::Page(StatusCode::SERVICE_UNAVAILABLE, page)
+    KeyPageResponse::Page(StatusCode::SERVICE_UNAVAILABLE, page)
 }
 
-impl Sheet<'_> {
-    fn view(&self, fleet: &Fleet) -> Markup {
+impl KeyEditorPage<'_> {
+    fn render(&self, fleet: &ClusterView) -> Markup {
         let is_long = self.holds.content().len() > EDITED_BYTES_MAX;
         html! {
             section.opening {
                 p.soft.above {
-                    a href=(link_in(self.space, "/keys", &[])) { "Keys" @if !self.space.is_empty() { " in " (self.space) } }
+                    a href=(link_in_space(self.space, "/keys", &[])) { "Keys" @if !self.space.is_empty() { " in " (self.space) } }
                 }
-                h1.key-name { (notation::beginning(self.key, 400)) }
-                (self.facts(fleet))
-                @if let Some((what, why)) = &self.word { p.next role="status" { span class=(if *what == SAVED { "done" } else { "trouble" }) { (what) } " " (why) } }
+                h1.key-name { (notation::render_preview(self.key, 400)) }
+                (self.render_metadata(fleet))
+                @if let Some((what, why)) = &self.notice { p.next role="status" { span class=(if *what == SAVED { "done" } else { "trouble" }) { (what) } " " (why) } }
             }
-            @if is_long && !self.is_overtaken { (self.long()) } @else { (self.editor()) }
-            @if let Holds::Value(value) = self.holds { (self.deletion(value)) }
+            @if is_long && !self.has_conflict { (self.render_large_value()) } @else { (self.render_editor()) }
+            @if let CurrentValue::Value(value) = self.holds { (self.render_delete_form(value)) }
         }
     }
 
     /// A link to something about this key.
     fn link(&self, path: &str, more: &[(&str, &[u8])]) -> String {
         let key = [("key", self.key)];
-        link_in(self.space, path, &key.iter().chain(more).copied().collect::<Vec<_>>())
+        link_in_space(self.space, path, &key.iter().chain(more).copied().collect::<Vec<_>>())
     }
 
-    fn facts(&self, fleet: &Fleet) -> Markup {
+    fn render_metadata(&self, fleet: &ClusterView) -> Markup {
         let shard = (fleet.map.shard_map.shards > 0).then(|| shard_of(self.key, fleet.map.shard_map.shards));
         let group = shard.and_then(|shard| fleet.map.shard_map.group_of(shard.0));
         let leader = group.and_then(|group| fleet.group(GroupId(group))?.leader);
         html! {
             dl.facts {
                 @match self.holds {
-                    Holds::Value(value) => {
-                        div { dt { "version" } dd { (figures::count(value.version.0)) } }
-                        div { dt { "size" } dd { (figures::bytes(value.bytes.len() as u64)) } }
+                    CurrentValue::Value(value) => {
+                        div { dt { "version" } dd { (figures::format_count(value.version.0)) } }
+                        div { dt { "size" } dd { (figures::format_bytes(value.bytes.len() as u64)) } }
                     }
-                    Holds::Nothing => { div { dt { "version" } dd { "none: the key does not exist" } } }
-                    Holds::Unknown => {}
+                    CurrentValue::Nothing => { div { dt { "version" } dd { "none: the key does not exist" } } }
+                    CurrentValue::Unknown => {}
                 }
                 @if let Some(shard) = shard {
                     div { dt { "shard" } dd { a href=(link("/shards", &[("shard", shard.0.to_string().as_bytes())])) { (shard.0) } } }
@@ -253,25 +279,25 @@ impl Sheet<'_> {
         }
     }
 
-    fn editor(&self) -> Markup {
+    fn render_editor(&self) -> Markup {
         let rows = self.written.lines().count().clamp(4, 24);
         html! {
             section {
-                @if self.is_overtaken { (self.there()) }
+                @if self.has_conflict { (self.render_current_value()) }
                 form method="post" action=(self.link("/keys/key", &[])) data-keeps {
-                    (self.condition())
+                    (self.render_version_fields())
                     input type="hidden" name="as" value=(self.notation.name());
                     label for="value" {
-                        @if self.is_overtaken { "What you typed" } @else { "Value" }
+                        @if self.has_conflict { "What you typed" } @else { "Value" }
                         @if !self.notation.is_text() { ", in " (self.notation.name()) }
                     }
                     // HTML parsers drop a leading newline.
                     textarea #value name="value" rows=(rows) spellcheck="false" autocapitalize="none" { "\n" (self.written) }
                     div.deeds {
                         button.main-act name="do" value="save" {
-                            @if self.is_overtaken { "Save it all the same" } @else if self.base.is_none() { "Create" } @else { "Save" }
+                            @if self.has_conflict { "Save it all the same" } @else if self.base.is_none() { "Create" } @else { "Save" }
                         }
-                        @if let Holds::Value(_) = self.holds { (self.other_forms()) }
+                        @if let CurrentValue::Value(_) = self.holds { (self.render_notation_links()) }
                     }
                 }
             }
@@ -279,14 +305,14 @@ impl Sheet<'_> {
     }
 
     /// Shows the current value after a conflict.
-    fn there(&self) -> Markup {
+    fn render_current_value(&self) -> Markup {
         let content = self.holds.content();
         let short = &content[..content.len().min(SHOWN_BYTES)];
         html! {
             div.there {
-                @if let Holds::Value(value) = self.holds {
+                @if let CurrentValue::Value(value) = self.holds {
                     h2 { "What is there: version " (value.version.0) }
-                    pre.bytes { (Notation::of(content).write(short)) @if short.len() < content.len() { " …" } }
+                    pre.bytes { (ByteNotation::detect(content).encode(short)) @if short.len() < content.len() { " …" } }
                 } @else {
                     h2 { "Nothing is there" }
                 }
@@ -296,7 +322,7 @@ impl Sheet<'_> {
     }
 
     /// Hidden fields with the version on which the edit is based.
-    fn condition(&self) -> Markup {
+    fn render_version_fields(&self) -> Markup {
         html! {
             @if let Some((version, revision)) = self.base {
                 input type="hidden" name="version" value=(version.0);
@@ -305,12 +331,12 @@ impl Sheet<'_> {
         }
     }
 
-    fn other_forms(&self) -> Markup {
+    fn render_notation_links(&self) -> Markup {
         let content = self.holds.content();
-        let as_text = Notation::of(content).is_text() && !self.notation.is_text();
+        let as_text = ByteNotation::detect(content).is_text() && !self.notation.is_text();
         let is_open =
-            |notation: &Notation| if notation.is_text() { as_text } else { *notation != self.notation };
-        let to = |notation: Notation| self.link("/keys/key", &[("show", notation.name().as_bytes())]);
+            |notation: &ByteNotation| if notation.is_text() { as_text } else { *notation != self.notation };
+        let to = |notation: ByteNotation| self.link("/keys/key", &[("show", notation.name().as_bytes())]);
         html! {
             @for notation in NOTATIONS.into_iter().filter(is_open) {
                 a.button href=(to(notation)) { "As " (notation.name()) }
@@ -319,25 +345,25 @@ impl Sheet<'_> {
         }
     }
 
-    fn long(&self) -> Markup {
+    fn render_large_value(&self) -> Markup {
         let content = self.holds.content();
         html! {
             section {
                 h2 { "The value begins" }
-                pre.bytes { (Notation::of(content).write(&content[..SHOWN_BYTES])) " …" }
-                p.soft.below { "Values of more than " (figures::bytes(EDITED_BYTES_MAX as u64)) " are not edited here." }
+                pre.bytes { (ByteNotation::detect(content).encode(&content[..SHOWN_BYTES])) " …" }
+                p.soft.below { "Values of more than " (figures::format_bytes(EDITED_BYTES_MAX as u64)) " are not edited here." }
                 p.next { a.button href=(self.link("/keys/value", &[])) download { "Download" } }
             }
         }
     }
 
-    fn deletion(&self, value: &Value) -> Markup {
+    fn render_delete_form(&self, value: &Value) -> Markup {
         html! {
             section {
                 details.ask {
                     summary { "Delete …" }
                     form method="post" action=(self.link("/keys/key", &[])) {
-                        (self.condition())
+                        (self.render_version_fields())
                         span { "Delete this key and version " (value.version.0) " of its value?" }
                         button name="do" value="delete" { "Delete" }
                         a href=(self.link("/keys/key", &[])) { "Keep it" }
@@ -358,20 +384,20 @@ mod tests {
             version: Version(5),
             revision: Revision(41),
         });
-        let holds = Holds::of(value.as_ref());
-        let (notation, written) = editable(holds.content(), None);
+        let holds = CurrentValue::from_value(value.as_ref());
+        let (notation, written) = encode_for_form(holds.content(), None);
         let (written, is_overtaken) = (typed.map_or(written, str::to_owned), typed.is_some());
-        let sheet = Sheet {
+        let sheet = KeyEditorPage {
             space: "",
             key: b"</h1><a b>",
             holds,
-            base: holds.base(),
+            base: holds.base_version(),
             notation,
             written,
-            word: None,
-            is_overtaken,
+            notice: None,
+            has_conflict: is_overtaken,
         };
-        sheet.view(&Fleet::default()).into_string()
+        sheet.render(&ClusterView::default()).into_string()
     }
 
     /// Whatever a value holds, the form holds the same and nothing becomes markup.

@@ -1,8 +1,8 @@
 //! The list of keys, page by page.
 
-use crate::fields::{Fields, link_in};
+use crate::fields::{FormFields, link_in_space};
 use crate::figures;
-use crate::notation::{self, Notation};
+use crate::notation::{self, ByteNotation};
 use client::{Client, Page, Range};
 use maud::{Markup, html};
 use proto::DEFAULT_SPACE;
@@ -15,47 +15,47 @@ const KEY_LETTERS: usize = 80;
 const VALUE_LETTERS: usize = 120;
 
 /// How keys may be typed.
-pub(crate) const NOTATIONS: [Notation; 3] = [Notation::Text, Notation::Hex, Notation::Base64];
+pub(crate) const NOTATIONS: [ByteNotation; 3] = [ByteNotation::Text, ByteNotation::Hex, ByteNotation::Base64];
 
 /// Renders the key list that `fields` request; `spaces` names all spaces.
-pub(crate) async fn page(client: &Client, spaces: &[String], fields: &Fields) -> Markup {
-    let listed = match fields.typed("prefix") {
-        Ok(prefix) => list(client, prefix, fields.bytes("after")).await,
+pub(crate) async fn render_page(client: &Client, spaces: &[String], fields: &FormFields) -> Markup {
+    let listed = match fields.decode_field("prefix") {
+        Ok(prefix) => list_keys(client, prefix, fields.bytes("after")).await,
         Err(why) => Err(why),
     };
     html! {
         section.opening {
             h1 { "Keys" }
-            @if let Some(key) = fields.bytes("deleted") { p.below role="status" { "Deleted: " (notation::beginning(key, KEY_LETTERS)) } }
+            @if let Some(key) = fields.bytes("deleted") { p.below role="status" { "Deleted: " (notation::render_preview(key, KEY_LETTERS)) } }
             form.asks.next method="get" action="/keys" {
-                (space(spaces, fields))
+                (render_space_selector(spaces, fields))
                 div.grows {
                     label for="prefix" { "That start with" }
                     input #prefix type="search" name="prefix" value=(fields.text("prefix")) autocapitalize="none" spellcheck="false";
                 }
-                (written_as("prefix-as", fields))
+                (render_notation_selector("prefix-as", fields))
                 button { "Show" }
             }
-            (add(fields))
+            (render_add_key_form(fields))
         }
         section {
             @match &listed {
-                Ok(listed) if listed.records.is_empty() => { (none(fields)) }
-                Ok(listed) => { (table(listed, fields.text("space"))) (next(listed, fields)) }
+                Ok(listed) if listed.records.is_empty() => { (render_empty_list(fields)) }
+                Ok(listed) => { (render_key_table(listed, fields.text("space"))) (render_next_page_link(listed, fields)) }
                 Err(why) => { p role="alert" { span.trouble { "Not listed" } " " (why) } }
             }
         }
     }
 }
 
-async fn list(client: &Client, prefix: Vec<u8>, after: Option<&[u8]>) -> Result<Page, String> {
+async fn list_keys(client: &Client, prefix: Vec<u8>, after: Option<&[u8]>) -> Result<Page, String> {
     let after = after.map(|after| after.to_vec().into());
     let range = Range { after, page_records: KEYS, ..Range::prefix(prefix) };
     let page = client.scan(range).next_page().await.map_err(|error| error.to_string())?;
     Ok(page.unwrap_or(Page { records: Vec::new(), cursor: None }))
 }
 
-fn table(listed: &Page, space: &str) -> Markup {
+fn render_key_table(listed: &Page, space: &str) -> Markup {
     html! {
         div.wide tabindex="0" role="region" aria-label="Keys" {
             table.rows.keys {
@@ -63,10 +63,10 @@ fn table(listed: &Page, space: &str) -> Markup {
                 tbody {
                     @for record in &listed.records {
                         tr {
-                            td { a href=(link_in(space, "/keys/key", &[("key", &record.key)])) { (notation::beginning(&record.key, KEY_LETTERS)) } }
-                            td.cut { (notation::beginning(&record.value, VALUE_LETTERS)) }
-                            td.number { (figures::bytes(record.value.len() as u64)) }
-                            td.number { (figures::count(record.version.0)) }
+                            td { a href=(link_in_space(space, "/keys/key", &[("key", &record.key)])) { (notation::render_preview(&record.key, KEY_LETTERS)) } }
+                            td.cut { (notation::render_preview(&record.value, VALUE_LETTERS)) }
+                            td.number { (figures::format_bytes(record.value.len() as u64)) }
+                            td.number { (figures::format_count(record.version.0)) }
                         }
                     }
                 }
@@ -75,15 +75,19 @@ fn table(listed: &Page, space: &str) -> Markup {
     }
 }
 
-fn next(listed: &Page, fields: &Fields) -> Markup {
+fn render_next_page_link(listed: &Page, fields: &FormFields) -> Markup {
     let more = |after: &[u8]| {
         let (prefix, notation) = (fields.text("prefix").as_bytes(), fields.text("as").as_bytes());
-        link_in(fields.text("space"), "/keys", &[("prefix", prefix), ("as", notation), ("after", after)])
+        link_in_space(
+            fields.text("space"),
+            "/keys",
+            &[("prefix", prefix), ("as", notation), ("after", after)],
+        )
     };
     html! { @if let Some(cursor) = &listed.cursor { p.next { a.button href=(more(cursor)) { "Next keys" } } } }
 }
 
-fn none(fields: &Fields) -> Markup {
+fn render_empty_list(fields: &FormFields) -> Markup {
     html! {
         div.empty {
             @if fields.text("prefix").is_empty() && fields.bytes("after").is_none() {
@@ -99,7 +103,7 @@ fn none(fields: &Fields) -> Markup {
 }
 
 /// A new key is written on its own page, as any other.
-fn add(fields: &Fields) -> Markup {
+fn render_add_key_form(fields: &FormFields) -> Markup {
     html! {
         details.next {
             summary { "Add a key" }
@@ -109,7 +113,7 @@ fn add(fields: &Fields) -> Markup {
                     label for="key" { "Key" }
                     input #key name="key" required autocapitalize="none" autocomplete="off" spellcheck="false";
                 }
-                (written_as("key-as", &Fields::default()))
+                (render_notation_selector("key-as", &FormFields::default()))
                 button { "Go on to its value" }
             }
         }
@@ -117,7 +121,7 @@ fn add(fields: &Fields) -> Markup {
 }
 
 /// The space selector, if there are several spaces. A link without a space means `default`.
-fn space(spaces: &[String], fields: &Fields) -> Markup {
+fn render_space_selector(spaces: &[String], fields: &FormFields) -> Markup {
     let asked = fields.text("space");
     let others = || spaces.iter().filter(|name| *name != DEFAULT_SPACE);
     html! {
@@ -133,7 +137,7 @@ fn space(spaces: &[String], fields: &Fields) -> Markup {
     }
 }
 
-fn written_as(id: &str, fields: &Fields) -> Markup {
+fn render_notation_selector(id: &str, fields: &FormFields) -> Markup {
     html! {
         div {
             label for=(id) { "Written as" }
@@ -161,7 +165,7 @@ mod tests {
             revision: Revision(9),
         };
         let records = vec![record(b"<script>&", b"\"><img src=x>"), record(b"\xff\0", b"")];
-        let page = table(&Page { records, cursor: None }, "").into_string();
+        let page = render_key_table(&Page { records, cursor: None }, "").into_string();
         assert!(!page.contains("<script") && !page.contains("<img"), "{page}");
         assert!(
             page.contains("/keys/key?key=%3Cscript%3E%26\"") && page.contains("/keys/key?key=%FF%00\""),

@@ -1,7 +1,7 @@
 //! The nodes' last log lines, the newest first.
 
-use crate::fields::{Fields, link};
-use crate::logbook::Entry;
+use crate::fields::{FormFields, link};
+use crate::logbook::MergedLogLine;
 use maud::{Markup, html};
 use tracing::Level;
 
@@ -13,27 +13,27 @@ const LEVELS: [Level; 5] = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG
 
 /// Which lines are shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Filter {
+pub(crate) struct LogLineFilter {
     /// Lowercased, for case-insensitive matching.
     words: String,
     level: Level,
 }
 
-impl Filter {
-    pub(crate) fn of(fields: &Fields) -> Self {
+impl LogLineFilter {
+    pub(crate) fn from_fields(fields: &FormFields) -> Self {
         let level = fields.text("level").parse().unwrap_or(Level::TRACE);
         Self { words: fields.text("words").to_lowercase(), level }
     }
 
-    fn admits(&self, entry: &Entry) -> bool {
+    fn matches(&self, entry: &MergedLogLine) -> bool {
         let says = |text: &str| text.to_lowercase().contains(&self.words);
         entry.level <= self.level && (says(&entry.text) || entry.node.as_deref().is_some_and(says))
     }
 }
 
 /// The filter form. It is not live-updated, so typing is not interrupted.
-pub(crate) fn form(fields: &Fields) -> Markup {
-    let filter = Filter::of(fields);
+pub(crate) fn render_filter_form(fields: &FormFields) -> Markup {
+    let filter = LogLineFilter::from_fields(fields);
     html! {
         section.opening {
             h1 { "Log" }
@@ -46,25 +46,25 @@ pub(crate) fn form(fields: &Fields) -> Markup {
                     label for="level" { "At least" }
                     select #level name="level" {
                         @for level in LEVELS.into_iter().rev() {
-                            option value=(name(level)) selected[level == filter.level] { (name(level)) }
+                            option value=(level_name(level)) selected[level == filter.level] { (level_name(level)) }
                         }
                     }
                 }
                 button { "Show" }
-                @if *fields != Fields::default() { a.button href="/log" { "All" } }
+                @if *fields != FormFields::default() { a.button href="/log" { "All" } }
             }
         }
     }
 }
 
 /// The lines that pass `filter`.
-pub(crate) fn view(entries: &[Entry], filter: &Filter) -> Markup {
-    let mut shown = entries.iter().rev().filter(|entry| filter.admits(entry)).take(SHOWN).peekable();
+pub(crate) fn render_log_lines(entries: &[MergedLogLine], filter: &LogLineFilter) -> Markup {
+    let mut shown = entries.iter().rev().filter(|entry| filter.matches(entry)).take(SHOWN).peekable();
     html! {
         section {
             @if shown.peek().is_some() {
                 div role="log" aria-label="Log lines, the newest first" {
-                    ol.log { @for entry in shown { (line(entry)) } }
+                    ol.log { @for entry in shown { (render_log_line(entry)) } }
                 }
             } @else if entries.is_empty() {
                 div.empty { p { "The nodes have logged nothing yet." } }
@@ -78,12 +78,12 @@ pub(crate) fn view(entries: &[Entry], filter: &Filter) -> Markup {
     }
 }
 
-fn line(entry: &Entry) -> Markup {
+fn render_log_line(entry: &MergedLogLine) -> Markup {
     let is_trouble = entry.level <= Level::WARN;
     html! {
         li data-name=(entry.id) {
             span.soft { (time_of_day(entry.time_ms)) }
-            span.level { span.trouble[is_trouble] { (name(entry.level)) } }
+            span.level { span.trouble[is_trouble] { (level_name(entry.level)) } }
             span.text {
                 @if let Some(node) = &entry.node { a.soft href=(link("/log", &[("words", node.as_bytes())])) { (node) } " " }
                 (entry.text)
@@ -98,7 +98,7 @@ fn time_of_day(time_ms: u64) -> String {
     format!("{:02}:{:02}:{:02}.{millis:03}", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
-fn name(level: Level) -> String {
+fn level_name(level: Level) -> String {
     level.as_str().to_ascii_lowercase()
 }
 
@@ -106,8 +106,14 @@ fn name(level: Level) -> String {
 mod tests {
     use super::*;
 
-    fn entry(id: u64, level: Level, text: &str) -> Entry {
-        Entry { id, time_ms: 86_400_000 + 3_723_004, node: Some("n2".into()), level, text: text.into() }
+    fn entry(id: u64, level: Level, text: &str) -> MergedLogLine {
+        MergedLogLine {
+            id,
+            time_ms: 86_400_000 + 3_723_004,
+            node: Some("n2".into()),
+            level,
+            text: text.into(),
+        }
     }
 
     /// Markup in lines stays text, and the newest comes first.
@@ -115,7 +121,8 @@ mod tests {
     fn lines_stay_text() {
         let usual = entry(1, Level::INFO, "kvserver: <b>key</b> a=1");
         let other = entry(2, Level::WARN, "thread panicked at x");
-        let page = view(&[usual, other], &Filter::of(&Fields::default())).into_string();
+        let page = render_log_lines(&[usual, other], &LogLineFilter::from_fields(&FormFields::default()))
+            .into_string();
         assert!(page.contains("&lt;b&gt;key") && !page.contains("<b>"), "{page}");
         assert!(page.contains("01:02:03.004"), "{page}");
         assert!(page.find("panicked") < page.find("kvserver"), "the newest comes first");
@@ -125,7 +132,7 @@ mod tests {
     #[test]
     fn filters() {
         let line = entry(1, Level::WARN, "a node is SLOW");
-        let passes = |query: &str| Filter::of(&Fields::parse(query)).admits(&line);
+        let passes = |query: &str| LogLineFilter::from_fields(&FormFields::parse(query)).matches(&line);
         assert!(passes("") && passes("words=N2") && passes("words=slow&level=warn") && passes("level=info"));
         assert!(!passes("words=fast") && !passes("level=error"));
     }

@@ -1,9 +1,9 @@
 //! The overview page: health, group leaders and traffic.
 
-use crate::fleet::{Fleet, Group, Node, Replica};
-use crate::health::Health;
-use crate::lookout::Scene;
-use crate::writer::{self, Strokes, WINDOW_MS};
+use crate::fleet::{ClusterView, GroupView, NodeView, ReplicaDisplayRole};
+use crate::health::HealthSummary;
+use crate::lookout::ClusterViewSnapshot;
+use crate::writer::{self, WINDOW_MS, WriteTimeline};
 use crate::{chart, figures};
 use cluster_health::ResourceShortage;
 use maud::{Markup, html};
@@ -16,7 +16,7 @@ use std::time::Duration;
 const BEHIND_MIN: u64 = 100;
 
 /// The width of a gap's label on a phone, as time on the write probe's timeline.
-const NAME_MS: u64 = WINDOW_MS / 6;
+const LABEL_WIDTH_MS: u64 = WINDOW_MS / 6;
 
 /// With more groups than this, the groups scroll while the node headers stay visible.
 const GROUPS_MAX: usize = 12;
@@ -25,7 +25,7 @@ const GROUPS_MAX: usize = 12;
 const NAMES_WIDTH: usize = 14;
 
 /// The actions available for a node in `state`: name and button label.
-fn deeds(state: NodeState) -> &'static [(&'static str, &'static str)] {
+fn node_actions(state: NodeState) -> &'static [(&'static str, &'static str)] {
     match state {
         NodeState::Running => &[("stop", "Stop"), ("pause", "Pause"), ("cut-off", "Cut off")],
         NodeState::Paused => &[("resume", "Resume")],
@@ -35,24 +35,24 @@ fn deeds(state: NodeState) -> &'static [(&'static str, &'static str)] {
 }
 
 /// The page's content, for node `own`.
-pub(crate) fn view(scene: &Scene, own: NodeId) -> Markup {
+pub(crate) fn render_overview(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
     let fleet = &scene.fleet;
-    let health = Health::of(fleet);
+    let health = HealthSummary::from_cluster(fleet);
     html! {
         section.opening.health {
             h1 { @if let Some(trouble) = health.trouble { span.alarm { (trouble) } " " } (health.rest) }
             p.below { (health.meaning) }
         }
-        @if let Some(strokes) = &scene.strokes { (line(fleet, strokes)) }
-        section { (table(scene, own)) }
-        section { (charts(scene, own)) }
-        @if scene.moments.latest().next().is_some() {
+        @if let Some(strokes) = &scene.write_probe { (render_write_timeline(fleet, strokes)) }
+        section { (render_cluster_table(scene, own)) }
+        section { (render_charts(scene, own)) }
+        @if scene.events.latest().next().is_some() {
             section.moments {
                 h2 { "What happened" }
                 ol {
-                    @for moment in scene.moments.latest() {
+                    @for moment in scene.events.latest() {
                         li {
-                            span.when { (figures::span(Duration::from_millis(scene.at_ms - moment.at_ms))) " ago" }
+                            span.when { (figures::format_duration(Duration::from_millis(scene.at_ms - moment.at_ms))) " ago" }
                             (moment.text)
                         }
                     }
@@ -63,13 +63,13 @@ pub(crate) fn view(scene: &Scene, own: NodeId) -> Markup {
 }
 
 /// The write probe's timeline, whose gaps are periods without a successful write.
-fn line(fleet: &Fleet, strokes: &Strokes) -> Markup {
+fn render_write_timeline(fleet: &ClusterView, strokes: &WriteTimeline) -> Markup {
     let shard = (fleet.map.shard_map.shards > 0)
         .then(|| shard_of(writer::KEY.as_bytes(), fleet.map.shard_map.shards));
     let group = shard.and_then(|shard| fleet.group(GroupId(fleet.map.shard_map.group_of(shard.0)?)));
     let percent = |at_ms: u64| format!("{:.2}%", at_ms as f64 * 100.0 / WINDOW_MS as f64);
     let longest = strokes.gaps().map(|(from, to)| to - from).max();
-    let named = named(strokes);
+    let named = labelled_gaps(strokes);
     html! {
         section.pulse {
             h2 { "A small writer at work" }
@@ -82,7 +82,7 @@ fn line(fleet: &Fleet, strokes: &Strokes) -> Markup {
                     "It writes all the time, and its line breaks where nothing could be written."
                 }
             }
-            svg role="img" aria-label=(told(strokes, longest)) {
+            svg role="img" aria-label=(format_write_summary(strokes, longest)) {
                 line.track x1="0" x2="100%" y1="34" y2="34" {}
                 @for (from, to) in &strokes.written {
                     line.written x1=(percent(*from)) x2=(percent(*to)) y1="34" y2="34" {}
@@ -94,22 +94,23 @@ fn line(fleet: &Fleet, strokes: &Strokes) -> Markup {
                     @if named.contains(&(from, to)) {
                         line.edge x1=(percent(from)) x2=(percent(from)) y1="24" y2="44" {}
                         line.edge x1=(percent(to)) x2=(percent(to)) y1="24" y2="44" {}
-                        text.gap.(side) x=(percent(at)) y="16" { (figures::latency((to - from) * 1000)) }
+                        text.gap.(side) x=(percent(at)) y="16" { (figures::format_latency((to - from) * 1000)) }
                     }
                 }
             }
-            p.ends { span { "1 min ago" } span { (told(strokes, longest)) } span { "now" } }
+            p.ends { span { "1 min ago" } span { (format_write_summary(strokes, longest)) } span { "now" } }
         }
     }
 }
 
 /// The gaps whose labels fit, longest first.
-fn named(strokes: &Strokes) -> Vec<(u64, u64)> {
+fn labelled_gaps(strokes: &WriteTimeline) -> Vec<(u64, u64)> {
     let mut gaps: Vec<(u64, u64)> = strokes.gaps().collect();
     gaps.sort_by_key(|(from, to)| Reverse(to - from));
     let mut named = Vec::<(u64, u64)>::new();
     for (from, to) in gaps {
-        let is_near = |other: &(u64, u64)| other.0.midpoint(other.1).abs_diff(from.midpoint(to)) < NAME_MS;
+        let is_near =
+            |other: &(u64, u64)| other.0.midpoint(other.1).abs_diff(from.midpoint(to)) < LABEL_WIDTH_MS;
         if !named.iter().any(is_near) {
             named.push((from, to));
         }
@@ -117,32 +118,35 @@ fn named(strokes: &Strokes) -> Vec<(u64, u64)> {
     named
 }
 
-fn told(strokes: &Strokes, longest: Option<u64>) -> String {
+fn format_write_summary(strokes: &WriteTimeline, longest: Option<u64>) -> String {
     let once = if strokes.is_exact && strokes.writes > 1 { ", each carried out once" } else { "" };
-    let gap = longest.map(|ms| format!(", longest gap {}", figures::latency(ms * 1000))).unwrap_or_default();
-    format!("{}{once}{gap}", figures::counted(strokes.writes as u64, "write"))
+    let gap =
+        longest.map(|ms| format!(", longest gap {}", figures::format_latency(ms * 1000))).unwrap_or_default();
+    format!("{}{once}{gap}", figures::pluralize(strokes.writes as u64, "write"))
 }
 
 /// A table with a column per node: its load, then a row per group with the group's replicas.
-fn table(scene: &Scene, own: NodeId) -> Markup {
+fn render_cluster_table(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
     let fleet = &scene.fleet;
-    let told = |tell: &dyn Fn(&Node) -> Option<String>| -> Vec<String> {
+    let told = |tell: &dyn Fn(&NodeView) -> Option<String>| -> Vec<String> {
         fleet.nodes.iter().map(|node| tell(node).unwrap_or_else(|| "–".into())).collect()
     };
-    let rate = |node: &Node| {
+    let rate = |node: &NodeView| {
         let answering = node.report.as_ref().and_then(|_| scene.history.rate(node.id.0, scene.at_ms));
-        answering.map(|rate| figures::count(rate.round() as u64))
+        answering.map(|rate| figures::format_count(rate.round() as u64))
     };
-    let leads = |node: &Node| {
+    let leads = |node: &NodeView| {
         node.report.as_ref()?;
-        Some(figures::count(fleet.data().filter(|group| group.leader == Some(node.id)).count() as u64))
+        Some(figures::format_count(
+            fleet.data_groups().filter(|group| group.leader == Some(node.id)).count() as u64
+        ))
     };
     let is_long = fleet.groups.len() > GROUPS_MAX;
     let mut rows = vec![
         ("requests a second", told(&rate)),
-        ("memory", told(&|node| Some(figures::bytes(node.report.as_ref()?.memory_rss_bytes)))),
-        ("disk", told(&|node| Some(figures::bytes(node.report.as_ref()?.disk_bytes)))),
-        ("disk left", told(&|node| Some(figures::bytes(node.report.as_ref()?.disk_room?.room_bytes)))),
+        ("memory", told(&|node| Some(figures::format_bytes(node.report.as_ref()?.memory_rss_bytes)))),
+        ("disk", told(&|node| Some(figures::format_bytes(node.report.as_ref()?.disk_bytes)))),
+        ("disk left", told(&|node| Some(figures::format_bytes(node.report.as_ref()?.disk_room?.room_bytes)))),
     ];
     if is_long {
         // With few groups the leaders are easy to count.
@@ -155,7 +159,7 @@ fn table(scene: &Scene, own: NodeId) -> Markup {
                 thead {
                     tr {
                         td {}
-                        @for node in &fleet.nodes { th scope="col" { (head(fleet, node, own)) } }
+                        @for node in &fleet.nodes { th scope="col" { (render_node_header(fleet, node, own)) } }
                     }
                 }
                 tbody.load {
@@ -163,17 +167,17 @@ fn table(scene: &Scene, own: NodeId) -> Markup {
                         tr { th scope="row" { (name) } @for value in values { td { (value) } } }
                     }
                 }
-                @if fleet.nodes.iter().any(|node| node.played.is_some()) {
-                    tbody.deeds-of-nodes { tr { th scope="row" { "what if" } @for node in &fleet.nodes { td { (buttons(node)) } } } }
+                @if fleet.nodes.iter().any(|node| node.playground_state.is_some()) {
+                    tbody.deeds-of-nodes { tr { th scope="row" { "what if" } @for node in &fleet.nodes { td { (render_node_buttons(node)) } } } }
                 }
-                tbody.groups { @for group in &fleet.groups { (moored(fleet, group)) } }
+                tbody.groups { @for group in &fleet.groups { (render_group_row(fleet, group)) } }
             }
         }
     }
 }
 
 /// A node's column header: name, address and state. Space for the state is always reserved.
-fn head(fleet: &Fleet, node: &Node, own: NodeId) -> Markup {
+fn render_node_header(fleet: &ClusterView, node: &NodeView, own: NodeId) -> Markup {
     // Long addresses wrap before the port.
     let (host, port) = node.http.rsplit_once(':').unwrap_or((node.http.as_str(), ""));
     let address = html! { (host) wbr; ":" (port) };
@@ -183,19 +187,19 @@ fn head(fleet: &Fleet, node: &Node, own: NodeId) -> Markup {
         span.name { "node " (node.id.0) }
         @if node.id == own { span.at { (address) } } @else { a.at href=(format!("//{}/", node.http)) { (address) } }
         span.state {
-            @if let Some(trouble) = node.absence().or(shortage) { span.trouble { (trouble) } }
+            @if let Some(trouble) = node.unavailable_reason().or(shortage) { span.trouble { (trouble) } }
             @else if node.state == "draining" { "draining" }
             @else if node.id == own { "shows this page" }
         }
     }
 }
 
-fn buttons(node: &Node) -> Markup {
+fn render_node_buttons(node: &NodeView) -> Markup {
     html! {
-        @if let Some(state) = node.played {
+        @if let Some(state) = node.playground_state {
             form method="post" action="/console/play" data-stays {
                 input type="hidden" name="node" value=(node.id.0);
-                @for (name, word) in deeds(state) {
+                @for (name, word) in node_actions(state) {
                     button name="do" value=(name) { (word) span.unseen { " node " (node.id.0) } }
                 }
             }
@@ -203,42 +207,44 @@ fn buttons(node: &Node) -> Markup {
     }
 }
 
-fn moored(fleet: &Fleet, group: &Group) -> Markup {
+fn render_group_row(fleet: &ClusterView, group: &GroupView) -> Markup {
     let holds = match group.id {
         GroupId::CONTROLLER => "the map".into(),
-        _ => figures::counted(group.keys, "key"),
+        _ => figures::pluralize(group.keys, "key"),
     };
     html! {
         tr {
             th scope="row" { b { "group " (group.id.0) } span.about { "term " (group.term) ", " (holds) } }
             @for node in &fleet.nodes {
-                td { @if let Some(replica) = group.replicas.get(&node.id) { (raft(group.id, *replica)) } }
+                td { @if let Some(replica) = group.replicas.get(&node.id) { (render_replica_badge(group.id, *replica)) } }
             }
         }
     }
 }
 
-fn raft(group: GroupId, replica: Replica) -> Markup {
+fn render_replica_badge(group: GroupId, replica: ReplicaDisplayRole) -> Markup {
     let (class, word) = match replica {
-        Replica::Leads => {
+        ReplicaDisplayRole::Leader => {
             return html! { span.raft.leader data-moves=(format!("leader-{}", group.0)) { "leader" } };
         }
-        Replica::Led => ("former", "old leader".into()),
-        Replica::Follows { behind } | Replica::Learns { behind } if behind >= BEHIND_MIN => {
-            ("", format!("{} behind", figures::count(behind)))
+        ReplicaDisplayRole::UnconfirmedLeader => ("former", "old leader".into()),
+        ReplicaDisplayRole::Follower { behind } | ReplicaDisplayRole::Learner { behind }
+            if behind >= BEHIND_MIN =>
+        {
+            ("", format!("{} behind", figures::format_count(behind)))
         }
-        Replica::Follows { .. } => ("", "follower".into()),
-        Replica::Learns { .. } => ("learner", "learner".into()),
-        Replica::Stands => ("candidate", "candidate".into()),
-        Replica::Stopped => ("silent", "stopped".into()),
-        Replica::Silent => ("silent", "silent".into()),
+        ReplicaDisplayRole::Follower { .. } => ("", "follower".into()),
+        ReplicaDisplayRole::Learner { .. } => ("learner", "learner".into()),
+        ReplicaDisplayRole::Candidate => ("candidate", "candidate".into()),
+        ReplicaDisplayRole::Stopped => ("silent", "stopped".into()),
+        ReplicaDisplayRole::Unreachable => ("silent", "silent".into()),
     };
     html! { span.raft.(class) { (word) } }
 }
 
-fn charts(scene: &Scene, own: NodeId) -> Markup {
+fn render_charts(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
     let points = scene.history.points();
-    if scene.history.is_untouched() {
+    if scene.history.has_no_traffic() {
         let own = scene.fleet.nodes.iter().find(|node| node.id == own);
         return html! {
             div.empty {
@@ -250,5 +256,5 @@ fn charts(scene: &Scene, own: NodeId) -> Markup {
             }
         };
     }
-    html! { div.charts { (chart::requests(points.clone(), scene.at_ms)) (chart::latencies(points, scene.at_ms)) } }
+    html! { div.charts { (chart::request_rate_chart(points.clone(), scene.at_ms)) (chart::latency_chart(points, scene.at_ms)) } }
 }

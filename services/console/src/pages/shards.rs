@@ -1,8 +1,8 @@
 //! The shard map page: one square per shard, placed with the group that serves it, so that moves are visible.
 
 use crate::figures;
-use crate::fleet::{Fleet, Group};
-use crate::lookout::Scene;
+use crate::fleet::{ClusterView, GroupView};
+use crate::lookout::ClusterViewSnapshot;
 use cluster_health::map::MoveJson;
 use cluster_health::status::MoveStatus;
 use maud::{Markup, html};
@@ -12,46 +12,50 @@ use proto::ShardId;
 const SQUARES_MAX: u32 = 2_048;
 
 /// The page's content, with `sought` highlighted.
-pub(crate) fn view(scene: &Scene, sought: Option<ShardId>) -> Markup {
+pub(crate) fn render_shard_map(scene: &ClusterViewSnapshot, sought: Option<ShardId>) -> Markup {
     let fleet = &scene.fleet;
     html! {
         section.opening {
-            h1 { (headline(fleet)) }
+            h1 { (format_headline(fleet)) }
             p.below {
-                "A key’s hash says in which of the " (figures::count(fleet.map.shard_map.shards.into())) " shards it lives, and the map says "
+                "A key’s hash says in which of the " (figures::format_count(fleet.map.shard_map.shards.into())) " shards it lives, and the map says "
                 "which group serves that shard. It is served while it moves, too."
             }
         }
-        section.waters { @for group in fleet.data() { (water(fleet, group, sought)) } }
-        @if scene.strokes.is_some() { (play(fleet)) }
-        @if !fleet.map.moves.is_empty() { (moves(fleet)) }
-        @if !fleet.map.setbacks.is_empty() { (setbacks(fleet)) }
+        section.waters { @for group in fleet.data_groups() { (render_group_shards(fleet, group, sought)) } }
+        @if scene.write_probe.is_some() { (render_add_group_form(fleet)) }
+        @if !fleet.map.moves.is_empty() { (render_moves(fleet)) }
+        @if !fleet.map.setbacks.is_empty() { (render_failed_moves(fleet)) }
     }
 }
 
-fn headline(fleet: &Fleet) -> String {
+fn format_headline(fleet: &ClusterView) -> String {
     let map = &fleet.map;
     let misplaced = map.shard_map.shard_runs.iter().filter(|(_, _, group, next)| group != next);
     let misplaced: u64 = misplaced.map(|(first, last, ..)| u64::from(last - first) + 1).sum();
     let moving = map.moves.len() as u64;
     match (moving, misplaced.saturating_sub(moving)) {
         (0, 0) => {
-            let groups = figures::counted(fleet.data().count() as u64, "group");
-            format!("{} in {groups}.", figures::counted(map.shard_map.shards.into(), "shard"))
+            let groups = figures::pluralize(fleet.data_groups().count() as u64, "group");
+            format!("{} in {groups}.", figures::pluralize(map.shard_map.shards.into(), "shard"))
         }
         (0, left) if map.settings.moves_paused => {
-            format!("{} to move once moves go on.", figures::counted(left, "shard"))
+            format!("{} to move once moves go on.", figures::pluralize(left, "shard"))
         }
-        (0, left) => format!("{} to move.", figures::counted(left, "shard")),
-        (moving, 0) => format!("{} on the move.", figures::counted(moving, "shard")),
+        (0, left) => format!("{} to move.", figures::pluralize(left, "shard")),
+        (moving, 0) => format!("{} on the move.", figures::pluralize(moving, "shard")),
         (moving, left) => {
-            format!("{} on the move, {} to follow.", figures::counted(moving, "shard"), figures::count(left))
+            format!(
+                "{} on the move, {} to follow.",
+                figures::pluralize(moving, "shard"),
+                figures::format_count(left)
+            )
         }
     }
 }
 
 /// A group's shards. Outgoing shards are marked, and incoming ones get a placeholder.
-fn water(fleet: &Fleet, group: &Group, sought: Option<ShardId>) -> Markup {
+fn render_group_shards(fleet: &ClusterView, group: &GroupView, sought: Option<ShardId>) -> Markup {
     let runs = || fleet.map.shard_map.shard_runs.iter();
     let own: Vec<u32> = runs().filter(|run| run.2 == group.id.0).flat_map(|run| run.0..=run.1).collect();
     let due = fleet.map.moves.iter().filter(|mv| mv.to == group.id.0);
@@ -66,7 +70,7 @@ fn water(fleet: &Fleet, group: &Group, sought: Option<ShardId>) -> Markup {
         div {
             h2 { "group " (group.id.0) }
             p.small.soft {
-                (figures::counted(own.len() as u64, "shard"))
+                (figures::pluralize(own.len() as u64, "shard"))
                 @match group.leader {
                     Some(leader) => { ", led by node " (leader.0) }
                     None => { ", without a leader" }
@@ -75,7 +79,7 @@ fn water(fleet: &Fleet, group: &Group, sought: Option<ShardId>) -> Markup {
             }
             div.shards aria-hidden="true" {
                 @for shards in own.chunks(each) {
-                    i class=(class(shards)) data-moves=(format!("shard-{}", shards[0])) title=(title(shards)) {}
+                    i class=(class(shards)) data-moves=(format!("shard-{}", shards[0])) title=(shard_tooltip(shards)) {}
                 }
                 @for mv in due { i.due title=(format!("shard {} comes from group {}", mv.shard, mv.from)) {} }
             }
@@ -83,14 +87,14 @@ fn water(fleet: &Fleet, group: &Group, sought: Option<ShardId>) -> Markup {
     }
 }
 
-fn title(shards: &[u32]) -> String {
+fn shard_tooltip(shards: &[u32]) -> String {
     match shards {
         [shard] => format!("shard {shard}"),
         shards => format!("shards {} to {}", shards[0], shards[shards.len() - 1]),
     }
 }
 
-fn moves(fleet: &Fleet) -> Markup {
+fn render_moves(fleet: &ClusterView) -> Markup {
     let reports =
         || fleet.nodes.iter().filter_map(|node| node.report.as_ref()).flat_map(|report| &report.moves);
     let report = |mv: &MoveJson| reports().find(|report| report.shard == mv.shard);
@@ -104,7 +108,7 @@ fn moves(fleet: &Fleet) -> Markup {
                         @for mv in &fleet.map.moves {
                             tr {
                                 td { (mv.shard) } td { (mv.from) } td { (mv.to) }
-                                (progress(report(mv)))
+                                (render_move_progress(report(mv)))
                             }
                         }
                     }
@@ -114,14 +118,14 @@ fn moves(fleet: &Fleet) -> Markup {
     }
 }
 
-fn progress(report: Option<&MoveStatus>) -> Markup {
+fn render_move_progress(report: Option<&MoveStatus>) -> Markup {
     let waiting = MoveStatus { phase: "waiting".into(), ..MoveStatus::default() };
     let MoveStatus { phase, copied_bytes, remaining_bytes, .. } = report.unwrap_or(&waiting);
     let total_bytes = copied_bytes + remaining_bytes;
     let share = *copied_bytes as f64 * 100.0 / total_bytes.max(1) as f64;
     let told = match total_bytes {
         0 => "–".into(),
-        _ => format!("{} of {}", figures::bytes(*copied_bytes), figures::bytes(total_bytes)),
+        _ => format!("{} of {}", figures::format_bytes(*copied_bytes), figures::format_bytes(total_bytes)),
     };
     html! {
         td { (phase) }
@@ -133,7 +137,7 @@ fn progress(report: Option<&MoveStatus>) -> Markup {
 }
 
 /// Failed shard moves that are being retried.
-fn setbacks(fleet: &Fleet) -> Markup {
+fn render_failed_moves(fleet: &ClusterView) -> Markup {
     html! {
         section {
             h2 { "Tried again" }
@@ -141,7 +145,7 @@ fn setbacks(fleet: &Fleet) -> Markup {
                 thead { tr { th { "shard" } th { "failed" } th { "why" } } }
                 tbody {
                     @for setback in &fleet.map.setbacks {
-                        tr { td { (setback.shard) } td { (figures::counted(setback.count.into(), "time")) } td { (setback.why) } }
+                        tr { td { (setback.shard) } td { (figures::pluralize(setback.count.into(), "time")) } td { (setback.why) } }
                     }
                 }
             }
@@ -150,8 +154,8 @@ fn setbacks(fleet: &Fleet) -> Markup {
 }
 
 /// The form of `flotilla dev` that adds a group to trigger moves. The page's script calls the node's API.
-fn play(fleet: &Fleet) -> Markup {
-    let is_alone = fleet.data().count() == 1;
+fn render_add_group_form(fleet: &ClusterView) -> Markup {
+    let is_alone = fleet.data_groups().count() == 1;
     html! {
         section {
             h2 { @if is_alone { "Watch them move" } @else { "Have more of them move" } }
