@@ -1,14 +1,15 @@
 //! `/v1/agent`: the agent itself, and the aggregated health of its services. Every node answers for the same agent.
 
-use crate::agent_lookup::{find_service, visible};
-use crate::answer::Refusal;
-use crate::asked::Asked;
-use crate::caller::Caller;
-use crate::health::filtered;
+use crate::agent_lookup::{find_service, visible_instances};
+use crate::answer::ConsulApiError;
+use crate::asked::ConsulQueryParams;
+use crate::caller::CallerMachine;
+use crate::health::filter_rows;
 use crate::rows::{
-    DATACENTER, NODE, agent_service, is_maintenance, machine_checks, node, node_of, program_checks,
+    DATACENTER, NODE, agent_service_row, consul_node_name, instance_check_rows, is_maintenance,
+    machine_check_rows, node_row,
 };
-use crate::state::{Of, State};
+use crate::state::{ConsulApiState, RegistryQueryScope};
 use crate::status::leader_address;
 use axum::Json;
 use axum::extract::Path;
@@ -27,10 +28,10 @@ const VERSION: &str = "1.21.0";
 const MEMBER_ALIVE: u8 = 1;
 const MEMBER_FAILED: u8 = 4;
 
-pub(crate) fn routes() -> ListenerRoutes<State> {
+pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent")
-        .route("GET /v1/agent/self", this, "Read the agent's configuration")
-        .route("GET /v1/agent/members", members, "List the cluster's nodes")
+        .route("GET /v1/agent/self", agent_self, "Read the agent's configuration")
+        .route("GET /v1/agent/members", list_members, "List the cluster's nodes")
         .route("GET /v1/agent/health/service/name/{*name}", health_by_name, "Aggregate a service's health")
         .route("GET /v1/agent/health/service/id/{*id}", health_by_id, "Aggregate an instance's health")
         .route("PUT /v1/agent/force-leave/{*node}", force_leave, "Refused: use flotilla node remove")
@@ -44,7 +45,7 @@ enum AggregatedStatus {
 }
 
 impl AggregatedStatus {
-    fn word(self) -> String {
+    fn status_text(self) -> String {
         match self {
             Self::Checked(status) => status.to_string(),
             Self::Maintenance => "maintenance".to_owned(),
@@ -53,19 +54,22 @@ impl AggregatedStatus {
 }
 
 /// A service's aggregated status and its row.
-fn aggregate(program: &Program, known: &Snapshot) -> (AggregatedStatus, Value) {
-    let of_machine = machine_checks(node_of(program), &program.machine(), known);
-    let checks: Vec<Value> = program_checks(program).chain(of_machine).collect();
+fn aggregate_health(program: &Program, known: &Snapshot) -> (AggregatedStatus, Value) {
+    let of_machine = machine_check_rows(consul_node_name(program), &program.machine(), known);
+    let checks: Vec<Value> = instance_check_rows(program).chain(of_machine).collect();
     let status = match checks.iter().any(|check| check["CheckID"].as_str().is_some_and(is_maintenance)) {
         true => AggregatedStatus::Maintenance,
         false => AggregatedStatus::Checked(program.health),
     };
-    (status, json!({"AggregatedStatus": status.word(), "Service": agent_service(program), "Checks": checks}))
+    (
+        status,
+        json!({"AggregatedStatus": status.status_text(), "Service": agent_service_row(program), "Checks": checks}),
+    )
 }
 
 /// Answers with the worst status as the HTTP status too, for load balancers; `None` is an unknown service.
 fn health_response(
-    asked: &Asked,
+    asked: &ConsulQueryParams,
     headers: &HeaderMap,
     worst: Option<AggregatedStatus>,
     body: Value,
@@ -81,36 +85,40 @@ fn health_response(
         None => headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain")),
     };
     match wants_text {
-        true => (code, worst.unwrap_or(AggregatedStatus::Checked(Status::Critical)).word()).into_response(),
+        true => {
+            (code, worst.unwrap_or(AggregatedStatus::Checked(Status::Critical)).status_text()).into_response()
+        }
         false => (code, Json(body)).into_response(),
     }
 }
 
 async fn health_by_name(
-    state: State,
-    caller: Caller,
+    state: ConsulApiState,
+    caller: CallerMachine,
     Path(name): Path<String>,
-    asked: Asked,
+    asked: ConsulQueryParams,
     headers: HeaderMap,
-) -> Result<Response, Refusal> {
-    let known = state.known(Of::Service(&name)).await?;
-    let (statuses, rows): (Vec<_>, Vec<_>) =
-        visible(&known.programs, &caller).into_iter().map(|program| aggregate(program, &known)).unzip();
+) -> Result<Response, ConsulApiError> {
+    let known = state.read_registry(RegistryQueryScope::Service(&name)).await?;
+    let (statuses, rows): (Vec<_>, Vec<_>) = visible_instances(&known.programs, &caller)
+        .into_iter()
+        .map(|program| aggregate_health(program, &known))
+        .unzip();
     Ok(health_response(&asked, &headers, statuses.into_iter().max(), rows.into()))
 }
 
 async fn health_by_id(
-    state: State,
-    caller: Caller,
+    state: ConsulApiState,
+    caller: CallerMachine,
     Path(id): Path<String>,
-    asked: Asked,
+    asked: ConsulQueryParams,
     headers: HeaderMap,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ConsulApiError> {
     let mut found = None;
     if let Some(Program { instance, .. }) = find_service(&state, &caller, &id).await? {
-        let known = state.known(Of::Service(&instance.service)).await?;
+        let known = state.read_registry(RegistryQueryScope::Service(&instance.service)).await?;
         let program = known.programs.iter().find(|program| program.instance.instance == instance.instance);
-        found = program.map(|program| aggregate(program, &known));
+        found = program.map(|program| aggregate_health(program, &known));
     }
     let (status, row) = found.unzip();
     let row =
@@ -119,17 +127,20 @@ async fn health_by_id(
 }
 
 /// The cluster's nodes, as serf would show them.
-async fn members(state: State, asked: Asked) -> Result<Json<Vec<Value>>, Refusal> {
+async fn list_members(
+    state: ConsulApiState,
+    asked: ConsulQueryParams,
+) -> Result<Json<Vec<Value>>, ConsulApiError> {
     if asked.get("segment") != Some("_all") {
-        asked.refuse(&["segment"])?;
+        asked.reject_unsupported(&["segment"])?;
     }
-    let known = state.known(Of::All).await?;
-    let suffix = if asked.says("wan") { format!(".{DATACENTER}") } else { String::new() };
+    let known = state.read_registry(RegistryQueryScope::All).await?;
+    let suffix = if asked.is_flag_set("wan") { format!(".{DATACENTER}") } else { String::new() };
     let nodes = state.host.nodes().await?;
-    Ok(Json(filtered(&asked, nodes.iter().map(|node| member(node, &known, &suffix)))?))
+    Ok(Json(filter_rows(&asked, nodes.iter().map(|node| member_row(node, &known, &suffix)))?))
 }
 
-fn member(node: &Node, known: &Snapshot, suffix: &str) -> Value {
+fn member_row(node: &Node, known: &Snapshot, suffix: &str) -> Value {
     let (host, port) = node.http.rsplit_once(':').unwrap_or((&node.http, "0"));
     let status = if known.checkers.contains(&node.id) { MEMBER_ALIVE } else { MEMBER_FAILED };
     json!({
@@ -139,26 +150,29 @@ fn member(node: &Node, known: &Snapshot, suffix: &str) -> Value {
     })
 }
 
-async fn this(state: State, visitor: HttpPeer) -> Result<Json<Value>, Refusal> {
-    let known = state.known(Of::All).await?;
-    let checks =
-        known.programs.iter().filter(|program| node_of(program) == NODE).map(|program| program.checks.len());
+async fn agent_self(state: ConsulApiState, visitor: HttpPeer) -> Result<Json<Value>, ConsulApiError> {
+    let known = state.read_registry(RegistryQueryScope::All).await?;
+    let checks = known
+        .programs
+        .iter()
+        .filter(|program| consul_node_name(program) == NODE)
+        .map(|program| program.checks.len());
     let own = state.host.listed().await?;
-    let shown = node(NODE, &known, visitor.local.ip());
+    let shown = node_row(NODE, &known, visitor.local.ip());
     Ok(Json(json!({
         "Config": {
             "Datacenter": DATACENTER, "PrimaryDatacenter": DATACENTER, "NodeName": NODE, "NodeID": shown["ID"],
             "Server": true, "Revision": "flotilla", "Version": VERSION,
         },
-        "Member": own.map(|node| member(&node, &known, "")),
+        "Member": own.map(|node| member_row(&node, &known, "")),
         "Stats": {"agent": {"checks": checks.sum::<usize>().to_string()},
             "consul": {"leader_addr": leader_address(&state).await?, "server": "true"}},
         "Coord": {}, "DebugConfig": {}, "Meta": {}, "xDS": {},
     })))
 }
 
-async fn force_leave(Path(node): Path<String>) -> Refusal {
-    Refusal::failed(format!(
+async fn force_leave(Path(node): Path<String>) -> ConsulApiError {
+    ConsulApiError::internal(format!(
         "agent: flotilla's nodes are taken out by `flotilla node remove`, not here: {node}"
     ))
 }

@@ -1,15 +1,17 @@
 //! `/v1/agent/check` and maintenance. A check without a service belongs to the caller's machine.
 
-use crate::agent_lookup::{cached_check, find_check, find_service, node_checks_of, visible};
-use crate::answer::Refusal;
-use crate::asked::Asked;
-use crate::caller::{CALLER, Caller, is_agent_entry};
-use crate::check_definition::{agent_check, status_of};
-use crate::fields::Fields;
-use crate::health::{filtered, flag};
-use crate::place::Place;
-use crate::rows::{ALIVE, NODE, NODE_MAINTENANCE, STATIC_TTL_MS, by_id, check as check_row, program_checks};
-use crate::state::{Of, State};
+use crate::agent_lookup::{cached_check, find_check, find_service, node_checks_of, visible_instances};
+use crate::answer::ConsulApiError;
+use crate::asked::ConsulQueryParams;
+use crate::caller::{CALLER, CallerMachine, is_agent_entry};
+use crate::check_definition::{parse_agent_check, parse_status};
+use crate::fields::JsonBodyFields;
+use crate::health::{filter_rows, parse_bool_param};
+use crate::place::CheckOwner;
+use crate::rows::{
+    NODE, NODE_MAINTENANCE, SERF_CHECK_ID, STATIC_TTL_MS, check_row, index_rows_by, instance_check_rows,
+};
+use crate::state::{ConsulApiState, RegistryQueryScope};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::Path;
@@ -17,35 +19,44 @@ use serde_json::{Value, json};
 use service_host::ListenerRoutes;
 use service_registry::{Check, CheckSpec, Finding, Status, Subject};
 
-pub(crate) fn routes() -> ListenerRoutes<State> {
+pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     let set = |status: Status| {
-        async move |state: State, caller: Caller, Path(id): Path<String>, asked: Asked| {
-            report(&state, &caller, &id, Finding::new(status, asked.get("note").unwrap_or_default())).await
+        async move |state: ConsulApiState,
+                    caller: CallerMachine,
+                    Path(id): Path<String>,
+                    asked: ConsulQueryParams| {
+            report_check_status(
+                &state,
+                &caller,
+                &id,
+                Finding::new(status, asked.get("note").unwrap_or_default()),
+            )
+            .await
         }
     };
     ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/agent/check")
         .route("PUT /v1/agent/maintenance", node_maintenance, "Start or end maintenance")
-        .route("GET /v1/agent/checks", checks, "List the caller's checks")
-        .route("PUT /v1/agent/check/register", register, "Register a check")
-        .route("PUT /v1/agent/check/deregister/{*id}", deregister, "Deregister a check")
+        .route("GET /v1/agent/checks", list_checks, "List the caller's checks")
+        .route("PUT /v1/agent/check/register", register_check, "Register a check")
+        .route("PUT /v1/agent/check/deregister/{*id}", deregister_check, "Deregister a check")
         .route("PUT /v1/agent/check/pass/{*id}", set(Status::Passing), "Set a TTL check to passing")
         .route("PUT /v1/agent/check/warn/{*id}", set(Status::Warning), "Set a TTL check to warning")
         .route("PUT /v1/agent/check/fail/{*id}", set(Status::Critical), "Set a TTL check to critical")
-        .route("PUT /v1/agent/check/update/{*id}", update, "Set a TTL check's status and output")
+        .route("PUT /v1/agent/check/update/{*id}", update_check, "Set a TTL check's status and output")
 }
 
 /// Starts or ends the maintenance of a service or a machine: a check `id` that is critical.
-pub(crate) async fn maintain(
-    state: &State,
-    caller: &Caller,
-    place: &Place,
+pub(crate) async fn set_maintenance(
+    state: &ConsulApiState,
+    caller: &CallerMachine,
+    place: &CheckOwner,
     id: &str,
-    asked: &Asked,
-) -> Result<(), Refusal> {
+    asked: &ConsulQueryParams,
+) -> Result<(), ConsulApiError> {
     if asked.get("enable").is_none_or(str::is_empty) {
-        return Err(Refusal::bad_request("Missing value for enable"));
+        return Err(ConsulApiError::bad_request("Missing value for enable"));
     }
-    if !flag(asked, "enable")? {
+    if !parse_bool_param(asked, "enable")? {
         let is_removed = state.registry.remove_check(place.subject(), id).await?;
         // An earlier release may have stored it for all machines.
         if !is_removed
@@ -70,23 +81,23 @@ pub(crate) async fn maintain(
 }
 
 /// A check ID is unique on its machine: removes the caller's other checks `id` on `machine`, now that `subject` has one.
-pub(crate) async fn remove_same_id(
-    state: &State,
-    caller: &Caller,
+pub(crate) async fn remove_duplicate_checks(
+    state: &ConsulApiState,
+    caller: &CallerMachine,
     subject: Subject<'_>,
     machine: &str,
     id: &str,
-) -> Result<(), Refusal> {
+) -> Result<(), ConsulApiError> {
     let known = state.catalogue.with_check_named(id);
     let of_node =
         node_checks_of(&known, caller).into_iter().filter(|check| check.1 == id && machine == caller.node);
-    let of_services = visible(&known.programs, caller).into_iter();
+    let of_services = visible_instances(&known.programs, caller).into_iter();
     let of_services = of_services.filter(|program| {
         is_agent_entry(&program.more) && caller.owns(&program.more) && program.machine() == machine
     });
-    let places: Vec<Place> = of_node
-        .map(|check| Place { service: None, of: check.0.to_owned() })
-        .chain(of_services.map(Place::of))
+    let places: Vec<CheckOwner> = of_node
+        .map(|check| CheckOwner { service: None, from_instance: check.0.to_owned() })
+        .chain(of_services.map(CheckOwner::from_instance))
         .collect();
     for place in places.iter().filter(|place| place.subject() != subject) {
         state.registry.remove_check(place.subject(), id).await?;
@@ -94,61 +105,82 @@ pub(crate) async fn remove_same_id(
     Ok(())
 }
 
-async fn node_maintenance(state: State, caller: Caller, asked: Asked) -> Result<(), Refusal> {
-    let place = Place { service: None, of: caller.node.clone() };
-    maintain(&state, &caller, &place, NODE_MAINTENANCE, &asked).await
+async fn node_maintenance(
+    state: ConsulApiState,
+    caller: CallerMachine,
+    asked: ConsulQueryParams,
+) -> Result<(), ConsulApiError> {
+    let place = CheckOwner { service: None, from_instance: caller.node.clone() };
+    set_maintenance(&state, &caller, &place, NODE_MAINTENANCE, &asked).await
 }
 
-async fn checks(state: State, caller: Caller, asked: Asked) -> Result<Json<Value>, Refusal> {
-    let known = state.known(Of::All).await?;
-    let of_services = visible(&known.programs, &caller).into_iter().flat_map(program_checks);
+async fn list_checks(
+    state: ConsulApiState,
+    caller: CallerMachine,
+    asked: ConsulQueryParams,
+) -> Result<Json<Value>, ConsulApiError> {
+    let known = state.read_registry(RegistryQueryScope::All).await?;
+    let of_services = visible_instances(&known.programs, &caller).into_iter().flat_map(instance_check_rows);
     let of_node = node_checks_of(&known, &caller)
         .into_iter()
         .map(|(_, id, checked)| check_row(NODE, id, None, checked));
     // Among checks with the same ID the last one wins, which is the one that the caller means.
-    let rows = by_id("CheckID", of_services.chain(of_node)).into_iter().map(|(_, row)| row);
-    Ok(Json(by_id("CheckID", filtered(&asked, rows)?).into()))
+    let rows = index_rows_by("CheckID", of_services.chain(of_node)).into_iter().map(|(_, row)| row);
+    Ok(Json(index_rows_by("CheckID", filter_rows(&asked, rows)?).into()))
 }
 
-async fn register(state: State, caller: Caller, body: Bytes) -> Result<(), Refusal> {
-    let mut fields = Fields::read(&body)?;
-    let service_id = fields.text("ServiceID")?;
+async fn register_check(
+    state: ConsulApiState,
+    caller: CallerMachine,
+    body: Bytes,
+) -> Result<(), ConsulApiError> {
+    let mut fields = JsonBodyFields::parse(&body)?;
+    let service_id = fields.take_string("ServiceID")?;
     // An ACL token. The host has authenticated the request by its header.
     fields.skip(&["Token"]);
-    let CheckSpec { name, check, finding, mut more, .. } = agent_check(fields)?;
-    if name == ALIVE {
-        return Err(Refusal::bad_request(format!("the check ID {ALIVE} is reserved")));
+    let CheckSpec { name, check, finding, mut more, .. } = parse_agent_check(fields)?;
+    if name == SERF_CHECK_ID {
+        return Err(ConsulApiError::bad_request(format!("the check ID {SERF_CHECK_ID} is reserved")));
     }
-    let no_service = |id: &str| Refusal::not_found(format!("ServiceID \"{id}\" does not exist"));
+    let no_service = |id: &str| ConsulApiError::not_found(format!("ServiceID \"{id}\" does not exist"));
     let (place, machine) = match &service_id {
         Some(id) => {
             let program = find_service(&state, &caller, id).await?.ok_or_else(|| no_service(id))?;
-            (Place::of(&program), program.machine())
+            (CheckOwner::from_instance(&program), program.machine())
         }
         None => {
             more.insert(CALLER.to_owned(), json!(caller.node));
-            (Place { service: None, of: caller.node.clone() }, caller.node.clone())
+            (CheckOwner { service: None, from_instance: caller.node.clone() }, caller.node.clone())
         }
     };
     if !state.registry.ensure_check(place.subject(), &name, &check, finding, more).await? {
         return Err(no_service(&service_id.unwrap_or_default()));
     }
-    remove_same_id(&state, &caller, place.subject(), &machine, &name).await
+    remove_duplicate_checks(&state, &caller, place.subject(), &machine, &name).await
 }
 
-fn unknown_check(id: &str) -> Refusal {
-    Refusal::not_found(format!(
+fn unknown_check(id: &str) -> ConsulApiError {
+    ConsulApiError::not_found(format!(
         "Unknown check ID \"{id}\". Ensure that the check ID is passed, not the check name."
     ))
 }
 
-async fn deregister(state: State, caller: Caller, Path(id): Path<String>) -> Result<(), Refusal> {
+async fn deregister_check(
+    state: ConsulApiState,
+    caller: CallerMachine,
+    Path(id): Path<String>,
+) -> Result<(), ConsulApiError> {
     let found = find_check(&state, &caller, &id).await?.ok_or_else(|| unknown_check(&id))?;
     state.registry.remove_check(found.place.subject(), &id).await?;
     Ok(())
 }
 
-async fn report(state: &State, caller: &Caller, id: &str, finding: Finding) -> Result<(), Refusal> {
+async fn report_check_status(
+    state: &ConsulApiState,
+    caller: &CallerMachine,
+    id: &str,
+    finding: Finding,
+) -> Result<(), ConsulApiError> {
     // Reports are frequent, and most find their check in the catalogue.
     if let Some(cached) =
         cached_check(&state.catalogue, caller, id).filter(|found| found.is_own && found.has_ttl)
@@ -158,7 +190,7 @@ async fn report(state: &State, caller: &Caller, id: &str, finding: Finding) -> R
     }
     let found = find_check(state, caller, id).await?.ok_or_else(|| unknown_check(id))?;
     if !found.has_ttl {
-        return Err(Refusal::failed(format!("CheckID \"{id}\" does not have associated TTL")));
+        return Err(ConsulApiError::internal(format!("CheckID \"{id}\" does not have associated TTL")));
     }
     match state.registry.report(found.place.subject(), id, &finding).await? {
         true => Ok(()),
@@ -166,11 +198,16 @@ async fn report(state: &State, caller: &Caller, id: &str, finding: Finding) -> R
     }
 }
 
-async fn update(state: State, caller: Caller, Path(id): Path<String>, body: Bytes) -> Result<(), Refusal> {
-    let mut fields = Fields::read(&body)?;
-    let (word, output) = (fields.text("Status")?.unwrap_or_default(), fields.text("Output")?);
-    fields.refuse_rest()?;
-    let status =
-        status_of(&word).ok_or_else(|| Refusal::bad_request(format!("Invalid check status: '{word}'")))?;
-    report(&state, &caller, &id, Finding::new(status, output.unwrap_or_default())).await
+async fn update_check(
+    state: ConsulApiState,
+    caller: CallerMachine,
+    Path(id): Path<String>,
+    body: Bytes,
+) -> Result<(), ConsulApiError> {
+    let mut fields = JsonBodyFields::parse(&body)?;
+    let (word, output) = (fields.take_string("Status")?.unwrap_or_default(), fields.take_string("Output")?);
+    fields.reject_unknown()?;
+    let status = parse_status(&word)
+        .ok_or_else(|| ConsulApiError::bad_request(format!("Invalid check status: '{word}'")))?;
+    report_check_status(&state, &caller, &id, Finding::new(status, output.unwrap_or_default())).await
 }

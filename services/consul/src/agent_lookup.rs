@@ -4,10 +4,10 @@
 //! `ID@flotilla@ADDRESS`, and all are marked as shared. An ID means the caller's own entry or, unless it is shared, that of
 //! another machine.
 
-use crate::caller::{Caller, is_agent_entry};
-use crate::place::Place;
-use crate::rows::{NODE, id_of, instance_at, is_maintenance, node_of};
-use crate::state::{Of, State};
+use crate::caller::{CallerMachine, is_agent_entry};
+use crate::place::CheckOwner;
+use crate::rows::{NODE, consul_node_name, consul_service_id, is_maintenance, qualified_instance_name};
+use crate::state::{ConsulApiState, RegistryQueryScope};
 use client::Error;
 use service_registry::{Catalogue, CheckId, Checked, Program, Snapshot};
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ pub(crate) const SHARED: &str = "Shared";
 /// Where a check is.
 #[derive(Clone, Debug)]
 pub(crate) struct CheckLocation {
-    pub(crate) place: Place,
+    pub(crate) place: CheckOwner,
     /// The node that a session names for it.
     pub(crate) node: String,
     pub(crate) is_own: bool,
@@ -29,61 +29,71 @@ pub(crate) struct CheckLocation {
 }
 
 /// The instances that the agent shows to `caller`. Of those with the same ID, the one that the caller means is last.
-pub(crate) fn visible<'a>(programs: &'a [Program], caller: &Caller) -> Vec<&'a Program> {
-    let is_visible = |program: &&Program| [NODE, &caller.node].contains(&node_of(program));
+pub(crate) fn visible_instances<'a>(programs: &'a [Program], caller: &CallerMachine) -> Vec<&'a Program> {
+    let is_visible = |program: &&Program| [NODE, &caller.node].contains(&consul_node_name(program));
     let mut visible: Vec<&Program> = programs.iter().filter(is_visible).collect();
     visible.sort_by_key(|program| {
         (
             caller.owns(&program.more),
             is_agent_entry(&program.more),
-            program.instance.instance != id_of(program),
+            program.instance.instance != consul_service_id(program),
         )
     });
     visible
 }
 
 /// The instances with this ID that the agent shows to `caller`, from a possibly stale catalogue.
-pub(crate) fn cached_services(catalogue: &Catalogue, caller: &Caller, id: &str) -> Vec<Program> {
-    let named = names(caller, id).map(|name| catalogue.instances_named(&name).programs).concat();
-    visible(&named, caller).into_iter().filter(|program| id_of(program) == id).cloned().collect()
+pub(crate) fn cached_services(catalogue: &Catalogue, caller: &CallerMachine, id: &str) -> Vec<Program> {
+    let named =
+        candidate_instance_names(caller, id).map(|name| catalogue.instances_named(&name).programs).concat();
+    visible_instances(&named, caller)
+        .into_iter()
+        .filter(|program| consul_service_id(program) == id)
+        .cloned()
+        .collect()
 }
 
 /// Finds the service with this ID, confirmed by a read from the cluster.
-pub(crate) async fn find_service(state: &State, caller: &Caller, id: &str) -> Result<Option<Program>, Error> {
-    let choose =
-        |programs: &[Program]| choose_instance(programs, caller, |program| id_of(program) == id).cloned();
+pub(crate) async fn find_service(
+    state: &ConsulApiState,
+    caller: &CallerMachine,
+    id: &str,
+) -> Result<Option<Program>, Error> {
+    let choose = |programs: &[Program]| {
+        choose_instance(programs, caller, |program| consul_service_id(program) == id).cloned()
+    };
     if let Some(cached) =
         state.await_cached(|catalogue| choose(&cached_services(catalogue, caller, id))).await
         && let Some(found) = choose(&read_instances(state, caller, &cached.instance.service, id).await?)
     {
         return Ok(Some(found));
     }
-    Ok(choose(&state.known(Of::All).await?.programs))
+    Ok(choose(&state.read_registry(RegistryQueryScope::All).await?.programs))
 }
 
 /// The check with this ID in a possibly stale catalogue.
-pub(crate) fn cached_check(catalogue: &Catalogue, caller: &Caller, id: &str) -> Option<CheckLocation> {
+pub(crate) fn cached_check(catalogue: &Catalogue, caller: &CallerMachine, id: &str) -> Option<CheckLocation> {
     choose_check(&catalogue.with_check_named(id), caller, id)
 }
 
 /// Finds the check with this ID, confirmed by a read from the cluster.
 pub(crate) async fn find_check(
-    state: &State,
-    caller: &Caller,
+    state: &ConsulApiState,
+    caller: &CallerMachine,
     id: &str,
 ) -> Result<Option<CheckLocation>, Error> {
     if let Some(cached) = state.await_cached(|catalogue| cached_check(catalogue, caller, id)).await
-        && let Some(found) = confirm(state, caller, id, cached).await?
+        && let Some(found) = confirm_cached_check(state, caller, id, cached).await?
     {
         return Ok(Some(found));
     }
-    Ok(choose_check(&state.known(Of::All).await?, caller, id))
+    Ok(choose_check(&state.read_registry(RegistryQueryScope::All).await?, caller, id))
 }
 
 /// Reads from the cluster a check that the catalogue has. The caller may have registered its own instance since.
-async fn confirm(
-    state: &State,
-    caller: &Caller,
+async fn confirm_cached_check(
+    state: &ConsulApiState,
+    caller: &CallerMachine,
     id: &str,
     cached: CheckLocation,
 ) -> Result<Option<CheckLocation>, Error> {
@@ -98,18 +108,18 @@ async fn confirm(
 }
 
 /// The names that an instance with this ID may have in the registry.
-fn names(caller: &Caller, id: &str) -> [String; 2] {
-    [id.to_owned(), instance_at(&caller.node, id)]
+fn candidate_instance_names(caller: &CallerMachine, id: &str) -> [String; 2] {
+    [id.to_owned(), qualified_instance_name(&caller.node, id)]
 }
 
 async fn read_instances(
-    state: &State,
-    caller: &Caller,
+    state: &ConsulApiState,
+    caller: &CallerMachine,
     service: &str,
     id: &str,
 ) -> Result<Vec<Program>, Error> {
     let mut programs = Vec::new();
-    for name in names(caller, id) {
+    for name in candidate_instance_names(caller, id) {
         programs.extend(state.registry.program(service, &name).await?);
     }
     Ok(programs)
@@ -118,17 +128,19 @@ async fn read_instances(
 /// The instance that the caller means among those that `matches` accepts.
 fn choose_instance<'a>(
     programs: &'a [Program],
-    caller: &Caller,
+    caller: &CallerMachine,
     matches: impl Fn(&Program) -> bool,
 ) -> Option<&'a Program> {
     let is_addressable = |program: &Program| caller.owns(&program.more) || !program.more.contains_key(SHARED);
-    visible(programs, caller).into_iter().rfind(|program| matches(program) && is_addressable(program))
+    visible_instances(programs, caller)
+        .into_iter()
+        .rfind(|program| matches(program) && is_addressable(program))
 }
 
 /// The machines whose checks the agent shows to `caller`: its own, and the one that earlier releases used for all.
 pub(crate) fn node_checks_of<'a>(
     known: &'a Snapshot,
-    caller: &Caller,
+    caller: &CallerMachine,
 ) -> Vec<(&'a str, &'a str, &'a Checked)> {
     let machines = BTreeSet::from([NODE, &caller.node])
         .into_iter()
@@ -139,12 +151,13 @@ pub(crate) fn node_checks_of<'a>(
     checks.filter(|(_, _, checked)| caller.owns(&checked.more)).collect()
 }
 
-fn choose_check(known: &Snapshot, caller: &Caller, id: &str) -> Option<CheckLocation> {
+fn choose_check(known: &Snapshot, caller: &CallerMachine, id: &str) -> Option<CheckLocation> {
     let has_ttl = |checked: &Checked| checked.check.ttl_ms.is_some() && !is_maintenance(id);
     if let Some((machine, _, checked)) =
         node_checks_of(known, caller).into_iter().rfind(|check| check.1 == id)
     {
-        let (place, node) = (Place { service: None, of: machine.to_owned() }, machine.to_owned());
+        let (place, node) =
+            (CheckOwner { service: None, from_instance: machine.to_owned() }, machine.to_owned());
         return Some(CheckLocation {
             place,
             node,
@@ -155,10 +168,10 @@ fn choose_check(known: &Snapshot, caller: &Caller, id: &str) -> Option<CheckLoca
     }
     let program = choose_instance(&known.programs, caller, |program| program.checks.contains_key(id))?;
     Some(CheckLocation {
-        place: Place::of(program),
-        node: node_of(program).to_owned(),
+        place: CheckOwner::from_instance(program),
+        node: consul_node_name(program).to_owned(),
         is_own: caller.owns(&program.more),
         has_ttl: has_ttl(&program.checks[id]),
-        service_id: Some(id_of(program).to_owned()),
+        service_id: Some(consul_service_id(program).to_owned()),
     })
 }

@@ -16,19 +16,19 @@ const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact")
 
 /// A response that supports blocking queries.
 #[derive(Debug)]
-pub(crate) struct Indexed {
+pub(crate) struct IndexedResponse {
     pub(crate) index: u64,
     pub(crate) value: Value,
 }
 
-impl IntoResponse for Indexed {
+impl IntoResponse for IndexedResponse {
     fn into_response(self) -> Response {
-        (indexed(self.index, true), Json(self.value)).into_response()
+        (index_headers(self.index, true), Json(self.value)).into_response()
     }
 }
 
 /// The headers of a response that supports blocking queries.
-pub(crate) fn indexed(index: u64, has_leader: bool) -> [(HeaderName, String); 3] {
+pub(crate) fn index_headers(index: u64, has_leader: bool) -> [(HeaderName, String); 3] {
     let [known_leader, last_contact] = read_headers(has_leader);
     // Clients treat 0 as an error.
     [(INDEX, index.max(1).to_string()), known_leader, last_contact]
@@ -41,14 +41,14 @@ pub(crate) fn read_headers(has_leader: bool) -> [(HeaderName, String); 2] {
 
 /// An error response in Consul's format: a status and a plain-text message.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct ConsulApiError {
     status: StatusCode,
-    why: String,
+    message: String,
 }
 
-impl Refusal {
+impl ConsulApiError {
     pub(crate) fn new(status: StatusCode, why: impl Into<String>) -> Self {
-        Self { status, why: why.into() }
+        Self { status, message: why.into() }
     }
 
     pub(crate) fn bad_request(why: impl Into<String>) -> Self {
@@ -60,7 +60,7 @@ impl Refusal {
     }
 
     /// A 500, as Consul's agents return for requests that its servers reject.
-    pub(crate) fn failed(why: impl Into<String>) -> Self {
+    pub(crate) fn internal(why: impl Into<String>) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, why)
     }
 
@@ -74,13 +74,13 @@ impl Refusal {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ConsulApiError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.why)
+        f.write_str(&self.message)
     }
 }
 
-impl From<Error> for Refusal {
+impl From<Error> for ConsulApiError {
     fn from(error: Error) -> Self {
         match &error {
             Error::Rejected { code: Code::BadRequest, message } => Self::bad_request(message),
@@ -88,13 +88,13 @@ impl From<Error> for Refusal {
                 Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
             }
             // Clients retry a 500, as they do when Consul has no leader.
-            _ => Self::failed(error.to_string()),
+            _ => Self::internal(error.to_string()),
         }
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ConsulApiError {
     fn into_response(self) -> Response {
-        (self.status, self.why).into_response()
+        (self.status, self.message).into_response()
     }
 }

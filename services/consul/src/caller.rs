@@ -3,9 +3,9 @@
 //! In Consul each machine has its own agent, and IDs, node checks and maintenance are local to it. Here all machines share one
 //! agent, so the source address of a request takes that role.
 
-use crate::answer::Refusal;
+use crate::answer::ConsulApiError;
 use crate::rows::NODE;
-use crate::state::State;
+use crate::state::ConsulApiState;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use serde_json::{Map, Value};
@@ -26,7 +26,7 @@ pub(crate) fn is_agent_entry(fields: &Map<String, Value>) -> bool {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct Caller {
+pub(crate) struct CallerMachine {
     /// The machine's name in the registry: `flotilla@ADDRESS`, or `flotilla` in a cluster on `localhost`.
     pub(crate) node: String,
     pub(crate) address: IpAddr,
@@ -34,24 +34,24 @@ pub(crate) struct Caller {
 
 /// The machine of this node, and so of its callers on `localhost`.
 #[derive(Default)]
-struct OwnMachine(OnceCell<String>);
+struct LocalMachineName(OnceCell<String>);
 
-impl FromRequestParts<State> for Caller {
-    type Rejection = Refusal;
+impl FromRequestParts<ConsulApiState> for CallerMachine {
+    type Rejection = ConsulApiError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &State) -> Result<Self, Refusal> {
+    async fn from_request_parts(parts: &mut Parts, state: &ConsulApiState) -> Result<Self, ConsulApiError> {
         let visitor = parts.extensions.get::<HttpPeer>().expect("the host names the peer of each request");
         let address = visitor.peer.ip().to_canonical();
         let mut node = machine_at(&address.to_string());
         if node == NODE {
-            let own = state.host.shared::<OwnMachine>();
-            node.clone_from(own.0.get_or_try_init(|| own_machine(&state.host)).await?);
+            let own = state.host.shared::<LocalMachineName>();
+            node.clone_from(own.0.get_or_try_init(|| resolve_local_machine(&state.host)).await?);
         }
         Ok(Self { node, address })
     }
 }
 
-impl Caller {
+impl CallerMachine {
     /// The machine of a service that this caller registers at `address`. An IP address identifies it, so that one tool can
     /// register the services of many machines. `localhost` and host names do not, and stand for the caller's.
     pub(crate) fn machine_for(&self, address: &str) -> String {
@@ -68,9 +68,11 @@ impl Caller {
 }
 
 /// The machine at this node's advertised address, by IP address where its name resolves to one that others can use.
-async fn own_machine(host: &Host) -> Result<String, Refusal> {
-    let listed =
-        host.listed().await?.ok_or_else(|| Refusal::failed("the cluster does not list this node"))?;
+async fn resolve_local_machine(host: &Host) -> Result<String, ConsulApiError> {
+    let listed = host
+        .listed()
+        .await?
+        .ok_or_else(|| ConsulApiError::internal("the cluster does not list this node"))?;
     let name = listed.http.rsplit_once(':').map_or(&*listed.http, |(name, _)| name);
     let resolved = lookup_host(&listed.http).await.into_iter().flatten().map(|address| address.ip());
     // `IpAddr` sorts IPv4 first.
@@ -85,7 +87,8 @@ mod tests {
     /// A service runs at its IP address; at `localhost` or a host name it runs on the machine that registers it, if that is known.
     #[test]
     fn a_service_is_on_the_machine_at_its_address() {
-        let caller = |address: &str| Caller { node: machine_at(address), address: address.parse().unwrap() };
+        let caller =
+            |address: &str| CallerMachine { node: machine_at(address), address: address.parse().unwrap() };
         let addresses = ["10.0.0.2", "[fd00::2]", "127.0.0.1", "db"];
         assert_eq!(
             addresses.map(|address| caller("10.0.0.1").machine_for(address)),

@@ -1,11 +1,17 @@
 //! The reads of `/v1/catalog`: nodes and the services on them.
 
-use crate::answer::{Indexed, Refusal};
-use crate::asked::Asked;
-use crate::caller::Caller;
-use crate::health::{answer_for_service, filtered, has_meta, is_asked_for, is_for_peer, near, nobody};
-use crate::rows::{DATACENTER, agent_service, by_id, catalog_service, node, node_named, node_of, nodes};
-use crate::state::{Of, State};
+use crate::answer::{ConsulApiError, IndexedResponse};
+use crate::asked::ConsulQueryParams;
+use crate::caller::CallerMachine;
+use crate::health::{
+    empty_mesh_list, filter_rows, is_for_peer, matches_node_meta, matches_query, near_node,
+    query_service_instances,
+};
+use crate::rows::{
+    DATACENTER, agent_service_row, catalog_service_row, consul_node_name, find_node_name, index_rows_by,
+    node_names, node_row,
+};
+use crate::state::{ConsulApiState, RegistryQueryScope};
 use axum::Json;
 use axum::extract::Path;
 use serde_json::{Value, json};
@@ -14,37 +20,49 @@ use service_registry::{Program, Snapshot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-pub(crate) fn routes() -> ListenerRoutes<State> {
+pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/catalog")
         .route("GET /v1/catalog/datacenters", async || Json([DATACENTER]), "List the one datacenter")
-        .route("GET /v1/catalog/nodes", all_nodes, "List the nodes")
-        .route("GET /v1/catalog/services", services, "List the services")
-        .route("GET /v1/catalog/service/{*service}", service, "List a service's instances")
-        .route("GET /v1/catalog/connect/{*service}", nobody, "Always empty: there is no service mesh")
-        .route("GET /v1/catalog/node/{*node}", of_node, "Read a node's services, by ID")
-        .route("GET /v1/catalog/node-services/{*node}", services_of_node, "List a node's services")
+        .route("GET /v1/catalog/nodes", list_nodes, "List the nodes")
+        .route("GET /v1/catalog/services", list_services, "List the services")
+        .route("GET /v1/catalog/service/{*service}", list_service_instances, "List a service's instances")
+        .route(
+            "GET /v1/catalog/connect/{*service}",
+            empty_mesh_list,
+            "Always empty: there is no service mesh",
+        )
+        .route("GET /v1/catalog/node/{*node}", get_node, "Read a node's services, by ID")
+        .route("GET /v1/catalog/node-services/{*node}", list_node_services, "List a node's services")
 }
 
-async fn all_nodes(
-    state: State,
+async fn list_nodes(
+    state: ConsulApiState,
     visitor: HttpPeer,
-    caller: Caller,
-    asked: Asked,
-) -> Result<Indexed, Refusal> {
+    caller: CallerMachine,
+    asked: ConsulQueryParams,
+) -> Result<IndexedResponse, ConsulApiError> {
     let tell = |known: &Snapshot| {
-        let mut names: Vec<&str> =
-            nodes(known).filter(|name| has_meta(&asked, name, known) && !is_for_peer(&asked)).collect();
-        names.sort_by_key(|name| near(&asked, &caller) != Some(name));
-        Ok(json!(filtered(&asked, names.into_iter().map(|name| node(name, known, visitor.local.ip())))?))
+        let mut names: Vec<&str> = node_names(known)
+            .filter(|name| matches_node_meta(&asked, name, known) && !is_for_peer(&asked))
+            .collect();
+        names.sort_by_key(|name| near_node(&asked, &caller) != Some(name));
+        Ok(json!(filter_rows(
+            &asked,
+            names.into_iter().map(|name| node_row(name, known, visitor.local.ip()))
+        )?))
     };
-    state.answer(&asked, Of::All, tell).await
+    state.query_registry(&asked, RegistryQueryScope::All, tell).await
 }
 
 /// Lists every service with its tags, including the `consul` service of Consul's own servers.
-async fn services(state: State, visitor: HttpPeer, asked: Asked) -> Result<Indexed, Refusal> {
+async fn list_services(
+    state: ConsulApiState,
+    visitor: HttpPeer,
+    asked: ConsulQueryParams,
+) -> Result<IndexedResponse, ConsulApiError> {
     let tell = |known: &Snapshot| {
-        let programs = known.programs.iter().filter(|program| is_asked_for(&asked, program, known));
-        let rows = programs.map(|program| catalog_service(program, known, visitor.local.ip()));
+        let programs = known.programs.iter().filter(|program| matches_query(&asked, program, known));
+        let rows = programs.map(|program| catalog_service_row(program, known, visitor.local.ip()));
         let mut services = BTreeMap::<String, BTreeSet<String>>::new();
         if asked.get("filter").is_none_or(str::is_empty)
             && asked.get("node-meta").is_none()
@@ -52,63 +70,67 @@ async fn services(state: State, visitor: HttpPeer, asked: Asked) -> Result<Index
         {
             services.insert("consul".to_owned(), BTreeSet::new());
         }
-        for row in filtered(&asked, rows)? {
+        for row in filter_rows(&asked, rows)? {
             let name = row["ServiceName"].as_str().unwrap_or_default().to_owned();
             let tags = row["ServiceTags"].as_array().into_iter().flatten();
             services.entry(name).or_default().extend(tags.filter_map(Value::as_str).map(str::to_owned));
         }
         Ok(json!(services))
     };
-    state.answer(&asked, Of::All, tell).await
+    state.query_registry(&asked, RegistryQueryScope::All, tell).await
 }
 
-async fn service(
-    state: State,
+async fn list_service_instances(
+    state: ConsulApiState,
     visitor: HttpPeer,
-    caller: Caller,
+    caller: CallerMachine,
     Path(service): Path<String>,
-    asked: Asked,
-) -> Result<Indexed, Refusal> {
-    let row = |program: &Program, known: &Snapshot| vec![catalog_service(program, known, visitor.local.ip())];
-    answer_for_service(&state, (&asked, &caller), &service, row).await
+    asked: ConsulQueryParams,
+) -> Result<IndexedResponse, ConsulApiError> {
+    let row =
+        |program: &Program, known: &Snapshot| vec![catalog_service_row(program, known, visitor.local.ip())];
+    query_service_instances(&state, (&asked, &caller), &service, row).await
 }
 
 /// A node and its services; `None` if the node is unknown.
-fn shown(
-    asked: &Asked,
+fn node_with_services(
+    asked: &ConsulQueryParams,
     name: &str,
     known: &Snapshot,
     here: IpAddr,
-) -> Result<Option<(Value, Vec<Value>)>, Refusal> {
-    let Some(name) = node_named(known, name).filter(|_| !is_for_peer(asked)) else { return Ok(None) };
-    let programs = known.programs.iter().filter(|program| node_of(program) == name).map(agent_service);
-    Ok(Some((node(name, known, here), filtered(asked, programs)?)))
+) -> Result<Option<(Value, Vec<Value>)>, ConsulApiError> {
+    let Some(name) = find_node_name(known, name).filter(|_| !is_for_peer(asked)) else { return Ok(None) };
+    let programs =
+        known.programs.iter().filter(|program| consul_node_name(program) == name).map(agent_service_row);
+    Ok(Some((node_row(name, known, here), filter_rows(asked, programs)?)))
 }
 
-async fn of_node(
-    state: State,
+async fn get_node(
+    state: ConsulApiState,
     visitor: HttpPeer,
     Path(name): Path<String>,
-    asked: Asked,
-) -> Result<Indexed, Refusal> {
+    asked: ConsulQueryParams,
+) -> Result<IndexedResponse, ConsulApiError> {
     let tell = |known: &Snapshot| {
-        let shown = shown(&asked, &name, known, visitor.local.ip())?;
-        Ok(shown
-            .map_or(Value::Null, |(node, services)| json!({"Node": node, "Services": by_id("ID", services)})))
+        let shown = node_with_services(&asked, &name, known, visitor.local.ip())?;
+        Ok(shown.map_or(
+            Value::Null,
+            |(node, services)| json!({"Node": node, "Services": index_rows_by("ID", services)}),
+        ))
     };
-    state.answer(&asked, Of::All, tell).await
+    state.query_registry(&asked, RegistryQueryScope::All, tell).await
 }
 
-async fn services_of_node(
-    state: State,
+async fn list_node_services(
+    state: ConsulApiState,
     visitor: HttpPeer,
     Path(name): Path<String>,
-    asked: Asked,
-) -> Result<Indexed, Refusal> {
+    asked: ConsulQueryParams,
+) -> Result<IndexedResponse, ConsulApiError> {
     let tell = |known: &Snapshot| {
-        let shown = shown(&asked, &name, known, visitor.local.ip())?;
+        let shown = node_with_services(&asked, &name, known, visitor.local.ip())?;
         let (node, services) = shown.unzip();
         Ok(json!({"Node": node, "Services": services}))
     };
-    state.answer(&asked, Of::All, tell).await
+    state.query_registry(&asked, RegistryQueryScope::All, tell).await
 }

@@ -1,8 +1,8 @@
 //! A check as the agent's and the catalog's requests describe it.
 
-use crate::answer::Refusal;
+use crate::answer::ConsulApiError;
 use crate::common_params::take_tenancy;
-use crate::fields::{Fields, format_time, is_empty, ms};
+use crate::fields::{JsonBodyFields, duration_to_ms, format_go_duration, is_empty};
 use crate::rows::STATIC_TTL_MS;
 use serde_json::{Map, Value, json};
 use service_registry::{Check, CheckOptions, CheckSpec, Finding, Status};
@@ -36,132 +36,139 @@ const DEFINITION_FLAGS: [&str; 5] =
 const DEFINITION_TIMES: [&str; 4] = ["Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter"];
 
 /// Takes `Check` and `Checks` from a registration, in Consul's order. An empty `Check` is none.
-pub(crate) fn take_checks(fields: &mut Fields) -> Result<Vec<Fields>, Refusal> {
-    let single = fields.fields("Check")?.filter(|check| !check.is_empty());
-    Ok(single.into_iter().chain(fields.list("Checks")?).collect())
+pub(crate) fn take_checks(fields: &mut JsonBodyFields) -> Result<Vec<JsonBodyFields>, ConsulApiError> {
+    let single = fields.take_object("Check")?.filter(|check| !check.is_empty());
+    Ok(single.into_iter().chain(fields.take_objects("Checks")?).collect())
 }
 
 /// The checks in a service's registration. Those without an ID or a name are called after the service.
-pub(crate) fn service_checks(
-    checks: Vec<Fields>,
+pub(crate) fn parse_service_checks(
+    checks: Vec<JsonBodyFields>,
     service: &str,
     id: &str,
-) -> Result<Vec<CheckSpec>, Refusal> {
+) -> Result<Vec<CheckSpec>, ConsulApiError> {
     let count = checks.len();
-    let parse = |(number, mut fields): (usize, Fields)| {
+    let parse = |(number, mut fields): (usize, JsonBodyFields)| {
         let default_id = if count == 1 { format!("service:{id}") } else { format!("service:{id}:{number}") };
         let check_id = take_id(&mut fields)?.unwrap_or(default_id);
-        let name = fields.text("Name")?.unwrap_or_else(|| format!("Service '{service}' check"));
-        spec(fields, check_id, name, None)
+        let name = fields.take_string("Name")?.unwrap_or_else(|| format!("Service '{service}' check"));
+        parse_check_spec(fields, check_id, name, None)
     };
     (1..).zip(checks).map(parse).collect()
 }
 
 /// The body of `/v1/agent/check/register`, without its `ServiceID`.
-pub(crate) fn agent_check(mut fields: Fields) -> Result<CheckSpec, Refusal> {
-    let (id, name) = id_and_name(&mut fields)?;
-    spec(fields, id, name, None)
+pub(crate) fn parse_agent_check(mut fields: JsonBodyFields) -> Result<CheckSpec, ConsulApiError> {
+    let (id, name) = take_id_and_name(&mut fields)?;
+    parse_check_spec(fields, id, name, None)
 }
 
 /// A check in `/v1/catalog/register`, without its `ServiceID`. As in Consul, its `Definition` is stored and not run.
-pub(crate) fn catalog_check(mut fields: Fields, node: &str) -> Result<CheckSpec, Refusal> {
-    if let Some(other) = fields.text("Node")?.filter(|other| !other.eq_ignore_ascii_case(node)) {
-        return Err(Refusal::bad_request(format!("the check's Node {other:?} differs from {node:?}")));
+pub(crate) fn parse_catalog_check(
+    mut fields: JsonBodyFields,
+    node: &str,
+) -> Result<CheckSpec, ConsulApiError> {
+    if let Some(other) = fields.take_string("Node")?.filter(|other| !other.eq_ignore_ascii_case(node)) {
+        return Err(ConsulApiError::bad_request(format!("the check's Node {other:?} differs from {node:?}")));
     }
     // A client may send back what it has read. These follow from the service and the store.
     fields.skip(&["ServiceName", "ServiceTags", "CreateIndex", "ModifyIndex"]);
-    let (id, name) = id_and_name(&mut fields)?;
-    let (kind, definition) = (fields.text("Type")?, definition(&mut fields)?);
+    let (id, name) = take_id_and_name(&mut fields)?;
+    let (kind, definition) = (fields.take_string("Type")?, parse_definition(&mut fields)?);
     let implied =
         ["HTTP", "TCP", "GRPC", "UDP", "TTL"].into_iter().find(|kind| definition.contains_key(*kind));
     let kind = kind.or_else(|| implied.map(str::to_lowercase));
-    let mut spec = spec(fields, id, name, Some(Status::Critical))?;
-    spec.more.extend(non_empty([("Type", json!(kind)), ("Definition", definition.into())]));
+    let mut spec = parse_check_spec(fields, id, name, Some(Status::Critical))?;
+    spec.more.extend(non_empty_fields([("Type", json!(kind)), ("Definition", definition.into())]));
     Ok(spec)
 }
 
-pub(crate) fn status_of(word: &str) -> Option<Status> {
+pub(crate) fn parse_status(word: &str) -> Option<Status> {
     [Status::Passing, Status::Warning, Status::Critical].into_iter().find(|status| status.to_string() == word)
 }
 
-fn take_id(fields: &mut Fields) -> Result<Option<String>, Refusal> {
-    Ok(fields.text("ID")?.or(fields.text("CheckID")?))
+fn take_id(fields: &mut JsonBodyFields) -> Result<Option<String>, ConsulApiError> {
+    Ok(fields.take_string("ID")?.or(fields.take_string("CheckID")?))
 }
 
 /// Each defaults to the other.
-fn id_and_name(fields: &mut Fields) -> Result<(String, String), Refusal> {
-    let (id, name) = (take_id(fields)?, fields.text("Name")?);
-    let either =
-        id.clone().or_else(|| name.clone()).ok_or_else(|| Refusal::bad_request("Missing check name"))?;
+fn take_id_and_name(fields: &mut JsonBodyFields) -> Result<(String, String), ConsulApiError> {
+    let (id, name) = (take_id(fields)?, fields.take_string("Name")?);
+    let either = id
+        .clone()
+        .or_else(|| name.clone())
+        .ok_or_else(|| ConsulApiError::bad_request("Missing check name"))?;
     Ok((either.clone(), name.unwrap_or(either)))
 }
 
 /// Parses the rest of a check. A check without `HTTP`, `TCP` and `TTL` is static: it keeps its status, which defaults to
 /// `default_status`.
-fn spec(
-    mut fields: Fields,
+fn parse_check_spec(
+    mut fields: JsonBodyFields,
     id: String,
     name: String,
     default_status: Option<Status>,
-) -> Result<CheckSpec, Refusal> {
-    refuse_scripts(&mut fields)?;
-    let invalid = || Refusal::bad_request("Status for checks must 'passing', 'warning', 'critical'");
-    let status = fields.text("Status")?.map(|word| status_of(&word).ok_or_else(invalid)).transpose()?;
-    let (interval_ms, timeout_ms) = (time_ms(&mut fields, "Interval")?, time_ms(&mut fields, "Timeout")?);
-    let deregister_after_ms = time_ms(&mut fields, "DeregisterCriticalServiceAfter")?;
+) -> Result<CheckSpec, ConsulApiError> {
+    reject_script_checks(&mut fields)?;
+    let invalid = || ConsulApiError::bad_request("Status for checks must 'passing', 'warning', 'critical'");
+    let status =
+        fields.take_string("Status")?.map(|word| parse_status(&word).ok_or_else(invalid)).transpose()?;
+    let (interval_ms, timeout_ms) =
+        (take_duration_ms(&mut fields, "Interval")?, take_duration_ms(&mut fields, "Timeout")?);
+    let deregister_after_ms = take_duration_ms(&mut fields, "DeregisterCriticalServiceAfter")?;
     let mut check = Check {
-        http: fields.text("HTTP")?,
-        tcp: fields.text("TCP")?,
-        ttl_ms: time_ms(&mut fields, "TTL")?,
-        method: fields.text("Method")?,
-        headers: headers(&mut fields)?,
+        http: fields.take_string("HTTP")?,
+        tcp: fields.take_string("TCP")?,
+        ttl_ms: take_duration_ms(&mut fields, "TTL")?,
+        method: fields.take_string("Method")?,
+        headers: take_headers(&mut fields)?,
         interval_ms: interval_ms.unwrap_or(TIME_DEFAULT_MS).max(INTERVAL_MIN_MS),
         timeout_ms: timeout_ms.unwrap_or(TIME_DEFAULT_MS),
         gone_after_ms: deregister_after_ms.map(|time_ms| time_ms.max(DEREGISTER_AFTER_MIN_MS)),
     };
-    let mut more = options(&mut fields)?.to_fields();
-    more.extend(non_empty([
+    let mut more = parse_check_options(&mut fields)?.to_fields();
+    more.extend(non_empty_fields([
         ("Name", json!(name)),
-        ("Notes", json!(fields.text("Notes")?)),
-        ("Interval", json!(interval_ms.map(format_time))),
-        ("Timeout", json!(timeout_ms.map(format_time))),
+        ("Notes", json!(fields.take_string("Notes")?)),
+        ("Interval", json!(interval_ms.map(format_go_duration))),
+        ("Timeout", json!(timeout_ms.map(format_go_duration))),
     ]));
     let finding =
-        Finding::new(status.unwrap_or(Status::Critical), fields.text("Output")?.unwrap_or_default());
+        Finding::new(status.unwrap_or(Status::Critical), fields.take_string("Output")?.unwrap_or_default());
     take_tenancy(&mut fields)?;
-    fields.refuse_rest()?;
+    fields.reject_unknown()?;
     if check.http.is_none() && check.tcp.is_none() && check.ttl_ms.is_none() {
         if status.or(default_status).is_none() {
-            return Err(Refusal::bad_request("Invalid check: one of HTTP, TCP and TTL is required"));
+            return Err(ConsulApiError::bad_request("Invalid check: one of HTTP, TCP and TTL is required"));
         }
         check.ttl_ms = Some(STATIC_TTL_MS);
     }
     Ok(CheckSpec::new(id, check, finding, more))
 }
 
-fn refuse_scripts(fields: &mut Fields) -> Result<(), Refusal> {
-    let is_set = |name: &&str| fields.any(name).is_some_and(|value| !is_empty(&value));
+fn reject_script_checks(fields: &mut JsonBodyFields) -> Result<(), ConsulApiError> {
+    let is_set = |name: &&str| fields.take_value(name).is_some_and(|value| !is_empty(&value));
     match ["Args", "ScriptArgs", "Script", "DockerContainerID"].into_iter().find(is_set) {
-        Some(name) => Err(Refusal::bad_request(format!(
+        Some(name) => Err(ConsulApiError::bad_request(format!(
             "flotilla runs no scripts on its nodes, so {name} cannot be used: `flotilla run --check` runs them beside the program"
         ))),
         None => Ok(()),
     }
 }
 
-fn options(fields: &mut Fields) -> Result<CheckOptions, Refusal> {
+fn parse_check_options(fields: &mut JsonBodyFields) -> Result<CheckOptions, ConsulApiError> {
     let mut options = CheckOptions::default();
-    options.body = fields.text("Body")?;
-    options.disable_redirects = fields.flag("DisableRedirects")?;
-    options.tcp_use_tls = fields.flag("TCPUseTLS")?;
-    options.tls_skip_verify = fields.flag("TLSSkipVerify")?;
-    options.tls_server_name = fields.text("TLSServerName")?;
-    options.success_before_passing = fields.count("SuccessBeforePassing")?;
-    options.failures_before_warning = fields.count("FailuresBeforeWarning")?;
-    options.failures_before_critical = fields.count("FailuresBeforeCritical")?;
-    options.output_bytes_max = fields.count("OutputMaxSize")? as usize;
+    options.body = fields.take_string("Body")?;
+    options.disable_redirects = fields.take_bool("DisableRedirects")?;
+    options.tcp_use_tls = fields.take_bool("TCPUseTLS")?;
+    options.tls_skip_verify = fields.take_bool("TLSSkipVerify")?;
+    options.tls_server_name = fields.take_string("TLSServerName")?;
+    options.success_before_passing = fields.take_u32("SuccessBeforePassing")?;
+    options.failures_before_warning = fields.take_u32("FailuresBeforeWarning")?;
+    options.failures_before_critical = fields.take_u32("FailuresBeforeCritical")?;
+    options.output_bytes_max = fields.take_u32("OutputMaxSize")? as usize;
     if options.failures_before_warning > options.failures_before_critical {
-        return Err(Refusal::bad_request(
+        return Err(ConsulApiError::bad_request(
             "Invalid check: FailuresBeforeWarning exceeds FailuresBeforeCritical",
         ));
     }
@@ -169,39 +176,40 @@ fn options(fields: &mut Fields) -> Result<CheckOptions, Refusal> {
 }
 
 /// A catalog check's `Definition` in Consul's spelling, without its empty fields.
-fn definition(check: &mut Fields) -> Result<Map<String, Value>, Refusal> {
-    let mut fields = check.fields("Definition")?.unwrap_or_default();
+fn parse_definition(check: &mut JsonBodyFields) -> Result<Map<String, Value>, ConsulApiError> {
+    let mut fields = check.take_object("Definition")?.unwrap_or_default();
     let mut values = vec![
-        ("Header", json!(headers(&mut fields)?)),
-        ("ScriptArgs", json!(fields.texts("ScriptArgs")?)),
-        ("OutputMaxSize", json!(fields.count("OutputMaxSize")?)),
+        ("Header", json!(take_headers(&mut fields)?)),
+        ("ScriptArgs", json!(fields.take_strings("ScriptArgs")?)),
+        ("OutputMaxSize", json!(fields.take_u32("OutputMaxSize")?)),
     ];
     for name in DEFINITION_TEXTS {
-        values.push((name, json!(fields.text(name)?)));
+        values.push((name, json!(fields.take_string(name)?)));
     }
     for name in DEFINITION_FLAGS {
-        values.push((name, json!(fields.flag(name)?)));
+        values.push((name, json!(fields.take_bool(name)?)));
     }
     for name in DEFINITION_TIMES {
         // Go's and npm's clients also have `IntervalDuration` and the like.
-        let time_ms = time_ms(&mut fields, name)?.or(time_ms(&mut fields, &format!("{name}Duration"))?);
-        values.push((name, json!(time_ms.map(format_time))));
+        let time_ms = take_duration_ms(&mut fields, name)?
+            .or(take_duration_ms(&mut fields, &format!("{name}Duration"))?);
+        values.push((name, json!(time_ms.map(format_go_duration))));
     }
-    fields.refuse_rest()?;
-    Ok(non_empty(values).collect())
+    fields.reject_unknown()?;
+    Ok(non_empty_fields(values).collect())
 }
 
-fn headers(fields: &mut Fields) -> Result<BTreeMap<String, Vec<String>>, Refusal> {
-    let headers = serde_json::from_value(fields.map("Header")?.into());
-    headers.map_err(|_| Refusal::bad_request("Header must have lists of strings"))
+fn take_headers(fields: &mut JsonBodyFields) -> Result<BTreeMap<String, Vec<String>>, ConsulApiError> {
+    let headers = serde_json::from_value(fields.take_map("Header")?.into());
+    headers.map_err(|_| ConsulApiError::bad_request("Header must have lists of strings"))
 }
 
 /// A time in ms, at least 1; `None` for zero, which is Go's value for an unset one.
-fn time_ms(fields: &mut Fields, name: &str) -> Result<Option<u64>, Refusal> {
-    Ok(fields.time(name)?.filter(|time| !time.is_zero()).map(|time| ms(time).max(1)))
+fn take_duration_ms(fields: &mut JsonBodyFields, name: &str) -> Result<Option<u64>, ConsulApiError> {
+    Ok(fields.take_duration(name)?.filter(|time| !time.is_zero()).map(|time| duration_to_ms(time).max(1)))
 }
 
-fn non_empty(
+fn non_empty_fields(
     values: impl IntoIterator<Item = (&'static str, Value)>,
 ) -> impl Iterator<Item = (String, Value)> {
     values.into_iter().filter(|(_, value)| !is_empty(value)).map(|(name, value)| (name.to_owned(), value))
@@ -211,14 +219,14 @@ fn non_empty(
 mod tests {
     use super::*;
 
-    fn fields(body: Value) -> Fields {
-        Fields::of("body", body).expect("an object")
+    fn fields(body: Value) -> JsonBodyFields {
+        JsonBodyFields::from_value("body", body).expect("an object")
     }
 
     /// Each option reaches the registry, and times have Consul's minimums.
     #[test]
     fn options_are_honoured() {
-        let spec = agent_check(fields(json!({
+        let spec = parse_agent_check(fields(json!({
             "Name": "api", "HTTP": "https://a/", "Interval": "10ms", "DeregisterCriticalServiceAfter": "1s",
             "Body": "b", "DisableRedirects": true, "tcp_use_tls": true, "TLSSkipVerify": true, "TLSServerName": "n",
             "SuccessBeforePassing": 1, "FailuresBeforeWarning": 2, "FailuresBeforeCritical": 3, "OutputMaxSize": 4,
@@ -236,7 +244,7 @@ mod tests {
     /// Zero values mean that a field is unset: no TTL, the default timeout, no script, and no check at all.
     #[test]
     fn default_values_are_accepted() {
-        let spec = agent_check(fields(json!({
+        let spec = parse_agent_check(fields(json!({
             "ID": "port", "TCP": "a:1", "TTL": "0s", "Timeout": 0, "DeregisterCriticalServiceAfter": "0s",
             "Args": [], "Shell": "", "GRPC": "", "GRPCUseTLS": false, "AliasNode": null, "Header": {},
         })))
@@ -249,7 +257,7 @@ mod tests {
     #[test]
     fn checks_are_numbered_as_in_consul() {
         let checks = take_checks(&mut fields(json!({"Checks": [{"TCP": "a:1"}], "Check": {"TTL": "1s"}})));
-        let specs = service_checks(checks.unwrap(), "web", "w").unwrap();
+        let specs = parse_service_checks(checks.unwrap(), "web", "w").unwrap();
         let specs: Vec<_> = specs.iter().map(|spec| (&*spec.name, spec.check.ttl_ms)).collect();
         assert_eq!(specs, [("service:w:1", Some(1_000)), ("service:w:2", None)]);
     }
@@ -258,10 +266,10 @@ mod tests {
     #[test]
     fn other_fields_are_refused() {
         for name in ["GRPC", "H2PING", "UDP", "AliasService", "OSService", "Script", "Intervall"] {
-            let refusal = agent_check(fields(json!({"Name": "a", name: "x"}))).unwrap_err().to_string();
+            let refusal = parse_agent_check(fields(json!({"Name": "a", name: "x"}))).unwrap_err().to_string();
             assert!(refusal.contains(name), "{refusal}");
         }
-        assert!(agent_check(fields(json!({"Name": "a"}))).unwrap_err().to_string().contains("TTL"));
+        assert!(parse_agent_check(fields(json!({"Name": "a"}))).unwrap_err().to_string().contains("TTL"));
     }
 
     /// A catalog check stores its `Definition` and does not run it.
@@ -270,7 +278,8 @@ mod tests {
         let definition =
             json!({"http": "http://a/", "IntervalDuration": 90e9, "Timeout": "0s", "Header": null});
         let spec =
-            catalog_check(fields(json!({"Name": "a", "Node": "N", "Definition": definition})), "n").unwrap();
+            parse_catalog_check(fields(json!({"Name": "a", "Node": "N", "Definition": definition})), "n")
+                .unwrap();
         assert_eq!(spec.more["Definition"], json!({"HTTP": "http://a/", "Interval": "1m30s"}));
         assert_eq!((&spec.more["Type"], spec.check.http), (&json!("http"), None));
     }

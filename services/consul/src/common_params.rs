@@ -1,8 +1,8 @@
 //! The parameters and headers that Consul reads on every route. A layer checks them before the handler runs.
 
-use crate::answer::Refusal;
-use crate::asked::Asked;
-use crate::fields::Fields;
+use crate::answer::ConsulApiError;
+use crate::asked::ConsulQueryParams;
+use crate::fields::JsonBodyFields;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
@@ -15,61 +15,70 @@ use serde_json::Value;
 const TENANCY: [(&str, &str, &str); 2] =
     [("ns", "X-Consul-Namespace", "Namespace"), ("partition", "X-Consul-Partition", "Partition")];
 
-/// Rejects parameters that no route supports, and applies `cached` and `pretty` to the response. Extracting [`Asked`] checks
+/// Rejects parameters that no route supports, and applies `cached` and `pretty` to the response. Extracting [`ConsulQueryParams`] checks
 /// `dc`.
-pub(crate) async fn apply(asked: Asked, request: Request, next: Next) -> Result<Response, Refusal> {
-    check(&asked, request.headers())?;
+pub(crate) async fn apply_common_params(
+    asked: ConsulQueryParams,
+    request: Request,
+    next: Next,
+) -> Result<Response, ConsulApiError> {
+    validate_common_params(&asked, request.headers())?;
     let mut response = next.run(request).await;
-    if asked.says("cached") {
+    if asked.is_flag_set("cached") {
         // There is no cache, so every answer also meets the request's `Cache-Control`.
         response.headers_mut().insert("x-cache", HeaderValue::from_static("MISS"));
     }
-    if asked.says("pretty") { indented(response).await } else { Ok(response) }
+    if asked.is_flag_set("pretty") { pretty_print_response(response).await } else { Ok(response) }
 }
 
 /// Takes `Namespace` and `Partition` from a body, and refuses any but the default.
-pub(crate) fn take_tenancy(fields: &mut Fields) -> Result<(), Refusal> {
+pub(crate) fn take_tenancy(fields: &mut JsonBodyFields) -> Result<(), ConsulApiError> {
     for (_, _, field) in TENANCY {
-        if !is_default(fields.text(&field.to_lowercase())?.unwrap_or_default().as_bytes()) {
-            return Err(Refusal::unsupported("field", field));
+        if !is_default_tenant(fields.take_string(&field.to_lowercase())?.unwrap_or_default().as_bytes()) {
+            return Err(ConsulApiError::unsupported("field", field));
         }
     }
     Ok(())
 }
 
-fn check(asked: &Asked, headers: &HeaderMap) -> Result<(), Refusal> {
+fn validate_common_params(asked: &ConsulQueryParams, headers: &HeaderMap) -> Result<(), ConsulApiError> {
     for (parameter, header, _) in TENANCY {
         // The wildcard selects all that exist.
-        let is_served = |name: &[u8]| is_default(name) || name == b"*";
+        let is_served = |name: &[u8]| is_default_tenant(name) || name == b"*";
         if !asked.all(parameter).all(|name| is_served(name.as_bytes())) {
-            return Err(Refusal::unsupported("parameter", parameter));
+            return Err(ConsulApiError::unsupported("parameter", parameter));
         }
         if !headers.get_all(header).iter().all(|name| is_served(name.as_bytes())) {
-            return Err(Refusal::unsupported("header", header));
+            return Err(ConsulApiError::unsupported("header", header));
         }
     }
-    asked.refuse(&["sameness-group"])?;
+    asked.reject_unsupported(&["sameness-group"])?;
     asked.max_stale()?;
-    match ["stale", "cached"].into_iter().find(|mode| asked.says(mode) && asked.says("consistent")) {
-        Some(mode) => Err(Refusal::bad_request(format!(
+    match ["stale", "cached"]
+        .into_iter()
+        .find(|mode| asked.is_flag_set(mode) && asked.is_flag_set("consistent"))
+    {
+        Some(mode) => Err(ConsulApiError::bad_request(format!(
             "Cannot specify ?{mode} with ?consistent, conflicting semantics."
         ))),
         None => Ok(()),
     }
 }
 
-fn is_default(name: &[u8]) -> bool {
+fn is_default_tenant(name: &[u8]) -> bool {
     matches!(name, b"" | b"default")
 }
 
-async fn indented(response: Response) -> Result<Response, Refusal> {
+async fn pretty_print_response(response: Response) -> Result<Response, ConsulApiError> {
     if response.headers().get(CONTENT_TYPE).is_none_or(|kind| kind != "application/json") {
         return Ok(response);
     }
     let (mut head, body) = response.into_parts();
     // The handler has built the body in memory already.
-    let bytes = to_bytes(body, usize::MAX).await.map_err(|error| Refusal::failed(error.to_string()))?;
-    let value: Value = serde_json::from_slice(&bytes).map_err(|error| Refusal::failed(error.to_string()))?;
+    let bytes =
+        to_bytes(body, usize::MAX).await.map_err(|error| ConsulApiError::internal(error.to_string()))?;
+    let value: Value =
+        serde_json::from_slice(&bytes).map_err(|error| ConsulApiError::internal(error.to_string()))?;
     head.headers.remove(CONTENT_LENGTH);
     Ok(Response::from_parts(head, Body::from(format!("{value:#}\n"))))
 }

@@ -1,6 +1,6 @@
 //! JSON as Consul's clients write it: names in any letter case, with underscores or without.
 
-use crate::answer::Refusal;
+use crate::answer::ConsulApiError;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -9,92 +9,98 @@ use std::time::Duration;
 /// An object's fields, by their names in lower case and without underscores. Each can be taken once, by any spelling of
 /// its name, and keeps the client's spelling for errors.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Fields(BTreeMap<String, (String, Value)>);
+pub(crate) struct JsonBodyFields(BTreeMap<String, (String, Value)>);
 
-impl Fields {
+impl JsonBodyFields {
     /// Parses a request body; an empty body has no fields.
-    pub(crate) fn read(body: &[u8]) -> Result<Self, Refusal> {
+    pub(crate) fn parse(body: &[u8]) -> Result<Self, ConsulApiError> {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
         }
         let value = serde_json::from_slice(body)
-            .map_err(|error| Refusal::bad_request(format!("Request decode failed: {error}")))?;
-        Self::of("body", value)
+            .map_err(|error| ConsulApiError::bad_request(format!("Request decode failed: {error}")))?;
+        Self::from_value("body", value)
     }
 
-    pub(crate) fn of(name: &str, value: Value) -> Result<Self, Refusal> {
-        let Value::Object(fields) = value else { return Err(wrong(name, "an object")) };
+    pub(crate) fn from_value(name: &str, value: Value) -> Result<Self, ConsulApiError> {
+        let Value::Object(fields) = value else { return Err(type_error(name, "an object")) };
         let mut by_plain_name = BTreeMap::new();
         // An empty value must not hide another spelling of the same field.
         for (name, value) in fields {
-            if !(is_empty(&value) && by_plain_name.contains_key(&plain(&name))) {
-                by_plain_name.insert(plain(&name), (name, value));
+            if !(is_empty(&value) && by_plain_name.contains_key(&normalize_field_name(&name))) {
+                by_plain_name.insert(normalize_field_name(&name), (name, value));
             }
         }
         Ok(Self(by_plain_name))
     }
 
     /// Takes a field's raw value. Clients send `null` for unset fields.
-    pub(crate) fn any(&mut self, name: &str) -> Option<Value> {
-        self.0.remove(&plain(name)).map(|(_, value)| value).filter(|value| !value.is_null())
+    pub(crate) fn take_value(&mut self, name: &str) -> Option<Value> {
+        self.0.remove(&normalize_field_name(name)).map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
     /// Takes a field of type `T`, which errors describe as `expected`; the default if the field is missing.
-    fn take_as<T: DeserializeOwned + Default>(&mut self, name: &str, expected: &str) -> Result<T, Refusal> {
-        self.any(name).map_or(Ok(T::default()), serde_json::from_value).map_err(|_| wrong(name, expected))
+    fn take_as<T: DeserializeOwned + Default>(
+        &mut self,
+        name: &str,
+        expected: &str,
+    ) -> Result<T, ConsulApiError> {
+        self.take_value(name)
+            .map_or(Ok(T::default()), serde_json::from_value)
+            .map_err(|_| type_error(name, expected))
     }
 
-    pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, Refusal> {
+    pub(crate) fn take_string(&mut self, name: &str) -> Result<Option<String>, ConsulApiError> {
         Ok(Some(self.take_as::<String>(name, "a string")?).filter(|text| !text.is_empty()))
     }
 
-    pub(crate) fn flag(&mut self, name: &str) -> Result<bool, Refusal> {
+    pub(crate) fn take_bool(&mut self, name: &str) -> Result<bool, ConsulApiError> {
         self.take_as(name, "true or false")
     }
 
-    pub(crate) fn port(&mut self, name: &str) -> Result<u16, Refusal> {
+    pub(crate) fn take_port(&mut self, name: &str) -> Result<u16, ConsulApiError> {
         self.take_as(name, "a port")
     }
 
     /// A whole number; 0 if the field is missing.
-    pub(crate) fn count(&mut self, name: &str) -> Result<u32, Refusal> {
+    pub(crate) fn take_u32(&mut self, name: &str) -> Result<u32, ConsulApiError> {
         self.take_as(name, "a whole number")
     }
 
-    pub(crate) fn texts(&mut self, name: &str) -> Result<Vec<String>, Refusal> {
+    pub(crate) fn take_strings(&mut self, name: &str) -> Result<Vec<String>, ConsulApiError> {
         self.take_as(name, "a list of strings")
     }
 
     /// An object whose keys are user-defined and keep their spelling.
-    pub(crate) fn map(&mut self, name: &str) -> Result<Map<String, Value>, Refusal> {
-        match self.any(name) {
+    pub(crate) fn take_map(&mut self, name: &str) -> Result<Map<String, Value>, ConsulApiError> {
+        match self.take_value(name) {
             None => Ok(Map::new()),
             Some(Value::Object(map)) => Ok(map),
-            Some(_) => Err(wrong(name, "an object")),
+            Some(_) => Err(type_error(name, "an object")),
         }
     }
 
     /// Like `map`, with string values.
-    pub(crate) fn meta(&mut self, name: &str) -> Result<BTreeMap<String, String>, Refusal> {
-        let meta = Value::Object(self.map(name)?);
-        serde_json::from_value(meta).map_err(|_| wrong(name, "an object of strings"))
+    pub(crate) fn take_string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>, ConsulApiError> {
+        let meta = Value::Object(self.take_map(name)?);
+        serde_json::from_value(meta).map_err(|_| type_error(name, "an object of strings"))
     }
 
-    pub(crate) fn fields(&mut self, name: &str) -> Result<Option<Self>, Refusal> {
-        self.any(name).map(|value| Self::of(name, value)).transpose()
+    pub(crate) fn take_object(&mut self, name: &str) -> Result<Option<Self>, ConsulApiError> {
+        self.take_value(name).map(|value| Self::from_value(name, value)).transpose()
     }
 
-    pub(crate) fn list(&mut self, name: &str) -> Result<Vec<Self>, Refusal> {
-        match self.any(name) {
+    pub(crate) fn take_objects(&mut self, name: &str) -> Result<Vec<Self>, ConsulApiError> {
+        match self.take_value(name) {
             None => Ok(Vec::new()),
-            Some(Value::Array(list)) => list.into_iter().map(|value| Self::of(name, value)).collect(),
-            Some(_) => Err(wrong(name, "a list")),
+            Some(Value::Array(list)) => list.into_iter().map(|value| Self::from_value(name, value)).collect(),
+            Some(_) => Err(type_error(name, "a list")),
         }
     }
 
     /// Takes fields that have no effect in Consul either.
     pub(crate) fn skip(&mut self, names: &[&str]) {
-        names.iter().for_each(|name| drop(self.any(name)));
+        names.iter().for_each(|name| drop(self.take_value(name)));
     }
 
     /// Whether all fields that were not taken are [empty](is_empty).
@@ -103,20 +109,20 @@ impl Fields {
     }
 
     /// Refuses the first field that was not taken, unless its value is [empty](is_empty).
-    pub(crate) fn refuse_rest(self) -> Result<(), Refusal> {
+    pub(crate) fn reject_unknown(self) -> Result<(), ConsulApiError> {
         let set = self.0.values().find(|(_, value)| !is_empty(value));
-        set.map_or(Ok(()), |(name, _)| Err(Refusal::unsupported("field", name)))
+        set.map_or(Ok(()), |(name, _)| Err(ConsulApiError::unsupported("field", name)))
     }
 
     /// A time as `10s`, or a number of nanoseconds.
-    pub(crate) fn time(&mut self, name: &str) -> Result<Option<Duration>, Refusal> {
-        let time = match self.any(name) {
+    pub(crate) fn take_duration(&mut self, name: &str) -> Result<Option<Duration>, ConsulApiError> {
+        let time = match self.take_value(name) {
             None => return Ok(None),
             Some(Value::String(text)) if text.is_empty() => return Ok(None),
-            Some(Value::String(text)) => time(&text),
+            Some(Value::String(text)) => parse_go_duration(&text),
             Some(value) => value.as_f64().filter(|ns| *ns >= 0.0).map(|ns| Duration::from_nanos(ns as u64)),
         };
-        time.map(Some).ok_or_else(|| wrong(name, "a time, as in 10s"))
+        time.map(Some).ok_or_else(|| type_error(name, "a time, as in 10s"))
     }
 }
 
@@ -132,16 +138,16 @@ pub(crate) fn is_empty(value: &Value) -> bool {
     }
 }
 
-fn plain(name: &str) -> String {
+fn normalize_field_name(name: &str) -> String {
     name.replace('_', "").to_lowercase()
 }
 
-fn wrong(name: &str, what: &str) -> Refusal {
-    Refusal::bad_request(format!("Request decode failed: {name} must be {what}"))
+fn type_error(name: &str, what: &str) -> ConsulApiError {
+    ConsulApiError::bad_request(format!("Request decode failed: {name} must be {what}"))
 }
 
 /// A time as Go writes it: `10s`, `1h30m`, `1.5s`, `100ms`.
-pub(crate) fn time(text: &str) -> Option<Duration> {
+pub(crate) fn parse_go_duration(text: &str) -> Option<Duration> {
     let (mut rest, mut total) = (text.strip_prefix('+').unwrap_or(text), 0.0);
     if rest == "0" {
         return Some(Duration::ZERO);
@@ -170,7 +176,7 @@ pub(crate) fn time(text: &str) -> Option<Duration> {
 }
 
 /// A time as Go prints it: `500ms`, `1.5s`, `1m30s`, `2h0m0s`.
-pub(crate) fn format_time(time_ms: u64) -> String {
+pub(crate) fn format_go_duration(time_ms: u64) -> String {
     let (hours, minutes, seconds) =
         (time_ms / 3_600_000, time_ms / 60_000 % 60, (time_ms % 60_000) as f64 / 1e3);
     match time_ms {
@@ -182,7 +188,7 @@ pub(crate) fn format_time(time_ms: u64) -> String {
 }
 
 /// A time in whole milliseconds.
-pub(crate) fn ms(time: Duration) -> u64 {
+pub(crate) fn duration_to_ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -195,39 +201,49 @@ mod tests {
     fn times_are_read_as_go_writes_them() {
         for (text, ms) in [("10s", 10_000), ("1h30m", 5_400_000), ("1.5s", 1_500), ("100ms", 100), ("0s", 0)]
         {
-            assert_eq!(time(text), Some(Duration::from_millis(ms)), "{text}");
+            assert_eq!(parse_go_duration(text), Some(Duration::from_millis(ms)), "{text}");
         }
         for bad in ["", "10", "s", "10x", "1.2.3s", "-1s", "10 s"] {
-            assert_eq!(time(bad), None, "{bad}");
+            assert_eq!(parse_go_duration(bad), None, "{bad}");
         }
     }
 
     #[test]
     fn times_are_printed_as_go_prints_them() {
-        assert_eq!([500, 1_500, 60_000, 7_200_000].map(format_time), ["500ms", "1.5s", "1m0s", "2h0m0s"]);
+        assert_eq!(
+            [500, 1_500, 60_000, 7_200_000].map(format_go_duration),
+            ["500ms", "1.5s", "1m0s", "2h0m0s"]
+        );
     }
 
     /// Field names match in any case, and a type error names the field.
     #[test]
     fn names_have_any_case() {
         let body = br#"{"Name":"web","service_id":"1","TAGS":["a"],"Port":80,"Meta":{"Keep_Me":"x"},"check":null,"ttl":"5s"}"#;
-        let mut fields = Fields::read(body).unwrap();
-        assert_eq!(fields.text("name").unwrap().as_deref(), Some("web"));
-        assert_eq!(fields.text("serviceid").unwrap().as_deref(), Some("1"));
-        assert_eq!((fields.texts("tags").unwrap(), fields.port("port").unwrap()), (vec!["a".to_owned()], 80));
-        assert_eq!(fields.meta("meta").unwrap()["Keep_Me"], "x");
-        assert_eq!((fields.fields("check").unwrap(), fields.flag("no").unwrap()), (None, false));
-        assert_eq!(fields.time("ttl").unwrap(), Some(Duration::from_secs(5)));
-        let mut bad = Fields::read(br#"{"port":"80"}"#).unwrap();
-        assert_eq!(bad.port("port").unwrap_err(), wrong("port", "a port"));
-        assert!(Fields::read(b"[]").is_err() && Fields::read(b"{").is_err() && Fields::read(b" ").is_ok());
+        let mut fields = JsonBodyFields::parse(body).unwrap();
+        assert_eq!(fields.take_string("name").unwrap().as_deref(), Some("web"));
+        assert_eq!(fields.take_string("serviceid").unwrap().as_deref(), Some("1"));
+        assert_eq!(
+            (fields.take_strings("tags").unwrap(), fields.take_port("port").unwrap()),
+            (vec!["a".to_owned()], 80)
+        );
+        assert_eq!(fields.take_string_map("meta").unwrap()["Keep_Me"], "x");
+        assert_eq!((fields.take_object("check").unwrap(), fields.take_bool("no").unwrap()), (None, false));
+        assert_eq!(fields.take_duration("ttl").unwrap(), Some(Duration::from_secs(5)));
+        let mut bad = JsonBodyFields::parse(br#"{"port":"80"}"#).unwrap();
+        assert_eq!(bad.take_port("port").unwrap_err(), type_error("port", "a port"));
+        assert!(
+            JsonBodyFields::parse(b"[]").is_err()
+                && JsonBodyFields::parse(b"{").is_err()
+                && JsonBodyFields::parse(b" ").is_ok()
+        );
     }
 
     proptest! {
         /// Any text is a time or none, and never a panic.
         #[test]
         fn any_time(text in "[0-9.]{0,400}[a-zµ]{0,3}[0-9.]{0,3}[a-z]{0,2}") {
-            time(&text);
+            parse_go_duration(&text);
         }
     }
 }

@@ -21,7 +21,7 @@ const DEPTH_MAX: usize = 64;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) enum Filter {
+pub(crate) enum FilterExpression {
     All(Vec<Self>),
     Any(Vec<Self>),
     Not(Box<Self>),
@@ -35,23 +35,23 @@ pub(crate) enum Filter {
 type Selector = Vec<String>;
 
 #[derive(Clone, Debug, PartialEq)]
-enum Token {
+enum FilterToken {
     Word(String),
     Text(String),
     Sign(&'static str),
 }
 
-impl Filter {
+impl FilterExpression {
     /// Parses a filter expression.
     ///
     /// # Errors
     /// A description of the syntax error.
-    pub(crate) fn read(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > BYTES_MAX {
             return Err(format!("it is longer than {BYTES_MAX} bytes"));
         }
-        let mut reading = Reading { tokens: tokens(text)?.into_iter().peekable(), depth: 0 };
-        let filter = reading.either()?;
+        let mut reading = FilterParser { tokens: tokenize(text)?.into_iter().peekable(), depth: 0 };
+        let filter = reading.parse_or()?;
         match reading.tokens.next() {
             None => Ok(filter),
             Some(token) => Err(format!("it goes on behind its end with {token:?}")),
@@ -62,7 +62,7 @@ impl Filter {
     ///
     /// # Errors
     /// If a selector names a field that rows do not have.
-    pub(crate) fn wants(&self, row: &Value) -> Result<bool, String> {
+    pub(crate) fn evaluate(&self, row: &Value) -> Result<bool, String> {
         Ok(match self {
             Self::All(of) => {
                 for one in of {
@@ -81,26 +81,28 @@ impl Filter {
                 false
             }
             Self::Not(one) => !one.wants(row)?,
-            Self::Is(at, value) => find(row, at)?.is_some_and(|found| text_of(found) == *value),
-            Self::Has(at, value) => find(row, at)?.is_some_and(|found| match found {
-                Value::Array(list) => list.iter().any(|one| text_of(one) == *value),
+            Self::Is(at, value) => {
+                resolve_selector(row, at)?.is_some_and(|found| comparison_text(found) == *value)
+            }
+            Self::Has(at, value) => resolve_selector(row, at)?.is_some_and(|found| match found {
+                Value::Array(list) => list.iter().any(|one| comparison_text(one) == *value),
                 Value::Object(map) => map.contains_key(value),
-                one => text_of(one).contains(value.as_str()),
+                one => comparison_text(one).contains(value.as_str()),
             }),
-            Self::IsEmpty(at) => find(row, at)?.is_none_or(|found| match found {
+            Self::IsEmpty(at) => resolve_selector(row, at)?.is_none_or(|found| match found {
                 Value::Array(list) => list.is_empty(),
                 Value::Object(map) => map.is_empty(),
-                one => text_of(one).is_empty(),
+                one => comparison_text(one).is_empty(),
             }),
             Self::Matches(at, pattern) => {
-                find(row, at)?.is_some_and(|found| pattern.is_match(&text_of(found)))
+                resolve_selector(row, at)?.is_some_and(|found| pattern.is_match(&comparison_text(found)))
             }
         })
     }
 }
 
 /// A value as it is compared.
-fn text_of(value: &Value) -> String {
+fn comparison_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => String::new(),
@@ -109,103 +111,103 @@ fn text_of(value: &Value) -> String {
 }
 
 /// The value at a selector's path. All rows have the same top-level fields; nested fields are optional.
-fn find<'a>(row: &'a Value, at: &[String]) -> Result<Option<&'a Value>, String> {
+fn resolve_selector<'a>(row: &'a Value, at: &[String]) -> Result<Option<&'a Value>, String> {
     let (first, rest) = at.split_first().expect("a selector has a name");
     let found = row.get(first).ok_or_else(|| format!("Selector {:?} is not valid", at.join(".")))?;
     Ok(rest.iter().try_fold(found, |found, name| found.get(name)))
 }
 
-struct Reading {
-    tokens: Peekable<IntoIter<Token>>,
+struct FilterParser {
+    tokens: Peekable<IntoIter<FilterToken>>,
     depth: usize,
 }
 
-impl Reading {
-    fn either(&mut self) -> Result<Filter, String> {
-        let mut of = vec![self.both()?];
-        while self.skip("or") {
-            of.push(self.both()?);
+impl FilterParser {
+    fn parse_or(&mut self) -> Result<FilterExpression, String> {
+        let mut of = vec![self.parse_and()?];
+        while self.accept_keyword("or") {
+            of.push(self.parse_and()?);
         }
-        Ok(if of.len() == 1 { of.remove(0) } else { Filter::Any(of) })
+        Ok(if of.len() == 1 { of.remove(0) } else { FilterExpression::Any(of) })
     }
 
-    fn both(&mut self) -> Result<Filter, String> {
-        let mut of = vec![self.one()?];
-        while self.skip("and") {
-            of.push(self.one()?);
+    fn parse_and(&mut self) -> Result<FilterExpression, String> {
+        let mut of = vec![self.parse_unary()?];
+        while self.accept_keyword("and") {
+            of.push(self.parse_unary()?);
         }
-        Ok(if of.len() == 1 { of.remove(0) } else { Filter::All(of) })
+        Ok(if of.len() == 1 { of.remove(0) } else { FilterExpression::All(of) })
     }
 
-    fn one(&mut self) -> Result<Filter, String> {
+    fn parse_unary(&mut self) -> Result<FilterExpression, String> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(format!("nesting is deeper than {DEPTH_MAX} levels"));
         }
-        let one = if self.skip("not") {
-            Filter::Not(Box::new(self.one()?))
-        } else if self.sign("(") {
-            let inner = self.either()?;
-            if !self.sign(")") {
+        let one = if self.accept_keyword("not") {
+            FilterExpression::Not(Box::new(self.parse_unary()?))
+        } else if self.accept_symbol("(") {
+            let inner = self.parse_or()?;
+            if !self.accept_symbol(")") {
                 return Err("a bracket is not closed".to_owned());
             }
             inner
         } else {
-            self.comparison()?
+            self.parse_comparison()?
         };
         self.depth -= 1;
         Ok(one)
     }
 
-    fn comparison(&mut self) -> Result<Filter, String> {
+    fn parse_comparison(&mut self) -> Result<FilterExpression, String> {
         let first = self.tokens.next().ok_or("it ends too early")?;
-        if matches!(self.tokens.peek(), Some(Token::Word(word)) if word == "in")
-            || matches!(first, Token::Text(_))
+        if matches!(self.tokens.peek(), Some(FilterToken::Word(word)) if word == "in")
+            || matches!(first, FilterToken::Text(_))
         {
-            let is_not = self.skip("not");
-            if !self.skip("in") {
+            let is_not = self.accept_keyword("not");
+            if !self.accept_keyword("in") {
                 return Err("a value is followed by in".to_owned());
             }
-            let has = Filter::Has(self.selector(None)?, value(first)?);
-            return Ok(turned(is_not, has));
+            let has = FilterExpression::Has(self.parse_selector(None)?, token_value(first)?);
+            return Ok(negate_if(is_not, has));
         }
-        let at = self.selector(Some(first))?;
-        if self.sign("==") {
-            return Ok(Filter::Is(at, self.value()?));
+        let at = self.parse_selector(Some(first))?;
+        if self.accept_symbol("==") {
+            return Ok(FilterExpression::Is(at, self.parse_value()?));
         }
-        if self.sign("!=") {
-            return Ok(turned(true, Filter::Is(at, self.value()?)));
+        if self.accept_symbol("!=") {
+            return Ok(negate_if(true, FilterExpression::Is(at, self.parse_value()?)));
         }
-        if self.skip("is") {
-            let is_not = self.skip("not");
-            return match self.skip("empty") {
-                true => Ok(turned(is_not, Filter::IsEmpty(at))),
+        if self.accept_keyword("is") {
+            let is_not = self.accept_keyword("not");
+            return match self.accept_keyword("empty") {
+                true => Ok(negate_if(is_not, FilterExpression::IsEmpty(at))),
                 false => Err("is must be followed by empty or not empty".to_owned()),
             };
         }
-        let is_not = self.skip("not");
-        if self.skip("contains") {
-            return Ok(turned(is_not, Filter::Has(at, self.value()?)));
+        let is_not = self.accept_keyword("not");
+        if self.accept_keyword("contains") {
+            return Ok(negate_if(is_not, FilterExpression::Has(at, self.parse_value()?)));
         }
-        if self.skip("matches") {
-            let pattern = Regex::new(&self.value()?).map_err(|error| error.to_string())?;
-            return Ok(turned(is_not, Filter::Matches(at, pattern)));
+        if self.accept_keyword("matches") {
+            let pattern = Regex::new(&self.parse_value()?).map_err(|error| error.to_string())?;
+            return Ok(negate_if(is_not, FilterExpression::Matches(at, pattern)));
         }
         // `80 not in Ports`, with a value that looks like a name.
-        if is_not && at.len() == 1 && self.skip("in") {
-            return Ok(turned(true, Filter::Has(self.selector(None)?, at.concat())));
+        if is_not && at.len() == 1 && self.accept_keyword("in") {
+            return Ok(negate_if(true, FilterExpression::Has(self.parse_selector(None)?, at.concat())));
         }
         Err(format!("{} is not compared with anything", at.join(".")))
     }
 
-    fn selector(&mut self, first: Option<Token>) -> Result<Selector, String> {
-        let Some(Token::Word(word)) = first.or_else(|| self.tokens.next()) else {
+    fn parse_selector(&mut self, first: Option<FilterToken>) -> Result<Selector, String> {
+        let Some(FilterToken::Word(word)) = first.or_else(|| self.tokens.next()) else {
             return Err("the name of a field is missing".to_owned());
         };
         let mut at: Selector = word.split('.').map(str::to_owned).collect();
-        while self.sign("[") {
-            at.push(self.value()?);
-            if !self.sign("]") {
+        while self.accept_symbol("[") {
+            at.push(self.parse_value()?);
+            if !self.accept_symbol("]") {
                 return Err("a square bracket is not closed".to_owned());
             }
         }
@@ -215,40 +217,40 @@ impl Reading {
         }
     }
 
-    fn value(&mut self) -> Result<String, String> {
-        value(self.tokens.next().ok_or("a value is missing")?)
+    fn parse_value(&mut self) -> Result<String, String> {
+        token_value(self.tokens.next().ok_or("a value is missing")?)
     }
 
-    fn skip(&mut self, word: &str) -> bool {
-        self.tokens.next_if(|token| matches!(token, Token::Word(found) if found == word)).is_some()
+    fn accept_keyword(&mut self, word: &str) -> bool {
+        self.tokens.next_if(|token| matches!(token, FilterToken::Word(found) if found == word)).is_some()
     }
 
-    fn sign(&mut self, sign: &str) -> bool {
-        self.tokens.next_if(|token| matches!(token, Token::Sign(found) if *found == sign)).is_some()
+    fn accept_symbol(&mut self, sign: &str) -> bool {
+        self.tokens.next_if(|token| matches!(token, FilterToken::Sign(found) if *found == sign)).is_some()
     }
 }
 
-fn value(token: Token) -> Result<String, String> {
+fn token_value(token: FilterToken) -> Result<String, String> {
     match token {
-        Token::Word(text) | Token::Text(text) => Ok(text),
-        Token::Sign(sign) => Err(format!("{sign} is not a value")),
+        FilterToken::Word(text) | FilterToken::Text(text) => Ok(text),
+        FilterToken::Sign(sign) => Err(format!("{sign} is not a value")),
     }
 }
 
-fn turned(is_not: bool, filter: Filter) -> Filter {
-    if is_not { Filter::Not(Box::new(filter)) } else { filter }
+fn negate_if(is_not: bool, filter: FilterExpression) -> FilterExpression {
+    if is_not { FilterExpression::Not(Box::new(filter)) } else { filter }
 }
 
-fn tokens(text: &str) -> Result<Vec<Token>, String> {
+fn tokenize(text: &str) -> Result<Vec<FilterToken>, String> {
     const SIGNS: [&str; 6] = ["==", "!=", "(", ")", "[", "]"];
     let (mut tokens, mut rest) = (Vec::new(), text.trim_start());
     while let Some(first) = rest.chars().next() {
         let length = if let Some(sign) = SIGNS.into_iter().find(|sign| rest.starts_with(sign)) {
-            tokens.push(Token::Sign(sign));
+            tokens.push(FilterToken::Sign(sign));
             sign.len()
         } else if matches!(first, '"' | '`') {
-            let (text, length) = quoted(&rest[1..], first)?;
-            tokens.push(Token::Text(text));
+            let (text, length) = parse_quoted(&rest[1..], first)?;
+            tokens.push(FilterToken::Text(text));
             length + 1
         } else {
             let is_of_word =
@@ -257,7 +259,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
             if length == 0 {
                 return Err(format!("unexpected character {first:?}"));
             }
-            tokens.push(Token::Word(rest[..length].to_owned()));
+            tokens.push(FilterToken::Word(rest[..length].to_owned()));
             length
         };
         rest = rest[length..].trim_start();
@@ -266,7 +268,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
 }
 
 /// Parses a quoted string; returns it and its length including the closing quote.
-fn quoted(text: &str, quote: char) -> Result<(String, usize), String> {
+fn parse_quoted(text: &str, quote: char) -> Result<(String, usize), String> {
     let (mut value, mut letters) = (String::new(), text.char_indices());
     while let Some((at, letter)) = letters.next() {
         match letter {
@@ -310,9 +312,11 @@ mod tests {
             (r#"Node matches "^n[0-9]$""#, true),
             ("Node not matches n", false),
         ] {
-            assert_eq!(Filter::read(filter).unwrap().wants(&row), Ok(wanted), "{filter}");
+            assert_eq!(FilterExpression::parse(filter).unwrap().evaluate(&row), Ok(wanted), "{filter}");
         }
-        assert!(Filter::read("Nod == n1").unwrap().wants(&row).unwrap_err().contains("\"Nod\""));
+        assert!(
+            FilterExpression::parse("Nod == n1").unwrap().evaluate(&row).unwrap_err().contains("\"Nod\"")
+        );
     }
 
     #[test]
@@ -330,7 +334,7 @@ mod tests {
             "a is",
             &deep,
         ] {
-            assert!(Filter::read(bad).is_err(), "{bad}");
+            assert!(FilterExpression::parse(bad).is_err(), "{bad}");
         }
     }
 
@@ -338,8 +342,8 @@ mod tests {
         /// Any text is a filter or none, and never a panic.
         #[test]
         fn any_text(words in prop::collection::vec("not|in|is|empty|and|or|==|!=|\\(|\\)|\\[|\\]|\"|`|a\\.?|matches|contains|ü|\\\\", 0..12)) {
-            if let Ok(filter) = Filter::read(&words.join(" ")) {
-                drop(filter.wants(&json!({"a": {"a": 1}})));
+            if let Ok(filter) = FilterExpression::parse(&words.join(" ")) {
+                drop(filter.evaluate(&json!({"a": {"a": 1}})));
             }
         }
     }

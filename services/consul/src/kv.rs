@@ -1,12 +1,12 @@
 //! `/v1/kv`: keys with flags, conditions and locks.
 
-use crate::answer::{Refusal, indexed};
-use crate::asked::Asked;
-use crate::entry::{Entry, REMOVALS, entry, key_of, list};
-use crate::fields::ms;
-use crate::kv_ops::{OpError, Operation, Verb, execute};
-use crate::state::State;
-use crate::waiters::Scope;
+use crate::answer::{ConsulApiError, index_headers};
+use crate::asked::ConsulQueryParams;
+use crate::entry::{ConsulKvEntry, REMOVALS, get_entry, list_entries, storage_key};
+use crate::fields::duration_to_ms;
+use crate::kv_ops::{KvOperation, KvVerb, OpError, execute};
+use crate::state::ConsulApiState;
+use crate::waiters::KeyMatchScope;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path};
@@ -22,103 +22,114 @@ use tokio::time::{timeout, timeout_at};
 const VALUE_BYTES_MAX: usize = 512 << 10;
 
 /// The number of keys deleted per transaction.
-const REMOVED_AT_ONCE: usize = 500;
+const DELETE_BATCH_KEYS: usize = 500;
 
 /// How long a stale read waits for the leader before it tries any replica.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) fn routes() -> ListenerRoutes<State> {
+pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     let mut routes = ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/kv")
-        .route("GET /v1/kv/{*key}", read, "Read a key, or the keys below it")
-        .route("PUT /v1/kv/{*key}", write, "Write, lock or unlock a key")
-        .route("DELETE /v1/kv/{*key}", remove, "Delete a key, or the keys below it");
+        .route("GET /v1/kv/{*key}", get_key, "Read a key, or the keys below it")
+        .route("PUT /v1/kv/{*key}", put_key, "Write, lock or unlock a key")
+        .route("DELETE /v1/kv/{*key}", delete_key, "Delete a key, or the keys below it");
     for root in ["/v1/kv", "/v1/kv/"] {
         routes = routes
-            .route(&format!("GET {root}"), read_all, "Read all keys")
-            .route(&format!("PUT {root}"), async || missing_key(), "Refused: the key is missing")
-            .route(&format!("DELETE {root}"), remove_all, "Delete all keys");
+            .route(&format!("GET {root}"), get_all_keys, "Read all keys")
+            .route(&format!("PUT {root}"), async || missing_key_error(), "Refused: the key is missing")
+            .route(&format!("DELETE {root}"), delete_all_keys, "Delete all keys");
     }
     routes.map(|router| router.layer(DefaultBodyLimit::max(VALUE_BYTES_MAX)))
 }
 
 /// The revision of the last removal.
-async fn removed(keys: &Client) -> Result<u64, Refusal> {
+async fn last_delete_revision(keys: &Client) -> Result<u64, ConsulApiError> {
     Ok(keys.get(REMOVALS).await?.map_or(1, |found| found.revision.0))
 }
 
 /// The entries at or below a key, and the revision of their last change.
-struct Found {
+struct KvReadResult {
     index: u64,
-    entries: Vec<(String, Entry)>,
+    entries: Vec<(String, ConsulKvEntry)>,
     /// False if a replica answered without its leader.
     has_leader: bool,
 }
 
-async fn find(keys: &Client, key: &str, below: bool) -> Result<Found, Refusal> {
-    if !below && let Some(entry) = entry(keys, key).await? {
-        return Ok(Found {
+async fn read_entries(keys: &Client, key: &str, below: bool) -> Result<KvReadResult, ConsulApiError> {
+    if !below && let Some(entry) = get_entry(keys, key).await? {
+        return Ok(KvReadResult {
             index: entry.revision.0,
             entries: vec![(key.to_owned(), entry)],
             has_leader: true,
         });
     }
     // Read this first, so that a later delete counts as a change.
-    let removed = removed(keys).await?;
-    let entries = if below { list(keys, key, usize::MAX).await? } else { Vec::new() };
+    let removed = last_delete_revision(keys).await?;
+    let entries = if below { list_entries(keys, key, usize::MAX).await? } else { Vec::new() };
     let index = entries.iter().map(|(_, entry)| entry.revision.0).fold(removed, u64::max);
-    Ok(Found { index, entries, has_leader: true })
+    Ok(KvReadResult { index, entries, has_leader: true })
 }
 
 /// Finds keys by a linearizable read. If that fails or is slow, `stale` and `max_stale` allow a replica's copy.
-async fn find_as_asked(keys: &Client, key: &str, below: bool, asked: &Asked) -> Result<Found, Refusal> {
-    let lag_ms_max = asked.max_stale()?.map(ms);
-    if asked.says("consistent") || !(asked.says("stale") || lag_ms_max.is_some()) {
-        return find(keys, key, below).await;
+async fn read_with_consistency(
+    keys: &Client,
+    key: &str,
+    below: bool,
+    asked: &ConsulQueryParams,
+) -> Result<KvReadResult, ConsulApiError> {
+    let lag_ms_max = asked.max_stale()?.map(duration_to_ms);
+    if asked.is_flag_set("consistent") || !(asked.is_flag_set("stale") || lag_ms_max.is_some()) {
+        return read_entries(keys, key, below).await;
     }
-    if let Ok(Ok(found)) = timeout(LEADER_WAIT_MAX, find(keys, key, below)).await {
+    if let Ok(Ok(found)) = timeout(LEADER_WAIT_MAX, read_entries(keys, key, below)).await {
         return Ok(found);
     }
-    let found = find(&keys.with_consistency(Consistency::Stale { lag_ms_max }), key, below).await?;
-    Ok(Found { has_leader: false, ..found })
+    let found = read_entries(&keys.with_consistency(Consistency::Stale { lag_ms_max }), key, below).await?;
+    Ok(KvReadResult { has_leader: false, ..found })
 }
 
-async fn read_all(state: State, asked: Asked) -> Result<Response, Refusal> {
-    read(state, Path(String::new()), asked).await
+async fn get_all_keys(state: ConsulApiState, asked: ConsulQueryParams) -> Result<Response, ConsulApiError> {
+    get_key(state, Path(String::new()), asked).await
 }
 
-async fn read(state: State, Path(key): Path<String>, asked: Asked) -> Result<Response, Refusal> {
-    asked.refuse(&["filter", "peer"])?;
-    let below = asked.says("recurse") || asked.get("keys").is_some();
+async fn get_key(
+    state: ConsulApiState,
+    Path(key): Path<String>,
+    asked: ConsulQueryParams,
+) -> Result<Response, ConsulApiError> {
+    asked.reject_unsupported(&["filter", "peer"])?;
+    let below = asked.is_flag_set("recurse") || asked.get("keys").is_some();
     if key.is_empty() && !below {
-        return Err(missing_key());
+        return Err(missing_key_error());
     }
-    let (keys, scope) = (state.keys(), if below { Scope::Prefix } else { Scope::Key });
-    let found = match asked.waits()? {
-        None => find_as_asked(&keys, &key, below, &asked).await?,
+    let (keys, scope) = (state.kv_client(), if below { KeyMatchScope::Prefix } else { KeyMatchScope::Key });
+    let found = match asked.blocking_query()? {
+        None => read_with_consistency(&keys, &key, below, &asked).await?,
         Some(waiting) => {
-            let mut subscription = state.waiters.subscribe(scope, &key_of(&key));
+            let mut subscription = state.waiters.subscribe(scope, &storage_key(&key));
             loop {
-                let found = find_as_asked(&keys, &key, below, &asked).await?;
+                let found = read_with_consistency(&keys, &key, below, &asked).await?;
                 if found.index > waiting.index
-                    || timeout_at(waiting.until, subscription.changed()).await.is_err()
+                    || timeout_at(waiting.deadline, subscription.changed()).await.is_err()
                 {
                     break found;
                 }
             }
         }
     };
-    Ok((indexed(found.index, found.has_leader), body(found.entries, &key, &asked)).into_response())
+    Ok((index_headers(found.index, found.has_leader), kv_response_body(found.entries, &key, &asked))
+        .into_response())
 }
 
-fn body(entries: Vec<(String, Entry)>, key: &str, asked: &Asked) -> Response {
+fn kv_response_body(entries: Vec<(String, ConsulKvEntry)>, key: &str, asked: &ConsulQueryParams) -> Response {
     if asked.get("keys").is_some() && (key.is_empty() || !entries.is_empty()) {
         // Consul also reads the parameter as it was once misspelled.
         let separator = asked.get("separator").or(asked.get("seperator")).unwrap_or_default();
-        return Json(folded(entries.iter().map(|(name, _)| name.as_str()), key, separator)).into_response();
+        return Json(fold_at_separator(entries.iter().map(|(name, _)| name.as_str()), key, separator))
+            .into_response();
     }
     match entries.first() {
         None => StatusCode::NOT_FOUND.into_response(),
-        Some((_, entry)) if asked.says("raw") && !asked.says("recurse") => {
+        Some((_, entry)) if asked.is_flag_set("raw") && !asked.is_flag_set("recurse") => {
             // Prevent browsers from executing the value as a page.
             let headers = [
                 (CONTENT_TYPE, "text/plain; charset=utf-8"),
@@ -132,7 +143,11 @@ fn body(entries: Vec<(String, Entry)>, key: &str, asked: &Asked) -> Response {
 }
 
 /// Truncates each name after the first separator that follows the prefix, and removes duplicates.
-fn folded<'a>(names: impl Iterator<Item = &'a str>, prefix: &str, separator: &str) -> Vec<&'a str> {
+fn fold_at_separator<'a>(
+    names: impl Iterator<Item = &'a str>,
+    prefix: &str,
+    separator: &str,
+) -> Vec<&'a str> {
     let fold = |name: &'a str| match name[prefix.len()..].find(separator) {
         Some(at) if !separator.is_empty() => &name[..prefix.len() + at + separator.len()],
         _ => name,
@@ -142,61 +157,78 @@ fn folded<'a>(names: impl Iterator<Item = &'a str>, prefix: &str, separator: &st
     folded
 }
 
-async fn write(
-    state: State,
+async fn put_key(
+    state: ConsulApiState,
     Path(key): Path<String>,
-    asked: Asked,
+    asked: ConsulQueryParams,
     value: Bytes,
-) -> Result<Json<bool>, Refusal> {
+) -> Result<Json<bool>, ConsulApiError> {
     let cas = asked.number("cas")?;
     let (verb, session) = match (cas, asked.get("acquire"), asked.get("release")) {
-        (None, None, None) => (Verb::Set, ""),
-        (Some(_), None, None) => (Verb::Cas, ""),
-        (None, Some(session), None) => (Verb::Lock, session),
-        (None, None, Some(session)) => (Verb::Unlock, session),
-        _ => return Err(Refusal::bad_request("Conflicting flags: use one of cas, acquire and release")),
+        (None, None, None) => (KvVerb::Set, ""),
+        (Some(_), None, None) => (KvVerb::Cas, ""),
+        (None, Some(session), None) => (KvVerb::Lock, session),
+        (None, None, Some(session)) => (KvVerb::Unlock, session),
+        _ => {
+            return Err(ConsulApiError::bad_request("Conflicting flags: use one of cas, acquire and release"));
+        }
     };
     let (flags, index) = (asked.number_or_zero("flags")?, cas.unwrap_or_default());
-    apply(&state, Operation { verb, key, value, flags, index, session: session.to_owned() }).await
+    execute_single_op(&state, KvOperation { verb, key, value, flags, index, session: session.to_owned() })
+        .await
 }
 
 /// False if the operation's condition does not hold.
-async fn apply(state: &State, operation: Operation) -> Result<Json<bool>, Refusal> {
-    match execute(&state.keys(), &state.retries, &[operation]).await?.errors.pop() {
+async fn execute_single_op(
+    state: &ConsulApiState,
+    operation: KvOperation,
+) -> Result<Json<bool>, ConsulApiError> {
+    match execute(&state.kv_client(), &state.retries, &[operation]).await?.errors.pop() {
         None => Ok(Json(true)),
         Some((_, OpError::Conflict(_))) => Ok(Json(false)),
-        Some((_, OpError::Invalid(why))) => Err(Refusal::failed(why)),
+        Some((_, OpError::Invalid(why))) => Err(ConsulApiError::internal(why)),
     }
 }
 
-fn missing_key() -> Refusal {
-    Refusal::bad_request("Missing key name")
+fn missing_key_error() -> ConsulApiError {
+    ConsulApiError::bad_request("Missing key name")
 }
 
-async fn remove_all(state: State, asked: Asked) -> Result<Json<bool>, Refusal> {
-    remove(state, Path(String::new()), asked).await
+async fn delete_all_keys(
+    state: ConsulApiState,
+    asked: ConsulQueryParams,
+) -> Result<Json<bool>, ConsulApiError> {
+    delete_key(state, Path(String::new()), asked).await
 }
 
-async fn remove(state: State, Path(key): Path<String>, asked: Asked) -> Result<Json<bool>, Refusal> {
-    asked.refuse(&["filter"])?;
-    let (keys, cas) = (state.keys(), asked.number("cas")?);
-    if asked.says("recurse") {
+async fn delete_key(
+    state: ConsulApiState,
+    Path(key): Path<String>,
+    asked: ConsulQueryParams,
+) -> Result<Json<bool>, ConsulApiError> {
+    asked.reject_unsupported(&["filter"])?;
+    let (keys, cas) = (state.kv_client(), asked.number("cas")?);
+    if asked.is_flag_set("recurse") {
         if cas.is_some() {
-            return Err(Refusal::bad_request("Conflicting flags: use one of cas and recurse"));
+            return Err(ConsulApiError::bad_request("Conflicting flags: use one of cas and recurse"));
         }
         let names: Vec<String> =
-            list(&keys, &key, usize::MAX).await?.into_iter().map(|(name, _)| name).collect();
-        for names in names.chunks(REMOVED_AT_ONCE) {
+            list_entries(&keys, &key, usize::MAX).await?.into_iter().map(|(name, _)| name).collect();
+        for names in names.chunks(DELETE_BATCH_KEYS) {
             let removal = keys.transaction().put(REMOVALS, "");
-            names.iter().fold(removal, |removal, name| removal.delete(key_of(name))).commit().await?;
+            names.iter().fold(removal, |removal, name| removal.delete(storage_key(name))).commit().await?;
         }
         return Ok(Json(true));
     }
     if key.is_empty() {
-        return Err(missing_key());
+        return Err(missing_key_error());
     }
-    let verb = if cas.is_some() { Verb::DeleteCas } else { Verb::Delete };
-    apply(&state, Operation { verb, key, index: cas.unwrap_or_default(), ..Operation::default() }).await
+    let verb = if cas.is_some() { KvVerb::DeleteCas } else { KvVerb::Delete };
+    execute_single_op(
+        &state,
+        KvOperation { verb, key, index: cas.unwrap_or_default(), ..KvOperation::default() },
+    )
+    .await
 }
 
 #[cfg(test)]
@@ -206,8 +238,11 @@ mod tests {
     #[test]
     fn names_are_folded() {
         let names = ["base/base/a", "base/base/b", "base/foo", "base/foo/x"];
-        assert_eq!(folded(names.into_iter(), "base/", "/"), ["base/base/", "base/foo", "base/foo/"]);
-        assert_eq!(folded(names.into_iter(), "base/", "").len(), 4);
-        assert_eq!(folded(names.into_iter(), "ba", "/"), ["base/"]);
+        assert_eq!(
+            fold_at_separator(names.into_iter(), "base/", "/"),
+            ["base/base/", "base/foo", "base/foo/"]
+        );
+        assert_eq!(fold_at_separator(names.into_iter(), "base/", "").len(), 4);
+        assert_eq!(fold_at_separator(names.into_iter(), "ba", "/"), ["base/"]);
     }
 }

@@ -1,9 +1,9 @@
 //! A Consul transaction's view of the keys: its reads from the cluster, overlaid with its own writes.
 
-use crate::answer::Refusal;
-use crate::entry::{About, Entry, REMOVALS, entry, key_of, list};
+use crate::answer::ConsulApiError;
+use crate::entry::{ConsulKvEntry, KvMetadata, REMOVALS, get_entry, list_entries, storage_key};
 use crate::locks::{delay_key, held_key, is_delay_over};
-use crate::session_record::{ReleasePolicy, find, session_key};
+use crate::session_record::{ReleasePolicy, get_session, session_key};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use client::{Client, Transaction, Value, WritePrecondition};
@@ -26,9 +26,9 @@ pub(crate) struct TxnDraft<'a> {
 }
 
 struct DraftEntry {
-    stored: Option<Entry>,
-    /// Equal to `stored` until an operation changes it; then `None` or [unstored](Entry::unstored).
-    current: Option<Entry>,
+    stored: Option<ConsulKvEntry>,
+    /// Equal to `stored` until an operation changes it; then `None` or [unstored](ConsulKvEntry::unstored).
+    current: Option<ConsulKvEntry>,
 }
 
 impl<'a> TxnDraft<'a> {
@@ -40,40 +40,43 @@ impl<'a> TxnDraft<'a> {
         self.keys
     }
 
-    pub(crate) async fn get(&mut self, key: &str) -> Result<Option<Entry>, Refusal> {
+    pub(crate) async fn get(&mut self, key: &str) -> Result<Option<ConsulKvEntry>, ConsulApiError> {
         if !self.slots.contains_key(key) {
-            self.add(key.to_owned(), entry(self.keys, key).await?)?;
+            self.track_read(key.to_owned(), get_entry(self.keys, key).await?)?;
         }
         Ok(self.slots[key].current.clone())
     }
 
     /// All keys that start with `prefix`.
-    pub(crate) async fn tree(&mut self, prefix: &str) -> Result<Vec<(String, Entry)>, Refusal> {
+    pub(crate) async fn read_tree(
+        &mut self,
+        prefix: &str,
+    ) -> Result<Vec<(String, ConsulKvEntry)>, ConsulApiError> {
         self.read_guarded(CREATIONS.to_owned()).await?;
-        for (key, entry) in list(self.keys, prefix, KEYS_MAX + 1).await? {
-            self.add(key, Some(entry))?;
+        for (key, entry) in list_entries(self.keys, prefix, KEYS_MAX + 1).await? {
+            self.track_read(key, Some(entry))?;
         }
         let below = self.slots.iter().filter(|(key, _)| key.starts_with(prefix));
         Ok(below.filter_map(|(key, slot)| Some((key.clone(), slot.current.clone()?))).collect())
     }
 
-    fn add(&mut self, key: String, stored: Option<Entry>) -> Result<(), Refusal> {
+    fn track_read(&mut self, key: String, stored: Option<ConsulKvEntry>) -> Result<(), ConsulApiError> {
         self.slots.entry(key).or_insert_with(|| DraftEntry { current: stored.clone(), stored });
         if self.slots.len() > KEYS_MAX {
             let why = format!("a transaction reads or writes at most {KEYS_MAX} keys, its trees included");
-            return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+            return Err(ConsulApiError::new(StatusCode::PAYLOAD_TOO_LARGE, why));
         }
         Ok(())
     }
 
     /// Sets a key that was read. As in Consul, a write that changes nothing keeps the key's index.
-    pub(crate) fn put(&mut self, key: &str, about: About, value: Bytes) -> Entry {
+    pub(crate) fn put(&mut self, key: &str, about: KvMetadata, value: Bytes) -> ConsulKvEntry {
         let current = &mut self.slot(key).current;
-        let is_same = |old: &Entry| {
-            old.value == value && About { created: old.created(), ..old.about.clone() } == about
+        let is_same = |old: &ConsulKvEntry| {
+            old.value == value && KvMetadata { created: old.create_index(), ..old.metadata.clone() } == about
         };
         let kept = current.take().filter(is_same);
-        current.insert(kept.unwrap_or_else(|| Entry::unstored(about, value))).clone()
+        current.insert(kept.unwrap_or_else(|| ConsulKvEntry::unstored(about, value))).clone()
     }
 
     /// Deletes a key that was read.
@@ -86,9 +89,9 @@ impl<'a> TxnDraft<'a> {
     }
 
     /// Whether a session is alive. If so, the commit depends on that.
-    pub(crate) async fn has_session(&mut self, id: &str) -> Result<bool, Refusal> {
+    pub(crate) async fn has_session(&mut self, id: &str) -> Result<bool, ConsulApiError> {
         if !self.sessions.contains_key(id) {
-            let Some((session, _)) = find(self.keys, id).await? else { return Ok(false) };
+            let Some((session, _)) = get_session(self.keys, id).await? else { return Ok(false) };
             self.sessions.insert(id.to_owned(), session.terms);
             self.conditions.insert(session_key(id), WritePrecondition::Present);
         }
@@ -96,37 +99,39 @@ impl<'a> TxnDraft<'a> {
     }
 
     /// Whether a key is in its lock delay.
-    pub(crate) async fn is_delayed(&mut self, key: &str) -> Result<bool, Refusal> {
+    pub(crate) async fn is_in_lock_delay(&mut self, key: &str) -> Result<bool, ConsulApiError> {
         let Some(delay) = self.read_guarded(delay_key(key)).await? else { return Ok(false) };
         Ok(!is_delay_over(self.keys, &delay.bytes).await?)
     }
 
-    async fn read_guarded(&mut self, at: String) -> Result<Option<Value>, Refusal> {
+    async fn read_guarded(&mut self, at: String) -> Result<Option<Value>, ConsulApiError> {
         let found = self.keys.get(&at).await?;
         self.conditions.entry(at).or_insert_with(|| Value::unchanged(found.as_ref()));
         Ok(found)
     }
 
     /// The transaction that confirms that all reads form a consistent snapshot; `None` for a single read.
-    pub(crate) fn validation(&self) -> Option<Transaction> {
-        (self.slots.len() + self.conditions.len() > 1).then(|| self.guarded())
+    pub(crate) fn validation_txn(&self) -> Option<Transaction> {
+        (self.slots.len() + self.conditions.len() > 1).then(|| self.guarded_txn())
     }
 
-    fn guarded(&self) -> Transaction {
-        let slots =
-            self.slots.iter().map(|(key, slot)| (key_of(key), Entry::unchanged(slot.stored.as_ref())));
+    fn guarded_txn(&self) -> Transaction {
+        let slots = self
+            .slots
+            .iter()
+            .map(|(key, slot)| (storage_key(key), ConsulKvEntry::expect_unchanged(slot.stored.as_ref())));
         let conditions = slots.chain(self.conditions.clone());
         conditions.fold(self.keys.transaction(), |transaction, (at, expect)| transaction.when(at, expect))
     }
 
-    /// The transaction that stores the changes, or the [validation](Self::validation) if there are none.
-    pub(crate) fn commit(&self) -> Option<Transaction> {
+    /// The transaction that stores the changes, or the [validation](Self::validation_txn) if there are none.
+    pub(crate) fn commit_txn(&self) -> Option<Transaction> {
         let changed: Vec<_> = self.slots.iter().filter(|(_, slot)| slot.current != slot.stored).collect();
         if changed.is_empty() {
-            return self.validation();
+            return self.validation_txn();
         }
         let mut write =
-            changed.iter().fold(self.guarded(), |write, (key, slot)| self.store(write, key, slot));
+            changed.iter().fold(self.guarded_txn(), |write, (key, slot)| self.add_write(write, key, slot));
         if changed.iter().any(|(_, slot)| slot.stored.is_none()) {
             write = write.put(CREATIONS, "");
         }
@@ -136,13 +141,13 @@ impl<'a> TxnDraft<'a> {
         Some(write)
     }
 
-    fn store(
+    fn add_write(
         &self,
         mut write: Transaction,
         key: &str,
         DraftEntry { stored, current }: &DraftEntry,
     ) -> Transaction {
-        let [before, after] = [stored, current].map(|entry| entry.as_ref()?.about.session.as_deref());
+        let [before, after] = [stored, current].map(|entry| entry.as_ref()?.metadata.session.as_deref());
         if let Some(id) = before.filter(|_| before != after) {
             write = write.delete(held_key(id, key));
         }
@@ -151,8 +156,8 @@ impl<'a> TxnDraft<'a> {
             write = write.put(held_key(id, key), terms);
         }
         match current {
-            Some(entry) => write.put(key_of(key), entry.about.with(&entry.value)),
-            None => write.delete(key_of(key)),
+            Some(entry) => write.put(storage_key(key), entry.metadata.encode_with_value(&entry.value)),
+            None => write.delete(storage_key(key)),
         }
     }
 
@@ -163,11 +168,12 @@ impl<'a> TxnDraft<'a> {
     pub(crate) async fn committed_index(&self, key: &str) -> u64 {
         let Some(slot) = self.slots.get(key).filter(|slot| slot.current != slot.stored) else { return 0 };
         let (version, revision) = slot.stored.as_ref().map_or((0, 0), |old| (old.version.0, old.revision.0));
-        let is_ours = |found: &Entry| {
-            let is_equal = |ours: &Entry| ours.about == found.about && ours.value == found.value;
+        let is_ours = |found: &ConsulKvEntry| {
+            let is_equal =
+                |ours: &ConsulKvEntry| ours.metadata == found.metadata && ours.value == found.value;
             found.version.0 == version + 1 && slot.current.as_ref().is_some_and(is_equal)
         };
-        match entry(self.keys, key).await {
+        match get_entry(self.keys, key).await {
             Ok(found) => found.filter(is_ours).map_or(revision + 1, |found| found.revision.0),
             Err(refusal) => {
                 tracing::debug!(key, %refusal, "a committed transaction reports a lower bound for this key's index");

@@ -3,8 +3,8 @@
 //! The operations run in order against a [`TxnDraft`], which reads what they need. Its commit is conditional on all of these reads;
 //! if one has changed, the operations run again.
 
-use crate::answer::Refusal;
-use crate::entry::{About, Entry, done};
+use crate::answer::ConsulApiError;
+use crate::entry::{ConsulKvEntry, KvMetadata, is_committed};
 use crate::kv_draft::TxnDraft;
 use crate::locks::EndedSession;
 use crate::retry_queues::RetryQueues;
@@ -20,7 +20,7 @@ const CONTENTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Consul's verbs for keys, by their names in `/v1/txn`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Verb {
+pub(crate) enum KvVerb {
     Set,
     Cas,
     Lock,
@@ -39,8 +39,8 @@ pub(crate) enum Verb {
 
 /// A verb with its arguments; each verb uses only some.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Operation {
-    pub(crate) verb: Verb,
+pub(crate) struct KvOperation {
+    pub(crate) verb: KvVerb,
     pub(crate) key: String,
     pub(crate) value: Bytes,
     pub(crate) flags: u64,
@@ -61,7 +61,7 @@ pub(crate) enum OpError {
 #[derive(Debug)]
 pub(crate) struct OpResult {
     pub(crate) key: String,
-    pub(crate) entry: Entry,
+    pub(crate) entry: ConsulKvEntry,
 }
 
 /// The result of a list of operations. If there are errors, nothing was written.
@@ -77,11 +77,11 @@ enum OpAbort {
     Failed(OpError),
     /// The draft is out of date.
     Retry,
-    Refused(Refusal),
+    Refused(ConsulApiError),
 }
 
-impl From<Refusal> for OpAbort {
-    fn from(refusal: Refusal) -> Self {
+impl From<ConsulApiError> for OpAbort {
+    fn from(refusal: ConsulApiError) -> Self {
         Self::Refused(refusal)
     }
 }
@@ -90,30 +90,31 @@ impl From<Refusal> for OpAbort {
 pub(crate) async fn execute<'a>(
     keys: &'a Client,
     retries: &RetryQueues,
-    operations: &[Operation],
-) -> Result<TxnOutcome<'a>, Refusal> {
+    operations: &[KvOperation],
+) -> Result<TxnOutcome<'a>, ConsulApiError> {
     // After a commit with an unknown outcome, the others would take their own write for a conflict.
-    let is_idempotent = matches!(operations, [Operation { verb: Verb::Set | Verb::Delete | Verb::Lock, .. }]);
+    let is_idempotent =
+        matches!(operations, [KvOperation { verb: KvVerb::Set | KvVerb::Delete | KvVerb::Lock, .. }]);
     let (deadline, mut turn) = (Instant::now() + CONTENTION_TIMEOUT, None);
     loop {
-        if let Some(outcome) = attempt(keys, operations).await? {
+        if let Some(outcome) = try_operations(keys, operations).await? {
             let commit = match (outcome.errors.is_empty(), operations.len()) {
-                (true, _) => outcome.draft.commit(),
+                (true, _) => outcome.draft.commit_txn(),
                 (false, 1) => None,
                 // The errors of several operations must also come from a consistent snapshot.
-                (false, _) => outcome.draft.validation(),
+                (false, _) => outcome.draft.validation_txn(),
             };
             let Some(commit) = commit else { return Ok(outcome) };
-            if done(commit.commit().await, is_idempotent)? {
+            if is_committed(commit.commit().await, is_idempotent)? {
                 return Ok(outcome);
             }
         }
         if turn.is_none() {
             let key = operations.first().map_or("", |operation| &operation.key);
-            turn = timeout_at(deadline, retries.turn(key)).await.ok();
+            turn = timeout_at(deadline, retries.acquire_turn(key)).await.ok();
         }
         if Instant::now() >= deadline {
-            return Err(Refusal::failed(
+            return Err(ConsulApiError::internal(
                 "the write is not confirmed: its keys are busy or the cluster is slow",
             ));
         }
@@ -121,7 +122,10 @@ pub(crate) async fn execute<'a>(
 }
 
 /// `None` if the operations must run again.
-async fn attempt<'a>(keys: &'a Client, operations: &[Operation]) -> Result<Option<TxnOutcome<'a>>, Refusal> {
+async fn try_operations<'a>(
+    keys: &'a Client,
+    operations: &[KvOperation],
+) -> Result<Option<TxnOutcome<'a>>, ConsulApiError> {
     let mut outcome = TxnOutcome { results: Vec::new(), errors: Vec::new(), draft: TxnDraft::new(keys) };
     for (position, operation) in operations.iter().enumerate() {
         match operation.apply(&mut outcome.draft).await {
@@ -134,12 +138,12 @@ async fn attempt<'a>(keys: &'a Client, operations: &[Operation]) -> Result<Optio
     Ok(Some(outcome))
 }
 
-impl Operation {
+impl KvOperation {
     async fn apply(&self, draft: &mut TxnDraft<'_>) -> Result<Vec<OpResult>, OpAbort> {
         let key = &self.key;
-        if matches!(self.verb, Verb::GetTree | Verb::DeleteTree) {
-            let mut tree = draft.tree(key).await?;
-            if self.verb == Verb::DeleteTree {
+        if matches!(self.verb, KvVerb::GetTree | KvVerb::DeleteTree) {
+            let mut tree = draft.read_tree(key).await?;
+            if self.verb == KvVerb::DeleteTree {
                 tree.drain(..).for_each(|(key, _)| draft.delete(&key));
             }
             return Ok(tree.into_iter().map(|(key, entry)| OpResult { key, entry }).collect());
@@ -148,7 +152,7 @@ impl Operation {
             return Err(OpAbort::Failed(OpError::Invalid("Must provide key".to_owned())));
         }
         let found = draft.get(key).await?;
-        if let Some(holder) = found.as_ref().and_then(|entry| entry.about.session.as_deref())
+        if let Some(holder) = found.as_ref().and_then(|entry| entry.metadata.session.as_deref())
             && !draft.has_session(holder).await?
         {
             // The sweeper may be late, and an ended session must neither fence a write nor delete a later value.
@@ -156,7 +160,8 @@ impl Operation {
             return Err(OpAbort::Retry);
         }
         let mut entry = self.apply_to(found, draft).await?;
-        if let Some(entry) = entry.as_mut().filter(|_| !matches!(self.verb, Verb::Get | Verb::GetOrEmpty)) {
+        if let Some(entry) = entry.as_mut().filter(|_| !matches!(self.verb, KvVerb::Get | KvVerb::GetOrEmpty))
+        {
             entry.value = Bytes::new();
         }
         Ok(Vec::from_iter(entry.map(|entry| OpResult { key: key.clone(), entry })))
@@ -165,87 +170,97 @@ impl Operation {
     /// Applies a verb for one key, and returns the entry for the reply.
     async fn apply_to(
         &self,
-        found: Option<Entry>,
+        found: Option<ConsulKvEntry>,
         draft: &mut TxnDraft<'_>,
-    ) -> Result<Option<Entry>, OpAbort> {
+    ) -> Result<Option<ConsulKvEntry>, OpAbort> {
         let Self { key, index, session, .. } = self;
         let has_index = found.as_ref().is_some_and(|entry| *index > 0 && entry.revision.0 == *index);
         match (self.verb, found) {
-            (Verb::Set, found) => Ok(Some(self.store(about(found.as_ref()), draft))),
-            (Verb::Cas, found) if has_index || (found.is_none() && *index == 0) => {
-                Ok(Some(self.store(about(found.as_ref()), draft)))
+            (KvVerb::Set, found) => Ok(Some(self.store(inherited_metadata(found.as_ref()), draft))),
+            (KvVerb::Cas, found) if has_index || (found.is_none() && *index == 0) => {
+                Ok(Some(self.store(inherited_metadata(found.as_ref()), draft)))
             }
-            (Verb::Cas, _) => conflict(format!("failed to set key {key:?}, index is stale")),
-            (Verb::Lock | Verb::Unlock, _) if session.is_empty() => {
+            (KvVerb::Cas, _) => conflict_error(format!("failed to set key {key:?}, index is stale")),
+            (KvVerb::Lock | KvVerb::Unlock, _) if session.is_empty() => {
                 Err(OpAbort::Failed(OpError::Invalid("missing session".to_owned())))
             }
-            (Verb::Lock, found) => self.lock(about(found.as_ref()), draft).await.map(Some),
-            (Verb::Unlock, found) => self.unlock(about(found.as_ref()), draft).map(Some),
-            (Verb::DeleteCas, Some(_)) if !has_index => {
-                conflict(format!("failed to delete key {key:?}, index is stale"))
+            (KvVerb::Lock, found) => self.lock(inherited_metadata(found.as_ref()), draft).await.map(Some),
+            (KvVerb::Unlock, found) => self.unlock(inherited_metadata(found.as_ref()), draft).map(Some),
+            (KvVerb::DeleteCas, Some(_)) if !has_index => {
+                conflict_error(format!("failed to delete key {key:?}, index is stale"))
             }
-            (Verb::Delete | Verb::DeleteCas, _) => {
+            (KvVerb::Delete | KvVerb::DeleteCas, _) => {
                 draft.delete(key);
                 Ok(None)
             }
-            (Verb::Get, None) => conflict(format!("key {key:?} doesn't exist")),
-            (Verb::GetOrEmpty, None) => Ok(Some(Entry::unstored(About::default(), Bytes::new()))),
-            (Verb::CheckNotExists, Some(_)) => conflict(format!("key {key:?} exists")),
-            (Verb::CheckIndex, None) => conflict(format!("failed to check index, key {key:?} doesn't exist")),
-            (Verb::CheckIndex, Some(entry)) if !has_index => conflict(format!(
+            (KvVerb::Get, None) => conflict_error(format!("key {key:?} doesn't exist")),
+            (KvVerb::GetOrEmpty, None) => {
+                Ok(Some(ConsulKvEntry::unstored(KvMetadata::default(), Bytes::new())))
+            }
+            (KvVerb::CheckNotExists, Some(_)) => conflict_error(format!("key {key:?} exists")),
+            (KvVerb::CheckIndex, None) => {
+                conflict_error(format!("failed to check index, key {key:?} doesn't exist"))
+            }
+            (KvVerb::CheckIndex, Some(entry)) if !has_index => conflict_error(format!(
                 "failed index check for key {key:?}, current modify index {} != {index}",
                 entry.revision.0
             )),
-            (Verb::CheckSession, None) => {
-                conflict(format!("failed to check session, key {key:?} doesn't exist"))
+            (KvVerb::CheckSession, None) => {
+                conflict_error(format!("failed to check session, key {key:?} doesn't exist"))
             }
-            (Verb::CheckSession, Some(entry)) => match entry.about.session.clone().unwrap_or_default() {
+            (KvVerb::CheckSession, Some(entry)) => match entry.metadata.session.clone().unwrap_or_default() {
                 holder if holder == *session => Ok(Some(entry)),
-                holder => conflict(format!(
+                holder => conflict_error(format!(
                     "failed session check for key {key:?}, current session {holder:?} != {session:?}"
                 )),
             },
-            (Verb::Get | Verb::GetOrEmpty | Verb::CheckIndex | Verb::CheckNotExists, found) => Ok(found),
-            (Verb::GetTree | Verb::DeleteTree, _) => unreachable!("verbs for a tree are applied by `apply`"),
+            (KvVerb::Get | KvVerb::GetOrEmpty | KvVerb::CheckIndex | KvVerb::CheckNotExists, found) => {
+                Ok(found)
+            }
+            (KvVerb::GetTree | KvVerb::DeleteTree, _) => {
+                unreachable!("verbs for a tree are applied by `apply`")
+            }
         }
     }
 
-    fn store(&self, about: About, draft: &mut TxnDraft<'_>) -> Entry {
-        draft.put(&self.key, About { flags: self.flags, ..about }, self.value.clone())
+    fn store(&self, about: KvMetadata, draft: &mut TxnDraft<'_>) -> ConsulKvEntry {
+        draft.put(&self.key, KvMetadata { flags: self.flags, ..about }, self.value.clone())
     }
 
-    async fn lock(&self, mut about: About, draft: &mut TxnDraft<'_>) -> Result<Entry, OpAbort> {
+    async fn lock(&self, mut about: KvMetadata, draft: &mut TxnDraft<'_>) -> Result<ConsulKvEntry, OpAbort> {
         let Self { key, session, .. } = self;
         if !draft.has_session(session).await? {
             return Err(OpAbort::Failed(OpError::Invalid(format!("invalid session {session:?}"))));
         }
         match &about.session {
             Some(holder) if holder == session => {}
-            Some(_) => return conflict(format!("failed to lock key {key:?}, lock is already held")),
-            None if draft.is_delayed(key).await? => {
-                return conflict(format!("failed to lock key {key:?} due to lock delay"));
+            Some(_) => return conflict_error(format!("failed to lock key {key:?}, lock is already held")),
+            None if draft.is_in_lock_delay(key).await? => {
+                return conflict_error(format!("failed to lock key {key:?} due to lock delay"));
             }
             None => (about.session, about.locks) = (Some(session.clone()), about.locks + 1),
         }
         Ok(self.store(about, draft))
     }
 
-    fn unlock(&self, about: About, draft: &mut TxnDraft<'_>) -> Result<Entry, OpAbort> {
+    fn unlock(&self, about: KvMetadata, draft: &mut TxnDraft<'_>) -> Result<ConsulKvEntry, OpAbort> {
         let Self { key, session, .. } = self;
         if about.session.as_ref() != Some(session) {
-            return conflict(format!(
+            return conflict_error(format!(
                 "failed to unlock key {key:?}, lock isn't held, or is held by another session"
             ));
         }
-        Ok(self.store(About { session: None, ..about }, draft))
+        Ok(self.store(KvMetadata { session: None, ..about }, draft))
     }
 }
 
 /// What a write keeps of the entry that it replaces.
-fn about(found: Option<&Entry>) -> About {
-    found.map(|entry| About { created: entry.created(), ..entry.about.clone() }).unwrap_or_default()
+fn inherited_metadata(found: Option<&ConsulKvEntry>) -> KvMetadata {
+    found
+        .map(|entry| KvMetadata { created: entry.create_index(), ..entry.metadata.clone() })
+        .unwrap_or_default()
 }
 
-fn conflict<T>(why: String) -> Result<T, OpAbort> {
+fn conflict_error<T>(why: String) -> Result<T, OpAbort> {
     Err(OpAbort::Failed(OpError::Conflict(why)))
 }

@@ -45,7 +45,7 @@ use axum::http::Uri;
 use axum::middleware::from_fn;
 use axum::routing::any;
 use service_host::{Host, Listener, ListenerRoutes, Parts, Right, Service, Settings, Task, with_state};
-use state::State;
+use state::ConsulApiState;
 
 /// The idle timeout of a connection, in ms: longer than a blocking query can wait.
 const IDLE_MS_MAX: u64 = 900_000;
@@ -82,12 +82,13 @@ impl Service for Consul {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let state = State::new(host);
-        let follow = with_state(&state, async |state, _| Err(state.follow().await.into()));
+        let state = ConsulApiState::new(host);
+        let follow = with_state(&state, async |state, _| Err(state.follow_registry().await.into()));
         let sweep = with_state(&state, async |state, _| {
-            Ok(sweeper::sweep(&state).await.map_err(|refusal| refusal.to_string())?)
+            Ok(sweeper::sweep_sessions(&state).await.map_err(|refusal| refusal.to_string())?)
         });
-        let watch = with_state(&state, async |state, _| Ok(state.waiters.follow(&state.keys()).await?));
+        let watch =
+            with_state(&state, async |state, _| Ok(state.waiters.run_watch(&state.kv_client()).await?));
         Parts::new()
             .task(Task::on_every_node("follow", follow))
             // The watch resumes from its token and decides nothing; a restart would wake every blocking query.
@@ -97,8 +98,8 @@ impl Service for Consul {
     }
 }
 
-fn routes(state: State) -> ListenerRoutes<()> {
-    let unknown = any(async |uri: Uri| answer::Refusal::unknown_path(uri.path()));
+fn routes(state: ConsulApiState) -> ListenerRoutes<()> {
+    let unknown = any(async |uri: Uri| answer::ConsulApiError::unknown_path(uri.path()));
     agent::routes()
         .merge(agent_checks::routes())
         .merge(agent_services::routes())
@@ -109,5 +110,10 @@ fn routes(state: State) -> ListenerRoutes<()> {
         .merge(sessions::routes())
         .merge(status::routes())
         .merge(txn::routes())
-        .map(|router| router.layer(from_fn(common_params::apply)).fallback_service(unknown).with_state(state))
+        .map(|router| {
+            router
+                .layer(from_fn(common_params::apply_common_params))
+                .fallback_service(unknown)
+                .with_state(state)
+        })
 }

@@ -3,9 +3,9 @@
 //! Each locked key names its session and is listed under the session's id. The sweeper releases them all once the session has
 //! ended; a request that needs one of them earlier releases it by itself.
 
-use crate::answer::Refusal;
-use crate::entry::{About, Entry, done, entry, key_of, removing};
-use crate::session_record::{ReleasePolicy, find};
+use crate::answer::ConsulApiError;
+use crate::entry::{ConsulKvEntry, KvMetadata, add_delete, get_entry, is_committed, storage_key};
+use crate::session_record::{ReleasePolicy, get_session};
 use client::{Client, Range};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(crate) fn delay_key(key: &str) -> String {
 }
 
 /// Whether the lock delay with this stored value is over.
-pub(crate) async fn is_delay_over(keys: &Client, stored: &[u8]) -> Result<bool, Refusal> {
+pub(crate) async fn is_delay_over(keys: &Client, stored: &[u8]) -> Result<bool, ConsulApiError> {
     // Older releases store no end: their delays last as long as the key.
     let Some(end_ms) = str::from_utf8(stored).ok().and_then(|text| text.parse::<u64>().ok()) else {
         return Ok(false);
@@ -58,7 +58,7 @@ impl<'a> EndedSession<'a> {
     }
 
     /// Releases all of its keys.
-    pub(crate) async fn release_all(mut self) -> Result<(), Refusal> {
+    pub(crate) async fn release_all(mut self) -> Result<(), ConsulApiError> {
         let prefix = held_key(self.id, "");
         for record in self.keys.scan(Range::prefix(&prefix)).collect(usize::MAX).await? {
             self.release(&String::from_utf8_lossy(&record.key[prefix.len()..])).await?;
@@ -67,32 +67,38 @@ impl<'a> EndedSession<'a> {
     }
 
     /// Releases or deletes `key` if the session still holds it, and starts the lock delay.
-    pub(crate) async fn release(&mut self, key: &str) -> Result<(), Refusal> {
-        let (keys, at, held) = (self.keys, key_of(key), held_key(self.id, key));
+    pub(crate) async fn release(&mut self, key: &str) -> Result<(), ConsulApiError> {
+        let (keys, at, held) = (self.keys, storage_key(key), held_key(self.id, key));
         loop {
             let Some(record) = keys.get(&held).await? else { return Ok(()) };
             let ReleasePolicy { deletes, delay_ms } =
                 serde_json::from_slice(&record.bytes).map_err(|error| {
-                    Refusal::failed(format!("cannot decode the release policy of {key}: {error}"))
+                    ConsulApiError::internal(format!("cannot decode the release policy of {key}: {error}"))
                 })?;
-            let found = entry(keys, key).await?;
-            let mut write = keys.transaction().when(&at, Entry::unchanged(found.as_ref())).delete(&held);
-            if let Some(entry) = found.filter(|entry| entry.about.session.as_deref() == Some(self.id)) {
-                let about = About { session: None, created: entry.created(), ..entry.about.clone() };
-                write = if deletes { removing(write, key) } else { write.put(&at, about.with(&entry.value)) };
+            let found = get_entry(keys, key).await?;
+            let mut write =
+                keys.transaction().when(&at, ConsulKvEntry::expect_unchanged(found.as_ref())).delete(&held);
+            if let Some(entry) = found.filter(|entry| entry.metadata.session.as_deref() == Some(self.id)) {
+                let about =
+                    KvMetadata { session: None, created: entry.create_index(), ..entry.metadata.clone() };
+                write = if deletes {
+                    add_delete(write, key)
+                } else {
+                    write.put(&at, about.encode_with_value(&entry.value))
+                };
                 if delay_ms > 0 {
                     let end_ms = self.ended_ms().await? + delay_ms;
                     write =
                         write.put_for(delay_key(key), end_ms.to_string(), Duration::from_millis(delay_ms));
                 }
             }
-            if done(write.commit().await, true)? {
+            if is_committed(write.commit().await, true)? {
                 return Ok(());
             }
         }
     }
 
-    async fn ended_ms(&mut self) -> Result<u64, Refusal> {
+    async fn ended_ms(&mut self) -> Result<u64, ConsulApiError> {
         match self.ended_ms {
             Some(ended_ms) => Ok(ended_ms),
             None => Ok(*self.ended_ms.insert(self.keys.fresh_time().await?.latest_ms())),
@@ -101,12 +107,15 @@ impl<'a> EndedSession<'a> {
 }
 
 /// Releases the keys of all sessions that have ended. Those in `alive` were just listed and are not read again.
-pub(crate) async fn release_orphans(keys: &Client, alive: &BTreeSet<String>) -> Result<(), Refusal> {
+pub(crate) async fn release_orphaned_locks(
+    keys: &Client,
+    alive: &BTreeSet<String>,
+) -> Result<(), ConsulApiError> {
     for record in keys.scan(Range::prefix(HELD)).collect(usize::MAX).await? {
         let name = String::from_utf8_lossy(&record.key[HELD.len()..]).into_owned();
         let Some((id, key)) = name.split_once('/') else { continue };
         // A session created after the listing is missing from it.
-        if !alive.contains(id) && find(keys, id).await?.is_none() {
+        if !alive.contains(id) && get_session(keys, id).await?.is_none() {
             EndedSession::new(keys, id).release(key).await?;
         }
     }

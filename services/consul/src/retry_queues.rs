@@ -22,7 +22,7 @@ impl Default for RetryQueues {
 
 impl RetryQueues {
     /// Waits for the turn to write `key`, which lasts until the guard is dropped.
-    pub(crate) async fn turn(&self, key: &str) -> MutexGuard<'_, ()> {
+    pub(crate) async fn acquire_turn(&self, key: &str) -> MutexGuard<'_, ()> {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
         self.0[hasher.finish() as usize % QUEUES].lock().await

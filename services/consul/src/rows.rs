@@ -1,6 +1,6 @@
 //! Renders the registry's instances and checks as Consul's JSON objects.
 
-use crate::fields::format_time;
+use crate::fields::format_go_duration;
 use serde_json::{Map, Value, json};
 use service_registry::{
     Check, Checked, Instance, Machine, Program, Registration, Snapshot, Status, machine_host,
@@ -15,7 +15,7 @@ pub(crate) const DATACENTER: &str = "dc1";
 pub(crate) const NODE: &str = "flotilla";
 
 /// The check that every Consul node has.
-pub(crate) const ALIVE: &str = "serfHealth";
+pub(crate) const SERF_CHECK_ID: &str = "serfHealth";
 
 /// The IDs of the checks that put a service or a node into maintenance.
 pub(crate) const MAINTENANCE: &str = "_service_maintenance:";
@@ -32,7 +32,7 @@ pub(crate) const TAGS: &str = "Tags";
 pub(crate) const STATIC_TTL_MS: u64 = 365 * 24 * 3_600 * 1_000;
 
 /// The fields of a service that are shown as they were given.
-const GIVEN: [&str; 7] =
+const PASSTHROUGH_FIELDS: [&str; 7] =
     ["Kind", "TaggedAddresses", "Weights", "EnableTagOverride", "Proxy", "Locality", "SocketPath"];
 
 pub(crate) fn is_maintenance(check_id: &str) -> bool {
@@ -40,32 +40,32 @@ pub(crate) fn is_maintenance(check_id: &str) -> bool {
 }
 
 /// Whether a node stands for the agent: the cluster, or the machine of one of its callers.
-pub(crate) fn is_agent(node: &str) -> bool {
+pub(crate) fn is_agent_node(node: &str) -> bool {
     node == NODE || machine_host(node).is_some()
 }
 
 /// The name in the registry of an instance that has a node of its own.
-pub(crate) fn instance_at(node: &str, id: &str) -> String {
+pub(crate) fn qualified_instance_name(node: &str, id: &str) -> String {
     format!("{id}@{node}")
 }
 
-/// Whether the fields beside an instance are those of `id` at `node`. Another pair can have the same [`instance_at`].
-pub(crate) fn is_at(fields: &Map<String, Value>, node: &str, id: &str) -> bool {
+/// Whether the fields beside an instance are those of `id` at `node`. Another pair can have the same [`qualified_instance_name`].
+pub(crate) fn has_node_and_id(fields: &Map<String, Value>, node: &str, id: &str) -> bool {
     fields.get(AT_NODE).is_some_and(|own| own == node) && fields.get(ID).is_some_and(|own| own == id)
 }
 
 /// The node that an instance is on.
-pub(crate) fn node_of(program: &Program) -> &str {
+pub(crate) fn consul_node_name(program: &Program) -> &str {
     program.more.get(AT_NODE).and_then(Value::as_str).unwrap_or(NODE)
 }
 
 /// An instance's ID, which is unique on its node.
-pub(crate) fn id_of(program: &Program) -> &str {
+pub(crate) fn consul_service_id(program: &Program) -> &str {
     program.more.get(ID).and_then(Value::as_str).unwrap_or(&program.instance.instance)
 }
 
 /// A service's pass-through fields, with defaults for those that were not given.
-fn given(program: &Program) -> Map<String, Value> {
+fn passthrough_fields(program: &Program) -> Map<String, Value> {
     let mut fields: Map<String, Value> = [
         ("Kind", json!("")),
         ("TaggedAddresses", json!({})),
@@ -77,39 +77,39 @@ fn given(program: &Program) -> Map<String, Value> {
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value))
     .collect();
-    let said = program.more.iter().filter(|(name, _)| GIVEN.contains(&name.as_str()));
+    let said = program.more.iter().filter(|(name, _)| PASSTHROUGH_FIELDS.contains(&name.as_str()));
     fields.extend(said.map(|(name, value)| (name.clone(), value.clone())));
     fields
 }
 
-fn tags(program: &Program) -> Value {
+fn service_tags(program: &Program) -> Value {
     program.more.get(TAGS).cloned().unwrap_or_else(|| json!(program.instance.registration.tags))
 }
 
 /// A service as agents show it.
-pub(crate) fn agent_service(program: &Program) -> Value {
+pub(crate) fn agent_service_row(program: &Program) -> Value {
     let Instance { service, registration, .. } = &program.instance;
     let Registration { address, port, meta, .. } = registration;
-    let mut row = given(program);
-    row.extend(fields(json!({
-        "ID": id_of(program), "Service": service, "Tags": tags(program), "Meta": meta, "Port": port, "Address": address,
+    let mut row = passthrough_fields(program);
+    row.extend(into_json_object(json!({
+        "ID": consul_service_id(program), "Service": service, "Tags": service_tags(program), "Meta": meta, "Port": port, "Address": address,
         "Datacenter": DATACENTER, "CreateIndex": program.revision.0, "ModifyIndex": program.revision.0,
     })));
     Value::Object(row)
 }
 
 /// A service beside its node, as the catalogue shows it.
-pub(crate) fn catalog_service(program: &Program, known: &Snapshot, here: IpAddr) -> Value {
+pub(crate) fn catalog_service_row(program: &Program, known: &Snapshot, here: IpAddr) -> Value {
     let Instance { service, registration, .. } = &program.instance;
     let Registration { address, port, meta, .. } = registration;
-    let mut row = fields(node(node_of(program), known, here));
+    let mut row = into_json_object(node_row(consul_node_name(program), known, here));
     let meta_of_node = row.remove("Meta");
     row.insert("NodeMeta".to_owned(), meta_of_node.unwrap_or_default());
-    for (name, value) in given(program) {
+    for (name, value) in passthrough_fields(program) {
         row.insert(format!("Service{name}"), value);
     }
-    row.extend(fields(json!({
-        "ServiceID": id_of(program), "ServiceName": service, "ServiceTags": tags(program), "ServiceMeta": meta,
+    row.extend(into_json_object(json!({
+        "ServiceID": consul_service_id(program), "ServiceName": service, "ServiceTags": service_tags(program), "ServiceMeta": meta,
         "ServiceAddress": address, "ServicePort": port,
         "CreateIndex": program.revision.0, "ModifyIndex": program.revision.0,
     })));
@@ -117,7 +117,7 @@ pub(crate) fn catalog_service(program: &Program, known: &Snapshot, here: IpAddr)
 }
 
 /// A node's JSON object. `here` is the address at which the caller reached the cluster.
-pub(crate) fn node(name: &str, known: &Snapshot, here: IpAddr) -> Value {
+pub(crate) fn node_row(name: &str, known: &Snapshot, here: IpAddr) -> Value {
     let more = known.machines.get(name).map(|machine| &machine.more);
     let said = |field: &str| more.and_then(|more| more.get(field)).cloned();
     let address = match name {
@@ -126,49 +126,50 @@ pub(crate) fn node(name: &str, known: &Snapshot, here: IpAddr) -> Value {
     };
     let tagged = said("TaggedAddresses").unwrap_or_else(|| json!({"lan": address, "wan": address}));
     json!({
-        "ID": said("ID").unwrap_or_else(|| json!(uuid_of(name))), "Node": name, "Address": address,
+        "ID": said("ID").unwrap_or_else(|| json!(uuid_from_name(name))), "Node": name, "Address": address,
         "Datacenter": DATACENTER, "TaggedAddresses": tagged, "Meta": said("Meta").unwrap_or_else(|| json!({})),
         "Locality": said("Locality"), "CreateIndex": 1, "ModifyIndex": 1,
     })
 }
 
 /// All nodes' names: the cluster, those registered in the catalog, and callers' machines with checks or instances of their own.
-pub(crate) fn nodes(known: &Snapshot) -> impl Iterator<Item = &str> {
-    let machines = known.machines.iter().filter(|(name, machine)| is_agent(name) || !machine.more.is_empty());
-    let callers = known.programs.iter().map(node_of).filter(|node| is_agent(node));
+pub(crate) fn node_names(known: &Snapshot) -> impl Iterator<Item = &str> {
+    let machines =
+        known.machines.iter().filter(|(name, machine)| is_agent_node(name) || !machine.more.is_empty());
+    let callers = known.programs.iter().map(consul_node_name).filter(|node| is_agent_node(node));
     let others: BTreeSet<&str> = machines.map(|(name, _)| name.as_str()).chain(callers).collect();
     [NODE].into_iter().chain(others.into_iter().filter(|name| *name != NODE))
 }
 
 /// The node called `name`, preferring an exact match to a case-insensitive one.
-pub(crate) fn node_named<'a>(known: &'a Snapshot, name: &str) -> Option<&'a str> {
-    nodes(known).filter(|node| node.eq_ignore_ascii_case(name)).min_by_key(|node| *node != name)
+pub(crate) fn find_node_name<'a>(known: &'a Snapshot, name: &str) -> Option<&'a str> {
+    node_names(known).filter(|node| node.eq_ignore_ascii_case(name)).min_by_key(|node| *node != name)
 }
 
 /// The JSON object of an instance's or a node's check.
-pub(crate) fn check(node: &str, id: &str, program: Option<&Program>, checked: &Checked) -> Value {
+pub(crate) fn check_row(node: &str, id: &str, program: Option<&Program>, checked: &Checked) -> Value {
     let said = |field: &str| checked.more.get(field).cloned();
     let time = |field: &str, time_ms: u64| {
         said(field).unwrap_or_else(|| {
-            json!(checked.check.ttl_ms.map_or_else(|| format_time(time_ms), |_| String::new()))
+            json!(checked.check.ttl_ms.map_or_else(|| format_go_duration(time_ms), |_| String::new()))
         })
     };
-    let service = program.map(|program| (id_of(program), &program.instance));
+    let service = program.map(|program| (consul_service_id(program), &program.instance));
     json!({
         "Node": node, "CheckID": id, "Name": said("Name").unwrap_or_else(|| json!(id)),
         "Status": checked.finding.status, "Notes": said("Notes").unwrap_or_else(|| json!("")),
         "Output": checked.finding.output,
         "ServiceID": service.map_or("", |(id, _)| id),
         "ServiceName": service.map_or("", |(_, instance)| &instance.service),
-        "ServiceTags": program.map_or_else(|| json!([]), tags),
-        "Type": said("Type").unwrap_or_else(|| json!(kind(&checked.check))),
+        "ServiceTags": program.map_or_else(|| json!([]), service_tags),
+        "Type": said("Type").unwrap_or_else(|| json!(check_type_name(&checked.check))),
         "Interval": time("Interval", checked.check.interval_ms), "Timeout": time("Timeout", checked.check.timeout_ms),
         "ExposedPort": 0, "Definition": said("Definition").unwrap_or_else(|| json!({})),
         "CreateIndex": 1, "ModifyIndex": 1,
     })
 }
 
-fn kind(check: &Check) -> &'static str {
+fn check_type_name(check: &Check) -> &'static str {
     match check {
         Check { http: Some(_), .. } => "http",
         Check { tcp: Some(_), .. } => "tcp",
@@ -178,34 +179,37 @@ fn kind(check: &Check) -> &'static str {
 }
 
 /// The registered checks of `machine`, shown as those of the node `name`.
-pub(crate) fn machine_checks(name: &str, machine: &str, known: &Snapshot) -> Vec<Value> {
+pub(crate) fn machine_check_rows(name: &str, machine: &str, known: &Snapshot) -> Vec<Value> {
     let own = known.machines.get(machine).into_iter().flat_map(|Machine { checks, .. }| checks);
-    own.map(|(id, checked)| check(name, id, None, checked)).collect()
+    own.map(|(id, checked)| check_row(name, id, None, checked)).collect()
 }
 
-/// Like `machine_checks`, preceded by the check that every agent has.
-pub(crate) fn node_checks(name: &str, machine: &str, known: &Snapshot) -> Vec<Value> {
-    let alive = is_agent(name).then(|| {
+/// Like `machine_check_rows`, preceded by the check that every agent has.
+pub(crate) fn node_check_rows(name: &str, machine: &str, known: &Snapshot) -> Vec<Value> {
+    let alive = is_agent_node(name).then(|| {
         json!({
-            "Node": name, "CheckID": ALIVE, "Name": "Serf Health Status", "Status": Status::Passing, "Notes": "",
+            "Node": name, "CheckID": SERF_CHECK_ID, "Name": "Serf Health Status", "Status": Status::Passing, "Notes": "",
             "Output": "Agent alive and reachable", "ServiceID": "", "ServiceName": "", "ServiceTags": [], "Type": "",
             "Interval": "", "Timeout": "", "ExposedPort": 0, "Definition": {}, "CreateIndex": 1, "ModifyIndex": 1,
         })
     });
-    alive.into_iter().chain(machine_checks(name, machine, known)).collect()
+    alive.into_iter().chain(machine_check_rows(name, machine, known)).collect()
 }
 
 /// The checks of an instance.
-pub(crate) fn program_checks(program: &Program) -> impl Iterator<Item = Value> {
-    program.checks.iter().map(move |(id, checked)| check(node_of(program), id, Some(program), checked))
+pub(crate) fn instance_check_rows(program: &Program) -> impl Iterator<Item = Value> {
+    program
+        .checks
+        .iter()
+        .map(move |(id, checked)| check_row(consul_node_name(program), id, Some(program), checked))
 }
 
 /// Indexes rows by their string field `id`. Among rows with the same value the last one wins.
-pub(crate) fn by_id(id: &str, rows: impl IntoIterator<Item = Value>) -> Map<String, Value> {
+pub(crate) fn index_rows_by(id: &str, rows: impl IntoIterator<Item = Value>) -> Map<String, Value> {
     rows.into_iter().map(|row| (row[id].as_str().unwrap_or_default().to_owned(), row)).collect()
 }
 
-fn fields(value: Value) -> Map<String, Value> {
+fn into_json_object(value: Value) -> Map<String, Value> {
     match value {
         Value::Object(fields) => fields,
         _ => unreachable!("these rows are written as objects"),
@@ -213,15 +217,15 @@ fn fields(value: Value) -> Map<String, Value> {
 }
 
 /// A UUID derived from `name`, equal on all nodes.
-fn uuid_of(name: &str) -> String {
+fn uuid_from_name(name: &str) -> String {
     let half = |seed: u64| {
         name.bytes().fold(seed, |sum, byte| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
     };
-    uuid(u128::from(half(0xcbf2_9ce4_8422_2325)) << 64 | u128::from(half(0x9e37_79b9_7f4a_7c15)))
+    format_uuid(u128::from(half(0xcbf2_9ce4_8422_2325)) << 64 | u128::from(half(0x9e37_79b9_7f4a_7c15)))
 }
 
 /// Formats 128 bits as a UUID.
-pub(crate) fn uuid(bits: u128) -> String {
+pub(crate) fn format_uuid(bits: u128) -> String {
     let digits = format!("{bits:032x}");
     [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
 }

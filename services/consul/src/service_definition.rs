@@ -1,8 +1,8 @@
 //! A service as the agent's and the catalog's requests describe it.
 
-use crate::answer::Refusal;
+use crate::answer::ConsulApiError;
 use crate::common_params::take_tenancy;
-use crate::fields::{Fields, is_empty};
+use crate::fields::{JsonBodyFields, is_empty};
 use crate::rows::TAGS;
 use serde_json::{Map, Value, json};
 use service_registry::{Registration, without_brackets};
@@ -12,26 +12,26 @@ const WEIGHT_MAX: u32 = u16::MAX as u32;
 
 /// Parses the registration and its extra fields from `fields`. The caller has taken the name, the ID and the checks; any
 /// unknown field is rejected. A service without an address gets `default_address`.
-pub(crate) fn registration_of(
-    mut fields: Fields,
+pub(crate) fn parse_registration(
+    mut fields: JsonBodyFields,
     default_address: &str,
-) -> Result<(Registration, Map<String, Value>), Refusal> {
-    let (address, tags) = (fields.text("Address")?, fields.texts("Tags")?);
+) -> Result<(Registration, Map<String, Value>), ConsulApiError> {
+    let (address, tags) = (fields.take_string("Address")?, fields.take_strings("Tags")?);
     let registration = Registration {
         address: without_brackets(address.as_deref().unwrap_or(default_address)).to_owned(),
-        port: fields.port("Port")?,
+        port: fields.take_port("Port")?,
         tags: tags.iter().filter(|tag| !tag.is_empty()).cloned().collect(),
-        meta: fields.meta("Meta")?,
+        meta: fields.take_string_map("Meta")?,
         ttl_ms: 0,
     };
     let mut more: Map<String, Value> = [
-        ("Kind", json!(fields.text("Kind")?)),
-        ("SocketPath", json!(fields.text("SocketPath")?)),
-        ("EnableTagOverride", json!(fields.flag("EnableTagOverride")?)),
-        ("Proxy", json!(fields.map("Proxy")?)),
-        ("Locality", locality(&mut fields)?),
-        ("TaggedAddresses", tagged_addresses(&mut fields)?),
-        ("Weights", weights(&mut fields)?),
+        ("Kind", json!(fields.take_string("Kind")?)),
+        ("SocketPath", json!(fields.take_string("SocketPath")?)),
+        ("EnableTagOverride", json!(fields.take_bool("EnableTagOverride")?)),
+        ("Proxy", json!(fields.take_map("Proxy")?)),
+        ("Locality", take_locality(&mut fields)?),
+        ("TaggedAddresses", take_tagged_addresses(&mut fields)?),
+        ("Weights", take_weights(&mut fields)?),
     ]
     .into_iter()
     .filter(|(_, value)| !is_empty(value))
@@ -40,44 +40,44 @@ pub(crate) fn registration_of(
     if !tags.iter().eq(&registration.tags) {
         more.insert(TAGS.to_owned(), json!(tags));
     }
-    if let Some(mut connect) = fields.fields("Connect")? {
+    if let Some(mut connect) = fields.take_object("Connect")? {
         // An empty `SidecarService` asks for a sidecar with defaults.
-        if connect.any("SidecarService").is_some() || !connect.is_empty() {
-            return Err(Refusal::bad_request("flotilla has no service mesh: Connect cannot be used"));
+        if connect.take_value("SidecarService").is_some() || !connect.is_empty() {
+            return Err(ConsulApiError::bad_request("flotilla has no service mesh: Connect cannot be used"));
         }
     }
     take_tenancy(&mut fields)?;
-    fields.refuse_rest()?;
+    fields.reject_unknown()?;
     Ok((registration, more))
 }
 
 /// The `Locality` of a service or a node.
-pub(crate) fn locality(fields: &mut Fields) -> Result<Value, Refusal> {
-    let mut locality = fields.fields("Locality")?.unwrap_or_default();
-    let (region, zone) = (locality.text("Region")?, locality.text("Zone")?);
-    locality.refuse_rest()?;
+pub(crate) fn take_locality(fields: &mut JsonBodyFields) -> Result<Value, ConsulApiError> {
+    let mut locality = fields.take_object("Locality")?.unwrap_or_default();
+    let (region, zone) = (locality.take_string("Region")?, locality.take_string("Zone")?);
+    locality.reject_unknown()?;
     Ok(json!({"Region": region.unwrap_or_default(), "Zone": zone.unwrap_or_default()}))
 }
 
-fn tagged_addresses(fields: &mut Fields) -> Result<Value, Refusal> {
+fn take_tagged_addresses(fields: &mut JsonBodyFields) -> Result<Value, ConsulApiError> {
     let mut tagged = Map::new();
-    for (name, value) in fields.map("TaggedAddresses")? {
-        let mut entry = Fields::of(&name, value)?;
-        let (address, port) = (entry.text("Address")?.unwrap_or_default(), entry.port("Port")?);
-        entry.refuse_rest()?;
+    for (name, value) in fields.take_map("TaggedAddresses")? {
+        let mut entry = JsonBodyFields::from_value(&name, value)?;
+        let (address, port) = (entry.take_string("Address")?.unwrap_or_default(), entry.take_port("Port")?);
+        entry.reject_unknown()?;
         tagged.insert(name, json!({"Address": without_brackets(&address), "Port": port}));
     }
     Ok(tagged.into())
 }
 
 /// Go's client sends two zeros where a catalog entry has no weights; they count as empty.
-fn weights(fields: &mut Fields) -> Result<Value, Refusal> {
-    let mut weights = fields.fields("Weights")?.unwrap_or_default();
-    let (passing, warning) = (weights.count("Passing")?, weights.count("Warning")?);
-    weights.refuse_rest()?;
+fn take_weights(fields: &mut JsonBodyFields) -> Result<Value, ConsulApiError> {
+    let mut weights = fields.take_object("Weights")?.unwrap_or_default();
+    let (passing, warning) = (weights.take_u32("Passing")?, weights.take_u32("Warning")?);
+    weights.reject_unknown()?;
     if (passing == 0 && warning > 0) || passing.max(warning) > WEIGHT_MAX {
         let rule = format!("Passing must be 1 to {WEIGHT_MAX}, and Warning at most {WEIGHT_MAX}");
-        return Err(Refusal::bad_request(format!("Invalid Weights: {rule}")));
+        return Err(ConsulApiError::bad_request(format!("Invalid Weights: {rule}")));
     }
     Ok(json!({"Passing": passing, "Warning": warning}))
 }
@@ -86,8 +86,8 @@ fn weights(fields: &mut Fields) -> Result<Value, Refusal> {
 mod tests {
     use super::*;
 
-    fn parse(body: Value) -> Result<(Registration, Map<String, Value>), Refusal> {
-        registration_of(Fields::of("body", body)?, "10.0.0.1")
+    fn parse(body: Value) -> Result<(Registration, Map<String, Value>), ConsulApiError> {
+        parse_registration(JsonBodyFields::from_value("body", body)?, "10.0.0.1")
     }
 
     /// The zero values that Go's and Java's clients send for unused fields store nothing.

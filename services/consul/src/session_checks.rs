@@ -1,7 +1,7 @@
 //! The health of the checks that a session depends on. A session names a check by its id and node only.
 
-use crate::rows::{ALIVE, AT_NODE, NODE, node_of};
-use crate::state::{Of, State};
+use crate::rows::{AT_NODE, NODE, SERF_CHECK_ID, consul_node_name};
+use crate::state::{ConsulApiState, RegistryQueryScope};
 use client::{Error, Transaction};
 use serde_json::Value;
 use service_registry::{Catalogue, CheckId, CheckState, SPACE, Snapshot, Status, Subject};
@@ -15,7 +15,7 @@ pub(crate) struct SessionCheck {
 }
 
 /// The result of linearizable reads of a [`SessionCheck`].
-pub(crate) struct CheckReading {
+pub(crate) struct SessionCheckStatus {
     /// `None` if the check exists in none of the places that were read.
     pub(crate) status: Option<Status>,
     states: Vec<CheckState>,
@@ -24,20 +24,20 @@ pub(crate) struct CheckReading {
 impl SessionCheck {
     /// The agent's own check passes for as long as the cluster exists.
     pub(crate) fn always_passes(&self) -> bool {
-        self.name == ALIVE && self.node == NODE
+        self.name == SERF_CHECK_ID && self.node == NODE
     }
 
     /// The status in this node's catalogue, which may be stale.
     pub(crate) fn cached_status(&self, catalogue: &Catalogue) -> Option<Status> {
         let known = catalogue.with_check_named(&self.name);
         let own = known.machines.get(&self.node).and_then(|machine| machine.checks.get(&self.name));
-        let mut programs = known.programs.iter().filter(|program| node_of(program) == self.node);
+        let mut programs = known.programs.iter().filter(|program| consul_node_name(program) == self.node);
         let found = own.or_else(|| programs.find_map(|program| program.checks.get(&self.name)));
         found.map(|checked| checked.finding.status)
     }
 
     /// The current status, for a new session; `None` if the check does not exist.
-    pub(crate) async fn status(&self, state: &State) -> Result<Option<Status>, Error> {
+    pub(crate) async fn status(&self, state: &ConsulApiState) -> Result<Option<Status>, Error> {
         if self.always_passes() {
             return Ok(Some(Status::Passing));
         }
@@ -49,25 +49,25 @@ impl SessionCheck {
     /// into `listing`, which several calls may share.
     pub(crate) async fn read(
         &self,
-        state: &State,
+        state: &ConsulApiState,
         last_seen: Option<&CheckId>,
         listing: &mut Option<Snapshot>,
-    ) -> Result<CheckReading, Error> {
-        let places = self.places(&state.catalogue.with_check_named(&self.name), last_seen);
-        let reading = self.read_first(state, places).await?;
+    ) -> Result<SessionCheckStatus, Error> {
+        let places = self.candidate_check_ids(&state.catalogue.with_check_named(&self.name), last_seen);
+        let reading = self.read_first_existing(state, places).await?;
         if reading.status.is_some() {
             return Ok(reading);
         }
         let listing = match listing {
             Some(listing) => listing,
-            None => listing.insert(state.known(Of::All).await?),
+            None => listing.insert(state.read_registry(RegistryQueryScope::All).await?),
         };
-        self.read_first(state, self.places(listing, last_seen)).await
+        self.read_first_existing(state, self.candidate_check_ids(listing, last_seen)).await
     }
 
     /// Where the check may be: at its node, which sorts first, or at an instance on that node.
-    fn places(&self, known: &Snapshot, last_seen: Option<&CheckId>) -> BTreeSet<CheckId> {
-        let programs = known.programs.iter().filter(|program| node_of(program) == self.node);
+    fn candidate_check_ids(&self, known: &Snapshot, last_seen: Option<&CheckId>) -> BTreeSet<CheckId> {
+        let programs = known.programs.iter().filter(|program| consul_node_name(program) == self.node);
         let programs = programs.filter(|program| program.checks.contains_key(&self.name));
         let subjects =
             programs.map(|program| Subject::Program(&program.instance.service, &program.instance.instance));
@@ -76,7 +76,11 @@ impl SessionCheck {
         ids.chain(last_seen.filter(|id| id.service.is_some()).cloned()).collect()
     }
 
-    async fn read_first(&self, state: &State, places: BTreeSet<CheckId>) -> Result<CheckReading, Error> {
+    async fn read_first_existing(
+        &self,
+        state: &ConsulApiState,
+        places: BTreeSet<CheckId>,
+    ) -> Result<SessionCheckStatus, Error> {
         let mut states = Vec::new();
         for id in places {
             let found = state.registry.check_state(&id).await?;
@@ -86,16 +90,16 @@ impl SessionCheck {
             let status = found.finding().filter(|_| is_at_node).map(|finding| finding.status);
             states.push(found);
             if status.is_some() {
-                return Ok(CheckReading { status, states });
+                return Ok(SessionCheckStatus { status, states });
             }
         }
-        Ok(CheckReading { status: None, states })
+        Ok(SessionCheckStatus { status: None, states })
     }
 }
 
-impl CheckReading {
+impl SessionCheckStatus {
     /// Makes `transaction` conditional on what was read.
-    pub(crate) fn guard(&self, transaction: Transaction) -> Transaction {
+    pub(crate) fn add_conditions(&self, transaction: Transaction) -> Transaction {
         self.states.iter().fold(transaction.space(SPACE), |transaction, state| state.guard(transaction))
     }
 }

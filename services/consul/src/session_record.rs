@@ -1,6 +1,6 @@
 //! A session as it is stored: one key, on a lease if the session has a TTL.
 
-use crate::answer::Refusal;
+use crate::answer::ConsulApiError;
 use crate::session_checks::SessionCheck;
 use client::{Client, Range, Record};
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ pub(crate) struct ReleasePolicy {
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Session {
+pub(crate) struct SessionRecord {
     pub(crate) name: String,
     pub(crate) node: String,
     /// All checks that end the session, those in `service_checks` included: older releases know only this list.
@@ -40,7 +40,7 @@ pub(crate) struct Session {
     pub(crate) lease: u64,
 }
 
-impl Session {
+impl SessionRecord {
     pub(crate) fn checks(&self) -> impl Iterator<Item = SessionCheck> {
         self.checks.iter().map(|name| SessionCheck {
             name: name.clone(),
@@ -73,14 +73,21 @@ pub(crate) fn session_key(id: &str) -> String {
 }
 
 /// A session and the revision that created it.
-pub(crate) async fn find(keys: &Client, id: &str) -> Result<Option<(Session, u64)>, Refusal> {
+pub(crate) async fn get_session(
+    keys: &Client,
+    id: &str,
+) -> Result<Option<(SessionRecord, u64)>, ConsulApiError> {
     let found = keys.get(session_key(id)).await?;
     let session = found.map(|found| Ok((serde_json::from_slice(&found.bytes)?, found.revision.0)));
-    session.transpose().map_err(|error: serde_json::Error| Refusal::failed(format!("session {id}: {error}")))
+    session
+        .transpose()
+        .map_err(|error: serde_json::Error| ConsulApiError::internal(format!("session {id}: {error}")))
 }
 
 /// All sessions, with their ids and revisions.
-pub(crate) async fn all(keys: &Client) -> Result<Vec<(String, Session, u64)>, Refusal> {
+pub(crate) async fn list_session_records(
+    keys: &Client,
+) -> Result<Vec<(String, SessionRecord, u64)>, ConsulApiError> {
     let records = keys.scan(Range::prefix(SESSIONS)).collect(usize::MAX).await?;
     let session = |Record { key, value, revision, .. }: Record| {
         let id = String::from_utf8_lossy(&key[SESSIONS.len()..]).into_owned();
@@ -98,7 +105,7 @@ mod tests {
     fn older_sessions_are_read() {
         let stored = r#"{"name":"n","node":"flotilla","checks":["serfHealth"],
             "terms":{"deletes":true,"delay_ms":15000},"ttl":"10s","lease":7}"#;
-        let row = serde_json::from_str::<Session>(stored).unwrap().row("id", 3);
+        let row = serde_json::from_str::<SessionRecord>(stored).unwrap().row("id", 3);
         assert_eq!(row["LockDelay"], 15_000_000_000_u64);
         assert_eq!((&row["NodeChecks"], &row["ServiceChecks"]), (&json!(["serfHealth"]), &Value::Null));
     }

@@ -3,11 +3,11 @@
 //! Consul answers 400 for what it cannot decode and 500 for values that its servers reject. Clients depend on the status and on the
 //! first words: Patroni recognises `Invalid Session TTL` only in a 500.
 
-use crate::answer::Refusal;
+use crate::answer::ConsulApiError;
 use crate::common_params::take_tenancy;
-use crate::fields::{Fields, ms, time};
-use crate::rows::{ALIVE, NODE};
-use crate::session_record::{ReleasePolicy, Session};
+use crate::fields::{JsonBodyFields, duration_to_ms, parse_go_duration};
+use crate::rows::{NODE, SERF_CHECK_ID};
+use crate::session_record::{ReleasePolicy, SessionRecord};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -28,58 +28,65 @@ const CHECKS_MAX: usize = 256;
 
 /// A session that is not stored yet.
 #[derive(Debug)]
-pub(crate) struct SessionRequest {
-    pub(crate) session: Session,
+pub(crate) struct CreateSessionRequest {
+    pub(crate) session: SessionRecord,
     /// How long it lives without a renewal; `None` without a TTL.
     pub(crate) lifetime: Option<Duration>,
 }
 
-impl SessionRequest {
-    pub(crate) fn parse(body: &[u8]) -> Result<Self, Refusal> {
-        let mut fields = Fields::read(body)?;
+impl CreateSessionRequest {
+    pub(crate) fn parse(body: &[u8]) -> Result<Self, ConsulApiError> {
+        let mut fields = JsonBodyFields::parse(body)?;
         let (checks, service_checks) = take_checks(&mut fields)?;
-        let deletes = match fields.text("behavior")?.as_deref() {
+        let deletes = match fields.take_string("behavior")?.as_deref() {
             None | Some("release") => false,
             Some("delete") => true,
-            Some(other) => return Err(Refusal::failed(format!("Invalid Behavior setting '{other}'"))),
+            Some(other) => {
+                return Err(ConsulApiError::internal(format!("Invalid Behavior setting '{other}'")));
+            }
         };
-        let delay = fields.any("lockdelay").map_or(Ok(LOCK_DELAY_DEFAULT), |value| lock_delay(&value))?;
-        let delay_ms = ms(delay.min(LOCK_DELAY_MAX) + Duration::from_nanos(999_999));
-        let session = Session {
-            name: fields.text("name")?.unwrap_or_default(),
-            node: fields.text("node")?.unwrap_or_else(|| NODE.to_owned()),
+        let delay = fields
+            .take_value("lockdelay")
+            .map_or(Ok(LOCK_DELAY_DEFAULT), |value| parse_lock_delay(&value))?;
+        let delay_ms = duration_to_ms(delay.min(LOCK_DELAY_MAX) + Duration::from_nanos(999_999));
+        let session = SessionRecord {
+            name: fields.take_string("name")?.unwrap_or_default(),
+            node: fields.take_string("node")?.unwrap_or_else(|| NODE.to_owned()),
             checks,
             service_checks,
             terms: ReleasePolicy { deletes, delay_ms },
             lock_delay_ns: Some(i64::try_from(delay.as_nanos()).unwrap_or(i64::MAX).unsigned_abs()),
             check_nodes: Default::default(),
-            ttl: fields.text("ttl")?.unwrap_or_default(),
+            ttl: fields.take_string("ttl")?.unwrap_or_default(),
             lease: 0,
         };
         take_tenancy(&mut fields)?;
-        fields.refuse_rest()?;
-        Ok(Self { lifetime: lifetime(&session.ttl)?, session })
+        fields.reject_unknown()?;
+        Ok(Self { lifetime: lifetime_from_ttl(&session.ttl)?, session })
     }
 }
 
 /// All checks of the session, and those among them from `ServiceChecks`.
-fn take_checks(fields: &mut Fields) -> Result<(Vec<String>, Vec<String>), Refusal> {
-    let lists: Vec<Value> = ["checks", "nodechecks"].iter().filter_map(|name| fields.any(name)).collect();
-    let mut checks = if lists.is_empty() { vec![ALIVE.to_owned()] } else { Vec::new() };
+fn take_checks(fields: &mut JsonBodyFields) -> Result<(Vec<String>, Vec<String>), ConsulApiError> {
+    let lists: Vec<Value> =
+        ["checks", "nodechecks"].iter().filter_map(|name| fields.take_value(name)).collect();
+    let mut checks = if lists.is_empty() { vec![SERF_CHECK_ID.to_owned()] } else { Vec::new() };
     for list in lists {
         checks.extend(serde_json::from_value::<Vec<String>>(list).map_err(|_| {
-            Refusal::bad_request("Request decode failed: Checks and NodeChecks must be lists of strings")
+            ConsulApiError::bad_request(
+                "Request decode failed: Checks and NodeChecks must be lists of strings",
+            )
         })?);
     }
     let mut service_checks = Vec::new();
-    for mut check in fields.list("servicechecks")? {
-        service_checks.push(check.text("id")?.unwrap_or_default());
+    for mut check in fields.take_objects("servicechecks")? {
+        service_checks.push(check.take_string("id")?.unwrap_or_default());
         take_tenancy(&mut check)?;
-        check.refuse_rest()?;
+        check.reject_unknown()?;
     }
     checks.extend(service_checks.iter().cloned());
     if checks.len() > CHECKS_MAX {
-        return Err(Refusal::bad_request(format!("a session has at most {CHECKS_MAX} checks")));
+        return Err(ConsulApiError::bad_request(format!("a session has at most {CHECKS_MAX} checks")));
     }
     let mut seen = std::collections::BTreeSet::new();
     checks.retain(|name| seen.insert(name.clone()));
@@ -87,13 +94,13 @@ fn take_checks(fields: &mut Fields) -> Result<(Vec<String>, Vec<String>), Refusa
 }
 
 /// A string such as `15s`, or a number. A negative delay is none.
-fn lock_delay(value: &Value) -> Result<Duration, Refusal> {
+fn parse_lock_delay(value: &Value) -> Result<Duration, ConsulApiError> {
     let nanoseconds = match value {
         Value::Number(number) => number.as_f64(),
         Value::String(text) if text.is_empty() => return Ok(LOCK_DELAY_DEFAULT),
         Value::String(text) => match text.strip_prefix('-') {
-            Some(magnitude) => time(magnitude).map(|_| 0.0),
-            None => time(text).map(|delay| delay.as_nanos() as f64),
+            Some(magnitude) => parse_go_duration(magnitude).map(|_| 0.0),
+            None => parse_go_duration(text).map(|delay| delay.as_nanos() as f64),
         },
         _ => None,
     };
@@ -101,14 +108,18 @@ fn lock_delay(value: &Value) -> Result<Duration, Refusal> {
         let seconds = if count < LOCK_DELAY_NS_MIN { count.max(0.0) } else { count / 1e9 };
         Duration::try_from_secs_f64(seconds).ok()
     });
-    delay.ok_or_else(|| Refusal::bad_request(format!("Request decode failed: invalid LockDelay {value}")))
+    delay.ok_or_else(|| {
+        ConsulApiError::bad_request(format!("Request decode failed: invalid LockDelay {value}"))
+    })
 }
 
-fn lifetime(ttl: &str) -> Result<Option<Duration>, Refusal> {
-    match if ttl.is_empty() { Some(Duration::ZERO) } else { time(ttl) } {
+fn lifetime_from_ttl(ttl: &str) -> Result<Option<Duration>, ConsulApiError> {
+    match if ttl.is_empty() { Some(Duration::ZERO) } else { parse_go_duration(ttl) } {
         Some(Duration::ZERO) => Ok(None),
         Some(ttl) if (TTL_MIN..=TTL_MAX).contains(&ttl) => Ok(Some(ttl * TTL_MULTIPLIER)),
-        _ => Err(Refusal::failed(format!("Invalid Session TTL '{ttl}', must be between [10s=24h0m0s]"))),
+        _ => Err(ConsulApiError::internal(format!(
+            "Invalid Session TTL '{ttl}', must be between [10s=24h0m0s]"
+        ))),
     }
 }
 
@@ -117,8 +128,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn parse(body: Value) -> Result<SessionRequest, Refusal> {
-        SessionRequest::parse(body.to_string().as_bytes())
+    fn parse(body: Value) -> Result<CreateSessionRequest, ConsulApiError> {
+        CreateSessionRequest::parse(body.to_string().as_bytes())
     }
 
     /// A session lives for two TTLs, and a TTL out of range gets the reply that Patroni looks for.
@@ -133,7 +144,7 @@ mod tests {
                 "{ttl}"
             );
         }
-        let refusal = Refusal::failed("Invalid Session TTL '7.5s', must be between [10s=24h0m0s]");
+        let refusal = ConsulApiError::internal("Invalid Session TTL '7.5s', must be between [10s=24h0m0s]");
         assert_eq!(parse(json!({"TTL": "7.5s"})).unwrap_err(), refusal);
         for bad in [json!("25h"), json!("-10s"), json!("soon"), json!(10)] {
             assert!(parse(json!({"TTL": bad})).is_err(), "{bad}");
@@ -182,7 +193,7 @@ mod tests {
             checks(json!({"Checks": ["a"], "NodeChecks": ["b", "a"], "ServiceChecks": services})),
             ["a", "b", "c"]
         );
-        assert_eq!(checks(json!({"ServiceChecks": services})), [ALIVE, "c"]);
+        assert_eq!(checks(json!({"ServiceChecks": services})), [SERF_CHECK_ID, "c"]);
         assert!(checks(json!({"Checks": [], "ID": "", "CreateIndex": 0, "Namespace": ""})).is_empty());
         for (name, body) in [
             ("namespace", json!({"Namespace": "team"})),

@@ -1,10 +1,10 @@
 //! State shared by all request handlers: the registry, its local cache, the keys and the blocking queries.
 
-use crate::answer::{Indexed, Refusal};
-use crate::asked::{Asked, count_after, index_of};
-use crate::place::Place;
+use crate::answer::{ConsulApiError, IndexedResponse};
+use crate::asked::{ConsulQueryParams, compute_index, next_change_count};
+use crate::place::CheckOwner;
 use crate::retry_queues::RetryQueues;
-use crate::waiters::Waiters;
+use crate::waiters::BlockingQueryWaiters;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use client::{Client, Error};
@@ -18,12 +18,12 @@ use tokio::time::{Instant, timeout_at};
 
 /// See the module. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
-pub(crate) struct State {
+pub(crate) struct ConsulApiState {
     pub(crate) host: Host,
     pub(crate) registry: Registry,
     /// This node's cache of the registry.
     pub(crate) catalogue: Arc<Catalogue>,
-    pub(crate) waiters: Arc<Waiters>,
+    pub(crate) waiters: Arc<BlockingQueryWaiters>,
     pub(crate) retries: Arc<RetryQueues>,
 }
 
@@ -32,12 +32,12 @@ const CATALOGUE_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// Which instances a query covers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Of<'a> {
+pub(crate) enum RegistryQueryScope<'a> {
     All,
     Service(&'a str),
 }
 
-impl FromRequestParts<Self> for State {
+impl FromRequestParts<Self> for ConsulApiState {
     type Rejection = Infallible;
 
     async fn from_request_parts(_: &mut Parts, state: &Self) -> Result<Self, Infallible> {
@@ -45,7 +45,7 @@ impl FromRequestParts<Self> for State {
     }
 }
 
-impl State {
+impl ConsulApiState {
     pub(crate) fn new(host: &Host) -> Self {
         let registry = Registry::new(host.client().space(SPACE));
         Self {
@@ -58,20 +58,20 @@ impl State {
     }
 
     /// Keeps the catalogue up to date; returns only on error.
-    pub(crate) async fn follow(&self) -> Error {
+    pub(crate) async fn follow_registry(&self) -> Error {
         self.catalogue.follow(&self.host.client().space(SPACE)).await
     }
 
     /// Consul's own keys, with sessions and locks: all in one shard.
-    pub(crate) fn keys(&self) -> Client {
+    pub(crate) fn kv_client(&self) -> Client {
         self.host.space()
     }
 
     /// Reads the registry from the cluster.
-    pub(crate) async fn known(&self, of: Of<'_>) -> Result<Snapshot, Error> {
+    pub(crate) async fn read_registry(&self, of: RegistryQueryScope<'_>) -> Result<Snapshot, Error> {
         match of {
-            Of::All => self.registry.snapshot().await,
-            Of::Service(service) => self.registry.service_snapshot(service).await,
+            RegistryQueryScope::All => self.registry.snapshot().await,
+            RegistryQueryScope::Service(service) => self.registry.service_snapshot(service).await,
         }
     }
 
@@ -87,61 +87,70 @@ impl State {
     }
 
     /// The `places` in the part of the catalogue that `select` returns or, if it has none, in a listing of the registry.
-    pub(crate) async fn locate(
+    pub(crate) async fn find_check_owners(
         &self,
         select: impl Fn(&Catalogue) -> Snapshot,
-        places: impl Fn(&Snapshot) -> Vec<Place>,
-    ) -> Result<Vec<Place>, Error> {
+        places: impl Fn(&Snapshot) -> Vec<CheckOwner>,
+    ) -> Result<Vec<CheckOwner>, Error> {
         let cached =
             |catalogue: &Catalogue| Some(places(&select(catalogue))).filter(|found| !found.is_empty());
         match self.await_cached(cached).await {
             Some(found) => Ok(found),
-            None => Ok(places(&self.known(Of::All).await?)),
+            None => Ok(places(&self.read_registry(RegistryQueryScope::All).await?)),
         }
     }
 
     /// Reads the registry from this node's cache.
-    fn heard(&self, of: Of<'_>) -> Result<Snapshot, Error> {
+    fn cached_registry(&self, of: RegistryQueryScope<'_>) -> Result<Snapshot, Error> {
         match of {
-            Of::All => Ok(self.catalogue.snapshot()),
-            Of::Service(service) => Ok(self.beside_machines(self.catalogue.programs(service)?)),
+            RegistryQueryScope::All => Ok(self.catalogue.snapshot()),
+            RegistryQueryScope::Service(service) => {
+                Ok(self.with_cached_machines(self.catalogue.programs(service)?))
+            }
         }
     }
 
     /// Combines instances with the cached machines, which rarely change.
-    fn beside_machines(&self, programs: Vec<Program>) -> Snapshot {
+    fn with_cached_machines(&self, programs: Vec<Program>) -> Snapshot {
         Snapshot { programs, machines: self.catalogue.machines(), ..Snapshot::default() }
     }
 
     /// Runs a possibly blocking query: responds with `tell`'s rendering of the registry once it differs from the caller's
     /// last response.
-    pub(crate) async fn answer(
+    pub(crate) async fn query_registry(
         &self,
-        asked: &Asked,
-        of: Of<'_>,
-        tell: impl Fn(&Snapshot) -> Result<Value, Refusal>,
-    ) -> Result<Indexed, Refusal> {
-        let waits = asked.waits()?;
+        asked: &ConsulQueryParams,
+        of: RegistryQueryScope<'_>,
+        tell: impl Fn(&Snapshot) -> Result<Value, ConsulApiError>,
+    ) -> Result<IndexedResponse, ConsulApiError> {
+        let waits = asked.blocking_query()?;
         // The catalogue does not know its lag, so a bound on it needs the cluster.
-        let is_stale = asked.says("stale") && asked.max_stale()?.is_none() && self.catalogue.is_known();
+        let is_stale =
+            asked.is_flag_set("stale") && asked.max_stale()?.is_none() && self.catalogue.is_known();
         let (mut changes, mut cursor) = (self.catalogue.changes(), MirrorCursor::default());
         loop {
             let count = *changes.borrow_and_update();
-            let known = if is_stale { self.heard(of)? } else { self.known(of).await? };
+            let known = if is_stale { self.cached_registry(of)? } else { self.read_registry(of).await? };
             let value = tell(&known)?;
-            let Some(waiting) = waits.filter(|waiting| waiting.knows(&value)) else {
-                return Ok(Indexed { index: index_of(&value, count_after(waits, count)), value });
+            let Some(waiting) = waits.filter(|waiting| waiting.has_seen(&value)) else {
+                return Ok(IndexedResponse {
+                    index: compute_index(&value, next_change_count(waits, count)),
+                    value,
+                });
             };
             loop {
-                match timeout_at(waiting.until, changes.changed()).await {
-                    Ok(changed) => changed.map_err(|_| Refusal::failed("this node is about to stop"))?,
-                    Err(_) => return Ok(Indexed { index: waiting.index, value }),
+                match timeout_at(waiting.deadline, changes.changed()).await {
+                    Ok(changed) => {
+                        changed.map_err(|_| ConsulApiError::internal("this node is about to stop"))?
+                    }
+                    Err(_) => return Ok(IndexedResponse { index: waiting.index, value }),
                 }
-                if matches!(of, Of::Service(service) if !self.catalogue.has_changed(service, &mut cursor)) {
+                if matches!(of, RegistryQueryScope::Service(service) if !self.catalogue.has_changed(service, &mut cursor))
+                {
                     continue;
                 }
                 // Read from the cluster only if the cache suggests a different response.
-                if tell(&self.heard(of)?)? != value {
+                if tell(&self.cached_registry(of)?)? != value {
                     break;
                 }
             }

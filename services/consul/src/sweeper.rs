@@ -4,11 +4,11 @@
 //! sessions that it concerns. The catalogue only says where to look. A session ends by a transaction that is conditional on
 //! linearizable reads of its check.
 
-use crate::answer::Refusal;
-use crate::locks::{EndedSession, release_orphans};
+use crate::answer::ConsulApiError;
+use crate::locks::{EndedSession, release_orphaned_locks};
 use crate::session_checks::{SessionCheck, is_healthy};
-use crate::session_record::{self, SESSIONS, Session};
-use crate::state::State;
+use crate::session_record::{self, SESSIONS, SessionRecord};
+use crate::state::ConsulApiState;
 use client::{Change, ChangeKind, Client, WatchTarget};
 use service_registry::{CheckId, MirrorCursor};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,29 +22,29 @@ const PASS_INTERVAL_PER_SESSION: Duration = Duration::from_millis(20);
 const PASS_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// Checks to examine, each with the place where the catalogue has seen it change.
-type Suspects = BTreeMap<SessionCheck, Option<CheckId>>;
+type ChecksToVerify = BTreeMap<SessionCheck, Option<CheckId>>;
 
 /// Which sessions depend on which checks. The two maps are inverses; neither has empty values.
 #[derive(Debug, Default)]
-struct Dependents {
+struct SessionCheckIndex {
     by_check: BTreeMap<SessionCheck, BTreeSet<String>>,
     by_session: BTreeMap<String, Vec<SessionCheck>>,
 }
 
 /// Runs until the cluster fails a request.
-pub(crate) async fn sweep(state: &State) -> Result<(), Refusal> {
+pub(crate) async fn sweep_sessions(state: &ConsulApiState) -> Result<(), ConsulApiError> {
     loop {
-        sweep_from_listing(state, &state.keys()).await?;
+        sweep_from_listing(state, &state.kv_client()).await?;
     }
 }
 
 /// Makes a full pass, then follows changes until the next one is due.
-async fn sweep_from_listing(state: &State, keys: &Client) -> Result<(), Refusal> {
+async fn sweep_from_listing(state: &ConsulApiState, keys: &Client) -> Result<(), ConsulApiError> {
     let mut watch = keys.watch(WatchTarget::prefix(SESSIONS).with_values()).await?;
     let (mut registry_changes, mut cursor) = (state.catalogue.changes(), MirrorCursor::default());
-    let (mut dependents, count) = list(keys).await?;
+    let (mut dependents, count) = build_session_index(keys).await?;
     let next_pass = Instant::now() + PASS_INTERVAL_MIN.max(PASS_INTERVAL_PER_SESSION.saturating_mul(count));
-    let mut suspects = dependents.all();
+    let mut suspects = dependents.all_checks();
     loop {
         // The request outlives changes of the registry, which could otherwise cancel it again and again.
         let mut next_batch = pin!(watch.next());
@@ -52,7 +52,7 @@ async fn sweep_from_listing(state: &State, keys: &Client) -> Result<(), Refusal>
             suspects.extend(dependents.affected_by(state.catalogue.changed_checks(&mut cursor)));
             // The catalogue's first listing queues all checks again.
             if state.catalogue.is_known() {
-                end_failed(state, keys, &dependents, &suspects).await?;
+                invalidate_unhealthy_sessions(state, keys, &dependents, &suspects).await?;
             }
             suspects.clear();
             tokio::select! {
@@ -77,22 +77,22 @@ async fn sweep_from_listing(state: &State, keys: &Client) -> Result<(), Refusal>
 }
 
 /// Lists and counts the sessions, and releases the keys of those that have ended.
-async fn list(keys: &Client) -> Result<(Dependents, u32), Refusal> {
-    let (mut dependents, mut alive) = (Dependents::default(), BTreeSet::new());
-    for (id, session, _) in session_record::all(keys).await? {
+async fn build_session_index(keys: &Client) -> Result<(SessionCheckIndex, u32), ConsulApiError> {
+    let (mut dependents, mut alive) = (SessionCheckIndex::default(), BTreeSet::new());
+    for (id, session, _) in session_record::list_session_records(keys).await? {
         dependents.insert(&id, &session);
         alive.insert(id);
     }
-    release_orphans(keys, &alive).await?;
+    release_orphaned_locks(keys, &alive).await?;
     Ok((dependents, u32::try_from(alive.len()).unwrap_or(u32::MAX)))
 }
 
-async fn end_failed(
-    state: &State,
+async fn invalidate_unhealthy_sessions(
+    state: &ConsulApiState,
     keys: &Client,
-    dependents: &Dependents,
-    suspects: &Suspects,
-) -> Result<(), Refusal> {
+    dependents: &SessionCheckIndex,
+    suspects: &ChecksToVerify,
+) -> Result<(), ConsulApiError> {
     // Made after all of `dependents` were created, so it has the checks that they were created with.
     let mut listing = None;
     for (check, last_seen) in suspects {
@@ -106,7 +106,12 @@ async fn end_failed(
         }
         for id in ids {
             // If the check has changed since the read, the catalogue queues it again.
-            if !reading.guard(keys.transaction().delete(format!("{SESSIONS}{id}"))).commit().await?.held {
+            if !reading
+                .add_conditions(keys.transaction().delete(format!("{SESSIONS}{id}")))
+                .commit()
+                .await?
+                .held
+            {
                 break;
             }
             EndedSession::new(keys, id).release_all().await?;
@@ -115,9 +120,9 @@ async fn end_failed(
     Ok(())
 }
 
-impl Dependents {
+impl SessionCheckIndex {
     /// Adds a session, and returns those of its checks that can fail.
-    fn insert(&mut self, id: &str, session: &Session) -> Vec<SessionCheck> {
+    fn insert(&mut self, id: &str, session: &SessionRecord) -> Vec<SessionCheck> {
         let checks: Vec<SessionCheck> = session.checks().filter(|check| !check.always_passes()).collect();
         for check in &checks {
             self.by_check.entry(check.clone()).or_default().insert(id.to_owned());
@@ -138,14 +143,14 @@ impl Dependents {
         }
     }
 
-    fn all(&self) -> Suspects {
+    fn all_checks(&self) -> ChecksToVerify {
         self.by_check.keys().map(|check| (check.clone(), None)).collect()
     }
 
     /// The sessions' checks among the registry's checks that have changed; all of them for `None`.
-    fn affected_by(&self, changed: Option<BTreeSet<CheckId>>) -> Suspects {
-        let Some(changed) = changed else { return self.all() };
-        let mut suspects = Suspects::new();
+    fn affected_by(&self, changed: Option<BTreeSet<CheckId>>) -> ChecksToVerify {
+        let Some(changed) = changed else { return self.all_checks() };
+        let mut suspects = ChecksToVerify::new();
         for id in changed {
             let first = SessionCheck { name: id.name.clone(), node: String::new() };
             let named = self
@@ -168,7 +173,7 @@ mod tests {
     /// A changed check makes the sweeper examine that check alone, however many sessions there are.
     #[test]
     fn a_changed_check_concerns_only_its_own_sessions() {
-        let mut dependents = Dependents::default();
+        let mut dependents = SessionCheckIndex::default();
         for n in 0..500 {
             let session = json!({
                 "name": "", "node": "flotilla", "checks": ["serfHealth", format!("service:{n}")],

@@ -1,10 +1,10 @@
 //! `/v1/txn`: several operations on keys, all or none. Operations on nodes, services and checks are refused.
 
-use crate::answer::{Refusal, read_headers};
+use crate::answer::{ConsulApiError, read_headers};
 use crate::common_params::take_tenancy;
-use crate::fields::Fields;
-use crate::kv_ops::{OpError, OpResult, Operation, TxnOutcome, Verb, execute};
-use crate::state::State;
+use crate::fields::JsonBodyFields;
+use crate::kv_ops::{KvOperation, KvVerb, OpError, OpResult, TxnOutcome, execute};
+use crate::state::ConsulApiState;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::DefaultBodyLimit;
@@ -20,14 +20,14 @@ use service_host::ListenerRoutes;
 const OPERATIONS_MAX: usize = 128;
 const BODY_BYTES_MAX: usize = 512 << 10;
 
-pub(crate) fn routes() -> ListenerRoutes<State> {
+pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/txn")
-        .route("PUT /v1/txn", apply, "Apply operations on keys atomically")
+        .route("PUT /v1/txn", execute_txn, "Apply operations on keys atomically")
         .map(|router| router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
 }
 
-async fn apply(state: State, body: Bytes) -> Result<Response, Refusal> {
-    let (operations, keys) = (parse(&body)?, state.keys());
+async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, ConsulApiError> {
+    let (operations, keys) = (parse_operations(&body)?, state.kv_client());
     let TxnOutcome { results, errors, draft } = execute(&keys, &state.retries, &operations).await?;
     if !errors.is_empty() {
         let errors = errors.into_iter().map(|(position, OpError::Conflict(why) | OpError::Invalid(why))| {
@@ -46,44 +46,44 @@ async fn apply(state: State, body: Bytes) -> Result<Response, Refusal> {
     Ok((read_headers(true), Json(json!({"Results": rows, "Errors": null}))).into_response())
 }
 
-fn parse(body: &[u8]) -> Result<Vec<Operation>, Refusal> {
-    let operations: Vec<Value> = serde_json::from_slice(body).map_err(malformed)?;
+fn parse_operations(body: &[u8]) -> Result<Vec<KvOperation>, ConsulApiError> {
+    let operations: Vec<Value> = serde_json::from_slice(body).map_err(malformed_body_error)?;
     if operations.len() > OPERATIONS_MAX {
         let why =
             format!("Transaction contains too many operations ({} > {OPERATIONS_MAX})", operations.len());
-        return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+        return Err(ConsulApiError::new(StatusCode::PAYLOAD_TOO_LARGE, why));
     }
-    operations.into_iter().map(operation).collect()
+    operations.into_iter().map(parse_operation).collect()
 }
 
-fn operation(value: Value) -> Result<Operation, Refusal> {
-    let mut outer = Fields::of("an operation", value)?;
-    let fields = outer.fields("kv")?;
-    outer.refuse_rest()?;
-    let mut fields = fields.ok_or_else(|| malformed("an operation needs the field KV"))?;
-    let verb: Verb = serde_json::from_value(json!(fields.text("verb")?.unwrap_or_default()))
-        .map_err(|error| malformed(format!("Verb: {error}")))?;
-    let value = STANDARD.decode(fields.text("value")?.unwrap_or_default());
-    let operation = Operation {
+fn parse_operation(value: Value) -> Result<KvOperation, ConsulApiError> {
+    let mut outer = JsonBodyFields::from_value("an operation", value)?;
+    let fields = outer.take_object("kv")?;
+    outer.reject_unknown()?;
+    let mut fields = fields.ok_or_else(|| malformed_body_error("an operation needs the field KV"))?;
+    let verb: KvVerb = serde_json::from_value(json!(fields.take_string("verb")?.unwrap_or_default()))
+        .map_err(|error| malformed_body_error(format!("Verb: {error}")))?;
+    let value = STANDARD.decode(fields.take_string("value")?.unwrap_or_default());
+    let operation = KvOperation {
         verb,
-        key: fields.text("key")?.unwrap_or_default(),
-        value: value.map_err(|error| malformed(format!("Value must be base64: {error}")))?.into(),
-        flags: number(&mut fields, "flags")?,
-        index: number(&mut fields, "index")?,
-        session: fields.text("session")?.unwrap_or_default(),
+        key: fields.take_string("key")?.unwrap_or_default(),
+        value: value.map_err(|error| malformed_body_error(format!("Value must be base64: {error}")))?.into(),
+        flags: take_u64(&mut fields, "flags")?,
+        index: take_u64(&mut fields, "index")?,
+        session: fields.take_string("session")?.unwrap_or_default(),
     };
     take_tenancy(&mut fields)?;
-    fields.refuse_rest()?;
+    fields.reject_unknown()?;
     Ok(operation)
 }
 
-fn number(fields: &mut Fields, name: &str) -> Result<u64, Refusal> {
-    let number = fields.any(name).map_or(Some(0), |value| value.as_u64());
-    number.ok_or_else(|| malformed(format!("{name} must be an unsigned integer")))
+fn take_u64(fields: &mut JsonBodyFields, name: &str) -> Result<u64, ConsulApiError> {
+    let number = fields.take_value(name).map_or(Some(0), |value| value.as_u64());
+    number.ok_or_else(|| malformed_body_error(format!("{name} must be an unsigned integer")))
 }
 
-fn malformed(why: impl std::fmt::Display) -> Refusal {
-    Refusal::bad_request(format!("Failed to parse body: {why}"))
+fn malformed_body_error(why: impl std::fmt::Display) -> ConsulApiError {
+    ConsulApiError::bad_request(format!("Failed to parse body: {why}"))
 }
 
 #[cfg(test)]
@@ -93,11 +93,11 @@ mod tests {
     /// An operation as Go's client sends it, with every field, is accepted; what cannot be applied is refused by name.
     #[test]
     fn operations_are_read_or_refused_by_name() {
-        let parse = |body: Value| parse(body.to_string().as_bytes());
+        let parse = |body: Value| parse_operations(body.to_string().as_bytes());
         let kv =
             json!({"Verb": "delete-cas", "Key": "k", "Value": null, "Flags": 0, "Index": 7, "Session": ""});
         let read = parse(json!([{"KV": kv, "Node": null, "Service": null, "Check": null}])).unwrap();
-        assert_eq!((read[0].verb, read[0].index), (Verb::DeleteCas, 7));
+        assert_eq!((read[0].verb, read[0].index), (KvVerb::DeleteCas, 7));
         for (name, body) in [
             ("node", json!([{"Node": {"Verb": "set"}}])),
             ("verb", json!([{"KV": {"Verb": "append", "Key": "k"}}])),

@@ -17,53 +17,53 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Which keys a query waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Scope {
+pub(crate) enum KeyMatchScope {
     Key,
     Prefix,
 }
 
 /// See the module. Each subscription belongs to a request, so the endpoint's `connections_max` bounds their number.
 #[derive(Debug, Default)]
-pub(crate) struct Waiters(Mutex<Subscriptions>);
+pub(crate) struct BlockingQueryWaiters(Mutex<KeySubscriptionTable>);
 
 #[derive(Debug, Default)]
-struct Subscriptions {
+struct KeySubscriptionTable {
     /// Every sender has at least one receiver.
-    senders: BTreeMap<(Scope, Vec<u8>), watch::Sender<()>>,
+    senders: BTreeMap<(KeyMatchScope, Vec<u8>), watch::Sender<()>>,
     /// How many prefixes of each length `senders` has.
     prefix_lengths: BTreeMap<usize, usize>,
 }
 
 /// One query's subscription, which ends when it is dropped.
-pub(crate) struct Subscription<'a> {
-    waiters: &'a Waiters,
-    selector: (Scope, Vec<u8>),
+pub(crate) struct KeyChangeSubscription<'a> {
+    waiters: &'a BlockingQueryWaiters,
+    selector: (KeyMatchScope, Vec<u8>),
     /// `None` only while it is dropped.
     receiver: Option<watch::Receiver<()>>,
 }
 
-impl Waiters {
-    pub(crate) fn subscribe(&self, scope: Scope, key: &str) -> Subscription<'_> {
+impl BlockingQueryWaiters {
+    pub(crate) fn subscribe(&self, scope: KeyMatchScope, key: &str) -> KeyChangeSubscription<'_> {
         let selector = (scope, key.as_bytes().to_vec());
-        let Subscriptions { senders, prefix_lengths } = &mut *self.0.lock();
+        let KeySubscriptionTable { senders, prefix_lengths } = &mut *self.0.lock();
         let sender = senders.entry(selector.clone()).or_insert_with(|| {
-            if scope == Scope::Prefix {
+            if scope == KeyMatchScope::Prefix {
                 *prefix_lengths.entry(key.len()).or_default() += 1;
             }
             watch::Sender::new(())
         });
-        Subscription { waiters: self, selector, receiver: Some(sender.subscribe()) }
+        KeyChangeSubscription { waiters: self, selector, receiver: Some(sender.subscribe()) }
     }
 
     /// Runs the shared watch until it fails.
-    pub(crate) async fn follow(&self, keys: &Client) -> Result<(), Error> {
+    pub(crate) async fn run_watch(&self, keys: &Client) -> Result<(), Error> {
         let mut watch = keys.watch(WatchTarget::prefix(ROOT)).await?;
         // Keys may have changed while no watch ran.
         self.wake_all();
         loop {
             let batch = tokio::select! {
                 batch = watch.next() => batch?,
-                () = self.request_due() => continue,
+                () = self.wait_for_rewatch_interval() => continue,
             };
             if batch.compacted {
                 self.wake_all();
@@ -72,7 +72,7 @@ impl Waiters {
         }
     }
 
-    async fn request_due(&self) {
+    async fn wait_for_rewatch_interval(&self) {
         loop {
             sleep(REQUEST_INTERVAL).await;
             if !self.0.lock().senders.is_empty() {
@@ -84,8 +84,8 @@ impl Waiters {
     fn wake(&self, key: &[u8]) {
         let subscriptions = self.0.lock();
         let lengths = subscriptions.prefix_lengths.range(..=key.len());
-        let prefixes = lengths.map(|(length, _)| (Scope::Prefix, key[..*length].to_vec()));
-        let selectors = prefixes.chain([(Scope::Key, key.to_vec())]);
+        let prefixes = lengths.map(|(length, _)| (KeyMatchScope::Prefix, key[..*length].to_vec()));
+        let selectors = prefixes.chain([(KeyMatchScope::Key, key.to_vec())]);
         selectors
             .filter_map(|selector| subscriptions.senders.get(&selector))
             .for_each(|sender| sender.send_replace(()));
@@ -96,7 +96,7 @@ impl Waiters {
     }
 }
 
-impl Subscription<'_> {
+impl KeyChangeSubscription<'_> {
     /// Returns once the keys may have changed since the subscription began or the last call returned.
     pub(crate) async fn changed(&mut self) {
         let receiver = self.receiver.as_mut().expect("a subscription has its receiver until it is dropped");
@@ -104,16 +104,16 @@ impl Subscription<'_> {
     }
 }
 
-impl Drop for Subscription<'_> {
+impl Drop for KeyChangeSubscription<'_> {
     fn drop(&mut self) {
-        let Subscriptions { senders, prefix_lengths } = &mut *self.waiters.0.lock();
+        let KeySubscriptionTable { senders, prefix_lengths } = &mut *self.waiters.0.lock();
         // Under the lock, so that of two subscriptions that end together one finds itself the last.
         self.receiver = None;
         if senders.get(&self.selector).is_some_and(|sender| sender.receiver_count() > 0) {
             return;
         }
         senders.remove(&self.selector);
-        if let (Scope::Prefix, prefix) = &self.selector
+        if let (KeyMatchScope::Prefix, prefix) = &self.selector
             && let Some(count) = prefix_lengths.get_mut(&prefix.len())
         {
             *count -= 1;
@@ -131,20 +131,26 @@ mod tests {
     /// A change wakes the queries for its key and its prefixes and no others; queries that end leave nothing behind.
     #[test]
     fn a_change_wakes_only_its_own_waiters() {
-        let waiters = Waiters::default();
+        let waiters = BlockingQueryWaiters::default();
         let mut all: Vec<_> =
-            (0..500).map(|n| waiters.subscribe(Scope::Key, &format!("locks/{n}"))).collect();
+            (0..500).map(|n| waiters.subscribe(KeyMatchScope::Key, &format!("locks/{n}"))).collect();
         all.extend(
-            ["locks/", "locks/7", "locks/70", "jobs/"].map(|prefix| waiters.subscribe(Scope::Prefix, prefix)),
+            ["locks/", "locks/7", "locks/70", "jobs/"]
+                .map(|prefix| waiters.subscribe(KeyMatchScope::Prefix, prefix)),
         );
-        drop(waiters.subscribe(Scope::Prefix, "locks/"));
+        drop(waiters.subscribe(KeyMatchScope::Prefix, "locks/"));
         waiters.wake(b"locks/7");
-        let is_woken = |one: &&Subscription<'_>| one.receiver.as_ref().unwrap().has_changed().unwrap();
+        let is_woken =
+            |one: &&KeyChangeSubscription<'_>| one.receiver.as_ref().unwrap().has_changed().unwrap();
         let woken: Vec<_> =
             all.iter().filter(is_woken).map(|one| (one.selector.0, &one.selector.1[..])).collect();
         assert_eq!(
             woken,
-            [(Scope::Key, &b"locks/7"[..]), (Scope::Prefix, b"locks/"), (Scope::Prefix, b"locks/7")]
+            [
+                (KeyMatchScope::Key, &b"locks/7"[..]),
+                (KeyMatchScope::Prefix, b"locks/"),
+                (KeyMatchScope::Prefix, b"locks/7")
+            ]
         );
         drop(all);
         let left = waiters.0.lock();
