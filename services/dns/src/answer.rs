@@ -1,8 +1,8 @@
 //! The records that answer a query.
 
-use crate::endpoint::{Endpoint, Target};
-use crate::question::{Asked, canonical_name, domain, name_of};
-use crate::zone::Zone;
+use crate::endpoint::{AddressOrHostName, DnsEndpoint};
+use crate::question::{ParsedQueryName, canonical_name, encode_address_name, zone_apex};
+use crate::zone::DnsZone;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use service_registry::{Program, Status};
@@ -36,86 +36,91 @@ const TEXT_BYTES_MAX: usize = 255;
 
 /// The answer and additional sections of a response.
 #[derive(Debug, Default)]
-pub(crate) struct Records {
+pub(crate) struct ResponseRecords {
     pub(crate) answers: Vec<Record>,
     /// The additional section: the addresses of the names in `answers`.
-    pub(crate) beside: Vec<Record>,
+    pub(crate) additionals: Vec<Record>,
 }
 
 /// Finds the records for one query.
 #[derive(Clone, Copy)]
-pub(crate) struct Resolver<'a> {
-    zone: &'a Zone,
+pub(crate) struct RecordResolver<'a> {
+    zone: &'a DnsZone,
     /// The round-robin offset of the first instance. It spreads the clients that use only the first record.
-    turn: usize,
+    rotation: usize,
     aliases_left: usize,
 }
 
-impl<'a> Resolver<'a> {
-    pub(crate) fn new(zone: &'a Zone, turn: usize) -> Self {
-        Self { zone, turn, aliases_left: ALIASES_MAX }
+impl<'a> RecordResolver<'a> {
+    pub(crate) fn new(zone: &'a DnsZone, turn: usize) -> Self {
+        Self { zone, rotation: turn, aliases_left: ALIASES_MAX }
     }
 
     /// `None` if the name does not exist.
-    pub(crate) fn resolve(self, name: &Name, kind: RecordType) -> Option<Records> {
-        let answers = match Asked::by(name, kind) {
-            Asked::Foreign | Asked::Nothing => return None,
-            Asked::Between => Vec::new(),
-            Asked::Apex => return Some(self.apex(name, kind)),
-            Asked::Address(address) => Vec::from_iter(address_record(name, kind, address)),
-            Asked::Reverse(address) => {
-                let pointer = record(name, RData::PTR(PTR(self.name_at(address)?)));
+    pub(crate) fn resolve(self, name: &Name, kind: RecordType) -> Option<ResponseRecords> {
+        let answers = match ParsedQueryName::parse(name, kind) {
+            ParsedQueryName::OutOfZone | ParsedQueryName::NonExistent => return None,
+            ParsedQueryName::EmptyNonTerminal => Vec::new(),
+            ParsedQueryName::Apex => return Some(self.apex_records(name, kind)),
+            ParsedQueryName::Address(address) => Vec::from_iter(address_record(name, kind, address)),
+            ParsedQueryName::Reverse(address) => {
+                let pointer = new_record(name, RData::PTR(PTR(self.reverse_lookup(address)?)));
                 Vec::from_iter(matches!(kind, RecordType::PTR | RecordType::ANY).then_some(pointer))
             }
-            Asked::Node(node) => self.node(name, kind, &node)?,
-            Asked::Service { service, tag, has_datacenter } => {
-                let endpoints = self.instances(name, &service, tag.as_deref());
+            ParsedQueryName::Node(node) => self.node_records(name, kind, &node)?,
+            ParsedQueryName::Service { service, tag, has_datacenter } => {
+                let endpoints = self.healthy_endpoints(name, &service, tag.as_deref());
                 match kind {
                     _ if endpoints.is_empty() => return None,
-                    RecordType::SRV => return Some(self.services(name, &endpoints, has_datacenter)),
-                    _ => self.addresses(name, kind, &endpoints),
+                    RecordType::SRV => return Some(self.srv_records(name, &endpoints, has_datacenter)),
+                    _ => self.address_records(name, kind, &endpoints),
                 }
             }
         };
-        Some(Records { answers, beside: Vec::new() })
+        Some(ResponseRecords { answers, additionals: Vec::new() })
     }
 
-    fn apex(self, name: &Name, kind: RecordType) -> Records {
-        let mut records = Records::default();
+    fn apex_records(self, name: &Name, kind: RecordType) -> ResponseRecords {
+        let mut records = ResponseRecords::default();
         if matches!(kind, RecordType::SOA | RecordType::ANY) {
-            records.answers.push(authority());
+            records.answers.push(soa_record());
         }
         if matches!(kind, RecordType::NS | RecordType::ANY) {
-            let server = cluster_name();
-            records.beside = self.follow(&server, RecordType::ANY);
-            records.answers.push(record(name, RData::NS(NS(server))));
+            let server = cluster_node_name();
+            records.additionals = self.resolve_target(&server, RecordType::ANY);
+            records.answers.push(new_record(name, RData::NS(NS(server))));
         }
         records
     }
 
-    fn name_at(self, address: IpAddr) -> Option<Name> {
-        let is_server = self.zone.servers().iter().any(|server| server.target == Target::Address(address));
-        if is_server { Some(cluster_name()) } else { self.zone.node_index().names.get(&address).cloned() }
+    fn reverse_lookup(self, address: IpAddr) -> Option<Name> {
+        let is_server =
+            self.zone.servers().iter().any(|server| server.target == AddressOrHostName::Address(address));
+        if is_server {
+            Some(cluster_node_name())
+        } else {
+            self.zone.node_index().names.get(&address).cloned()
+        }
     }
 
-    fn node(self, name: &Name, kind: RecordType, node: &str) -> Option<Vec<Record>> {
+    fn node_records(self, name: &Name, kind: RecordType, node: &str) -> Option<Vec<Record>> {
         if node == CLUSTER_NODE {
-            return Some(self.addresses(name, kind, &self.zone.servers()));
+            return Some(self.address_records(name, kind, &self.zone.servers()));
         }
         let index = self.zone.node_index();
         let node = index.nodes.get(node)?;
-        let mut answers = self.addresses(name, kind, std::slice::from_ref(&node.endpoint));
+        let mut answers = self.address_records(name, kind, std::slice::from_ref(&node.endpoint));
         if matches!(kind, RecordType::TXT | RecordType::ANY) {
             // A text that is empty or too long for a record is left out.
             let texts = node.texts.iter().filter(|text| !text.is_empty());
             let texts = texts.filter_map(|text| TXT::try_new(text.as_bytes().chunks(TEXT_BYTES_MAX)).ok());
-            answers.extend(texts.map(|text| record(name, RData::TXT(text))));
+            answers.extend(texts.map(|text| new_record(name, RData::TXT(text))));
         }
         Some(answers)
     }
 
     /// The instances of a service that have the tag and are not critical.
-    fn instances(self, name: &Name, service: &str, tag: Option<&str>) -> Vec<Endpoint> {
+    fn healthy_endpoints(self, name: &Name, service: &str, tag: Option<&str>) -> Vec<DnsEndpoint> {
         let mut programs = self.zone.instances(service);
         if programs.is_empty() && service == SERVERS_SERVICE && tag.is_none() {
             return self.zone.servers();
@@ -131,54 +136,55 @@ impl<'a> Resolver<'a> {
             }
         }
         let healthy = programs.iter().filter(|program| program.health != Status::Critical);
-        healthy.filter_map(|program| endpoint(program, name)).collect()
+        healthy.filter_map(|program| instance_endpoint(program, name)).collect()
     }
 
-    fn services(self, name: &Name, endpoints: &[Endpoint], has_datacenter: bool) -> Records {
-        let (mut records, mut seen, mut resolved) = (Records::default(), HashSet::new(), HashSet::new());
+    fn srv_records(self, name: &Name, endpoints: &[DnsEndpoint], has_datacenter: bool) -> ResponseRecords {
+        let (mut records, mut seen, mut resolved) =
+            (ResponseRecords::default(), HashSet::new(), HashSet::new());
         let distinct = endpoints.iter().filter(|endpoint| seen.insert((&endpoint.target, endpoint.port)));
-        for Endpoint { target, port, weight, .. } in self.rotated(distinct.collect(), SRV_RECORDS_MAX) {
+        for DnsEndpoint { target, port, weight, .. } in self.rotated(distinct.collect(), SRV_RECORDS_MAX) {
             let host = match target {
-                Target::Name(host) => host.clone(),
-                Target::Address(address) => name_of(*address, has_datacenter),
+                AddressOrHostName::Name(host) => host.clone(),
+                AddressOrHostName::Address(address) => encode_address_name(*address, has_datacenter),
             };
             if resolved.insert(target) {
-                records.beside.extend(self.follow(&host, RecordType::ANY));
+                records.additionals.extend(self.resolve_target(&host, RecordType::ANY));
             }
-            records.answers.push(record(name, RData::SRV(SRV::new(PRIORITY, *weight, *port, host))));
+            records.answers.push(new_record(name, RData::SRV(SRV::new(PRIORITY, *weight, *port, host))));
         }
         records
     }
 
     /// The addresses of that type or, if there are none, an alias for one of the host names: a name can have only one.
-    fn addresses(self, name: &Name, kind: RecordType, endpoints: &[Endpoint]) -> Vec<Record> {
+    fn address_records(self, name: &Name, kind: RecordType, endpoints: &[DnsEndpoint]) -> Vec<Record> {
         let (mut seen, mut records, mut hosts) = (HashSet::new(), Vec::new(), Vec::new());
         for target in
             endpoints.iter().map(|endpoint| endpoint.target_for(kind)).filter(|target| seen.insert(*target))
         {
             match target {
-                Target::Address(address) => records.extend(address_record(name, kind, *address)),
-                Target::Name(host) => hosts.push(host),
+                AddressOrHostName::Address(address) => records.extend(address_record(name, kind, *address)),
+                AddressOrHostName::Name(host) => hosts.push(host),
             }
         }
         match self.rotated(hosts, 1).pop() {
             Some(host) if records.is_empty() => {
-                let alias = record(name, RData::CNAME(CNAME(host.clone())));
-                [alias].into_iter().chain(self.follow(host, kind)).collect()
+                let alias = new_record(name, RData::CNAME(CNAME(host.clone())));
+                [alias].into_iter().chain(self.resolve_target(host, kind)).collect()
             }
             _ => self.rotated(records, ADDRESS_RECORDS_MAX),
         }
     }
 
     /// The records of a name that an answer points to. Names in other domains are left to the client's resolver.
-    fn follow(self, host: &Name, kind: RecordType) -> Vec<Record> {
+    fn resolve_target(self, host: &Name, kind: RecordType) -> Vec<Record> {
         let next = self.aliases_left.checked_sub(1).map(|aliases_left| Self { aliases_left, ..self });
         next.and_then(|next| next.resolve(host, kind)).unwrap_or_default().answers
     }
 
     /// At most `count_max` items, rotated by the round-robin offset.
     fn rotated<T>(self, mut items: Vec<T>, count_max: usize) -> Vec<T> {
-        let first = self.turn % items.len().max(1);
+        let first = self.rotation % items.len().max(1);
         items.rotate_left(first);
         items.truncate(count_max);
         items
@@ -186,35 +192,40 @@ impl<'a> Resolver<'a> {
 }
 
 /// The SOA record. In a negative answer it says how long that may be cached: not at all.
-pub(crate) fn authority() -> Record {
-    let below = |label: &str| domain().prepend_label(label).expect("a short name");
-    record(&domain(), RData::SOA(SOA::new(below("ns"), below("hostmaster"), 1, REFRESH, RETRY, EXPIRE, TTL)))
+pub(crate) fn soa_record() -> Record {
+    let below = |label: &str| zone_apex().prepend_label(label).expect("a short name");
+    new_record(
+        &zone_apex(),
+        RData::SOA(SOA::new(below("ns"), below("hostmaster"), 1, REFRESH, RETRY, EXPIRE, TTL)),
+    )
 }
 
 /// An instance that gave the queried name as its own address is at its node, as in Consul.
-fn endpoint(program: &Program, name: &Name) -> Option<Endpoint> {
-    let mut endpoint = Endpoint::of_instance(program)?;
-    if matches!(&endpoint.target, Target::Name(host) if host == name) {
+fn instance_endpoint(program: &Program, name: &Name) -> Option<DnsEndpoint> {
+    let mut endpoint = DnsEndpoint::from_instance(program)?;
+    if matches!(&endpoint.target, AddressOrHostName::Name(host) if host == name) {
         let node = program.more.get("Node").and_then(|node| node.as_str()).unwrap_or(CLUSTER_NODE);
-        endpoint.target = Target::Name(canonical_name(node, "node")?);
+        endpoint.target = AddressOrHostName::Name(canonical_name(node, "node")?);
     }
     Some(endpoint)
 }
 
-fn cluster_name() -> Name {
+fn cluster_node_name() -> Name {
     canonical_name(CLUSTER_NODE, "node").expect("a word is a label")
 }
 
 fn address_record(name: &Name, kind: RecordType, address: IpAddr) -> Option<Record> {
     match (address, kind) {
-        (IpAddr::V4(address), RecordType::A | RecordType::ANY) => Some(record(name, RData::A(A(address)))),
+        (IpAddr::V4(address), RecordType::A | RecordType::ANY) => {
+            Some(new_record(name, RData::A(A(address))))
+        }
         (IpAddr::V6(address), RecordType::AAAA | RecordType::ANY) => {
-            Some(record(name, RData::AAAA(AAAA(address))))
+            Some(new_record(name, RData::AAAA(AAAA(address))))
         }
         _ => None,
     }
 }
 
-fn record(name: &Name, data: RData) -> Record {
+fn new_record(name: &Name, data: RData) -> Record {
     Record::from_rdata(name.clone(), TTL, data)
 }

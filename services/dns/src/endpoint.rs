@@ -10,23 +10,23 @@ const WEIGHT_DEFAULT: u16 = 1;
 
 /// An address as it was registered.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Target {
+pub(crate) enum AddressOrHostName {
     Address(IpAddr),
     Name(Name),
 }
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct Endpoint {
-    pub(crate) target: Target,
+pub(crate) struct DnsEndpoint {
+    pub(crate) target: AddressOrHostName,
     pub(crate) port: u16,
     pub(crate) weight: u16,
     /// The tagged addresses `lan_ipv4` and `lan_ipv6`, which replace `target` in A and in AAAA answers.
-    lan_ipv4: Option<Target>,
-    lan_ipv6: Option<Target>,
+    lan_ipv4: Option<AddressOrHostName>,
+    lan_ipv6: Option<AddressOrHostName>,
 }
 
-impl Target {
+impl AddressOrHostName {
     /// `None` if `text` is neither an IP address, with or without brackets, nor a host name.
     fn parse(text: &str) -> Option<Self> {
         let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
@@ -39,19 +39,25 @@ impl Target {
     }
 }
 
-impl Endpoint {
+impl DnsEndpoint {
     /// `fields` are the extra fields of a Consul service or node.
     pub(crate) fn new(address: &str, port: u16, fields: &Map<String, Value>) -> Option<Self> {
         let tagged = |tag: &str| {
             // A node's tagged address is a string, a service's an object.
             let value = fields.get("TaggedAddresses")?.get(tag)?;
-            Target::parse(value.get("Address").unwrap_or(value).as_str()?)
+            AddressOrHostName::parse(value.get("Address").unwrap_or(value).as_str()?)
         };
         let (lan_ipv4, lan_ipv6) = (tagged("lan_ipv4"), tagged("lan_ipv6"));
-        Some(Self { target: Target::parse(address)?, port, weight: WEIGHT_DEFAULT, lan_ipv4, lan_ipv6 })
+        Some(Self {
+            target: AddressOrHostName::parse(address)?,
+            port,
+            weight: WEIGHT_DEFAULT,
+            lan_ipv4,
+            lan_ipv6,
+        })
     }
 
-    pub(crate) fn of_instance(program: &Program) -> Option<Self> {
+    pub(crate) fn from_instance(program: &Program) -> Option<Self> {
         let registration = &program.instance.registration;
         let endpoint = Self::new(&registration.address, registration.port, &program.more)?;
         let status = if program.health == Status::Passing { "Passing" } else { "Warning" };
@@ -64,7 +70,7 @@ impl Endpoint {
     }
 
     /// The address for a query of this type.
-    pub(crate) fn target_for(&self, kind: RecordType) -> &Target {
+    pub(crate) fn target_for(&self, kind: RecordType) -> &AddressOrHostName {
         let tagged = match kind {
             RecordType::A => self.lan_ipv4.as_ref(),
             RecordType::AAAA => self.lan_ipv6.as_ref(),
@@ -82,10 +88,13 @@ mod tests {
     #[test]
     fn addresses_are_read_in_every_form() {
         for (text, address) in [("[::1]", "::1"), ("::1", "::1"), ("::ffff:10.0.0.7", "10.0.0.7")] {
-            assert_eq!(Target::parse(text), Some(Target::Address(address.parse().unwrap())));
+            assert_eq!(
+                AddressOrHostName::parse(text),
+                Some(AddressOrHostName::Address(address.parse().unwrap()))
+            );
         }
-        let name = Target::Name(Name::from_ascii("db_1.example.com.").unwrap());
-        assert_eq!(Target::parse("db_1.example.com"), Some(name));
-        assert_eq!((Target::parse(""), Target::parse("[db]")), (None, None));
+        let name = AddressOrHostName::Name(Name::from_ascii("db_1.example.com.").unwrap());
+        assert_eq!(AddressOrHostName::parse("db_1.example.com"), Some(name));
+        assert_eq!((AddressOrHostName::parse(""), AddressOrHostName::parse("[db]")), (None, None));
     }
 }

@@ -18,10 +18,10 @@ use service_host::{
 };
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use zone::Zone;
+use zone::DnsZone;
 
 /// The maximum size of a query, in bytes. The first bytes of an HTTP request decode to a larger length.
-const QUESTION_BYTES_MAX: u16 = 4_096;
+const QUERY_BYTES_MAX: u16 = 4_096;
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -50,44 +50,51 @@ impl Service for Dns {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        let zone = Arc::new(Zone::default());
+        let zone = Arc::new(DnsZone::default());
         let (by_datagram, by_connection) = (zone.clone(), zone.clone());
         let servers = with_state(&zone, async |zone, host| zone.follow_servers(&host).await);
-        let follow = with_state(&zone, async |zone, host| zone.follow(&host).await);
+        let follow = with_state(&zone, async |zone, host| zone.follow_registry(&host).await);
         let tcp = Listener::tcp("tcp", Right::Read, move |host, connection| {
-            talk(by_connection.clone(), host, connection)
+            serve_tcp_connection(by_connection.clone(), host, connection)
         });
         Parts::new()
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("servers", servers))
             .door(Listener::udp("udp", Right::Read, move |host, datagram| {
-                answer(by_datagram.clone(), host, datagram)
+                serve_datagram(by_datagram.clone(), host, datagram)
             }))
             .door(tcp.for_the_public())
             .ready_when(move || zone.is_loaded())
     }
 }
 
-async fn answer(zone: Arc<Zone>, host: Host, datagram: Datagram) -> Result<(), Failure> {
+async fn serve_datagram(zone: Arc<DnsZone>, host: Host, datagram: Datagram) -> Result<(), Failure> {
     zone.await_listing_after(host.pause_count()).await;
-    if let Some(answer) = message::answered(&zone, &datagram.bytes, message::Limit::Datagram).await {
+    if let Some(answer) =
+        message::handle_message(&zone, &datagram.bytes, message::ResponseSizeLimit::Datagram).await
+    {
         datagram.reply(&answer).await?;
     }
     Ok(())
 }
 
 /// Serves length-prefixed queries on a TCP connection, one at a time.
-async fn talk(zone: Arc<Zone>, host: Host, mut connection: Connection) -> Result<(), Failure> {
+async fn serve_tcp_connection(
+    zone: Arc<DnsZone>,
+    host: Host,
+    mut connection: Connection,
+) -> Result<(), Failure> {
     loop {
         let length = match connection.read_u16().await {
-            Ok(length) if length <= QUESTION_BYTES_MAX => length,
+            Ok(length) if length <= QUERY_BYTES_MAX => length,
             // The client speaks another protocol, or has closed the connection.
             _ => return Ok(()),
         };
         let mut question = vec![0; length.into()];
         connection.read_exact(&mut question).await?;
         zone.await_listing_after(host.pause_count()).await;
-        let Some(answer) = message::answered(&zone, &question, message::Limit::Frame).await else {
+        let Some(answer) = message::handle_message(&zone, &question, message::ResponseSizeLimit::Frame).await
+        else {
             return Ok(());
         };
         let length = u16::try_from(answer.len()).expect("a frame's answer is as long as its length can say");

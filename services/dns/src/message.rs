@@ -1,8 +1,8 @@
 //! Decodes one DNS query and builds its response.
 
-use crate::answer::{Records, Resolver, authority};
-use crate::question::Asked;
-use crate::zone::Zone;
+use crate::answer::{RecordResolver, ResponseRecords, soa_record};
+use crate::question::ParsedQueryName;
+use crate::zone::DnsZone;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption};
 use hickory_proto::rr::{DNSClass, RecordType};
@@ -23,19 +23,23 @@ const RESPONSE_BIT: u8 = 0x80;
 
 /// The size limit of a response, by transport.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Limit {
+pub(crate) enum ResponseSizeLimit {
     /// The size that the client advertises, within bounds.
     Datagram,
     Frame,
 }
 
 /// The response to `question`; `None` if it is not a query.
-pub(crate) async fn answered(zone: &Zone, question: &[u8], limit: Limit) -> Option<Vec<u8>> {
+pub(crate) async fn handle_message(
+    zone: &DnsZone,
+    question: &[u8],
+    limit: ResponseSizeLimit,
+) -> Option<Vec<u8>> {
     let Ok(question) = Message::from_vec(question) else {
         // Respond with `FORMERR` if the message has a header with an ID.
         let header = question.first_chunk::<HEADER_BYTES>().filter(|header| header[2] & RESPONSE_BIT == 0)?;
         let id = u16::from_be_bytes([header[0], header[1]]);
-        return written(&Message::error_msg(id, OpCode::Query, ResponseCode::FormErr));
+        return encode_message(&Message::error_msg(id, OpCode::Query, ResponseCode::FormErr));
     };
     // Responding to a response could loop forever.
     if question.metadata.message_type != MessageType::Query {
@@ -47,24 +51,24 @@ pub(crate) async fn answered(zone: &Zone, question: &[u8], limit: Limit) -> Opti
     let mut bytes_max = DATAGRAM_BYTES_MIN;
     if let Some(edns) = &question.edns {
         bytes_max = edns.max_payload().clamp(DATAGRAM_BYTES_MIN, DATAGRAM_BYTES_MAX);
-        answer.set_edns(edns_for(edns));
+        answer.set_edns(response_edns(edns));
     }
-    if matches!(limit, Limit::Frame) {
+    if matches!(limit, ResponseSizeLimit::Frame) {
         bytes_max = u16::MAX;
     }
     answer.metadata.response_code = match (question.metadata.op_code, question.queries.as_slice()) {
         _ if question.edns.as_ref().is_some_and(|edns| edns.version() > 0) => ResponseCode::BADVERS,
         (OpCode::Query, [query]) if matches!(query.query_class(), DNSClass::IN | DNSClass::ANY) => {
-            ask(zone, query, &mut answer).await
+            resolve_query(zone, query, &mut answer).await
         }
         (OpCode::Query, [_]) => ResponseCode::Refused,
         (OpCode::Query, _) => ResponseCode::FormErr,
         _ => ResponseCode::NotImp,
     };
-    shortened(answer, bytes_max.into())
+    encode_truncated(answer, bytes_max.into())
 }
 
-fn edns_for(query: &Edns) -> Edns {
+fn response_edns(query: &Edns) -> Edns {
     let mut own = Edns::new();
     own.set_max_payload(ADVERTISED_BYTES).set_dnssec_ok(query.flags().dnssec_ok);
     if let Some(EdnsOption::Subnet(subnet)) = query.option(EdnsCode::Subnet) {
@@ -79,24 +83,26 @@ fn edns_for(query: &Edns) -> Edns {
 }
 
 /// Resolves `query` from the registry and adds the records to `answer`.
-async fn ask(zone: &Zone, query: &Query, answer: &mut Message) -> ResponseCode {
+async fn resolve_query(zone: &DnsZone, query: &Query, answer: &mut Message) -> ResponseCode {
     let (name, kind) = (query.name(), query.query_type());
-    let asked = Asked::by(name, kind);
+    let asked = ParsedQueryName::parse(name, kind);
     match asked {
-        Asked::Foreign => return ResponseCode::Refused,
+        ParsedQueryName::OutOfZone => return ResponseCode::Refused,
         _ if matches!(kind, RecordType::AXFR | RecordType::IXFR) => return ResponseCode::NotImp,
-        Asked::Service { .. } | Asked::Node(_) | Asked::Reverse(_) if !zone.is_known().await => {
+        ParsedQueryName::Service { .. } | ParsedQueryName::Node(_) | ParsedQueryName::Reverse(_)
+            if !zone.wait_until_listed().await =>
+        {
             return ResponseCode::ServFail;
         }
         _ => {}
     }
     // Query IDs are random, so they serve as the round-robin offset.
-    let records = Resolver::new(zone, answer.metadata.id.into()).resolve(name, kind);
+    let records = RecordResolver::new(zone, answer.metadata.id.into()).resolve(name, kind);
     let code = if records.is_some() { ResponseCode::NoError } else { ResponseCode::NXDomain };
-    let Records { answers, beside } = records.unwrap_or_default();
+    let ResponseRecords { answers, additionals: beside } = records.unwrap_or_default();
     // A resolver rejects the domain's SOA record in an answer for a reverse name.
-    if answers.is_empty() && !matches!(asked, Asked::Reverse(_)) {
-        answer.add_authority(authority());
+    if answers.is_empty() && !matches!(asked, ParsedQueryName::Reverse(_)) {
+        answer.add_authority(soa_record());
     }
     answer.metadata.authoritative = true;
     answer.add_answers(answers);
@@ -106,9 +112,9 @@ async fn ask(zone: &Zone, query: &Query, answer: &mut Message) -> ResponseCode {
 
 /// Encodes `answer` in at most `bytes_max` bytes: drops the additional section first, then drops answers and sets the
 /// truncation flag.
-fn shortened(mut answer: Message, bytes_max: usize) -> Option<Vec<u8>> {
+fn encode_truncated(mut answer: Message, bytes_max: usize) -> Option<Vec<u8>> {
     loop {
-        let bytes = written(&answer)?;
+        let bytes = encode_message(&answer)?;
         if bytes.len() <= bytes_max {
             return Some(bytes);
         }
@@ -123,7 +129,7 @@ fn shortened(mut answer: Message, bytes_max: usize) -> Option<Vec<u8>> {
     }
 }
 
-fn written(answer: &Message) -> Option<Vec<u8>> {
+fn encode_message(answer: &Message) -> Option<Vec<u8>> {
     answer.to_vec().inspect_err(|error| tracing::debug!(%error, "an answer cannot be written")).ok()
 }
 
@@ -139,18 +145,21 @@ mod tests {
     async fn an_unknown_registry_is_a_server_failure() {
         let mut query = Message::new(7, MessageType::Query, OpCode::Query);
         query.add_query(Query::query(Name::from_ascii("web.service.consul.").unwrap(), RecordType::A));
-        let answer = answered(&Zone::default(), &query.to_vec().unwrap(), Limit::Datagram).await.unwrap();
+        let answer =
+            handle_message(&DnsZone::default(), &query.to_vec().unwrap(), ResponseSizeLimit::Datagram)
+                .await
+                .unwrap();
         assert_eq!(Message::from_vec(&answer).unwrap().metadata.response_code, ResponseCode::ServFail);
     }
 
     /// A malformed query gets an error and a malformed response gets nothing, so two servers cannot keep each other busy.
     #[tokio::test]
     async fn only_malformed_queries_are_answered() {
-        let (zone, mut bytes) = (Zone::default(), [0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
-        let answer = answered(&zone, &bytes, Limit::Datagram).await.unwrap();
+        let (zone, mut bytes) = (DnsZone::default(), [0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
+        let answer = handle_message(&zone, &bytes, ResponseSizeLimit::Datagram).await.unwrap();
         assert_eq!(Message::from_vec(&answer).unwrap().metadata.response_code, ResponseCode::FormErr);
         bytes[2] = RESPONSE_BIT;
-        assert_eq!(answered(&zone, &bytes, Limit::Datagram).await, None);
+        assert_eq!(handle_message(&zone, &bytes, ResponseSizeLimit::Datagram).await, None);
     }
 
     /// A response carries as many answers as fit, and the truncation flag.
@@ -162,12 +171,12 @@ mod tests {
         answer.add_answers(
             (0..200).map(|n| Record::from_rdata(name.clone(), TTL, RData::A(A([10, 0, 0, n].into())))),
         );
-        answer.add_additional(authority());
-        let bytes = shortened(answer.clone(), 512).unwrap();
+        answer.add_additional(soa_record());
+        let bytes = encode_truncated(answer.clone(), 512).unwrap();
         let short = Message::from_vec(&bytes).unwrap();
         assert!(short.metadata.truncation && short.additionals.is_empty());
         assert!((20..40).contains(&short.answers.len()), "{}", short.answers.len());
-        let whole = Message::from_vec(&shortened(answer, u16::MAX.into()).unwrap()).unwrap();
+        let whole = Message::from_vec(&encode_truncated(answer, u16::MAX.into()).unwrap()).unwrap();
         assert_eq!(
             (whole.answers.len(), whole.additionals.len(), whole.metadata.truncation),
             (200, 1, false)

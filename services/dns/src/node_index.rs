@@ -1,6 +1,6 @@
 //! The catalog's nodes by name, and nodes and services by address: what node and PTR queries look up.
 
-use crate::endpoint::{Endpoint, Target};
+use crate::endpoint::{AddressOrHostName, DnsEndpoint};
 use crate::question::canonical_name;
 use hickory_proto::rr::Name;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use std::net::IpAddr;
 /// A node that was registered through Consul's catalog.
 #[derive(Debug)]
 pub(crate) struct CatalogNode {
-    pub(crate) endpoint: Endpoint,
+    pub(crate) endpoint: DnsEndpoint,
     /// Its metadata as the texts of TXT records.
     pub(crate) texts: Vec<String>,
 }
@@ -30,24 +30,26 @@ impl NodeIndex {
         let mut index = Self::default();
         for (name, machine) in &snapshot.machines {
             let address = machine.more.get("Address").and_then(Value::as_str);
-            let Some(endpoint) = address.and_then(|address| Endpoint::new(address, 0, &machine.more)) else {
+            let Some(endpoint) = address.and_then(|address| DnsEndpoint::new(address, 0, &machine.more))
+            else {
                 continue;
             };
             index.add_name(&endpoint, name, "node");
             let meta = machine.more.get("Meta").and_then(Value::as_object).into_iter().flatten();
-            let texts = meta.filter_map(|(key, value)| Some(text(key, value.as_str()?))).collect();
+            let texts =
+                meta.filter_map(|(key, value)| Some(format_txt_attribute(key, value.as_str()?))).collect();
             index.nodes.insert(name.to_ascii_lowercase(), CatalogNode { endpoint, texts });
         }
         for program in &snapshot.programs {
-            if let Some(endpoint) = Endpoint::of_instance(program) {
+            if let Some(endpoint) = DnsEndpoint::from_instance(program) {
                 index.add_name(&endpoint, &program.instance.service, "service");
             }
         }
         index
     }
 
-    fn add_name(&mut self, endpoint: &Endpoint, subject: &str, kind: &str) {
-        if let Target::Address(address) = endpoint.target
+    fn add_name(&mut self, endpoint: &DnsEndpoint, subject: &str, kind: &str) {
+        if let AddressOrHostName::Address(address) = endpoint.target
             && !self.names.contains_key(&address)
         {
             self.names.extend(canonical_name(subject, kind).map(|name| (address, name)));
@@ -56,7 +58,7 @@ impl NodeIndex {
 }
 
 /// An attribute as RFC 1464 writes it. Consul serves the value alone if the key starts with `rfc1035-`.
-fn text(key: &str, value: &str) -> String {
+fn format_txt_attribute(key: &str, value: &str) -> String {
     match key.to_ascii_lowercase().starts_with("rfc1035-") {
         true => value.to_owned(),
         false => format!("{}={}", key.replace('`', "``").replace('=', "`="), value.replace('`', "``")),

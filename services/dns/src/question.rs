@@ -14,7 +14,7 @@ const KINDS: [&str; 7] = ["service", "node", "addr", "connect", "virtual", "ingr
 
 /// The lookup that a query name denotes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum ParsedQueryName {
     /// `[tag.]web.service.consul`, or `_web._tag.service.consul` as RFC 2782 has it.
     Service { service: String, tag: Option<String>, has_datacenter: bool },
     /// `db-1.node.consul`.
@@ -26,43 +26,47 @@ pub(crate) enum Asked {
     /// The domain itself.
     Apex,
     /// An empty non-terminal. Resolvers that minimise their queries stop if it does not exist (RFC 8020).
-    Between,
+    EmptyNonTerminal,
     /// A name that cannot exist.
-    Nothing,
+    NonExistent,
     /// A name outside of the domain.
-    Foreign,
+    OutOfZone,
 }
 
-impl Asked {
+impl ParsedQueryName {
     /// Case does not matter in names: services, tags and nodes are returned in lower case.
-    pub(crate) fn by(name: &Name, kind: RecordType) -> Self {
+    pub(crate) fn parse(name: &Name, kind: RecordType) -> Self {
         let labels: Vec<String> =
             name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         let below = match labels.as_slice() {
             [DOMAIN] => return Self::Apex,
             [below @ .., DOMAIN] => below,
-            [_, _, _, _, "in-addr", "arpa"] => return Self::reverse(name),
-            [nibbles @ .., "ip6", "arpa"] if nibbles.len() == 32 => return Self::reverse(name),
-            _ => return Self::Foreign,
+            [_, _, _, _, "in-addr", "arpa"] => return Self::parse_reverse(name),
+            [nibbles @ .., "ip6", "arpa"] if nibbles.len() == 32 => return Self::parse_reverse(name),
+            _ => return Self::OutOfZone,
         };
         // In an SRV query of the RFC 2782 form the label `service` is optional.
         let ends_subject = |label: &str| kind == RecordType::SRV && label.starts_with('_');
         match below.iter().rposition(|label| KINDS.contains(label) || ends_subject(label)) {
-            Some(at) if ends_subject(below[at]) => Self::of(&below[..=at], "service", &below[at + 1..]),
-            Some(at) => Self::of(&below[..at], below[at], &below[at + 1..]),
-            None if is_local(below) || matches!(below, ["dc" | "ap" | "ns", ..] if is_local(&below[1..])) => {
-                Self::Between
+            Some(at) if ends_subject(below[at]) => {
+                Self::from_labels(&below[..=at], "service", &below[at + 1..])
             }
-            None => Self::Nothing,
+            Some(at) => Self::from_labels(&below[..at], below[at], &below[at + 1..]),
+            None if is_local_datacenter(below)
+                || matches!(below, ["dc" | "ap" | "ns", ..] if is_local_datacenter(&below[1..])) =>
+            {
+                Self::EmptyNonTerminal
+            }
+            None => Self::NonExistent,
         }
     }
 
-    fn of(subject: &[&str], kind: &str, locality: &[&str]) -> Self {
+    fn from_labels(subject: &[&str], kind: &str, locality: &[&str]) -> Self {
         match (subject, kind) {
-            ([digits], "addr") => address(digits).map_or(Self::Nothing, Self::Address),
-            _ if !is_local(locality) => Self::Nothing,
-            ([], "service" | "node" | "addr") => Self::Between,
+            ([digits], "addr") => parse_hex_address(digits).map_or(Self::NonExistent, Self::Address),
+            _ if !is_local_datacenter(locality) => Self::NonExistent,
+            ([], "service" | "node" | "addr") => Self::EmptyNonTerminal,
             (_, "node") => Self::Node(subject.join(".")),
             ([tags @ .., last], "service") => {
                 let (service, tag) = match (tags, last.strip_prefix('_')) {
@@ -75,26 +79,26 @@ impl Asked {
                     (tag.filter(|tag| !tag.is_empty()), locality.contains(&DATACENTER));
                 Self::Service { service: service.to_owned(), tag, has_datacenter }
             }
-            _ => Self::Nothing,
+            _ => Self::NonExistent,
         }
     }
 
-    fn reverse(name: &Name) -> Self {
-        name.parse_arpa_name().map_or(Self::Foreign, |network| Self::Reverse(network.addr()))
+    fn parse_reverse(name: &Name) -> Self {
+        name.parse_arpa_name().map_or(Self::OutOfZone, |network| Self::Reverse(network.addr()))
     }
 }
 
 /// Whether the labels after the kind mean this cluster: none, `dc1`, or pairs as in `default.ns.default.ap.dc1.dc`.
-fn is_local(locality: &[&str]) -> bool {
+fn is_local_datacenter(locality: &[&str]) -> bool {
     match locality {
         [] | [DATACENTER] => true,
-        [DATACENTER, "dc", rest @ ..] | ["default", "ns" | "ap", rest @ ..] => is_local(rest),
+        [DATACENTER, "dc", rest @ ..] | ["default", "ns" | "ap", rest @ ..] => is_local_datacenter(rest),
         _ => false,
     }
 }
 
 /// The name that encodes an address. It has the datacenter if the query had it: a resolver may forward only that subdomain.
-pub(crate) fn name_of(address: IpAddr, has_datacenter: bool) -> Name {
+pub(crate) fn encode_address_name(address: IpAddr, has_datacenter: bool) -> Name {
     let digits = match address {
         IpAddr::V4(address) => format!("{:08x}", address.to_bits()),
         IpAddr::V6(address) => format!("{:032x}", address.to_bits()),
@@ -109,11 +113,11 @@ pub(crate) fn canonical_name(subject: &str, kind: &str) -> Option<Name> {
 }
 
 /// The domain itself.
-pub(crate) fn domain() -> Name {
+pub(crate) fn zone_apex() -> Name {
     Name::from_ascii(format!("{DOMAIN}.")).expect("a word is a name")
 }
 
-fn address(digits: &str) -> Option<IpAddr> {
+fn parse_hex_address(digits: &str) -> Option<IpAddr> {
     if !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return None;
     }
@@ -128,12 +132,12 @@ fn address(digits: &str) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    fn asked(name: &str) -> Asked {
-        Asked::by(&Name::from_ascii(name).unwrap(), RecordType::SRV)
+    fn asked(name: &str) -> ParsedQueryName {
+        ParsedQueryName::parse(&Name::from_ascii(name).unwrap(), RecordType::SRV)
     }
 
-    fn service(service: &str, tag: Option<&str>, has_datacenter: bool) -> Asked {
-        Asked::Service { service: service.to_owned(), tag: tag.map(str::to_owned), has_datacenter }
+    fn service(service: &str, tag: Option<&str>, has_datacenter: bool) -> ParsedQueryName {
+        ParsedQueryName::Service { service: service.to_owned(), tag: tag.map(str::to_owned), has_datacenter }
     }
 
     /// Every form of a service's name is understood in any case, with the datacenter and without.
@@ -161,10 +165,10 @@ mod tests {
     /// Nodes, addresses and reverse names are understood; other datacenters do not exist, and names on the way down do.
     #[test]
     fn other_names_are_understood() {
-        assert_eq!(asked("Db.1.node.dc1.consul."), Asked::Node("db.1".to_owned()));
-        assert_eq!(asked("7.0.0.10.IN-ADDR.arpa."), Asked::Reverse([10, 0, 0, 7].into()));
+        assert_eq!(asked("Db.1.node.dc1.consul."), ParsedQueryName::Node("db.1".to_owned()));
+        assert_eq!(asked("7.0.0.10.IN-ADDR.arpa."), ParsedQueryName::Reverse([10, 0, 0, 7].into()));
         for between in ["service", "addr", "node.dc1", "dc1", "dc", "dc1.dc", "ap.dc1.dc", "service.dc1"] {
-            assert_eq!(asked(&format!("{between}.consul.")), Asked::Between, "{between}");
+            assert_eq!(asked(&format!("{between}.consul.")), ParsedQueryName::EmptyNonTerminal, "{between}");
         }
         for nothing in [
             "web",
@@ -176,15 +180,21 @@ mod tests {
             "web.service.x.ns",
             "a.query",
         ] {
-            assert_eq!(asked(&format!("{nothing}.consul.")), Asked::Nothing, "{nothing}");
+            assert_eq!(asked(&format!("{nothing}.consul.")), ParsedQueryName::NonExistent, "{nothing}");
         }
         for foreign in ["example.com.", ".", "10.in-addr.arpa.", "a.b.c.d.in-addr.arpa."] {
-            assert_eq!(asked(foreign), Asked::Foreign, "{foreign}");
+            assert_eq!(asked(foreign), ParsedQueryName::OutOfZone, "{foreign}");
         }
         for (address, has_datacenter) in [("10.0.0.7", false), ("::1", true)] {
             let address = address.parse().unwrap();
-            assert_eq!(Asked::by(&name_of(address, has_datacenter), RecordType::A), Asked::Address(address));
-            assert_eq!(Asked::by(&address.into(), RecordType::PTR), Asked::Reverse(address));
+            assert_eq!(
+                ParsedQueryName::parse(&encode_address_name(address, has_datacenter), RecordType::A),
+                ParsedQueryName::Address(address)
+            );
+            assert_eq!(
+                ParsedQueryName::parse(&address.into(), RecordType::PTR),
+                ParsedQueryName::Reverse(address)
+            );
         }
     }
 
@@ -197,7 +207,7 @@ mod tests {
             let digits = number.to_string();
             let labels = digits.bytes().map(|digit| LABELS[usize::from(digit - b'0')]).chain([DOMAIN]);
             let name = Name::from_labels(labels.map(str::as_bytes)).unwrap();
-            assert_ne!(Asked::by(&name, RecordType::SRV), Asked::Foreign);
+            assert_ne!(ParsedQueryName::parse(&name, RecordType::SRV), ParsedQueryName::OutOfZone);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The registry that DNS answers come from: this node's catalogue, which it lists again after a pause.
 
-use crate::endpoint::Endpoint;
+use crate::endpoint::DnsEndpoint;
 use crate::node_index::NodeIndex;
 use parking_lot::Mutex;
 use service_host::{Failure, Host};
@@ -21,26 +21,26 @@ const INDEX_REUSE_FACTOR: u32 = 10;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Zone {
+pub(crate) struct DnsZone {
     catalogue: Catalogue,
     /// The host's pause count when the last listing began, once that has ended or timed out.
     listed_after_pauses: watch::Sender<u64>,
     /// The cluster's own nodes, with their HTTP ports; empty until they are listed.
-    servers: watch::Sender<Vec<Endpoint>>,
-    node_index: Mutex<Option<CachedIndex>>,
+    servers: watch::Sender<Vec<DnsEndpoint>>,
+    node_index: Mutex<Option<CachedNodeIndex>>,
 }
 
 #[derive(Debug)]
-struct CachedIndex {
+struct CachedNodeIndex {
     index: Arc<NodeIndex>,
     /// The catalogue's count of changes before the index was built.
     changes: u64,
     kept_until: Instant,
 }
 
-impl Zone {
+impl DnsZone {
     /// Keeps the catalogue up to date. The host starts this again after each pause.
-    pub(crate) async fn follow(&self, host: &Host) -> Result<(), Failure> {
+    pub(crate) async fn follow_registry(&self, host: &Host) -> Result<(), Failure> {
         let (client, pauses) = (host.client().space(SPACE), host.pause_count());
         let mut changes = self.catalogue.changes();
         let publish = async {
@@ -63,7 +63,7 @@ impl Zone {
             let nodes = host.nodes().await?;
             let servers = nodes.iter().filter_map(|node| {
                 let (address, port) = node.http.rsplit_once(':')?;
-                Endpoint::new(address, port.parse().ok()?, &serde_json::Map::new())
+                DnsEndpoint::new(address, port.parse().ok()?, &serde_json::Map::new())
             });
             self.servers.send_replace(servers.collect());
             sleep(SERVERS_INTERVAL).await;
@@ -84,7 +84,7 @@ impl Zone {
     }
 
     /// Waits briefly for the first listing and returns whether it is there. Before that, every name would seem not to exist.
-    pub(crate) async fn is_known(&self) -> bool {
+    pub(crate) async fn wait_until_listed(&self) -> bool {
         let mut changes = self.catalogue.changes();
         timeout(LISTING_WAIT_MAX, changes.wait_for(|changes| *changes > 0))
             .await
@@ -98,7 +98,7 @@ impl Zone {
         names.iter().flat_map(|name| self.catalogue.programs(name).unwrap_or_default()).collect()
     }
 
-    pub(crate) fn servers(&self) -> Vec<Endpoint> {
+    pub(crate) fn servers(&self) -> Vec<DnsEndpoint> {
         self.servers.borrow().clone()
     }
 
@@ -109,7 +109,7 @@ impl Zone {
         let usable = cached.take().filter(|cached| cached.changes == changes || started < cached.kept_until);
         let current = usable.unwrap_or_else(|| {
             let index = Arc::new(NodeIndex::new(&self.catalogue.snapshot()));
-            CachedIndex {
+            CachedNodeIndex {
                 index,
                 changes,
                 kept_until: Instant::now() + started.elapsed() * INDEX_REUSE_FACTOR,
@@ -126,7 +126,7 @@ mod tests {
     /// After a pause an answer waits for the new listing, and not for ever.
     #[tokio::test(start_paused = true)]
     async fn answers_wait_for_the_listing_after_a_pause() {
-        let (zone, listing_time) = (Zone::default(), Duration::from_millis(100));
+        let (zone, listing_time) = (DnsZone::default(), Duration::from_millis(100));
         let wait_after = async |pauses| {
             let started = Instant::now();
             zone.await_listing_after(pauses).await;
