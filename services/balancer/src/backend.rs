@@ -6,7 +6,7 @@ use crate::proxy::encode_proxy_header;
 use crate::symptom::FailureKind;
 use rustix::io::Errno;
 use service_host::ConnectionKind;
-use service_http1::Wire;
+use service_http1::BufferedStream;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -62,14 +62,14 @@ pub(crate) struct Backend {
 /// An HTTP/1 connection to a backend, in halves, since a request and its response can move at the same time.
 #[derive(Debug)]
 pub(crate) struct Http1Connection {
-    pub(crate) reader: Wire<OwnedReadHalf>,
+    pub(crate) reader: BufferedStream<OwnedReadHalf>,
     pub(crate) writer: OwnedWriteHalf,
 }
 
 impl Http1Connection {
     pub(crate) fn new(stream: TcpStream) -> Self {
         let (reader, writer) = stream.into_split();
-        Self { reader: Wire::new(reader), writer }
+        Self { reader: BufferedStream::new(reader), writer }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::plan::RoutedRequest;
 use crate::symptom::FailureKind;
 use crate::{http1_backend, http2_backend};
 use service_http1::proxy::{
-    BodyPart, Exchange, ExchangeError, RequestDelivery, Responder, Source, UploadProgress,
+    BodyPart, BodySource, Exchange, ExchangeError, RequestDelivery, Responder, UploadProgress,
 };
 use service_http1::{Framing, Header, Response, reason_phrase};
 use std::io;
@@ -27,7 +27,7 @@ pub(crate) enum ForwardOutcome {
 pub(crate) async fn forward(
     balancer: &Balancer,
     plan: &RoutedRequest<'_>,
-    source: &mut impl Source,
+    source: &mut impl BodySource,
     responder: &mut impl Responder,
     timer: Pin<&mut Sleep>,
 ) -> io::Result<ForwardOutcome> {
@@ -74,7 +74,7 @@ pub(crate) async fn send_rejection(
 async fn try_backends(
     balancer: &Balancer,
     plan: &RoutedRequest<'_>,
-    exchange: &mut Exchange<'_, impl Source, impl Responder>,
+    exchange: &mut Exchange<'_, impl BodySource, impl Responder>,
 ) -> io::Result<ForwardOutcome> {
     let (pool, mut failed) = (&plan.route.pool, Vec::new());
     loop {

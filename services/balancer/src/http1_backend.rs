@@ -3,7 +3,7 @@
 use crate::backend::{Backend, Http1Connection};
 use crate::plan::RoutedRequest;
 use service_http1::proxy::{
-    ConnectionMode, Download, Exchange, ExchangeError, RequestDelivery, Responder, Source,
+    BodySource, ConnectionMode, Exchange, ExchangeError, RequestDelivery, Responder, ResponseForwarder,
 };
 use std::io;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(100);
 /// Sends the request on an idle connection, or else on a new one. Returns the status, and the connection after a 101.
 pub(crate) async fn send(
     plan: &RoutedRequest<'_>,
-    exchange: &mut Exchange<'_, impl Source, impl Responder>,
+    exchange: &mut Exchange<'_, impl BodySource, impl Responder>,
     backend: &Backend,
 ) -> Result<(u16, Option<Http1Connection>), ExchangeError> {
     let may_reuse = plan.route.pool.config.proxy.is_none() && plan.request.mode != ConnectionMode::Upgrade;
@@ -70,7 +70,7 @@ pub(crate) async fn send(
 /// its accept queue, unread. One that still serves has reset a new connection on purpose, and may have read the request.
 async fn has_stopped(
     plan: &RoutedRequest<'_>,
-    download: &mut Download<'_, impl Responder>,
+    download: &mut ResponseForwarder<'_, impl Responder>,
     backend: &Backend,
 ) -> Result<bool, ExchangeError> {
     match plan.connect(backend, download).await {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use h2::Reason;
 use h2::client::{Builder, ResponseFuture, SendRequest};
 use service_http1::proxy::{
-    Download, Exchange, ExchangeError, Responder, Source, in_both_directions, malformed,
+    BodySource, Exchange, ExchangeError, Responder, ResponseForwarder, malformed, run_duplex,
 };
 use std::future::poll_fn;
 use std::io;
@@ -31,7 +31,7 @@ const INITIAL_STREAMS_MAX: usize = 100;
 /// Sends the request on a shared connection, or on a new one if none takes more. Returns the status.
 pub(crate) async fn send(
     plan: &RoutedRequest<'_>,
-    exchange: &mut Exchange<'_, impl Source, impl Responder>,
+    exchange: &mut Exchange<'_, impl BodySource, impl Responder>,
     backend: &Backend,
 ) -> Result<u16, ExchangeError> {
     let mut shared = backend.http2_pool().available_connection();
@@ -73,7 +73,7 @@ async fn handshake(stream: TcpStream, backend: &Backend) -> Result<Http2Connecti
 }
 
 async fn try_request(
-    Exchange { upload, download, .. }: &mut Exchange<'_, impl Source, impl Responder>,
+    Exchange { upload, download, .. }: &mut Exchange<'_, impl BodySource, impl Responder>,
     sender: SendRequest<Bytes>,
     request: Request<()>,
 ) -> Result<u16, ExchangeError> {
@@ -81,7 +81,7 @@ async fn try_request(
     let mut sender = sender.ready().await.map_err(not_started_error)?;
     let (response, stream) = sender.send_request(request, has_ended).map_err(not_started_error)?;
     let mut sink = Http2Sink { stream, has_ended };
-    let ended = in_both_directions(upload.run(&mut sink), forward_responses(response, to_head, download));
+    let ended = run_duplex(upload.run(&mut sink), forward_responses(response, to_head, download));
     Ok(ended.await?.0)
 }
 
@@ -89,22 +89,25 @@ async fn try_request(
 async fn forward_responses<R: Responder>(
     mut response: ResponseFuture,
     to_head: bool,
-    download: &mut Download<'_, R>,
+    download: &mut ResponseForwarder<'_, R>,
 ) -> Result<(u16, ()), ExchangeError> {
     let invalid = |why| ExchangeError::delivered(malformed(why));
-    while let Some(interim) =
-        download.wait(async { Ok(poll_fn(|context| response.poll_informational(context)).await) }).await?
+    while let Some(interim) = download
+        .read_with_timeout(async { Ok(poll_fn(|context| response.poll_informational(context)).await) })
+        .await?
     {
         let (head, mut headers) = (interim.map_err(stream_failure)?.into_parts().0, Vec::new());
         download
-            .interim(&http2_head::read_response(&head, &mut headers, to_head, false).map_err(invalid)?)
+            .forward_interim(
+                &http2_head::read_response(&head, &mut headers, to_head, false).map_err(invalid)?,
+            )
             .await?;
     }
-    let response = download.wait(async { Ok(response.await) }).await?;
+    let response = download.read_with_timeout(async { Ok(response.await) }).await?;
     let ((head, stream), mut headers) = (response.map_err(stream_failure)?.into_parts(), Vec::new());
     let response = http2_head::read_response(&head, &mut headers, to_head, stream.is_end_stream());
-    download.stage(&response.map_err(invalid)?)?;
-    download.body(Http2Source { stream, is_request: false }).await?;
+    download.stage_head(&response.map_err(invalid)?)?;
+    download.forward_body(Http2Source { stream, is_request: false }).await?;
     Ok((head.status.as_u16(), ()))
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use h2::{RecvStream, SendStream};
 use service_http1::HeaderFilter;
-use service_http1::proxy::{BodyPart, Sink, Source};
+use service_http1::proxy::{BodyPart, BodySink, BodySource};
 use std::future::poll_fn;
 use std::io;
 use std::time::Duration;
@@ -31,7 +31,7 @@ impl Http2Source {
     }
 }
 
-impl Source for Http2Source {
+impl BodySource for Http2Source {
     fn buffered(&mut self) -> io::Result<BodyPart> {
         self.next().now_or_never().unwrap_or_else(|| Ok(BodyPart::default()))
     }
@@ -68,7 +68,7 @@ impl Http2Sink {
     }
 }
 
-impl Sink for Http2Sink {
+impl BodySink for Http2Sink {
     async fn send(&mut self, part: BodyPart) -> io::Result<()> {
         if self.has_ended {
             return Ok(());

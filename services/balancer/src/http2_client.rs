@@ -13,8 +13,8 @@ use bytes::Bytes;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
 use service_host::{Connection, Failure};
-use service_http1::Refusal;
-use service_http1::proxy::{BodyPart, Responder, Sink};
+use service_http1::HttpRejection;
+use service_http1::proxy::{BodyPart, BodySink, Responder};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -103,7 +103,7 @@ async fn handle_request(
     let to_head = head.method == Method::HEAD;
     let mut plan = match route_request(balancer, caller, &head, stream.is_end_stream()) {
         Ok(plan) => plan,
-        Err(Refusal { status, why }) => {
+        Err(HttpRejection { status, why }) => {
             return send_rejection(balancer, responder, (status, why), to_head).await;
         }
     };
@@ -125,7 +125,7 @@ fn route_request<'a>(
     caller: &'a ClientInfo,
     head: &request::Parts,
     has_ended: bool,
-) -> Result<RoutedRequest<'a>, Refusal> {
+) -> Result<RoutedRequest<'a>, HttpRejection> {
     let (text, mut headers) = (http2_head::to_http1(head, has_ended)?, Vec::new());
     let read = service_http1::Request::read_as_proxy(&text, &mut headers)?;
     let (request, _) = read.expect("the head was written to its end");
@@ -140,7 +140,7 @@ struct Http2Responder {
     body: Option<Http2Sink>,
 }
 
-impl Sink for Http2Responder {
+impl BodySink for Http2Responder {
     async fn send(&mut self, part: BodyPart) -> io::Result<()> {
         if let Some(head) = self.head.take() {
             if head.status().is_informational() {

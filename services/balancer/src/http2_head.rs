@@ -6,17 +6,17 @@ use crate::plan::RoutedRequest;
 use axum::http::header::{CONTENT_LENGTH, COOKIE, HOST, HeaderValue, TE};
 use axum::http::{Method, Request, Response, Version, request, response};
 use service_http1::proxy::{ConnectionMode, malformed};
-use service_http1::{Framing, HeadWriter, Header, Refusal, is_hop_by_hop};
+use service_http1::{Framing, HeadWriter, Header, HttpRejection, is_hop_by_hop};
 use std::io;
 
 /// The largest header list that the balancer accepts from an HTTP/2 peer; the same as an HTTP/1 head.
 pub(crate) const HEADER_LIST_BYTES_MAX: u32 = 64 << 10;
 
 /// The HTTP/1 form of a client's request. `has_ended` says that it has no body.
-pub(crate) fn to_http1(head: &request::Parts, has_ended: bool) -> Result<Vec<u8>, Refusal> {
+pub(crate) fn to_http1(head: &request::Parts, has_ended: bool) -> Result<Vec<u8>, HttpRejection> {
     let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
     if !(target.starts_with('/') || (target == "*" && head.method == Method::OPTIONS)) {
-        return Err(Refusal { status: 400, why: "the target must be a path" });
+        return Err(HttpRejection { status: 400, why: "the target must be a path" });
     }
     let mut text = Vec::new();
     let mut writer = HeadWriter::request(head.method.as_str(), target, true, &mut text);

@@ -48,7 +48,7 @@ use proxy::{ProxyHeaderParse, parse_proxy_header};
 use service_host::{
     Connection, Failure, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state,
 };
-use service_http1::Wire;
+use service_http1::BufferedStream;
 use std::sync::Arc;
 
 // Names from the last release, which programs may still use.
@@ -134,7 +134,7 @@ impl Service for BalancerService {
 async fn serve(balancer: Arc<Balancer>, connection: Connection) -> Result<(), Failure> {
     balancer.count_connection();
     let mut caller = ClientInfo::new(connection.peer(), connection.local()?, &balancer.table().trusts);
-    let mut client = Wire::new(connection);
+    let mut client = BufferedStream::new(connection);
     let mut is_announced = !caller.is_trusted;
     loop {
         let arrived = client.arrived();

@@ -4,8 +4,8 @@ use crate::backend::Backend;
 use crate::caller::ClientInfo;
 use crate::config::AffinityKey;
 use crate::table::{Route, RoutingTable};
-use service_http1::proxy::{Download, ExchangeError, ProxyOptions, ProxyRequest, Responder};
-use service_http1::{FORWARDED_FOR, Framing, Refusal, Request, list_items};
+use service_http1::proxy::{ExchangeError, ProxyOptions, ProxyRequest, Responder, ResponseForwarder};
+use service_http1::{FORWARDED_FOR, Framing, HttpRejection, Request, list_items};
 use service_recipes::draw;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,18 +35,19 @@ impl<'a> RoutedRequest<'a> {
         table: &RoutingTable,
         caller: &'a ClientInfo,
         request: &Request<'_, '_>,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, HttpRejection> {
         // A backend that answers 2xx to it would stop reading the connection as HTTP.
         if request.method == "CONNECT" {
-            return Err(Refusal { status: 400, why: "CONNECT is not supported" });
+            return Err(HttpRejection { status: 400, why: "CONNECT is not supported" });
         }
         let target = request.origin_form();
         let route = table.find_route(request.host, &target).cloned();
-        let route = route.ok_or(Refusal { status: 404, why: "no route leads from this host and path" })?;
+        let route =
+            route.ok_or(HttpRejection { status: 404, why: "no route leads from this host and path" })?;
         let behind = caller.forwarded_client(request.headers_of(FORWARDED_FOR));
         let address = behind.unwrap_or(caller.address);
         if route.limit.as_ref().is_some_and(|limit| !limit.admits(address)) {
-            return Err(Refusal { status: 429, why: "too many requests come from this address" });
+            return Err(HttpRejection { status: 429, why: "too many requests come from this address" });
         }
         let timeout = Duration::from_millis(route.pool.config.answer_ms);
         let options = ProxyOptions {
@@ -76,7 +77,7 @@ impl<'a> RoutedRequest<'a> {
     pub(crate) async fn connect(
         &self,
         backend: &Backend,
-        download: &mut Download<'_, impl Responder>,
+        download: &mut ResponseForwarder<'_, impl Responder>,
     ) -> Result<TcpStream, ExchangeError> {
         let connecting = backend.connect(&self.route.pool.config, (self.caller.peer, self.caller.local));
         download.unless_cancelled(connecting).await?.map_err(ExchangeError::not_started)

@@ -7,7 +7,7 @@ use crate::forward::{ForwardOutcome, forward, send_rejection};
 use crate::plan::RoutedRequest;
 use service_host::Connection;
 use service_http1::proxy::{ClientCapabilities, Http1Responder, Http1Source};
-use service_http1::{Request, Wire, slots};
+use service_http1::{BufferedStream, Request, header_slots};
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
@@ -21,11 +21,11 @@ pub(crate) async fn serve(
     caller: &ClientInfo,
 ) -> io::Result<()> {
     let (reader, writer) = split(connection);
-    let mut reader = Wire::new(reader);
+    let mut reader = BufferedStream::new(reader);
     let mut responder = Http1Responder::new(writer, ClientCapabilities::default());
     let (mut timer, mut since) = (pin!(sleep(Duration::ZERO)), None);
     let (status, why, is_head) = loop {
-        let mut headers = slots();
+        let mut headers = header_slots();
         let (request, end) = match Request::read_as_proxy(reader.arrived(), &mut headers) {
             Ok(Some(read)) => read,
             Ok(None) => match reader.read_head(&mut since).await? {
@@ -59,7 +59,7 @@ pub(crate) async fn serve(
 
 /// Copies bytes both ways after a protocol upgrade.
 async fn tunnel(
-    reader: Wire<ReadHalf<Connection>>,
+    reader: BufferedStream<ReadHalf<Connection>>,
     mut writer: WriteHalf<Connection>,
     mut backend: Http1Connection,
 ) -> io::Result<()> {

@@ -9,7 +9,7 @@ use crate::health::HealthCheck;
 use crate::limit::RateLimiter;
 use crate::symptom::{FailureKind, summarize_failures};
 use crate::trusts::TrustedRange;
-use service_http1::name_of;
+use service_http1::strip_port;
 use service_registry::{Program, Status};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -122,7 +122,7 @@ impl RoutingTable {
         let of =
             |routes: &'_ Vec<Arc<Route>>| routes.iter().position(|route| is_below(path, &route.config.path));
         if !(self.hosts.is_empty() && self.domains.is_empty()) {
-            let name = canonical_name(name_of(host));
+            let name = canonical_name(strip_port(host));
             let domains = self.domains.iter().filter(|(domain, _)| name.ends_with(domain));
             let lists = self.hosts.get(&name).into_iter().chain(domains.map(|(_, routes)| routes));
             for routes in lists {

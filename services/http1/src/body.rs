@@ -6,26 +6,26 @@ use crate::parser::parse_trailers;
 use std::fmt;
 
 /// The most framing bytes around a chunk's data: extensions and trailers.
-const BESIDE_BYTES_MAX: usize = 16 << 10;
+const FRAMING_BYTES_MAX: usize = 16 << 10;
 
-/// The most trailers that a [`Body`] keeps; of more it keeps none.
+/// The most trailers that a [`BodyDecoder`] keeps; of more it keeps none.
 const TRAILERS_MAX: usize = 32;
 
 /// The chunked encoding is malformed or ambiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Broken;
+pub struct MalformedChunks;
 
-impl fmt::Display for Broken {
+impl fmt::Display for MalformedChunks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the body's chunks are broken")
     }
 }
 
-impl std::error::Error for Broken {}
+impl std::error::Error for MalformedChunks {}
 
 /// The next bytes of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Piece {
+pub enum BodySegment {
     /// This many bytes of data.
     Data(usize),
     /// This many bytes of framing.
@@ -34,19 +34,19 @@ pub enum Piece {
 
 /// Decodes a body's framing incrementally.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Body {
-    at: At,
+pub struct BodyDecoder {
+    state: DecoderState,
     /// The bytes around the data since the last data.
-    beside: usize,
+    framing_bytes: usize,
     is_chunked: bool,
-    /// See [`of_response`](Self::of_response).
+    /// See [`for_response`](Self::for_response).
     is_response: bool,
-    /// A response's trailer section so far. At most [`BESIDE_BYTES_MAX`].
+    /// A response's trailer section so far. At most [`FRAMING_BYTES_MAX`].
     trailers: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
+enum DecoderState {
     Length(u64),
     Open,
     SizeStart,
@@ -67,18 +67,18 @@ enum At {
     Done,
 }
 
-impl Body {
+impl BodyDecoder {
     /// A decoder at the start of a body.
     pub fn new(framing: Framing) -> Self {
         let at = match framing {
-            Framing::Empty => At::Done,
-            Framing::Length(length) => At::Length(length),
-            Framing::Chunked => At::SizeStart,
-            Framing::UntilClose => At::Open,
+            Framing::Empty => DecoderState::Done,
+            Framing::Length(length) => DecoderState::Length(length),
+            Framing::Chunked => DecoderState::SizeStart,
+            Framing::UntilClose => DecoderState::Open,
         };
         Self {
-            at,
-            beside: 0,
+            state: at,
+            framing_bytes: 0,
             is_chunked: framing == Framing::Chunked,
             is_response: false,
             trailers: Vec::new(),
@@ -87,7 +87,7 @@ impl Body {
 
     /// A response's body. It keeps its trailers, and accepts a line feed without a carriage return after data and in the trailer
     /// section, but never after a size. A request is stricter: its end must be where any proxy in front has seen it.
-    pub(crate) fn of_response(framing: Framing) -> Self {
+    pub(crate) fn for_response(framing: Framing) -> Self {
         Self { is_response: true, ..Self::new(framing) }
     }
 
@@ -111,39 +111,43 @@ impl Body {
 
     /// Whether the body is complete. Never true for a body that ends with the connection.
     pub fn is_done(&self) -> bool {
-        self.at == At::Done
+        self.state == DecoderState::Done
     }
 
     /// Whether the connection's end is the body's.
     pub fn ends_with_connection(&self) -> bool {
-        self.at == At::Open
+        self.state == DecoderState::Open
     }
 
     /// How many of the bytes belong to the body.
     ///
     /// # Errors
     /// If the chunks are malformed.
-    pub fn take(&mut self, bytes: &[u8]) -> Result<usize, Broken> {
-        self.take_with(bytes, |_| {})
+    pub fn take(&mut self, bytes: &[u8]) -> Result<usize, MalformedChunks> {
+        self.decode_with(bytes, |_| {})
     }
 
     /// Appends the decoded data to `data`, and returns how many of the bytes belong to the body.
     ///
     /// # Errors
     /// If the chunks are malformed.
-    pub fn take_data(&mut self, bytes: &[u8], data: &mut Vec<u8>) -> Result<usize, Broken> {
-        self.take_with(bytes, |piece| data.extend_from_slice(piece))
+    pub fn take_data(&mut self, bytes: &[u8], data: &mut Vec<u8>) -> Result<usize, MalformedChunks> {
+        self.decode_with(bytes, |piece| data.extend_from_slice(piece))
     }
 
-    fn take_with(&mut self, bytes: &[u8], mut on_data: impl FnMut(&[u8])) -> Result<usize, Broken> {
+    fn decode_with(
+        &mut self,
+        bytes: &[u8],
+        mut on_data: impl FnMut(&[u8]),
+    ) -> Result<usize, MalformedChunks> {
         let mut taken = 0;
         while taken < bytes.len() && !self.is_done() {
             taken += match self.next(&bytes[taken..])? {
-                Piece::Data(count) => {
+                BodySegment::Data(count) => {
                     on_data(&bytes[taken..taken + count]);
                     count
                 }
-                Piece::Beside(count) => count,
+                BodySegment::Beside(count) => count,
             };
         }
         Ok(taken)
@@ -156,74 +160,91 @@ impl Body {
     ///
     /// # Panics
     /// If the body is done.
-    pub fn next(&mut self, bytes: &[u8]) -> Result<Piece, Broken> {
+    pub fn next(&mut self, bytes: &[u8]) -> Result<BodySegment, MalformedChunks> {
         let passes = |left: u64| left.min(bytes.len() as u64);
-        match self.at {
-            At::Length(left) => {
+        match self.state {
+            DecoderState::Length(left) => {
                 let passing = passes(left);
-                self.at = if passing == left { At::Done } else { At::Length(left - passing) };
-                return Ok(Piece::Data(usize::try_from(passing).expect("no more than there are bytes")));
+                self.state =
+                    if passing == left { DecoderState::Done } else { DecoderState::Length(left - passing) };
+                return Ok(BodySegment::Data(
+                    usize::try_from(passing).expect("no more than there are bytes"),
+                ));
             }
-            At::Open => return Ok(Piece::Data(bytes.len())),
-            At::Data(left) => {
+            DecoderState::Open => return Ok(BodySegment::Data(bytes.len())),
+            DecoderState::Data(left) => {
                 let passing = passes(left);
-                self.at = if passing == left { At::DataEnd } else { At::Data(left - passing) };
-                self.beside = 0;
-                return Ok(Piece::Data(usize::try_from(passing).expect("no more than there are bytes")));
+                self.state =
+                    if passing == left { DecoderState::DataEnd } else { DecoderState::Data(left - passing) };
+                self.framing_bytes = 0;
+                return Ok(BodySegment::Data(
+                    usize::try_from(passing).expect("no more than there are bytes"),
+                ));
             }
-            At::Done => panic!("a body that is done has no next bytes"),
+            DecoderState::Done => panic!("a body that is done has no next bytes"),
             _ => {}
         }
         let mut passed = 0;
         for &byte in bytes {
-            if matches!(self.at, At::Data(_) | At::Done) {
+            if matches!(self.state, DecoderState::Data(_) | DecoderState::Done) {
                 break;
             }
             if self.is_response
-                && matches!(self.at, At::Trailer | At::InTrailer | At::TrailerEnd | At::LastEnd)
+                && matches!(
+                    self.state,
+                    DecoderState::Trailer
+                        | DecoderState::InTrailer
+                        | DecoderState::TrailerEnd
+                        | DecoderState::LastEnd
+                )
             {
                 self.trailers.push(byte);
             }
-            self.at = self.after(byte)?;
+            self.state = self.next_state(byte)?;
             passed += 1;
-            if self.beside + passed > BESIDE_BYTES_MAX {
-                return Err(Broken);
+            if self.framing_bytes + passed > FRAMING_BYTES_MAX {
+                return Err(MalformedChunks);
             }
         }
-        self.beside += passed;
-        Ok(Piece::Beside(passed))
+        self.framing_bytes += passed;
+        Ok(BodySegment::Beside(passed))
     }
 
     /// The state after one framing byte.
-    fn after(&self, byte: u8) -> Result<At, Broken> {
+    fn next_state(&self, byte: u8) -> Result<DecoderState, MalformedChunks> {
         let is_text = byte == b'\t' || (byte >= b' ' && byte != 0x7f);
-        Ok(match (self.at, byte) {
-            (At::SizeStart, _) => At::Size(append_digit(0, byte)?),
-            (At::Size(size) | At::AfterSize(size) | At::Extension(size), b'\r') => At::SizeEnd(size),
-            (At::Size(size) | At::AfterSize(size), b' ' | b'\t') => At::AfterSize(size),
-            (At::Size(size) | At::AfterSize(size), b';') => At::Extension(size),
-            (At::Size(size), _) => At::Size(append_digit(size, byte)?),
-            (At::Extension(size), _) if is_text => At::Extension(size),
-            (At::SizeEnd(0), b'\n') => At::Trailer,
-            (At::SizeEnd(size), b'\n') => At::Data(size),
-            (At::DataEnd, b'\r') => At::DataEnded,
-            (At::DataEnded, b'\n') => At::SizeStart,
-            (At::Trailer, b'\r') => At::LastEnd,
-            (At::Trailer | At::InTrailer, _) if is_text => At::InTrailer,
-            (At::InTrailer, b'\r') => At::TrailerEnd,
-            (At::TrailerEnd, b'\n') => At::Trailer,
-            (At::LastEnd, b'\n') => At::Done,
-            (At::DataEnd, b'\n') if self.is_response => At::SizeStart,
-            (At::InTrailer, b'\n') if self.is_response => At::Trailer,
-            (At::Trailer, b'\n') if self.is_response => At::Done,
-            _ => return Err(Broken),
+        Ok(match (self.state, byte) {
+            (DecoderState::SizeStart, _) => DecoderState::Size(append_digit(0, byte)?),
+            (
+                DecoderState::Size(size) | DecoderState::AfterSize(size) | DecoderState::Extension(size),
+                b'\r',
+            ) => DecoderState::SizeEnd(size),
+            (DecoderState::Size(size) | DecoderState::AfterSize(size), b' ' | b'\t') => {
+                DecoderState::AfterSize(size)
+            }
+            (DecoderState::Size(size) | DecoderState::AfterSize(size), b';') => DecoderState::Extension(size),
+            (DecoderState::Size(size), _) => DecoderState::Size(append_digit(size, byte)?),
+            (DecoderState::Extension(size), _) if is_text => DecoderState::Extension(size),
+            (DecoderState::SizeEnd(0), b'\n') => DecoderState::Trailer,
+            (DecoderState::SizeEnd(size), b'\n') => DecoderState::Data(size),
+            (DecoderState::DataEnd, b'\r') => DecoderState::DataEnded,
+            (DecoderState::DataEnded, b'\n') => DecoderState::SizeStart,
+            (DecoderState::Trailer, b'\r') => DecoderState::LastEnd,
+            (DecoderState::Trailer | DecoderState::InTrailer, _) if is_text => DecoderState::InTrailer,
+            (DecoderState::InTrailer, b'\r') => DecoderState::TrailerEnd,
+            (DecoderState::TrailerEnd, b'\n') => DecoderState::Trailer,
+            (DecoderState::LastEnd, b'\n') => DecoderState::Done,
+            (DecoderState::DataEnd, b'\n') if self.is_response => DecoderState::SizeStart,
+            (DecoderState::InTrailer, b'\n') if self.is_response => DecoderState::Trailer,
+            (DecoderState::Trailer, b'\n') if self.is_response => DecoderState::Done,
+            _ => return Err(MalformedChunks),
         })
     }
 }
 
-fn append_digit(size: u64, byte: u8) -> Result<u64, Broken> {
-    let digit = char::from(byte).to_digit(16).ok_or(Broken)?;
-    if size > LENGTH_MAX >> 4 { Err(Broken) } else { Ok((size << 4) | u64::from(digit)) }
+fn append_digit(size: u64, byte: u8) -> Result<u64, MalformedChunks> {
+    let digit = char::from(byte).to_digit(16).ok_or(MalformedChunks)?;
+    if size > LENGTH_MAX >> 4 { Err(MalformedChunks) } else { Ok((size << 4) | u64::from(digit)) }
 }
 
 #[cfg(test)]
@@ -231,8 +252,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn data(wire: &[u8], step: usize) -> Result<(Vec<u8>, usize), Broken> {
-        let (mut body, mut data, mut at) = (Body::new(Framing::Chunked), Vec::new(), 0);
+    fn data(wire: &[u8], step: usize) -> Result<(Vec<u8>, usize), MalformedChunks> {
+        let (mut body, mut data, mut at) = (BodyDecoder::new(Framing::Chunked), Vec::new(), 0);
         while !body.is_done() && at < wire.len() {
             at += body.take_data(&wire[at..wire.len().min(at + step)], &mut data)?;
         }
@@ -245,29 +266,29 @@ mod tests {
         for step in 1..wire.len() {
             assert_eq!(data(wire, step), Ok((b"hello, world!!!".to_vec(), wire.len() - 5)), "{step}");
         }
-        assert_eq!(Body::new(Framing::Chunked).take(wire), Ok(wire.len() - 5));
-        let mut body = Body::new(Framing::Length(5));
+        assert_eq!(BodyDecoder::new(Framing::Chunked).take(wire), Ok(wire.len() - 5));
+        let mut body = BodyDecoder::new(Framing::Length(5));
         assert_eq!((body.take(b"abc"), body.take(b"defg"), body.is_done()), (Ok(3), Ok(2), true));
     }
 
     /// Only well-formed trailers that do not describe the framing are kept, and only of a response.
     #[test]
     fn harmless_trailers_are_kept() {
-        let kept = |mut body: Body, trailers: &str| {
+        let kept = |mut body: BodyDecoder, trailers: &str| {
             let wire = format!("0000000000000000001 ;a=\"\r\nx\r\n0;b\r\n{trailers}\r\nGET /");
             assert_eq!(body.take(wire.as_bytes()), Ok(wire.len() - 5));
             body.trailers().iter().map(|field| field.name).collect::<Vec<_>>().join(",")
         };
-        let body = Body::new(Framing::Chunked);
+        let body = BodyDecoder::new(Framing::Chunked);
         assert_eq!(kept(body.clone(), "x: y\r\n"), "");
-        let body = Body::of_response(Framing::Chunked);
+        let body = BodyDecoder::for_response(Framing::Chunked);
         assert_eq!(kept(body.clone(), "x: y\r\nGET / HTTP/1.1\r\n"), "");
         assert_eq!(kept(body, "Content-Length: 1\r\nx:y\r\n"), "x");
     }
 
     #[test]
     fn what_others_may_read_differently_is_refused() {
-        let long = [&b"1;"[..], &[b'a'; BESIDE_BYTES_MAX]].concat();
+        let long = [&b"1;"[..], &[b'a'; FRAMING_BYTES_MAX]].concat();
         for wire in [
             &b"5\nhello\r\n0\r\n\r\n"[..],
             b"\r\n",
@@ -283,7 +304,12 @@ mod tests {
             b"0\r\n\n",
             &long,
         ] {
-            assert_eq!(Body::new(Framing::Chunked).take(wire), Err(Broken), "{}", wire.escape_ascii());
+            assert_eq!(
+                BodyDecoder::new(Framing::Chunked).take(wire),
+                Err(MalformedChunks),
+                "{}",
+                wire.escape_ascii()
+            );
         }
     }
 
@@ -300,7 +326,7 @@ mod tests {
 
         #[test]
         fn any_bytes(wire in "[0-9a-f;\r\n ]{0,40}") {
-            let taken = Body::new(Framing::Chunked).take(wire.as_bytes());
+            let taken = BodyDecoder::new(Framing::Chunked).take(wire.as_bytes());
             prop_assert!(taken.is_err() || taken.is_ok_and(|taken| taken <= wire.len()));
         }
     }

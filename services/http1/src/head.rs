@@ -12,23 +12,23 @@ pub type Header<'b> = httparse::Header<'b>;
 
 /// A rejected request: the response to send before closing the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct HttpRejection {
     /// The status.
     pub status: u16,
     /// The reason, for display.
     pub why: &'static str,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for HttpRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.why)
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for HttpRejection {}
 
-pub(crate) const fn bad(why: &'static str) -> Refusal {
-    Refusal { status: 400, why }
+pub(crate) const fn bad_request(why: &'static str) -> HttpRejection {
+    HttpRejection { status: 400, why }
 }
 
 /// How a message delimits its body.
@@ -85,7 +85,7 @@ pub struct Response<'h, 'b> {
 
 /// Which headers a reader checks, and how strictly.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rules {
+pub(crate) enum ParseMode {
     Strict,
     ProxiedRequest,
     ProxiedResponse,
@@ -101,29 +101,29 @@ pub(crate) struct ControlHeaders<'b> {
     keeps_alive: bool,
     upgrades: bool,
     has_upgrade: bool,
-    expects_leave: bool,
+    expects_continue: bool,
 }
 
 impl<'b> ControlHeaders<'b> {
-    pub(crate) fn parse(headers: &[Header<'b>], rules: Rules) -> Result<Self, Refusal> {
-        let (mut control, is_strict) = (Self::default(), rules == Rules::Strict);
-        let is_proxied_response = rules == Rules::ProxiedResponse;
+    pub(crate) fn parse(headers: &[Header<'b>], rules: ParseMode) -> Result<Self, HttpRejection> {
+        let (mut control, is_strict) = (Self::default(), rules == ParseMode::Strict);
+        let is_proxied_response = rules == ParseMode::ProxiedResponse;
         for Header { name, value } in headers {
             match name.len() {
                 4 if name.eq_ignore_ascii_case("host") && !is_proxied_response => {
-                    let host = std::str::from_utf8(value).map_err(|_| bad("host is not text"))?;
+                    let host = std::str::from_utf8(value).map_err(|_| bad_request("host is not text"))?;
                     if control.host.replace(host).is_some() {
-                        return Err(bad("host is given twice"));
+                        return Err(bad_request("host is given twice"));
                     }
                     if !(if is_strict { is_host(host) } else { is_authority(host) }) {
-                        return Err(bad("host is malformed"));
+                        return Err(bad_request("host is malformed"));
                     }
                 }
                 6 if name.eq_ignore_ascii_case("expect") => {
                     if value.eq_ignore_ascii_case(b"100-continue") {
-                        control.expects_leave = true;
+                        control.expects_continue = true;
                     } else if is_strict {
-                        return Err(Refusal { status: 417, why: "only 100-continue can be expected" });
+                        return Err(HttpRejection { status: 417, why: "only 100-continue can be expected" });
                     }
                 }
                 7 if name.eq_ignore_ascii_case("upgrade") => control.has_upgrade = true,
@@ -135,22 +135,23 @@ impl<'b> ControlHeaders<'b> {
                     }
                 }
                 14 if name.eq_ignore_ascii_case("content-length") => {
-                    let length = length(value).filter(|length| is_strict || *length <= LENGTH_MAX);
-                    let length = length.ok_or(bad("content-length is not a number"))?;
+                    let length =
+                        parse_content_length(value).filter(|length| is_strict || *length <= LENGTH_MAX);
+                    let length = length.ok_or(bad_request("content-length is not a number"))?;
                     if control
                         .length
                         .replace(length)
                         .is_some_and(|first| first != length || !is_proxied_response)
                     {
-                        return Err(bad("content-length is given twice"));
+                        return Err(bad_request("content-length is given twice"));
                     }
                 }
                 17 if name.eq_ignore_ascii_case("transfer-encoding") => {
                     if control.is_chunked {
-                        return Err(bad("transfer-encoding is given twice"));
+                        return Err(bad_request("transfer-encoding is given twice"));
                     }
                     if !value.eq_ignore_ascii_case(b"chunked") {
-                        return Err(Refusal {
+                        return Err(HttpRejection {
                             status: 501,
                             why: "no transfer-encoding but chunked is known",
                         });
@@ -162,7 +163,7 @@ impl<'b> ControlHeaders<'b> {
         }
         if control.is_chunked && control.length.is_some() {
             if !is_proxied_response {
-                return Err(bad("a body has a length or chunks, not both"));
+                return Err(bad_request("a body has a length or chunks, not both"));
             }
             // The chunks count (RFC 9112, 6.3), but the sender may see the end elsewhere.
             control.closes = true;
@@ -176,7 +177,7 @@ impl<'b> ControlHeaders<'b> {
 }
 
 /// Accepts digits only: other parsers may read signs, spaces and lists differently.
-fn length(value: &[u8]) -> Option<u64> {
+fn parse_content_length(value: &[u8]) -> Option<u64> {
     let is_number = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
     std::str::from_utf8(value).ok().filter(|_| is_number)?.parse().ok()
 }
@@ -188,12 +189,12 @@ impl<'h, 'b> Request<'h, 'b> {
         is_modern: bool,
         headers: &'h [Header<'b>],
         control: &ControlHeaders<'b>,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, HttpRejection> {
         if is_modern && control.host.is_none() {
-            return Err(bad("host is missing"));
+            return Err(bad_request("host is missing"));
         }
         if control.is_chunked && !is_modern {
-            return Err(bad("HTTP/1.0 has no chunks"));
+            return Err(bad_request("HTTP/1.0 has no chunks"));
         }
         let framing = match control.length {
             _ if control.is_chunked => Framing::Chunked,
@@ -209,7 +210,7 @@ impl<'h, 'b> Request<'h, 'b> {
             framing,
             keeps_alive: control.keeps_alive(is_modern),
             upgrades: control.upgrades && control.has_upgrade,
-            expects_leave: control.expects_leave && is_modern && framing != Framing::Empty,
+            expects_leave: control.expects_continue && is_modern && framing != Framing::Empty,
         })
     }
 
@@ -229,7 +230,7 @@ impl<'h, 'b> Request<'h, 'b> {
 
     /// A header's value; the first, where there are several.
     pub fn header(&self, name: &str) -> Option<&'b [u8]> {
-        value(self.headers, name)
+        find_header(self.headers, name)
     }
 }
 
@@ -256,16 +257,16 @@ impl<'h, 'b> Response<'h, 'b> {
 
     /// A header's value; the first, where there are several.
     pub fn header(&self, name: &str) -> Option<&'b [u8]> {
-        value(self.headers, name)
+        find_header(self.headers, name)
     }
 
     /// The length that the head announces, also where no body follows it, as after `HEAD`.
     pub fn content_length(&self) -> Option<u64> {
-        length(self.header("content-length")?)
+        parse_content_length(self.header("content-length")?)
     }
 }
 
-fn value<'b>(headers: &[Header<'b>], name: &str) -> Option<&'b [u8]> {
+fn find_header<'b>(headers: &[Header<'b>], name: &str) -> Option<&'b [u8]> {
     headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value)
 }
 
@@ -280,7 +281,7 @@ pub(crate) fn is_authority(host: &str) -> bool {
 }
 
 /// A `host` without its port.
-pub fn name_of(host: &str) -> &str {
+pub fn strip_port(host: &str) -> &str {
     match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,

@@ -24,10 +24,17 @@ mod parser;
 pub mod proxy;
 mod wire;
 
-pub use body::{Body, Broken, Piece};
+pub use body::{BodyDecoder, BodySegment, MalformedChunks};
 pub use cookies::{cookie_name, retain_cookies};
-pub use head::{Framing, Header, Refusal, Request, Response, is_host, name_of};
+pub use head::{Framing, Header, HttpRejection, Request, Response, is_host, strip_port};
 pub use head_writer::{HeadWriter, reason_phrase};
 pub use headers::{FORWARDED_FOR, HeaderFilter, is_hop_by_hop, list_items};
-pub use parser::{HEAD_BYTES_MAX, Slots, slots};
-pub use wire::{HEAD_TIME, Wire};
+pub use parser::{HEAD_BYTES_MAX, HeaderSlots, header_slots};
+pub use wire::{BufferedStream, HEAD_TIME};
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    BodyDecoder as Body, BodySegment as Piece, BufferedStream as Wire, HeaderSlots as Slots,
+    HttpRejection as Refusal, MalformedChunks as Broken, header_slots as slots, strip_port as name_of,
+};

@@ -6,7 +6,8 @@
 //! returned field contains CR, LF or NUL.
 
 use crate::head::{
-    ControlHeaders, Header, Refusal, Request, Response, Rules, bad, is_authority, is_host, name_of,
+    ControlHeaders, Header, HttpRejection, ParseMode, Request, Response, bad_request, is_authority, is_host,
+    strip_port,
 };
 use memchr::{memchr, memchr3};
 
@@ -19,42 +20,45 @@ const HEADERS_MAX: usize = 128;
 /// Room for the headers of a usual head, so that their list is allocated once.
 const USUAL_HEADERS: usize = 24;
 
-const NOT_HTTP: Refusal = bad("this is not HTTP");
-const UNKNOWN_VERSION: Refusal = Refusal { status: 505, why: "only HTTP/1.1 and HTTP/1.0 are spoken here" };
+const NOT_HTTP: HttpRejection = bad_request("this is not HTTP");
+const UNKNOWN_VERSION: HttpRejection =
+    HttpRejection { status: 505, why: "only HTTP/1.1 and HTTP/1.0 are spoken here" };
 
 /// Creates empty storage for parsed headers.
-pub type Slots<'b> = Vec<Header<'b>>;
+pub type HeaderSlots<'b> = Vec<Header<'b>>;
 
 /// Creates empty storage for parsed headers.
-pub fn slots<'b>() -> Slots<'b> {
+pub fn header_slots<'b>() -> HeaderSlots<'b> {
     Vec::new()
 }
 
 /// A head and its length in bytes; `None` if it is incomplete. The error says how to refuse a request.
-type Parsed<T> = Result<Option<(T, usize)>, Refusal>;
+type Parsed<T> = Result<Option<(T, usize)>, HttpRejection>;
 
 impl<'h, 'b> Request<'h, 'b> {
     /// Parses the head that `bytes` begin with, strictly. Returns it with its length, or `None` if it is incomplete.
-    pub fn read(bytes: &'b [u8], slots: &'h mut Slots<'b>) -> Parsed<Self> {
-        Self::parse(bytes, slots, Rules::Strict)
+    pub fn read(bytes: &'b [u8], slots: &'h mut HeaderSlots<'b>) -> Parsed<Self> {
+        Self::parse(bytes, slots, ParseMode::Strict)
     }
 
     /// As [`read`](Self::read), for a proxy that writes the head anew.
-    pub fn read_as_proxy(bytes: &'b [u8], slots: &'h mut Slots<'b>) -> Parsed<Self> {
-        Self::parse(bytes, slots, Rules::ProxiedRequest)
+    pub fn read_as_proxy(bytes: &'b [u8], slots: &'h mut HeaderSlots<'b>) -> Parsed<Self> {
+        Self::parse(bytes, slots, ParseMode::ProxiedRequest)
     }
 
-    fn parse(bytes: &'b [u8], headers: &'h mut Slots<'b>, rules: Rules) -> Parsed<Self> {
-        let mut lines = Lines { bytes, end: 0, is_strict: rules == Rules::Strict };
+    fn parse(bytes: &'b [u8], headers: &'h mut HeaderSlots<'b>, rules: ParseMode) -> Parsed<Self> {
+        let mut lines = LineReader { bytes, end: 0, is_strict: rules == ParseMode::Strict };
         let Some(line) = lines.first()? else { return Ok(None) };
-        let (method, target, is_modern) = request_line(line, lines.is_strict)?;
-        if !lines.headers(headers)? {
+        let (method, target, is_modern) = parse_request_line(line, lines.is_strict)?;
+        if !lines.read_headers(headers)? {
             return Ok(None);
         }
         let control = ControlHeaders::parse(headers, rules)?;
         let destination = match target.starts_with('/') || (target == "*" && method == "OPTIONS") {
             true => (control.host, target),
-            false => absolute_target(target, lines.is_strict).map(|(host, target)| (Some(host), target))?,
+            false => {
+                split_absolute_target(target, lines.is_strict).map(|(host, target)| (Some(host), target))?
+            }
         };
         Ok(Some((Self::new(method, destination, is_modern, headers, &control)?, lines.end)))
     }
@@ -62,27 +66,32 @@ impl<'h, 'b> Request<'h, 'b> {
 
 impl<'h, 'b> Response<'h, 'b> {
     /// As [`Request::read`]. `to_head` says that the response answers a `HEAD`, and so has no body.
-    pub fn read(bytes: &'b [u8], slots: &'h mut Slots<'b>, to_head: bool) -> Parsed<Self> {
-        Self::parse(bytes, slots, to_head, Rules::Strict)
+    pub fn read(bytes: &'b [u8], slots: &'h mut HeaderSlots<'b>, to_head: bool) -> Parsed<Self> {
+        Self::parse(bytes, slots, to_head, ParseMode::Strict)
     }
 
     /// As [`read`](Self::read), for a proxy that writes the head anew.
-    pub fn read_as_proxy(bytes: &'b [u8], slots: &'h mut Slots<'b>, to_head: bool) -> Parsed<Self> {
-        Self::parse(bytes, slots, to_head, Rules::ProxiedResponse)
+    pub fn read_as_proxy(bytes: &'b [u8], slots: &'h mut HeaderSlots<'b>, to_head: bool) -> Parsed<Self> {
+        Self::parse(bytes, slots, to_head, ParseMode::ProxiedResponse)
     }
 
-    fn parse(bytes: &'b [u8], headers: &'h mut Slots<'b>, to_head: bool, rules: Rules) -> Parsed<Self> {
-        let mut lines = Lines { bytes, end: 0, is_strict: rules == Rules::Strict };
+    fn parse(
+        bytes: &'b [u8],
+        headers: &'h mut HeaderSlots<'b>,
+        to_head: bool,
+        rules: ParseMode,
+    ) -> Parsed<Self> {
+        let mut lines = LineReader { bytes, end: 0, is_strict: rules == ParseMode::Strict };
         let Some(line) = lines.first()? else { return Ok(None) };
         let (version, rest) = split_word(line);
         let (status, reason) = split_word(rest);
         let is_modern = parse_version(version, lines.is_strict)? >= (1, 1);
         if status.len() != 3 || !status.iter().all(u8::is_ascii_digit) {
-            return Err(bad("the status is not three digits"));
+            return Err(bad_request("the status is not three digits"));
         }
         let status = status.iter().fold(0, |status, digit| 10 * status + u16::from(digit - b'0'));
         let reason = str::from_utf8(reason).ok().filter(|reason| !reason.contains(char::is_control));
-        if !lines.headers(headers)? {
+        if !lines.read_headers(headers)? {
             return Ok(None);
         }
         let control = ControlHeaders::parse(headers, rules)?;
@@ -94,11 +103,11 @@ impl<'h, 'b> Response<'h, 'b> {
 /// The fields of a complete trailer section; `None` if one is malformed.
 pub(crate) fn parse_trailers(section: &[u8]) -> Option<Vec<Header<'_>>> {
     let mut fields = Vec::new();
-    Lines { bytes: section, end: 0, is_strict: true }.headers(&mut fields).ok()?.then_some(fields)
+    LineReader { bytes: section, end: 0, is_strict: true }.read_headers(&mut fields).ok()?.then_some(fields)
 }
 
 /// The lines of a head.
-struct Lines<'b> {
+struct LineReader<'b> {
     bytes: &'b [u8],
     /// The offset after the last line that was returned.
     end: usize,
@@ -106,9 +115,9 @@ struct Lines<'b> {
     is_strict: bool,
 }
 
-impl<'b> Lines<'b> {
+impl<'b> LineReader<'b> {
     /// The next line without its end; `None` if it is incomplete.
-    fn next(&mut self) -> Result<Option<&'b [u8]>, Refusal> {
+    fn next(&mut self) -> Result<Option<&'b [u8]>, HttpRejection> {
         let rest = &self.bytes[self.end..];
         let length = memchr3(b'\r', b'\n', 0, rest).unwrap_or(rest.len());
         // This does not wait for the line's end, so a TLS handshake on a plain port fails at once.
@@ -119,14 +128,14 @@ impl<'b> Lines<'b> {
             [b'\r', b'\n', ..] => length + 2,
             [b'\n', ..] => length + 1,
             [] | [b'\r'] if self.bytes.len() <= HEAD_BYTES_MAX => return Ok(None),
-            [] | [b'\r'] => return Err(Refusal { status: 431, why: "the head is too long" }),
+            [] | [b'\r'] => return Err(HttpRejection { status: 431, why: "the head is too long" }),
             _ => return Err(NOT_HTTP),
         };
         Ok(Some(&rest[..length]))
     }
 
     /// The first line that is not empty.
-    fn first(&mut self) -> Result<Option<&'b [u8]>, Refusal> {
+    fn first(&mut self) -> Result<Option<&'b [u8]>, HttpRejection> {
         loop {
             match self.next()? {
                 Some([]) => {}
@@ -136,7 +145,7 @@ impl<'b> Lines<'b> {
     }
 
     /// Reads the header section into `headers`, and returns whether it is complete.
-    fn headers(&mut self, headers: &mut Vec<Header<'b>>) -> Result<bool, Refusal> {
+    fn read_headers(&mut self, headers: &mut Vec<Header<'b>>) -> Result<bool, HttpRejection> {
         headers.clear();
         headers.reserve(USUAL_HEADERS);
         while let Some(line) = self.next()? {
@@ -144,10 +153,10 @@ impl<'b> Lines<'b> {
                 return Ok(true);
             }
             if headers.len() == HEADERS_MAX {
-                return Err(Refusal { status: 431, why: "there are too many headers" });
+                return Err(HttpRejection { status: 431, why: "there are too many headers" });
             }
-            let malformed = if self.is_strict { NOT_HTTP } else { bad("a header is malformed") };
-            headers.push(header(line).ok_or(malformed)?);
+            let malformed = if self.is_strict { NOT_HTTP } else { bad_request("a header is malformed") };
+            headers.push(parse_header(line).ok_or(malformed)?);
         }
         Ok(false)
     }
@@ -158,16 +167,16 @@ fn has_control(line: &[u8]) -> bool {
     line.iter().fold(false, |found, byte| found | (byte.is_ascii_control() & (*byte != b'\t')))
 }
 
-fn header(line: &[u8]) -> Option<Header<'_>> {
+fn parse_header(line: &[u8]) -> Option<Header<'_>> {
     let colon = memchr(b':', line)?;
     let mut value = &line[colon + 1..];
     while let [b' ' | b'\t', rest @ ..] | [rest @ .., b' ' | b'\t'] = value {
         value = rest;
     }
-    Some(Header { name: token(&line[..colon])?, value })
+    Some(Header { name: parse_token(&line[..colon])?, value })
 }
 
-fn token(bytes: &[u8]) -> Option<&str> {
+fn parse_token(bytes: &[u8]) -> Option<&str> {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"-!#$%&'*+.^_`|~".contains(byte);
     str::from_utf8(bytes).ok().filter(|_| !bytes.is_empty() && bytes.iter().all(is_allowed))
 }
@@ -178,7 +187,7 @@ fn split_word(line: &[u8]) -> (&[u8], &[u8]) {
     (word, &rest[rest.iter().take_while(|byte| **byte == b' ').count()..])
 }
 
-fn parse_version(word: &[u8], is_strict: bool) -> Result<(u8, u8), Refusal> {
+fn parse_version(word: &[u8], is_strict: bool) -> Result<(u8, u8), HttpRejection> {
     match word.strip_prefix(b"HTTP/") {
         version if is_strict && !matches!(version, Some(b"1.0" | b"1.1")) => Err(UNKNOWN_VERSION),
         Some([major @ b'0'..=b'9', b'.', minor @ b'0'..=b'9']) => Ok((major - b'0', minor - b'0')),
@@ -187,37 +196,37 @@ fn parse_version(word: &[u8], is_strict: bool) -> Result<(u8, u8), Refusal> {
 }
 
 /// The method, the target, and whether the client knows HTTP/1.1.
-fn request_line(line: &[u8], is_strict: bool) -> Result<(&str, &str, bool), Refusal> {
+fn parse_request_line(line: &[u8], is_strict: bool) -> Result<(&str, &str, bool), HttpRejection> {
     let (method, rest) = split_word(line);
     let (target, version) = split_word(rest);
     if is_strict && line.len() != method.len() + target.len() + version.len() + 2 {
         return Err(NOT_HTTP);
     }
-    let method = token(method).ok_or(NOT_HTTP)?;
+    let method = parse_token(method).ok_or(NOT_HTTP)?;
     let target = str::from_utf8(target).ok().filter(|_| !target.iter().any(u8::is_ascii_control));
     match parse_version(version, is_strict)? {
-        (1, minor) => Ok((method, target.ok_or(bad("the target is malformed"))?, minor > 0)),
+        (1, minor) => Ok((method, target.ok_or(bad_request("the target is malformed"))?, minor > 0)),
         _ => Err(UNKNOWN_VERSION),
     }
 }
 
 /// The host of `scheme://host/path?query`, and what follows it.
-fn absolute_target(target: &str, is_strict: bool) -> Result<(&str, &str), Refusal> {
+fn split_absolute_target(target: &str, is_strict: bool) -> Result<(&str, &str), HttpRejection> {
     let is_scheme = |scheme: &str| {
         scheme.starts_with(|first: char| first.is_ascii_alphabetic())
             && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
     };
     let absolute = target.split_once("://").filter(|(scheme, _)| is_strict || is_scheme(scheme));
-    let (_, rest) = absolute.ok_or(bad("the target must be a path"))?;
+    let (_, rest) = absolute.ok_or(bad_request("the target must be a path"))?;
     let (host, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let name = name_of(host);
+    let name = strip_port(host);
     let is_ipv6 = name.starts_with('[') && name.ends_with(']');
     let is_valid = match is_strict {
         true => is_host(host) && !target.starts_with('?'),
         false => !name.is_empty() && is_authority(host) && (is_ipv6 || !name.contains(':')),
     };
     if !is_valid {
-        return Err(bad("the host in the target is malformed"));
+        return Err(bad_request("the host in the target is malformed"));
     }
     Ok((host, if target.is_empty() { "/" } else { target }))
 }
@@ -270,21 +279,21 @@ mod tests {
     }
 
     fn status(head: &str) -> Option<u16> {
-        let mut room = slots();
+        let mut room = header_slots();
         Request::read(head.as_bytes(), &mut room).err().map(|refusal| refusal.status)
     }
 
     #[test]
     fn requests_are_read() {
         let head = "GET http://a:80/b?c HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, keep-alive\r\nUpgrade: websocket\r\n\r\nrest";
-        let mut room = slots();
+        let mut room = header_slots();
         let (request, end) = Request::read(head.as_bytes(), &mut room).unwrap().unwrap();
         assert_eq!((request.method, request.host, request.target), ("GET", "a:80", "/b?c"));
         assert!(request.upgrades && request.keeps_alive && request.framing == Framing::Empty);
         assert_eq!((&head[end..], request.header("UPGRADE")), ("rest", Some(&b"websocket"[..])));
         let old = "GET / HTTP/1.0\r\n\r\n";
-        assert!(!Request::read(old.as_bytes(), &mut slots()).unwrap().unwrap().0.keeps_alive);
-        assert!(Request::read(b"GET / HTTP/1.1\r\nHost: a\r\n", &mut slots()).unwrap().is_none());
+        assert!(!Request::read(old.as_bytes(), &mut header_slots()).unwrap().unwrap().0.keeps_alive);
+        assert!(Request::read(b"GET / HTTP/1.1\r\nHost: a\r\n", &mut header_slots()).unwrap().is_none());
     }
 
     /// What two readers could take for different messages is refused.
@@ -330,7 +339,7 @@ mod tests {
     #[test]
     fn responses_end_where_they_say() {
         let framing = |head: &str, to_head| {
-            Response::read(head.as_bytes(), &mut slots(), to_head).map(|read| read.unwrap().0.framing)
+            Response::read(head.as_bytes(), &mut header_slots(), to_head).map(|read| read.unwrap().0.framing)
         };
         assert_eq!(framing("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", false), Ok(Framing::Length(5)));
         assert_eq!(framing("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", true), Ok(Framing::Empty));
@@ -358,9 +367,9 @@ mod tests {
             let mut room = [httparse::EMPTY_HEADER; 4];
             let mut reference = httparse::Request::new(&mut room);
             let expected = reference.parse(head.as_bytes()).ok().map(httparse::Status::unwrap);
-            let (mut lines, mut headers) = (Lines { bytes: head.as_bytes(), end: 0, is_strict: true }, slots());
-            let line = lines.first().and_then(|line| request_line(line.unwrap(), true));
-            let is_complete = line.is_ok() && lines.headers(&mut headers) == Ok(true);
+            let (mut lines, mut headers) = (LineReader { bytes: head.as_bytes(), end: 0, is_strict: true }, header_slots());
+            let line = lines.first().and_then(|line| parse_request_line(line.unwrap(), true));
+            let is_complete = line.is_ok() && lines.read_headers(&mut headers) == Ok(true);
             prop_assert_eq!(is_complete.then_some(lines.end), expected);
             prop_assert!(!is_complete || (headers == reference.headers && Some(line?.1) == reference.path));
         }
@@ -371,12 +380,12 @@ mod tests {
             "(GET|POST) /a? HTTP/1.[01]\r\n|Host: a\r\n|Content-Length: [0-9]{1,3}\r\n|Transfer-Encoding: chunked\r\n|\r\n|\n|.{0,9}", 0..8,
         ), cut in any::<prop::sample::Index>()) {
             let text = parts.concat();
-            let mut room = slots();
+            let mut room = header_slots();
             if let Ok(Some((_, end))) = Request::read(text.as_bytes(), &mut room) {
                 let cut = cut.index(end);
-                prop_assert!(Request::read(&text.as_bytes()[..cut], &mut slots()).is_ok_and(|read| read.is_none()));
+                prop_assert!(Request::read(&text.as_bytes()[..cut], &mut header_slots()).is_ok_and(|read| read.is_none()));
             }
-            drop(Response::read(text.as_bytes(), &mut slots(), false));
+            drop(Response::read(text.as_bytes(), &mut header_slots(), false));
         }
     }
 }

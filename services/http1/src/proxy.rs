@@ -19,12 +19,12 @@ mod stream;
 mod tests;
 mod upload;
 
-pub use download::Download;
+pub use download::ResponseForwarder;
 pub use error::{ExchangeError, RequestDelivery, malformed};
-pub use exchange::{Exchange, in_both_directions};
+pub use exchange::{Exchange, run_duplex};
 pub use http1_stream::{Http1Responder, Http1Source};
 pub use progress::UploadProgress;
 pub use request::{ConnectionMode, ProxyOptions, ProxyRequest};
 pub use response::ClientCapabilities;
-pub use stream::{BodyPart, Responder, Sink, Source};
-pub use upload::Upload;
+pub use stream::{BodyPart, BodySink, BodySource, Responder};
+pub use upload::RequestBodyForwarder;

@@ -7,20 +7,20 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
 /// The capacity reserved for one read, in bytes.
-const ROOM: usize = 16 << 10;
+const READ_BYTES: usize = 16 << 10;
 
 /// The timeout from a head's first byte to its last, so that a slow client cannot hold a connection forever.
 pub const HEAD_TIME: Duration = Duration::from_secs(30);
 
 /// A stream and its unconsumed input.
 #[derive(Debug)]
-pub struct Wire<S> {
+pub struct BufferedStream<S> {
     /// The connection.
     pub stream: S,
     arrived: BytesMut,
 }
 
-impl<S: AsyncRead + Unpin> Wire<S> {
+impl<S: AsyncRead + Unpin> BufferedStream<S> {
     /// Wraps `stream` with an empty buffer.
     pub fn new(stream: S) -> Self {
         Self { stream, arrived: BytesMut::new() }
@@ -47,7 +47,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
     /// # Errors
     /// The connection's.
     pub async fn read(&mut self) -> io::Result<bool> {
-        self.arrived.reserve(ROOM);
+        self.arrived.reserve(READ_BYTES);
         Ok(self.stream.read_buf(&mut self.arrived).await? > 0)
     }
 
@@ -80,7 +80,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slow_heads_end() {
         let (mut client, server) = duplex(64);
-        let mut wire = Wire::new(server);
+        let mut wire = BufferedStream::new(server);
         let drip = async {
             sleep(10 * HEAD_TIME).await;
             loop {

@@ -116,13 +116,13 @@ mod tests {
     use super::*;
     use crate::site::Content;
     use proptest::prelude::*;
-    use service_http1::slots;
+    use service_http1::header_slots;
 
     fn ask<T>(headers: &str, look: impl Fn(&Request<'_, '_>, &File) -> T) -> T {
         let stored = || Content::Stored("x".into());
         let file = File::new("/a.txt", (stored(), 100), Some((stored(), 10)), ("abc", 1_000_000_000));
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n\r\n");
-        let mut room = slots();
+        let mut room = header_slots();
         let (request, _) = Request::read(head.as_bytes(), &mut room).unwrap().unwrap();
         look(&request, &file)
     }

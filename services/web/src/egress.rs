@@ -4,7 +4,7 @@
 
 use client::Client;
 use ipnet::IpNet;
-use service_http1::Refusal;
+use service_http1::HttpRejection;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -66,7 +66,7 @@ impl FromStr for ProxyAllow {
     }
 }
 
-const FORBIDDEN: Refusal = Refusal {
+const FORBIDDEN: HttpRejection = HttpRejection {
     status: 502,
     why: "the origin's address is not public, and services.web.proxy_allow does not list it",
 };
@@ -89,7 +89,7 @@ impl Egress {
     ///
     /// # Errors
     /// If there is none.
-    pub(crate) async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, Refusal> {
+    pub(crate) async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, HttpRejection> {
         let resolved =
             lookup_host((host, port)).await.map_err(|error| unresolved(format!("{host}: {error}")));
         let resolved: Vec<SocketAddr> = resolved?.collect();
@@ -102,7 +102,7 @@ impl Egress {
     }
 
     /// While the cluster does not answer, the last list stays in use.
-    async fn members(&self) -> Result<BTreeSet<IpAddr>, Refusal> {
+    async fn members(&self) -> Result<BTreeSet<IpAddr>, HttpRejection> {
         let Some(client) = &self.client else { return Ok(BTreeSet::new()) };
         let mut cached = self.members.lock().await;
         let members = match cached.as_ref() {
@@ -118,7 +118,7 @@ impl Egress {
     }
 }
 
-async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, Refusal> {
+async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, HttpRejection> {
     let mut members = BTreeSet::new();
     for node in client.cluster().await.map_err(unresolved)?.nodes {
         match lookup_host(&node.http).await {
@@ -130,9 +130,9 @@ async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, Refusal> 
     Ok(members)
 }
 
-fn unresolved(error: impl fmt::Display) -> Refusal {
+fn unresolved(error: impl fmt::Display) -> HttpRejection {
     tracing::debug!(%error, "cannot resolve the origin of a proxy rule");
-    Refusal { status: 502, why: "the origin's name cannot be resolved" }
+    HttpRejection { status: 502, why: "the origin's name cannot be resolved" }
 }
 
 /// `is_own` says whether a public address belongs to this machine or another node.

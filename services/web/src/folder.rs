@@ -67,7 +67,7 @@ impl Folder {
 mod tests {
     use super::*;
     use crate::routing::ResponseSource;
-    use service_http1::{Request, slots};
+    use service_http1::{Request, header_slots};
     use std::os::unix::fs::symlink;
 
     /// Nothing outside of the folder is served, nor what is hidden, whatever links there are.
@@ -90,7 +90,7 @@ mod tests {
         symlink(place.path(), root.join("up")).unwrap();
         let folder = Folder::open(&root, &mut Warnings::default()).unwrap();
         let find = |path: &str| {
-            let (head, mut room) = (format!("GET {path} HTTP/1.0\r\n\r\n"), slots());
+            let (head, mut room) = (format!("GET {path} HTTP/1.0\r\n\r\n"), header_slots());
             let (request, _) = Request::read(head.as_bytes(), &mut room).unwrap().unwrap();
             folder.find(&Visitor::new(&request, false).unwrap()).found
         };

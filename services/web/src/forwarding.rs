@@ -7,9 +7,10 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
 use service_host::{COOKIE, PROGRAM_HEADER};
-use service_http1::proxy::{BodyPart, Http1Responder, ProxyOptions, ProxyRequest, Responder, Sink};
+use service_http1::proxy::{BodyPart, BodySink, Http1Responder, ProxyOptions, ProxyRequest, Responder};
 use service_http1::{
-    FORWARDED_FOR, Framing, Header, HeaderFilter, Refusal, Request, Response, cookie_name, retain_cookies,
+    FORWARDED_FOR, Framing, Header, HeaderFilter, HttpRejection, Request, Response, cookie_name,
+    retain_cookies,
 };
 use std::io;
 use std::net::IpAddr;
@@ -39,14 +40,14 @@ pub(crate) fn origin_request(
     visitor: &Visitor<'_>,
     peer: IpAddr,
     url: &Url,
-) -> Result<ProxyRequest, Refusal> {
+) -> Result<ProxyRequest, HttpRejection> {
     let request = visitor.request;
     if request.method == "CONNECT" {
-        return Err(Refusal { status: 501, why: "this method is not proxied" });
+        return Err(HttpRejection { status: 501, why: "this method is not proxied" });
     }
     let hops = request.headers_of("via").map(|via| String::from_utf8_lossy(via).matches(PSEUDONYM).count());
     if hops.sum::<usize>() >= HOPS_MAX {
-        return Err(Refusal { status: 508, why: "proxy rules send this request round in a loop" });
+        return Err(HttpRejection { status: 508, why: "proxy rules send this request round in a loop" });
     }
     let mut headers = OwnedHeaders::filter(request.headers, |name, value| match name {
         "cookie" => retain_cookies(value, |cookie| !has_token(cookie)).map(Vec::from),
@@ -84,7 +85,7 @@ pub(crate) struct OriginResponder<'a, W> {
     pub(crate) vary: &'a Vary,
 }
 
-impl<W: AsyncWrite + Unpin + Send> Sink for OriginResponder<'_, W> {
+impl<W: AsyncWrite + Unpin + Send> BodySink for OriginResponder<'_, W> {
     async fn send(&mut self, part: BodyPart) -> io::Result<()> {
         self.browser.send(BodyPart { trailers: None, ..part }).await
     }

@@ -53,7 +53,7 @@ impl Pattern {
             Some((is_plain_http, authority, path)) => {
                 pattern.is_plain_http = is_plain_http;
                 let mut host =
-                    pattern.tokenize(service_http1::name_of(authority).trim_end_matches('.'), uses)?;
+                    pattern.tokenize(service_http1::strip_port(authority).trim_end_matches('.'), uses)?;
                 for token in &mut host {
                     if let Token::Literal(text) = token {
                         text.make_ascii_lowercase();

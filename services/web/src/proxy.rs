@@ -12,10 +12,10 @@ use futures_util::stream::FuturesUnordered;
 use reqwest::Url;
 use service_host::ConnectionKind;
 use service_http1::proxy::{
-    ClientCapabilities, Exchange, ExchangeError, Http1Responder, Http1Source, ProxyRequest, Responder,
-    Source, UploadProgress,
+    BodySource, ClientCapabilities, Exchange, ExchangeError, Http1Responder, Http1Source, ProxyRequest,
+    Responder, UploadProgress,
 };
-use service_http1::{Refusal, Wire};
+use service_http1::{BufferedStream, HttpRejection};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
@@ -37,9 +37,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one address may be silent before the next is tried as well (RFC 8305).
 const FALLBACK_DELAY: Duration = Duration::from_millis(300);
 
-const TIMED_OUT: Refusal = Refusal { status: 504, why: "the origin did not answer in time" };
-const OVERLOADED: Refusal = Refusal { status: 503, why: "this node proxies too many requests" };
-const BROKEN_BODY: Refusal = Refusal { status: 400, why: "the request's body is incomplete or malformed" };
+const TIMED_OUT: HttpRejection = HttpRejection { status: 504, why: "the origin did not answer in time" };
+const OVERLOADED: HttpRejection = HttpRejection { status: 503, why: "this node proxies too many requests" };
+const BROKEN_BODY: HttpRejection =
+    HttpRejection { status: 400, why: "the request's body is incomplete or malformed" };
 
 /// A node's reverse proxy for site rules.
 pub(crate) struct Proxy {
@@ -64,8 +65,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> OriginStream for S {}
 impl OriginRequest {
     /// # Errors
     /// If the request cannot be passed on.
-    pub(crate) fn new(visitor: &Visitor<'_>, peer: IpAddr, url: &str, vary: Vary) -> Result<Self, Refusal> {
-        let url = Url::parse(url).map_err(|_| Refusal { status: 400, why: "the proxied URL is invalid" })?;
+    pub(crate) fn new(
+        visitor: &Visitor<'_>,
+        peer: IpAddr,
+        url: &str,
+        vary: Vary,
+    ) -> Result<Self, HttpRejection> {
+        let url =
+            Url::parse(url).map_err(|_| HttpRejection { status: 400, why: "the proxied URL is invalid" })?;
         Ok(Self {
             forwarded: origin_request(visitor, peer, &url)?,
             url,
@@ -91,7 +98,7 @@ impl Proxy {
     pub(crate) async fn forward(
         &self,
         request: &OriginRequest,
-        reader: &mut Wire<impl AsyncRead + Unpin + Send>,
+        reader: &mut BufferedStream<impl AsyncRead + Unpin + Send>,
         writer: &mut (impl AsyncWrite + Unpin + Send),
     ) -> io::Result<bool> {
         let mut source = Http1Source::new(reader, request.forwarded.framing);
@@ -111,9 +118,9 @@ impl Proxy {
     async fn exchange(
         &self,
         OriginRequest { url, forwarded, .. }: &OriginRequest,
-        source: &mut impl Source,
+        source: &mut impl BodySource,
         responder: &mut impl Responder,
-    ) -> io::Result<Result<(), Refusal>> {
+    ) -> io::Result<Result<(), HttpRejection>> {
         let (Ok(_permit), Ok(())) = (self.requests.try_acquire(), ConnectionKind::Upstream.admit()) else {
             return Ok(Err(OVERLOADED));
         };
@@ -128,7 +135,7 @@ impl Proxy {
         let Ok(mut exchange) = Exchange::new(forwarded, source, responder, &progress, timer) else {
             return Ok(Err(BROKEN_BODY));
         };
-        match exchange.send_http1(&mut Wire::new(reader), writer).await {
+        match exchange.send_http1(&mut BufferedStream::new(reader), writer).await {
             Ok(_) => Ok(Ok(())),
             Err(ExchangeError::Client(error) | ExchangeError::Upstream(error, _))
                 if exchange.download.has_started =>
@@ -146,7 +153,7 @@ impl Proxy {
     }
 
     /// Connects to a permitted address of the URL's host, and to no other.
-    async fn connect(&self, url: &Url) -> Result<Box<dyn OriginStream>, Refusal> {
+    async fn connect(&self, url: &Url) -> Result<Box<dyn OriginStream>, HttpRejection> {
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         let resolving = self.egress.resolve(host, url.port_or_known_default().unwrap_or_default());
         let addresses = timeout(CONNECT_TIMEOUT, resolving).await.map_err(|_| TIMED_OUT)??;
@@ -178,7 +185,7 @@ async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     }
 }
 
-fn origin_failed(url: &Url, error: &io::Error, why: &'static str) -> Refusal {
+fn origin_failed(url: &Url, error: &io::Error, why: &'static str) -> HttpRejection {
     tracing::debug!(host = url.host_str(), %error, "the origin of a proxy rule failed");
-    if error.kind() == io::ErrorKind::TimedOut { TIMED_OUT } else { Refusal { status: 502, why } }
+    if error.kind() == io::ErrorKind::TimedOut { TIMED_OUT } else { HttpRejection { status: 502, why } }
 }

@@ -5,7 +5,7 @@ use crate::headers::CustomHeaders;
 use crate::routing::{Resolution, ResponseSource};
 use crate::site::{Content, File};
 use crate::visitor::Vary;
-use service_http1::{HeadWriter, Refusal, Request, reason_phrase};
+use service_http1::{HeadWriter, HttpRejection, Request, reason_phrase};
 
 /// Unless the site says otherwise, browsers ask each time whether a file has changed.
 const CACHE_CONTROL: &str = "public, max-age=0, must-revalidate";
@@ -19,7 +19,7 @@ pub(crate) struct Part {
 }
 
 /// Writes a whole response that ends the connection. `has_body` is false for a `HEAD`.
-pub(crate) fn write_refusal(refusal: Refusal, has_body: bool, out: &mut Vec<u8>) {
+pub(crate) fn write_refusal(refusal: HttpRejection, has_body: bool, out: &mut Vec<u8>) {
     let mut head = HeadWriter::response(refusal.status, reason_phrase(refusal.status), out);
     if refusal.status == 405 {
         head.header("allow", "GET, HEAD");

@@ -7,7 +7,7 @@ use crate::rules::Rules;
 use crate::site::File;
 use crate::target::ExpandedTarget;
 use crate::visitor::{Vary, Visitor};
-use service_http1::Refusal;
+use service_http1::HttpRejection;
 use std::sync::Arc;
 
 /// In a site of an older release, a rewrite to a path without a file consults the rules again, at most so often. Netlify and
@@ -32,7 +32,7 @@ pub(crate) enum ResponseSource {
     Proxy(String),
     /// A status for which the site has no page.
     Nothing(u16),
-    Refused(Refusal),
+    Refused(HttpRejection),
 }
 
 impl From<ResponseSource> for Resolution {
@@ -107,7 +107,7 @@ impl Router<'_> {
     ) -> ResponseSource {
         let Some((rule, destination)) = rule else { return self.error_page(404) };
         let Some(destination) = destination else {
-            return ResponseSource::Refused(Refusal {
+            return ResponseSource::Refused(HttpRejection {
                 status: 400,
                 why: "the URL does not fit into the target of its rule",
             });
@@ -138,7 +138,7 @@ impl Router<'_> {
     fn show(&self, file: Arc<File>, status: u16) -> ResponseSource {
         match self.rules.headers.resolve(self.visitor, &file.path, status) {
             Some(headers) => ResponseSource::File(file, status, headers),
-            None => ResponseSource::Refused(Refusal {
+            None => ResponseSource::Refused(HttpRejection {
                 status: 500,
                 why: "the site's _headers are too long for this path",
             }),

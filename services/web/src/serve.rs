@@ -9,7 +9,7 @@ use crate::site::Content;
 use crate::sites::Sites;
 use crate::visitor::Visitor;
 use bytes::{Buf, Bytes};
-use service_http1::{Framing, Refusal, Request, Wire, slots};
+use service_http1::{BufferedStream, Framing, HttpRejection, Request, header_slots};
 use std::io::{self, SeekFrom};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub(crate) struct Visit<'a, S> {
     proxy: &'a Proxy,
     answered: &'a AtomicU64,
     peer: Peer,
-    reader: Wire<ReadHalf<S>>,
+    reader: BufferedStream<ReadHalf<S>>,
     writer: WriteHalf<S>,
     out: Vec<u8>,
     clock: Clock,
@@ -95,7 +95,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
     ) -> Self {
         let clock = Clock { text: String::new(), at: None };
         let (reader, writer) = split(stream);
-        Self { source, proxy, answered, peer, reader: Wire::new(reader), writer, out: Vec::new(), clock }
+        Self {
+            source,
+            proxy,
+            answered,
+            peer,
+            reader: BufferedStream::new(reader),
+            writer,
+            out: Vec::new(),
+            clock,
+        }
     }
 
     /// Serves requests until the client closes the connection.
@@ -131,7 +140,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
     /// it.
     fn step(&mut self, resolved: Option<Resolution>) -> Step {
         self.out.clear();
-        let mut room = slots();
+        let mut room = header_slots();
         let (request, end) = match Request::read(self.reader.arrived(), &mut room) {
             Ok(Some(read)) => read,
             Ok(None) => return Step::More,
@@ -230,7 +239,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
 /// buffer.
 async fn look(folder: Arc<Folder>, head: Vec<u8>, peer: Peer) -> io::Result<Resolution> {
     let find = move || {
-        let mut room = slots();
+        let mut room = header_slots();
         let read = Request::read(&head, &mut room).map_err(io::Error::other)?;
         let (request, _) = read.ok_or(io::ErrorKind::UnexpectedEof)?;
         let visitor = Visitor::new(&request, peer.is_encrypted).map_err(io::Error::other)?;
@@ -240,16 +249,16 @@ async fn look(folder: Arc<Folder>, head: Vec<u8>, peer: Peer) -> io::Result<Reso
 }
 
 /// Refuses a request that a file cannot answer.
-fn check_is_read(request: &Request<'_, '_>) -> Result<(), Refusal> {
+fn check_is_read(request: &Request<'_, '_>) -> Result<(), HttpRejection> {
     match (request.framing, request.method) {
         (Framing::Empty, "GET" | "HEAD") => Ok(()),
-        (Framing::Empty, _) => Err(Refusal { status: 405, why: "files can only be read" }),
-        _ => Err(Refusal { status: 413, why: "request bodies are not accepted" }),
+        (Framing::Empty, _) => Err(HttpRejection { status: 405, why: "files can only be read" }),
+        _ => Err(HttpRejection { status: 413, why: "request bodies are not accepted" }),
     }
 }
 
 /// Rejects a request and closes the connection, since the next request's start is unknown.
-fn refuse(out: &mut Vec<u8>, refusal: Refusal) -> Step {
+fn refuse(out: &mut Vec<u8>, refusal: HttpRejection) -> Step {
     write_refusal(refusal, true, out);
     Step::Answer(None, false)
 }

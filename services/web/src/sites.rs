@@ -10,7 +10,7 @@ use client::{Client, Error, Record};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use service_host::Failure;
-use service_http1::name_of;
+use service_http1::strip_port;
 use service_recipes::Mirror;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -142,7 +142,7 @@ impl Sites {
     /// Resolves a request.
     pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolution {
         let sites = self.sites.read().clone();
-        let named = sites.get(name_of(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
+        let named = sites.get(strip_port(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
         match named.or_else(|| sites.get(ANY)) {
             Some(site) => resolve(&site.rules, visitor, &|path| site.files.get(path).cloned()),
             None => ResponseSource::Nothing(404).into(),

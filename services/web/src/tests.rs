@@ -11,7 +11,7 @@ use crate::rules::{Rules, StoredRules};
 use crate::site::{Content, File};
 use crate::visitor::Visitor;
 use crate::warnings::Warnings;
-use service_http1::{Request, slots};
+use service_http1::{Request, header_slots};
 use std::fs;
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ impl TestSite {
     /// The outcome in short, and the response's head. `request` is a target, and perhaps header lines below it.
     fn ask(&self, request: &str) -> (String, String) {
         let (target, headers) = request.split_once('\n').unwrap_or((request, "Host: site.test"));
-        let (head, mut room) = (format!("GET {target} HTTP/1.0\n{headers}\n\n"), slots());
+        let (head, mut room) = (format!("GET {target} HTTP/1.0\n{headers}\n\n"), header_slots());
         let (request, _) = Request::read(head.as_bytes(), &mut room).expect("HTTP").expect("a whole head");
         let Ok(visitor) = Visitor::new(&request, false) else { return ("400".to_owned(), String::new()) };
         let file = |path: &str| {

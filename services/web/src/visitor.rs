@@ -3,7 +3,7 @@
 //! The server has no GeoIP database. All of this comes from the request, so a condition is never access control.
 
 use crate::request_path::RequestPath;
-use service_http1::{Refusal, Request, name_of};
+use service_http1::{HttpRejection, Request, strip_port};
 use std::borrow::Cow;
 
 /// The longest path, in bytes as sent. It bounds the time that matching takes.
@@ -41,13 +41,13 @@ impl<'a> Visitor<'a> {
     ///
     /// # Errors
     /// If the target is no path of a site.
-    pub(crate) fn new(request: &'a Request<'a, 'a>, is_encrypted: bool) -> Result<Self, Refusal> {
-        let path =
-            RequestPath::parse(request.target).ok_or(Refusal { status: 400, why: "this is no path" })?;
+    pub(crate) fn new(request: &'a Request<'a, 'a>, is_encrypted: bool) -> Result<Self, HttpRejection> {
+        let path = RequestPath::parse(request.target)
+            .ok_or(HttpRejection { status: 400, why: "this is no path" })?;
         if request.target.len() - path.query.len() > PATH_BYTES_MAX {
-            return Err(Refusal { status: 414, why: "the path is too long" });
+            return Err(HttpRejection { status: 414, why: "the path is too long" });
         }
-        let host = name_of(request.host).trim_end_matches('.');
+        let host = strip_port(request.host).trim_end_matches('.');
         let host = match host.bytes().any(|byte| byte.is_ascii_uppercase()) {
             true => Cow::Owned(host.to_ascii_lowercase()),
             false => Cow::Borrowed(host),

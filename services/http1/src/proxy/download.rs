@@ -1,9 +1,9 @@
 //! The response on its way to the client: interim heads, the final head, and each part of the body as soon as it arrives.
 
 use super::error::ExchangeError;
-use super::progress::{Party, UploadProgress};
+use super::progress::{AwaitedPeer, UploadProgress};
 use super::request::ProxyRequest;
-use super::stream::{BodyPart, Responder, Source};
+use super::stream::{BodyPart, BodySource, Responder};
 use crate::head::{Framing, Response};
 use std::future::poll_fn;
 use std::io;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, Sleep};
 const INTERIM_RESPONSES_MAX: usize = 100;
 
 /// A response on its way to the client.
-pub struct Download<'a, R> {
+pub struct ResponseForwarder<'a, R> {
     pub(super) request: &'a ProxyRequest,
     responder: &'a mut R,
     progress: &'a UploadProgress,
@@ -29,7 +29,7 @@ pub struct Download<'a, R> {
     pub has_started: bool,
 }
 
-impl<'a, R: Responder> Download<'a, R> {
+impl<'a, R: Responder> ResponseForwarder<'a, R> {
     pub(super) fn new(
         request: &'a ProxyRequest,
         responder: &'a mut R,
@@ -63,7 +63,10 @@ impl<'a, R: Responder> Download<'a, R> {
     }
 
     /// Waits for `read` from the upstream, within the request's timeouts.
-    pub async fn wait<T>(&mut self, read: impl Future<Output = io::Result<T>>) -> Result<T, ExchangeError> {
+    pub async fn read_with_timeout<T>(
+        &mut self,
+        read: impl Future<Output = io::Result<T>>,
+    ) -> Result<T, ExchangeError> {
         let (since, limit) = match self.has_started {
             true => (None, self.request.body_timeout),
             false => (self.head_awaited_since, self.request.head_timeout),
@@ -72,33 +75,33 @@ impl<'a, R: Responder> Download<'a, R> {
             biased;
             output = read => output.map_err(ExchangeError::delivered),
             error = poll_fn(|context| self.responder.poll_cancelled(context)) => Err(ExchangeError::Client(error)),
-            late = self.progress.stopped(since, limit, self.timer.as_mut()) => Err(match late {
-                Party::Client => ExchangeError::Client(io::ErrorKind::TimedOut.into()),
-                Party::Upstream => ExchangeError::delivered(io::ErrorKind::TimedOut.into()),
+            late = self.progress.wait_for_stall(since, limit, self.timer.as_mut()) => Err(match late {
+                AwaitedPeer::Client => ExchangeError::Client(io::ErrorKind::TimedOut.into()),
+                AwaitedPeer::Upstream => ExchangeError::delivered(io::ErrorKind::TimedOut.into()),
             }),
         }
     }
 
     /// Forwards a 1xx response other than 101. HTTP/1.0 has none, and the proxy has sent its own 100 if one was expected.
-    pub async fn interim(&mut self, response: &Response<'_, '_>) -> Result<(), ExchangeError> {
+    pub async fn forward_interim(&mut self, response: &Response<'_, '_>) -> Result<(), ExchangeError> {
         self.interim_responses += 1;
         let is_repeated = response.status == 100 && self.request.expects_continue;
         let is_wanted = self.request.is_modern && !self.request.drops_interim;
         if !is_wanted || is_repeated || self.interim_responses > INTERIM_RESPONSES_MAX {
             return Ok(());
         }
-        self.stage(response)?;
+        self.stage_head(response)?;
         self.responder.send(BodyPart::default()).await.map_err(ExchangeError::Client)
     }
 
-    /// Sets the head that [`body`](Self::body) sends.
-    pub fn stage(&mut self, response: &Response<'_, '_>) -> Result<(), ExchangeError> {
+    /// Sets the head that [`forward_body`](Self::forward_body) sends.
+    pub fn stage_head(&mut self, response: &Response<'_, '_>) -> Result<(), ExchangeError> {
         self.has_body = response.framing != Framing::Empty;
         self.responder.stage(response).map_err(ExchangeError::delivered)
     }
 
     /// Sends the staged head without waiting for data, and then the body.
-    pub async fn body(&mut self, mut source: impl Source) -> Result<(), ExchangeError> {
+    pub async fn forward_body(&mut self, mut source: impl BodySource) -> Result<(), ExchangeError> {
         let mut part = match self.has_body {
             true => source.buffered().map_err(ExchangeError::delivered)?,
             false => BodyPart { is_last: true, ..BodyPart::default() },
@@ -110,7 +113,7 @@ impl<'a, R: Responder> Download<'a, R> {
             if is_last {
                 return Ok(());
             }
-            part = self.wait(source.next()).await?;
+            part = self.read_with_timeout(source.next()).await?;
         }
     }
 }

@@ -1,15 +1,15 @@
 //! One request and its response, across all attempts to send it.
 
-use super::download::Download;
+use super::download::ResponseForwarder;
 use super::error::{ExchangeError, RequestDelivery, malformed};
 use super::http1_stream::{BodyEncoding, Http1Sink, Http1Source};
 use super::progress::UploadProgress;
 use super::request::ProxyRequest;
-use super::stream::{Responder, Source};
-use super::upload::Upload;
-use crate::body::Body;
+use super::stream::{BodySource, Responder};
+use super::upload::RequestBodyForwarder;
+use crate::body::BodyDecoder;
 use crate::head::{Framing, Response};
-use crate::wire::Wire;
+use crate::wire::BufferedStream;
 use std::io;
 use std::pin::{Pin, pin};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -19,12 +19,12 @@ use tokio::time::Sleep;
 #[non_exhaustive]
 pub struct Exchange<'a, S, R> {
     /// The request's body.
-    pub upload: Upload<'a, S>,
+    pub upload: RequestBodyForwarder<'a, S>,
     /// The response.
-    pub download: Download<'a, R>,
+    pub download: ResponseForwarder<'a, R>,
 }
 
-impl<'a, S: Source, R: Responder> Exchange<'a, S, R> {
+impl<'a, S: BodySource, R: Responder> Exchange<'a, S, R> {
     /// Takes what has arrived of the body. Fails if that is malformed, before any upstream sees the request. `timer` may be
     /// the connection's: resetting it costs less than a new one for each wait.
     pub fn new(
@@ -34,8 +34,8 @@ impl<'a, S: Source, R: Responder> Exchange<'a, S, R> {
         progress: &'a UploadProgress,
         timer: Pin<&'a mut Sleep>,
     ) -> io::Result<Self> {
-        let download = Download::new(request, responder, progress, timer);
-        Ok(Self { upload: Upload::new(source, progress)?, download })
+        let download = ResponseForwarder::new(request, responder, progress, timer);
+        Ok(Self { upload: RequestBodyForwarder::new(source, progress)?, download })
     }
 
     /// Whether the request may be sent again after a failure with this `delivery`.
@@ -48,14 +48,14 @@ impl<'a, S: Source, R: Responder> Exchange<'a, S, R> {
     /// Runs the exchange on an HTTP/1 connection. Returns the status, and whether the connection may carry another request.
     pub async fn send_http1(
         &mut self,
-        reader: &mut Wire<impl AsyncRead + Unpin + Send>,
+        reader: &mut BufferedStream<impl AsyncRead + Unpin + Send>,
         writer: impl AsyncWrite + Unpin + Send,
     ) -> Result<(u16, bool), ExchangeError> {
         let Self { upload, download } = self;
         let is_chunked = download.request.framing == Framing::Chunked;
         let encoding = if is_chunked { BodyEncoding::Chunks } else { BodyEncoding::Plain };
         let mut sink = Http1Sink::new(writer, download.request.head.clone(), encoding);
-        match in_both_directions(upload.run(&mut sink), receive_http1(reader, download)).await {
+        match run_duplex(upload.run(&mut sink), receive_http1(reader, download)).await {
             Ok((status, is_reusable)) => {
                 Ok((status, is_reusable && upload.is_sent && reader.arrived().is_empty()))
             }
@@ -69,7 +69,7 @@ impl<'a, S: Source, R: Responder> Exchange<'a, S, R> {
 
 /// Runs both directions of an exchange until `download` has ended, and returns its result. Only a 101 waits for the rest of the
 /// upload, which precedes the new protocol.
-pub async fn in_both_directions<T>(
+pub async fn run_duplex<T>(
     upload: impl Future<Output = io::Result<()>>,
     download: impl Future<Output = Result<(u16, T), ExchangeError>>,
 ) -> Result<(u16, T), ExchangeError> {
@@ -90,30 +90,30 @@ pub async fn in_both_directions<T>(
 
 /// Forwards interim responses and the final one.
 async fn receive_http1(
-    wire: &mut Wire<impl AsyncRead + Unpin + Send>,
-    download: &mut Download<'_, impl Responder>,
+    wire: &mut BufferedStream<impl AsyncRead + Unpin + Send>,
+    download: &mut ResponseForwarder<'_, impl Responder>,
 ) -> Result<(u16, bool), ExchangeError> {
     let (request, invalid) = (download.request, |cause| ExchangeError::delivered(malformed(cause)));
     loop {
         let mut headers = Vec::new();
         let read = Response::read_as_proxy(wire.arrived(), &mut headers, request.is_head);
         let Some((response, end)) = read.map_err(|refusal| invalid(refusal.why))? else {
-            if !download.wait(wire.read()).await? {
+            if !download.read_with_timeout(wire.read()).await? {
                 return Err(ExchangeError::delivered(io::ErrorKind::UnexpectedEof.into()));
             }
             continue;
         };
         response.check_status(request.mode).map_err(invalid)?;
         if response.is_interim() {
-            download.interim(&response).await?;
+            download.forward_interim(&response).await?;
             wire.take(end);
             continue;
         }
-        download.stage(&response)?;
+        download.stage_head(&response)?;
         let outcome = (response.status, response.allows_reuse(request.mode));
-        let body = Body::of_response(response.framing);
+        let body = BodyDecoder::for_response(response.framing);
         wire.take(end);
-        download.body(Http1Source { wire, body }).await?;
+        download.forward_body(Http1Source { wire, body }).await?;
         return Ok(outcome);
     }
 }

@@ -2,11 +2,11 @@
 
 use super::error::malformed;
 use super::response::ClientCapabilities;
-use super::stream::{BodyPart, Responder, Sink, Source};
-use crate::body::Body;
+use super::stream::{BodyPart, BodySink, BodySource, Responder};
+use crate::body::BodyDecoder;
 use crate::head::{Framing, Response};
 use crate::head_writer::append;
-use crate::wire::Wire;
+use crate::wire::BufferedStream;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::io;
 use std::time::Duration;
@@ -18,14 +18,14 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads one body from a connection.
 pub struct Http1Source<'a, S> {
-    pub(super) wire: &'a mut Wire<S>,
-    pub(super) body: Body,
+    pub(super) wire: &'a mut BufferedStream<S>,
+    pub(super) body: BodyDecoder,
 }
 
 impl<'a, S: AsyncRead + Unpin + Send> Http1Source<'a, S> {
     /// The body of the request whose head was just taken from `wire`.
-    pub fn new(wire: &'a mut Wire<S>, framing: Framing) -> Self {
-        Self { wire, body: Body::new(framing) }
+    pub fn new(wire: &'a mut BufferedStream<S>, framing: Framing) -> Self {
+        Self { wire, body: BodyDecoder::new(framing) }
     }
 
     /// Discards the rest of the body, and returns whether it ended in time.
@@ -41,7 +41,7 @@ impl<'a, S: AsyncRead + Unpin + Send> Http1Source<'a, S> {
     }
 }
 
-impl<S: AsyncRead + Unpin + Send> Source for Http1Source<'_, S> {
+impl<S: AsyncRead + Unpin + Send> BodySource for Http1Source<'_, S> {
     fn buffered(&mut self) -> io::Result<BodyPart> {
         let data = if self.body.is_chunked() {
             let mut data = Vec::new();
@@ -73,7 +73,7 @@ impl<S: AsyncRead + Unpin + Send> Source for Http1Source<'_, S> {
     }
 }
 
-fn trailers(body: &Body) -> io::Result<Option<HeaderMap>> {
+fn trailers(body: &BodyDecoder) -> io::Result<Option<HeaderMap>> {
     let mut trailers = HeaderMap::new();
     for field in body.trailers() {
         let name = HeaderName::try_from(field.name).map_err(malformed)?;
@@ -121,7 +121,7 @@ impl<W> Http1Sink<W> {
     }
 }
 
-impl<W: AsyncWrite + Unpin + Send> Sink for Http1Sink<W> {
+impl<W: AsyncWrite + Unpin + Send> BodySink for Http1Sink<W> {
     async fn send(&mut self, part: BodyPart) -> io::Result<()> {
         if self.encoding != BodyEncoding::Plain {
             self.append_chunk(&part);
@@ -161,7 +161,7 @@ impl<W> Http1Responder<W> {
     }
 }
 
-impl<W: AsyncWrite + Unpin + Send> Sink for Http1Responder<W> {
+impl<W: AsyncWrite + Unpin + Send> BodySink for Http1Responder<W> {
     fn send(&mut self, part: BodyPart) -> impl Future<Output = io::Result<()>> + Send {
         self.sink.send(part)
     }

@@ -7,28 +7,28 @@ use tokio::time::{Instant, Sleep};
 
 /// The party that an exchange waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Party {
+pub(super) enum AwaitedPeer {
     Client,
     Upstream,
 }
 
 /// When the request last moved, and who owes the next step. The upload writes it and the download reads it.
 #[derive(Debug, Default)]
-pub struct UploadProgress(Mutex<Option<(Instant, Party)>>);
+pub struct UploadProgress(Mutex<Option<(Instant, AwaitedPeer)>>);
 
 impl UploadProgress {
     /// Records that the request has moved and now waits for `party`.
-    pub(super) fn awaits(&self, party: Party) {
+    pub(super) fn record_progress(&self, party: AwaitedPeer) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), party));
     }
 
     /// Waits for `limit` from `since` or from now, and further until the request has not moved for that long. Returns who is late.
-    pub(super) async fn stopped(
+    pub(super) async fn wait_for_stall(
         &self,
         since: Option<Instant>,
         limit: Duration,
         mut timer: Pin<&mut Sleep>,
-    ) -> Party {
+    ) -> AwaitedPeer {
         let mut since = since.unwrap_or_else(Instant::now);
         loop {
             timer.as_mut().reset(since + limit);
@@ -36,7 +36,7 @@ impl UploadProgress {
             let last = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match last {
                 Some((moved, _)) if moved > since => since = moved,
-                _ => return last.map_or(Party::Upstream, |(_, party)| party),
+                _ => return last.map_or(AwaitedPeer::Upstream, |(_, party)| party),
             }
         }
     }
@@ -53,15 +53,15 @@ mod tests {
     /// An upload may take many times the limit while it moves; the timeout then names the party that stopped.
     #[tokio::test(start_paused = true)]
     async fn only_silence_times_out() {
-        for party in [Party::Client, Party::Upstream] {
+        for party in [AwaitedPeer::Client, AwaitedPeer::Upstream] {
             let (progress, started, timer) = (UploadProgress::default(), Instant::now(), pin!(sleep(LIMIT)));
             let upload = async {
                 for _ in 0..20 {
                     sleep(LIMIT / 2).await;
-                    progress.awaits(party);
+                    progress.record_progress(party);
                 }
             };
-            let ((), late) = tokio::join!(upload, progress.stopped(None, LIMIT, timer));
+            let ((), late) = tokio::join!(upload, progress.wait_for_stall(None, LIMIT, timer));
             assert_eq!((late, started.elapsed()), (party, 11 * LIMIT));
         }
     }

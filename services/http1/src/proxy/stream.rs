@@ -20,7 +20,7 @@ pub struct BodyPart {
 }
 
 /// The receiving end of a body. It is not asked again after the last part.
-pub trait Source: Send {
+pub trait BodySource: Send {
     /// The part that has arrived already, which may be empty.
     fn buffered(&mut self) -> io::Result<BodyPart>;
 
@@ -30,14 +30,14 @@ pub trait Source: Send {
 
 /// The sending end of a message. A sink that is dropped before the last part never makes the message look complete, unless
 /// only the connection's end delimits it.
-pub trait Sink: Send {
+pub trait BodySink: Send {
     /// Sends `part` at once, after the head if that is still unsent. Waits while the peer takes no more.
     fn send(&mut self, part: BodyPart) -> impl Future<Output = io::Result<()>> + Send;
 }
 
 /// Sends responses to a client.
-pub trait Responder: Sink {
-    /// Sets the head that the next [`Sink::send`] writes, in place of an unsent one. An interim head takes an empty part.
+pub trait Responder: BodySink {
+    /// Sets the head that the next [`BodySink::send`] writes, in place of an unsent one. An interim head takes an empty part.
     fn stage(&mut self, response: &Response<'_, '_>) -> io::Result<()>;
 
     /// Ready once the client has cancelled the request. An HTTP/1 client cannot: after it has shut down its sending side it may

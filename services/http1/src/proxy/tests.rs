@@ -2,7 +2,7 @@
 
 use super::http1_stream::{BodyEncoding, Http1Sink};
 use super::*;
-use crate::{Body, Framing, Request, Response, Wire};
+use crate::{BodyDecoder, BufferedStream, Framing, Request, Response};
 use futures_util::FutureExt;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -55,14 +55,14 @@ const CONFLICTS: [&str; 7] = [
 
 /// A message without its first line.
 #[derive(Clone, Debug)]
-struct Generated {
+struct GeneratedMessage {
     wire: String,
     body: String,
     /// Whether the parser may refuse it.
     has_conflict: bool,
 }
 
-fn generated() -> impl Strategy<Value = Generated> {
+fn generated() -> impl Strategy<Value = GeneratedMessage> {
     let piece = select(&["GET /second HTTP/1.1\r\nHost: a\r\n\r\n", "0\r\n\r\n", "\r\n", "data"][..]);
     let extension = select(&["", ";a=b", " ;a=\"", "\t", ";GET /second HTTP/1.1"][..]);
     let trailer =
@@ -84,20 +84,20 @@ fn generated() -> impl Strategy<Value = Generated> {
         } else {
             wire += &format!("Content-Length: 00{}\r\n\r\n{body}", body.len());
         }
-        Generated { wire, body, has_conflict: conflict.is_some() }
+        GeneratedMessage { wire, body, has_conflict: conflict.is_some() }
     })
 }
 
 /// What the receiver reads.
 #[derive(Debug)]
-struct Reparsed {
+struct ReparsedMessage {
     /// Headers by their CGI names.
     variables: Vec<(String, String)>,
     body: String,
     trailers: Vec<String>,
 }
 
-impl Reparsed {
+impl ReparsedMessage {
     /// Panics unless `wire` is exactly one message whose framing has only one reading.
     fn new(wire: &[u8]) -> Self {
         let (head, mut rest) = str::from_utf8(wire).unwrap().split_once("\r\n\r\n").unwrap();
@@ -141,10 +141,10 @@ fn take_line<'a>(text: &mut &'a str) -> &'a str {
 }
 
 /// Forwards the body at the start of `bytes`, which arrive `step` at a time, and returns what follows it.
-fn forward_body(body: Body, mut bytes: &[u8], step: usize, out: &mut Vec<u8>) -> Vec<u8> {
+fn forward_body(body: BodyDecoder, mut bytes: &[u8], step: usize, out: &mut Vec<u8>) -> Vec<u8> {
     let encoding = if body.is_chunked() { BodyEncoding::ChunksWithTrailers } else { BodyEncoding::Plain };
     let mut sink = Http1Sink::new(out, Vec::new(), encoding);
-    let mut source = Http1Source { wire: &mut Wire::new(&bytes[..0]), body };
+    let mut source = Http1Source { wire: &mut BufferedStream::new(&bytes[..0]), body };
     while !source.body.is_done() {
         (source.wire.stream, bytes) = bytes.split_at(step.min(bytes.len()));
         assert!(source.wire.read().now_or_never().unwrap().unwrap(), "the body has no end");
@@ -185,9 +185,9 @@ proptest! {
         prop_assert_eq!(parsed.is_err(), sent.has_conflict);
         let Ok(Some((request, end))) = parsed else { return Ok(()) };
         let mut out = ProxyRequest::new(&request, &OPTIONS).head;
-        let rest = forward_body(Body::new(request.framing), &wire.as_bytes()[end..], step, &mut out);
+        let rest = forward_body(BodyDecoder::new(request.framing), &wire.as_bytes()[end..], step, &mut out);
         prop_assert_eq!(rest, NEXT_MESSAGE.as_bytes());
-        let received = Reparsed::new(&out);
+        let received = ReparsedMessage::new(&out);
         prop_assert_eq!(&received.body, &sent.body);
         prop_assert!(received.trailers.is_empty());
         prop_assert_eq!(received.values("HOST"), ["a"]);
@@ -211,9 +211,9 @@ proptest! {
         prop_assume!(response.framing != Framing::Chunked || sent.wire.contains("ChunKed"));
         let mut out = Vec::new();
         response.write_head(ClientCapabilities { is_modern: true, keeps_alive: true }, &mut out);
-        let body = Body::of_response(response.framing);
+        let body = BodyDecoder::for_response(response.framing);
         prop_assert_eq!(forward_body(body, &wire.as_bytes()[end..], step, &mut out), NEXT_MESSAGE.as_bytes());
-        let received = Reparsed::new(&out);
+        let received = ReparsedMessage::new(&out);
         prop_assert_eq!(&received.body, &sent.body);
         prop_assert!(received.trailers.iter().all(|line| line.starts_with('x')), "{received:?}");
     }

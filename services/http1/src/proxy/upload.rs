@@ -3,8 +3,8 @@
 //! The upstream sees the body end only after the client's last byte. The start of the body is kept, so that a request that an
 //! upstream declined can be sent to the next one.
 
-use super::progress::{Party, UploadProgress};
-use super::stream::{BodyPart, Sink, Source};
+use super::progress::{AwaitedPeer, UploadProgress};
+use super::stream::{BodyPart, BodySink, BodySource};
 use bytes::Bytes;
 use http::HeaderMap;
 use std::io;
@@ -13,7 +13,7 @@ use std::io;
 const REPLAY_BYTES_MAX: usize = 64 << 10;
 
 /// A request's body on its way to the upstream.
-pub struct Upload<'a, S> {
+pub struct RequestBodyForwarder<'a, S> {
     source: &'a mut S,
     progress: &'a UploadProgress,
     /// All data read so far, as the first part and a copy of the later ones; `None` once that is too much.
@@ -25,7 +25,7 @@ pub struct Upload<'a, S> {
     pub(super) is_sent: bool,
 }
 
-impl<'a, S: Source> Upload<'a, S> {
+impl<'a, S: BodySource> RequestBodyForwarder<'a, S> {
     pub(super) fn new(source: &'a mut S, progress: &'a UploadProgress) -> io::Result<Self> {
         let BodyPart { data, is_last: is_read, trailers } = source.buffered()?;
         Ok(Self { source, progress, replay: Some((data, Vec::new())), is_read, trailers, is_sent: false })
@@ -45,29 +45,29 @@ impl<'a, S: Source> Upload<'a, S> {
 
     /// Sends the body from its start. An error is the client's. If the upstream takes no more, the upload just ends: the
     /// upstream may have answered early, and reading its response tells.
-    pub async fn run(&mut self, sink: &mut impl Sink) -> io::Result<()> {
+    pub async fn run(&mut self, sink: &mut impl BodySink) -> io::Result<()> {
         let (first, rest) = self.replay.as_ref().expect("a request is retried only while its body is kept");
         let data = if rest.is_empty() { first.clone() } else { [&first[..], &rest[..]].concat().into() };
         let mut part = BodyPart { data, is_last: self.is_read, trailers: self.trailers.clone() };
         self.is_sent = false;
         loop {
-            self.progress.awaits(Party::Upstream);
+            self.progress.record_progress(AwaitedPeer::Upstream);
             if let Err(error) = sink.send(part).await {
                 tracing::debug!(%error, "an upstream takes no more of a request");
                 return Ok(());
             }
             if self.is_read {
                 self.is_sent = true;
-                self.progress.awaits(Party::Upstream);
+                self.progress.record_progress(AwaitedPeer::Upstream);
                 return Ok(());
             }
-            self.progress.awaits(Party::Client);
+            self.progress.record_progress(AwaitedPeer::Client);
             part = self.source.next().await?;
-            self.keep(&part);
+            self.buffer_for_replay(&part);
         }
     }
 
-    fn keep(&mut self, part: &BodyPart) {
+    fn buffer_for_replay(&mut self, part: &BodyPart) {
         (self.is_read, self.trailers) = (part.is_last, part.trailers.clone());
         self.replay.take_if(|(first, rest)| first.len() + rest.len() + part.data.len() > REPLAY_BYTES_MAX);
         if let Some((_, rest)) = &mut self.replay {
@@ -80,7 +80,7 @@ impl<'a, S: Source> Upload<'a, S> {
 mod tests {
     use super::*;
     use crate::proxy::http1_stream::{BodyEncoding, Http1Sink, Http1Source};
-    use crate::{Framing, Wire};
+    use crate::{BufferedStream, Framing};
 
     /// The upstream receives the last chunk only of a complete and well-formed body, and the same body in a second attempt.
     #[tokio::test]
@@ -88,9 +88,9 @@ mod tests {
         for (received, is_valid) in
             [("2\r\nbc\r\n0\r\n\r\n", true), ("2\r\nbc\r\n", false), ("2\r\nbc\r\n0 x\r\n\r\n", false)]
         {
-            let (wire, progress) = (&mut Wire::new(received.as_bytes()), UploadProgress::default());
+            let (wire, progress) = (&mut BufferedStream::new(received.as_bytes()), UploadProgress::default());
             let mut source = Http1Source::new(wire, Framing::Chunked);
-            let mut upload = Upload::new(&mut source, &progress).unwrap();
+            let mut upload = RequestBodyForwarder::new(&mut source, &progress).unwrap();
             for _attempt in 0..if is_valid { 2 } else { 1 } {
                 let mut sink = Http1Sink::new(Vec::new(), Vec::new(), BodyEncoding::Chunks);
                 assert_eq!(upload.run(&mut sink).await.is_ok(), is_valid, "{received:?}");
@@ -105,9 +105,9 @@ mod tests {
     async fn a_long_body_is_not_kept() {
         for (length, is_kept) in [(REPLAY_BYTES_MAX, true), (REPLAY_BYTES_MAX + 1, false)] {
             let data = vec![7; length];
-            let (wire, progress) = (&mut Wire::new(&data[..]), UploadProgress::default());
+            let (wire, progress) = (&mut BufferedStream::new(&data[..]), UploadProgress::default());
             let mut source = Http1Source::new(wire, Framing::Length(length as u64));
-            let mut upload = Upload::new(&mut source, &progress).unwrap();
+            let mut upload = RequestBodyForwarder::new(&mut source, &progress).unwrap();
             let mut sink = Http1Sink::new(Vec::new(), Vec::new(), BodyEncoding::Plain);
             upload.run(&mut sink).await.unwrap();
             assert!(sink.stream == data && upload.is_sent && upload.is_replayable() == is_kept);

@@ -1,13 +1,15 @@
 //! Parses arbitrary input, at once and byte by byte.
 
-use service_http1::{Body, Framing, Piece, Request, Response, slots};
+use service_http1::{BodyDecoder, BodySegment, Framing, Request, Response, header_slots};
 
 /// Reads `input` as a request with its body, and as a response; what is found must not depend on how the bytes arrive.
 pub fn read(input: &[u8]) {
-    let framing = match Request::read(input, &mut slots()) {
+    let framing = match Request::read(input, &mut header_slots()) {
         Ok(Some((request, end))) => {
             assert!(end <= input.len() && !request.method.is_empty() && !request.target.is_empty());
-            assert!((0..end).all(|cut| matches!(Request::read(&input[..cut], &mut slots()), Ok(None))));
+            assert!(
+                (0..end).all(|cut| matches!(Request::read(&input[..cut], &mut header_slots()), Ok(None)))
+            );
             follow(request.framing, &input[end..]);
             request.framing
         }
@@ -16,7 +18,7 @@ pub fn read(input: &[u8]) {
     follow(framing, input);
     read_as_proxy(input);
     for to_head in [false, true] {
-        if let Ok(Some((response, end))) = Response::read(input, &mut slots(), to_head) {
+        if let Ok(Some((response, end))) = Response::read(input, &mut header_slots(), to_head) {
             follow(response.framing, &input[end..]);
         }
     }
@@ -60,15 +62,15 @@ fn read_as_proxy(input: &[u8]) {
 
 /// The data of a body, and how many bytes it takes with what stands around them; `None` where they are broken.
 fn data(framing: Framing, bytes: &[u8], step: usize) -> Option<(Vec<u8>, usize)> {
-    let (mut body, mut data, mut at) = (Body::new(framing), Vec::new(), 0);
+    let (mut body, mut data, mut at) = (BodyDecoder::new(framing), Vec::new(), 0);
     while at < bytes.len() && !body.is_done() {
         let next = &bytes[at..bytes.len().min(at.saturating_add(step))];
         at += match body.next(next).ok()? {
-            Piece::Data(count) => {
+            BodySegment::Data(count) => {
                 data.extend_from_slice(&next[..count]);
                 count
             }
-            Piece::Beside(count) => count,
+            BodySegment::Beside(count) => count,
         };
     }
     Some((data, at))
@@ -77,5 +79,5 @@ fn data(framing: Framing, bytes: &[u8], step: usize) -> Option<(Vec<u8>, usize)>
 fn follow(framing: Framing, bytes: &[u8]) {
     let whole = data(framing, bytes, usize::MAX);
     assert_eq!(whole, data(framing, bytes, 1));
-    assert_eq!(whole.map(|(_, count)| count), Body::new(framing).take(bytes).ok());
+    assert_eq!(whole.map(|(_, count)| count), BodyDecoder::new(framing).take(bytes).ok());
 }
