@@ -10,13 +10,13 @@ pub use job_files::JobFiles;
 
 use crate::extension::WordRules;
 use crate::job::{Job, Map, Reduce};
-use crate::jobs::Jobs;
-use crate::record::State;
+use crate::jobs::MapReduceClient;
+use crate::record::JobState;
 use clap::{Args, Subcommand};
 use client::Client;
 use hadoop::HadoopArgs;
-use progress::Progress;
-use report::find;
+use progress::ProgressLine;
+use report::find_job;
 use service_cli::arguments::{millis, parse_bytes, parse_time};
 use service_cli::output::write_text;
 use service_cli::signals::ShutdownSignals;
@@ -44,11 +44,11 @@ pub(crate) struct MapReduceArgs {
     #[command(flatten)]
     nodes: Nodes,
     #[command(subcommand)]
-    command: Command,
+    command: MapReduceCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum MapReduceCommand {
     /// Run a job and wait for it to finish
     #[command(after_help = EXAMPLES)]
     Run(Box<RunArgs>),
@@ -142,48 +142,55 @@ struct RunArgs {
 }
 
 pub(crate) async fn run(args: MapReduceArgs) -> Result<(), Failure> {
-    if let Command::Hadoop(hadoop) = args.command {
+    if let MapReduceCommand::Hadoop(hadoop) = args.command {
         return hadoop::run(hadoop, &args.nodes).await;
     }
     let client = args.nodes.connect().await?;
-    let jobs = Jobs::new(&client);
+    let jobs = MapReduceClient::new(&client);
     match args.command {
-        Command::Run(args) => {
+        MapReduceCommand::Run(args) => {
             let (detaches, is_strict) = (args.detach, args.strict);
-            let job = args.job(&client).await?;
+            let job = args.build_job(&client).await?;
             check_workers(&client).await?;
             if detaches {
                 return Ok(write_text(&format!("{}\n", jobs.hand_in(None, &job).await?))?);
             }
             let signals = ShutdownSignals::catch()?;
-            follow(&jobs, &jobs.hand_in(None, &job).await?, signals, is_strict).await
+            follow_job(&jobs, &jobs.hand_in(None, &job).await?, signals, is_strict).await
         }
-        Command::Again { id, strict } => {
-            let earlier = find(&jobs, &id).await?;
+        MapReduceCommand::Again { id, strict } => {
+            let earlier = find_job(&jobs, &id).await?;
             check_workers(&client).await?;
             let signals = ShutdownSignals::catch()?;
-            follow(&jobs, &jobs.again(&earlier.id).await?, signals, strict).await
+            follow_job(&jobs, &jobs.again(&earlier.id).await?, signals, strict).await
         }
-        Command::List => report::list(&jobs).await,
-        Command::Show { id } => report::show(&client, &find(&jobs, &id).await?).await,
-        Command::Cancel { id } => {
-            print_note(&wait::cancel(&jobs, &find(&jobs, &id).await?.id).await?);
+        MapReduceCommand::List => report::print_jobs(&jobs).await,
+        MapReduceCommand::Show { id } => report::print_job(&client, &find_job(&jobs, &id).await?).await,
+        MapReduceCommand::Cancel { id } => {
+            print_note(&wait::cancel(&jobs, &find_job(&jobs, &id).await?.id).await?);
             Ok(())
         }
-        Command::Logs { id, task } => report::logs(&jobs, &find(&jobs, &id).await?.id, task.as_deref()).await,
-        Command::Hadoop(_) => unreachable!("it is answered above"),
+        MapReduceCommand::Logs { id, task } => {
+            report::print_logs(&jobs, &find_job(&jobs, &id).await?.id, task.as_deref()).await
+        }
+        MapReduceCommand::Hadoop(_) => unreachable!("it is answered above"),
     }
 }
 
 /// Waits for a job to finish and shows its progress.
-async fn follow(jobs: &Jobs, id: &str, signals: ShutdownSignals, is_strict: bool) -> Result<(), Failure> {
-    let mut progress = Progress::new(id);
+async fn follow_job(
+    jobs: &MapReduceClient,
+    id: &str,
+    signals: ShutdownSignals,
+    is_strict: bool,
+) -> Result<(), Failure> {
+    let mut progress = ProgressLine::new(id);
     let ended = wait::wait(jobs, id, signals, |seen| progress.show(seen)).await;
-    progress.end();
+    progress.clear();
     let ended = ended?;
     // A closed stdout must not hide what was skipped.
-    let outcome = wait::outcome(&ended);
-    if ended.state == State::Done {
+    let outcome = wait::report_outcome(&ended);
+    if ended.state == JobState::Done {
         wait::report_skipped(jobs, &ended, is_strict).await?;
     }
     outcome
@@ -191,11 +198,11 @@ async fn follow(jobs: &Jobs, id: &str, signals: ShutdownSignals, is_strict: bool
 
 impl RunArgs {
     /// Builds the job and uploads its files.
-    async fn job(self, client: &Client) -> Result<Job, Failure> {
+    async fn build_job(self, client: &Client) -> Result<Job, Failure> {
         let folder = job_files::current_folder()?;
         let mut files = JobFiles::new(&folder);
-        self.files.iter().try_for_each(|file| files.file(file))?;
-        let (map, reduce) = self.functions(&mut files)?;
+        self.files.iter().try_for_each(|file| files.add_file(file))?;
+        let (map, reduce) = self.parse_functions(&mut files)?;
         let combine = self.combine.as_deref().map(|command| files.command(command)).transpose()?;
         let mut variables = BTreeMap::new();
         for variable in &self.variables {
@@ -207,7 +214,7 @@ impl RunArgs {
         let mut input = self.input;
         for wanted in &mut input {
             if let Some(name) = wanted.strip_prefix("job:") {
-                *wanted = format!("job:{}", find(&Jobs::new(client), name).await?.id);
+                *wanted = format!("job:{}", find_job(&MapReduceClient::new(client), name).await?.id);
             }
         }
         let files = files.send(&Orders::new(client)).await?;
@@ -226,7 +233,7 @@ impl RunArgs {
         })
     }
 
-    fn functions(&self, files: &mut JobFiles) -> Result<(Map, Option<Reduce>), Failure> {
+    fn parse_functions(&self, files: &mut JobFiles) -> Result<(Map, Option<Reduce>), Failure> {
         let words: Vec<&str> = self.function.iter().map(String::as_str).collect();
         let sorted = self.reducers.map(|_| Reduce::Lines);
         let mut rules = WordRules::default();

@@ -5,9 +5,11 @@
 //! cannot change a job that has since ended, or a later job with the same id.
 
 use crate::SPACE;
-use crate::course::{Moment, Next, Told, next, plan};
-use crate::record::{Counters, End, Output, Record, Runs, State, Step, What};
-use crate::store::{Kept, Store, WORK_PREFIX, work_name};
+use crate::course::{CoordinatorAction, JobSnapshot, TaskView, find_plan, next_actions};
+use crate::record::{
+    Counters, JobOutcome, JobPhase, JobRecord, JobState, MapOutputLocation, StagedOutputFile, TaskParams,
+};
+use crate::store::{JobStore, TaskOutputKind, WORK_PREFIX, work_name};
 use client::Error;
 use service_host::{Failure, Host};
 use service_recipes::Duty;
@@ -18,14 +20,14 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// The key that elects the coordinator's node, and how often to check whether the jobs' space exists yet.
-const DUTY: &str = "tasks/coordinator";
-const USE_PACE: Duration = Duration::from_secs(1);
+const COORDINATOR_KEY: &str = "tasks/coordinator";
+const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often to list jobs if the watch reports nothing.
-const LOOK_PACE: Duration = Duration::from_secs(10);
+const JOB_LIST_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often to poll a job whose tasks do not change: it may have been cancelled, or a task may have become slow.
-const PACE: Duration = Duration::from_secs(1);
+const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The minimum delay between polls of a job, per task: each poll reads all tasks.
 const PAUSE_PER_TASK: Duration = Duration::from_micros(200);
@@ -37,15 +39,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: u32 = 100;
 
 /// The name of the cleanup task, and the timeout for it and for the tasks that it waits for.
-const TIDY: &str = "tidy";
-const TIDY_TIME: Duration = Duration::from_secs(10);
+const CLEANUP_TASK: &str = "tidy";
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum number of finished jobs to retain.
 const JOBS_KEPT_MAX: usize = 200;
 
 #[derive(Clone)]
 struct Coordinator {
-    store: Store,
+    store: JobStore,
     orders: Orders,
     /// One watch for the tasks of all jobs.
     tasks: JobWatch,
@@ -55,15 +57,15 @@ struct Coordinator {
 pub(crate) async fn coordinate(host: Host) -> Result<(), Failure> {
     // A cluster without jobs has no space for them, and is not written to.
     let jobs = host.client().space(SPACE);
-    while !matches!(jobs.get(DUTY).await, Ok(_) | Err(Error::NotFound)) {
-        sleep(USE_PACE).await;
+    while !matches!(jobs.get(COORDINATOR_KEY).await, Ok(_) | Err(Error::NotFound)) {
+        sleep(SPACE_POLL_INTERVAL).await;
     }
     let coordinator = Coordinator {
-        store: Store::on(&host),
+        store: JobStore::for_host(&host),
         orders: Orders::new(host.client()),
         tasks: JobWatch::default(),
     };
-    let duty = Duty::new(&jobs, DUTY, host.node().to_string());
+    let duty = Duty::new(&jobs, COORDINATOR_KEY, host.node().to_string());
     loop {
         let mut turn = duty.begin().await;
         let work = async {
@@ -82,16 +84,16 @@ pub(crate) async fn coordinate(host: Host) -> Result<(), Failure> {
 
 async fn drive_all(host: &Host, coordinator: &Coordinator) -> Result<(), Failure> {
     let (mut driven, mut driving) = (HashSet::new(), JoinSet::new());
-    let mut watch = coordinator.store.watch().await?;
+    let mut watch = coordinator.store.watch_jobs().await?;
     loop {
-        let jobs = coordinator.store.jobs().await?;
-        coordinator.forget_old(&jobs).await?;
+        let jobs = coordinator.store.list_jobs().await?;
+        coordinator.prune_jobs(&jobs).await?;
         for (id, record) in jobs {
             if !record.end.is_some_and(|end| end.is_tidy) && driven.insert(id.clone()) {
                 let (coordinator, host) = (coordinator.clone(), host.clone());
                 driving.spawn(async move {
                     // A spawned task could run once more after a pause, before the host has dropped this one.
-                    if host.unless_paused(coordinator.see_through(&id)).await.is_err() {
+                    if host.unless_paused(coordinator.drive_with_retries(&id)).await.is_err() {
                         tracing::debug!(id, "this node was paused; it reads the job again");
                     }
                     id
@@ -101,14 +103,14 @@ async fn drive_all(host: &Host, coordinator: &Coordinator) -> Result<(), Failure
         tokio::select! {
             changes = watch.next() => drop(changes?),
             Some(over) = driving.join_next() => drop(driven.remove(&over?)),
-            () = sleep(LOOK_PACE) => {}
+            () = sleep(JOB_LIST_INTERVAL) => {}
         }
     }
 }
 
 impl Coordinator {
     /// Drives a job to completion, retrying after errors.
-    async fn see_through(&self, id: &str) {
+    async fn drive_with_retries(&self, id: &str) {
         while let Err(error) = self.drive(id).await {
             // A failed fence only means that the job has changed.
             if !matches!(error, Error::VersionMismatch { .. }) {
@@ -121,18 +123,18 @@ impl Coordinator {
     async fn drive(&self, id: &str) -> Result<(), Error> {
         let work = work_name(id);
         loop {
-            let Some((record, fence)) = self.store.fenced_job(id).await? else { return Ok(()) };
+            let Some((record, fence)) = self.store.get_fenced_job(id).await? else { return Ok(()) };
             if record.end.is_some() {
-                return self.tidy(id, &record, fence).await;
+                return self.clean_up(id, &record, fence).await;
             }
             // Before the tasks are read: a pause in between must not make them look slow.
             let now_ms = self.store.time().await?.earliest_ms();
             let mut subscription = self.tasks.subscribe(&work);
             let orders = self.orders.look(&work).await?;
-            let runs = self.store.kept::<Runs>(id, Kept::Maps).await?;
-            let outputs = self.store.kept::<Output>(id, Kept::Outputs).await?;
-            let steps = next(&Moment {
-                orders: &Told::all(&orders),
+            let runs = self.store.load_committed::<MapOutputLocation>(id, TaskOutputKind::Maps).await?;
+            let outputs = self.store.load_committed::<StagedOutputFile>(id, TaskOutputKind::Outputs).await?;
+            let steps = next_actions(&JobSnapshot {
+                orders: &TaskView::from_tasks(&orders),
                 runs: &runs.iter().map(|(number, runs)| (*number, runs.name.clone())).collect(),
                 outputs: &outputs.keys().copied().collect(),
                 now_ms,
@@ -140,90 +142,102 @@ impl Coordinator {
             if !steps.is_empty() {
                 let counters = runs.values().map(|runs| &runs.counters);
                 let counters = counters.chain(outputs.values().map(|output| &output.counters));
-                self.take(id, (&record, fence), steps, &sum(counters)).await?;
+                self.execute_actions(id, (&record, fence), steps, &sum_counters(counters)).await?;
                 continue;
             }
-            if timeout(PACE, subscription.changed()).await.is_ok() {
+            if timeout(JOB_POLL_INTERVAL, subscription.changed()).await.is_ok() {
                 sleep(PAUSE_PER_TASK * u32::try_from(orders.len()).unwrap_or(u32::MAX)).await;
             }
         }
     }
 
-    async fn take(
+    async fn execute_actions(
         &self,
         id: &str,
-        (record, fence): (&Record, Fence),
-        steps: Vec<Next>,
+        (record, fence): (&JobRecord, Fence),
+        steps: Vec<CoordinatorAction>,
         counters: &Counters,
     ) -> Result<(), Error> {
         let (fenced, mut orders) = (self.orders.fenced(fence), Vec::new());
         for step in steps {
             match step {
-                Next::HandIn { name, what } => orders.push(order(id, record, name, what)),
-                Next::CallOff(name) => fenced.cancel(&work_name(id), Some(&name)).await?,
-                Next::Lose(number, name) => {
-                    tracing::info!(id, number, "a map task's output was lost; running the task again");
-                    self.store.lose(id, number, &name).await?;
+                CoordinatorAction::Submit { name, what } => {
+                    orders.push(build_task_spec(id, record, name, what))
                 }
-                Next::End(state, why) => return self.end(id, record, (state, why), counters).await,
+                CoordinatorAction::Cancel(name) => fenced.cancel(&work_name(id), Some(&name)).await?,
+                CoordinatorAction::DiscardRuns(number, name) => {
+                    tracing::info!(id, number, "a map task's output was lost; running the task again");
+                    self.store.discard_runs(id, number, &name).await?;
+                }
+                CoordinatorAction::End(state, why) => {
+                    return self.finish_job(id, record, (state, why), counters).await;
+                }
             }
         }
         match fenced.hand_in(&orders).await {
             // A retry would be rejected too, for example because a file is missing.
             Err(Error::Rejected { message, .. }) => {
-                self.end(id, record, (State::Failed, Some(message)), counters).await
+                self.finish_job(id, record, (JobState::Failed, Some(message)), counters).await
             }
             handed_in => handed_in,
         }
     }
 
     /// Ends the job that was read as `record`, unless it has ended.
-    async fn end(
+    async fn finish_job(
         &self,
         id: &str,
-        record: &Record,
-        (state, why): (State, Option<String>),
+        record: &JobRecord,
+        (state, why): (JobState, Option<String>),
         counters: &Counters,
     ) -> Result<(), Error> {
-        let end = End { counters: counters.clone(), ..End::now(state, why, self.store.time().await?) };
-        let finish = |current: &Record| {
-            let is_running = current.secret == record.secret && current.end.is_none();
-            is_running.then(|| Record { end: Some(end.clone()), ..current.clone() })
+        let end = JobOutcome {
+            counters: counters.clone(),
+            ..JobOutcome::now(state, why, self.store.time().await?)
         };
-        self.store.change(id, finish).await
+        let finish = |current: &JobRecord| {
+            let is_running = current.secret == record.secret && current.end.is_none();
+            is_running.then(|| JobRecord { end: Some(end.clone()), ..current.clone() })
+        };
+        self.store.update_job(id, finish).await
     }
 
     /// Cancels a finished job's remaining tasks and removes its temporary data.
-    async fn tidy(&self, id: &str, record: &Record, fence: Fence) -> Result<(), Error> {
+    async fn clean_up(&self, id: &str, record: &JobRecord, fence: Fence) -> Result<(), Error> {
         let Some(end) = record.end.as_ref().filter(|end| !end.is_tidy) else { return Ok(()) };
         let (work, fenced) = (work_name(id), self.orders.fenced(fence.clone()));
         let orders = self.orders.look(&work).await?;
         // Another node may already have done this step.
-        if orders.iter().all(|known| known.order.name != TIDY) {
+        if orders.iter().all(|known| known.order.name != CLEANUP_TASK) {
             fenced.cancel(&work, None).await?;
             // A task that is still running may be renaming the output files.
-            self.until(&work, |known| !known.is_ending).await?;
+            self.wait_for_tasks(&work, |known| !known.is_ending).await?;
         }
-        if end.state != State::Done {
-            let what = What { step: Step::Tidy, number: 0, plan: plan(&Told::all(&orders)) };
-            fenced.hand_in(&[order(id, record, TIDY.to_owned(), what)]).await?;
+        if end.state != JobState::Done {
+            let what = TaskParams {
+                step: JobPhase::Tidy,
+                number: 0,
+                plan: find_plan(&TaskView::from_tasks(&orders)),
+            };
+            fenced.hand_in(&[build_task_spec(id, record, CLEANUP_TASK.to_owned(), what)]).await?;
             // A client waiting for the job may want to reuse the output folder. Without a worker, the folder is left as it
             // is.
-            self.until(&work, |known| known.order.name != TIDY || known.state.is_over()).await?;
+            self.wait_for_tasks(&work, |known| known.order.name != CLEANUP_TASK || known.state.is_over())
+                .await?;
         }
-        self.store.clear(id, &fence).await?;
-        let tidy = |current: &Record| {
-            let end = Some(End { is_tidy: true, ..end.clone() });
-            (current == record).then(|| Record { end, ..record.clone() })
+        self.store.delete_temporary_keys(id, &fence).await?;
+        let tidy = |current: &JobRecord| {
+            let end = Some(JobOutcome { is_tidy: true, ..end.clone() });
+            (current == record).then(|| JobRecord { end, ..record.clone() })
         };
-        match self.store.change(id, tidy).await {
+        match self.store.update_job(id, tidy).await {
             Err(Error::NotFound) => Ok(()),
             changed => changed,
         }
     }
 
-    /// Waits until all tasks satisfy `is_so`, for at most `TIDY_TIME`.
-    async fn until(&self, work: &str, is_so: impl Fn(&Known) -> bool) -> Result<(), Error> {
+    /// Waits until all tasks satisfy `is_so`, for at most `CLEANUP_TIMEOUT`.
+    async fn wait_for_tasks(&self, work: &str, is_so: impl Fn(&Known) -> bool) -> Result<(), Error> {
         let become_so = async {
             let mut subscription = self.tasks.subscribe(work);
             while !self.orders.look(work).await?.iter().all(&is_so) {
@@ -231,17 +245,17 @@ impl Coordinator {
             }
             Ok(())
         };
-        timeout(TIDY_TIME, become_so).await.unwrap_or(Ok(()))
+        timeout(CLEANUP_TIMEOUT, become_so).await.unwrap_or(Ok(()))
     }
 
     /// Deletes the oldest finished jobs beyond the retention limit.
-    async fn forget_old(&self, jobs: &[(String, Record)]) -> Result<(), Error> {
-        for (id, listed) in surplus(jobs) {
-            let found = self.store.fenced_job(id).await?;
+    async fn prune_jobs(&self, jobs: &[(String, JobRecord)]) -> Result<(), Error> {
+        for (id, listed) in jobs_to_prune(jobs) {
+            let found = self.store.get_fenced_job(id).await?;
             let Some((_, fence)) = found.filter(|(record, _)| record == listed) else { continue };
             let forgotten = async {
                 self.orders.fenced(fence.clone()).forget(&work_name(id)).await?;
-                self.store.forget(id, &fence).await
+                self.store.delete_job(id, &fence).await
             };
             match forgotten.await {
                 // Another coordinator has deleted it.
@@ -254,7 +268,7 @@ impl Coordinator {
 }
 
 /// The oldest finished jobs beyond [`JOBS_KEPT_MAX`].
-fn surplus(jobs: &[(String, Record)]) -> Vec<&(String, Record)> {
+fn jobs_to_prune(jobs: &[(String, JobRecord)]) -> Vec<&(String, JobRecord)> {
     let tidy = jobs.iter().filter(|(_, record)| record.end.as_ref().is_some_and(|end| end.is_tidy));
     let mut tidy: Vec<_> = tidy.collect();
     tidy.sort_by_key(|(_, record)| record.submission_order());
@@ -262,10 +276,10 @@ fn surplus(jobs: &[(String, Record)]) -> Vec<&(String, Record)> {
     tidy
 }
 
-fn order(id: &str, record: &Record, name: String, what: What) -> Order {
+fn build_task_spec(id: &str, record: &JobRecord, name: String, what: TaskParams) -> Order {
     // The reduce executor also merges and renames files.
-    let kind = if matches!(what.step, Step::Plan | Step::Map) { "map" } else { "reduce" };
-    let runs_programs = matches!(what.step, Step::Map | Step::Reduce);
+    let kind = if matches!(what.step, JobPhase::Plan | JobPhase::Map) { "map" } else { "reduce" };
+    let runs_programs = matches!(what.step, JobPhase::Map | JobPhase::Reduce);
     let what = serde_json::to_value(what).expect("names and numbers are always JSON");
     Order {
         files: if runs_programs { record.job.files.clone() } else { Vec::new() },
@@ -276,7 +290,7 @@ fn order(id: &str, record: &Record, name: String, what: What) -> Order {
 }
 
 /// Sums the counters of all tasks.
-fn sum<'a>(counters: impl Iterator<Item = &'a Counters>) -> Counters {
+fn sum_counters<'a>(counters: impl Iterator<Item = &'a Counters>) -> Counters {
     let mut all = Counters::new();
     for (name, amount) in counters.flatten() {
         let counter = all.entry(name.clone()).or_default();
@@ -296,15 +310,18 @@ mod tests {
     fn retention_ignores_wall_time() {
         let ended_job = |number: u64| {
             let job = Job::new(Map::Lines, None, vec!["in".to_owned()], "/out");
-            let end = Some(End { is_tidy: true, ..End::now(State::Done, None, ClusterTime::exactly(0)) });
+            let end = Some(JobOutcome {
+                is_tidy: true,
+                ..JobOutcome::now(JobState::Done, None, ClusterTime::exactly(0))
+            });
             // The first job is from an older release.
             let (since_ms, cluster_ms) = (1_000 - number, (number > 0).then_some(number));
             (
                 number.to_string(),
-                Record { job, secret: String::new(), since_ms, cluster_ms, is_whole: true, end },
+                JobRecord { job, secret: String::new(), since_ms, cluster_ms, is_whole: true, end },
             )
         };
         let jobs: Vec<_> = (0..JOBS_KEPT_MAX as u64 + 2).rev().map(ended_job).collect();
-        assert_eq!(surplus(&jobs).iter().map(|(id, _)| id).collect::<Vec<_>>(), ["0", "1"]);
+        assert_eq!(jobs_to_prune(&jobs).iter().map(|(id, _)| id).collect::<Vec<_>>(), ["0", "1"]);
     }
 }

@@ -8,29 +8,29 @@
 //! Each **execution** of a task is submitted under its own name: `map/00007/1`, then `map/00007/2` if the first is slow or
 //! its runs are lost. A task is complete when its output is committed, however its executions end.
 
-use crate::record::{Made, Plan, State, Step, What};
+use crate::record::{JobPhase, JobPlan, JobState, PhaseTaskResult, TaskParams};
 use serde_json::Value;
 use service_work::{Known, State as Task};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of executions of a task. A lost worker costs an attempt; lost runs cost an execution.
-const TURNS_MAX: u32 = 1_000;
+const EXECUTIONS_MAX: u32 = 1_000;
 
 /// A task is slow if it takes this multiple of the median duration, and at least this long.
-const SLOW: u64 = 2;
+const SLOW_FACTOR: u64 = 2;
 const SLOW_MS_MIN: u64 = 10_000;
 
 /// The fields of a submitted task that scheduling needs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Told<'a> {
+pub(crate) struct TaskView<'a> {
     pub(crate) name: &'a str,
     pub(crate) state: &'a Task,
     /// When its running attempt started, in cluster time.
     pub(crate) started_ms: Option<u64>,
 }
 
-impl<'a> Told<'a> {
-    pub(crate) fn all(known: &'a [Known]) -> Vec<Self> {
+impl<'a> TaskView<'a> {
+    pub(crate) fn from_tasks(known: &'a [Known]) -> Vec<Self> {
         known
             .iter()
             .map(|known| Self {
@@ -43,8 +43,8 @@ impl<'a> Told<'a> {
 }
 
 /// A snapshot of a job's state. The tasks are read first, so all output that they report is already committed.
-pub(crate) struct Moment<'a> {
-    pub(crate) orders: &'a [Told<'a>],
+pub(crate) struct JobSnapshot<'a> {
+    pub(crate) orders: &'a [TaskView<'a>],
     /// Map tasks with committed runs, and the names of their folders.
     pub(crate) runs: &'a BTreeMap<u32, String>,
     /// Tasks with committed output files: reducers, or map tasks in a map-only job.
@@ -55,129 +55,141 @@ pub(crate) struct Moment<'a> {
 
 /// An action for the coordinator to execute.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Next {
-    HandIn {
+pub(crate) enum CoordinatorAction {
+    Submit {
         name: String,
-        what: What,
+        what: TaskParams,
     },
     /// Cancels an execution whose task another execution has completed.
-    CallOff(String),
+    Cancel(String),
     /// Discards the record of a map task's lost runs.
-    Lose(u32, String),
-    End(State, Option<String>),
+    DiscardRuns(u32, String),
+    End(JobState, Option<String>),
 }
 
 /// The executions of one task.
 #[derive(Default)]
-struct Turns<'a> {
+struct TaskExecutions<'a> {
     last: u32,
-    under_way: Vec<Told<'a>>,
+    in_flight: Vec<TaskView<'a>>,
     failed: Option<&'a str>,
 }
 
 /// The user-visible name of an execution.
-fn name(step: Step, number: u32, turn: u32) -> String {
+fn format_task_name(step: JobPhase, number: u32, turn: u32) -> String {
     match step {
-        Step::Plan => "plan".to_owned(),
-        Step::Finish => "finish".to_owned(),
-        Step::Tidy => "tidy".to_owned(),
-        Step::Map => format!("map/{number:05}/{turn}"),
-        Step::Reduce => format!("reduce/{number:05}/{turn}"),
+        JobPhase::Plan => "plan".to_owned(),
+        JobPhase::Finish => "finish".to_owned(),
+        JobPhase::Tidy => "tidy".to_owned(),
+        JobPhase::Map => format!("map/{number:05}/{turn}"),
+        JobPhase::Reduce => format!("reduce/{number:05}/{turn}"),
     }
 }
 
 /// Parses a name into the phase, the task number and the execution number.
-pub(crate) fn named(name: &str) -> Option<(Step, u32, u32)> {
+pub(crate) fn parse_task_name(name: &str) -> Option<(JobPhase, u32, u32)> {
     let mut parts = name.split('/');
     let step = match parts.next()? {
-        "plan" => return Some((Step::Plan, 0, 1)),
-        "finish" => return Some((Step::Finish, 0, 1)),
-        "tidy" => return Some((Step::Tidy, 0, 1)),
-        "map" => Step::Map,
-        "reduce" => Step::Reduce,
+        "plan" => return Some((JobPhase::Plan, 0, 1)),
+        "finish" => return Some((JobPhase::Finish, 0, 1)),
+        "tidy" => return Some((JobPhase::Tidy, 0, 1)),
+        "map" => JobPhase::Map,
+        "reduce" => JobPhase::Reduce,
         _ => return None,
     };
     Some((step, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
-fn made(result: &Value) -> Made {
+fn parse_task_result(result: &Value) -> PhaseTaskResult {
     serde_json::from_value(result.clone()).unwrap_or_default()
 }
 
 /// The job's plan, once planning is done.
-pub(crate) fn plan(orders: &[Told<'_>]) -> Option<Plan> {
+pub(crate) fn find_plan(orders: &[TaskView<'_>]) -> Option<JobPlan> {
     plan_result(orders)?.plan
 }
 
 /// The result of the planning task, once it is done.
-pub(crate) fn plan_result(orders: &[Told<'_>]) -> Option<Made> {
+pub(crate) fn plan_result(orders: &[TaskView<'_>]) -> Option<PhaseTaskResult> {
     let order = orders.iter().find(|told| told.name == "plan")?;
     match order.state {
-        Task::Done { result } => Some(made(result)),
+        Task::Done { result } => Some(parse_task_result(result)),
         _ => None,
     }
 }
 
 /// Returns the next actions; none while the job only waits for workers.
-pub(crate) fn next(moment: &Moment<'_>) -> Vec<Next> {
-    let Some(plan) = plan(moment.orders) else { return alone(moment, Step::Plan, None) };
+pub(crate) fn next_actions(moment: &JobSnapshot<'_>) -> Vec<CoordinatorAction> {
+    let Some(plan) = find_plan(moment.orders) else {
+        return schedule_single_task(moment, JobPhase::Plan, None);
+    };
     let missing = |all: u32, there: &dyn Fn(u32) -> bool| -> BTreeSet<u32> {
         (0..all).filter(|number| !there(*number)).collect()
     };
-    let outputs = missing(plan.files(), &|number| moment.outputs.contains(&number));
+    let outputs = missing(plan.output_file_count(), &|number| moment.outputs.contains(&number));
     if outputs.is_empty() {
-        let mut next = moment.leftovers();
-        next.extend(alone(moment, Step::Finish, Some(plan)));
+        let mut next = moment.cancel_redundant_tasks();
+        next.extend(schedule_single_task(moment, JobPhase::Finish, Some(plan)));
         return next;
     }
     if plan.reducers == 0 {
-        return moment.pursue(Step::Map, &outputs, plan);
+        return moment.schedule_phase(JobPhase::Map, &outputs, plan);
     }
-    let lost = moment.lost();
+    let lost = moment.lost_runs();
     let maps = missing(plan.maps, &|number| moment.runs.contains_key(&number) && !lost.contains_key(&number));
-    let mut next: Vec<Next> = lost.into_iter().map(|(number, name)| Next::Lose(number, name)).collect();
-    next.extend(moment.pursue(Step::Map, &maps, plan));
+    let mut next: Vec<CoordinatorAction> =
+        lost.into_iter().map(|(number, name)| CoordinatorAction::DiscardRuns(number, name)).collect();
+    next.extend(moment.schedule_phase(JobPhase::Map, &maps, plan));
     if maps.is_empty() {
-        next.extend(moment.pursue(Step::Reduce, &outputs, plan));
+        next.extend(moment.schedule_phase(JobPhase::Reduce, &outputs, plan));
     }
     next
 }
 
 /// Schedules a phase that consists of a single task.
-fn alone(moment: &Moment<'_>, step: Step, plan: Option<Plan>) -> Vec<Next> {
-    let name = name(step, 0, 1);
+fn schedule_single_task(
+    moment: &JobSnapshot<'_>,
+    step: JobPhase,
+    plan: Option<JobPlan>,
+) -> Vec<CoordinatorAction> {
+    let name = format_task_name(step, 0, 1);
     let Some(told) = moment.orders.iter().find(|told| told.name == name) else {
-        return vec![Next::HandIn { name, what: What { step, number: 0, plan } }];
+        return vec![CoordinatorAction::Submit { name, what: TaskParams { step, number: 0, plan } }];
     };
     match told.state {
         Task::Waiting | Task::Running { .. } => Vec::new(),
-        Task::Done { .. } if step == Step::Finish => vec![Next::End(State::Done, None)],
+        Task::Done { .. } if step == JobPhase::Finish => vec![CoordinatorAction::End(JobState::Done, None)],
         Task::Done { .. } => {
-            vec![Next::End(State::Failed, Some("the planning task returned no plan".to_owned()))]
+            vec![CoordinatorAction::End(
+                JobState::Failed,
+                Some("the planning task returned no plan".to_owned()),
+            )]
         }
-        Task::Failed { why } => vec![Next::End(State::Failed, Some(why.clone()))],
-        Task::Cancelled => vec![Next::End(State::Cancelled, None)],
+        Task::Failed { why } => vec![CoordinatorAction::End(JobState::Failed, Some(why.clone()))],
+        Task::Cancelled => vec![CoordinatorAction::End(JobState::Cancelled, None)],
     }
 }
 
-impl Moment<'_> {
+impl JobSnapshot<'_> {
     /// Committed runs that reducers have reported as lost.
-    fn lost(&self) -> BTreeMap<u32, String> {
+    fn lost_runs(&self) -> BTreeMap<u32, String> {
         let results = self.orders.iter().filter_map(|told| match told.state {
-            Task::Done { result } => Some(made(result).lost),
+            Task::Done { result } => Some(parse_task_result(result).lost),
             _ => None,
         });
         results.flatten().filter(|(number, name)| self.runs.get(number) == Some(name)).collect()
     }
 
-    fn turns(&self, step: Step) -> BTreeMap<u32, Turns<'_>> {
-        let mut tasks: BTreeMap<u32, Turns<'_>> = BTreeMap::new();
+    fn executions(&self, step: JobPhase) -> BTreeMap<u32, TaskExecutions<'_>> {
+        let mut tasks: BTreeMap<u32, TaskExecutions<'_>> = BTreeMap::new();
         for told in self.orders {
-            let Some((_, number, turn)) = named(told.name).filter(|(of, ..)| *of == step) else { continue };
+            let Some((_, number, turn)) = parse_task_name(told.name).filter(|(of, ..)| *of == step) else {
+                continue;
+            };
             let turns = tasks.entry(number).or_default();
             turns.last = turns.last.max(turn);
             match told.state {
-                state if !state.is_over() => turns.under_way.push(*told),
+                state if !state.is_over() => turns.in_flight.push(*told),
                 Task::Failed { why } => turns.failed = Some(why),
                 _ => {}
             }
@@ -186,22 +198,29 @@ impl Moment<'_> {
     }
 
     /// Submits the phase's `missing` tasks and cancels executions of the others.
-    fn pursue(&self, step: Step, missing: &BTreeSet<u32>, plan: Plan) -> Vec<Next> {
-        let mut tasks = self.turns(step);
-        let slow_ms = self.slow_ms(step);
+    fn schedule_phase(
+        &self,
+        step: JobPhase,
+        missing: &BTreeSet<u32>,
+        plan: JobPlan,
+    ) -> Vec<CoordinatorAction> {
+        let mut tasks = self.executions(step);
+        let slow_ms = self.slow_threshold_ms(step);
         let is_anyone_free = self.orders.iter().all(|told| *told.state != Task::Waiting);
         let mut next = Vec::new();
         for number in missing {
-            let Turns { last, under_way, failed } = tasks.remove(number).unwrap_or_default();
+            let TaskExecutions { last, in_flight: under_way, failed } =
+                tasks.remove(number).unwrap_or_default();
             if let Some(why) = failed {
-                let why = format!("{}: {why}", name(step, *number, last));
-                return vec![Next::End(State::Failed, Some(why))];
+                let why = format!("{}: {why}", format_task_name(step, *number, last));
+                return vec![CoordinatorAction::End(JobState::Failed, Some(why))];
             }
-            if last >= TURNS_MAX {
-                let why = format!("{} was lost with its workers each time", name(step, *number, last));
-                return vec![Next::End(State::Failed, Some(why))];
+            if last >= EXECUTIONS_MAX {
+                let why =
+                    format!("{} was lost with its workers each time", format_task_name(step, *number, last));
+                return vec![CoordinatorAction::End(JobState::Failed, Some(why))];
             }
-            let is_slow = |told: &Told<'_>| {
+            let is_slow = |told: &TaskView<'_>| {
                 told.started_ms.is_some_and(|started_ms| self.now_ms.saturating_sub(started_ms) > slow_ms)
             };
             let wants_turn = match under_way.as_slice() {
@@ -210,38 +229,46 @@ impl Moment<'_> {
                 _ => false,
             };
             if wants_turn {
-                let what = What { step, number: *number, plan: Some(plan) };
-                next.push(Next::HandIn { name: name(step, *number, last + 1), what });
+                let what = TaskParams { step, number: *number, plan: Some(plan) };
+                next.push(CoordinatorAction::Submit {
+                    name: format_task_name(step, *number, last + 1),
+                    what,
+                });
             }
         }
         // Another execution has completed the remaining tasks.
-        let done = tasks.into_values().flat_map(|turns| turns.under_way);
-        next.extend(done.map(|told| Next::CallOff(told.name.to_owned())));
+        let done = tasks.into_values().flat_map(|turns| turns.in_flight);
+        next.extend(done.map(|told| CoordinatorAction::Cancel(told.name.to_owned())));
         next
     }
 
     /// The duration after which a task is slow, from the median of finished tasks; unlimited until half of them are done.
-    fn slow_ms(&self, step: Step) -> u64 {
-        let of_step = |told: &&Told<'_>| named(told.name).is_some_and(|(of, ..)| of == step);
-        let orders: Vec<&Told<'_>> = self.orders.iter().filter(of_step).collect();
-        let took = |told: &&Told<'_>| match told.state {
-            Task::Done { result } => Some(made(result).took_ms),
+    fn slow_threshold_ms(&self, step: JobPhase) -> u64 {
+        let of_step = |told: &&TaskView<'_>| parse_task_name(told.name).is_some_and(|(of, ..)| of == step);
+        let orders: Vec<&TaskView<'_>> = self.orders.iter().filter(of_step).collect();
+        let took = |told: &&TaskView<'_>| match told.state {
+            Task::Done { result } => Some(parse_task_result(result).took_ms),
             _ => None,
         };
         let mut took: Vec<u64> = orders.iter().filter_map(took).collect();
         took.sort_unstable();
         match took.get(took.len() / 2) {
-            Some(median) if 2 * took.len() >= orders.len() => (SLOW * median).max(SLOW_MS_MIN),
+            Some(median) if 2 * took.len() >= orders.len() => (SLOW_FACTOR * median).max(SLOW_MS_MIN),
             _ => u64::MAX,
         }
     }
 
     /// Cancels map and reduce tasks that still run although all output is committed.
-    fn leftovers(&self) -> Vec<Next> {
-        let is_left = |told: &&Told<'_>| {
-            !told.state.is_over() && matches!(named(told.name), Some((Step::Map | Step::Reduce, ..)))
+    fn cancel_redundant_tasks(&self) -> Vec<CoordinatorAction> {
+        let is_left = |told: &&TaskView<'_>| {
+            !told.state.is_over()
+                && matches!(parse_task_name(told.name), Some((JobPhase::Map | JobPhase::Reduce, ..)))
         };
-        self.orders.iter().filter(is_left).map(|told| Next::CallOff(told.name.to_owned())).collect()
+        self.orders
+            .iter()
+            .filter(is_left)
+            .map(|told| CoordinatorAction::Cancel(told.name.to_owned()))
+            .collect()
     }
 }
 

@@ -8,8 +8,8 @@
 
 pub(crate) mod lending;
 
-use crate::record::Record;
-use lending::Lender;
+use crate::record::JobRecord;
+use lending::ShuffleServer;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, Permissions};
@@ -23,25 +23,25 @@ use tokio::time::Instant;
 const ROOT: &str = ".flotilla-mapreduce";
 
 /// How often to check for data left by finished jobs.
-const SWEEP_PACE: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The local store of map output.
-pub(crate) struct Depot {
+pub(crate) struct RunStore {
     /// The listen address for serving runs to other machines.
     listen: String,
-    lender: Mutex<Option<Lender>>,
+    server: Mutex<Option<ShuffleServer>>,
     swept: Mutex<Option<Instant>>,
 }
 
-impl Depot {
+impl RunStore {
     pub(crate) fn new(listen: String) -> Self {
-        Self { listen, lender: Mutex::default(), swept: Mutex::default() }
+        Self { listen, server: Mutex::default(), swept: Mutex::default() }
     }
 
     /// Whether a sweep for finished jobs' data is due. Restarts the interval if so.
-    pub(crate) async fn wants_sweep(&self) -> bool {
+    pub(crate) async fn is_sweep_due(&self) -> bool {
         let mut swept = self.swept.lock().await;
-        let is_time = swept.is_none_or(|swept| swept.elapsed() >= SWEEP_PACE);
+        let is_time = swept.is_none_or(|swept| swept.elapsed() >= SWEEP_INTERVAL);
         if is_time {
             *swept = Some(Instant::now());
         }
@@ -49,28 +49,33 @@ impl Depot {
     }
 
     /// Starts the shuffle server if necessary and returns its address.
-    pub(crate) async fn address(&self, attempt: &Path) -> io::Result<String> {
-        let mut lender = self.lender.lock().await;
-        if let Some(lender) = lender.as_ref().filter(|lender| lender.lends()) {
+    pub(crate) async fn ensure_serving(&self, attempt: &Path) -> io::Result<String> {
+        let mut lender = self.server.lock().await;
+        if let Some(lender) = lender.as_ref().filter(|lender| lender.is_running()) {
             return Ok(lender.address().to_owned());
         }
-        let new = Lender::begin(&self.listen, root(attempt)).await?;
+        let new = ShuffleServer::start(&self.listen, runs_root(attempt)).await?;
         Ok(lender.insert(new).address().to_owned())
     }
 }
 
 /// The machine's folder for runs, a sibling of the worker's folder. `attempt` is an attempt's folder inside the worker's.
-fn root(attempt: &Path) -> PathBuf {
+fn runs_root(attempt: &Path) -> PathBuf {
     attempt.ancestors().nth(2).unwrap_or(attempt).join(ROOT)
 }
 
-fn name(id: &str, record: &Record) -> String {
+fn job_folder_name(id: &str, record: &JobRecord) -> String {
     format!("job-{id}-{}", &record.secret[..record.secret.len().min(8)])
 }
 
 /// Makes a folder for an attempt's runs.
-pub(crate) fn make(attempt: &Path, id: &str, record: &Record, name_of_runs: &str) -> io::Result<PathBuf> {
-    let job = root(attempt).join(name(id, record));
+pub(crate) fn create_runs_folder(
+    attempt: &Path,
+    id: &str,
+    record: &JobRecord,
+    name_of_runs: &str,
+) -> io::Result<PathBuf> {
+    let job = runs_root(attempt).join(job_folder_name(id, record));
     DirBuilder::new().recursive(true).mode(0o700).create(&job)?;
     let secret = job.join("secret");
     if !secret.exists() {
@@ -86,16 +91,17 @@ pub(crate) fn make(attempt: &Path, id: &str, record: &Record, name_of_runs: &str
 }
 
 /// The ids of the jobs that have data on this machine.
-pub(crate) fn left(attempt: &Path) -> BTreeSet<String> {
-    let names = fs::read_dir(root(attempt)).into_iter().flatten().flatten().map(|folder| folder.file_name());
+pub(crate) fn local_job_ids(attempt: &Path) -> BTreeSet<String> {
+    let names =
+        fs::read_dir(runs_root(attempt)).into_iter().flatten().flatten().map(|folder| folder.file_name());
     let id = |name: OsString| Some(name.to_str()?.strip_prefix("job-")?.rsplit_once('-')?.0.to_owned());
     names.filter_map(id).collect()
 }
 
 /// Removes all of a job's data from this machine.
-pub(crate) fn clear(attempt: &Path, id: &str, record: &Record) {
-    let root = root(attempt);
-    remove(&root.join(name(id, record)));
+pub(crate) fn remove_job_data(attempt: &Path, id: &str, record: &JobRecord) {
+    let root = runs_root(attempt);
+    remove_folder(&root.join(job_folder_name(id, record)));
     // Succeeds only if the folder is empty.
     if let Err(error) = fs::remove_dir(&root) {
         tracing::trace!(%error, "runs of other jobs are still there");
@@ -103,7 +109,7 @@ pub(crate) fn clear(attempt: &Path, id: &str, record: &Record) {
 }
 
 /// Removes a folder recursively, and logs failures.
-pub(crate) fn remove(folder: &Path) {
+pub(crate) fn remove_folder(folder: &Path) {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             tracing::warn!(%error, "cannot remove {}", folder.display());

@@ -5,14 +5,14 @@ mod map;
 mod plan;
 mod reduce;
 
-use crate::depot::{self, Depot};
+use crate::depot::{self, RunStore};
 use crate::engine::error::Error;
 use crate::engine::keys::KeyFormat;
-use crate::engine::program::Program;
-use crate::engine::report::Report;
-use crate::engine::stop::Stop;
-use crate::record::{Counters, Made, Record, Step, TIMED_OUT, What};
-use crate::store::{Store, id_of};
+use crate::engine::program::UserProgram;
+use crate::engine::report::TaskReporter;
+use crate::engine::stop::CancelToken;
+use crate::record::{Counters, JobPhase, JobRecord, PhaseTaskResult, TIMED_OUT, TaskParams};
+use crate::store::{JobStore, parse_job_id};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use service_work::{Cause, Hand, Stream, Trouble, Turn};
@@ -23,124 +23,135 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 /// How often an attempt reports its progress.
-const PACE: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The executors with which a worker runs MapReduce tasks. Workers on other machines fetch its map output at `listen`, such
 /// as `10.0.0.7:0`; on a single machine, [`LOOPBACK`](service_work::LOOPBACK) is enough.
-pub fn hands(listen: &str) -> Vec<Arc<dyn Hand>> {
-    let depot = Arc::new(Depot::new(listen.to_owned()));
+pub fn executors(listen: &str) -> Vec<Arc<dyn Hand>> {
+    let depot = Arc::new(RunStore::new(listen.to_owned()));
     vec![
-        Arc::new(MapReduce { kind: "map", depot: depot.clone() }),
-        Arc::new(MapReduce { kind: "reduce", depot }),
+        Arc::new(MapReduceExecutor { kind: "map", run_store: depot.clone() }),
+        Arc::new(MapReduceExecutor { kind: "reduce", run_store: depot }),
     ]
 }
 
-struct MapReduce {
+struct MapReduceExecutor {
     kind: &'static str,
-    depot: Arc<Depot>,
+    run_store: Arc<RunStore>,
 }
 
-impl Hand for MapReduce {
+impl Hand for MapReduceExecutor {
     fn kind(&self) -> &'static str {
         self.kind
     }
 
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
-        Box::pin(work(self.depot.clone(), turn))
+        Box::pin(run_attempt(self.run_store.clone(), turn))
     }
 }
 
 /// One attempt at a task of a job.
-struct Attempt {
-    turn: Turn,
-    depot: Arc<Depot>,
-    store: Store,
+struct MapReduceAttempt {
+    context: Turn,
+    run_store: Arc<RunStore>,
+    store: JobStore,
     id: String,
     /// The job's record, with the key-settings marker removed from its commands.
-    record: Arc<Record>,
+    record: Arc<JobRecord>,
     keys: Option<Box<KeyFormat>>,
-    what: What,
+    params: TaskParams,
 }
 
 /// Why an attempt failed.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-enum Failure {
+enum AttemptFailure {
     /// The task itself failed.
     Work(#[from] Error),
     /// A request to the cluster failed, which is not the task's fault.
     Cluster(#[from] client::Error),
 }
 
-impl From<std::io::Error> for Failure {
+impl From<std::io::Error> for AttemptFailure {
     fn from(error: std::io::Error) -> Self {
         Self::Work(error.into())
     }
 }
 
-async fn work(depot: Arc<Depot>, turn: Turn) -> Result<Value, Trouble> {
+async fn run_attempt(depot: Arc<RunStore>, turn: Turn) -> Result<Value, Trouble> {
     let began = Instant::now();
     let what = serde_json::from_value(turn.order().what.clone());
-    let what: What = what.map_err(|error| Trouble::Never(format!("invalid MapReduce task: {error}")))?;
-    let id =
-        id_of(&turn.order().job).ok_or_else(|| Trouble::Never("this job is another service's".to_owned()))?;
-    let store = Store::new(turn.client());
-    let mut record = store.job(&id).await?.ok_or_else(|| Trouble::Never("the job was deleted".to_owned()))?;
+    let what: TaskParams =
+        what.map_err(|error| Trouble::Never(format!("invalid MapReduce task: {error}")))?;
+    let id = parse_job_id(&turn.order().job)
+        .ok_or_else(|| Trouble::Never("this job is another service's".to_owned()))?;
+    let store = JobStore::new(turn.client());
+    let mut record =
+        store.get_job(&id).await?.ok_or_else(|| Trouble::Never("the job was deleted".to_owned()))?;
     let mut keys = None;
     if let Some(job) = record.job.without_key_fields() {
         keys = Some(Box::new(KeyFormat::new(&job.variables).map_err(Trouble::Never)?));
         record.job = job;
     }
-    let attempt = Attempt { turn, depot, store, id, record: Arc::new(record), keys, what };
-    if attempt.depot.wants_sweep().await {
-        attempt.sweep().await?;
+    let attempt = MapReduceAttempt {
+        context: turn,
+        run_store: depot,
+        store,
+        id,
+        record: Arc::new(record),
+        keys,
+        params: what,
+    };
+    if attempt.run_store.is_sweep_due().await {
+        attempt.sweep_finished_jobs().await?;
     }
     let made = match what.step {
-        Step::Plan => attempt.plan().await,
-        Step::Map => attempt.map().await,
-        Step::Reduce => attempt.reduce().await,
-        Step::Finish => attempt.finish().await,
-        Step::Tidy => attempt.tidy().await,
+        JobPhase::Plan => attempt.run_plan().await,
+        JobPhase::Map => attempt.run_map().await,
+        JobPhase::Reduce => attempt.run_reduce().await,
+        JobPhase::Finish => attempt.run_finish().await,
+        JobPhase::Tidy => attempt.run_cleanup().await,
     };
     match made {
         Ok(made) => {
             let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-            Ok(serde_json::to_value(Made { took_ms, ..made }).expect("names and numbers are always JSON"))
+            Ok(serde_json::to_value(PhaseTaskResult { took_ms, ..made })
+                .expect("names and numbers are always JSON"))
         }
-        Err(Failure::Cluster(error)) => Err(error.into()),
-        Err(Failure::Work(error)) => Err(attempt.trouble(error).await),
+        Err(AttemptFailure::Cluster(error)) => Err(error.into()),
+        Err(AttemptFailure::Work(error)) => Err(attempt.classify_error(error).await),
     }
 }
 
-impl Attempt {
+impl MapReduceAttempt {
     /// Removes the local data of finished jobs, whose last task may have run on another machine.
-    async fn sweep(&self) -> Result<(), client::Error> {
-        for id in depot::left(self.turn.folder()) {
-            let found = self.store.job(&id).await?;
+    async fn sweep_finished_jobs(&self) -> Result<(), client::Error> {
+        for id in depot::local_job_ids(self.context.folder()) {
+            let found = self.store.get_job(&id).await?;
             if let Some(record) = found.filter(|record| record.end.is_some()) {
-                depot::clear(self.turn.folder(), &id, &record);
+                depot::remove_job_data(self.context.folder(), &id, &record);
             }
         }
         Ok(())
     }
 
     /// Decides whether to retry. A task may fail as often as the job allows; lost workers do not count.
-    async fn trouble(&self, error: Error) -> Trouble {
-        let why = match (&error, self.turn.cause(), self.record.job.attempt_ms_max) {
-            (Error::Over, Some(Cause::Late), Some(limit_ms)) => {
+    async fn classify_error(&self, error: Error) -> Trouble {
+        let why = match (&error, self.context.cause(), self.record.job.attempt_ms_max) {
+            (Error::Cancelled, Some(Cause::Late), Some(limit_ms)) => {
                 format!("{TIMED_OUT}: took longer than {limit_ms} ms")
             }
             _ => error.to_string(),
         };
-        self.turn.say(&why);
+        self.context.say(&why);
         match error {
-            Error::Over if self.turn.cause() != Some(Cause::Late) => Trouble::Again(why),
-            Error::Never(_) => Trouble::Never(why),
-            Error::Over | Error::Again(_) => {
+            Error::Cancelled if self.context.cause() != Some(Cause::Late) => Trouble::Again(why),
+            Error::Permanent(_) => Trouble::Never(why),
+            Error::Cancelled | Error::Retryable(_) => {
                 // Failures are counted over all executions of a task.
-                let name = &self.turn.order().name;
+                let name = &self.context.order().name;
                 let task = name.rsplit_once('/').map_or(&**name, |(task, _)| task);
-                match self.store.failed(&self.id, task).await {
+                match self.store.record_failure(&self.id, task).await {
                     Ok(times) if times >= self.record.job.failures_max.into() => Trouble::Never(why),
                     _ => Trouble::Again(why),
                 }
@@ -149,13 +160,13 @@ impl Attempt {
     }
 
     /// Runs `work` on a blocking thread, reports its progress, and cancels it when the attempt ends.
-    async fn on_thread<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Report, &Stop) -> Result<T, Error> + Send + 'static,
-    ) -> Result<(T, Counters), Failure> {
-        let turn = self.turn.clone();
-        let report = Arc::new(Report::new(move |bytes| turn.write(Stream::Stdout, bytes)));
-        let end = End(Stop::default());
+        work: impl FnOnce(&TaskReporter, &CancelToken) -> Result<T, Error> + Send + 'static,
+    ) -> Result<(T, Counters), AttemptFailure> {
+        let turn = self.context.clone();
+        let report = Arc::new(TaskReporter::new(move |bytes| turn.write(Stream::Stdout, bytes)));
+        let end = CancelGuard(CancelToken::default());
         let mut working = {
             let (report, stop) = (report.clone(), end.0.clone());
             spawn_blocking(move || work(&report, &stop))
@@ -163,75 +174,75 @@ impl Attempt {
         loop {
             tokio::select! {
                 done = &mut working => {
-                    let done = done.map_err(|error| Error::Again(format!("the task panicked: {error}")))??;
-                    return Ok((done, report.counted()));
+                    let done = done.map_err(|error| Error::Retryable(format!("the task panicked: {error}")))??;
+                    return Ok((done, report.counters()));
                 }
-                () = self.turn.over() => {
-                    end.0.stop();
+                () = self.context.over() => {
+                    end.0.cancel();
                     drop((&mut working).await);
-                    return Err(Error::Over.into());
+                    return Err(Error::Cancelled.into());
                 }
-                () = sleep(PACE) => self.turn.progress(json!({ "part": report.progress() })),
+                () = sleep(PROGRESS_INTERVAL) => self.context.progress(json!({ "part": report.progress() })),
             }
         }
     }
 
     /// The working directory and environment of the job's programs, with Hadoop's variable names.
-    fn program(&self) -> Program {
+    fn program_template(&self) -> UserProgram {
         let job = &self.record.job;
-        let What { step, number, .. } = self.what;
-        let is_map = if step == Step::Map { "true" } else { "false" };
-        let kind = if step == Step::Map { 'm' } else { 'r' };
+        let TaskParams { step, number, .. } = self.params;
+        let is_map = if step == JobPhase::Map { "true" } else { "false" };
+        let kind = if step == JobPhase::Map { 'm' } else { 'r' };
         let task = format!("task_{}_{kind}_{number:06}", self.id);
         let own = [
             ("mapreduce_job_id", format!("job_{}", self.id)),
             ("mapreduce_job_name", job.name.clone()),
-            ("mapreduce_task_attempt_id", format!("{task}_{}", self.turn.attempt())),
+            ("mapreduce_task_attempt_id", format!("{task}_{}", self.context.attempt())),
             ("mapreduce_task_id", task),
             ("mapreduce_task_partition", number.to_string()),
             ("mapreduce_task_ismap", is_map.to_owned()),
-            ("mapreduce_job_reduces", self.what.plan.map_or(0, |plan| plan.reducers).to_string()),
+            ("mapreduce_job_reduces", self.params.plan.map_or(0, |plan| plan.reducers).to_string()),
         ];
-        let mut environment = self.turn.environment().clone();
+        let mut environment = self.context.environment().clone();
         own.into_iter().for_each(|(name, value)| environment.set(name, value));
         job.variables.iter().for_each(|(name, value)| environment.set(name, value));
-        Program { command: String::new(), folder: self.turn.folder().to_owned(), environment }
+        UserProgram { command: String::new(), folder: self.context.folder().to_owned(), environment }
     }
 
     /// A random name that is unique to this attempt.
-    fn draw_name(&self) -> String {
-        let What { number, .. } = self.what;
-        format!("{number:05}-{}-{:016x}", self.turn.attempt(), rand::random::<u64>())
+    fn unique_name(&self) -> String {
+        let TaskParams { number, .. } = self.params;
+        format!("{number:05}-{}-{:016x}", self.context.attempt(), rand::random::<u64>())
     }
 
-    fn memory(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         usize::try_from(self.record.job.memory_bytes).unwrap_or(usize::MAX)
     }
 }
 
 /// Cancels an attempt's threads and programs when dropped.
-struct End(Stop);
+struct CancelGuard(CancelToken);
 
-impl Drop for End {
+impl Drop for CancelGuard {
     fn drop(&mut self) {
-        self.0.stop();
+        self.0.cancel();
     }
 }
 
 /// Removes a folder when dropped, unless it is kept.
-struct Unless(Option<PathBuf>);
+struct RemoveFolderGuard(Option<PathBuf>);
 
-impl Unless {
+impl RemoveFolderGuard {
     /// Disarms the guard.
     fn keep(&mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Unless {
+impl Drop for RemoveFolderGuard {
     fn drop(&mut self) {
         if let Some(folder) = &self.0 {
-            depot::remove(folder);
+            depot::remove_folder(folder);
         }
     }
 }

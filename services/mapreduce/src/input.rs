@@ -3,13 +3,13 @@
 mod pattern;
 mod sample;
 
-pub(crate) use sample::sample;
+pub(crate) use sample::sample_lines;
 
 use crate::engine::error::Error;
 use crate::engine::format::FileFormat;
-use crate::engine::part::Part;
-use crate::engine::stop::Stop;
-use crate::raw::Raw;
+use crate::engine::part::InputSplit;
+use crate::engine::stop::CancelToken;
+use crate::raw::JsonBytes;
 use crate::skipped::SkippedFiles;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -31,27 +31,27 @@ const TASK_BYTES_MAX: usize = 128 << 10;
 
 /// The input of one map task.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Split {
+pub(crate) struct MapInput {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<InputSplit>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) keys: Option<Keys>,
+    pub(crate) keys: Option<KeyRangeSplit>,
 }
 
 /// A contiguous key range of a space.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Keys {
+pub(crate) struct KeyRangeSplit {
     pub(crate) space: String,
-    pub(crate) prefix: Raw,
+    pub(crate) prefix: JsonBytes,
     /// The exclusive lower bound.
-    pub(crate) after: Option<Raw>,
+    pub(crate) after: Option<JsonBytes>,
     /// The inclusive upper bound; `None` if the range extends to the end of the prefix.
-    pub(crate) last: Option<Raw>,
+    pub(crate) last: Option<JsonBytes>,
 }
 
 /// A file of the input.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Found {
+pub(crate) struct InputFile {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
     pub(crate) format: FileFormat,
@@ -60,7 +60,7 @@ pub(crate) struct Found {
 /// The files of the input, and those that were skipped.
 #[derive(Debug, Default)]
 pub(crate) struct InputFiles {
-    pub(crate) files: Vec<Found>,
+    pub(crate) files: Vec<InputFile>,
     pub(crate) skipped: SkippedFiles,
 }
 
@@ -75,16 +75,20 @@ impl InputFiles {
 
 /// Adds the files that `wanted` names: a file, a folder with its contents, or a pattern for either. Names that start with a
 /// dot or an underscore are skipped unless given explicitly.
-pub(crate) fn find(wanted: &Path, stop: &Stop, found: &mut InputFiles) -> Result<(), Error> {
+pub(crate) fn find_input_files(
+    wanted: &Path,
+    stop: &CancelToken,
+    found: &mut InputFiles,
+) -> Result<(), Error> {
     let before = found.files.len();
     if wanted.exists() {
-        return add(wanted, DEPTH_MAX, stop, found);
+        return add_path(wanted, DEPTH_MAX, stop, found);
     }
-    for path in pattern::expand(wanted, &mut |hidden| found.skip_hidden(hidden))? {
+    for path in pattern::expand_glob(wanted, &mut |hidden| found.skip_hidden(hidden))? {
         add_entry(&path, DEPTH_MAX, stop, found)?;
     }
     if found.files.len() == before {
-        return Err(Error::Never(format!(
+        return Err(Error::Permanent(format!(
             "no such file, and no match for the pattern: {}",
             wanted.display()
         )));
@@ -92,17 +96,17 @@ pub(crate) fn find(wanted: &Path, stop: &Stop, found: &mut InputFiles) -> Result
     Ok(())
 }
 
-fn add(path: &Path, depth: usize, stop: &Stop, found: &mut InputFiles) -> Result<(), Error> {
-    let about = fs::metadata(path).map_err(Error::at(path))?;
+fn add_path(path: &Path, depth: usize, stop: &CancelToken, found: &mut InputFiles) -> Result<(), Error> {
+    let about = fs::metadata(path).map_err(Error::with_path(path))?;
     if about.is_dir() {
-        stop.check()?;
+        stop.check_cancelled()?;
         if depth == 0 {
-            return Err(Error::Never(format!(
+            return Err(Error::Permanent(format!(
                 "folders are too deep, or a link leads back: {}",
                 path.display()
             )));
         }
-        let names = fs::read_dir(path).map_err(Error::at(path))?;
+        let names = fs::read_dir(path).map_err(Error::with_path(path))?;
         let mut names: Vec<PathBuf> = names.map(|entry| Ok(entry?.path())).collect::<Result<_, Error>>()?;
         names.sort_unstable();
         for path in names {
@@ -115,25 +119,29 @@ fn add(path: &Path, depth: usize, stop: &Stop, found: &mut InputFiles) -> Result
         return Ok(());
     }
     if !about.is_file() {
-        return Err(Error::Never(format!("not a regular file: {}", path.display())));
+        return Err(Error::Permanent(format!("not a regular file: {}", path.display())));
     }
     if found.files.len() >= FILES_MAX {
-        return Err(Error::Never(format!("more than {FILES_MAX} files")));
+        return Err(Error::Permanent(format!("more than {FILES_MAX} files")));
     }
     // A reducer that got no key leaves an empty file.
     if about.len() == 0 && !path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"part-")) {
         found.skipped.add(path, "empty");
     }
-    found.files.push(Found { path: path.to_owned(), bytes: about.len(), format: FileFormat::detect(path)? });
+    found.files.push(InputFile {
+        path: path.to_owned(),
+        bytes: about.len(),
+        format: FileFormat::detect(path)?,
+    });
     Ok(())
 }
 
 /// Adds what a folder contains or a pattern matches. Broken links, sockets and the like are skipped there.
-fn add_entry(path: &Path, depth: usize, stop: &Stop, found: &mut InputFiles) -> Result<(), Error> {
+fn add_entry(path: &Path, depth: usize, stop: &CancelToken, found: &mut InputFiles) -> Result<(), Error> {
     match fs::metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => found.skipped.add(path, "broken link"),
         Ok(about) if !about.is_dir() && !about.is_file() => found.skipped.add(path, "not a regular file"),
-        _ => return add(path, depth, stop, found),
+        _ => return add_path(path, depth, stop, found),
     }
     Ok(())
 }
@@ -143,16 +151,17 @@ fn is_hidden(path: &Path) -> bool {
 }
 
 /// Groups the files into map tasks of about `split_bytes` each.
-pub(crate) fn split(files: &[Found], split_bytes: u64) -> Vec<Split> {
+pub(crate) fn split_files(files: &[InputFile], split_bytes: u64) -> Vec<MapInput> {
     let total: u64 = files.iter().map(|file| file.bytes).sum();
     let split_bytes = split_bytes.max(total / TASKS_MAX);
     let mut splits = Vec::new();
-    let (mut task, mut bytes, mut written) = (Split::default(), 0, 0);
+    let (mut task, mut bytes, mut written) = (MapInput::default(), 0, 0);
     for file in files.iter().filter(|file| file.bytes > 0) {
         let count = if file.format.is_splittable() { file.bytes.div_ceil(split_bytes) } else { 1 };
         let at = |part: u64| (u128::from(file.bytes) * u128::from(part) / u128::from(count)) as u64;
         for part in 0..count {
-            let part = Part { path: file.path.clone(), begin: at(part), end: at(part + 1), is_keyed: false };
+            let part =
+                InputSplit { path: file.path.clone(), begin: at(part), end: at(part + 1), is_keyed: false };
             let length = part.end - part.begin;
             if !task.parts.is_empty() && (bytes + length > split_bytes || written > TASK_BYTES_MAX) {
                 splits.push(std::mem::take(&mut task));
@@ -174,23 +183,27 @@ pub(crate) fn split(files: &[Found], split_bytes: u64) -> Vec<Split> {
 mod tests {
     use super::*;
 
-    fn found(name: &str, bytes: u64, is_gzip: bool) -> Found {
-        Found { path: name.into(), bytes, format: FileFormat { is_gzip, ..FileFormat::default() } }
+    fn input_file(name: &str, bytes: u64, is_gzip: bool) -> InputFile {
+        InputFile { path: name.into(), bytes, format: FileFormat { is_gzip, ..FileFormat::default() } }
     }
 
     /// Large files span many tasks, small ones share a task, and compressed ones stay whole.
     #[test]
     fn files_are_split() {
-        let files =
-            [found("a", 10, false), found("b", 250, false), found("c", 5, false), found("d", 500, true)];
-        let shown = |split: &Split| {
-            let part = |part: &Part| format!("{}{}-{}", part.path.display(), part.begin, part.end);
+        let files = [
+            input_file("a", 10, false),
+            input_file("b", 250, false),
+            input_file("c", 5, false),
+            input_file("d", 500, true),
+        ];
+        let shown = |split: &MapInput| {
+            let part = |part: &InputSplit| format!("{}{}-{}", part.path.display(), part.begin, part.end);
             split.parts.iter().map(part).collect::<Vec<_>>().join(" ")
         };
-        let splits: Vec<String> = split(&files, 100).iter().map(shown).collect();
+        let splits: Vec<String> = split_files(&files, 100).iter().map(shown).collect();
         assert_eq!(splits, ["a0-10 b0-83", "b83-166", "b166-250 c0-5", "d0-500"]);
-        assert!(split(&[found("a", 0, false)], 100).is_empty());
-        assert!(split(&[found("a", u64::MAX / 2, false)], 1).len() <= TASKS_MAX as usize + 1);
+        assert!(split_files(&[input_file("a", 0, false)], 100).is_empty());
+        assert!(split_files(&[input_file("a", u64::MAX / 2, false)], 1).len() <= TASKS_MAX as usize + 1);
     }
 
     /// Folders are scanned in order, and marker files next to a program's output are not input.
@@ -204,15 +217,16 @@ mod tests {
         }
         let names = |wanted: &str| {
             let mut found = InputFiles::default();
-            find(&folder.path().join(wanted), &Stop::default(), &mut found)?;
-            let name = |found: Found| found.path.strip_prefix(folder.path()).unwrap().display().to_string();
+            find_input_files(&folder.path().join(wanted), &CancelToken::default(), &mut found)?;
+            let name =
+                |found: InputFile| found.path.strip_prefix(folder.path()).unwrap().display().to_string();
             Ok::<Vec<String>, Error>(found.files.into_iter().map(name).collect())
         };
         assert_eq!(names("").unwrap(), ["a/1.log", "a/2.log", "b.log"]);
         assert_eq!(names("a/_SUCCESS").unwrap(), ["a/_SUCCESS"]);
         assert_eq!(names("*/[!2]*.log").unwrap(), ["a/1.log"]);
         assert_eq!(names("*").unwrap(), ["a/1.log", "a/2.log", "b.log"]);
-        assert!(matches!(names("c*"), Err(Error::Never(why)) if why.ends_with("c*")));
+        assert!(matches!(names("c*"), Err(Error::Permanent(why)) if why.ends_with("c*")));
     }
 
     /// Each file that a folder or a pattern skips is counted with its reason; what a job leaves in its output is not.
@@ -225,7 +239,7 @@ mod tests {
         std::os::unix::fs::symlink("gone", folder.path().join("d")).unwrap();
         for wanted in ["", "*"] {
             let mut found = InputFiles::default();
-            find(&folder.path().join(wanted), &Stop::default(), &mut found).unwrap();
+            find_input_files(&folder.path().join(wanted), &CancelToken::default(), &mut found).unwrap();
             let report = found.skipped.describe(&Default::default()).join("\n");
             let expected = "skipped 1 file: broken link: /d\nskipped 1 file: empty: /c\n\
                 skipped 1 file: the name starts with . or _: /_b";

@@ -46,16 +46,16 @@ pub struct Job {
     #[serde(default)]
     pub skips_max: u64,
     /// How often a task may fail. Lost workers do not count.
-    #[serde(default = "failures_max")]
+    #[serde(default = "default_failures_max")]
     pub failures_max: u32,
     /// The timeout of one attempt at a task, in ms; unlimited by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt_ms_max: Option<u64>,
     /// A task's sort memory, in bytes.
-    #[serde(default = "memory_bytes")]
+    #[serde(default = "default_memory_bytes")]
     pub memory_bytes: u64,
     /// How much input a task reads, in bytes.
-    #[serde(default = "split_bytes")]
+    #[serde(default = "default_split_bytes")]
     pub split_bytes: u64,
 }
 
@@ -89,15 +89,15 @@ pub enum Reduce {
     Program(String),
 }
 
-fn failures_max() -> u32 {
+fn default_failures_max() -> u32 {
     4
 }
 
-fn memory_bytes() -> u64 {
+fn default_memory_bytes() -> u64 {
     256 << 20
 }
 
-fn split_bytes() -> u64 {
+fn default_split_bytes() -> u64 {
     64 << 20
 }
 
@@ -116,10 +116,10 @@ impl Job {
             files: Vec::new(),
             variables: BTreeMap::new(),
             skips_max: 0,
-            failures_max: failures_max(),
+            failures_max: default_failures_max(),
             attempt_ms_max: None,
-            memory_bytes: memory_bytes(),
-            split_bytes: split_bytes(),
+            memory_bytes: default_memory_bytes(),
+            split_bytes: default_split_bytes(),
         }
     }
 }

@@ -1,11 +1,11 @@
 //! The client API for jobs, used by commands, routes, pages and other services.
 
-use crate::course::{Told, named, plan, plan_result};
+use crate::course::{TaskView, find_plan, parse_task_name, plan_result};
 use crate::engine::keys::KeyFormat;
 use crate::job::Job;
-use crate::record::{Counters, End, Record, State, Step, TIMED_OUT};
+use crate::record::{Counters, JobOutcome, JobPhase, JobRecord, JobState, TIMED_OUT};
 use crate::skipped::{SKIPPED_FILES, SkippedFiles};
-use crate::store::{Store, work_name};
+use crate::store::{JobStore, work_name};
 use client::{Client, ClusterTime, Error};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -19,25 +19,25 @@ use tokio::time::{sleep, timeout};
 const ID_BYTES_MAX: usize = 64;
 
 /// How often to poll a job whose tasks do not change.
-const PACE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A client for a cluster's MapReduce jobs. Clones are cheap and equivalent.
 #[derive(Clone, Debug)]
-pub struct Jobs {
-    store: Store,
+pub struct MapReduceClient {
+    store: JobStore,
     orders: Orders,
 }
 
 /// A job's current status.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "JobStatus")]
-pub struct Seen {
+pub struct JobStatus {
     /// The job's id.
     pub id: String,
     /// The job as it was submitted.
     pub job: Job,
     /// The job's state.
-    pub state: State,
+    pub state: JobState,
     /// Why it failed, or what a running job waits for while none of its tasks runs.
     pub why: Option<String>,
     /// When it was submitted, in ms since 1970.
@@ -47,9 +47,9 @@ pub struct Seen {
     /// Its counters, once it has ended.
     pub counters: Counters,
     /// The progress of its map tasks; `None` before planning, and in lists.
-    pub maps: Option<Share>,
+    pub maps: Option<PhaseProgress>,
     /// The progress of its reduce tasks.
-    pub reduces: Option<Share>,
+    pub reduces: Option<PhaseProgress>,
     /// The estimated time remaining, from its progress so far.
     pub left_ms: Option<u64>,
 }
@@ -57,7 +57,7 @@ pub struct Seen {
 /// The progress of a phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "Progress")]
-pub struct Share {
+pub struct PhaseProgress {
     /// Tasks that are done.
     pub done: u32,
     /// All tasks.
@@ -66,10 +66,10 @@ pub struct Share {
     pub part: f64,
 }
 
-impl Jobs {
+impl MapReduceClient {
     /// A client for the cluster's jobs, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
-        Self { store: Store::new(client), orders: Orders::new(client) }
+        Self { store: JobStore::new(client), orders: Orders::new(client) }
     }
 
     /// Submits a job and waits, without a timeout, until it ends. Submitting the same `id` twice creates one job; without an
@@ -77,7 +77,7 @@ impl Jobs {
     ///
     /// # Errors
     /// As [`hand_in`](Self::hand_in); [`Error::NotFound`] if the job was deleted meanwhile.
-    pub async fn run(&self, id: Option<&str>, job: &Job) -> Result<Seen, Error> {
+    pub async fn run(&self, id: Option<&str>, job: &Job) -> Result<JobStatus, Error> {
         let id = self.hand_in(id, job).await?;
         self.wait(&id, |_| {}).await
     }
@@ -89,16 +89,16 @@ impl Jobs {
     pub async fn hand_in(&self, id: Option<&str>, job: &Job) -> Result<String, Error> {
         job.check()?;
         id.map_or(Ok(()), check_id)?;
-        self.store.found().await?;
+        self.store.ensure_space().await?;
         let id = match id {
             Some(id) => id.to_owned(),
-            None => self.store.draw().await?.to_string(),
+            None => self.store.next_job_number().await?.to_string(),
         };
         let secret = format!("{:032x}", rand::random::<u128>());
         let time = self.store.time().await?;
         let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
-        let record = Record { job: job.clone(), secret, since_ms, cluster_ms, is_whole: false, end: None };
-        self.store.add(&id, &record).await?;
+        let record = JobRecord { job: job.clone(), secret, since_ms, cluster_ms, is_whole: false, end: None };
+        self.store.create_job(&id, &record).await?;
         Ok(id)
     }
 
@@ -106,22 +106,22 @@ impl Jobs {
     ///
     /// # Errors
     /// [`Error::NotFound`] if there is no such job; otherwise as any read, and the call can be repeated.
-    pub async fn wait(&self, id: &str, mut hear: impl FnMut(&Seen)) -> Result<Seen, Error> {
+    pub async fn wait(&self, id: &str, mut hear: impl FnMut(&JobStatus)) -> Result<JobStatus, Error> {
         let work = work_name(id);
         loop {
             let orders = self.orders.look(&work).await?;
-            let record = self.store.job(id).await?.ok_or(Error::NotFound)?;
+            let record = self.store.get_job(id).await?.ok_or(Error::NotFound)?;
             // A failed or cancelled job still needs its cleanup.
-            let is_over = record.end.as_ref().is_some_and(|end| end.state == State::Done || end.is_tidy);
-            let seen = self.seen_with_tasks(id, record, &orders).await?;
+            let is_over = record.end.as_ref().is_some_and(|end| end.state == JobState::Done || end.is_tidy);
+            let seen = self.status_with_tasks(id, record, &orders).await?;
             hear(&seen);
             if is_over {
                 return Ok(seen);
             }
             // Wake on any change, or after the poll interval.
-            match timeout(PACE, self.orders.changed(&work, &orders)).await {
+            match timeout(POLL_INTERVAL, self.orders.changed(&work, &orders)).await {
                 Ok(Err(error)) => return Err(error),
-                Ok(Ok(_)) => sleep(PACE / 20).await,
+                Ok(Ok(_)) => sleep(POLL_INTERVAL / 20).await,
                 Err(_) => {}
             }
         }
@@ -131,16 +131,21 @@ impl Jobs {
     ///
     /// # Errors
     /// As any read.
-    pub async fn look(&self, id: &str) -> Result<Option<Seen>, Error> {
+    pub async fn look(&self, id: &str) -> Result<Option<JobStatus>, Error> {
         check_id(id)?;
-        let Some(record) = self.store.job(id).await? else { return Ok(None) };
+        let Some(record) = self.store.get_job(id).await? else { return Ok(None) };
         let orders = self.orders.look(&work_name(id)).await?;
-        Ok(Some(self.seen_with_tasks(id, record, &orders).await?))
+        Ok(Some(self.status_with_tasks(id, record, &orders).await?))
     }
 
-    async fn seen_with_tasks(&self, id: &str, record: Record, tasks: &[Known]) -> Result<Seen, Error> {
-        let mut seen = seen(id, record, Some((tasks, self.store.time().await?)));
-        if seen.state == State::Running {
+    async fn status_with_tasks(
+        &self,
+        id: &str,
+        record: JobRecord,
+        tasks: &[Known],
+    ) -> Result<JobStatus, Error> {
+        let mut seen = build_job_status(id, record, Some((tasks, self.store.time().await?)));
+        if seen.state == JobState::Running {
             seen.why = self.wait_reason(tasks).await?;
         }
         Ok(seen)
@@ -159,7 +164,7 @@ impl Jobs {
     ///
     /// # Errors
     /// As any read.
-    pub async fn skipped(&self, job: &Seen) -> Result<Vec<String>, Error> {
+    pub async fn describe_skipped(&self, job: &JobStatus) -> Result<Vec<String>, Error> {
         Ok(skipped_files(&self.tasks(&job.id).await?).describe(&job.counters))
     }
 
@@ -167,11 +172,12 @@ impl Jobs {
     ///
     /// # Errors
     /// As any read.
-    pub async fn list(&self) -> Result<Vec<Seen>, Error> {
-        let mut jobs = self.store.jobs().await?;
+    pub async fn list(&self) -> Result<Vec<JobStatus>, Error> {
+        let mut jobs = self.store.list_jobs().await?;
         jobs.sort_by_key(|(_, record)| std::cmp::Reverse(record.submission_order()));
-        let mut all: Vec<Seen> = jobs.into_iter().map(|(id, record)| seen(&id, record, None)).collect();
-        for job in all.iter_mut().filter(|job| job.state == State::Running) {
+        let mut all: Vec<JobStatus> =
+            jobs.into_iter().map(|(id, record)| build_job_status(&id, record, None)).collect();
+        for job in all.iter_mut().filter(|job| job.state == JobState::Running) {
             job.why = self.wait_reason(&self.orders.look(&work_name(&job.id)).await?).await?;
         }
         Ok(all)
@@ -183,12 +189,12 @@ impl Jobs {
     /// [`Error::NotFound`] if there is no such job; after other errors it may still run, so retry.
     pub async fn cancel(&self, id: &str) -> Result<(), Error> {
         check_id(id)?;
-        let end = End::now(State::Cancelled, None, self.store.time().await?);
-        let call_off = |record: &Record| {
+        let end = JobOutcome::now(JobState::Cancelled, None, self.store.time().await?);
+        let call_off = |record: &JobRecord| {
             let goes_on = record.end.is_none() && !record.is_whole;
-            goes_on.then(|| Record { end: Some(end.clone()), ..record.clone() })
+            goes_on.then(|| JobRecord { end: Some(end.clone()), ..record.clone() })
         };
-        self.store.change(id, call_off).await
+        self.store.update_job(id, call_off).await
     }
 
     /// Resubmits a job and returns the new id. If the job has output, the new job writes to a sibling folder whose name ends
@@ -198,11 +204,11 @@ impl Jobs {
     /// [`Error::NotFound`] if there is no such job; otherwise as [`hand_in`](Self::hand_in).
     pub async fn again(&self, id: &str) -> Result<String, Error> {
         check_id(id)?;
-        let record = self.store.job(id).await?.ok_or(Error::NotFound)?;
-        let next = self.store.draw().await?.to_string();
+        let record = self.store.get_job(id).await?.ok_or(Error::NotFound)?;
+        let next = self.store.next_job_number().await?.to_string();
         let mut job = record.job.clone();
-        if record.state() == State::Done {
-            job.output = beside(&job.output, id, &next);
+        if record.state() == JobState::Done {
+            job.output = sibling_output_folder(&job.output, id, &next);
         }
         self.hand_in(Some(&next), &job).await
     }
@@ -234,21 +240,21 @@ impl Jobs {
     }
 }
 
-impl Seen {
+impl JobStatus {
     /// The state for display, including `waiting for a worker` and `failed: timed out`.
     pub fn status(&self) -> &str {
         let mut clauses = self.why.as_deref().unwrap_or_default().split([':', '(']).map(str::trim);
         match self.state {
-            State::Running if self.why.is_some() => clauses.next().unwrap_or_default(),
+            JobState::Running if self.why.is_some() => clauses.next().unwrap_or_default(),
             // The task's name may come first.
-            State::Failed if clauses.take(2).any(|clause| clause == TIMED_OUT) => "failed: timed out",
+            JobState::Failed if clauses.take(2).any(|clause| clause == TIMED_OUT) => "failed: timed out",
             state => state.word(),
         }
     }
 }
 
 pub(crate) fn skipped_files(tasks: &[Known]) -> SkippedFiles {
-    plan_result(&Told::all(tasks)).unwrap_or_default().skipped
+    plan_result(&TaskView::from_tasks(tasks)).unwrap_or_default().skipped
 }
 
 /// Ids are used in paths and folder names.
@@ -262,7 +268,7 @@ fn check_id(id: &str) -> Result<(), Error> {
 }
 
 /// The output folder of job `next`: a sibling of job `id`'s, whose name may already end with its own id.
-fn beside(output: &Path, id: &str, next: &str) -> PathBuf {
+fn sibling_output_folder(output: &Path, id: &str, next: &str) -> PathBuf {
     // Strip a trailing slash.
     let output: PathBuf = output.components().collect();
     let name = output.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -298,14 +304,14 @@ impl Job {
 }
 
 /// Builds a job's status from its record and, if given, its tasks at some time.
-fn seen(id: &str, record: Record, tasks: Option<(&[Known], ClusterTime)>) -> Seen {
+fn build_job_status(id: &str, record: JobRecord, tasks: Option<(&[Known], ClusterTime)>) -> JobStatus {
     let (orders, time) = tasks.unzip();
-    let plan = orders.and_then(|orders| plan(&Told::all(orders)));
-    let share = |step, all| share(orders.unwrap_or_default(), step, all, record.state());
-    let maps = plan.map(|plan| share(Step::Map, plan.maps));
-    let reduces = plan.filter(|plan| plan.reducers > 0).map(|plan| share(Step::Reduce, plan.reducers));
+    let plan = orders.and_then(|orders| find_plan(&TaskView::from_tasks(orders)));
+    let share = |step, all| phase_progress(orders.unwrap_or_default(), step, all, record.state());
+    let maps = plan.map(|plan| share(JobPhase::Map, plan.maps));
+    let reduces = plan.filter(|plan| plan.reducers > 0).map(|plan| share(JobPhase::Reduce, plan.reducers));
     let state = record.state();
-    let Record { job, since_ms, cluster_ms, end, .. } = record;
+    let JobRecord { job, since_ms, cluster_ms, end, .. } = record;
     let (until_ms, why, mut counters) =
         end.map_or_else(Default::default, |end| (Some(end.at_ms), end.why, end.counters));
     let skipped = skipped_files(orders.unwrap_or_default());
@@ -314,16 +320,18 @@ fn seen(id: &str, record: Record, tasks: Option<(&[Known], ClusterTime)>) -> See
     }
     let elapsed_ms = time.map(|time| time.earliest_ms().saturating_sub(cluster_ms.unwrap_or(since_ms)));
     let left_ms = elapsed_ms
-        .filter(|_| state == State::Running)
-        .and_then(|elapsed_ms| left_ms(maps, reduces, elapsed_ms));
-    Seen { id: id.to_owned(), job, state, why, since_ms, until_ms, counters, maps, reduces, left_ms }
+        .filter(|_| state == JobState::Running)
+        .and_then(|elapsed_ms| estimate_remaining_ms(maps, reduces, elapsed_ms));
+    JobStatus { id: id.to_owned(), job, state, why, since_ms, until_ms, counters, maps, reduces, left_ms }
 }
 
-fn share(orders: &[Known], step: Step, all: u32, state: State) -> Share {
+fn phase_progress(orders: &[Known], step: JobPhase, all: u32, state: JobState) -> PhaseProgress {
     // For each task, the progress of its furthest execution.
     let mut parts = vec![0.0_f64; all as usize];
     for known in orders {
-        let Some((_, number, _)) = named(&known.order.name).filter(|(of, ..)| *of == step) else { continue };
+        let Some((_, number, _)) = parse_task_name(&known.order.name).filter(|(of, ..)| *of == step) else {
+            continue;
+        };
         let part = match &known.state {
             Task::Done { result } if result.get("lost").is_none() => 1.0,
             Task::Running { .. } => known.progress["part"].as_f64().unwrap_or_default().min(0.99),
@@ -333,16 +341,20 @@ fn share(orders: &[Known], step: Step, all: u32, state: State) -> Share {
             *known = known.max(part);
         }
     }
-    if state == State::Done {
+    if state == JobState::Done {
         parts.fill(1.0);
     }
     let done = parts.iter().filter(|part| **part >= 1.0).count();
     let part = if all == 0 { 1.0 } else { parts.iter().sum::<f64>() / f64::from(all) };
-    Share { done: u32::try_from(done).unwrap_or(u32::MAX), all, part }
+    PhaseProgress { done: u32::try_from(done).unwrap_or(u32::MAX), all, part }
 }
 
 /// Estimates the remaining time; the map and reduce phases count for half each.
-fn left_ms(maps: Option<Share>, reduces: Option<Share>, elapsed_ms: u64) -> Option<u64> {
+fn estimate_remaining_ms(
+    maps: Option<PhaseProgress>,
+    reduces: Option<PhaseProgress>,
+    elapsed_ms: u64,
+) -> Option<u64> {
     let part =
         reduces.map_or(maps?.part, |reduces| (maps.map_or(0.0, |maps| maps.part) + reduces.part) / 2.0);
     (part > 0.02).then(|| (elapsed_ms as f64 * (1.0 - part) / part) as u64)
@@ -356,10 +368,10 @@ mod tests {
     /// A resubmitted job never overwrites earlier output.
     #[test]
     fn outputs_are_beside_each_other() {
-        let next = beside(Path::new("/a/out/"), "7", "8");
+        let next = sibling_output_folder(Path::new("/a/out/"), "7", "8");
         assert_eq!(next, Path::new("/a/out-8"));
-        assert_eq!(beside(&next, "8", "19"), Path::new("/a/out-19"));
-        assert_eq!(beside(Path::new("out"), "t", "8"), Path::new("out-8"));
+        assert_eq!(sibling_output_folder(&next, "8", "19"), Path::new("/a/out-19"));
+        assert_eq!(sibling_output_folder(Path::new("out"), "t", "8"), Path::new("out-8"));
     }
 
     /// Invalid jobs and ids are rejected at submission.

@@ -56,12 +56,19 @@ mod store;
 
 pub use command::JobFiles;
 pub use extension::WordRules;
-pub use hands::hands;
+pub use hands::executors;
 pub use job::{Job, Map, Reduce};
-pub use jobs::{Jobs, Seen, Share};
-pub use record::State;
-pub use service::{MapReduce, service};
+pub use jobs::{JobStatus, MapReduceClient, PhaseProgress};
+pub use record::JobState;
+pub use service::{MapReduceService, service};
 pub use service_work::LOOPBACK;
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    JobState as State, JobStatus as Seen, MapReduceClient as Jobs, MapReduceService as MapReduce,
+    PhaseProgress as Share, executors as hands,
+};
 
 /// The space that stores jobs, which is also the service's name.
 pub const SPACE: &str = "mapreduce";

@@ -1,8 +1,8 @@
 //! `/mapreduce` in the console: all jobs, one with `?job=…`, and the log of a task with `&task=…`.
 
 use crate::SPACE;
-use crate::jobs::{Jobs, Seen, Share, skipped_files};
-use crate::record::State;
+use crate::jobs::{JobStatus, MapReduceClient, PhaseProgress, skipped_files};
+use crate::record::JobState;
 use maud::html;
 use service_host::html::{table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
@@ -12,11 +12,11 @@ use service_work::{Known, State as Task, output_section};
 /// The page shows only the latest jobs.
 const JOBS_SHOWN: usize = 30;
 
-pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
-    let jobs = Jobs::new(host.client());
+pub(crate) async fn render_page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
+    let jobs = MapReduceClient::new(host.client());
     let fresh = match (request.query.get("job"), request.query.get("task")) {
-        (None, _) => all(&jobs.list().await?),
-        (Some(id), None) => one_job(id, jobs.look(id).await?.as_ref(), &jobs.tasks(id).await?),
+        (None, _) => render_job_list(&jobs.list().await?),
+        (Some(id), None) => render_job(id, jobs.look(id).await?.as_ref(), &jobs.tasks(id).await?),
         (Some(id), Some(task)) => {
             let tasks = jobs.tasks(id).await?;
             let known = tasks.iter().find(|known| known.order.name == *task);
@@ -24,7 +24,7 @@ pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Fai
             let attempt = attempt.or(known.map(|known| known.attempt)).unwrap_or_default();
             match known {
                 Some(known) => {
-                    one_task(id, known, attempt, output_section(&jobs.output(known, attempt).await?))
+                    render_task(id, known, attempt, output_section(&jobs.output(known, attempt).await?))
                 }
                 None => html! { p.soft { "There is no such task." } },
             }
@@ -33,7 +33,7 @@ pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Fai
     Ok(live_view("mapreduce", fresh))
 }
 
-fn all(jobs: &[Seen]) -> Markup {
+fn render_job_list(jobs: &[JobStatus]) -> Markup {
     html! {
         @if jobs.is_empty() {
             p.soft {
@@ -54,18 +54,18 @@ fn all(jobs: &[Seen]) -> Markup {
 }
 
 /// Renders a phase's progress bar.
-fn bar(name: &str, share: Option<Share>) -> Markup {
-    let Some(Share { done, all, part }) = share else { return html! {} };
+fn render_phase_progress(name: &str, share: Option<PhaseProgress>) -> Markup {
+    let Some(PhaseProgress { done, all, part }) = share else { return html! {} };
     html! {
         p { (name) " " (done) " of " (all) }
         (progress_bar((100.0 * part) as usize))
     }
 }
 
-fn one_job(id: &str, seen: Option<&Seen>, tasks: &[Known]) -> Markup {
+fn render_job(id: &str, seen: Option<&JobStatus>, tasks: &[Known]) -> Markup {
     let Some(seen) = seen else { return html! { p.soft { "There is no such job." } } };
     let (path, word) =
-        if seen.state == State::Running { ("cancel", "Cancel") } else { ("again", "Run again") };
+        if seen.state == JobState::Running { ("cancel", "Cancel") } else { ("again", "Run again") };
     html! {
         h2 { (id) " " (seen.job.title()) }
         p { a href=(format!("/{SPACE}")) { "All jobs" } }
@@ -77,20 +77,20 @@ fn one_job(id: &str, seen: Option<&Seen>, tasks: &[Known]) -> Markup {
         }
         @if let Some(why) = &seen.why { p { (why) } }
         @for note in skipped_files(tasks).describe(&seen.counters) { p { (note) } }
-        (bar("Map tasks", seen.maps))
-        (bar("Reduce tasks", seen.reduces))
+        (render_phase_progress("Map tasks", seen.maps))
+        (render_phase_progress("Reduce tasks", seen.reduces))
         div.deeds { (post_button(&format!("/v1/{SPACE}/jobs/{}/{path}", url_encode(id)), word)) }
         @if !seen.counters.is_empty() {
             h2 { "Counters" }
             dl.facts { @for (name, amount) in &seen.counters { div { dt { (name) } dd { (amount) } } } }
         }
         h2 { "Tasks" }
-        (task_table(SPACE, id, tasks, telling))
+        (task_table(SPACE, id, tasks, task_detail))
     }
 }
 
 /// A short description of a task's state.
-fn telling(task: &Known) -> String {
+fn task_detail(task: &Known) -> String {
     match &task.state {
         Task::Running { worker, .. } => {
             let part = task.progress["part"].as_f64().unwrap_or_default();
@@ -102,11 +102,11 @@ fn telling(task: &Known) -> String {
     }
 }
 
-fn one_task(id: &str, known: &Known, attempt: u32, log: Markup) -> Markup {
+fn render_task(id: &str, known: &Known, attempt: u32, log: Markup) -> Markup {
     html! {
         h2 { (known.order.name) }
         p { a href=(job_url(SPACE, id, None)) { "All tasks of job " (id) } }
-        p { (known.state.word()) " " (telling(known)) }
+        p { (known.state.word()) " " (task_detail(known)) }
         (attempt_links(SPACE, id, known))
         h2 { "Log of attempt " (attempt) }
         (log)
@@ -124,19 +124,19 @@ mod tests {
     fn text_stays_text() {
         let bad = "<img>/&\"";
         let job = Job { name: bad.into(), ..Job::new(Map::Program(bad.into()), None, vec![bad.into()], bad) };
-        let seen = Seen {
+        let seen = JobStatus {
             id: bad.into(),
             job,
-            state: State::Failed,
+            state: JobState::Failed,
             why: Some(bad.into()),
             since_ms: 1,
             until_ms: Some(2),
             counters: Counters::from([(bad.to_owned(), 1)]),
-            maps: Some(Share { done: 1, all: 3, part: 0.5 }),
+            maps: Some(PhaseProgress { done: 1, all: 3, part: 0.5 }),
             reduces: None,
             left_ms: None,
         };
-        for page in [all(std::slice::from_ref(&seen)), one_job(bad, Some(&seen), &[])] {
+        for page in [render_job_list(std::slice::from_ref(&seen)), render_job(bad, Some(&seen), &[])] {
             let page = page.into_string();
             assert!(!page.contains("<img") && page.contains("&lt;img&gt;"), "{page}");
         }

@@ -17,7 +17,7 @@ pub(crate) type Counters = BTreeMap<String, u64>;
 
 /// A job, and how it ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct JobRecord {
     pub(crate) job: Job,
     /// A random secret that authorizes fetching the job's runs. Its prefix also appears in the job's folder names.
     pub(crate) secret: String,
@@ -30,13 +30,13 @@ pub(crate) struct Record {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_whole: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) end: Option<End>,
+    pub(crate) end: Option<JobOutcome>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct End {
+pub(crate) struct JobOutcome {
     pub(crate) at_ms: u64,
-    pub(crate) state: State,
+    pub(crate) state: JobState,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) why: Option<String>,
     #[serde(default)]
@@ -50,7 +50,7 @@ pub(crate) struct End {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "JobState")]
-pub enum State {
+pub enum JobState {
     /// It has not ended.
     Running,
     /// Its output is complete.
@@ -61,7 +61,7 @@ pub enum State {
     Cancelled,
 }
 
-impl State {
+impl JobState {
     /// The state's name.
     pub fn word(self) -> &'static str {
         match self {
@@ -73,37 +73,37 @@ impl State {
     }
 }
 
-impl End {
+impl JobOutcome {
     /// An outcome at `time`, with the cleanup still pending.
-    pub(crate) fn now(state: State, why: Option<String>, time: ClusterTime) -> Self {
+    pub(crate) fn now(state: JobState, why: Option<String>, time: ClusterTime) -> Self {
         Self { at_ms: time.wall_ms(), state, why, counters: Counters::new(), is_tidy: false }
     }
 }
 
-impl Record {
+impl JobRecord {
     /// Sorts jobs by when they were submitted, however wall time has stepped. Jobs of older releases come first.
     pub(crate) fn submission_order(&self) -> (Option<u64>, u64) {
         (self.cluster_ms, self.since_ms)
     }
 
-    pub(crate) fn state(&self) -> State {
-        self.end.as_ref().map_or(State::Running, |end| end.state)
+    pub(crate) fn state(&self) -> JobState {
+        self.end.as_ref().map_or(JobState::Running, |end| end.state)
     }
 
     /// The output's folder.
-    pub(crate) fn output(&self) -> PathBuf {
+    pub(crate) fn output_folder(&self) -> PathBuf {
         self.job.folder.join(&self.job.output)
     }
 
     /// The staging folder for output files that are not yet renamed.
-    pub(crate) fn aside(&self) -> PathBuf {
-        self.output().join(format!("_temporary-{}", &self.secret[..self.secret.len().min(8)]))
+    pub(crate) fn staging_folder(&self) -> PathBuf {
+        self.output_folder().join(format!("_temporary-{}", &self.secret[..self.secret.len().min(8)]))
     }
 }
 
 /// The result of the planning task, which all later tasks follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Plan {
+pub(crate) struct JobPlan {
     /// The attempt that stored the splits.
     pub(crate) attempt: u32,
     pub(crate) maps: u32,
@@ -111,16 +111,16 @@ pub(crate) struct Plan {
     pub(crate) reducers: u32,
 }
 
-impl Plan {
+impl JobPlan {
     /// The number of output files.
-    pub(crate) fn files(self) -> u32 {
+    pub(crate) fn output_file_count(self) -> u32 {
         if self.reducers == 0 { self.maps } else { self.reducers }
     }
 }
 
 /// The location of a map task's runs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Runs {
+pub(crate) struct MapOutputLocation {
     /// The folder's name, which is random for each attempt.
     pub(crate) name: String,
     /// The folder's path on the worker's machine.
@@ -138,14 +138,14 @@ pub(crate) struct Runs {
 
 /// A complete output file that has not been renamed yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Output {
-    /// Its name in the [staging folder](Record::aside).
+pub(crate) struct StagedOutputFile {
+    /// Its name in the [staging folder](JobRecord::staging_folder).
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) counters: Counters,
 }
 
-impl Output {
+impl StagedOutputFile {
     /// The final name of a task's file, as in Hadoop.
     pub(crate) fn final_name(number: u32) -> String {
         format!("part-{number:05}")
@@ -154,20 +154,20 @@ impl Output {
 
 /// The parameters of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct What {
-    pub(crate) step: Step,
+pub(crate) struct TaskParams {
+    pub(crate) step: JobPhase,
     /// The number of the map or reduce task, from 0.
     #[serde(default)]
     pub(crate) number: u32,
     /// The job's plan; `None` for the planning task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) plan: Option<Plan>,
+    pub(crate) plan: Option<JobPlan>,
 }
 
 /// The phase that a task belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Step {
+pub(crate) enum JobPhase {
     /// Finds the input, and splits it.
     Plan,
     Map,
@@ -180,12 +180,12 @@ pub(crate) enum Step {
 
 /// The result that an executor returns for a task.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Made {
+pub(crate) struct PhaseTaskResult {
     /// How long the attempt took.
     #[serde(default)]
     pub(crate) took_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) plan: Option<Plan>,
+    pub(crate) plan: Option<JobPlan>,
     /// Runs that a reducer needs and cannot fetch: the map task's number and the folder's name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lost: Vec<(u32, String)>,

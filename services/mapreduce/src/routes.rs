@@ -1,8 +1,8 @@
 //! Jobs over HTTP: `/v1/mapreduce/jobs/{id}`.
 
 use crate::job::Job;
-use crate::jobs::{Jobs, Seen};
-use crate::store::Store;
+use crate::jobs::{JobStatus, MapReduceClient};
+use crate::store::JobStore;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
@@ -14,7 +14,7 @@ use service_work::{Known, Line};
 
 #[derive(Serialize, JsonSchema)]
 struct JobList {
-    jobs: Vec<Seen>,
+    jobs: Vec<JobStatus>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -36,50 +36,50 @@ struct LogQuery {
 
 pub(crate) fn routes() -> Routes {
     Routes::new()
-        .route("GET /", Read, list, "listJobs", "List the jobs")
-        .route("POST /jobs", Write, submit, "submitJob", "Submit a job under the next number")
+        .route("GET /", Read, list_jobs, "listJobs", "List the jobs")
+        .route("POST /jobs", Write, submit_job, "submitJob", "Submit a job under the next number")
         .status(201)
-        .route("GET /jobs/{id}", Read, show, "getJob", "Show a job and its progress")
-        .route("PUT /jobs/{id}", Write, put, "putJob", "Submit a job under a chosen id; idempotent")
-        .route("GET /jobs/{id}/tasks", Read, tasks, "listTasks", "List a job's tasks")
-        .route("GET /jobs/{id}/log", Read, log, "getLog", "Read the log of one attempt at a task")
-        .route("POST /jobs/{id}/cancel", Write, cancel, "cancelJob", "Cancel a job")
-        .route("POST /jobs/{id}/again", Write, rerun, "rerunJob", "Submit a copy under the next number")
+        .route("GET /jobs/{id}", Read, get_job, "getJob", "Show a job and its progress")
+        .route("PUT /jobs/{id}", Write, put_job, "putJob", "Submit a job under a chosen id; idempotent")
+        .route("GET /jobs/{id}/tasks", Read, list_tasks, "listTasks", "List a job's tasks")
+        .route("GET /jobs/{id}/log", Read, get_log, "getLog", "Read the log of one attempt at a task")
+        .route("POST /jobs/{id}/cancel", Write, cancel_job, "cancelJob", "Cancel a job")
+        .route("POST /jobs/{id}/again", Write, rerun_job, "rerunJob", "Submit a copy under the next number")
 }
 
 /// Also creates the service's space, if it is missing.
-async fn list(State(host): State<Host>) -> Result<Json<JobList>, Problem> {
-    Store::on(&host).found().await?;
-    Ok(Json(JobList { jobs: Jobs::new(host.client()).list().await? }))
+async fn list_jobs(State(host): State<Host>) -> Result<Json<JobList>, Problem> {
+    JobStore::for_host(&host).ensure_space().await?;
+    Ok(Json(JobList { jobs: MapReduceClient::new(host.client()).list().await? }))
 }
 
-async fn submit(State(host): State<Host>, JsonBody(job): JsonBody<Job>) -> Result<Json<JobId>, Problem> {
-    Ok(Json(JobId { id: Jobs::new(host.client()).hand_in(None, &job).await? }))
+async fn submit_job(State(host): State<Host>, JsonBody(job): JsonBody<Job>) -> Result<Json<JobId>, Problem> {
+    Ok(Json(JobId { id: MapReduceClient::new(host.client()).hand_in(None, &job).await? }))
 }
 
-async fn put(
+async fn put_job(
     State(host): State<Host>,
     Path(id): Path<String>,
     JsonBody(job): JsonBody<Job>,
 ) -> Result<Json<JobId>, Problem> {
-    Ok(Json(JobId { id: Jobs::new(host.client()).hand_in(Some(&id), &job).await? }))
+    Ok(Json(JobId { id: MapReduceClient::new(host.client()).hand_in(Some(&id), &job).await? }))
 }
 
-async fn show(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<Seen>, Problem> {
-    let seen = Jobs::new(host.client()).look(&id).await?;
+async fn get_job(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<JobStatus>, Problem> {
+    let seen = MapReduceClient::new(host.client()).look(&id).await?;
     seen.map(Json).ok_or_else(|| Problem::not_found(format!("there is no job {id}")))
 }
 
-async fn tasks(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<Vec<Known>>, Problem> {
-    Ok(Json(Jobs::new(host.client()).tasks(&id).await?))
+async fn list_tasks(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<Vec<Known>>, Problem> {
+    Ok(Json(MapReduceClient::new(host.client()).tasks(&id).await?))
 }
 
-async fn log(
+async fn get_log(
     State(host): State<Host>,
     Path(id): Path<String>,
     Query(LogQuery { task, attempt, after }): Query<LogQuery>,
 ) -> Result<Json<Vec<Line>>, Problem> {
-    let jobs = Jobs::new(host.client());
+    let jobs = MapReduceClient::new(host.client());
     let attempt = match attempt {
         Some(attempt) => attempt,
         None => {
@@ -90,11 +90,11 @@ async fn log(
     Ok(Json(jobs.log(&id, &task, attempt, after).await?))
 }
 
-async fn cancel(State(host): State<Host>, Path(id): Path<String>) -> Result<NoContent, Problem> {
-    Jobs::new(host.client()).cancel(&id).await?;
+async fn cancel_job(State(host): State<Host>, Path(id): Path<String>) -> Result<NoContent, Problem> {
+    MapReduceClient::new(host.client()).cancel(&id).await?;
     Ok(NoContent)
 }
 
-async fn rerun(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<JobId>, Problem> {
-    Ok(Json(JobId { id: Jobs::new(host.client()).again(&id).await? }))
+async fn rerun_job(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<JobId>, Problem> {
+    Ok(Json(JobId { id: MapReduceClient::new(host.client()).again(&id).await? }))
 }

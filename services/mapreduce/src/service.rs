@@ -1,6 +1,6 @@
 //! The service on every node: routes, the console's page, and the coordinator on one node at a time.
 
-use crate::{SPACE, command, coordinator, hands, page, routes};
+use crate::{SPACE, command, coordinator, executors, page, routes};
 use service_cli::{CliCommand, Group};
 use service_host::{Host, Page, Parts, Service, Task};
 use service_work::HandFactory;
@@ -8,14 +8,14 @@ use std::any::Any;
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
-    MapReduce
+    MapReduceService
 }
 
 /// The MapReduce service.
 #[derive(Clone, Copy, Debug)]
-pub struct MapReduce;
+pub struct MapReduceService;
 
-impl Service for MapReduce {
+impl Service for MapReduceService {
     fn name(&self) -> &'static str {
         SPACE
     }
@@ -38,13 +38,13 @@ impl Service for MapReduce {
     }
 
     fn extension(&self) -> Option<Box<dyn Any>> {
-        Some(Box::<HandFactory>::new(hands::hands))
+        Some(Box::<HandFactory>::new(hands::executors))
     }
 
     fn parts(&self, _host: &Host) -> Parts {
         Parts::new()
             .routes(routes::routes())
             .task(Task::on_every_node("coordinator", coordinator::coordinate))
-            .page(Page::new("MapReduce", page::page))
+            .page(Page::new("MapReduce", page::render_page))
     }
 }

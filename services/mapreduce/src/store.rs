@@ -2,15 +2,15 @@
 //!
 //! | Key | Exists | Holds |
 //! |---|---|---|
-//! | `jobs/{mapreduce ID}` | until the job is deleted | the [`Record`] |
+//! | `jobs/{mapreduce ID}` | until the job is deleted | the [`JobRecord`] |
 //! | `plans/{…}/ATTEMPT/TASK` | until the job is over | what a map task reads |
 //! | `plans/{…}/ATTEMPT/borders` | likewise, where ranges are sorted | where reducers' ranges begin |
-//! | `maps/{…}/TASK` | likewise | the [`Runs`] that count |
-//! | `outputs/{…}/TASK` | likewise | the [`Output`](crate::record::Output) that counts |
+//! | `maps/{…}/TASK` | likewise | the [`MapOutputLocation`] that count |
+//! | `outputs/{…}/TASK` | likewise | the [`StagedOutputFile`](crate::record::StagedOutputFile) that counts |
 //! | `failures/{…}/NAME` | likewise | one byte per failure of the task |
 
 use crate::SPACE;
-use crate::record::{Plan, Record, Runs};
+use crate::record::{JobPlan, JobRecord, MapOutputLocation};
 use client::{Client, ClusterTime, Code, Error, Operation, Range, Value, WritePrecondition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,34 +24,34 @@ use tokio::time::sleep;
 const JOBS: &str = "jobs/";
 
 /// The number of keys written or deleted per request.
-const KEYS_AT_ONCE: usize = 200;
+const BATCH_KEYS_MAX: usize = 200;
 
 /// The delay before retrying a write whose outcome is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Reads and writes jobs' keys. Clones are equivalent.
 #[derive(Clone, Debug)]
-pub(crate) struct Store {
+pub(crate) struct JobStore {
     root: Client,
     space: Client,
 }
 
 /// The kinds of output that tasks commit, keyed by task number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kept {
+pub(crate) enum TaskOutputKind {
     Maps,
     Outputs,
 }
 
 /// The outcome of a commit.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Committed<T> {
+pub(crate) enum OutputCommitResult<T> {
     /// This attempt's output was committed.
-    Own,
+    Won,
     /// Another attempt committed first.
-    Other(T),
+    Superseded(T),
     /// This attempt has lost its claim on the task.
-    Lost,
+    ClaimLost,
 }
 
 /// The prefix of every job's [`work_name`].
@@ -63,7 +63,7 @@ pub(crate) fn work_name(id: &str) -> String {
 }
 
 /// The job id in a work-service job name.
-pub(crate) fn id_of(work_name: &str) -> Option<String> {
+pub(crate) fn parse_job_id(work_name: &str) -> Option<String> {
     Some(work_name.strip_prefix(WORK_PREFIX)?.to_owned())
 }
 
@@ -71,36 +71,36 @@ fn job_key(id: &str) -> String {
     format!("{JOBS}{{{}}}", work_name(id))
 }
 
-fn own(kind: &str, id: &str) -> String {
+fn job_key_prefix(kind: &str, id: &str) -> String {
     format!("{kind}/{{{}}}/", work_name(id))
 }
 
-impl Kept {
+impl TaskOutputKind {
     fn prefix(self, id: &str) -> String {
-        own(if self == Self::Maps { "maps" } else { "outputs" }, id)
+        job_key_prefix(if self == Self::Maps { "maps" } else { "outputs" }, id)
     }
 }
 
 /// Decodes a key's value; fails if another program has overwritten it.
-fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
+fn decode_value<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Error> {
     serde_json::from_slice(bytes).map_err(|error| Error::Rejected {
         code: Code::BadRequest,
         message: format!("a job's key has an invalid value: {error}"),
     })
 }
 
-impl Store {
+impl JobStore {
     pub(crate) fn new(client: &Client) -> Self {
         Self { root: client.clone(), space: client.space(SPACE) }
     }
 
     /// A store for use on a node, which creates the space itself.
-    pub(crate) fn on(host: &Host) -> Self {
+    pub(crate) fn for_host(host: &Host) -> Self {
         Self { root: host.client().clone(), space: host.space() }
     }
 
     /// Asks a node to create the space if it does not exist.
-    pub(crate) async fn found(&self) -> Result<(), Error> {
+    pub(crate) async fn ensure_space(&self) -> Result<(), Error> {
         match self.space.get(JOBS).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
                 ensure_service_space(&self.root, SPACE).await
@@ -114,7 +114,7 @@ impl Store {
     }
 
     /// Allocates the next job number.
-    pub(crate) async fn draw(&self) -> Result<u64, Error> {
+    pub(crate) async fn next_job_number(&self) -> Result<u64, Error> {
         let drawn = self.space.put_next("numbers/", "").await?;
         match self.space.delete(&drawn.key).await {
             Ok(_) | Err(Error::NotFound | Error::Indeterminate { .. }) => Ok(drawn.number),
@@ -123,7 +123,7 @@ impl Store {
     }
 
     /// Stores a job, unless its id exists.
-    pub(crate) async fn add(&self, id: &str, record: &Record) -> Result<(), Error> {
+    pub(crate) async fn create_job(&self, id: &str, record: &JobRecord) -> Result<(), Error> {
         loop {
             match self.space.put_if(job_key(id), to_json(record), WritePrecondition::Absent).await {
                 Ok(_) | Err(Error::VersionMismatch { .. }) => return Ok(()),
@@ -133,37 +133,39 @@ impl Store {
         }
     }
 
-    pub(crate) async fn job(&self, id: &str) -> Result<Option<Record>, Error> {
-        Ok(self.fenced_job(id).await?.map(|(record, _)| record))
+    pub(crate) async fn get_job(&self, id: &str) -> Result<Option<JobRecord>, Error> {
+        Ok(self.get_fenced_job(id).await?.map(|(record, _)| record))
     }
 
     /// A job, with a fence that holds until its record changes.
-    pub(crate) async fn fenced_job(&self, id: &str) -> Result<Option<(Record, Fence)>, Error> {
+    pub(crate) async fn get_fenced_job(&self, id: &str) -> Result<Option<(JobRecord, Fence)>, Error> {
         let found = or_empty(self.space.get(job_key(id)).await)?;
-        found.map(|found| Ok((read(&found.bytes)?, Fence::new(SPACE, job_key(id), &found)))).transpose()
+        found
+            .map(|found| Ok((decode_value(&found.bytes)?, Fence::new(SPACE, job_key(id), &found))))
+            .transpose()
     }
 
     /// All jobs by their ids.
-    pub(crate) async fn jobs(&self) -> Result<Vec<(String, Record)>, Error> {
+    pub(crate) async fn list_jobs(&self) -> Result<Vec<(String, JobRecord)>, Error> {
         let found = scan_prefix(&self.space, JOBS).await?;
         let job = |found: &client::Record| {
             let key = str::from_utf8(&found.key).ok()?;
-            let id = id_of(key.strip_prefix(JOBS)?.strip_prefix('{')?.strip_suffix('}')?)?;
-            Some((id, read(&found.value).ok()?))
+            let id = parse_job_id(key.strip_prefix(JOBS)?.strip_prefix('{')?.strip_suffix('}')?)?;
+            Some((id, decode_value(&found.value).ok()?))
         };
         Ok(found.iter().filter_map(job).collect())
     }
 
     /// Updates a job's record by compare-and-swap, calling `change` again after a conflict. `None` leaves the record
     /// unchanged.
-    pub(crate) async fn change(
+    pub(crate) async fn update_job(
         &self,
         id: &str,
-        change: impl Fn(&Record) -> Option<Record>,
+        change: impl Fn(&JobRecord) -> Option<JobRecord>,
     ) -> Result<(), Error> {
         loop {
             let found = self.space.get(job_key(id)).await?.ok_or(Error::NotFound)?;
-            let Some(next) = change(&read(&found.bytes)?) else { return Ok(()) };
+            let Some(next) = change(&decode_value(&found.bytes)?) else { return Ok(()) };
             match self.space.put_if(job_key(id), to_json(&next), Value::unchanged(Some(&found))).await {
                 Ok(_) => return Ok(()),
                 Err(Error::VersionMismatch { .. }) => {}
@@ -174,18 +176,18 @@ impl Store {
     }
 
     /// Stores each map task's input and the reducers' split points.
-    pub(crate) async fn plan<T: Serialize>(
+    pub(crate) async fn save_plan<T: Serialize>(
         &self,
         id: &str,
         attempt: u32,
         tasks: &[T],
         borders: &impl Serialize,
     ) -> Result<(), Error> {
-        let prefix = format!("{}{attempt}/", own("plans", id));
+        let prefix = format!("{}{attempt}/", job_key_prefix("plans", id));
         let task = |(number, task): (usize, &T)| (format!("{prefix}{number:05}"), to_json(task));
         let mut all: Vec<(String, String)> = tasks.iter().enumerate().map(task).collect();
         all.push((format!("{prefix}borders"), to_json(borders)));
-        for some in all.chunks(KEYS_AT_ONCE) {
+        for some in all.chunks(BATCH_KEYS_MAX) {
             let puts = some.iter().map(|(key, value)| Operation::put(key, value, WritePrecondition::Any));
             for written in self.space.batch(puts).await {
                 written?;
@@ -195,56 +197,65 @@ impl Store {
     }
 
     /// Reads a map task's input.
-    pub(crate) async fn planned<T: DeserializeOwned>(
+    pub(crate) async fn load_map_input<T: DeserializeOwned>(
         &self,
         id: &str,
-        plan: Plan,
+        plan: JobPlan,
         number: u32,
     ) -> Result<T, Error> {
-        self.of_plan(id, plan, &format!("{number:05}")).await
+        self.load_plan_entry(id, plan, &format!("{number:05}")).await
     }
 
     /// Reads the reducers' split points.
-    pub(crate) async fn borders<T: DeserializeOwned>(&self, id: &str, plan: Plan) -> Result<T, Error> {
-        self.of_plan(id, plan, "borders").await
+    pub(crate) async fn load_split_points<T: DeserializeOwned>(
+        &self,
+        id: &str,
+        plan: JobPlan,
+    ) -> Result<T, Error> {
+        self.load_plan_entry(id, plan, "borders").await
     }
 
-    async fn of_plan<T: DeserializeOwned>(&self, id: &str, plan: Plan, name: &str) -> Result<T, Error> {
-        let key = format!("{}{}/{name}", own("plans", id), plan.attempt);
-        read(&self.space.get(key).await?.ok_or(Error::NotFound)?.bytes)
+    async fn load_plan_entry<T: DeserializeOwned>(
+        &self,
+        id: &str,
+        plan: JobPlan,
+        name: &str,
+    ) -> Result<T, Error> {
+        let key = format!("{}{}/{name}", job_key_prefix("plans", id), plan.attempt);
+        decode_value(&self.space.get(key).await?.ok_or(Error::NotFound)?.bytes)
     }
 
     /// Reads the committed output of all tasks.
-    pub(crate) async fn kept<T: DeserializeOwned>(
+    pub(crate) async fn load_committed<T: DeserializeOwned>(
         &self,
         id: &str,
-        kept: Kept,
+        kept: TaskOutputKind,
     ) -> Result<BTreeMap<u32, T>, Error> {
         let prefix = kept.prefix(id);
         let found = self.space.scan(Range::prefix(&prefix)).collect(usize::MAX).await?;
         let task = |found: &client::Record| {
             let number =
                 found.key.get(prefix.len()..).and_then(|number| str::from_utf8(number).ok()?.parse().ok());
-            Ok((number.ok_or(Error::NotFound)?, read(&found.value)?))
+            Ok((number.ok_or(Error::NotFound)?, decode_value(&found.value)?))
         };
         found.iter().map(task).collect()
     }
 
     /// Commits a task's output, unless another attempt committed first. `turn` creates a transaction that is fenced by the
     /// attempt's claim.
-    pub(crate) async fn commit<T: Serialize + DeserializeOwned + PartialEq>(
+    pub(crate) async fn commit_output<T: Serialize + DeserializeOwned + PartialEq>(
         &self,
         id: &str,
-        (kept, number): (Kept, u32),
+        (kept, number): (TaskOutputKind, u32),
         made: &T,
         turn: impl Fn() -> client::Transaction,
-    ) -> Result<Committed<T>, Error> {
+    ) -> Result<OutputCommitResult<T>, Error> {
         let key = format!("{}{number:05}", kept.prefix(id));
         loop {
             let transaction =
                 turn().space(SPACE).when(&key, WritePrecondition::Absent).put(&key, to_json(made));
             let found = match transaction.otherwise().get(&key).commit().await {
-                Ok(committed) if committed.held => return Ok(Committed::Own),
+                Ok(committed) if committed.held => return Ok(OutputCommitResult::Won),
                 Ok(found) => found.results.into_iter().next().flatten(),
                 Err(Error::Indeterminate { .. }) => {
                     sleep(RETRY_PAUSE).await;
@@ -252,16 +263,20 @@ impl Store {
                 }
                 Err(error) => return Err(error),
             };
-            let Some(found) = found else { return Ok(Committed::Lost) };
-            let found = read(&found.bytes)?;
+            let Some(found) = found else { return Ok(OutputCommitResult::ClaimLost) };
+            let found = decode_value(&found.bytes)?;
             // An earlier try may have succeeded without a reply.
-            return Ok(if found == *made { Committed::Own } else { Committed::Other(found) });
+            return Ok(if found == *made {
+                OutputCommitResult::Won
+            } else {
+                OutputCommitResult::Superseded(found)
+            });
         }
     }
 
     /// Marks a job's output complete, unless the job was cancelled or the attempt has lost its claim. Returns whether the
-    /// output is complete. `turn` is as for [`commit`](Self::commit).
-    pub(crate) async fn becomes_whole(
+    /// output is complete. `turn` is as for [`commit_output`](Self::commit_output).
+    pub(crate) async fn mark_output_complete(
         &self,
         id: &str,
         turn: impl Fn() -> client::Transaction,
@@ -269,11 +284,11 @@ impl Store {
         let key = job_key(id);
         loop {
             let found = self.space.get(&key).await?.ok_or(Error::NotFound)?;
-            let record: Record = read(&found.bytes)?;
+            let record: JobRecord = decode_value(&found.bytes)?;
             if record.is_whole || record.end.is_some() {
                 return Ok(record.end.is_none());
             }
-            let whole = to_json(&Record { is_whole: true, ..record });
+            let whole = to_json(&JobRecord { is_whole: true, ..record });
             let unchanged = turn().space(SPACE).when(&key, Value::unchanged(Some(&found)));
             match unchanged.put(&key, whole).otherwise().get(&key).commit().await {
                 Ok(committed) if committed.held => return Ok(true),
@@ -287,10 +302,10 @@ impl Store {
     }
 
     /// Deletes the record of lost runs, unless newer runs have replaced them.
-    pub(crate) async fn lose(&self, id: &str, number: u32, name: &str) -> Result<(), Error> {
-        let key = format!("{}{number:05}", Kept::Maps.prefix(id));
+    pub(crate) async fn discard_runs(&self, id: &str, number: u32, name: &str) -> Result<(), Error> {
+        let key = format!("{}{number:05}", TaskOutputKind::Maps.prefix(id));
         let Some(found) = self.space.get(&key).await? else { return Ok(()) };
-        if read::<Runs>(&found.bytes)?.name != name {
+        if decode_value::<MapOutputLocation>(&found.bytes)?.name != name {
             return Ok(());
         }
         match self.space.delete_if(&key, Value::unchanged(Some(&found))).await {
@@ -300,17 +315,17 @@ impl Store {
     }
 
     /// Records a task's failure and returns its failure count.
-    pub(crate) async fn failed(&self, id: &str, task: &str) -> Result<u64, Error> {
-        Ok(self.space.append(format!("{}{task}", own("failures", id)), "x").await?.length)
+    pub(crate) async fn record_failure(&self, id: &str, task: &str) -> Result<u64, Error> {
+        Ok(self.space.append(format!("{}{task}", job_key_prefix("failures", id)), "x").await?.length)
     }
 
     /// Deletes a job's temporary keys.
-    pub(crate) async fn clear(&self, id: &str, fence: &Fence) -> Result<(), Error> {
+    pub(crate) async fn delete_temporary_keys(&self, id: &str, fence: &Fence) -> Result<(), Error> {
         for kind in ["plans", "maps", "outputs", "failures"] {
-            let mut pages = self.space.scan(Range::prefix(own(kind, id)));
+            let mut pages = self.space.scan(Range::prefix(job_key_prefix(kind, id)));
             while let Some(page) = pages.next_page().await? {
-                for some in page.records.chunks(KEYS_AT_ONCE) {
-                    self.delete(some.iter().map(|found| found.key.to_vec()).collect(), fence).await?;
+                for some in page.records.chunks(BATCH_KEYS_MAX) {
+                    self.delete_keys(some.iter().map(|found| found.key.to_vec()).collect(), fence).await?;
                 }
             }
         }
@@ -318,13 +333,13 @@ impl Store {
     }
 
     /// Deletes a job.
-    pub(crate) async fn forget(&self, id: &str, fence: &Fence) -> Result<(), Error> {
-        self.clear(id, fence).await?;
-        self.delete(vec![job_key(id).into_bytes()], fence).await
+    pub(crate) async fn delete_job(&self, id: &str, fence: &Fence) -> Result<(), Error> {
+        self.delete_temporary_keys(id, fence).await?;
+        self.delete_keys(vec![job_key(id).into_bytes()], fence).await
     }
 
     /// Deletes keys; fails with [`Error::VersionMismatch`] if the fence does not hold.
-    async fn delete(&self, keys: Vec<Vec<u8>>, fence: &Fence) -> Result<(), Error> {
+    async fn delete_keys(&self, keys: Vec<Vec<u8>>, fence: &Fence) -> Result<(), Error> {
         let deletion =
             keys.into_iter().fold(fence.transaction(&self.space, SPACE), client::Transaction::delete);
         match deletion.commit().await?.held {
@@ -334,7 +349,7 @@ impl Store {
     }
 
     /// Watches all job records.
-    pub(crate) async fn watch(&self) -> Result<client::Watch, Error> {
+    pub(crate) async fn watch_jobs(&self) -> Result<client::Watch, Error> {
         self.space.watch(client::WatchTarget::prefix(JOBS)).await
     }
 }

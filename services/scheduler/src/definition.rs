@@ -14,7 +14,7 @@ use crate::timeline::Timeline;
 use crate::times::When;
 use client::{ClusterTime, Code, Error, Value};
 use service_host::ensure_service_space;
-use service_mapreduce::Jobs;
+use service_mapreduce::MapReduceClient;
 use service_recipes::{bad_request, from_json, to_json};
 use service_work::{Orders, Sent};
 
@@ -124,8 +124,8 @@ impl Schedules {
         let Target::MapReduce(job) = target else { return Ok(()) };
         for input in &job.input {
             if let Some(id) = input.strip_prefix("job:") {
-                use service_mapreduce::State::{Done, Running};
-                match Jobs::new(&self.root).look(id).await?.map(|job| job.state) {
+                use service_mapreduce::JobState::{Done, Running};
+                match MapReduceClient::new(&self.root).look(id).await?.map(|job| job.state) {
                     Some(Done | Running) => {}
                     Some(state) => {
                         return Err(bad_request(format!("job {id} has no output: {}", state.word())));

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use reqwest::Method;
 use serde_json::{Value, json};
 use service_host::{Failure, root_cause};
-use service_mapreduce::{Job, Jobs, Seen, Share};
+use service_mapreduce::{Job, JobStatus, MapReduceClient, PhaseProgress};
 use service_recipes::draw;
 use service_work::{Cause, Hand, Orders, Stream, Trouble, Turn, time_limit};
 use std::time::Duration;
@@ -137,10 +137,10 @@ impl Hand for Mapping {
 
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
         Box::pin(async move {
-            let jobs = Jobs::new(turn.client());
+            let jobs = MapReduceClient::new(turn.client());
             let (id, failed) = begin(&jobs, &turn).await?;
-            let tell = |seen: &Seen| {
-                let part = |share: Option<Share>| share.map_or(0.0, |share| share.part);
+            let tell = |seen: &JobStatus| {
+                let part = |share: Option<PhaseProgress>| share.map_or(0.0, |share| share.part);
                 turn.progress(json!({ "maps": part(seen.maps), "reduces": part(seen.reduces) }));
             };
             let ended = tokio::select! {
@@ -158,8 +158,8 @@ impl Hand for Mapping {
                 }
             };
             match ended.state {
-                service_mapreduce::State::Done => {
-                    let note = jobs.skipped(&ended).await?.join("; ");
+                service_mapreduce::JobState::Done => {
+                    let note = jobs.describe_skipped(&ended).await?.join("; ");
                     Ok(json!({ "code": 0, "job": id, "counters": ended.counters, "note": note }))
                 }
                 _ => {
@@ -198,13 +198,13 @@ async fn goes_on(turn: &Turn) -> Result<bool, Trouble> {
 
 /// Submits a run's job, unless an earlier attempt's job is running or done: that attempt may have been lost. Returns the
 /// job's id and the number of failed jobs.
-async fn begin(jobs: &Jobs, turn: &Turn) -> Result<(String, u32), Trouble> {
+async fn begin(jobs: &MapReduceClient, turn: &Turn) -> Result<(String, u32), Trouble> {
     let run = &turn.order().job;
     let id = |attempt: u32| mapreduce_job_id(run, attempt);
     let mut failed = 0;
     for attempt in 1..=turn.attempt() {
         match jobs.look(&id(attempt)).await?.map(|known| known.state) {
-            Some(service_mapreduce::State::Running | service_mapreduce::State::Done) => {
+            Some(service_mapreduce::JobState::Running | service_mapreduce::JobState::Done) => {
                 return Ok((id(attempt), failed));
             }
             Some(_) => failed += 1,

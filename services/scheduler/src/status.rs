@@ -11,7 +11,7 @@ use client::{Code, Error, Range};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
-use service_mapreduce::Jobs;
+use service_mapreduce::MapReduceClient;
 use service_recipes::{from_json, or_empty};
 use service_work::{Known as Task, Output, Roster, State as TaskState};
 use std::collections::{HashMap, HashSet};
@@ -233,7 +233,7 @@ impl Schedules {
     async fn job_status(&self, waiter: &Task, roster: &Roster) -> Result<(RunPhase, String), Error> {
         for attempt in (1..=waiter.attempt).rev() {
             let id = mapreduce_job_id(&waiter.order.job, attempt);
-            let tasks = Jobs::new(&self.root).tasks(&id).await?;
+            let tasks = MapReduceClient::new(&self.root).tasks(&id).await?;
             let is_running = tasks.iter().any(|task| matches!(task.state, TaskState::Running { .. }));
             match tasks.iter().find(|task| task.state == TaskState::Waiting) {
                 Some(task) if !is_running => return Ok((RunPhase::Waiting, roster.status(task))),

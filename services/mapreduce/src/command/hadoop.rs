@@ -5,12 +5,12 @@ mod files;
 mod settings;
 mod streaming;
 
-use super::progress::{delay, percent};
-use super::wait::{check_workers, outcome, report_skipped, wait};
-use crate::jobs::{Jobs, Seen};
-use crate::record::State;
+use super::progress::{delay_reason, percent};
+use super::wait::{check_workers, report_outcome, report_skipped, wait};
+use crate::jobs::{JobStatus, MapReduceClient};
+use crate::record::JobState;
 use clap::Args;
-use files::Root;
+use files::HdfsRoot;
 use service_cli::output::{write_stderr, write_text};
 use service_cli::signals::ShutdownSignals;
 use service_cli::terminal::{print_note, print_stderr};
@@ -18,7 +18,7 @@ use service_cli::{Failure, Nodes};
 use service_work::command::DelayNotice;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use streaming::Streaming;
+use streaming::StreamingOptions;
 
 /// Callers choose names and options by this version.
 const VERSION: &str = "Hadoop 3.3.6\nflotilla answers in its place\n";
@@ -41,41 +41,42 @@ pub(super) struct HadoopArgs {
 
 pub(super) async fn run(args: HadoopArgs, nodes: &Nodes) -> Result<(), Failure> {
     let root = args.root.or_else(|| Some(std::env::home_dir()?.join(ROOT)));
-    let root =
-        Root(root.ok_or_else(|| Failure::Usage("no home directory: --root must name a folder".to_owned()))?);
+    let root = HdfsRoot(
+        root.ok_or_else(|| Failure::Usage("no home directory: --root must name a folder".to_owned()))?,
+    );
     let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
     match *words {
         ["version"] => Ok(write_text(VERSION)?),
         ["fs" | "dfs", ref words @ ..] => files::execute(&root, words),
         ["jar", _, ref words @ ..] => {
-            let streaming = Streaming::parse(words).map_err(Failure::Usage)?;
+            let streaming = StreamingOptions::parse(words).map_err(Failure::Usage)?;
             streaming.settings.notes.iter().for_each(|line| print_note(&format!("note: {line}")));
             let client = nodes.connect().await?;
             check_workers(&client).await?;
-            let job = streaming.job(&root, &client).await?;
-            let jobs = Jobs::new(&client);
+            let job = streaming.build_job(&root, &client).await?;
+            let jobs = MapReduceClient::new(&client);
             let signals = ShutdownSignals::catch()?;
             let id = jobs.hand_in(None, &job).await?;
-            log(&format!("Running job: job_0_{id:0>4}"));
+            print_log_line(&format!("Running job: job_0_{id:0>4}"));
             let (mut last, mut notice) = (String::new(), DelayNotice::default());
             let ended = wait(&jobs, &id, signals, |seen| {
-                notice.update(&format!("job {id}"), delay(seen));
+                notice.update(&format!("job {id}"), delay_reason(seen));
                 let now = format!(" map {}% reduce {}%", percent(seen.maps), percent(seen.reduces));
                 if now != last {
-                    log(&now);
+                    print_log_line(&now);
                     last = now;
                 }
             });
             let ended = ended.await?;
-            log(&counters(&ended.counters));
-            if ended.state == State::Done {
-                log(&format!("Output directory: {}", streaming.output));
+            print_log_line(&format_counters(&ended.counters));
+            if ended.state == JobState::Done {
+                print_log_line(&format!("Output directory: {}", streaming.output));
                 return report_skipped(&jobs, &ended, args.strict).await;
             }
-            if let Err(failure) = explain(&jobs, &ended).await {
+            if let Err(failure) = print_failed_task_log(&jobs, &ended).await {
                 print_note(&format!("cannot show the log of the failed task: {failure}"));
             }
-            outcome(&ended)
+            report_outcome(&ended)
         }
         _ => Err(Failure::Usage(format!(
             "the supported Hadoop commands are version, fs and jar, not: {}",
@@ -85,12 +86,12 @@ pub(super) async fn run(args: HadoopArgs, nodes: &Nodes) -> Result<(), Failure> 
 }
 
 /// Prints a line in Hadoop's log format, without the timestamp, which callers ignore.
-fn log(message: &str) {
+fn print_log_line(message: &str) {
     print_stderr(&format!("- INFO mapreduce.Job: {message}\n"));
 }
 
 /// Formats counters by group, in the layout that callers parse.
-fn counters(all: &BTreeMap<String, u64>) -> String {
+fn format_counters(all: &BTreeMap<String, u64>) -> String {
     let mut groups: BTreeMap<&str, Vec<(&str, u64)>> = BTreeMap::new();
     for (name, amount) in all {
         let (group, name) = name.split_once(',').unwrap_or(("flotilla", name));
@@ -105,7 +106,7 @@ fn counters(all: &BTreeMap<String, u64>) -> String {
 }
 
 /// Prints the log of the task that failed the job, which callers show to their users.
-async fn explain(jobs: &Jobs, ended: &Seen) -> Result<(), Failure> {
+async fn print_failed_task_log(jobs: &MapReduceClient, ended: &JobStatus) -> Result<(), Failure> {
     let tasks = jobs.tasks(&ended.id).await?;
     let failed = tasks.iter().find(|task| matches!(task.state, service_work::State::Failed { .. }));
     let Some(task) = failed else { return Ok(()) };

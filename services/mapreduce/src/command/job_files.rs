@@ -56,7 +56,7 @@ impl JobFiles {
             && let Some(name) = self.resolve(command, true)?
         {
             self.programs.insert(name.clone());
-            return Ok(quoted(&name));
+            return Ok(quote_local_path(&name));
         }
         let (mut resolved, mut previous, mut is_program) = (String::new(), "", true);
         let mut quote = None;
@@ -76,7 +76,7 @@ impl JobFiles {
                     resolved.push_str(&piece.replacen(word, &format!("./{word}"), 1));
                 }
                 Some(name) if word.trim_start_matches("./") != name => {
-                    let path = if token == word { quoted(name) } else { format!("./{name}") };
+                    let path = if token == word { quote_local_path(name) } else { format!("./{name}") };
                     resolved.push_str(&piece.replacen(word, &path, 1));
                 }
                 _ => resolved.push_str(piece),
@@ -141,16 +141,16 @@ impl JobFiles {
                 }
             }
         }
-        self.insert(text(&name)?, self.folder.join(path))
+        self.insert(path_to_string(&name)?, self.folder.join(path))
     }
 
     /// Adds a file, or all files of a folder: `FILE` or `FILE#NAME`.
-    pub(super) fn file(&mut self, wanted: &str) -> Result<(), Failure> {
+    pub(super) fn add_file(&mut self, wanted: &str) -> Result<(), Failure> {
         let (path, name) = match wanted.rsplit_once('#') {
             Some((path, name)) if !self.folder.join(wanted).exists() => (Path::new(path), name.to_owned()),
             _ => {
                 let path = Path::new(wanted);
-                (path, text(path.file_name().map_or(path, Path::new))?)
+                (path, path_to_string(path.file_name().map_or(path, Path::new))?)
             }
         };
         let path = self.folder.join(path);
@@ -160,8 +160,8 @@ impl JobFiles {
         let problem = |error| Failure::Failed(format!("cannot read {}: {error}", path.display()));
         for entry in fs::read_dir(&path).map_err(problem)? {
             let entry = entry.map_err(problem)?.path();
-            let own = text(entry.file_name().map_or(&entry, Path::new))?;
-            self.file(&format!("{}#{name}/{own}", text(&entry)?))?;
+            let own = path_to_string(entry.file_name().map_or(&entry, Path::new))?;
+            self.add_file(&format!("{}#{name}/{own}", path_to_string(&entry)?))?;
         }
         Ok(())
     }
@@ -194,7 +194,7 @@ impl JobFiles {
     }
 }
 
-fn text(path: &Path) -> Result<String, Failure> {
+fn path_to_string(path: &Path) -> Result<String, Failure> {
     let text = path.to_str().map(str::to_owned);
     text.ok_or_else(|| {
         Failure::Usage(format!("the name of a file to upload is not UTF-8: {}", path.display()))
@@ -220,7 +220,7 @@ fn interpreter(script: &str) -> Option<&'static str> {
 }
 
 /// Shell-quotes the path of a file in the working directory.
-fn quoted(name: &str) -> String {
+fn quote_local_path(name: &str) -> String {
     shell_quote(&format!("./{name}"))
 }
 
@@ -256,9 +256,9 @@ mod tests {
         assert_eq!(of("tr a b"), pair("tr a b", ""));
         let mut files = JobFiles::new(&folder.path().join("lib"));
         files.command("../map.py").expect_err("it lies elsewhere");
-        files.file("../map.py#m.py").expect("named");
-        files.file("words.py#m.py").expect_err("the name is taken");
-        files.file("../lib").expect("a folder");
+        files.add_file("../map.py#m.py").expect("named");
+        files.add_file("words.py#m.py").expect_err("the name is taken");
+        files.add_file("../lib").expect("a folder");
         assert_eq!(files.files.into_keys().collect::<Vec<_>>(), ["lib/words.py", "m.py"]);
     }
 
@@ -266,7 +266,7 @@ mod tests {
     #[test]
     fn sent_files_are_found_and_checked() {
         let mut files = JobFiles::new(Path::new("/nowhere"));
-        ["/home/ada/m.py", "src/r.sh", "src/sort"].iter().try_for_each(|file| files.file(file)).unwrap();
+        ["/home/ada/m.py", "src/r.sh", "src/sort"].iter().try_for_each(|file| files.add_file(file)).unwrap();
         for (command, resolved) in [
             ("python3 m.py", "python3 m.py"),
             ("python3 /home/ada/m.py 3", "python3 ./m.py 3"),

@@ -1,7 +1,7 @@
 //! Shows a job's progress on one terminal line that is redrawn.
 
-use crate::jobs::{Seen, Share};
-use crate::record::State;
+use crate::jobs::{JobStatus, PhaseProgress};
+use crate::record::JobState;
 use service_cli::output::write_status_line;
 use service_cli::terminal::human_time;
 use service_work::command::DelayNotice;
@@ -9,23 +9,23 @@ use std::io::{IsTerminal, stderr};
 
 /// The progress line. If stderr is not a terminal, only delays are shown.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct ProgressLine {
     id: String,
     is_shown: bool,
     last: String,
     notice: DelayNotice,
 }
 
-impl Progress {
+impl ProgressLine {
     pub(super) fn new(id: &str) -> Self {
         Self { id: id.to_owned(), is_shown: stderr().is_terminal(), ..Self::default() }
     }
 
-    pub(super) fn show(&mut self, seen: &Seen) {
+    pub(super) fn show(&mut self, seen: &JobStatus) {
         if !self.is_shown {
-            self.notice.update(&format!("job {}", self.id), delay(seen));
+            self.notice.update(&format!("job {}", self.id), delay_reason(seen));
         }
-        let line = line(&self.id, seen);
+        let line = format_progress(&self.id, seen);
         if self.is_shown && line != self.last {
             // A failed write turns the progress line off.
             self.is_shown = write_status_line(&line).is_ok();
@@ -34,7 +34,7 @@ impl Progress {
     }
 
     /// Clears the line.
-    pub(super) fn end(&mut self) {
+    pub(super) fn clear(&mut self) {
         if self.is_shown && !std::mem::take(&mut self.last).is_empty() {
             self.is_shown = write_status_line("").is_ok();
         }
@@ -42,22 +42,22 @@ impl Progress {
 }
 
 /// Why a running job makes no progress.
-pub(super) fn delay(seen: &Seen) -> Option<&str> {
-    seen.why.as_deref().filter(|_| seen.state == State::Running)
+pub(super) fn delay_reason(seen: &JobStatus) -> Option<&str> {
+    seen.why.as_deref().filter(|_| seen.state == JobState::Running)
 }
 
 /// A phase's progress in whole percent.
-pub(super) fn percent(share: Option<Share>) -> f64 {
+pub(super) fn percent(share: Option<PhaseProgress>) -> f64 {
     share.map_or(0.0, |share| (100.0 * share.part).floor())
 }
 
-fn line(id: &str, seen: &Seen) -> String {
+fn format_progress(id: &str, seen: &JobStatus) -> String {
     let mut line = match (seen.maps, seen.reduces) {
         (None, _) => format!("job {id}: looking for its input"),
         (maps, None) => format!("job {id}: {}% mapped", percent(maps)),
         (maps, reduces) => format!("job {id}: {}% mapped, {}% reduced", percent(maps), percent(reduces)),
     };
-    if delay(seen).is_some() {
+    if delay_reason(seen).is_some() {
         line.push_str(&format!(", {}", seen.status()));
     } else if let Some(left_ms) = seen.left_ms {
         line.push_str(&format!(", about {} left", human_time(left_ms.max(1_000))));

@@ -1,6 +1,6 @@
 //! Finds jobs by name, and prints their list, state and logs.
 
-use crate::jobs::{Jobs, Seen};
+use crate::jobs::{JobStatus, MapReduceClient};
 use client::{Client, Code, Error};
 use service_cli::output::write_bytes;
 use service_cli::terminal::{format_columns, human_time, print_note, print_text, text_lines};
@@ -8,7 +8,7 @@ use service_cli::{Failure, escape};
 use service_work::{Orders, State as Task};
 
 /// The job with this id, or with the name that `mapreduce list`, `work`, `hadoop jar` or a program's environment gives it.
-pub(super) async fn find(jobs: &Jobs, name: &str) -> Result<Seen, Failure> {
+pub(super) async fn find_job(jobs: &MapReduceClient, name: &str) -> Result<JobStatus, Failure> {
     let prefixed = ["job_0_", "job_", "mapreduce "].iter().filter_map(|prefix| name.strip_prefix(prefix));
     for id in [name].into_iter().chain(prefixed.map(|id| id.trim_start_matches('0'))) {
         match jobs.look(id).await {
@@ -18,7 +18,7 @@ pub(super) async fn find(jobs: &Jobs, name: &str) -> Result<Seen, Failure> {
             Err(error) => return Err(error.into()),
         }
     }
-    let is_named = |seen: &Seen| seen.job.title() == name || escape::line(seen.job.title()) == name;
+    let is_named = |seen: &JobStatus| seen.job.title() == name || escape::line(seen.job.title()) == name;
     let ids: Vec<String> = jobs.list().await?.into_iter().filter(is_named).map(|seen| seen.id).collect();
     let found = match ids.as_slice() {
         [] => None,
@@ -33,7 +33,7 @@ pub(super) async fn find(jobs: &Jobs, name: &str) -> Result<Seen, Failure> {
     found.ok_or_else(|| Failure::Failed(format!("there is no job {name}")))
 }
 
-pub(super) async fn list(jobs: &Jobs) -> Result<(), Failure> {
+pub(super) async fn print_jobs(jobs: &MapReduceClient) -> Result<(), Failure> {
     let mut rows = vec![["JOB", "STATE", "WHAT", "OUTPUT", "REASON"].map(str::to_owned).to_vec()];
     rows.extend(jobs.list().await?.into_iter().map(|seen| {
         let (status, output) = (seen.status().to_owned(), seen.job.output.display().to_string());
@@ -46,11 +46,11 @@ pub(super) async fn list(jobs: &Jobs) -> Result<(), Failure> {
     print_text(&format_columns(&rows))
 }
 
-pub(super) async fn show(client: &Client, seen: &Seen) -> Result<(), Failure> {
-    let (jobs, id) = (Jobs::new(client), &seen.id);
+pub(super) async fn print_job(client: &Client, seen: &JobStatus) -> Result<(), Failure> {
+    let (jobs, id) = (MapReduceClient::new(client), &seen.id);
     let mut lines = vec![format!("job {id}: {}, {}", seen.job.title(), seen.status())];
     lines.extend(seen.why.clone());
-    lines.extend(jobs.skipped(seen).await?);
+    lines.extend(jobs.describe_skipped(seen).await?);
     for (what, share) in [("mapped", seen.maps), ("reduced", seen.reduces)] {
         if let Some(share) = share {
             lines.push(format!("{what}: {} of {} tasks, {:.0}%", share.done, share.all, 100.0 * share.part));
@@ -77,7 +77,11 @@ pub(super) async fn show(client: &Client, seen: &Seen) -> Result<(), Failure> {
 }
 
 /// Prints the logs of all tasks, or of those that `wanted` names: `map/00007/1`, `map/00007` or `map`.
-pub(super) async fn logs(jobs: &Jobs, id: &str, wanted: Option<&str>) -> Result<(), Failure> {
+pub(super) async fn print_logs(
+    jobs: &MapReduceClient,
+    id: &str,
+    wanted: Option<&str>,
+) -> Result<(), Failure> {
     let mut tasks = jobs.tasks(id).await?;
     if let Some(wanted) = wanted {
         tasks.retain(|task| format!("{}/", task.order.name).starts_with(&format!("{wanted}/")));

@@ -1,7 +1,7 @@
 //! Waits for a job, cancels it on a signal, and reports how it ended.
 
-use crate::jobs::{Jobs, Seen};
-use crate::record::State;
+use crate::jobs::{JobStatus, MapReduceClient};
+use crate::record::JobState;
 use client::{Client, Error};
 use service_cli::output::write_text;
 use service_cli::signals::ShutdownSignals;
@@ -13,14 +13,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long to wait for a worker, and the poll interval.
-const WORKER_TIME: Duration = Duration::from_secs(5);
-const WORKER_PAUSE: Duration = Duration::from_millis(100);
+const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
+const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Fails if no worker can run the job. Waits briefly, because a worker that has just started takes a moment to register.
 pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
     let orders = Orders::new(client);
     ensure_service_space(client, service_work::SPACE).await?;
-    let (until, mut notice) = (Instant::now() + WORKER_TIME, DelayNotice::default());
+    let (until, mut notice) = (Instant::now() + WORKER_TIMEOUT, DelayNotice::default());
     loop {
         let workers = orders.workers().await?;
         let can = |kind: &str| workers.iter().any(|worker| worker.kinds.contains(kind));
@@ -33,17 +33,17 @@ pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
             return Err(Failure::Failed(why.to_owned()));
         }
         notice.update("mapreduce", Some("waiting for a worker"));
-        sleep(WORKER_PAUSE).await;
+        sleep(WORKER_POLL_INTERVAL).await;
     }
 }
 
 /// Waits for a job's end and passes each state to `show`.
 pub(super) async fn wait(
-    jobs: &Jobs,
+    jobs: &MapReduceClient,
     id: &str,
     signals: ShutdownSignals,
-    show: impl FnMut(&Seen),
-) -> Result<Seen, Failure> {
+    show: impl FnMut(&JobStatus),
+) -> Result<JobStatus, Failure> {
     let end = async {
         match jobs.wait(id, show).await {
             Err(Error::NotFound) => Ok(None),
@@ -56,25 +56,29 @@ pub(super) async fn wait(
 }
 
 /// Cancels a job and returns a message that describes the result.
-pub(super) async fn cancel(jobs: &Jobs, id: &str) -> Result<String, Error> {
+pub(super) async fn cancel(jobs: &MapReduceClient, id: &str) -> Result<String, Error> {
     jobs.cancel(id).await?;
     Ok(match jobs.look(id).await?.ok_or(Error::NotFound)?.state {
-        State::Cancelled => format!("job {id} was called off"),
-        State::Failed => format!("job {id} had already failed"),
-        State::Done | State::Running => format!("job {id} had already written its output, which stays"),
+        JobState::Cancelled => format!("job {id} was called off"),
+        JobState::Failed => format!("job {id} had already failed"),
+        JobState::Done | JobState::Running => format!("job {id} had already written its output, which stays"),
     })
 }
 
 /// Prints what a finished job has skipped. With `is_strict`, that is a failure.
-pub(super) async fn report_skipped(jobs: &Jobs, ended: &Seen, is_strict: bool) -> Result<(), Failure> {
-    command::report_skipped(&format!("job {}", ended.id), &jobs.skipped(ended).await?, is_strict)
+pub(super) async fn report_skipped(
+    jobs: &MapReduceClient,
+    ended: &JobStatus,
+    is_strict: bool,
+) -> Result<(), Failure> {
+    command::report_skipped(&format!("job {}", ended.id), &jobs.describe_skipped(ended).await?, is_strict)
 }
 
 /// Prints the output folder, or returns the job's error.
-pub(super) fn outcome(ended: &Seen) -> Result<(), Failure> {
+pub(super) fn report_outcome(ended: &JobStatus) -> Result<(), Failure> {
     let id = &ended.id;
     match ended.state {
-        State::Done => {
+        JobState::Done => {
             let seconds =
                 ended.until_ms.unwrap_or(ended.since_ms).saturating_sub(ended.since_ms) as f64 / 1e3;
             let folder = ended.job.folder.join(&ended.job.output);
@@ -83,8 +87,8 @@ pub(super) fn outcome(ended: &Seen) -> Result<(), Failure> {
                 folder.display()
             ))?)
         }
-        State::Cancelled => Err(Failure::Failed(format!("job {id} was called off"))),
-        State::Failed | State::Running => {
+        JobState::Cancelled => Err(Failure::Failed(format!("job {id} was called off"))),
+        JobState::Failed | JobState::Running => {
             let why = escape::line(ended.why.as_deref().unwrap_or("no reason was recorded"));
             Err(Failure::Failed(format!(
                 "job {id} failed: {why}; `flotilla mapreduce logs {id}` shows details"

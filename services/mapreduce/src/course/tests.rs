@@ -5,40 +5,42 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 
-const PLAN: Plan = Plan { attempt: 1, maps: 5, reducers: 3 };
+const PLAN: JobPlan = JobPlan { attempt: 1, maps: 5, reducers: 3 };
 
 /// A simulated job without real workers.
 #[derive(Default)]
-struct World {
+struct SimulatedJob {
     orders: Vec<(String, Task)>,
     runs: BTreeMap<u32, String>,
     outputs: BTreeSet<u32>,
     now_ms: u64,
 }
 
-impl World {
-    fn next(&self) -> Vec<Next> {
+impl SimulatedJob {
+    fn next(&self) -> Vec<CoordinatorAction> {
         let Self { orders, runs, outputs, now_ms } = self;
         // All attempts start at cluster time 0.
         let started_ms = |state: &Task| matches!(state, Task::Running { .. }).then_some(0);
-        let orders: Vec<Told<'_>> =
-            orders.iter().map(|(name, state)| Told { name, state, started_ms: started_ms(state) }).collect();
-        next(&Moment { orders: &orders, runs, outputs, now_ms: *now_ms })
+        let orders: Vec<TaskView<'_>> = orders
+            .iter()
+            .map(|(name, state)| TaskView { name, state, started_ms: started_ms(state) })
+            .collect();
+        next_actions(&JobSnapshot { orders: &orders, runs, outputs, now_ms: *now_ms })
     }
 
     /// Executes the next actions and returns the job's final state, if it has ended.
-    fn step(&mut self) -> Option<State> {
+    fn step(&mut self) -> Option<JobState> {
         for next in self.next() {
             match next {
-                Next::HandIn { name, .. } => {
+                CoordinatorAction::Submit { name, .. } => {
                     assert!(self.orders.iter().all(|(known, _)| *known != name), "{name} is new");
                     self.orders.push((name, Task::Waiting));
                 }
-                Next::CallOff(name) => self.set(&name, Task::Cancelled),
-                Next::Lose(number, name) => {
+                CoordinatorAction::Cancel(name) => self.set(&name, Task::Cancelled),
+                CoordinatorAction::DiscardRuns(number, name) => {
                     assert_eq!(self.runs.remove(&number), Some(name));
                 }
-                Next::End(state, _) => return Some(state),
+                CoordinatorAction::End(state, _) => return Some(state),
             }
         }
         None
@@ -49,20 +51,20 @@ impl World {
     }
 
     /// Completes a task as its executor would.
-    fn work(&mut self, at: usize, dice: &mut StdRng) {
+    fn complete_task(&mut self, at: usize, dice: &mut StdRng) {
         let name = self.orders[at].0.clone();
-        let (step, number, turn) = named(&name).unwrap();
-        let mut result = Made { took_ms: 100, ..Made::default() };
+        let (step, number, turn) = parse_task_name(&name).unwrap();
+        let mut result = PhaseTaskResult { took_ms: 100, ..PhaseTaskResult::default() };
         match step {
-            Step::Plan => result.plan = Some(PLAN),
-            Step::Map => drop(self.runs.entry(number).or_insert_with(|| format!("{name} {turn}"))),
+            JobPhase::Plan => result.plan = Some(PLAN),
+            JobPhase::Map => drop(self.runs.entry(number).or_insert_with(|| format!("{name} {turn}"))),
             // One reducer in three finds that a worker and its runs are lost.
-            Step::Reduce if dice.random_bool(0.3) => {
+            JobPhase::Reduce if dice.random_bool(0.3) => {
                 let gone = dice.random_range(0..PLAN.maps);
                 result.lost = self.runs.get(&gone).map(|name| (gone, name.clone())).into_iter().collect();
             }
-            Step::Reduce => drop(self.outputs.insert(number)),
-            Step::Finish | Step::Tidy => assert_eq!(self.outputs.len(), 3),
+            JobPhase::Reduce => drop(self.outputs.insert(number)),
+            JobPhase::Finish | JobPhase::Tidy => assert_eq!(self.outputs.len(), 3),
         }
         self.set(&name, Task::Done { result: json!(result) });
     }
@@ -73,10 +75,10 @@ impl World {
 fn jobs_end_whatever_is_lost() {
     for seed in 0..200 {
         let mut dice = StdRng::seed_from_u64(seed);
-        let mut world = World::default();
+        let mut world = SimulatedJob::default();
         let mut steps = 0;
         while world.step().is_none_or(|state| {
-            assert_eq!(state, State::Done, "seed {seed}");
+            assert_eq!(state, JobState::Done, "seed {seed}");
             false
         }) {
             steps += 1;
@@ -84,7 +86,7 @@ fn jobs_end_whatever_is_lost() {
             let open: Vec<usize> =
                 (0..world.orders.len()).filter(|at| !world.orders[*at].1.is_over()).collect();
             if !open.is_empty() {
-                world.work(open[dice.random_range(0..open.len())], &mut dice);
+                world.complete_task(open[dice.random_range(0..open.len())], &mut dice);
             }
         }
         assert_eq!(world.outputs.len(), 3);
@@ -94,32 +96,38 @@ fn jobs_end_whatever_is_lost() {
 /// A slow task gets a speculative execution once no other task is queued; the first to finish cancels the other.
 #[test]
 fn slow_tasks_run_twice() {
-    let mut world = World::default();
+    let mut world = SimulatedJob::default();
     world.step();
-    world.set("plan", Task::Done { result: json!(Made { plan: Some(PLAN), ..Made::default() }) });
+    world.set(
+        "plan",
+        Task::Done { result: json!(PhaseTaskResult { plan: Some(PLAN), ..PhaseTaskResult::default() }) },
+    );
     world.step();
     let mut dice = StdRng::seed_from_u64(1);
-    (1..5).for_each(|at| world.work(at, &mut dice));
+    (1..5).for_each(|at| world.complete_task(at, &mut dice));
     // Wall time, here a day ahead, plays no part.
     world.set("map/00004/1", Task::Running { worker: "w".into(), since_ms: 86_400_000 });
     world.now_ms = SLOW_MS_MIN;
     assert_eq!(world.next(), []);
     world.now_ms += 1;
-    assert!(matches!(&world.next()[..], [Next::HandIn { name, .. }] if name == "map/00004/2"));
+    assert!(matches!(&world.next()[..], [CoordinatorAction::Submit { name, .. }] if name == "map/00004/2"));
     world.step();
     assert_eq!(world.next(), []);
-    world.work(6, &mut dice);
-    assert_eq!(world.next()[0], Next::CallOff("map/00004/1".to_owned()));
+    world.complete_task(6, &mut dice);
+    assert_eq!(world.next()[0], CoordinatorAction::Cancel("map/00004/1".to_owned()));
 }
 
 /// A task that fails permanently fails the job with its reason.
 #[test]
 fn failures_end_jobs() {
-    let mut world = World::default();
+    let mut world = SimulatedJob::default();
     world.step();
-    world.set("plan", Task::Done { result: json!(Made { plan: Some(PLAN), ..Made::default() }) });
+    world.set(
+        "plan",
+        Task::Done { result: json!(PhaseTaskResult { plan: Some(PLAN), ..PhaseTaskResult::default() }) },
+    );
     world.step();
     world.set("map/00002/1", Task::Failed { why: "exit code 1".into() });
     let why = "map/00002/1: exit code 1".to_owned();
-    assert_eq!(world.next(), [Next::End(State::Failed, Some(why))]);
+    assert_eq!(world.next(), [CoordinatorAction::End(JobState::Failed, Some(why))]);
 }

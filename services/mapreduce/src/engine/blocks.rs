@@ -6,8 +6,8 @@
 
 use super::error::Error;
 use super::format::FileFormat;
-use super::part::Part;
-use super::skips::Skips;
+use super::part::InputSplit;
+use super::skips::SkipBudget;
 use super::{RECORD_BYTES_MAX, words};
 use memchr::{memchr, memrchr};
 use service_work::TextEncoding;
@@ -22,42 +22,42 @@ const BLOCK_BYTES: usize = 1 << 20;
 
 /// Where a block may end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cut {
+pub(crate) enum BlockBoundary {
     Lines,
     /// Any whitespace, for functions that only read words: a line may then be as long as the file.
     Words,
 }
 
 /// Reads an input split block by block.
-pub(crate) struct Blocks<'s> {
+pub(crate) struct BlockReader<'s> {
     path: PathBuf,
-    source: Source,
-    cut: Cut,
+    source: BlockSource,
+    cut: BlockBoundary,
     /// The split's lines start before this offset; `None` if it extends to the end of the file.
     end: Option<u64>,
     /// The file offset of the buffer's start.
-    at: u64,
+    offset: u64,
     begin: u64,
     buffer: Vec<u8>,
     /// The number of buffered bytes that the last block consumed.
-    given: usize,
+    consumed: usize,
     /// Whether the input up to the next separator is discarded.
-    is_amid: bool,
+    is_mid_record: bool,
     is_ended: bool,
-    skips: &'s Skips,
+    skips: &'s SkipBudget,
     /// The number of lines skipped for their length.
     skipped: u64,
 }
 
-enum Source {
+enum BlockSource {
     Plain(File),
     Decoded(Box<dyn Read>, Arc<AtomicU64>),
 }
 
 /// A file reader that counts the bytes read.
-struct Counted(File, Arc<AtomicU64>);
+struct CountingReader(File, Arc<AtomicU64>);
 
-impl Read for Counted {
+impl Read for CountingReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.0.read(buffer)?;
         self.1.fetch_add(read as u64, Ordering::Relaxed);
@@ -65,21 +65,21 @@ impl Read for Counted {
     }
 }
 
-impl<'s> Blocks<'s> {
+impl<'s> BlockReader<'s> {
     /// Skips overlong lines as far as `skips` allows.
-    pub(crate) fn open(part: &Part, cut: Cut, skips: &'s Skips) -> Result<Self, Error> {
+    pub(crate) fn open(part: &InputSplit, cut: BlockBoundary, skips: &'s SkipBudget) -> Result<Self, Error> {
         let path = part.path.clone();
-        let mut file = File::open(&path).map_err(Error::at(&path))?;
+        let mut file = File::open(&path).map_err(Error::with_path(&path))?;
         let format = if part.is_keyed { FileFormat::default() } else { FileFormat::detect(&path)? };
         let is_whole = !format.is_splittable();
         // The preceding byte shows whether a line starts here.
         let at = part.begin.saturating_sub(1);
-        file.seek(SeekFrom::Start(at)).map_err(Error::at(&path))?;
+        file.seek(SeekFrom::Start(at)).map_err(Error::with_path(&path))?;
         let source = if is_whole {
             let read = Arc::new(AtomicU64::new(0));
-            Source::Decoded(format.reader(Counted(file, read.clone())), read)
+            BlockSource::Decoded(format.reader(CountingReader(file, read.clone())), read)
         } else {
-            Source::Plain(file)
+            BlockSource::Plain(file)
         };
         let end = Some(part.end).filter(|_| !is_whole);
         Ok(Self {
@@ -87,11 +87,11 @@ impl<'s> Blocks<'s> {
             source,
             cut,
             end,
-            at,
+            offset: at,
             begin: part.begin,
             buffer: Vec::with_capacity(2 * BLOCK_BYTES),
-            given: 0,
-            is_amid: part.begin > 0,
+            consumed: 0,
+            is_mid_record: part.begin > 0,
             // An older planner splits UTF-16 files. The first part then reads the whole file.
             is_ended: end == Some(part.begin) || (is_whole && part.begin > 0),
             skips,
@@ -100,10 +100,10 @@ impl<'s> Blocks<'s> {
     }
 
     /// The bytes read from the file, before decoding.
-    pub(crate) fn progress(&self) -> u64 {
+    pub(crate) fn bytes_read(&self) -> u64 {
         match &self.source {
-            Source::Plain(_) => (self.at + self.given as u64).saturating_sub(self.begin),
-            Source::Decoded(_, read) => read.load(Ordering::Relaxed),
+            BlockSource::Plain(_) => (self.offset + self.consumed as u64).saturating_sub(self.begin),
+            BlockSource::Decoded(_, read) => read.load(Ordering::Relaxed),
         }
     }
 
@@ -112,38 +112,39 @@ impl<'s> Blocks<'s> {
         self.skipped
     }
 
-    /// The next block, which ends at a line or word boundary; see [`Cut`].
+    /// The next block, which ends at a line or word boundary; see [`BlockBoundary`].
     pub(crate) fn next(&mut self) -> Result<Option<&[u8]>, Error> {
-        self.drop_first(self.given);
-        self.given = 0;
+        self.consume(self.consumed);
+        self.consumed = 0;
         while !self.is_ended {
             if self.read()? == 0 {
-                return Ok(self.last());
+                return Ok(self.final_block());
             }
-            if self.is_amid {
-                let Some(end) = self.separator(0) else {
-                    self.drop_first(self.buffer.len());
+            if self.is_mid_record {
+                let Some(end) = self.find_separator(0) else {
+                    self.consume(self.buffer.len());
                     continue;
                 };
-                self.drop_first(end + 1);
-                self.is_amid = false;
-                if self.end.is_some_and(|end| self.at >= end) {
+                self.consume(end + 1);
+                self.is_mid_record = false;
+                if self.end.is_some_and(|end| self.offset >= end) {
                     break;
                 }
             }
-            let own = self.end.and_then(|end| usize::try_from(end - 1 - self.at).ok());
-            if let Some(end) = own.filter(|own| *own < self.buffer.len()).and_then(|own| self.separator(own))
+            let own = self.end.and_then(|end| usize::try_from(end - 1 - self.offset).ok());
+            if let Some(end) =
+                own.filter(|own| *own < self.buffer.len()).and_then(|own| self.find_separator(own))
             {
                 self.is_ended = true;
-                return Ok(Some(self.give(end + 1)));
+                return Ok(Some(self.take_block(end + 1)));
             }
             let end = match self.cut {
-                Cut::Lines => memrchr(b'\n', &self.buffer),
-                Cut::Words => self.buffer.iter().rposition(|byte| words::is_space(*byte)),
+                BlockBoundary::Lines => memrchr(b'\n', &self.buffer),
+                BlockBoundary::Words => self.buffer.iter().rposition(|byte| words::is_space(*byte)),
             };
             match end {
-                Some(end) => return Ok(Some(self.give(end + 1))),
-                None if self.buffer.len() > RECORD_BYTES_MAX => self.skip()?,
+                Some(end) => return Ok(Some(self.take_block(end + 1))),
+                None if self.buffer.len() > RECORD_BYTES_MAX => self.skip_long_record()?,
                 None => {}
             }
         }
@@ -151,69 +152,73 @@ impl<'s> Blocks<'s> {
         Ok(None)
     }
 
-    fn drop_first(&mut self, bytes: usize) {
+    fn consume(&mut self, bytes: usize) {
         self.buffer.drain(..bytes);
-        self.at += bytes as u64;
+        self.offset += bytes as u64;
     }
 
     fn read(&mut self) -> Result<usize, Error> {
         let read = match &mut self.source {
-            Source::Plain(file) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),
-            Source::Decoded(file, _) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),
+            BlockSource::Plain(file) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),
+            BlockSource::Decoded(file, _) => file.take(BLOCK_BYTES as u64).read_to_end(&mut self.buffer),
         };
-        read.map_err(Error::decoding(&self.path))
+        read.map_err(Error::from_decode_error(&self.path))
     }
 
     /// The first line or word boundary at or after `from`.
-    fn separator(&self, from: usize) -> Option<usize> {
+    fn find_separator(&self, from: usize) -> Option<usize> {
         let rest = &self.buffer[from..];
         let found = match self.cut {
-            Cut::Lines => memchr(b'\n', rest),
-            Cut::Words => rest.iter().position(|byte| words::is_space(*byte)),
+            BlockBoundary::Lines => memchr(b'\n', rest),
+            BlockBoundary::Words => rest.iter().position(|byte| words::is_space(*byte)),
         };
         Some(from + found?)
     }
 
     /// The remainder at the end of the file.
-    fn last(&mut self) -> Option<&[u8]> {
+    fn final_block(&mut self) -> Option<&[u8]> {
         self.is_ended = true;
-        if self.is_amid || self.buffer.len() == self.bom_bytes() {
+        if self.is_mid_record || self.buffer.len() == self.bom_bytes() {
             return None;
         }
         self.buffer.push(b'\n');
-        Some(self.give(self.buffer.len()))
+        Some(self.take_block(self.buffer.len()))
     }
 
     /// Skips the line that fills the buffer.
-    fn skip(&mut self) -> Result<(), Error> {
-        if !self.skips.take() {
-            let what = if self.cut == Cut::Lines { "line" } else { "word" };
+    fn skip_long_record(&mut self) -> Result<(), Error> {
+        if !self.skips.try_skip() {
+            let what = if self.cut == BlockBoundary::Lines { "line" } else { "word" };
             let max = RECORD_BYTES_MAX >> 20;
-            let (path, at) = (self.path.display(), self.at);
-            return Err(Error::Never(format!("a {what} is longer than {max} MiB: {path}, at byte {at}")));
+            let (path, at) = (self.path.display(), self.offset);
+            return Err(Error::Permanent(format!("a {what} is longer than {max} MiB: {path}, at byte {at}")));
         }
         self.skipped += 1;
-        self.is_amid = true;
-        self.drop_first(self.buffer.len());
+        self.is_mid_record = true;
+        self.consume(self.buffer.len());
         Ok(())
     }
 
     /// Returns the first `bytes` of the buffer with normalised line endings.
-    fn give(&mut self, bytes: usize) -> &[u8] {
-        self.given = bytes;
-        let shown = if self.cut == Cut::Lines { plain(&mut self.buffer[..bytes]) } else { bytes };
+    fn take_block(&mut self, bytes: usize) -> &[u8] {
+        self.consumed = bytes;
+        let shown = if self.cut == BlockBoundary::Lines {
+            strip_carriage_returns(&mut self.buffer[..bytes])
+        } else {
+            bytes
+        };
         &self.buffer[self.bom_bytes()..shown]
     }
 
     /// The length of the byte order mark that starts the buffer.
     fn bom_bytes(&self) -> usize {
-        let has_bom = self.at == 0 && self.buffer.starts_with(TextEncoding::UTF8_BOM);
+        let has_bom = self.offset == 0 && self.buffer.starts_with(TextEncoding::UTF8_BOM);
         if has_bom { TextEncoding::UTF8_BOM.len() } else { 0 }
     }
 }
 
 /// Converts CRLF to LF in place and returns the new length.
-fn plain(lines: &mut [u8]) -> usize {
+fn strip_carriage_returns(lines: &mut [u8]) -> usize {
     let Some(first) = memchr(b'\r', lines) else { return lines.len() };
     let mut kept = first;
     for at in first..lines.len() {
@@ -233,11 +238,11 @@ mod tests {
     use std::io::Write;
     use std::path::Path;
 
-    fn read(path: &Path, ends: &[u64], cut: Cut) -> Vec<Vec<u8>> {
+    fn read(path: &Path, ends: &[u64], cut: BlockBoundary) -> Vec<Vec<u8>> {
         let parts = ends.windows(2).map(|ends| {
-            let part = Part { path: path.to_owned(), begin: ends[0], end: ends[1], is_keyed: false };
-            let skips = Skips::new(0);
-            let mut blocks = Blocks::open(&part, cut, &skips).unwrap();
+            let part = InputSplit { path: path.to_owned(), begin: ends[0], end: ends[1], is_keyed: false };
+            let skips = SkipBudget::new(0);
+            let mut blocks = BlockReader::open(&part, cut, &skips).unwrap();
             let mut all = Vec::new();
             while let Some(block) = blocks.next().unwrap() {
                 assert!(block.last().is_some_and(|last| words::is_space(*last)));
@@ -260,9 +265,9 @@ mod tests {
             let whole = format!("{text}{end}").replace("\r\n", "\n");
             for first in 0..=length {
                 for second in first..=length {
-                    let parts = read(&path, &[0, first, second, length], Cut::Lines);
+                    let parts = read(&path, &[0, first, second, length], BlockBoundary::Lines);
                     assert_eq!(parts.concat(), whole.as_bytes(), "{text:?} at {first}, {second}");
-                    let parts = read(&path, &[0, first, second, length], Cut::Words);
+                    let parts = read(&path, &[0, first, second, length], BlockBoundary::Words);
                     let of = |text: &[u8]| {
                         String::from_utf8_lossy(text)
                             .split_whitespace()
@@ -277,7 +282,7 @@ mod tests {
 
     /// Gzip is detected by content, including concatenated members; other compression formats are rejected by name.
     #[test]
-    fn compression_is_told_by_content() {
+    fn compression_is_detected_by_content() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log.txt");
         let compressed = |text: &str| {
@@ -288,18 +293,18 @@ mod tests {
         let bytes = [compressed("one\n"), compressed("two")].concat();
         std::fs::write(&path, &bytes).unwrap();
         let length = bytes.len() as u64;
-        assert_eq!(read(&path, &[0, length], Cut::Lines), [b"one\ntwo\n"]);
+        assert_eq!(read(&path, &[0, length], BlockBoundary::Lines), [b"one\ntwo\n"]);
         std::fs::write(&path, &bytes[..bytes.len() - 9]).unwrap();
-        let part = Part { path: path.clone(), begin: 0, end: length, is_keyed: false };
-        let failed = |part: &Part| -> Result<(), Error> {
-            let skips = Skips::new(0);
-            let mut blocks = Blocks::open(part, Cut::Lines, &skips)?;
+        let part = InputSplit { path: path.clone(), begin: 0, end: length, is_keyed: false };
+        let failed = |part: &InputSplit| -> Result<(), Error> {
+            let skips = SkipBudget::new(0);
+            let mut blocks = BlockReader::open(part, BlockBoundary::Lines, &skips)?;
             while blocks.next()?.is_some() {}
             Ok(())
         };
-        assert!(matches!(failed(&part), Err(Error::Never(why)) if why.contains("log.txt is damaged")));
+        assert!(matches!(failed(&part), Err(Error::Permanent(why)) if why.contains("log.txt is damaged")));
         std::fs::write(&path, b"BZh91AY").unwrap();
-        assert!(matches!(failed(&part), Err(Error::Never(why)) if why.contains("bzip2")));
+        assert!(matches!(failed(&part), Err(Error::Permanent(why)) if why.contains("bzip2")));
     }
 
     /// UTF-16 and UTF-32, also inside gzip, and a byte order mark give the lines of the plain file, however the file is split.
@@ -318,35 +323,35 @@ mod tests {
             [marked.clone().into_bytes(), utf16(&marked), utf16(&text), utf32, gzip.finish().unwrap()]
         {
             std::fs::write(&path, &bytes).unwrap();
-            let parts = read(&path, &[0, 1, 101, bytes.len() as u64], Cut::Lines);
+            let parts = read(&path, &[0, 1, 101, bytes.len() as u64], BlockBoundary::Lines);
             assert!(parts.concat() == text.replace('\r', "").as_bytes());
         }
         std::fs::write(&path, b"\xff\xfea\0b").unwrap();
-        let (part, skips) = (Part { path, begin: 0, end: 5, is_keyed: false }, Skips::new(0));
-        let error = Blocks::open(&part, Cut::Lines, &skips).unwrap().next().unwrap_err();
-        assert!(matches!(error, Error::Never(why) if why.ends_with("invalid UTF-16LE at byte 4")));
+        let (part, skips) = (InputSplit { path, begin: 0, end: 5, is_keyed: false }, SkipBudget::new(0));
+        let error = BlockReader::open(&part, BlockBoundary::Lines, &skips).unwrap().next().unwrap_err();
+        assert!(matches!(error, Error::Permanent(why) if why.ends_with("invalid UTF-16LE at byte 4")));
     }
 
     /// An overlong line fails with its position, or is skipped if the job allows that.
     #[test]
-    fn long_lines_are_told() {
+    fn long_lines_fail_or_are_skipped() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("text");
         let mut text = b"first\n".to_vec();
         text.resize(RECORD_BYTES_MAX + 2 * BLOCK_BYTES, b'x');
         text.extend_from_slice(b"\nlast\n");
         std::fs::write(&path, &text).unwrap();
-        let part = Part { path, begin: 0, end: text.len() as u64, is_keyed: false };
+        let part = InputSplit { path, begin: 0, end: text.len() as u64, is_keyed: false };
         let read = |skips_max| -> Result<(Vec<u8>, u64), Error> {
-            let skips = Skips::new(skips_max);
-            let mut blocks = Blocks::open(&part, Cut::Lines, &skips)?;
+            let skips = SkipBudget::new(skips_max);
+            let mut blocks = BlockReader::open(&part, BlockBoundary::Lines, &skips)?;
             let mut all = Vec::new();
             while let Some(block) = blocks.next()? {
                 all.extend_from_slice(block);
             }
             Ok((all, blocks.skipped()))
         };
-        assert!(matches!(read(0), Err(Error::Never(why)) if why.ends_with("text, at byte 6")));
+        assert!(matches!(read(0), Err(Error::Permanent(why)) if why.ends_with("text, at byte 6")));
         assert_eq!(read(1).unwrap(), (b"first\nlast\n".to_vec(), 1));
     }
 }

@@ -8,7 +8,7 @@ const SECOND: u64 = 0xe703_7ed1_a0b4_28db;
 
 /// The first eight bytes as a number that sorts as they do, padded with zeros.
 #[inline]
-pub(crate) fn beginning(line: &[u8]) -> u64 {
+pub(crate) fn sort_prefix(line: &[u8]) -> u64 {
     if let Some(first) = line.first_chunk::<8>() {
         return u64::from_be_bytes(*first);
     }
@@ -28,28 +28,28 @@ pub(crate) fn hash(line: &[u8]) -> u64 {
     let mut state = SEED ^ line.len() as u64;
     let (words, _) = line.as_chunks::<8>();
     for word in words {
-        state = fold(state ^ u64::from_le_bytes(*word), FIRST);
+        state = folded_multiply(state ^ u64::from_le_bytes(*word), FIRST);
     }
     // The last eight bytes, which the loop may have seen in part, or all of a short line.
-    let rest = line.last_chunk::<8>().map_or_else(|| beginning(line), |last| u64::from_le_bytes(*last));
-    fold(state ^ rest, SECOND)
+    let rest = line.last_chunk::<8>().map_or_else(|| sort_prefix(line), |last| u64::from_le_bytes(*last));
+    folded_multiply(state ^ rest, SECOND)
 }
 
 #[inline]
-fn fold(left: u64, right: u64) -> u64 {
+fn folded_multiply(left: u64, right: u64) -> u64 {
     let product = u128::from(left) * u128::from(right);
     product as u64 ^ (product >> 64) as u64
 }
 
 /// Maps a hash to one of `partitions`.
 #[inline]
-pub(crate) fn share(hash: u64, partitions: u32) -> u32 {
+pub(crate) fn partition_for_hash(hash: u64, partitions: u32) -> u32 {
     ((u128::from(hash) * u128::from(partitions)) >> 64) as u32
 }
 
 /// The text before the first tab, or the whole line if it has none.
 #[inline]
-pub(crate) fn key(line: &[u8]) -> &[u8] {
+pub(crate) fn line_key(line: &[u8]) -> &[u8] {
     memchr::memchr(b'\t', line).map_or(line, |tab| &line[..tab])
 }
 
@@ -59,7 +59,7 @@ mod tests {
 
     /// Lines with different prefixes sort as their prefixes do.
     #[test]
-    fn beginnings_order() {
+    fn prefixes_sort_like_lines() {
         let lines: [&[u8]; 12] = [
             b"",
             b"\x01",
@@ -74,22 +74,23 @@ mod tests {
             b"abd",
             b"\xff",
         ];
-        assert!(lines.is_sorted_by_key(|line| beginning(line)));
-        assert_eq!(beginning(b"abcdefg"), u64::from_be_bytes(*b"abcdefg\0"));
-        assert_eq!(beginning(b"abcde"), u64::from_be_bytes(*b"abcde\0\0\0"));
-        assert_eq!(beginning(b"ab"), u64::from_be_bytes(*b"ab\0\0\0\0\0\0"));
+        assert!(lines.is_sorted_by_key(|line| sort_prefix(line)));
+        assert_eq!(sort_prefix(b"abcdefg"), u64::from_be_bytes(*b"abcdefg\0"));
+        assert_eq!(sort_prefix(b"abcde"), u64::from_be_bytes(*b"abcde\0\0\0"));
+        assert_eq!(sort_prefix(b"ab"), u64::from_be_bytes(*b"ab\0\0\0\0\0\0"));
     }
 
     /// Partitioning is stable across builds, and spreads keys over all partitions.
     #[test]
-    fn places_are_kept() {
+    fn partitioning_is_stable() {
         assert_eq!(
             [hash(b""), hash(b"the"), hash(b"mapreduce!")],
             [599_253_049_823_791_284, 12_935_948_184_020_140_280, 12_239_545_712_007_728_399]
         );
         let mut shares = [0; 7];
-        (0..7_000)
-            .for_each(|number: u32| shares[share(hash(number.to_string().as_bytes()), 7) as usize] += 1);
+        (0..7_000).for_each(|number: u32| {
+            shares[partition_for_hash(hash(number.to_string().as_bytes()), 7) as usize] += 1
+        });
         assert!(shares.iter().all(|share| (800..1_200).contains(share)), "{shares:?}");
     }
 }

@@ -8,48 +8,48 @@ use std::path::Path;
 pub(crate) enum Error {
     /// The attempt was cancelled.
     #[error("the attempt was cancelled")]
-    Over,
+    Cancelled,
     /// Another attempt may succeed, here or on another worker.
     #[error("{0}")]
-    Again(String),
+    Retryable(String),
     /// Every attempt would fail.
     #[error("{0}")]
-    Never(String),
+    Permanent(String),
 }
 
 impl Error {
     /// Wraps an I/O error with the file's path.
-    pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> Self {
-        move |error| Self::Again(format!("{}: {error}", path.display()))
+    pub(crate) fn with_path(path: &Path) -> impl Fn(io::Error) -> Self {
+        move |error| Self::Retryable(format!("{}: {error}", path.display()))
     }
 
     /// Like `at`, for a file that is decompressed or decoded: invalid content is a permanent error.
-    pub(crate) fn decoding(path: &Path) -> impl Fn(io::Error) -> Self {
+    pub(crate) fn from_decode_error(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| match error.kind() {
             ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof => {
-                Self::Never(format!("{} is damaged: {error}", path.display()))
+                Self::Permanent(format!("{} is damaged: {error}", path.display()))
             }
-            _ => Self::at(path)(error),
+            _ => Self::with_path(path)(error),
         }
     }
 
     /// Adds `path` to the message if the disk was full.
-    pub(crate) fn writing(self, path: &Path) -> Self {
+    pub(crate) fn with_disk_full_path(self, path: &Path) -> Self {
         match self {
-            Self::Again(why) => Self::Again(service_work::name_full_directory(why, path)),
+            Self::Retryable(why) => Self::Retryable(service_work::name_full_directory(why, path)),
             other => other,
         }
     }
 
     /// Wraps an I/O error with the operation that failed.
-    pub(crate) fn of(what: impl Display) -> impl FnOnce(io::Error) -> Self {
-        move |error| Self::Again(format!("{what}: {error}"))
+    pub(crate) fn with_context(what: impl Display) -> impl FnOnce(io::Error) -> Self {
+        move |error| Self::Retryable(format!("{what}: {error}"))
     }
 }
 
 /// I/O errors are retryable: space may be freed, or another worker may have some.
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        Self::Again(error.to_string())
+        Self::Retryable(error.to_string())
     }
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 const GZIP: &[u8] = b"\x1f\x8b\x08";
 
 /// The magic bytes of unsupported compression formats.
-const FOREIGN: [(&[u8], &str); 4] =
+const UNSUPPORTED_FORMATS: [(&[u8], &str); 4] =
     [(b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ\0", "xz"), (b"BZh", "bzip2"), (b"PK\x03\x04", "zip")];
 
 /// How much is decoded at a time.
@@ -27,17 +27,19 @@ pub(crate) struct FileFormat {
 
 impl FileFormat {
     /// # Errors
-    /// [`Error::Never`] for a compression other than gzip.
+    /// [`Error::Permanent`] for a compression other than gzip.
     pub(crate) fn detect(path: &Path) -> Result<Self, Error> {
-        let open = || File::open(path).map_err(Error::at(path));
-        let mut head = read_head(open()?).map_err(Error::at(path))?;
-        if let Some((_, by)) = FOREIGN.iter().find(|(magic, _)| head.starts_with(magic)) {
+        let open = || File::open(path).map_err(Error::with_path(path));
+        let mut head = read_head(open()?).map_err(Error::with_path(path))?;
+        if let Some((_, by)) = UNSUPPORTED_FORMATS.iter().find(|(magic, _)| head.starts_with(magic)) {
             let path = path.display();
-            return Err(Error::Never(format!("{path} is compressed by {by}, but only gzip is supported")));
+            return Err(Error::Permanent(format!(
+                "{path} is compressed by {by}, but only gzip is supported"
+            )));
         }
         let is_gzip = head.starts_with(GZIP);
         if is_gzip {
-            head = read_head(MultiGzDecoder::new(open()?)).map_err(Error::decoding(path))?;
+            head = read_head(MultiGzDecoder::new(open()?)).map_err(Error::from_decode_error(path))?;
         }
         Ok(Self { is_gzip, encoding: TextEncoding::detect(&head) })
     }

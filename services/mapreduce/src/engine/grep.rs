@@ -9,19 +9,19 @@ use regex::bytes::{Regex, RegexBuilder};
 const PATTERN_BYTES_MAX: usize = 10 << 20;
 
 /// A pattern for lines.
-pub(crate) struct Grep {
+pub(crate) struct LineMatcher {
     line: Regex,
     /// Finds candidate lines in a block; `None` if the pattern may anchor to the whole text.
     block: Option<Regex>,
 }
 
-impl Grep {
+impl LineMatcher {
     /// # Errors
-    /// [`Error::Never`] if the pattern is invalid.
+    /// [`Error::Permanent`] if the pattern is invalid.
     pub(crate) fn new(pattern: &str) -> Result<Self, Error> {
         let build = |lines| {
             let regex = RegexBuilder::new(pattern).multi_line(lines).size_limit(PATTERN_BYTES_MAX).build();
-            regex.map_err(|error| Error::Never(format!("invalid pattern: {error}")))
+            regex.map_err(|error| Error::Permanent(format!("invalid pattern: {error}")))
         };
         let is_of_lines = !["\\A", "\\z", "(?"].iter().any(|part| pattern.contains(part));
         let block = if is_of_lines { Some(build(true)?) } else { None };
@@ -78,7 +78,7 @@ mod tests {
             r"\Ao",
             "o.*e",
         ] {
-            let grep = Grep::new(pattern).unwrap();
+            let grep = LineMatcher::new(pattern).unwrap();
             let mut found = Vec::new();
             grep.search(text, |line| {
                 found.push(line.to_vec());
@@ -89,6 +89,6 @@ mod tests {
             let wanted: Vec<&[u8]> = lines(text).filter(|text| line.is_match(text)).collect();
             assert_eq!(found, wanted, "{pattern:?}");
         }
-        assert!(matches!(Grep::new("("), Err(Error::Never(_))));
+        assert!(matches!(LineMatcher::new("("), Err(Error::Permanent(_))));
     }
 }

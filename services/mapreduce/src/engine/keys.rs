@@ -80,21 +80,21 @@ impl KeyFormat {
     }
 
     /// Splits a line that a mapper wrote.
-    pub(crate) fn mapped<'a>(&self, line: &'a [u8]) -> KeyValue<'a> {
-        split(line, &self.map_output.separator, self.map_output.key_fields)
+    pub(crate) fn split_map_output<'a>(&self, line: &'a [u8]) -> KeyValue<'a> {
+        split_key_value(line, &self.map_output.separator, self.map_output.key_fields)
     }
 
     /// Splits a line that a reducer wrote.
-    pub(crate) fn reduced<'a>(&self, line: &'a [u8]) -> KeyValue<'a> {
-        split(line, &self.reduce_output.separator, self.reduce_output.key_fields)
+    pub(crate) fn split_reduce_output<'a>(&self, line: &'a [u8]) -> KeyValue<'a> {
+        split_key_value(line, &self.reduce_output.separator, self.reduce_output.key_fields)
     }
 
     /// Splits a line that a combiner wrote. A combiner is a reducer, but its output must keep all key fields to sort by them.
-    pub(crate) fn combined<'a>(&self, line: &'a [u8]) -> KeyValue<'a> {
+    pub(crate) fn split_combine_output<'a>(&self, line: &'a [u8]) -> KeyValue<'a> {
         if self.reduce_input_separator == self.map_output.separator {
-            self.mapped(line)
+            self.split_map_output(line)
         } else {
-            split(line, &self.reduce_input_separator, self.reduce_output.key_fields)
+            split_key_value(line, &self.reduce_input_separator, self.reduce_output.key_fields)
         }
     }
 
@@ -104,7 +104,7 @@ impl KeyFormat {
     }
 
     /// The pieces of a line of the job's output.
-    pub(crate) fn output<'a>(&'a self, pair: KeyValue<'a>) -> [&'a [u8]; 3] {
+    pub(crate) fn output_line<'a>(&'a self, pair: KeyValue<'a>) -> [&'a [u8]; 3] {
         pair.join(&self.output_separator)
     }
 
@@ -112,7 +112,8 @@ impl KeyFormat {
     pub(crate) fn partition(&self, pair: KeyValue<'_>, partitions: u32) -> u32 {
         // Java's hash of bytes, which Hadoop's partitioners use.
         let step = |hash: i32, byte: &u8| hash.wrapping_mul(31).wrapping_add(byte.cast_signed().into());
-        let fields = self.partition.iter().filter_map(|spec| spec.select(pair.key, &self.field_separator));
+        let fields =
+            self.partition.iter().filter_map(|spec| spec.select_range(pair.key, &self.field_separator));
         let hash = if self.partition.is_empty() {
             pair.key.iter().fold(1, step)
         } else {
@@ -153,7 +154,7 @@ impl<'a> KeyValue<'a> {
             };
             Some(Self { key, value })
         };
-        decode().ok_or_else(|| Error::Never("a map task wrote a record without key fields".to_owned()))
+        decode().ok_or_else(|| Error::Permanent("a map task wrote a record without key fields".to_owned()))
     }
 
     /// A line without a value gets no trailing tab, as in jobs without key settings.
@@ -164,7 +165,7 @@ impl<'a> KeyValue<'a> {
 }
 
 /// A line with too few separators is all key.
-fn split<'a>(line: &'a [u8], separator: &[u8], key_fields: usize) -> KeyValue<'a> {
+fn split_key_value<'a>(line: &'a [u8], separator: &[u8], key_fields: usize) -> KeyValue<'a> {
     match memmem::find_iter(line, separator).nth(key_fields - 1) {
         Some(at) => KeyValue { key: &line[..at], value: Some(&line[at + separator.len()..]) },
         None => KeyValue { key: line, value: None },
@@ -193,12 +194,12 @@ mod tests {
         ])
         .unwrap();
         let lines = ["11.12.1.2", "11.14.2.3.a.b", "11.11.4.1", "11.12.1.1", "11.14.2.2.", "11.9.0.0"];
-        let mut records = lines.map(|line| format.encode(format.mapped(line.as_bytes())));
+        let mut records = lines.map(|line| format.encode(format.split_map_output(line.as_bytes())));
         records.sort();
         let line = |record: &Vec<u8>| format.reduce_input(KeyValue::decode(record).unwrap()).concat();
         let sorted = ["11.14.2.2\t", "11.14.2.3\ta.b", "11.12.1.1", "11.12.1.2", "11.11.4.1", "11.9.0.0"];
         assert_eq!(records.each_ref().map(line), sorted.map(str::as_bytes));
-        let reducers = lines.map(|line| format.partition(format.mapped(line.as_bytes()), 12));
+        let reducers = lines.map(|line| format.partition(format.split_map_output(line.as_bytes()), 12));
         assert!(reducers[0] == reducers[3] && reducers[1] == reducers[4] && reducers[0] != reducers[1]);
     }
 

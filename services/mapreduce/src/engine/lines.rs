@@ -9,7 +9,7 @@ use std::io::{ErrorKind, Read, Write};
 const PIPE_BYTES: usize = 256 << 10;
 
 /// Calls `each` with every line of `source`, without its terminator, including an unterminated last line.
-pub(crate) fn each_line(
+pub(crate) fn for_each_line(
     mut source: impl Read,
     mut each: impl FnMut(&[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
@@ -19,7 +19,9 @@ pub(crate) fn each_line(
         if kept == buffer.len() {
             if kept > RECORD_BYTES_MAX {
                 let max = RECORD_BYTES_MAX >> 20;
-                return Err(Error::Never(format!("the program wrote a line that is longer than {max} MiB")));
+                return Err(Error::Permanent(format!(
+                    "the program wrote a line that is longer than {max} MiB"
+                )));
             }
             buffer.resize(2 * kept, 0);
         }
@@ -80,14 +82,14 @@ impl<W: Write> LineWriter<W> {
         Ok(())
     }
 
-    /// Writes a fragment of a line, which continues until [`end`](Self::end).
-    pub(crate) fn piece(&mut self, piece: &[u8]) -> Result<(), Error> {
+    /// Writes a fragment of a line, which continues until [`end_line`](Self::end_line).
+    pub(crate) fn write_fragment(&mut self, piece: &[u8]) -> Result<(), Error> {
         self.buffer.extend_from_slice(piece);
         if self.buffer.len() >= PIPE_BYTES { self.flush() } else { Ok(()) }
     }
 
     /// Ends a line.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn end_line(&mut self) {
         self.lines += 1;
         self.buffer.push(b'\n');
     }
@@ -111,9 +113,9 @@ mod tests {
     use super::*;
 
     /// Returns one byte per read, the worst case for a pipe.
-    struct Drops<'a>(&'a [u8]);
+    struct OneByteReader<'a>(&'a [u8]);
 
-    impl Read for Drops<'_> {
+    impl Read for OneByteReader<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
             let most = buffer.len().min(1);
             self.0.read(&mut buffer[..most])
@@ -125,7 +127,7 @@ mod tests {
     fn lines_come_whole() {
         for (text, wanted) in [("a\n\nbc", vec!["a", "", "bc"]), ("", vec![]), ("a\n", vec!["a"])] {
             let mut heard = Vec::new();
-            each_line(Drops(text.as_bytes()), |line| {
+            for_each_line(OneByteReader(text.as_bytes()), |line| {
                 heard.push(String::from_utf8_lossy(line).into_owned());
                 Ok(())
             })
@@ -133,7 +135,7 @@ mod tests {
             assert_eq!(heard, wanted);
         }
         let long = vec![b'x'; 3 * PIPE_BYTES];
-        each_line(&long[..], |line| {
+        for_each_line(&long[..], |line| {
             assert_eq!(line, long);
             Ok(())
         })

@@ -1,8 +1,8 @@
 //! A k-way merge of runs with a loser tree: each line costs one comparison per level.
 
 use super::error::Error;
-use super::run::{Extent, RunReader, RunWriter};
-use super::stop::Stop;
+use super::run::{PartitionExtent, RunReader, RunWriter};
+use super::stop::CancelToken;
 use std::cmp::Ordering;
 use std::fs::File;
 use std::io;
@@ -16,30 +16,30 @@ const BUFFER_BYTES_MAX: usize = 1 << 20;
 const BUFFER_BYTES_MIN: usize = 16 << 10;
 
 /// An empty node of the tree.
-const NOBODY: usize = usize::MAX;
+const EMPTY_NODE: usize = usize::MAX;
 
 /// A partition of a run, in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct RunSegment {
     pub(crate) path: PathBuf,
-    pub(crate) extent: Extent,
+    pub(crate) extent: PartitionExtent,
 }
 
 /// Yields the lines of several runs in order, and combines equal lines.
-pub(crate) struct Merge {
+pub(crate) struct RunMerger {
     runs: Vec<RunReader>,
     /// The loser at each node; index 0 holds the overall winner.
     tree: Vec<usize>,
     line: Vec<u8>,
 }
 
-impl Merge {
+impl RunMerger {
     /// Merges `pieces` within about `memory` bytes. Intermediate passes write to `folder`.
     pub(crate) fn new(
-        mut pieces: Vec<Piece>,
+        mut pieces: Vec<RunSegment>,
         memory: usize,
         folder: &Path,
-        stop: &Stop,
+        stop: &CancelToken,
     ) -> Result<Self, Error> {
         pieces.retain(|piece| piece.extent.length() > 0);
         let mut steps = 0;
@@ -47,37 +47,37 @@ impl Merge {
             // Merge the shortest first, to rewrite as few bytes as possible.
             pieces.sort_by_key(|piece| piece.extent.length());
             let first = RUNS_MAX.min(pieces.len() - RUNS_MAX + 1);
-            let merged: Vec<Piece> = pieces.drain(..first).collect();
+            let merged: Vec<RunSegment> = pieces.drain(..first).collect();
             let path = folder.join(format!("merged-{steps}"));
-            let extent = Self::of(&merged, memory)?.write(&path, stop)?;
+            let extent = Self::open_segments(&merged, memory)?.write_run(&path, stop)?;
             for piece in merged.iter().filter(|piece| piece.path.starts_with(folder)) {
                 std::fs::remove_file(&piece.path)?;
             }
-            pieces.push(Piece { path, extent });
+            pieces.push(RunSegment { path, extent });
             steps += 1;
         }
-        Ok(Self::of(&pieces, memory)?)
+        Ok(Self::open_segments(&pieces, memory)?)
     }
 
-    fn of(pieces: &[Piece], memory: usize) -> io::Result<Self> {
+    fn open_segments(pieces: &[RunSegment], memory: usize) -> io::Result<Self> {
         let buffer_bytes = (memory / pieces.len().max(1)).clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX);
-        let open = |piece: &Piece| RunReader::new(File::open(&piece.path)?, piece.extent, buffer_bytes);
+        let open = |piece: &RunSegment| RunReader::new(File::open(&piece.path)?, piece.extent, buffer_bytes);
         let runs: Vec<RunReader> = pieces.iter().map(open).collect::<io::Result<_>>()?;
-        let mut merge = Self { tree: vec![NOBODY; runs.len()], runs, line: Vec::new() };
+        let mut merge = Self { tree: vec![EMPTY_NODE; runs.len()], runs, line: Vec::new() };
         for run in (0..merge.runs.len()).rev() {
-            merge.play(run);
+            merge.replay_matches(run);
         }
         Ok(merge)
     }
 
-    fn write(mut self, path: &Path, stop: &Stop) -> Result<Extent, Error> {
+    fn write_run(mut self, path: &Path, stop: &CancelToken) -> Result<PartitionExtent, Error> {
         let mut run = RunWriter::create(path)?;
         let mut lines = 0_u64;
         while let Some((line, count)) = self.next()? {
             run.add(line, count)?;
             lines += 1;
             if lines.is_multiple_of(1 << 16) {
-                stop.check()?;
+                stop.check_cancelled()?;
             }
         }
         run.end_partition();
@@ -86,8 +86,8 @@ impl Merge {
     }
 
     /// How many bytes are still to be read.
-    pub(crate) fn left(&self) -> u64 {
-        self.runs.iter().map(RunReader::left).sum()
+    pub(crate) fn remaining_bytes(&self) -> u64 {
+        self.runs.iter().map(RunReader::remaining_bytes).sum()
     }
 
     /// The next line in order, and its total count over all runs.
@@ -99,31 +99,31 @@ impl Merge {
         if count == 0 {
             return Ok(None);
         }
-        let beginning = run.beginning();
+        let beginning = run.sort_prefix();
         self.line.clear();
         self.line.extend_from_slice(run.line());
         run.advance()?;
-        self.play(first);
+        self.replay_matches(first);
         loop {
             let next = self.tree[0];
             let run = &mut self.runs[next];
-            if run.beginning() != beginning || run.count() == 0 || run.line() != self.line {
+            if run.sort_prefix() != beginning || run.count() == 0 || run.line() != self.line {
                 return Ok(Some((self.line.as_slice(), count)));
             }
             count += run.count();
             run.advance()?;
-            self.play(next);
+            self.replay_matches(next);
         }
     }
 
     /// Replays the matches from `run` to the root after the run has advanced.
     #[inline]
-    fn play(&mut self, run: usize) {
+    fn replay_matches(&mut self, run: usize) {
         let mut winner = run;
         let mut node = (run + self.runs.len()) / 2;
         while node > 0 {
             let other = self.tree[node];
-            if other == NOBODY {
+            if other == EMPTY_NODE {
                 self.tree[node] = winner;
                 return;
             }
@@ -140,7 +140,7 @@ impl Merge {
     fn is_before(&self, left: usize, right: usize) -> bool {
         let (left, right) = (&self.runs[left], &self.runs[right]);
         match (left.count() == 0, right.count() == 0) {
-            (false, false) => match left.beginning().cmp(&right.beginning()) {
+            (false, false) => match left.sort_prefix().cmp(&right.sort_prefix()) {
                 Ordering::Equal => left.line() < right.line(),
                 order => order.is_lt(),
             },

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// A split of a file: the lines that start at or after `begin` and before `end`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part {
+pub(crate) struct InputSplit {
     #[serde(with = "path")]
     pub(crate) path: PathBuf,
     pub(crate) begin: u64,

@@ -1,45 +1,45 @@
 //! A reduce task: merges one partition of all runs into an output file.
 
-use super::bytes::key;
+use super::bytes::line_key;
 use super::error::Error;
 use super::keys::{KeyFormat, KeyValue};
-use super::lines::{LineWriter, each_line};
-use super::merge::{Merge, Piece};
-use super::program::Program;
-use super::report::Report;
-use super::stop::Stop;
+use super::lines::{LineWriter, for_each_line};
+use super::merge::{RunMerger, RunSegment};
+use super::program::UserProgram;
+use super::report::TaskReporter;
+use super::stop::CancelToken;
 use crate::job::Reduce;
 use std::fs::File;
 use std::path::Path;
 use std::process::ChildStdout;
 
 /// The number of lines between progress reports and cancellation checks.
-const PACE: u64 = 1 << 16;
+const PROGRESS_INTERVAL_LINES: u64 = 1 << 16;
 
 /// The parameters of a reduce task.
-pub(crate) struct Reducing<'a> {
+pub(crate) struct ReduceTask<'a> {
     pub(crate) reduce: &'a Reduce,
     /// The working directory and environment for programs; its command is unused.
-    pub(crate) program: &'a Program,
+    pub(crate) program: &'a UserProgram,
     /// With key settings, the segments hold records instead of lines.
     pub(crate) keys: Option<&'a KeyFormat>,
-    pub(crate) pieces: Vec<Piece>,
+    pub(crate) pieces: Vec<RunSegment>,
     pub(crate) memory: usize,
     /// The folder for intermediate merge passes.
     pub(crate) folder: &'a Path,
-    pub(crate) surroundings: (&'a Report, &'a Stop),
+    pub(crate) controls: (&'a TaskReporter, &'a CancelToken),
 }
 
-impl Reducing<'_> {
+impl ReduceTask<'_> {
     /// Writes the partition's output to `path` and syncs it.
-    pub(crate) fn write(self, path: &Path) -> Result<(), Error> {
-        let (report, stop) = self.surroundings;
+    pub(crate) fn write_output(self, path: &Path) -> Result<(), Error> {
+        let (report, stop) = self.controls;
         let bytes = self.pieces.iter().map(|piece| piece.extent.length()).sum();
-        report.expect(bytes);
-        let merge = Merge::new(self.pieces, self.memory, self.folder, stop)
-            .map_err(|error| error.writing(self.folder))?;
-        let mut lines = Lines { merge, report, stop, bytes, seen: 0, total: 0 };
-        let file = File::create(path).map_err(Error::at(path))?;
+        report.set_total_bytes(bytes);
+        let merge = RunMerger::new(self.pieces, self.memory, self.folder, stop)
+            .map_err(|error| error.with_disk_full_path(self.folder))?;
+        let mut lines = MergedLineReader { merge, report, stop, bytes, seen: 0, total: 0 };
+        let file = File::create(path).map_err(Error::with_path(path))?;
         let kept = file.try_clone()?;
         let mut output = LineWriter::new(file);
         match self.reduce {
@@ -51,21 +51,21 @@ impl Reducing<'_> {
             Reduce::Lines => {
                 while let Some((line, count)) = lines.next()? {
                     match self.keys {
-                        Some(keys) => output.write(&keys.output(KeyValue::decode(line)?), count)?,
+                        Some(keys) => output.write(&keys.output_line(KeyValue::decode(line)?), count)?,
                         None => output.write(&[line], count)?,
                     }
                 }
             }
-            Reduce::Index => index(&mut lines, &mut output)?,
+            Reduce::Index => write_index(&mut lines, &mut output)?,
             Reduce::Program(command) => {
-                let program = Program { command: command.clone(), ..self.program.clone() };
+                let program = UserProgram { command: command.clone(), ..self.program.clone() };
                 let take = |from: ChildStdout| {
-                    each_line(from, |line| match self.keys {
-                        Some(keys) => output.write(&keys.output(keys.reduced(line)), 1),
+                    for_each_line(from, |line| match self.keys {
+                        Some(keys) => output.write(&keys.output_line(keys.split_reduce_output(line)), 1),
                         None => output.write(&[line], 1),
                     })
                 };
-                program.run(self.surroundings, take, |input| {
+                program.run(self.controls, take, |input| {
                     let mut input = LineWriter::new(input);
                     while let Some((line, count)) = lines.next()? {
                         match self.keys {
@@ -78,31 +78,31 @@ impl Reducing<'_> {
             }
         }
         let (written, bytes) = output.finish()?;
-        report.count("reduced lines", lines.total);
-        report.count("output lines", written);
-        report.count("output bytes", bytes);
+        report.add_to_counter("reduced lines", lines.total);
+        report.add_to_counter("output lines", written);
+        report.add_to_counter("output bytes", bytes);
         Ok(kept.sync_data()?)
     }
 }
 
 /// Yields merged lines and reports progress periodically.
-struct Lines<'a> {
-    merge: Merge,
-    report: &'a Report,
-    stop: &'a Stop,
+struct MergedLineReader<'a> {
+    merge: RunMerger,
+    report: &'a TaskReporter,
+    stop: &'a CancelToken,
     /// The total input size.
     bytes: u64,
     seen: u64,
     total: u64,
 }
 
-impl Lines<'_> {
+impl MergedLineReader<'_> {
     #[inline]
     fn next(&mut self) -> Result<Option<(&[u8], u64)>, Error> {
         self.seen += 1;
-        if self.seen.is_multiple_of(PACE) {
-            self.stop.check()?;
-            self.report.reached(self.bytes.saturating_sub(self.merge.left()));
+        if self.seen.is_multiple_of(PROGRESS_INTERVAL_LINES) {
+            self.stop.check_cancelled()?;
+            self.report.set_done_bytes(self.bytes.saturating_sub(self.merge.remaining_bytes()));
         }
         let next = self.merge.next()?;
         self.total += next.as_ref().map_or(0, |(_, count)| *count);
@@ -111,21 +111,21 @@ impl Lines<'_> {
 }
 
 /// Writes each key once, followed by its values.
-fn index(lines: &mut Lines<'_>, output: &mut LineWriter<File>) -> Result<(), Error> {
+fn write_index(lines: &mut MergedLineReader<'_>, output: &mut LineWriter<File>) -> Result<(), Error> {
     let mut last: Option<Vec<u8>> = None;
     while let Some((line, _)) = lines.next()? {
-        let found = key(line);
+        let found = line_key(line);
         if last.as_deref() == Some(found) {
-            output.piece(&line[found.len()..])?;
+            output.write_fragment(&line[found.len()..])?;
             continue;
         }
         if last.replace(found.to_vec()).is_some() {
-            output.end();
+            output.end_line();
         }
-        output.piece(line)?;
+        output.write_fragment(line)?;
     }
     if last.is_some() {
-        output.end();
+        output.end_line();
     }
     Ok(())
 }

@@ -14,29 +14,29 @@ const NAME_BYTES_MAX: usize = 200;
 const COUNTER: &str = "reporter:counter:";
 const STATUS: &str = "reporter:status:";
 
-type Say = dyn Fn(&[u8]) + Send + Sync;
+type LogSink = dyn Fn(&[u8]) + Send + Sync;
 
 /// The log sink, counters and progress of one attempt.
-pub(crate) struct Report {
-    say: Box<Say>,
+pub(crate) struct TaskReporter {
+    log: Box<LogSink>,
     counters: Mutex<Counters>,
     done: AtomicU64,
     total: AtomicU64,
 }
 
-impl Report {
+impl TaskReporter {
     /// The bytes of the log go to `say`.
     pub(crate) fn new(say: impl Fn(&[u8]) + Send + Sync + 'static) -> Self {
         let (counters, done, total) = (Mutex::default(), AtomicU64::new(0), AtomicU64::new(0));
-        Self { say: Box::new(say), counters, done, total }
+        Self { log: Box::new(say), counters, done, total }
     }
 
-    pub(crate) fn say(&self, line: &str) {
-        (self.say)(format!("{line}\n").as_bytes());
+    pub(crate) fn log(&self, line: &str) {
+        (self.log)(format!("{line}\n").as_bytes());
     }
 
     /// Handles a line of a program's stderr, with its terminator, or a chunk of one.
-    pub(crate) fn hear(&self, line: &[u8]) {
+    pub(crate) fn handle_stderr_line(&self, line: &[u8]) {
         // group,counter,amount: names may hold commas, the amount does not.
         if let Some(counted) = line.strip_prefix(COUNTER.as_bytes())
             && let Some((name, amount)) = String::from_utf8_lossy(counted).rsplit_once(',')
@@ -46,16 +46,16 @@ impl Report {
             let fits = counters.len() < COUNTERS_MAX || counters.contains_key(name);
             drop(counters);
             if fits && name.len() <= NAME_BYTES_MAX {
-                return self.count(name, amount);
+                return self.add_to_counter(name, amount);
             }
             let note = format!("not counted, the limit is {COUNTERS_MAX} names of {NAME_BYTES_MAX} bytes: ");
-            (self.say)(note.as_bytes());
+            (self.log)(note.as_bytes());
         }
-        (self.say)(line.strip_prefix(STATUS.as_bytes()).unwrap_or(line));
+        (self.log)(line.strip_prefix(STATUS.as_bytes()).unwrap_or(line));
     }
 
     /// The limits do not apply here: a program's counters must not displace the count of skipped lines.
-    pub(crate) fn count(&self, name: &str, amount: u64) {
+    pub(crate) fn add_to_counter(&self, name: &str, amount: u64) {
         if amount > 0 {
             let mut counters = self.counters.lock();
             let counter = counters.entry(name.to_owned()).or_default();
@@ -64,22 +64,22 @@ impl Report {
     }
 
     /// Restores the counters to an earlier snapshot.
-    pub(crate) fn go_back_to(&self, counted: Counters) {
+    pub(crate) fn restore_counters(&self, counted: Counters) {
         *self.counters.lock() = counted;
     }
 
     /// A snapshot of the counters.
-    pub(crate) fn counted(&self) -> Counters {
+    pub(crate) fn counters(&self) -> Counters {
         self.counters.lock().clone()
     }
 
     /// Sets the total work, in bytes.
-    pub(crate) fn expect(&self, total: u64) {
+    pub(crate) fn set_total_bytes(&self, total: u64) {
         self.total.store(total, Ordering::Relaxed);
     }
 
     /// Sets the completed work, in bytes.
-    pub(crate) fn reached(&self, done: u64) {
+    pub(crate) fn set_done_bytes(&self, done: u64) {
         self.done.store(done, Ordering::Relaxed);
     }
 
@@ -100,7 +100,8 @@ mod tests {
     fn programs_count() {
         let said = Arc::new(Mutex::new(Vec::new()));
         let heard = said.clone();
-        let report = Report::new(move |line| heard.lock().push(String::from_utf8_lossy(line).into_owned()));
+        let report =
+            TaskReporter::new(move |line| heard.lock().push(String::from_utf8_lossy(line).into_owned()));
         for line in [
             "reporter:counter:words,long,2",
             "reporter:counter:words,long,3",
@@ -109,14 +110,15 @@ mod tests {
             "reporter:counter:odd",
             "plain",
         ] {
-            report.hear(line.as_bytes());
+            report.handle_stderr_line(line.as_bytes());
         }
         let counted = Counters::from([("words,long".to_owned(), 5), ("a,b, c".to_owned(), 1)]);
-        assert_eq!(report.counted(), counted);
+        assert_eq!(report.counters(), counted);
         assert_eq!(*said.lock(), ["half", "reporter:counter:odd", "plain"]);
-        (0..COUNTERS_MAX).for_each(|number| report.hear(format!("{COUNTER}g,{number},1").as_bytes()));
-        report.count("own", 1);
-        assert_eq!(report.counted().len(), COUNTERS_MAX + 1);
+        (0..COUNTERS_MAX)
+            .for_each(|number| report.handle_stderr_line(format!("{COUNTER}g,{number},1").as_bytes()));
+        report.add_to_counter("own", 1);
+        assert_eq!(report.counters().len(), COUNTERS_MAX + 1);
         assert!(said.lock()[3].starts_with("not counted"));
     }
 }

@@ -32,7 +32,7 @@ const PARTITIONS_MAX: u32 = 1 << 16;
 
 /// A partition's byte range and checksum in its file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Extent {
+pub(crate) struct PartitionExtent {
     pub(crate) begin: u64,
     pub(crate) end: u64,
     pub(crate) crc: u32,
@@ -46,7 +46,7 @@ pub(crate) struct RunWriter {
     summed: usize,
     crc: Hasher,
     written: u64,
-    extents: Vec<Extent>,
+    extents: Vec<PartitionExtent>,
     begin: u64,
 }
 
@@ -69,8 +69,8 @@ impl RunWriter {
     /// Adds a line that occurs `count` times.
     #[inline]
     pub(crate) fn add(&mut self, line: &[u8], count: u64) -> io::Result<()> {
-        push_number(&mut self.buffer, count);
-        push_number(&mut self.buffer, line.len() as u64);
+        push_varint(&mut self.buffer, count);
+        push_varint(&mut self.buffer, line.len() as u64);
         self.buffer.extend_from_slice(line);
         if self.buffer.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
     }
@@ -89,14 +89,14 @@ impl RunWriter {
         self.crc.update(&self.buffer[self.summed..]);
         self.summed = self.buffer.len();
         let (begin, end) = (self.begin, self.written + self.buffer.len() as u64);
-        self.extents.push(Extent { begin, end, crc: std::mem::take(&mut self.crc).finalize() });
+        self.extents.push(PartitionExtent { begin, end, crc: std::mem::take(&mut self.crc).finalize() });
         self.begin = end;
     }
 
     /// Writes the index and returns the extents of all partitions.
-    pub(crate) fn finish(mut self) -> io::Result<Vec<Extent>> {
+    pub(crate) fn finish(mut self) -> io::Result<Vec<PartitionExtent>> {
         let mut index = Vec::with_capacity(self.extents.len() * ENTRY_BYTES + END_BYTES);
-        for Extent { begin, end, crc } in &self.extents {
+        for PartitionExtent { begin, end, crc } in &self.extents {
             index.extend_from_slice(&begin.to_le_bytes());
             index.extend_from_slice(&end.to_le_bytes());
             index.extend_from_slice(&crc.to_le_bytes());
@@ -111,7 +111,7 @@ impl RunWriter {
     }
 }
 
-fn push_number(buffer: &mut Vec<u8>, mut number: u64) {
+fn push_varint(buffer: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         buffer.push(number as u8 | 0x80);
         number >>= 7;
@@ -119,35 +119,35 @@ fn push_number(buffer: &mut Vec<u8>, mut number: u64) {
     buffer.push(number as u8);
 }
 
-fn damaged(why: &str) -> io::Error {
+fn corruption_error(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("sorted lines are damaged: {why}"))
 }
 
 /// Reads the extents of all partitions of a run.
-pub(crate) fn index(file: &mut File) -> io::Result<Vec<Extent>> {
+pub(crate) fn read_index(file: &mut File) -> io::Result<Vec<PartitionExtent>> {
     let length = file.metadata()?.len();
     let mut end = [0; END_BYTES];
-    let at = length.checked_sub(END_BYTES as u64).ok_or_else(|| damaged("no end"))?;
+    let at = length.checked_sub(END_BYTES as u64).ok_or_else(|| corruption_error("no end"))?;
     file.seek(SeekFrom::Start(at))?;
     file.read_exact(&mut end)?;
     let number = |at: usize| u32::from_le_bytes([end[at], end[at + 1], end[at + 2], end[at + 3]]);
     let (partitions, crc) = (number(0), number(4));
     if &end[8..] != MAGIC || partitions > PARTITIONS_MAX {
-        return Err(damaged("no end"));
+        return Err(corruption_error("no end"));
     }
     let mut entries = vec![0; partitions as usize * ENTRY_BYTES];
-    let at = at.checked_sub(entries.len() as u64).ok_or_else(|| damaged("no index"))?;
+    let at = at.checked_sub(entries.len() as u64).ok_or_else(|| corruption_error("no index"))?;
     file.seek(SeekFrom::Start(at))?;
     file.read_exact(&mut entries)?;
     if crc32fast::hash(&entries) != crc {
-        return Err(damaged("index checksum mismatch"));
+        return Err(corruption_error("index checksum mismatch"));
     }
     let (entries, _) = entries.as_chunks::<ENTRY_BYTES>();
-    Ok(entries.iter().map(Extent::read).collect())
+    Ok(entries.iter().map(PartitionExtent::decode).collect())
 }
 
-impl Extent {
-    fn read(entry: &[u8; ENTRY_BYTES]) -> Self {
+impl PartitionExtent {
+    fn decode(entry: &[u8; ENTRY_BYTES]) -> Self {
         let mut entry = entry.as_slice();
         Self { begin: entry.get_u64_le(), end: entry.get_u64_le(), crc: entry.get_u32_le() }
     }
@@ -165,33 +165,33 @@ const HEAD_BYTES_MAX: usize = 20;
 pub(crate) struct RunReader {
     file: File,
     /// How much of the partition is still to be read from the file.
-    left: u64,
+    remaining_bytes: u64,
     buffer: Vec<u8>,
     buffer_bytes: usize,
     /// The buffer offset of the next line's header.
     at: usize,
     line: Range<usize>,
-    beginning: u64,
+    sort_prefix: u64,
     count: u64,
     crc: Hasher,
-    wanted: u32,
+    expected_crc: u32,
 }
 
 impl RunReader {
     /// Opens the partition at `extent` and moves to its first line. Reads about `buffer_bytes` at a time.
-    pub(crate) fn new(mut file: File, extent: Extent, buffer_bytes: usize) -> io::Result<Self> {
+    pub(crate) fn new(mut file: File, extent: PartitionExtent, buffer_bytes: usize) -> io::Result<Self> {
         file.seek(SeekFrom::Start(extent.begin))?;
         let mut run = Self {
             file,
-            left: extent.length(),
+            remaining_bytes: extent.length(),
             buffer: Vec::new(),
             buffer_bytes: buffer_bytes.max(HEAD_BYTES_MAX),
             at: 0,
             line: 0..0,
-            beginning: 0,
+            sort_prefix: 0,
             count: 0,
             crc: Hasher::new(),
-            wanted: extent.crc,
+            expected_crc: extent.crc,
         };
         run.advance()?;
         Ok(run)
@@ -203,10 +203,10 @@ impl RunReader {
         &self.buffer[self.line.clone()]
     }
 
-    /// The line's [sort prefix](bytes::beginning).
+    /// The line's [sort prefix](bytes::sort_prefix).
     #[inline]
-    pub(crate) fn beginning(&self) -> u64 {
-        self.beginning
+    pub(crate) fn sort_prefix(&self) -> u64 {
+        self.sort_prefix
     }
 
     /// How often the line occurs; 0 after the last one.
@@ -216,73 +216,74 @@ impl RunReader {
     }
 
     /// How many bytes are still to be read from the file.
-    pub(crate) fn left(&self) -> u64 {
-        self.left
+    pub(crate) fn remaining_bytes(&self) -> u64 {
+        self.remaining_bytes
     }
 
     /// Moves to the next line.
     #[inline]
     pub(crate) fn advance(&mut self) -> io::Result<()> {
-        if self.buffer.len() - self.at < HEAD_BYTES_MAX && self.left > 0 {
-            self.fill(HEAD_BYTES_MAX)?;
+        if self.buffer.len() - self.at < HEAD_BYTES_MAX && self.remaining_bytes > 0 {
+            self.fill_buffer(HEAD_BYTES_MAX)?;
         }
         if self.at == self.buffer.len() {
-            return self.end();
+            return self.verify_checksum();
         }
-        self.count = self.number()?;
-        let length = self.number()?;
+        self.count = self.read_varint()?;
+        let length = self.read_varint()?;
         if length > RECORD_BYTES_MAX as u64 || self.count == 0 {
-            return Err(damaged("invalid line header"));
+            return Err(corruption_error("invalid line header"));
         }
         let length = length as usize;
         if self.buffer.len() - self.at < length {
-            self.fill(length)?;
+            self.fill_buffer(length)?;
             if self.buffer.len() < length {
-                return Err(damaged("a line ends early"));
+                return Err(corruption_error("a line ends early"));
             }
         }
         self.line = self.at..self.at + length;
         self.at += length;
-        self.beginning = bytes::beginning(self.line());
+        self.sort_prefix = bytes::sort_prefix(self.line());
         Ok(())
     }
 
     #[cold]
-    fn end(&mut self) -> io::Result<()> {
+    fn verify_checksum(&mut self) -> io::Result<()> {
         (self.count, self.line) = (0, 0..0);
-        if std::mem::take(&mut self.crc).finalize() != self.wanted {
-            return Err(damaged("checksum mismatch"));
+        if std::mem::take(&mut self.crc).finalize() != self.expected_crc {
+            return Err(corruption_error("checksum mismatch"));
         }
         // A repeated call must succeed too.
-        self.wanted = Hasher::new().finalize();
+        self.expected_crc = Hasher::new().finalize();
         Ok(())
     }
 
     #[inline]
-    fn number(&mut self) -> io::Result<u64> {
+    fn read_varint(&mut self) -> io::Result<u64> {
         let mut number = 0;
         for place in 0..10 {
-            let byte = *self.buffer.get(self.at).ok_or_else(|| damaged("a number ends early"))?;
+            let byte = *self.buffer.get(self.at).ok_or_else(|| corruption_error("a number ends early"))?;
             self.at += 1;
             number |= u64::from(byte & 0x7f) << (7 * place);
             if byte < 0x80 {
                 return Ok(number);
             }
         }
-        Err(damaged("a varint is too long"))
+        Err(corruption_error("a varint is too long"))
     }
 
     /// Refills the buffer so that `wanted` bytes follow `at`, if the partition has that many.
     #[cold]
-    fn fill(&mut self, wanted: usize) -> io::Result<()> {
+    fn fill_buffer(&mut self, wanted: usize) -> io::Result<()> {
         self.buffer.drain(..self.at);
         self.at = 0;
         let kept = self.buffer.len();
-        let more = self.left.min(wanted.max(self.buffer_bytes).saturating_sub(kept) as u64) as usize;
+        let more =
+            self.remaining_bytes.min(wanted.max(self.buffer_bytes).saturating_sub(kept) as u64) as usize;
         self.buffer.resize(kept + more, 0);
         self.file.read_exact(&mut self.buffer[kept..])?;
         self.crc.update(&self.buffer[kept..]);
-        self.left -= more as u64;
+        self.remaining_bytes -= more as u64;
         Ok(())
     }
 }
@@ -291,7 +292,7 @@ impl RunReader {
 mod tests {
     use super::*;
 
-    fn write(path: &Path) -> Vec<Extent> {
+    fn write(path: &Path) -> Vec<PartitionExtent> {
         let mut run = RunWriter::create(path).unwrap();
         run.add(b"a", 1).unwrap();
         run.add(&[b'b'; 300], 200).unwrap();
@@ -327,9 +328,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("run");
         let extents = write(&path);
-        assert_eq!(index(&mut File::open(&path).unwrap()).unwrap(), extents);
+        assert_eq!(read_index(&mut File::open(&path).unwrap()).unwrap(), extents);
         for buffer_bytes in [1, 21, 4096] {
-            let lines = |extent: Extent| {
+            let lines = |extent: PartitionExtent| {
                 let mut run = RunReader::new(File::open(&path).unwrap(), extent, buffer_bytes).unwrap();
                 let mut lines = Vec::new();
                 while run.count() > 0 {
@@ -355,7 +356,7 @@ mod tests {
         let whole = std::fs::read(&path).unwrap();
         let read = || -> io::Result<()> {
             let mut file = File::open(&path)?;
-            for extent in index(&mut file)? {
+            for extent in read_index(&mut file)? {
                 let mut run = RunReader::new(File::open(&path)?, extent, 64)?;
                 while run.count() > 0 {
                     run.advance()?;

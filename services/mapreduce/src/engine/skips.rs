@@ -3,23 +3,23 @@
 use std::cell::Cell;
 
 #[derive(Debug)]
-pub(crate) struct Skips {
+pub(crate) struct SkipBudget {
     max: u64,
     left: Cell<u64>,
 }
 
-impl Skips {
+impl SkipBudget {
     pub(crate) fn new(max: u64) -> Self {
         Self { max, left: Cell::new(max) }
     }
 
     /// Whether any line may be skipped.
-    pub(crate) fn are_allowed(&self) -> bool {
+    pub(crate) fn allows_skips(&self) -> bool {
         self.max > 0
     }
 
     /// Counts one skipped line; returns false if the budget is exhausted.
-    pub(crate) fn take(&self) -> bool {
+    pub(crate) fn try_skip(&self) -> bool {
         let left = self.left.get().checked_sub(1);
         self.left.set(left.unwrap_or_default());
         left.is_some()

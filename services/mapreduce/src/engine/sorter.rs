@@ -2,56 +2,56 @@
 
 mod combine;
 
-pub(crate) use combine::Combine;
+pub(crate) use combine::Combiner;
 
 use super::RECORD_BYTES_MAX;
 use super::bytes::hash;
 use super::error::Error;
 use super::keys::{KeyFormat, KeyValue};
 use super::run::RunWriter;
-use super::spread::Spread;
-use super::table::{Event, Table};
+use super::spread::Partitioner;
+use super::table::{DrainEvent, SortBuffer};
 use std::path::{Path, PathBuf};
 
 /// An external sorter for map output.
 pub(crate) struct Sorter<'a> {
-    table: Table,
+    table: SortBuffer,
     partitions: u32,
-    target: Target<'a>,
+    target: SpillTarget<'a>,
 }
 
 /// Where lines go when memory is full, and at the end.
-enum Target<'a> {
+enum SpillTarget<'a> {
     /// Into the next run in this folder.
     Runs(PathBuf, Vec<PathBuf>),
-    Combine(Box<Combine<'a>>),
+    Combine(Box<Combiner<'a>>),
 }
 
 impl<'a> Sorter<'a> {
-    /// Writes runs with `partitions` partitions to `folder`; see [`Table::new`].
+    /// Writes runs with `partitions` partitions to `folder`; see [`SortBuffer::new`].
     pub(crate) fn new(folder: &Path, partitions: u32, memory: usize) -> Self {
-        let target = Target::Runs(folder.to_owned(), Vec::new());
-        Self { table: Table::new(memory), partitions, target }
+        let target = SpillTarget::Runs(folder.to_owned(), Vec::new());
+        Self { table: SortBuffer::new(memory), partitions, target }
     }
 
     /// Lines go through a combiner before they go into runs.
-    pub(crate) fn combined(memory: usize, combine: Combine<'a>) -> Self {
+    pub(crate) fn with_combiner(memory: usize, combine: Combiner<'a>) -> Self {
         let partitions = combine.into.partitions;
-        Self { table: Table::new(memory), partitions, target: Target::Combine(Box::new(combine)) }
+        Self { table: SortBuffer::new(memory), partitions, target: SpillTarget::Combine(Box::new(combine)) }
     }
 
     /// Adds one occurrence of a line. `hash` is the [whole line's](super::bytes::hash).
     #[inline]
     pub(crate) fn add(&mut self, partition: u32, hash: u64, line: &[u8]) -> Result<(), Error> {
         debug_assert!(partition < self.partitions, "the line belongs to a partition of the job");
-        if self.table.add(partition, hash, line) { Ok(()) } else { self.add_to_empty(partition, hash, line) }
+        if self.table.add(partition, hash, line) { Ok(()) } else { self.spill_and_add(partition, hash, line) }
     }
 
     #[cold]
-    fn add_to_empty(&mut self, partition: u32, hash: u64, line: &[u8]) -> Result<(), Error> {
+    fn spill_and_add(&mut self, partition: u32, hash: u64, line: &[u8]) -> Result<(), Error> {
         if line.len() > RECORD_BYTES_MAX {
             let (max, bytes) = (RECORD_BYTES_MAX >> 20, line.len());
-            return Err(Error::Never(format!(
+            return Err(Error::Permanent(format!(
                 "the map output has a line longer than {max} MiB: {bytes} bytes"
             )));
         }
@@ -63,9 +63,9 @@ impl<'a> Sorter<'a> {
 
     /// Adds one occurrence of a line to the partition that `spread` chooses.
     #[inline]
-    pub(crate) fn add_line(&mut self, spread: &Spread, line: &[u8]) -> Result<(), Error> {
+    pub(crate) fn add_line(&mut self, spread: &Partitioner, line: &[u8]) -> Result<(), Error> {
         if let Some(keys) = spread.keys() {
-            return self.add_pair(keys, keys.mapped(line));
+            return self.add_pair(keys, keys.split_map_output(line));
         }
         let whole = hash(line);
         self.add(spread.partition(line, whole, self.partitions), whole, line)
@@ -81,18 +81,18 @@ impl<'a> Sorter<'a> {
     #[cold]
     fn spill(&mut self) -> Result<(), Error> {
         match &mut self.target {
-            Target::Combine(combine) => combine.run(&mut self.table),
-            Target::Runs(folder, runs) => {
+            SpillTarget::Combine(combine) => combine.run(&mut self.table),
+            SpillTarget::Runs(folder, runs) => {
                 let path = folder.join(format!("run-{}", runs.len()));
-                let mut run = RunWriter::create(&path).map_err(Error::at(&path))?;
+                let mut run = RunWriter::create(&path).map_err(Error::with_path(&path))?;
                 self.table.drain(self.partitions, |event| {
                     match event {
-                        Event::Line(line, count) => run.add(line, count)?,
-                        Event::End => run.end_partition(),
+                        DrainEvent::Line(line, count) => run.add(line, count)?,
+                        DrainEvent::PartitionEnd => run.end_partition(),
                     }
                     Ok(())
                 })?;
-                run.finish().map_err(Error::at(&path))?;
+                run.finish().map_err(Error::with_path(&path))?;
                 runs.push(path);
                 Ok(())
             }
@@ -101,13 +101,13 @@ impl<'a> Sorter<'a> {
 
     /// Spills the rest and returns the paths of all runs, at least one.
     pub(crate) fn finish(mut self) -> Result<Vec<PathBuf>, Error> {
-        let has_none = matches!(&self.target, Target::Runs(_, runs) if runs.is_empty());
+        let has_none = matches!(&self.target, SpillTarget::Runs(_, runs) if runs.is_empty());
         if !self.table.is_empty() || has_none {
             self.spill()?;
         }
         match self.target {
-            Target::Runs(_, runs) => Ok(runs),
-            Target::Combine(combine) => combine.into.finish(),
+            SpillTarget::Runs(_, runs) => Ok(runs),
+            SpillTarget::Combine(combine) => combine.into.finish(),
         }
     }
 }

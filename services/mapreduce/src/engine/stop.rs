@@ -9,47 +9,47 @@ use std::sync::Arc;
 
 /// An attempt's cancellation token. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Stop(Arc<Mutex<State>>);
+pub(crate) struct CancelToken(Arc<Mutex<CancelState>>);
 
 #[derive(Debug, Default)]
-struct State {
-    is_over: bool,
+struct CancelState {
+    is_cancelled: bool,
     /// Process groups to kill on cancellation. None has been reaped, so their ids cannot have been reused.
     groups: BTreeSet<i32>,
 }
 
-impl Stop {
+impl CancelToken {
     /// Cancels the attempt and kills its programs.
-    pub(crate) fn stop(&self) {
+    pub(crate) fn cancel(&self) {
         let mut state = self.0.lock();
-        state.is_over = true;
-        state.groups.iter().for_each(|group| kill(*group));
+        state.is_cancelled = true;
+        state.groups.iter().for_each(|group| kill_process_group(*group));
     }
 
     /// # Errors
-    /// [`Error::Over`] if the attempt was cancelled.
-    pub(crate) fn check(&self) -> Result<(), Error> {
-        if self.0.lock().is_over { Err(Error::Over) } else { Ok(()) }
+    /// [`Error::Cancelled`] if the attempt was cancelled.
+    pub(crate) fn check_cancelled(&self) -> Result<(), Error> {
+        if self.0.lock().is_cancelled { Err(Error::Cancelled) } else { Ok(()) }
     }
 
     /// Registers a process group to kill on cancellation.
-    pub(crate) fn add(&self, group: i32) {
+    pub(crate) fn register_group(&self, group: i32) {
         let mut state = self.0.lock();
         state.groups.insert(group);
-        if state.is_over {
-            kill(group);
+        if state.is_cancelled {
+            kill_process_group(group);
         }
     }
 
     /// Kills one process group.
-    pub(crate) fn end(&self, group: i32) {
+    pub(crate) fn kill_group(&self, group: i32) {
         if self.0.lock().groups.contains(&group) {
-            kill(group);
+            kill_process_group(group);
         }
     }
 
     /// Unregisters the group and calls `wait`, which reaps the exited process; its id may be reused afterwards.
-    pub(crate) fn remove<T>(&self, group: i32, wait: impl FnOnce() -> T) -> T {
+    pub(crate) fn reap_group<T>(&self, group: i32, wait: impl FnOnce() -> T) -> T {
         let mut state = self.0.lock();
         state.groups.remove(&group);
         wait()
@@ -57,6 +57,6 @@ impl Stop {
 }
 
 /// Kills a program together with its children.
-fn kill(group: i32) {
+fn kill_process_group(group: i32) {
     Pid::from_raw(group).into_iter().for_each(|group| signal_group(group, Signal::KILL));
 }

@@ -10,19 +10,19 @@
 //! ```
 //! A repeated line costs one memory access if it is short, and two otherwise.
 
-use super::bytes::{beginning, hash};
+use super::bytes::{hash, sort_prefix};
 use super::error::Error;
 use super::{MEMORY_BYTES_MIN, RECORD_BYTES_MAX};
 use std::cmp::Ordering;
 
 /// The worst-case slot memory per line.
-const SLOTS_BYTES: usize = 4 * size_of::<Slot>();
+const SLOTS_BYTES: usize = 4 * size_of::<HashSlot>();
 
 /// The hash table's initial size in slots. The size is a power of two, at least twice the number of lines.
 const SLOTS_MIN: usize = 1 << 14;
 
 /// The number of distinct lines after which the table decides whether deduplication pays off.
-const TRIAL: usize = 1 << 18;
+const DEDUP_TRIAL_LINES: usize = 1 << 18;
 
 /// Deduplication pays off if lines occur at least this often on average.
 const REPEATS_MIN: u64 = 2;
@@ -34,17 +34,17 @@ const HEAD_BYTES: usize = 8;
 const SHORT_BYTES: usize = 8;
 
 #[derive(Clone, Copy, Default)]
-struct Slot {
-    /// See [`sign`].
-    sign: u64,
+struct HashSlot {
+    /// See [`line_fingerprint`].
+    fingerprint: u64,
     /// 0 if the slot is free.
     count: u32,
     at: u32,
 }
 
 #[derive(Clone, Copy)]
-struct Record {
-    beginning: u64,
+struct SortRecord {
+    prefix: u64,
     at: u32,
     length: u32,
     count: u32,
@@ -52,14 +52,14 @@ struct Record {
 }
 
 /// The sort buffer of a map task.
-pub(crate) struct Table {
+pub(crate) struct SortBuffer {
     bytes: Vec<u8>,
-    records: Vec<Record>,
-    slots: Vec<Slot>,
+    records: Vec<SortRecord>,
+    slots: Vec<HashSlot>,
     /// The number of occupied slots.
-    different: usize,
+    distinct: usize,
     /// Whether equal lines are deduplicated.
-    counts: bool,
+    deduplicates: bool,
     /// Lines added since the last drain.
     lines: u64,
     /// How many bytes lines, records and slots may take together.
@@ -68,29 +68,29 @@ pub(crate) struct Table {
 
 /// A line's fingerprint: a line below 8 bytes with its length, or else its hash.
 #[inline]
-fn sign(line: &[u8], hash: u64) -> u64 {
-    if line.len() < SHORT_BYTES { beginning(line) | line.len() as u64 } else { hash | 0xff }
+fn line_fingerprint(line: &[u8], hash: u64) -> u64 {
+    if line.len() < SHORT_BYTES { sort_prefix(line) | line.len() as u64 } else { hash | 0xff }
 }
 
 /// An item of a drained table, in sorted order.
-pub(crate) enum Event<'a> {
+pub(crate) enum DrainEvent<'a> {
     /// A line and its count.
     Line(&'a [u8], u64),
     /// A partition ends.
-    End,
+    PartitionEnd,
 }
 
-impl Table {
+impl SortBuffer {
     /// Lines and their sort structures use up to `memory` bytes.
     pub(crate) fn new(memory: usize) -> Self {
         let memory = memory.clamp(MEMORY_BYTES_MIN, u32::MAX as usize);
         Self {
             // Preallocate to avoid copies on growth. Untouched pages use no memory.
             bytes: Vec::with_capacity(memory.max(RECORD_BYTES_MAX + HEAD_BYTES)),
-            records: Vec::with_capacity(memory / size_of::<Record>()),
-            slots: vec![Slot::default(); SLOTS_MIN],
-            different: 0,
-            counts: true,
+            records: Vec::with_capacity(memory / size_of::<SortRecord>()),
+            slots: vec![HashSlot::default(); SLOTS_MIN],
+            distinct: 0,
+            deduplicates: true,
             lines: 0,
             memory,
         }
@@ -104,13 +104,13 @@ impl Table {
     /// line's](super::bytes::hash).
     #[inline]
     pub(crate) fn add(&mut self, partition: u32, hash: u64, line: &[u8]) -> bool {
-        if !self.counts {
+        if !self.deduplicates {
             return self.push(partition, line);
         }
-        let (sign, mask) = (sign(line, hash), self.slots.len() - 1);
+        let (sign, mask) = (line_fingerprint(line, hash), self.slots.len() - 1);
         let mut place = hash as usize & mask;
         loop {
-            let Slot { sign: known, count, at } = self.slots[place];
+            let HashSlot { fingerprint: known, count, at } = self.slots[place];
             if count == 0 {
                 return self.insert(place, partition, sign, line);
             }
@@ -125,31 +125,31 @@ impl Table {
 
     /// The line whose header is at that offset.
     fn line(&self, at: u32) -> &[u8] {
-        let (_, length) = head(&self.bytes, at);
+        let (_, length) = read_header(&self.bytes, at);
         &self.bytes[at as usize + HEAD_BYTES..][..length as usize]
     }
 
     /// Whether `more` bytes fit. An empty table accepts any line up to the maximum length.
     #[inline]
-    fn has_room(&self, more: usize, line: &[u8]) -> bool {
+    fn has_capacity(&self, more: usize, line: &[u8]) -> bool {
         let is_first = self.lines == 0 && line.len() <= RECORD_BYTES_MAX;
         self.bytes.len() + more <= self.memory && line.len() <= RECORD_BYTES_MAX || is_first
     }
 
     /// Stores a new line in a free slot.
     fn insert(&mut self, place: usize, partition: u32, sign: u64, line: &[u8]) -> bool {
-        let taken = (self.different + 1) * (size_of::<Record>() + SLOTS_BYTES);
-        if !self.has_room(HEAD_BYTES + line.len() + taken, line) {
+        let taken = (self.distinct + 1) * (size_of::<SortRecord>() + SLOTS_BYTES);
+        if !self.has_capacity(HEAD_BYTES + line.len() + taken, line) {
             return false;
         }
         let at = self.bytes.len() as u32;
         self.bytes.extend_from_slice(&partition.to_le_bytes());
         self.bytes.extend_from_slice(&(line.len() as u32).to_le_bytes());
         self.bytes.extend_from_slice(line);
-        self.slots[place] = Slot { sign, count: 1, at };
-        self.different += 1;
+        self.slots[place] = HashSlot { fingerprint: sign, count: 1, at };
+        self.distinct += 1;
         self.lines += 1;
-        if self.different * 2 > self.slots.len() {
+        if self.distinct * 2 > self.slots.len() {
             self.grow();
         }
         true
@@ -157,13 +157,13 @@ impl Table {
 
     /// Appends a line without deduplication.
     fn push(&mut self, partition: u32, line: &[u8]) -> bool {
-        let taken = (self.records.len() + 1) * size_of::<Record>();
-        if !self.has_room(line.len() + taken, line) {
+        let taken = (self.records.len() + 1) * size_of::<SortRecord>();
+        if !self.has_capacity(line.len() + taken, line) {
             return false;
         }
         let (at, length) = (self.bytes.len() as u32, line.len() as u32);
         self.bytes.extend_from_slice(line);
-        self.records.push(Record { beginning: beginning(line), at, length, count: 1, partition });
+        self.records.push(SortRecord { prefix: sort_prefix(line), at, length, count: 1, partition });
         self.lines += 1;
         true
     }
@@ -171,13 +171,13 @@ impl Table {
     /// Doubles the hash table, or turns deduplication off if it does not pay off.
     #[cold]
     fn grow(&mut self) {
-        if self.different >= TRIAL && self.lines < REPEATS_MIN * self.different as u64 {
-            self.record();
-            (self.counts, self.slots) = (false, Vec::new());
+        if self.distinct >= DEDUP_TRIAL_LINES && self.lines < REPEATS_MIN * self.distinct as u64 {
+            self.flush_slots();
+            (self.deduplicates, self.slots) = (false, Vec::new());
             return;
         }
         let old = std::mem::take(&mut self.slots);
-        let mut slots = vec![Slot::default(); 2 * old.len()];
+        let mut slots = vec![HashSlot::default(); 2 * old.len()];
         let mask = slots.len() - 1;
         for slot in old.into_iter().filter(|slot| slot.count > 0) {
             let mut place = hash(self.line(slot.at)) as usize & mask;
@@ -190,15 +190,15 @@ impl Table {
     }
 
     /// Converts the slots to records and frees them.
-    fn record(&mut self) {
+    fn flush_slots(&mut self) {
         for slot in self.slots.iter_mut().filter(|slot| slot.count > 0) {
-            let Slot { count, at, .. } = std::mem::take(slot);
-            let (partition, length) = head(&self.bytes, at);
+            let HashSlot { count, at, .. } = std::mem::take(slot);
+            let (partition, length) = read_header(&self.bytes, at);
             let at = at + HEAD_BYTES as u32;
-            let beginning = beginning(&self.bytes[at as usize..][..length as usize]);
-            self.records.push(Record { beginning, at, length, count, partition });
+            let beginning = sort_prefix(&self.bytes[at as usize..][..length as usize]);
+            self.records.push(SortRecord { prefix: beginning, at, length, count, partition });
         }
-        self.different = 0;
+        self.distinct = 0;
     }
 
     /// Calls `each` with every line and its count in sorted order, and with an end marker after each partition. Leaves the
@@ -206,13 +206,13 @@ impl Table {
     pub(crate) fn drain(
         &mut self,
         partitions: u32,
-        mut each: impl FnMut(Event<'_>) -> Result<(), Error>,
+        mut each: impl FnMut(DrainEvent<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        self.record();
+        self.flush_slots();
         let Self { bytes, records, .. } = self;
-        let line = |record: &Record| &bytes[record.at as usize..][..record.length as usize];
+        let line = |record: &SortRecord| &bytes[record.at as usize..][..record.length as usize];
         records.sort_unstable_by(|left, right| {
-            let order = (left.partition, left.beginning).cmp(&(right.partition, right.beginning));
+            let order = (left.partition, left.prefix).cmp(&(right.partition, right.prefix));
             match order {
                 // The prefix holds all of a line up to eight bytes, except for trailing zeros.
                 Ordering::Equal if left.length <= 8 && right.length <= 8 => left.length.cmp(&right.length),
@@ -222,18 +222,18 @@ impl Table {
         });
         let mut partition = 0;
         let equal = records.chunk_by(|left, right| {
-            (left.partition, left.beginning, left.length) == (right.partition, right.beginning, right.length)
+            (left.partition, left.prefix, left.length) == (right.partition, right.prefix, right.length)
                 && (left.length <= 8 || line(left) == line(right))
         });
         for same in equal {
             while partition < same[0].partition {
-                each(Event::End)?;
+                each(DrainEvent::PartitionEnd)?;
                 partition += 1;
             }
-            each(Event::Line(line(&same[0]), same.iter().map(|record| u64::from(record.count)).sum()))?;
+            each(DrainEvent::Line(line(&same[0]), same.iter().map(|record| u64::from(record.count)).sum()))?;
         }
         while partition < partitions {
-            each(Event::End)?;
+            each(DrainEvent::PartitionEnd)?;
             partition += 1;
         }
         self.bytes.clear();
@@ -245,7 +245,7 @@ impl Table {
 
 /// The partition and length of the line whose header is at that offset.
 #[inline]
-fn head(bytes: &[u8], at: u32) -> (u32, u32) {
+fn read_header(bytes: &[u8], at: u32) -> (u32, u32) {
     let number = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
     (number(at as usize), number(at as usize + 4))
 }

@@ -2,16 +2,16 @@
 
 use super::error::Error;
 use super::keys::KeyFormat;
-use super::map::Mapping;
-use super::merge::Piece;
-use super::part::Part;
-use super::program::Program;
-use super::reduce::Reducing;
-use super::report::Report;
-use super::run::index;
-use super::skips::Skips;
-use super::spread::{Spread, borders};
-use super::stop::Stop;
+use super::map::MapTask;
+use super::merge::RunSegment;
+use super::part::InputSplit;
+use super::program::UserProgram;
+use super::reduce::ReduceTask;
+use super::report::TaskReporter;
+use super::run::read_index;
+use super::skips::SkipBudget;
+use super::spread::{Partitioner, range_split_points};
+use super::stop::CancelToken;
 use crate::job::{Map, Reduce};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -21,24 +21,24 @@ use std::fs::File;
 use std::path::Path;
 
 /// A job without a cluster.
-struct Local<'a> {
+struct LocalJob<'a> {
     map: Map,
     combine: Option<&'a str>,
     reduce: Reduce,
-    spread: Spread,
+    spread: Partitioner,
     partitions: u32,
     memory: usize,
     split_bytes: u64,
     skips_max: u64,
 }
 
-impl Default for Local<'_> {
+impl Default for LocalJob<'_> {
     fn default() -> Self {
         Self {
             map: Map::Words,
             combine: None,
             reduce: Reduce::Count,
-            spread: Spread::Hash,
+            spread: Partitioner::Hash,
             partitions: 3,
             memory: 0,
             split_bytes: 1 << 20,
@@ -47,37 +47,37 @@ impl Default for Local<'_> {
     }
 }
 
-impl Local<'_> {
+impl LocalJob<'_> {
     /// Runs the job and returns each reducer's output.
     fn run(&self, text: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
         let folder = tempfile::tempdir().unwrap();
-        let (report, stop) = (Report::new(|_| {}), Stop::default());
+        let (report, stop) = (TaskReporter::new(|_| {}), CancelToken::default());
         let path = folder.path().join("text");
         std::fs::write(&path, text).unwrap();
         let mut environment = Environment::default();
         environment.set("LC_ALL", "C");
-        let program = Program { command: String::new(), folder: folder.path().to_owned(), environment };
+        let program = UserProgram { command: String::new(), folder: folder.path().to_owned(), environment };
         let mut pieces = vec![Vec::new(); self.partitions as usize];
         let mut begin = 0;
         while begin < text.len() as u64 {
             let end = (begin + self.split_bytes).min(text.len() as u64);
-            let mapping = Mapping {
+            let mapping = MapTask {
                 map: &self.map,
                 program: &program,
                 combine: self.combine,
-                parts: &[Part { path: path.clone(), begin, end, is_keyed: false }],
-                spread: &self.spread,
+                parts: &[InputSplit { path: path.clone(), begin, end, is_keyed: false }],
+                partitioner: &self.spread,
                 partitions: self.partitions,
                 memory: self.memory,
-                skips: Skips::new(self.skips_max),
+                skips: SkipBudget::new(self.skips_max),
                 base: folder.path(),
-                surroundings: (&report, &stop),
+                controls: (&report, &stop),
             };
             let runs = folder.path().join(format!("runs-{begin}"));
             std::fs::create_dir(&runs).unwrap();
-            for run in mapping.sort(&runs)? {
-                for (partition, extent) in index(&mut File::open(&run)?)?.into_iter().enumerate() {
-                    pieces[partition].push(Piece { path: run.clone(), extent });
+            for run in mapping.write_sorted_runs(&runs)? {
+                for (partition, extent) in read_index(&mut File::open(&run)?)?.into_iter().enumerate() {
+                    pieces[partition].push(RunSegment { path: run.clone(), extent });
                 }
             }
             begin = end;
@@ -88,21 +88,29 @@ impl Local<'_> {
 
     fn reduce(
         &self,
-        pieces: Vec<Piece>,
-        program: &Program,
+        pieces: Vec<RunSegment>,
+        program: &UserProgram,
         folder: &Path,
-        surroundings: (&Report, &Stop),
+        surroundings: (&TaskReporter, &CancelToken),
     ) -> Result<Vec<u8>, Error> {
         let path = folder.join("out");
         let (keys, memory) = (self.spread.keys(), self.memory);
-        let reducing = Reducing { reduce: &self.reduce, program, keys, pieces, memory, folder, surroundings };
-        reducing.write(&path)?;
+        let reducing = ReduceTask {
+            reduce: &self.reduce,
+            program,
+            keys,
+            pieces,
+            memory,
+            folder,
+            controls: surroundings,
+        };
+        reducing.write_output(&path)?;
         Ok(std::fs::read(path)?)
     }
 }
 
 /// Words of all lengths, some of them frequent, in bytes that need not be UTF-8.
-fn text(seed: u64, words: usize, different: u32) -> Vec<u8> {
+fn random_text(seed: u64, words: usize, different: u32) -> Vec<u8> {
     let mut dice = StdRng::seed_from_u64(seed);
     let mut text = Vec::new();
     for _ in 0..words {
@@ -115,13 +123,13 @@ fn text(seed: u64, words: usize, different: u32) -> Vec<u8> {
     text
 }
 
-fn counted<'a>(lines: impl Iterator<Item = &'a [u8]>) -> BTreeMap<Vec<u8>, u64> {
+fn count_lines<'a>(lines: impl Iterator<Item = &'a [u8]>) -> BTreeMap<Vec<u8>, u64> {
     let mut counts = BTreeMap::new();
     lines.for_each(|line| *counts.entry(line.to_vec()).or_default() += 1);
     counts
 }
 
-fn shown(counts: &BTreeMap<Vec<u8>, u64>) -> Vec<Vec<u8>> {
+fn format_counts(counts: &BTreeMap<Vec<u8>, u64>) -> Vec<Vec<u8>> {
     counts.iter().map(|(word, count)| [word, &b"\t"[..], count.to_string().as_bytes()].concat()).collect()
 }
 
@@ -137,13 +145,13 @@ fn sorted_lines(outputs: &[Vec<u8>]) -> Vec<Vec<u8>> {
 fn words_are_counted() {
     for (seed, words, different) in [(1, 20_000, 50), (2, 150_000, u32::MAX), (3, 100_000, 50_000), (4, 0, 1)]
     {
-        let text = text(seed, words, different);
-        let outputs = Local::default().run(&text).unwrap();
-        let wanted = shown(&counted(super::words::words(&text)));
+        let text = random_text(seed, words, different);
+        let outputs = LocalJob::default().run(&text).unwrap();
+        let wanted = format_counts(&count_lines(super::words::split_words(&text)));
         assert!(sorted_lines(&outputs) == wanted, "seed {seed}");
         // Each reducer's own are in order.
         for output in &outputs {
-            assert!(super::lines::lines(output).map(super::bytes::key).is_sorted(), "seed {seed}");
+            assert!(super::lines::lines(output).map(super::bytes::line_key).is_sorted(), "seed {seed}");
         }
     }
 }
@@ -152,17 +160,17 @@ fn words_are_counted() {
 #[test]
 fn ranges_sort_the_whole() {
     for seed in 0..4 {
-        let text = text(seed, 20_000, 1 << (4 * seed + 4));
+        let text = random_text(seed, 20_000, 1 << (4 * seed + 4));
         let lines: Vec<Vec<u8>> = super::lines::lines(&text).map(<[u8]>::to_vec).collect();
         let sample = lines.iter().step_by(100).cloned().collect();
-        let spread = Spread::Ranges(borders(sample, 4));
-        let sort = Local {
+        let spread = Partitioner::Ranges(range_split_points(sample, 4));
+        let sort = LocalJob {
             map: Map::Lines,
             reduce: Reduce::Lines,
             spread,
             partitions: 4,
             split_bytes: 100_000,
-            ..Local::default()
+            ..LocalJob::default()
         };
         let mut wanted = lines;
         wanted.sort();
@@ -179,16 +187,16 @@ fn ranges_sort_the_whole() {
 /// Programs read all lines in order, and a combiner does not change the totals.
 #[test]
 fn programs_map_and_reduce() {
-    let text = text(7, 5_000, 300);
-    let wanted = shown(&counted(super::words::words(&text)));
+    let text = random_text(7, 5_000, 300);
+    let wanted = format_counts(&count_lines(super::words::split_words(&text)));
     let awk = "awk -F '\\t' '{ sum[$1] += $2 } END { for (key in sum) print key \"\\t\" sum[key] }'";
     for combine in [None, Some(awk)] {
-        let job = Local {
+        let job = LocalJob {
             map: Map::Program("tr -s '[:space:]' '\\n' | sed 's/$/\\t1/'".to_owned()),
             combine,
             reduce: Reduce::Program(awk.to_owned()),
             split_bytes: 10_000,
-            ..Local::default()
+            ..LocalJob::default()
         };
         assert!(sorted_lines(&job.run(&text).unwrap()) == wanted, "{combine:?}");
     }
@@ -199,12 +207,12 @@ fn programs_map_and_reduce() {
 #[test]
 fn programs_fail() {
     let run = |map: &str, skips_max| {
-        let job = Local {
+        let job = LocalJob {
             map: Map::Program(map.to_owned()),
             reduce: Reduce::Lines,
             partitions: 1,
             skips_max,
-            ..Local::default()
+            ..LocalJob::default()
         };
         job.run(b"one\ntwo\nbad\nthree\n").map(|outputs| String::from_utf8(outputs.concat()).unwrap())
     };
@@ -224,27 +232,27 @@ fn bad_lines_count_for_the_task() {
     let part = |(name, text): (&str, &str)| {
         let path = folder.path().join(name);
         std::fs::write(&path, text).unwrap();
-        Part { path, begin: 0, end: text.len() as u64, is_keyed: false }
+        InputSplit { path, begin: 0, end: text.len() as u64, is_keyed: false }
     };
     let parts = [("first", "one\nbad\ntwo\n"), ("second", "bad\nthree\n")].map(part);
     let picky = "while read -r line; do echo reporter:counter:lines,read,1 >&2; [ $line != bad ] || exit 1; echo $line; done";
     let environment = Environment::default();
-    let program = Program { command: String::new(), folder: folder.path().to_owned(), environment };
+    let program = UserProgram { command: String::new(), folder: folder.path().to_owned(), environment };
     let run = |skips_max| {
-        let (report, stop) = (Report::new(|_| {}), Stop::default());
-        let mapping = Mapping {
+        let (report, stop) = (TaskReporter::new(|_| {}), CancelToken::default());
+        let mapping = MapTask {
             map: &Map::Program(picky.to_owned()),
             program: &program,
             combine: None,
             parts: &parts,
-            spread: &Spread::Hash,
+            partitioner: &Partitioner::Hash,
             partitions: 1,
             memory: 0,
-            skips: Skips::new(skips_max),
+            skips: SkipBudget::new(skips_max),
             base: folder.path(),
-            surroundings: (&report, &stop),
+            controls: (&report, &stop),
         };
-        mapping.write(&folder.path().join("out")).map(|()| report.counted())
+        mapping.write_output(&folder.path().join("out")).map(|()| report.counters())
     };
     run(1).unwrap_err();
     let counted = run(2).unwrap();
@@ -255,16 +263,24 @@ fn bad_lines_count_for_the_task() {
 /// Merging many runs in several passes gives the same result.
 #[test]
 fn many_runs_are_merged() {
-    let text = text(9, 30_000, 500);
-    let job = Local { split_bytes: 500, partitions: 1, ..Local::default() };
-    assert!(sorted_lines(&job.run(&text).unwrap()) == shown(&counted(super::words::words(&text))));
+    let text = random_text(9, 30_000, 500);
+    let job = LocalJob { split_bytes: 500, partitions: 1, ..LocalJob::default() };
+    assert!(
+        sorted_lines(&job.run(&text).unwrap())
+            == format_counts(&count_lines(super::words::split_words(&text)))
+    );
 }
 
 /// The index lists each file that contains a word once.
 #[test]
 fn words_are_indexed() {
-    let job =
-        Local { map: Map::Index, reduce: Reduce::Index, partitions: 1, split_bytes: 4, ..Local::default() };
+    let job = LocalJob {
+        map: Map::Index,
+        reduce: Reduce::Index,
+        partitions: 1,
+        split_bytes: 4,
+        ..LocalJob::default()
+    };
     let output = job.run(b"b a b\nc b\n").unwrap().concat();
     assert_eq!(String::from_utf8(output).unwrap(), "a\ttext\nb\ttext\nc\ttext\n");
 }
@@ -282,16 +298,16 @@ fn key_fields_reach_the_reducer() {
         ("mapreduce_output_textoutputformat_separator", ";"),
     ];
     let keys = KeyFormat::new(&settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
-    let spread = Spread::KeyFields(Box::new(keys.unwrap()));
+    let spread = Partitioner::KeyFields(Box::new(keys.unwrap()));
     for combine in [None, Some("cat")] {
-        let job = Local {
+        let job = LocalJob {
             map: Map::Lines,
             combine,
             reduce: Reduce::Program("sed 's/,/\\t/'".to_owned()),
             spread: spread.clone(),
             partitions: 2,
             split_bytes: 14,
-            ..Local::default()
+            ..LocalJob::default()
         };
         let outputs = job.run(b"a,9,x\nb,1,y\na,100,z\nb,20,w\na,10,v\n").unwrap();
         assert_eq!(outputs, [&b"b;20,w\nb;1,y\n"[..], b"a;100,z\na;10,v\na;9,x\n"], "{combine:?}");

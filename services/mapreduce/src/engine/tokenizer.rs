@@ -1,7 +1,7 @@
 //! Words by [`WordRules`]: in lower case, or of letters only. Both follow Unicode and no locale.
 
 use super::error::Error;
-use super::words::words;
+use super::words::split_words;
 use crate::extension::WordRules;
 use regex::Regex;
 use std::sync::LazyLock;
@@ -32,7 +32,7 @@ pub(crate) fn tokenize(
         emit(&buffer)
     };
     let mut skipped = 0;
-    for word in words(text) {
+    for word in split_words(text) {
         if !rules.letters_only {
             emit(word)?;
         } else if word.is_ascii() {

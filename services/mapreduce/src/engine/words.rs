@@ -18,7 +18,7 @@ pub(crate) fn is_space(byte: u8) -> bool {
 }
 
 /// The words of `text`, in order.
-pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn split_words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = text;
     std::iter::from_fn(move || {
         let begin = rest.iter().position(|byte| !is_space(*byte))?;
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn words_are_bytes() {
         let text = b"\r\n  the\tquick\x0b\x0cbrown \xff\xa0\x85 f\0x \x1c";
-        let words: Vec<&[u8]> = words(text).collect();
+        let words: Vec<&[u8]> = split_words(text).collect();
         assert_eq!(words, [&b"the"[..], b"quick", b"brown", b"\xff\xa0\x85", b"f\0x", b"\x1c"]);
     }
 }

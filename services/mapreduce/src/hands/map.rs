@@ -1,90 +1,105 @@
 //! Runs a map task: its splits become local runs, or an output file in a map-only job.
 
-use super::{Attempt, Failure, Unless};
+use super::{AttemptFailure, MapReduceAttempt, RemoveFolderGuard};
 use crate::depot::{self, lending};
 use crate::engine::error::Error;
 use crate::engine::lines::LineWriter;
-use crate::engine::map::Mapping;
-use crate::engine::part::Part;
-use crate::engine::skips::Skips;
-use crate::engine::spread::Spread;
-use crate::input::{Keys, Split};
-use crate::raw::Raw;
-use crate::record::{Counters, Made, Output, Plan, Runs};
-use crate::store::{Committed, Kept};
+use crate::engine::map::MapTask;
+use crate::engine::part::InputSplit;
+use crate::engine::skips::SkipBudget;
+use crate::engine::spread::Partitioner;
+use crate::input::{KeyRangeSplit, MapInput};
+use crate::raw::JsonBytes;
+use crate::record::{Counters, JobPlan, MapOutputLocation, PhaseTaskResult, StagedOutputFile};
+use crate::store::{OutputCommitResult, TaskOutputKind};
 use client::Range;
 use service_work::{InvalidText, TextEncoding};
 use std::fs::File;
 
-impl Attempt {
+impl MapReduceAttempt {
     /// The plan in the task's parameters.
-    pub(super) fn its_plan(&self) -> Result<Plan, Failure> {
-        self.what.plan.ok_or_else(|| Error::Never("the task has no plan".to_owned()).into())
+    pub(super) fn require_plan(&self) -> Result<JobPlan, AttemptFailure> {
+        self.params.plan.ok_or_else(|| Error::Permanent("the task has no plan".to_owned()).into())
     }
 
-    pub(super) async fn map(&self) -> Result<Made, Failure> {
-        let plan = self.its_plan()?;
-        let Split { mut parts, keys } = self.store.planned(&self.id, plan, self.what.number).await?;
+    pub(super) async fn run_map(&self) -> Result<PhaseTaskResult, AttemptFailure> {
+        let plan = self.require_plan()?;
+        let MapInput { mut parts, keys } =
+            self.store.load_map_input(&self.id, plan, self.params.number).await?;
         if let Some(keys) = keys {
-            parts.push(self.spool(&keys).await?);
+            parts.push(self.spool_keys(&keys).await?);
         }
         if plan.reducers == 0 { self.map_to_output(parts).await } else { self.map_to_runs(plan, parts).await }
     }
 
-    async fn map_to_runs(&self, plan: Plan, parts: Vec<Part>) -> Result<Made, Failure> {
-        let spread = match (self.keys.clone(), self.store.borders::<Vec<Raw>>(&self.id, plan).await?) {
-            (Some(keys), _) => Spread::KeyFields(keys),
-            (None, borders) if borders.is_empty() => Spread::Hash,
-            (None, borders) => Spread::Ranges(borders),
+    async fn map_to_runs(
+        &self,
+        plan: JobPlan,
+        parts: Vec<InputSplit>,
+    ) -> Result<PhaseTaskResult, AttemptFailure> {
+        let spread = match (
+            self.keys.clone(),
+            self.store.load_split_points::<Vec<JsonBytes>>(&self.id, plan).await?,
+        ) {
+            (Some(keys), _) => Partitioner::KeyFields(keys),
+            (None, borders) if borders.is_empty() => Partitioner::Hash,
+            (None, borders) => Partitioner::Ranges(borders),
         };
-        let name = self.draw_name();
-        let folder = depot::make(self.turn.folder(), &self.id, &self.record, &name)?;
-        let mut unless = Unless(Some(folder.clone()));
+        let name = self.unique_name();
+        let folder = depot::create_runs_folder(self.context.folder(), &self.id, &self.record, &name)?;
+        let mut unless = RemoveFolderGuard(Some(folder.clone()));
         let runs = folder.clone();
-        let (runs, counters) =
-            self.run_mapper(parts, spread, plan.reducers, move |mapping| mapping.sort(&runs)).await?;
+        let (runs, counters) = self
+            .run_mapper(parts, spread, plan.reducers, move |mapping| mapping.write_sorted_runs(&runs))
+            .await?;
         let count = u32::try_from(runs.len()).unwrap_or(u32::MAX);
-        let address = self.depot.address(self.turn.folder()).await?;
-        let made = Runs { name, folder, host: lending::host(), address, count, counters };
-        let turn = || self.turn.transaction();
-        match self.store.commit(&self.id, (Kept::Maps, self.what.number), &made, turn).await? {
-            Committed::Own => unless.keep(),
-            Committed::Other(_) => self.turn.say("another attempt was faster"),
-            Committed::Lost => return Err(Error::Over.into()),
+        let address = self.run_store.ensure_serving(self.context.folder()).await?;
+        let made = MapOutputLocation { name, folder, host: lending::host_name(), address, count, counters };
+        let turn = || self.context.transaction();
+        match self
+            .store
+            .commit_output(&self.id, (TaskOutputKind::Maps, self.params.number), &made, turn)
+            .await?
+        {
+            OutputCommitResult::Won => unless.keep(),
+            OutputCommitResult::Superseded(_) => self.context.say("another attempt was faster"),
+            OutputCommitResult::ClaimLost => return Err(Error::Cancelled.into()),
         }
-        Ok(Made::default())
+        Ok(PhaseTaskResult::default())
     }
 
-    async fn map_to_output(&self, parts: Vec<Part>) -> Result<Made, Failure> {
-        let name = self.draw_name();
-        let path = self.record.aside().join(&name);
-        let spread = self.keys.clone().map_or(Spread::Hash, Spread::KeyFields);
-        let write = move |mapping: Mapping<'_>| mapping.write(&path).map_err(|error| error.writing(&path));
+    async fn map_to_output(&self, parts: Vec<InputSplit>) -> Result<PhaseTaskResult, AttemptFailure> {
+        let name = self.unique_name();
+        let path = self.record.staging_folder().join(&name);
+        let spread = self.keys.clone().map_or(Partitioner::Hash, Partitioner::KeyFields);
+        let write = move |mapping: MapTask<'_>| {
+            mapping.write_output(&path).map_err(|error| error.with_disk_full_path(&path))
+        };
         let (_, counters) = self.run_mapper(parts, spread, 1, write).await?;
-        self.commit_output(Output { name, counters }).await
+        self.commit_output(StagedOutputFile { name, counters }).await
     }
 
     /// Builds the job's map task and passes it to `run` on a blocking thread.
     async fn run_mapper<T: Send + 'static>(
         &self,
-        parts: Vec<Part>,
-        spread: Spread,
+        parts: Vec<InputSplit>,
+        spread: Partitioner,
         partitions: u32,
-        run: impl FnOnce(Mapping<'_>) -> Result<T, Error> + Send + 'static,
-    ) -> Result<(T, Counters), Failure> {
-        let (record, program, memory) = (self.record.clone(), self.program(), self.memory());
-        self.on_thread(move |report, stop| {
-            run(Mapping {
+        run: impl FnOnce(MapTask<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<(T, Counters), AttemptFailure> {
+        let (record, program, memory) = (self.record.clone(), self.program_template(), self.memory_bytes());
+        self.run_blocking(move |report, stop| {
+            run(MapTask {
                 map: &record.job.map,
                 program: &program,
                 combine: record.job.combine.as_deref(),
                 parts: &parts,
-                spread: &spread,
+                partitioner: &spread,
                 partitions,
                 memory,
-                skips: Skips::new(record.job.skips_max),
+                skips: SkipBudget::new(record.job.skips_max),
                 base: &record.job.folder,
-                surroundings: (report, stop),
+                controls: (report, stop),
             })
         })
         .await
@@ -92,23 +107,32 @@ impl Attempt {
 
     /// Commits an output file, unless another attempt has committed first. Uncommitted files are removed when the job
     /// finishes.
-    pub(super) async fn commit_output(&self, output: Output) -> Result<Made, Failure> {
-        let turn = || self.turn.transaction();
-        match self.store.commit(&self.id, (Kept::Outputs, self.what.number), &output, turn).await? {
-            Committed::Own => {}
-            Committed::Other(_) => self.turn.say("another attempt was faster"),
-            Committed::Lost => return Err(Error::Over.into()),
+    pub(super) async fn commit_output(
+        &self,
+        output: StagedOutputFile,
+    ) -> Result<PhaseTaskResult, AttemptFailure> {
+        let turn = || self.context.transaction();
+        match self
+            .store
+            .commit_output(&self.id, (TaskOutputKind::Outputs, self.params.number), &output, turn)
+            .await?
+        {
+            OutputCommitResult::Won => {}
+            OutputCommitResult::Superseded(_) => self.context.say("another attempt was faster"),
+            OutputCommitResult::ClaimLost => return Err(Error::Cancelled.into()),
         }
-        Ok(Made::default())
+        Ok(PhaseTaskResult::default())
     }
 
     /// Exports a key range to a file: each line of a value, preceded by its key and a tab.
-    async fn spool(&self, keys: &Keys) -> Result<Part, Failure> {
-        let path = self.turn.folder().join(format!("keys-{}", self.draw_name()));
+    async fn spool_keys(&self, keys: &KeyRangeSplit) -> Result<InputSplit, AttemptFailure> {
+        let path = self.context.folder().join(format!("keys-{}", self.unique_name()));
         let mut file = LineWriter::new(File::create(&path)?);
-        let range =
-            Range { after: keys.after.clone().map(|Raw(key)| key.into()), ..Range::prefix(&keys.prefix.0) };
-        let mut pages = self.turn.client().space(&keys.space).scan(range);
+        let range = Range {
+            after: keys.after.clone().map(|JsonBytes(key)| key.into()),
+            ..Range::prefix(&keys.prefix.0)
+        };
+        let mut pages = self.context.client().space(&keys.space).scan(range);
         'pages: while let Some(page) = pages.next_page().await? {
             for found in page.records {
                 if keys.last.as_ref().is_some_and(|last| found.key[..] > last.0[..]) {
@@ -120,7 +144,7 @@ impl Attempt {
                 let encoding = TextEncoding::detect(&found.value);
                 let text = encoding.decode(&found.value).map_err(|InvalidText { offset, .. }| {
                     let key = String::from_utf8_lossy(&key);
-                    Error::Never(format!("the value of {key} is invalid {encoding} at byte {offset}"))
+                    Error::Permanent(format!("the value of {key} is invalid {encoding} at byte {offset}"))
                 })?;
                 let value = text.strip_suffix(b"\n").unwrap_or(&text);
                 for line in value.split(|byte| *byte == b'\n') {
@@ -129,6 +153,6 @@ impl Attempt {
             }
         }
         let (_, end) = file.finish()?;
-        Ok(Part { path, begin: 0, end, is_keyed: true })
+        Ok(InputSplit { path, begin: 0, end, is_keyed: true })
     }
 }

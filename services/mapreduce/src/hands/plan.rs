@@ -1,12 +1,14 @@
 //! Finds and splits the input. This runs on a worker, because nodes need not see the files.
 
-use super::{Attempt, Failure};
+use super::{AttemptFailure, MapReduceAttempt};
 use crate::engine::error::Error;
-use crate::engine::spread::borders;
-use crate::input::{Found, InputFiles, Keys, Split, find, sample, split};
+use crate::engine::spread::range_split_points;
+use crate::input::{
+    InputFile, InputFiles, KeyRangeSplit, MapInput, find_input_files, sample_lines, split_files,
+};
 use crate::job::{Job, Map, Reduce};
-use crate::raw::Raw;
-use crate::record::{Made, Plan, Record, State};
+use crate::raw::JsonBytes;
+use crate::record::{JobPlan, JobRecord, JobState, PhaseTaskResult};
 use client::{Code, Range};
 use std::fs;
 use std::path::PathBuf;
@@ -24,69 +26,77 @@ const LINE_BYTES_MAX: usize = 64;
 
 /// A job's resolved input.
 #[derive(Default)]
-struct Input {
+struct ResolvedInput {
     paths: Vec<PathBuf>,
-    keys: Vec<Keys>,
+    keys: Vec<KeyRangeSplit>,
     keys_bytes: u64,
     /// Lines sampled from keys and their values.
     sample: Vec<Vec<u8>>,
 }
 
-impl Attempt {
-    pub(super) async fn plan(&self) -> Result<Made, Failure> {
-        let mut input = Input::default();
+impl MapReduceAttempt {
+    pub(super) async fn run_plan(&self) -> Result<PhaseTaskResult, AttemptFailure> {
+        let mut input = ResolvedInput::default();
         for wanted in &self.record.job.input {
             if let Some(id) = wanted.strip_prefix("job:") {
-                input.paths.push(self.earlier(id).await?);
+                input.paths.push(self.earlier_job_output(id).await?);
             } else if let Some(keys) = wanted.strip_prefix("space:") {
-                self.keys(keys, &mut input).await?;
+                self.split_key_range(keys, &mut input).await?;
             } else {
                 input.paths.push(self.record.job.folder.join(wanted));
             }
         }
-        let Input { paths, keys, keys_bytes, sample } = input;
+        let ResolvedInput { paths, keys, keys_bytes, sample } = input;
         let record = self.record.clone();
         let (((mut splits, reducers, borders), skipped), _) = self
-            .on_thread(move |_, stop| {
-                prepare(&record)?;
+            .run_blocking(move |_, stop| {
+                prepare_output_folder(&record)?;
                 let mut found = InputFiles::default();
-                paths.iter().try_for_each(|path| find(path, stop, &mut found))?;
-                Ok((look(&record.job, &found.files, keys_bytes, sample)?, found.skipped))
+                paths.iter().try_for_each(|path| find_input_files(path, stop, &mut found))?;
+                Ok((plan_tasks(&record.job, &found.files, keys_bytes, sample)?, found.skipped))
             })
             .await?;
-        splits.extend(keys.into_iter().map(|keys| Split { keys: Some(keys), ..Split::default() }));
-        let attempt = self.turn.attempt();
-        self.store.plan(&self.id, attempt, &splits, &borders).await?;
+        splits.extend(keys.into_iter().map(|keys| MapInput { keys: Some(keys), ..MapInput::default() }));
+        let attempt = self.context.attempt();
+        self.store.save_plan(&self.id, attempt, &splits, &borders).await?;
         let maps = u32::try_from(splits.len()).unwrap_or(u32::MAX);
-        self.turn.say(&format!("{maps} map tasks, {reducers} reducers"));
-        Ok(Made { plan: Some(Plan { attempt, maps, reducers }), skipped, ..Made::default() })
+        self.context.say(&format!("{maps} map tasks, {reducers} reducers"));
+        Ok(PhaseTaskResult {
+            plan: Some(JobPlan { attempt, maps, reducers }),
+            skipped,
+            ..PhaseTaskResult::default()
+        })
     }
 
     /// The output folder of an earlier job.
-    async fn earlier(&self, id: &str) -> Result<PathBuf, Failure> {
-        match self.store.job(id).await? {
-            Some(record) if record.state() == State::Done => Ok(record.output()),
+    async fn earlier_job_output(&self, id: &str) -> Result<PathBuf, AttemptFailure> {
+        match self.store.get_job(id).await? {
+            Some(record) if record.state() == JobState::Done => Ok(record.output_folder()),
             Some(record) => {
-                Err(Error::Never(format!("job {id} has no output: {}", record.state().word())).into())
+                Err(Error::Permanent(format!("job {id} has no output: {}", record.state().word())).into())
             }
-            None => Err(Error::Never(format!("there is no job {id}")).into()),
+            None => Err(Error::Permanent(format!("there is no job {id}")).into()),
         }
     }
 
     /// Splits the keys of `NAME/PREFIX`.
-    async fn keys(&self, wanted: &str, input: &mut Input) -> Result<(), Failure> {
+    async fn split_key_range(&self, wanted: &str, input: &mut ResolvedInput) -> Result<(), AttemptFailure> {
         let (space, prefix) = wanted.split_once('/').unwrap_or((wanted, ""));
-        let mut pages = self.turn.client().space(space).scan(Range::prefix(prefix));
+        let mut pages = self.context.client().space(space).scan(Range::prefix(prefix));
         let (mut after, mut bytes, mut count) = (None, 0, 0_usize);
-        let mut add = |after: &mut Option<Raw>, last: Option<Raw>| {
-            let keys =
-                Keys { space: space.to_owned(), prefix: Raw(prefix.into()), after: after.take(), last };
+        let mut add = |after: &mut Option<JsonBytes>, last: Option<JsonBytes>| {
+            let keys = KeyRangeSplit {
+                space: space.to_owned(),
+                prefix: JsonBytes(prefix.into()),
+                after: after.take(),
+                last,
+            };
             after.clone_from(&keys.last);
             input.keys.push(keys);
         };
         let unknown = |error| match error {
             client::Error::Rejected { code: Code::UnknownSpace, .. } => {
-                Failure::from(Error::Never(format!("there is no space {space}")))
+                AttemptFailure::from(Error::Permanent(format!("there is no space {space}")))
             }
             error => error.into(),
         };
@@ -100,13 +110,13 @@ impl Attempt {
                 }
                 count += 1;
                 if bytes >= self.record.job.split_bytes {
-                    add(&mut after, Some(Raw(found.key.to_vec())));
+                    add(&mut after, Some(JsonBytes(found.key.to_vec())));
                     input.keys_bytes += std::mem::take(&mut bytes);
                 }
             }
         }
         if count == 0 {
-            return Err(Error::Never(format!("no keys match: {wanted}")).into());
+            return Err(Error::Permanent(format!("no keys match: {wanted}")).into());
         }
         add(&mut after, None);
         input.keys_bytes += bytes;
@@ -115,17 +125,17 @@ impl Attempt {
 }
 
 /// Creates the output folder; fails if it is not empty.
-fn prepare(record: &Record) -> Result<(), Error> {
-    let (output, aside) = (record.output(), record.aside());
-    let is_there = |why: &str| Error::Never(format!("the output's folder {why}: {}", output.display()));
+fn prepare_output_folder(record: &JobRecord) -> Result<(), Error> {
+    let (output, aside) = (record.output_folder(), record.staging_folder());
+    let is_there = |why: &str| Error::Permanent(format!("the output's folder {why}: {}", output.display()));
     if output.exists() && !output.is_dir() {
         return Err(is_there("is a file"));
     }
     // An earlier attempt may have created it.
     fs::create_dir_all(&aside).map_err(|error| is_there(&format!("cannot be made, {error}")))?;
-    for entry in fs::read_dir(&output).map_err(Error::at(&output))? {
+    for entry in fs::read_dir(&output).map_err(Error::with_path(&output))? {
         if entry?.path() != aside {
-            fs::remove_dir(&aside).map_err(Error::at(&aside))?;
+            fs::remove_dir(&aside).map_err(Error::with_path(&aside))?;
             return Err(is_there("is not empty"));
         }
     }
@@ -133,13 +143,13 @@ fn prepare(record: &Record) -> Result<(), Error> {
 }
 
 /// Computes the map tasks' splits, the number of reducers, and their range split points.
-fn look(
+fn plan_tasks(
     job: &Job,
-    files: &[Found],
+    files: &[InputFile],
     keys_bytes: u64,
     mut lines: Vec<Vec<u8>>,
-) -> Result<(Vec<Split>, u32, Vec<Raw>), Error> {
-    let length = |file: &Found| file.bytes * if file.format.is_gzip { GZIP_RATIO } else { 1 };
+) -> Result<(Vec<MapInput>, u32, Vec<JsonBytes>), Error> {
+    let length = |file: &InputFile| file.bytes * if file.format.is_gzip { GZIP_RATIO } else { 1 };
     let bytes = keys_bytes + files.iter().map(length).sum::<u64>();
     let reducers = match (&job.reduce, job.reducers) {
         (None, _) => 0,
@@ -148,10 +158,10 @@ fn look(
     };
     let is_sorted = job.reduce == Some(Reduce::Lines) && matches!(job.map, Map::Lines | Map::Grep(_));
     let ranges = if is_sorted && reducers > 1 {
-        lines.extend(sample(files)?);
-        borders(lines, reducers)
+        lines.extend(sample_lines(files)?);
+        range_split_points(lines, reducers)
     } else {
         Vec::new()
     };
-    Ok((split(files, job.split_bytes), reducers, ranges))
+    Ok((split_files(files, job.split_bytes), reducers, ranges))
 }

@@ -1,57 +1,60 @@
 //! Runs a reduce task: its partition of all runs becomes an output file.
 
-use super::{Attempt, Failure};
-use crate::depot::lending::fetch;
+use super::{AttemptFailure, MapReduceAttempt};
+use crate::depot::lending::fetch_partition;
 use crate::engine::error::Error;
-use crate::engine::reduce::Reducing;
-use crate::record::{Made, Output, Runs};
-use crate::store::Kept;
+use crate::engine::reduce::ReduceTask;
+use crate::record::{MapOutputLocation, PhaseTaskResult, StagedOutputFile};
+use crate::store::TaskOutputKind;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 /// The number of map tasks whose runs are fetched concurrently.
-const SIDE_BY_SIDE: usize = 8;
+const FETCH_CONCURRENCY: usize = 8;
 
-impl Attempt {
-    pub(super) async fn reduce(&self) -> Result<Made, Failure> {
-        let plan = self.its_plan()?;
-        let all = self.store.kept::<Runs>(&self.id, Kept::Maps).await?;
+impl MapReduceAttempt {
+    pub(super) async fn run_reduce(&self) -> Result<PhaseTaskResult, AttemptFailure> {
+        let plan = self.require_plan()?;
+        let all = self.store.load_committed::<MapOutputLocation>(&self.id, TaskOutputKind::Maps).await?;
         let missing = (0..plan.maps).filter(|number| !all.contains_key(number));
         let missing: Vec<(u32, String)> = missing.map(|number| (number, String::new())).collect();
         if !missing.is_empty() {
             // Another reducer has reported them lost, and they are being mapped again.
-            return Ok(Made { lost: missing, ..Made::default() });
+            return Ok(PhaseTaskResult { lost: missing, ..PhaseTaskResult::default() });
         }
-        let (secret, folder) = (&self.record.secret, self.turn.folder());
-        let look = async |(number, runs): (&u32, &Runs)| {
-            let found = fetch(runs, self.what.number, secret, folder).await?;
+        let (secret, folder) = (&self.record.secret, self.context.folder());
+        let look = async |(number, runs): (&u32, &MapOutputLocation)| {
+            let found = fetch_partition(runs, self.params.number, secret, folder).await?;
             Ok::<_, Error>(found.ok_or_else(|| (*number, runs.name.clone())))
         };
-        let found: Vec<_> = stream::iter(&all).map(look).buffered(SIDE_BY_SIDE).try_collect().await?;
+        let found: Vec<_> = stream::iter(&all).map(look).buffered(FETCH_CONCURRENCY).try_collect().await?;
         let (found, lost): (Vec<_>, Vec<_>) = found.into_iter().partition(Result::is_ok);
         if !lost.is_empty() {
-            return Ok(Made { lost: lost.into_iter().filter_map(Result::err).collect(), ..Made::default() });
+            return Ok(PhaseTaskResult {
+                lost: lost.into_iter().filter_map(Result::err).collect(),
+                ..PhaseTaskResult::default()
+            });
         }
         let pieces = found.into_iter().flatten().flatten().collect();
         let reduce = self.record.job.reduce.clone();
-        let reduce = reduce.ok_or_else(|| Error::Never("the job has no reducer".to_owned()))?;
-        let (program, memory, name) = (self.program(), self.memory(), self.draw_name());
-        let (path, folder) = (self.record.aside().join(&name), folder.to_owned());
+        let reduce = reduce.ok_or_else(|| Error::Permanent("the job has no reducer".to_owned()))?;
+        let (program, memory, name) = (self.program_template(), self.memory_bytes(), self.unique_name());
+        let (path, folder) = (self.record.staging_folder().join(&name), folder.to_owned());
         let keys = self.keys.clone();
         let (_, counters) = self
-            .on_thread(move |report, stop| {
+            .run_blocking(move |report, stop| {
                 let surroundings = (report, stop);
-                let reducing = Reducing {
+                let reducing = ReduceTask {
                     reduce: &reduce,
                     program: &program,
                     keys: keys.as_deref(),
                     pieces,
                     memory,
                     folder: &folder,
-                    surroundings,
+                    controls: surroundings,
                 };
-                reducing.write(&path).map_err(|error| error.writing(&path))
+                reducing.write_output(&path).map_err(|error| error.with_disk_full_path(&path))
             })
             .await?;
-        self.commit_output(Output { name, counters }).await
+        self.commit_output(StagedOutputFile { name, counters }).await
     }
 }

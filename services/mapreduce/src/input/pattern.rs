@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 const FOLDERS_MAX: usize = 100_000;
 
 /// The paths that match, in order. `skip` gets the hidden ones that would have matched.
-pub(super) fn expand(pattern: &Path, skip: &mut dyn FnMut(&Path)) -> Result<Vec<PathBuf>, Error> {
+pub(super) fn expand_glob(pattern: &Path, skip: &mut dyn FnMut(&Path)) -> Result<Vec<PathBuf>, Error> {
     let mut paths = vec![PathBuf::new()];
     let mut parts = pattern.components().peekable();
     while let Some(part) = parts.next() {
@@ -25,12 +25,12 @@ pub(super) fn expand(pattern: &Path, skip: &mut dyn FnMut(&Path)) -> Result<Vec<
         let mut next = Vec::new();
         for path in paths {
             if name == "**" {
-                below(path, &mut next, skip)?;
+                collect_folders(path, &mut next, skip)?;
                 continue;
             }
-            for entry in entries(&path)? {
+            for entry in sorted_entries(&path)? {
                 let own = entry.file_name().map(OsStr::as_bytes).unwrap_or_default();
-                if !matches(name.as_bytes(), own) {
+                if !matches_glob(name.as_bytes(), own) {
                     continue;
                 }
                 // A hidden name matches only if the pattern spells out its first character.
@@ -47,38 +47,42 @@ pub(super) fn expand(pattern: &Path, skip: &mut dyn FnMut(&Path)) -> Result<Vec<
 }
 
 /// A folder's sorted entries; empty if it is not a folder.
-fn entries(folder: &Path) -> Result<Vec<PathBuf>, Error> {
+fn sorted_entries(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     if !folder.is_dir() {
         return Ok(Vec::new());
     }
-    let entries = fs::read_dir(folder).map_err(Error::at(folder))?;
+    let entries = fs::read_dir(folder).map_err(Error::with_path(folder))?;
     let mut entries: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<Result<_, Error>>()?;
     entries.sort_unstable();
     Ok(entries)
 }
 
 /// Collects a folder and all its subfolders.
-fn below(folder: PathBuf, found: &mut Vec<PathBuf>, skip: &mut dyn FnMut(&Path)) -> Result<(), Error> {
+fn collect_folders(
+    folder: PathBuf,
+    found: &mut Vec<PathBuf>,
+    skip: &mut dyn FnMut(&Path),
+) -> Result<(), Error> {
     if found.len() >= FOLDERS_MAX {
-        return Err(Error::Never(format!("more than {FOLDERS_MAX} folders: {}", folder.display())));
+        return Err(Error::Permanent(format!("more than {FOLDERS_MAX} folders: {}", folder.display())));
     }
-    let folders = entries(&folder)?;
+    let folders = sorted_entries(&folder)?;
     found.push(folder);
     for folder in folders.into_iter().filter(|path| path.is_dir() && !path.is_symlink()) {
         if super::is_hidden(&folder) {
             skip(&folder);
         } else {
-            below(folder, found, skip)?;
+            collect_folders(folder, found, skip)?;
         }
     }
     Ok(())
 }
 
 /// Whether a name matches. On a mismatch, only the last `*` needs to backtrack.
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
+fn matches_glob(pattern: &[u8], name: &[u8]) -> bool {
     let (mut at, mut from, mut star) = (0, 0, None);
     while from < name.len() {
-        match one(&pattern[at..], &name[from..]) {
+        match match_character(&pattern[at..], &name[from..]) {
             _ if pattern.get(at) == Some(&b'*') => {
                 star = Some((at, from));
                 at += 1;
@@ -97,11 +101,11 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
 }
 
 /// Matches one character; returns the bytes consumed from the pattern and from the name.
-fn one(pattern: &[u8], name: &[u8]) -> Option<(usize, usize)> {
+fn match_character(pattern: &[u8], name: &[u8]) -> Option<(usize, usize)> {
     match pattern.first()? {
         // A character may have several bytes.
         b'?' => Some((1, 1 + name[1..].iter().take_while(|byte| (0x80..0xc0).contains(*byte)).count())),
-        b'[' => match class(&pattern[1..], name[0]) {
+        b'[' => match match_class(&pattern[1..], name[0]) {
             Some((length, is_in)) => is_in.then_some((length + 1, 1)),
             None => (name[0] == b'[').then_some((1, 1)),
         },
@@ -110,7 +114,7 @@ fn one(pattern: &[u8], name: &[u8]) -> Option<(usize, usize)> {
 }
 
 /// The length of the character class that starts `set`, and whether it contains `byte`; `None` if it is unterminated.
-fn class(set: &[u8], byte: u8) -> Option<(usize, bool)> {
+fn match_class(set: &[u8], byte: u8) -> Option<(usize, bool)> {
     let is_inverse = matches!(set.first(), Some(b'!' | b'^'));
     let begin = usize::from(is_inverse);
     // The first character is always a member, even `]`.
@@ -152,7 +156,7 @@ mod tests {
             ("", "", true),
             ("*a", "aaaaaaaaaaaaaaaaaaaaaaab", false),
         ] {
-            assert_eq!(matches(pattern.as_bytes(), name.as_bytes()), wanted, "{pattern} {name}");
+            assert_eq!(matches_glob(pattern.as_bytes(), name.as_bytes()), wanted, "{pattern} {name}");
         }
     }
 }

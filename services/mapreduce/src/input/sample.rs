@@ -1,44 +1,44 @@
 //! Samples lines from the whole input to choose the reducers' ranges.
 
-use super::Found;
+use super::InputFile;
 use crate::engine::error::Error;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
 /// The number of sample positions, and the bytes and lines read at each.
-const PLACES: u64 = 256;
-const PLACE_BYTES: u64 = 32 << 10;
+const SAMPLE_POSITIONS: u64 = 256;
+const SAMPLE_BYTES: u64 = 32 << 10;
 const LINES_MAX: usize = 16;
 
 /// Sampled lines are truncated: a split point need not be a whole line.
 const LINE_BYTES_MAX: usize = 64;
 
 /// Samples the files at deterministic positions.
-pub(crate) fn sample(files: &[Found]) -> Result<Vec<Vec<u8>>, Error> {
+pub(crate) fn sample_lines(files: &[InputFile]) -> Result<Vec<Vec<u8>>, Error> {
     let total: u64 = files.iter().map(|file| file.bytes).sum();
-    let step = (total / PLACES).max(1);
+    let step = (total / SAMPLE_POSITIONS).max(1);
     let (mut lines, mut next, mut before) = (Vec::new(), 0, 0);
     for file in files {
         while next < before + file.bytes {
-            take(file, next - before, &mut lines)?;
+            sample_at(file, next - before, &mut lines)?;
             // A compressed or decoded file is sampled only at its start.
             next =
-                if file.format.is_splittable() { next + step.max(PLACE_BYTES) } else { before + file.bytes };
+                if file.format.is_splittable() { next + step.max(SAMPLE_BYTES) } else { before + file.bytes };
         }
         before += file.bytes;
     }
     Ok(lines)
 }
 
-fn take(file: &Found, at: u64, lines: &mut Vec<Vec<u8>>) -> Result<(), Error> {
-    let mut source = File::open(&file.path).map_err(Error::at(&file.path))?;
+fn sample_at(file: &InputFile, at: u64, lines: &mut Vec<Vec<u8>>) -> Result<(), Error> {
+    let mut source = File::open(&file.path).map_err(Error::with_path(&file.path))?;
     let mut text = Vec::new();
     if !file.format.is_splittable() {
         // The map task that reads the whole file reports any errors.
-        drop(file.format.reader(source).take(PLACE_BYTES).read_to_end(&mut text));
+        drop(file.format.reader(source).take(SAMPLE_BYTES).read_to_end(&mut text));
     } else {
-        source.seek(SeekFrom::Start(at)).map_err(Error::at(&file.path))?;
-        source.take(PLACE_BYTES).read_to_end(&mut text).map_err(Error::at(&file.path))?;
+        source.seek(SeekFrom::Start(at)).map_err(Error::with_path(&file.path))?;
+        source.take(SAMPLE_BYTES).read_to_end(&mut text).map_err(Error::with_path(&file.path))?;
     }
     let is_amid = usize::from(at > 0);
     // The last line may be partial, which is fine for a split point.
@@ -59,11 +59,11 @@ mod tests {
         let path = folder.path().join("numbers");
         let text: String = (0..1_500_000).map(|number| format!("{number:07}\n")).collect();
         std::fs::write(&path, &text).unwrap();
-        let files = [Found { path, bytes: text.len() as u64, format: Default::default() }];
-        let lines = sample(&files).unwrap();
+        let files = [InputFile { path, bytes: text.len() as u64, format: Default::default() }];
+        let lines = sample_lines(&files).unwrap();
         assert!((1_000..10_000).contains(&lines.len()), "{}", lines.len());
         let tenths: std::collections::BTreeSet<u8> = lines.iter().map(|line| line[1]).collect();
         assert_eq!(tenths.len(), 10);
-        assert!(sample(&[]).unwrap().is_empty());
+        assert!(sample_lines(&[]).unwrap().is_empty());
     }
 }

@@ -9,11 +9,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
 /// The folder that stands for `hdfs:///`.
-pub(super) struct Root(pub(super) PathBuf);
+pub(super) struct HdfsRoot(pub(super) PathBuf);
 
-impl Root {
+impl HdfsRoot {
     /// Resolves a Hadoop path: `hdfs://` paths are below the root, all others are local.
-    pub(super) fn path(&self, name: &str) -> Result<PathBuf, Failure> {
+    pub(super) fn resolve_path(&self, name: &str) -> Result<PathBuf, Failure> {
         if let Some(path) = name.strip_prefix("file://") {
             return Ok(path.into());
         }
@@ -27,31 +27,31 @@ impl Root {
     }
 }
 
-pub(super) fn execute(root: &Root, words: &[&str]) -> Result<(), Failure> {
-    let Some((what, words)) = words.split_first() else { return Err(unknown("")) };
+pub(super) fn execute(root: &HdfsRoot, words: &[&str]) -> Result<(), Failure> {
+    let Some((what, words)) = words.split_first() else { return Err(unknown_command("")) };
     let (options, names): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| word.starts_with('-'));
     if let Some(option) = options.iter().find(|option| !supported_options(what).contains(option)) {
         return Err(Failure::Usage(format!("this Hadoop option is not supported: fs {what} {option}")));
     }
     let has = |option: &str| options.contains(&option);
     match (*what, names.as_slice()) {
-        ("-mkdir", names) => each(root, names, "mkdir", |path| {
+        ("-mkdir", names) => for_each_path(root, names, "mkdir", |path| {
             if has("-p") { fs::create_dir_all(path) } else { fs::create_dir(path) }
         }),
-        ("-touchz", names) => each(root, names, "touchz", |path| File::create(path).map(drop)),
+        ("-touchz", names) => for_each_path(root, names, "touchz", |path| File::create(path).map(drop)),
         ("-put" | "-copyFromLocal", [names @ .., to]) if !names.is_empty() => {
-            let to = root.path(to)?;
-            each(root, names, "put", |from| copy(from, &to))
+            let to = root.resolve_path(to)?;
+            for_each_path(root, names, "put", |from| copy(from, &to))
         }
         ("-get" | "-copyToLocal", [names @ .., to]) if !names.is_empty() => {
-            each(root, names, "get", |from| copy(from, Path::new(to)))
+            for_each_path(root, names, "get", |from| copy(from, Path::new(to)))
         }
-        ("-cat" | "-text", names) => each(root, names, "cat", |path| {
+        ("-cat" | "-text", names) => for_each_path(root, names, "cat", |path| {
             let mut stdout = DataWriter::default();
             io::copy(&mut File::open(path)?, &mut stdout)?;
             stdout.flush()
         }),
-        ("-rm" | "-rmr", names) => each(root, names, "rm", |path| {
+        ("-rm" | "-rmr", names) => for_each_path(root, names, "rm", |path| {
             let is_recursive = has("-r") || has("-R") || *what == "-rmr";
             let removed =
                 if is_recursive && path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
@@ -62,16 +62,17 @@ pub(super) fn execute(root: &Root, words: &[&str]) -> Result<(), Failure> {
         ("-ls" | "-lsr", names) => {
             let is_deep = has("-R") || *what == "-lsr";
             names.iter().try_for_each(|name| {
-                let path = root.path(name)?;
+                let path = root.resolve_path(name)?;
                 list(&path, name.trim_end_matches('/'), is_deep, true)
-                    .map_err(|error| problem("ls", name, &error))
+                    .map_err(|error| hadoop_error("ls", name, &error))
             })
         }
         ("-du", names) => names.iter().try_for_each(|name| {
-            let bytes = length(&root.path(name)?).map_err(|error| problem("du", name, &error))?;
+            let bytes =
+                disk_usage(&root.resolve_path(name)?).map_err(|error| hadoop_error("du", name, &error))?;
             Ok(write_bytes(format!("{bytes}  {bytes}  {name}\n").as_bytes())?)
         }),
-        _ => Err(unknown(what)),
+        _ => Err(unknown_command(what)),
     }
 }
 
@@ -87,13 +88,13 @@ fn supported_options(command: &str) -> &'static [&'static str] {
     }
 }
 
-fn unknown(what: &str) -> Failure {
+fn unknown_command(what: &str) -> Failure {
     let known = "-mkdir, -touchz, -put, -get, -cat, -rm, -ls and -du";
     Failure::Usage(format!("the supported Hadoop fs commands are {known}, not: {what}"))
 }
 
 /// Formats an error in Hadoop's wording, which callers match on.
-fn problem(what: &str, name: &str, error: &io::Error) -> Failure {
+fn hadoop_error(what: &str, name: &str, error: &io::Error) -> Failure {
     let why = match error.kind() {
         ErrorKind::NotFound => "No such file or directory".to_owned(),
         ErrorKind::AlreadyExists => "File exists".to_owned(),
@@ -102,13 +103,15 @@ fn problem(what: &str, name: &str, error: &io::Error) -> Failure {
     Failure::Failed(format!("{what}: `{name}': {why}"))
 }
 
-fn each(
-    root: &Root,
+fn for_each_path(
+    root: &HdfsRoot,
     names: &[&str],
     what: &str,
     act: impl Fn(&Path) -> io::Result<()>,
 ) -> Result<(), Failure> {
-    names.iter().try_for_each(|name| act(&root.path(name)?).map_err(|error| problem(what, name, &error)))
+    names
+        .iter()
+        .try_for_each(|name| act(&root.resolve_path(name)?).map_err(|error| hadoop_error(what, name, &error)))
 }
 
 /// Copies `from` into `to` if that is a folder, and otherwise to the path `to`.
@@ -124,17 +127,17 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::read_dir(from)?.try_for_each(|entry| copy(&entry?.path(), &to))
 }
 
-fn length(path: &Path) -> io::Result<u64> {
+fn disk_usage(path: &Path) -> io::Result<u64> {
     if !path.is_dir() {
         return Ok(fs::metadata(path)?.len());
     }
-    fs::read_dir(path)?.map(|entry| length(&entry?.path())).sum()
+    fs::read_dir(path)?.map(|entry| disk_usage(&entry?.path())).sum()
 }
 
 fn list(path: &Path, name: &str, is_deep: bool, is_first: bool) -> io::Result<()> {
     let about = fs::metadata(path)?;
     if !is_first || !about.is_dir() {
-        write_bytes(line(&about, name).as_bytes())?;
+        write_bytes(format_ls_line(&about, name).as_bytes())?;
     }
     if about.is_dir() && (is_first || is_deep) {
         let mut names: Vec<_> =
@@ -147,7 +150,7 @@ fn list(path: &Path, name: &str, is_deep: bool, is_first: bool) -> io::Result<()
     Ok(())
 }
 
-fn line(about: &Metadata, name: &str) -> String {
+fn format_ls_line(about: &Metadata, name: &str) -> String {
     let (kind, mode) = (if about.is_dir() { 'd' } else { '-' }, about.permissions().mode());
     let letters = ['r', 'w', 'x', 'r', 'w', 'x', 'r', 'w', 'x'].iter().enumerate();
     let mode: String =
@@ -170,7 +173,7 @@ mod tests {
         file.set_permissions(fs::Permissions::from_mode(0o640)).unwrap();
         file.set_modified(UNIX_EPOCH + Duration::from_secs(951_827_696)).unwrap();
         let wanted = "-rw-r-----   1 flotilla flotilla          0 2000-02-29 12:34 a\n";
-        assert_eq!(line(&file.metadata().unwrap(), "a"), wanted);
+        assert_eq!(format_ls_line(&file.metadata().unwrap(), "a"), wanted);
     }
 
     /// An unsupported option is rejected by its name, and `-rm` removes a folder only with `-r`.
@@ -178,7 +181,7 @@ mod tests {
     fn options_are_checked() {
         let folder = tempfile::tempdir().unwrap();
         let fs =
-            |command: &str| execute(&Root(folder.path().into()), &command.split(' ').collect::<Vec<_>>());
+            |command: &str| execute(&HdfsRoot(folder.path().into()), &command.split(' ').collect::<Vec<_>>());
         fs("-mkdir -p hdfs:///a/b").unwrap();
         assert!(fs("-ls -t hdfs:///a").unwrap_err().to_string().ends_with("fs -ls -t"));
         fs("-rm hdfs:///a").unwrap_err();
@@ -189,8 +192,8 @@ mod tests {
     /// An HDFS path resolves below the root, whatever its host, and cannot escape it.
     #[test]
     fn paths_stay_below() {
-        let root = Root("/r".into());
-        let path = |name: &str| root.path(name).map(|path| path.display().to_string());
+        let root = HdfsRoot("/r".into());
+        let path = |name: &str| root.resolve_path(name).map(|path| path.display().to_string());
         assert_eq!(path("hdfs:///user/a").unwrap(), "/r/user/a");
         assert_eq!(path("hdfs://host:8020//user/a").unwrap(), "/r/user/a");
         assert_eq!(path("file:///a").unwrap(), "/a");

@@ -76,14 +76,14 @@ const TUNING: &str = "yarn. memory java.opts ulimit vcores queue priority specul
 
 /// The parsed `-D` settings.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Settings {
+pub(super) struct HadoopSettings {
     /// Keyed by both the canonical name and the name as given. The last value wins.
     values: BTreeMap<String, String>,
     /// What the user should know about settings that were accepted.
     pub(super) notes: Vec<String>,
 }
 
-impl Settings {
+impl HadoopSettings {
     /// # Errors
     /// If the setting or its value is not supported.
     pub(super) fn set(&mut self, given: &str, value: &str) -> Result<(), String> {
@@ -117,9 +117,9 @@ impl Settings {
     }
 
     /// Checks the settings that depend on each other, once all are set.
-    pub(super) fn finish(&mut self) -> Result<(), String> {
+    pub(super) fn validate(&mut self) -> Result<(), String> {
         let is_by_fields = self.has_class(PARTITIONER, "KeyFieldBasedPartitioner");
-        if let Some(count) = self.number(PARTITION_FIELDS).filter(|count| *count > 0) {
+        if let Some(count) = self.get_number(PARTITION_FIELDS).filter(|count| *count > 0) {
             self.values.insert(PARTITIONER_OPTIONS.to_owned(), format!("-k1,{count}"));
         }
         // With the default key, its first field is the key.
@@ -149,7 +149,7 @@ impl Settings {
     }
 
     /// A setting that [`set`](Self::set) has checked to be a number.
-    pub(super) fn number(&self, name: &str) -> Option<u64> {
+    pub(super) fn get_number(&self, name: &str) -> Option<u64> {
         self.get(name)?.trim().parse().ok()
     }
 
@@ -165,8 +165,8 @@ impl Settings {
     /// The input split size of a map task.
     pub(super) fn split_bytes(&self, default: u64) -> u64 {
         default
-            .min(self.number(SPLIT_MAX).unwrap_or(u64::MAX))
-            .max(self.number(SPLIT_MIN).unwrap_or(1))
+            .min(self.get_number(SPLIT_MAX).unwrap_or(u64::MAX))
+            .max(self.get_number(SPLIT_MIN).unwrap_or(1))
             .max(1)
     }
 
@@ -194,12 +194,12 @@ pub(super) fn class_name(value: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn settings(all: &str) -> Result<Settings, String> {
-        let mut settings = Settings::default();
+    fn settings(all: &str) -> Result<HadoopSettings, String> {
+        let mut settings = HadoopSettings::default();
         for (name, value) in all.split(' ').filter_map(|setting| setting.split_once('=')) {
             settings.set(name, value)?;
         }
-        settings.finish().map(|()| settings)
+        settings.validate().map(|()| settings)
     }
 
     /// A setting that could change the result and is not applied is rejected by its name.
@@ -239,7 +239,7 @@ mod tests {
         let old = "mapreduce.job.reduces=1 mapred.reduce.tasks=2 map.output.key.field.separator=. \
             num.key.fields.for.partition=2 mapred.partitioner.class=KeyFieldBasedPartitioner";
         let old = settings(old).unwrap();
-        assert_eq!((old.number(REDUCES), old.get(FIELD_SEPARATOR)), (Some(2), Some(".")));
+        assert_eq!((old.get_number(REDUCES), old.get(FIELD_SEPARATOR)), (Some(2), Some(".")));
         assert_eq!(old.get(PARTITIONER_OPTIONS), Some("-k1,2"));
     }
 }

@@ -1,7 +1,9 @@
 //! `hadoop jar STREAMING …`: converts Hadoop Streaming options to a job.
 
-use super::files::Root;
-use super::settings::{INPUT_FORMAT, JOB_NAME, OUTPUT_FORMAT, PARTITIONER, REDUCES, Settings, class_name};
+use super::files::HdfsRoot;
+use super::settings::{
+    HadoopSettings, INPUT_FORMAT, JOB_NAME, OUTPUT_FORMAT, PARTITIONER, REDUCES, class_name,
+};
 use crate::command::job_files::{JobFiles, current_folder};
 use crate::job::{Job, Map, Reduce};
 use client::Client;
@@ -24,7 +26,7 @@ const SUPPORTED: &str = "-input -output -mapper -combiner -reducer -file -files 
 
 /// The parsed options of a Hadoop Streaming command.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Streaming {
+pub(super) struct StreamingOptions {
     mapper: Option<String>,
     combiner: Option<String>,
     reducer: Option<String>,
@@ -32,16 +34,16 @@ pub(super) struct Streaming {
     pub(super) output: String,
     /// Paths, each with the file's name in the programs' working directory.
     files: Vec<String>,
-    pub(super) settings: Settings,
+    pub(super) settings: HadoopSettings,
     variables: BTreeMap<String, String>,
 }
 
-fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, &'a str), String> {
+fn parse_name_value<'a>(option: &str, text: &'a str) -> Result<(&'a str, &'a str), String> {
     text.split_once('=').ok_or_else(|| format!("{option} takes NAME=VALUE: {text}"))
 }
 
 /// The command of `-mapper`, `-combiner` or `-reducer`; `None` for Hadoop's identity classes.
-fn command(option: &str, value: &str) -> Result<Option<String>, String> {
+fn parse_command(option: &str, value: &str) -> Result<Option<String>, String> {
     if matches!(class_name(value), "IdentityMapper" | "IdentityReducer") {
         return Ok(None);
     }
@@ -52,14 +54,14 @@ fn command(option: &str, value: &str) -> Result<Option<String>, String> {
 }
 
 /// Splits a list of input paths at its commas, unless it names a file or is a pattern with alternatives.
-fn paths(list: &str) -> Vec<String> {
+fn split_paths(list: &str) -> Vec<String> {
     if list.contains('{') || Path::new(list).exists() {
         return vec![list.to_owned()];
     }
     list.split(',').filter(|path| !path.is_empty()).map(str::to_owned).collect()
 }
 
-impl Streaming {
+impl StreamingOptions {
     pub(super) fn parse(words: &[&str]) -> Result<Self, String> {
         let (mut job, mut overrides) = (Self::default(), Vec::new());
         let mut words = words.iter().copied().peekable();
@@ -88,7 +90,7 @@ impl Streaming {
         for (option, setting, value) in overrides {
             job.settings.set(setting, value).map_err(|why| format!("{option}: {why}"))?;
         }
-        job.settings.finish()?;
+        job.settings.validate()?;
         if job.input.is_empty() || job.output.is_empty() {
             return Err("-input and -output are required".to_owned());
         }
@@ -97,9 +99,9 @@ impl Streaming {
 
     fn apply(&mut self, option: &str, value: &str) -> Result<(), String> {
         let was_set = match option {
-            "-mapper" => std::mem::replace(&mut self.mapper, command(option, value)?).is_some(),
-            "-combiner" => std::mem::replace(&mut self.combiner, command(option, value)?).is_some(),
-            "-reducer" => std::mem::replace(&mut self.reducer, command(option, value)?).is_some(),
+            "-mapper" => std::mem::replace(&mut self.mapper, parse_command(option, value)?).is_some(),
+            "-combiner" => std::mem::replace(&mut self.combiner, parse_command(option, value)?).is_some(),
+            "-reducer" => std::mem::replace(&mut self.reducer, parse_command(option, value)?).is_some(),
             "-output" => !std::mem::replace(&mut self.output, value.to_owned()).is_empty(),
             _ => return self.append(option, value),
         };
@@ -109,15 +111,15 @@ impl Streaming {
     /// Applies a repeatable option.
     fn append(&mut self, option: &str, value: &str) -> Result<(), String> {
         match option {
-            "-input" => self.input.extend(paths(value)),
+            "-input" => self.input.extend(split_paths(value)),
             "-files" => self.files.extend(value.split(',').map(str::to_owned)),
             "-file" | "-cacheFile" => self.files.push(value.to_owned()),
             "-cmdenv" => {
-                let (name, value) = pair(option, value)?;
+                let (name, value) = parse_name_value(option, value)?;
                 self.variables.insert(name.to_owned(), value.to_owned());
             }
             _ => {
-                let (name, value) = pair(option, value)?;
+                let (name, value) = parse_name_value(option, value)?;
                 self.settings.set(name, value)?;
             }
         }
@@ -125,18 +127,19 @@ impl Streaming {
     }
 
     /// Builds the job and uploads its files.
-    pub(super) async fn job(&self, root: &Root, client: &Client) -> Result<Job, Failure> {
+    pub(super) async fn build_job(&self, root: &HdfsRoot, client: &Client) -> Result<Job, Failure> {
         let folder = current_folder()?;
-        let text = |name: &str| Ok::<_, Failure>(root.path(name)?.to_string_lossy().into_owned());
+        let text = |name: &str| Ok::<_, Failure>(root.resolve_path(name)?.to_string_lossy().into_owned());
         let mut files = JobFiles::scripts_only(&folder);
         for file in &self.files {
             let default_name = file.trim_end_matches('/').rsplit('/').next().unwrap_or(file);
             let (path, name) = file.rsplit_once('#').unwrap_or((file, default_name));
-            files.file(&format!("{}#{name}", text(path)?))?;
+            files.add_file(&format!("{}#{name}", text(path)?))?;
         }
         let mut resolve =
             |command: &Option<String>| command.as_deref().map(|it| files.command(it)).transpose();
-        let reducers = self.settings.number(REDUCES).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+        let reducers =
+            self.settings.get_number(REDUCES).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
         let (reduce, combine) = if reducers == Some(0) || self.reducer.as_deref() == Some("NONE") {
             (None, None)
         } else {
@@ -146,7 +149,7 @@ impl Streaming {
         let mut variables = self.settings.variables();
         variables.extend(self.variables.clone());
         let input = self.input.iter().map(|name| text(name)).collect::<Result<_, _>>()?;
-        let job = Job::new(map, reduce, input, root.path(&self.output)?);
+        let job = Job::new(map, reduce, input, root.resolve_path(&self.output)?);
         let job = Job {
             name: self.settings.get(JOB_NAME).unwrap_or_default().to_owned(),
             combine,
@@ -172,9 +175,9 @@ mod tests {
         let words = "-files hdfs:///f/a.py#a.py,hdfs:///f/b#b -D mapreduce.job.reduces=0 -input hdfs:///in -output hdfs:///out -mapper";
         let mut words: Vec<&str> = words.split(' ').collect();
         words.push("/bin/sh -ex setup.sh python3 a.py");
-        let job = Streaming::parse(&words).unwrap();
+        let job = StreamingOptions::parse(&words).unwrap();
         assert_eq!(
-            (job.settings.number(REDUCES), job.files.len(), &*job.output),
+            (job.settings.get_number(REDUCES), job.files.len(), &*job.output),
             (Some(0), 2, "hdfs:///out")
         );
         assert_eq!(job.mapper.as_deref(), Some("/bin/sh -ex setup.sh python3 a.py"));
@@ -192,7 +195,7 @@ mod tests {
             "-D mapreduce.partition.keypartitioner.options=-k2,2",
         ] {
             let words: Vec<&str> = words.iter().copied().chain(bad.split(' ')).collect();
-            let why = Streaming::parse(&words).expect_err(bad);
+            let why = StreamingOptions::parse(&words).expect_err(bad);
             assert!(bad.split([' ', '=']).any(|word| why.contains(word)), "{why}");
         }
     }
@@ -202,8 +205,8 @@ mod tests {
     fn spellings_of_tutorials_work() {
         let words = "-numReduceTasks 2 -Dmapred.reduce.tasks=5 -input a,b c -file m.py r.py -output o \
             -reducer org.apache.hadoop.mapred.lib.IdentityReducer";
-        let job = Streaming::parse(&words.split(' ').collect::<Vec<_>>()).unwrap();
-        assert_eq!((job.settings.number(REDUCES), job.reducer), (Some(2), None));
+        let job = StreamingOptions::parse(&words.split(' ').collect::<Vec<_>>()).unwrap();
+        assert_eq!((job.settings.get_number(REDUCES), job.reducer), (Some(2), None));
         assert_eq!((job.input.join(" "), job.files.join(" ")), ("a b c".to_owned(), "m.py r.py".to_owned()));
     }
 }

@@ -34,7 +34,10 @@ impl KeySpec {
             match word.strip_prefix("-k") {
                 Some("") => specs.push(words.next().and_then(Self::parse).ok_or_else(invalid)?),
                 Some(spec) => specs.push(Self::parse(spec).ok_or_else(invalid)?),
-                None => word.strip_prefix('-').and_then(|letters| global.add(letters)).ok_or_else(invalid)?,
+                None => word
+                    .strip_prefix('-')
+                    .and_then(|letters| global.apply_flags(letters))
+                    .ok_or_else(invalid)?,
             }
         }
         if specs.is_empty() && global != SortOrder::default() {
@@ -51,7 +54,7 @@ impl KeySpec {
         let mut order = SortOrder::default();
         let mut position = |text: &str| {
             let numbers = text.trim_end_matches(['n', 'r']);
-            order.add(&text[numbers.len()..])?;
+            order.apply_flags(&text[numbers.len()..])?;
             let (field, character) = numbers.split_once('.').unwrap_or((numbers, "0"));
             Some(KeyPosition { field: field.parse().ok()?, character: character.parse().ok()? })
         };
@@ -67,7 +70,7 @@ impl KeySpec {
     }
 
     /// The range of `key`; `None` if the key ends before it.
-    pub(super) fn select<'k>(&self, key: &'k [u8], separator: &[u8]) -> Option<&'k [u8]> {
+    pub(super) fn select_range<'k>(&self, key: &'k [u8], separator: &[u8]) -> Option<&'k [u8]> {
         let separator_after = |field: usize| memmem::find_iter(key, separator).nth(field - 1);
         let field_start = |field: usize| match field {
             1 => Some(0),
@@ -84,7 +87,7 @@ impl KeySpec {
     /// Appends bytes that sort as this range of `key` does. A missing range sorts first.
     pub(super) fn push_sort_key(&self, key: &[u8], separator: &[u8], record: &mut Vec<u8>) {
         let start = record.len();
-        match self.select(key, separator) {
+        match self.select_range(key, separator) {
             None => record.push(0),
             Some(field) if self.order.is_numeric => push_number(field, record),
             Some(field) => {
@@ -99,7 +102,7 @@ impl KeySpec {
 }
 
 impl SortOrder {
-    fn add(&mut self, letters: &str) -> Option<()> {
+    fn apply_flags(&mut self, letters: &str) -> Option<()> {
         self.is_numeric |= letters.contains('n');
         self.is_reversed |= letters.contains('r');
         letters.chars().all(|letter| "nr".contains(letter)).then_some(())

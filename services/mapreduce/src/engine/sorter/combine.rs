@@ -3,34 +3,34 @@
 use super::Sorter;
 use crate::engine::error::Error;
 use crate::engine::keys::KeyValue;
-use crate::engine::lines::{LineWriter, each_line};
-use crate::engine::program::Program;
-use crate::engine::report::Report;
-use crate::engine::spread::Spread;
-use crate::engine::stop::Stop;
-use crate::engine::table::{Event, Table};
+use crate::engine::lines::{LineWriter, for_each_line};
+use crate::engine::program::UserProgram;
+use crate::engine::report::TaskReporter;
+use crate::engine::spread::Partitioner;
+use crate::engine::stop::CancelToken;
+use crate::engine::table::{DrainEvent, SortBuffer};
 use std::process::ChildStdout;
 
 /// The combine stage of a sorter.
-pub(crate) struct Combine<'a> {
-    pub(crate) program: Program,
-    pub(crate) spread: &'a Spread,
-    pub(crate) surroundings: (&'a Report, &'a Stop),
+pub(crate) struct Combiner<'a> {
+    pub(crate) program: UserProgram,
+    pub(crate) partitioner: &'a Partitioner,
+    pub(crate) controls: (&'a TaskReporter, &'a CancelToken),
     /// Receives the program's output.
     pub(crate) into: Sorter<'a>,
 }
 
-impl Combine<'_> {
+impl Combiner<'_> {
     /// Drains the table through the program.
-    pub(super) fn run(&mut self, table: &mut Table) -> Result<(), Error> {
-        let Self { program, spread, surroundings, into } = self;
+    pub(super) fn run(&mut self, table: &mut SortBuffer) -> Result<(), Error> {
+        let Self { program, partitioner: spread, controls: surroundings, into } = self;
         let partitions = into.partitions;
         let (mut read, mut put_out) = (0, 0);
         let take = |output: ChildStdout| {
-            each_line(output, |line| {
+            for_each_line(output, |line| {
                 put_out += 1;
                 match spread.keys() {
-                    Some(keys) => into.add_pair(keys, keys.combined(line)),
+                    Some(keys) => into.add_pair(keys, keys.split_combine_output(line)),
                     None => into.add_line(spread, line),
                 }
             })
@@ -38,17 +38,17 @@ impl Combine<'_> {
         program.run(*surroundings, take, |input| {
             let mut input = LineWriter::new(input);
             table.drain(partitions, |event| match (event, spread.keys()) {
-                (Event::Line(record, count), Some(keys)) => {
+                (DrainEvent::Line(record, count), Some(keys)) => {
                     input.write(&keys.reduce_input(KeyValue::decode(record)?), count)
                 }
-                (Event::Line(line, count), None) => input.write(&[line], count),
-                (Event::End, _) => Ok(()),
+                (DrainEvent::Line(line, count), None) => input.write(&[line], count),
+                (DrainEvent::PartitionEnd, _) => Ok(()),
             })?;
             read = input.finish()?.0;
             Ok(())
         })?;
-        surroundings.0.count("combiner read lines", read);
-        surroundings.0.count("combined lines", put_out);
+        surroundings.0.add_to_counter("combiner read lines", read);
+        surroundings.0.add_to_counter("combined lines", put_out);
         Ok(())
     }
 }
