@@ -14,7 +14,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// When a datagram arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Arrival {
+pub(crate) struct DatagramArrivalTime {
     /// When this process read it.
     pub(crate) read_at: Instant,
     /// It arrived no earlier than this; `None` if there is no bound.
@@ -25,7 +25,7 @@ pub(crate) struct Arrival {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Backlog {
+pub(crate) struct ArrivalTimeEstimator {
     pauses: u64,
     /// The process ran at this time, before any pause that `pauses` does not count.
     last_running: Instant,
@@ -34,7 +34,7 @@ pub(crate) struct Backlog {
     paused_at: Option<Instant>,
 }
 
-impl Backlog {
+impl ArrivalTimeEstimator {
     pub(crate) fn new(pauses: u64) -> Self {
         let now = Instant::now();
         Self { pauses, last_running: now, drained_at: now, paused_at: None }
@@ -42,7 +42,7 @@ impl Backlog {
 
     /// Records that the process is running, and timestamps a datagram that is read now. The clock is read on both sides of
     /// `pause_count`, since a pause can fall between any two lines.
-    pub(crate) fn observe(&mut self, pause_count: impl FnOnce() -> u64) -> Arrival {
+    pub(crate) fn observe(&mut self, pause_count: impl FnOnce() -> u64) -> DatagramArrivalTime {
         let (before, pauses, after) = (Instant::now(), pause_count(), Instant::now());
         if pauses != self.pauses {
             if after - self.last_running < PAUSE_MIN {
@@ -54,14 +54,14 @@ impl Backlog {
         }
         self.last_running = before;
         let earliest = if before < self.drained_at { self.paused_at } else { Some(before) };
-        Arrival { read_at: before, earliest, pauses }
+        DatagramArrivalTime { read_at: before, earliest, pauses }
     }
 
     /// How long a heartbeat is certainly still valid; `None` if its `ttl` may have passed. That includes every heartbeat
     /// read before the last pause was counted: the host may count a pause only after the socket has been emptied.
     pub(crate) fn time_left(
         &mut self,
-        arrival: Arrival,
+        arrival: DatagramArrivalTime,
         ttl: Duration,
         pause_count: impl FnOnce() -> u64,
     ) -> Option<Duration> {
@@ -71,7 +71,7 @@ impl Backlog {
     }
 }
 
-impl Arrival {
+impl DatagramArrivalTime {
     /// Whether the datagram may have waited through a pause.
     pub(crate) fn is_delayed(&self) -> bool {
         self.earliest != Some(self.read_at)
@@ -88,7 +88,7 @@ mod tests {
     /// A heartbeat that is read right after a pause is as old as the pause, and one read before it is not valid.
     #[tokio::test(start_paused = true)]
     async fn heartbeats_age_with_a_pause() {
-        let mut backlog = Backlog::new(0);
+        let mut backlog = ArrivalTimeEstimator::new(0);
         let queued = backlog.observe(|| 0);
         advance(Duration::from_secs(3)).await;
         let waited = backlog.observe(|| 1);
@@ -107,7 +107,7 @@ mod tests {
     /// After a pause in which the monotonic clock stood still, no earlier heartbeat counts as valid.
     #[tokio::test(start_paused = true)]
     async fn a_pause_of_unknown_length_ends_all_heartbeats() {
-        let mut backlog = Backlog::new(0);
+        let mut backlog = ArrivalTimeEstimator::new(0);
         let (queued, waited) = (backlog.observe(|| 0), backlog.observe(|| 1));
         assert_eq!([queued, waited].map(|arrival| backlog.time_left(arrival, TTL, || 1)), [None, None]);
     }

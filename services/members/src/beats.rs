@@ -1,6 +1,6 @@
 //! Tracks the heartbeats that one node receives. Pure: the time is an argument.
 
-use crate::backlog::Arrival;
+use crate::backlog::DatagramArrivalTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -21,7 +21,7 @@ const SENDERS_MAX: usize = 50_000;
 const LATE_MAX: u64 = 100;
 
 /// The maximum interval between renewals of an active sender's key.
-const PACE_MAX: Duration = Duration::from_secs(10);
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// The smoothing divisor of the jitter estimate (RFC 3550, section 6.4.1).
 const JITTER_PART: f64 = 16.0;
@@ -40,7 +40,8 @@ pub(crate) struct Heartbeat {
 
 /// A sender's heartbeat statistics.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Heard {
+#[schemars(rename = "Heard")]
+pub struct HeartbeatStats {
     /// How long the sender has been alive, in ms.
     pub for_ms: u64,
     /// The number of heartbeats received.
@@ -54,39 +55,39 @@ pub struct Heard {
 }
 
 #[derive(Debug)]
-struct Sender {
+struct HeartbeatSenderState {
     since: Instant,
-    last: Arrival,
-    distance: Option<Duration>,
+    last: DatagramArrivalTime,
+    last_interval: Option<Duration>,
     seq: Option<u64>,
-    heard: Heard,
+    stats: HeartbeatStats,
     /// When its key was last renewed.
-    told: Option<Instant>,
+    last_renewed: Option<Instant>,
     /// Set when the TTL changes, or a fresh heartbeat follows a delayed one, whose write may not have created the key.
     is_urgent: bool,
 }
 
 /// A pending write of a sender's key.
 #[derive(Debug)]
-pub(crate) struct Renewal {
+pub(crate) struct MemberKeyRenewal {
     pub(crate) id: String,
-    pub(crate) heard: Heard,
+    pub(crate) stats: HeartbeatStats,
     /// Whether this node has not written the key yet.
     pub(crate) is_new: bool,
     /// The arrival time of the last heartbeat.
-    pub(crate) arrival: Arrival,
+    pub(crate) arrival: DatagramArrivalTime,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Beats(HashMap<String, Sender>);
+pub(crate) struct HeartbeatTracker(HashMap<String, HeartbeatSenderState>);
 
 impl Heartbeat {
     /// Parses and validates a datagram.
     ///
     /// # Errors
     /// A description of the problem.
-    pub(crate) fn read(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let beat: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         let is_name = (1..=ID_BYTES_MAX).contains(&beat.id.len())
             && !beat.id.contains(|letter: char| letter.is_control());
@@ -102,27 +103,27 @@ impl Heartbeat {
     }
 }
 
-impl Beats {
+impl HeartbeatTracker {
     /// Records a heartbeat; false if the sender is new and the table is full.
-    pub(crate) fn hear(&mut self, beat: Heartbeat, arrival: Arrival) -> bool {
+    pub(crate) fn record_heartbeat(&mut self, beat: Heartbeat, arrival: DatagramArrivalTime) -> bool {
         let now = arrival.read_at;
         if self.0.len() >= SENDERS_MAX && !self.0.contains_key(&beat.id) {
             return false;
         }
-        let new = || Sender {
+        let new = || HeartbeatSenderState {
             since: now,
             last: arrival,
-            distance: None,
+            last_interval: None,
             seq: None,
-            heard: Heard::default(),
-            told: None,
+            stats: HeartbeatStats::default(),
+            last_renewed: None,
             is_urgent: false,
         };
         let sender = self.0.entry(beat.id).or_insert_with(new);
-        let heard = &mut sender.heard;
+        let heard = &mut sender.stats;
         if heard.received > 0 {
             let distance = now - sender.last.read_at;
-            if let Some(before) = sender.distance.replace(distance) {
+            if let Some(before) = sender.last_interval.replace(distance) {
                 let variance = distance.abs_diff(before).as_secs_f64() * 1_000.0;
                 heard.jitter_ms += (variance - heard.jitter_ms) / JITTER_PART;
             }
@@ -149,37 +150,37 @@ impl Beats {
     }
 
     /// Continues from the statistics that another node recorded for a sender.
-    pub(crate) fn resume(&mut self, id: &str, before: &Heard) {
+    pub(crate) fn resume_stats(&mut self, id: &str, before: &HeartbeatStats) {
         let Some(sender) = self.0.get_mut(id) else { return };
         let known = Duration::from_millis(before.for_ms);
         sender.since = sender.since.checked_sub(known).unwrap_or(sender.since);
-        sender.heard.received += before.received;
-        sender.heard.lost += before.lost;
+        sender.stats.received += before.received;
+        sender.stats.lost += before.lost;
     }
 
     /// Returns the renewals that are due: new senders, and those with a heartbeat since their last renewal a third of a TTL
     /// ago. Drops expired senders.
-    pub(crate) fn news(&mut self, now: Instant) -> Vec<Renewal> {
-        let ttl = |sender: &Sender| Duration::from_millis(sender.heard.ttl_ms);
+    pub(crate) fn take_due_renewals(&mut self, now: Instant) -> Vec<MemberKeyRenewal> {
+        let ttl = |sender: &HeartbeatSenderState| Duration::from_millis(sender.stats.ttl_ms);
         self.0.retain(|_, sender| now - sender.last.read_at < ttl(sender));
         let due = self.0.iter_mut().filter(|(_, sender)| {
-            let pace = (ttl(sender) / 3).min(PACE_MAX);
+            let pace = (ttl(sender) / 3).min(RENEWAL_INTERVAL_MAX);
             sender.is_urgent
-                || sender.told.is_none_or(|told| sender.last.read_at > told && now - told >= pace)
+                || sender.last_renewed.is_none_or(|told| sender.last.read_at > told && now - told >= pace)
         });
-        let tell = |(id, sender): (&String, &mut Sender)| {
-            let is_new = sender.told.replace(now).is_none();
-            sender.heard.for_ms = u64::try_from((now - sender.since).as_millis()).unwrap_or(u64::MAX);
+        let tell = |(id, sender): (&String, &mut HeartbeatSenderState)| {
+            let is_new = sender.last_renewed.replace(now).is_none();
+            sender.stats.for_ms = u64::try_from((now - sender.since).as_millis()).unwrap_or(u64::MAX);
             sender.is_urgent = false;
-            Renewal { id: id.clone(), heard: sender.heard.clone(), is_new, arrival: sender.last }
+            MemberKeyRenewal { id: id.clone(), stats: sender.stats.clone(), is_new, arrival: sender.last }
         };
         due.map(tell).collect()
     }
 
     /// Marks a sender's renewal as due again after a failure.
-    pub(crate) fn untold(&mut self, id: &str) {
+    pub(crate) fn retry_renewal(&mut self, id: &str) {
         if let Some(sender) = self.0.get_mut(id) {
-            sender.told = None;
+            sender.last_renewed = None;
         }
     }
 }
@@ -193,55 +194,58 @@ mod tests {
         Heartbeat { id: "a".into(), seq: Some(seq), ttl_ms: Some(3_000) }
     }
 
-    fn fresh(now: Instant) -> Arrival {
-        Arrival { read_at: now, earliest: Some(now), pauses: 0 }
+    fn fresh(now: Instant) -> DatagramArrivalTime {
+        DatagramArrivalTime { read_at: now, earliest: Some(now), pauses: 0 }
     }
 
     /// A longer TTL is written at once, before the key expires by the shorter one.
     #[test]
     fn another_ttl_is_not_held_back() {
-        let (mut beats, now) = (Beats::default(), Instant::now());
-        beats.hear(beat(1), fresh(now));
-        assert_eq!(beats.news(now).len(), 1);
+        let (mut beats, now) = (HeartbeatTracker::default(), Instant::now());
+        beats.record_heartbeat(beat(1), fresh(now));
+        assert_eq!(beats.take_due_renewals(now).len(), 1);
         let later = now + Duration::from_millis(100);
-        beats.hear(Heartbeat { ttl_ms: Some(3_600_000), ..beat(2) }, fresh(later));
-        assert_eq!(beats.news(later)[0].heard.ttl_ms, 3_600_000);
+        beats.record_heartbeat(Heartbeat { ttl_ms: Some(3_600_000), ..beat(2) }, fresh(later));
+        assert_eq!(beats.take_due_renewals(later)[0].stats.ttl_ms, 3_600_000);
     }
 
     /// The first fresh heartbeat after delayed ones is written at once.
     #[test]
     fn a_fresh_heartbeat_after_a_pause_is_not_held_back() {
-        let (mut beats, now) = (Beats::default(), Instant::now());
-        beats.hear(beat(1), Arrival { earliest: None, ..fresh(now) });
-        assert!(beats.news(now)[0].arrival.is_delayed());
+        let (mut beats, now) = (HeartbeatTracker::default(), Instant::now());
+        beats.record_heartbeat(beat(1), DatagramArrivalTime { earliest: None, ..fresh(now) });
+        assert!(beats.take_due_renewals(now)[0].arrival.is_delayed());
         let soon = now + Duration::from_millis(100);
-        beats.hear(beat(2), fresh(soon));
-        assert!(!beats.news(soon)[0].arrival.is_delayed());
-        assert_eq!(beats.news(soon).len(), 0);
+        beats.record_heartbeat(beat(2), fresh(soon));
+        assert!(!beats.take_due_renewals(soon)[0].arrival.is_delayed());
+        assert_eq!(beats.take_due_renewals(soon).len(), 0);
     }
 
     #[test]
     fn losses_and_jitter_are_counted() {
-        let (mut beats, began) = (Beats::default(), Instant::now());
+        let (mut beats, began) = (HeartbeatTracker::default(), Instant::now());
         let at = |ms| began + Duration::from_millis(ms);
         for (seq, ms) in [(1, 0), (2, 1_000), (4, 2_000), (3, 2_100), (7, 3_000)] {
-            assert!(beats.hear(beat(seq), fresh(at(ms))));
+            assert!(beats.record_heartbeat(beat(seq), fresh(at(ms))));
         }
-        let Renewal { heard, is_new, .. } = beats.news(at(3_000)).remove(0);
+        let MemberKeyRenewal { stats: heard, is_new, .. } = beats.take_due_renewals(at(3_000)).remove(0);
         assert_eq!((heard.received, heard.lost, heard.for_ms, is_new), (5, 2, 3_000, true));
         assert!(heard.jitter_ms > 0.0);
         // It has begun anew, and is told of again only when it was heard from for a while.
-        assert!(beats.hear(beat(1_000), fresh(at(3_100))) && beats.hear(beat(1), fresh(at(3_200))));
-        assert_eq!(beats.news(at(3_900)).len(), 0);
-        let Renewal { heard, is_new, .. } = beats.news(at(4_000)).remove(0);
+        assert!(
+            beats.record_heartbeat(beat(1_000), fresh(at(3_100)))
+                && beats.record_heartbeat(beat(1), fresh(at(3_200)))
+        );
+        assert_eq!(beats.take_due_renewals(at(3_900)).len(), 0);
+        let MemberKeyRenewal { stats: heard, is_new, .. } = beats.take_due_renewals(at(4_000)).remove(0);
         assert_eq!((heard.lost, is_new), (2 + 992, false));
-        assert_eq!(beats.news(at(5_500)).len(), 0);
-        assert_eq!((beats.news(at(6_200)).len(), beats.0.len()), (0, 0));
+        assert_eq!(beats.take_due_renewals(at(5_500)).len(), 0);
+        assert_eq!((beats.take_due_renewals(at(6_200)).len(), beats.0.len()), (0, 0));
     }
 
     #[test]
     fn datagrams_are_checked() {
-        assert!(Heartbeat::read(br#"{"id":"a","seq":1,"more":true}"#).is_ok());
+        assert!(Heartbeat::parse(br#"{"id":"a","seq":1,"more":true}"#).is_ok());
         for (bad, word) in [
             ("", "EOF"),
             ("{}", "id"),
@@ -249,7 +253,7 @@ mod tests {
             (r#"{"id":"a","ttl_ms":1}"#, "ttl_ms"),
             ("x", "expected"),
         ] {
-            assert!(Heartbeat::read(bad.as_bytes()).unwrap_err().contains(word), "{bad}");
+            assert!(Heartbeat::parse(bad.as_bytes()).unwrap_err().contains(word), "{bad}");
         }
     }
 
@@ -257,11 +261,11 @@ mod tests {
         /// No sequence numbers or timings break the statistics.
         #[test]
         fn any_numbers(steps in prop::collection::vec((any::<u64>(), 0..20_000_u64), 1..40)) {
-            let (mut beats, mut now) = (Beats::default(), Instant::now());
+            let (mut beats, mut now) = (HeartbeatTracker::default(), Instant::now());
             for (seq, ms) in steps {
                 now += Duration::from_millis(ms);
-                beats.hear(beat(seq), fresh(now));
-                beats.news(now);
+                beats.record_heartbeat(beat(seq), fresh(now));
+                beats.take_due_renewals(now);
             }
         }
     }

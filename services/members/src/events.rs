@@ -1,6 +1,6 @@
 //! Member up and down events, from one watch that all subscribers on a node share.
 
-use crate::HEARD;
+use crate::MEMBERS_PREFIX;
 use axum::response::sse::Event;
 use client::{Change, ChangeKind, Client, Error, Version, Watch, WatchTarget};
 use serde_json::json;
@@ -11,9 +11,9 @@ const EVENTS_UNREAD_MAX: usize = 4_096;
 
 /// See the module. The watch runs while it has subscribers.
 #[derive(Debug, Default)]
-pub(crate) struct SharedEvents(Mutex<Option<broadcast::WeakSender<Event>>>);
+pub(crate) struct MemberEventBroadcaster(Mutex<Option<broadcast::WeakSender<Event>>>);
 
-impl SharedEvents {
+impl MemberEventBroadcaster {
     /// Receives the events from now on. The channel closes if the watch fails.
     pub(crate) async fn subscribe(&self, client: &Client) -> Result<broadcast::Receiver<Event>, Error> {
         let mut running = self.0.lock().await;
@@ -25,15 +25,15 @@ impl SharedEvents {
                 return Ok(receiver);
             }
         }
-        let watch = client.watch(WatchTarget::prefix(HEARD)).await?;
+        let watch = client.watch(WatchTarget::prefix(MEMBERS_PREFIX)).await?;
         let (sender, receiver) = broadcast::channel(EVENTS_UNREAD_MAX);
         *running = Some(sender.downgrade());
-        tokio::spawn(forward(watch, sender));
+        tokio::spawn(forward_member_events(watch, sender));
         Ok(receiver)
     }
 }
 
-async fn forward(mut watch: Watch, sender: broadcast::Sender<Event>) {
+async fn forward_member_events(mut watch: Watch, sender: broadcast::Sender<Event>) {
     loop {
         let batch = tokio::select! {
             batch = watch.next() => batch,
@@ -43,15 +43,15 @@ async fn forward(mut watch: Watch, sender: broadcast::Sender<Event>) {
             Ok(batch) => batch.changes,
             Err(error) => return tracing::debug!(%error, "cannot watch members; their event streams end"),
         };
-        if changes.iter().filter_map(told).any(|event| sender.send(event).is_err()) {
+        if changes.iter().filter_map(member_event).any(|event| sender.send(event).is_err()) {
             return;
         }
     }
 }
 
 /// Converts a key's creation or deletion to an event; renewals produce none.
-fn told(change: &Change) -> Option<Event> {
-    let id = String::from_utf8_lossy(change.key.strip_prefix(HEARD.as_bytes())?);
+fn member_event(change: &Change) -> Option<Event> {
+    let id = String::from_utf8_lossy(change.key.strip_prefix(MEMBERS_PREFIX.as_bytes())?);
     let what = match (change.kind, change.version) {
         (ChangeKind::Put, Some(Version(1))) => "up",
         (ChangeKind::Delete, _) => "down",

@@ -1,7 +1,7 @@
 //! Gossip between programs (SWIM, using `foca`): each periodically probes another and spreads what it learns. Gossip removes
 //! no member: a suspicion is only a hint.
 
-use crate::swim::{EVENTS_MAX, Event, Members, Peer, Swim};
+use crate::swim::{EVENTS_MAX, GossipEvent, GossipPeer, Members, SwimStateMachine};
 use bytes::Bytes;
 use rand_for_foca::SeedableRng;
 use rand_for_foca::rngs::StdRng;
@@ -13,26 +13,26 @@ use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 /// The capacity of the input queue; further datagrams are dropped, as the network may do.
-const WAITING_MAX: usize = 1_000;
+const INPUT_QUEUE_MAX: usize = 1_000;
 
 /// The maximum size of an event's name and text together, in bytes: it shares a datagram with others.
 pub const EVENT_BYTES_MAX: usize = 700;
 
-enum Input {
+enum GossipCommand {
     Data(Bytes),
-    Meet(SocketAddr),
-    Tell(String, String),
+    Announce(SocketAddr),
+    Broadcast(String, String),
 }
 
 /// A handle to a gossip participant, which runs until the last clone is dropped.
 #[derive(Clone, Debug)]
-pub struct Gossip {
-    inputs: mpsc::Sender<Input>,
+pub struct GossipHandle {
+    inputs: mpsc::Sender<GossipCommand>,
     members: watch::Receiver<Members>,
-    events: broadcast::Sender<Event>,
+    events: broadcast::Sender<GossipEvent>,
 }
 
-impl Gossip {
+impl GossipHandle {
     /// Creates a participant `name` that peers reach at `address`. Pass the datagrams that arrive there to
     /// [`hear`](Self::hear). The returned future drives the protocol and ends when the last handle is dropped.
     ///
@@ -55,10 +55,10 @@ impl Gossip {
             if address.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
         let socket = UdpSocket::bind(from).await?;
         let ((inputs, received), (tell, members)) =
-            (mpsc::channel(WAITING_MAX), watch::channel(Members::new()));
+            (mpsc::channel(INPUT_QUEUE_MAX), watch::channel(Members::new()));
         let events = broadcast::Sender::new(EVENTS_MAX);
-        let own = Peer { address, name: name.to_owned(), incarnation };
-        let work = work(own, socket, received, tell, events.clone());
+        let own = GossipPeer { address, name: name.to_owned(), incarnation };
+        let work = run_gossip_loop(own, socket, received, tell, events.clone());
         Ok((Self { inputs, members, events }, work))
     }
 
@@ -79,7 +79,7 @@ impl Gossip {
                 match received {
                     // Dropped if the queue is full.
                     Ok((count, _)) => {
-                        drop(inputs.try_send(Input::Data(Bytes::copy_from_slice(&buffer[..count]))))
+                        drop(inputs.try_send(GossipCommand::Data(Bytes::copy_from_slice(&buffer[..count]))))
                     }
                     Err(error) => tracing::debug!(%error, "gossip was not received"),
                 }
@@ -94,12 +94,12 @@ impl Gossip {
     /// Handles a datagram that arrived at this participant's address.
     pub fn hear(&self, datagram: Bytes) {
         // Dropped if the queue is full, as the network may do.
-        drop(self.inputs.try_send(Input::Data(datagram)));
+        drop(self.inputs.try_send(GossipCommand::Data(datagram)));
     }
 
     /// Announces this participant to the peer at `address`, and thereby to all of its peers.
     pub async fn meet(&self, address: SocketAddr) {
-        drop(self.inputs.send(Input::Meet(address)).await);
+        drop(self.inputs.send(GossipCommand::Announce(address)).await);
     }
 
     /// Broadcasts an event; each peer receives it once, within seconds.
@@ -110,7 +110,7 @@ impl Gossip {
         if name.len() + text.len() > EVENT_BYTES_MAX {
             return Err(format!("an event has at most {EVENT_BYTES_MAX} bytes"));
         }
-        let told = self.inputs.send(Input::Tell(name.to_owned(), text.to_owned())).await;
+        let told = self.inputs.send(GossipCommand::Broadcast(name.to_owned(), text.to_owned())).await;
         told.map_err(|_| "the gossip has ended".to_owned())
     }
 
@@ -120,26 +120,26 @@ impl Gossip {
     }
 
     /// Subscribes to future events.
-    pub fn events(&self) -> broadcast::Receiver<Event> {
+    pub fn events(&self) -> broadcast::Receiver<GossipEvent> {
         self.events.subscribe()
     }
 }
 
 /// Drives the state machine until every handle is dropped.
-async fn work(
-    own: Peer,
+async fn run_gossip_loop(
+    own: GossipPeer,
     socket: UdpSocket,
-    mut inputs: mpsc::Receiver<Input>,
+    mut inputs: mpsc::Receiver<GossipCommand>,
     tell: watch::Sender<Members>,
-    events: broadcast::Sender<Event>,
+    events: broadcast::Sender<GossipEvent>,
 ) {
-    let mut swim = Swim::new(own, StdRng::from_os_rng(), events, Instant::now());
+    let mut swim = SwimStateMachine::new(own, StdRng::from_os_rng(), events, Instant::now());
     loop {
         tokio::select! {
             input = inputs.recv() => match input {
-                Some(Input::Data(data)) => swim.receive(&data, Instant::now()),
-                Some(Input::Meet(address)) => swim.meet(address, Instant::now()),
-                Some(Input::Tell(name, text)) => swim.broadcast(name, text, Instant::now()),
+                Some(GossipCommand::Data(data)) => swim.receive(&data, Instant::now()),
+                Some(GossipCommand::Announce(address)) => swim.announce_to(address, Instant::now()),
+                Some(GossipCommand::Broadcast(name, text)) => swim.broadcast(name, text, Instant::now()),
                 None => break,
             },
             () = sleep_until(swim.next_tick()) => swim.tick(Instant::now()),
@@ -157,7 +157,7 @@ async fn work(
     send_datagrams(&mut swim, &socket).await;
 }
 
-async fn send_datagrams(swim: &mut Swim, socket: &UdpSocket) {
+async fn send_datagrams(swim: &mut SwimStateMachine, socket: &UdpSocket) {
     while let Some((to, datagram)) = swim.next_datagram() {
         if let Err(error) = socket.send_to(&datagram, to).await {
             tracing::debug!(%error, %to, "gossip was not sent");
@@ -168,7 +168,7 @@ async fn send_datagrams(swim: &mut Swim, socket: &UdpSocket) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swim::Standing;
+    use crate::swim::GossipPeerState;
     use std::time::Duration;
     use tokio::time::timeout;
 
@@ -176,22 +176,22 @@ mod tests {
 
     /// Participants that know one peer discover all others, receive broadcasts and notice departures.
     #[tokio::test]
-    async fn all_hear_of_all() {
+    async fn peers_discover_each_other_and_receive_broadcasts() {
         let local: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let one = Gossip::join("one", local, &[]).await.unwrap();
+        let one = GossipHandle::join("one", local, &[]).await.unwrap();
         let first = one.members();
         let mut others = Vec::new();
         // The first one's address is what its own messages say.
         let seed = UdpSocket::bind(local).await.unwrap().local_addr().unwrap();
-        let hub = Gossip::join("hub", seed, &[]).await.unwrap();
+        let hub = GossipHandle::join("hub", seed, &[]).await.unwrap();
         one.meet(seed).await;
         for name in ["two", "three"] {
-            others.push(Gossip::join(name, local, &[seed]).await.unwrap());
+            others.push(GossipHandle::join(name, local, &[seed]).await.unwrap());
         }
         let is_alive = |members: &Members, names: &[&str]| {
-            names
-                .iter()
-                .all(|name| members.get(*name).is_some_and(|(_, standing)| *standing == Standing::Alive))
+            names.iter().all(|name| {
+                members.get(*name).is_some_and(|(_, standing)| *standing == GossipPeerState::Alive)
+            })
         };
         let mut seen = first.clone();
         timeout(PATIENCE, seen.wait_for(|members| is_alive(members, &["hub", "two", "three"])))
@@ -204,8 +204,9 @@ mod tests {
         assert_eq!((event.from.as_str(), event.name.as_str(), event.text.as_str()), ("hub", "deploy", "v2"));
         assert!(hub.tell("x", &"y".repeat(EVENT_BYTES_MAX)).await.is_err());
         drop(others.remove(0));
-        let is_gone =
-            |members: &Members| members.get("two").is_none_or(|(_, standing)| *standing == Standing::Gone);
+        let is_gone = |members: &Members| {
+            members.get("two").is_none_or(|(_, standing)| *standing == GossipPeerState::Gone)
+        };
         timeout(PATIENCE, seen.wait_for(is_gone)).await.unwrap().unwrap();
     }
 }

@@ -16,12 +16,12 @@ mod renewal;
 mod routes;
 mod swim;
 
-pub use beats::Heard;
-pub use gossip::{EVENT_BYTES_MAX, Gossip};
-pub use swim::{Event, Members, Standing};
+pub use beats::HeartbeatStats;
+pub use gossip::{EVENT_BYTES_MAX, GossipHandle};
+pub use swim::{GossipEvent, GossipPeerState, Members};
 
-use backlog::Backlog;
-use beats::{Beats, Heartbeat};
+use backlog::ArrivalTimeEstimator;
+use beats::{Heartbeat, HeartbeatTracker};
 use client::{Client, Error, Range};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -34,6 +34,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::sleep;
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    GossipEvent as Event, GossipHandle as Gossip, GossipPeerState as Standing, HeartbeatStats as Heard,
+    MemberRecord as Noted,
+};
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -48,33 +55,33 @@ pub struct Membership;
 pub const SPACE: &str = "members";
 
 /// The prefix of the heartbeat senders' keys.
-const HEARD: &str = "heard/";
+const MEMBERS_PREFIX: &str = "heard/";
 
 /// The prefix of the keys that hold the gossiping nodes' addresses.
 const NODES: &str = "gossip/";
 
 /// How often a node publishes its gossip address, and that key's TTL.
-const ROLL_CALL: Duration = Duration::from_secs(3);
-const ROLL_LIFETIME: Duration = Duration::from_secs(10);
+const ADVERTISE_INTERVAL: Duration = Duration::from_secs(3);
+const ADVERTISE_TTL: Duration = Duration::from_secs(10);
 
 /// A member that sends heartbeats.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Member")]
-pub struct Noted {
+pub struct MemberRecord {
     /// The node that last received its heartbeat.
     pub node: u64,
     /// That node's statistics.
     #[serde(flatten)]
-    pub heard: Heard,
+    pub heard: HeartbeatStats,
 }
 
 /// State shared by the service's tasks and routes on one node.
 #[derive(Debug)]
-pub(crate) struct Ear {
-    beats: Mutex<Beats>,
-    backlog: Mutex<Backlog>,
+pub(crate) struct MembershipState {
+    heartbeats: Mutex<HeartbeatTracker>,
+    arrivals: Mutex<ArrivalTimeEstimator>,
     /// Set once the node has joined the gossip, and replaced when its task restarts.
-    gossip: Mutex<Option<Gossip>>,
+    gossip: Mutex<Option<GossipHandle>>,
 }
 
 impl Service for Membership {
@@ -91,55 +98,62 @@ impl Service for Membership {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let backlog = Mutex::new(Backlog::new(host.pause_count()));
-        let ear = Arc::new(Ear { beats: Mutex::default(), backlog, gossip: Mutex::default() });
+        let backlog = Mutex::new(ArrivalTimeEstimator::new(host.pause_count()));
+        let ear = Arc::new(MembershipState {
+            heartbeats: Mutex::default(),
+            arrivals: backlog,
+            gossip: Mutex::default(),
+        });
         let (heard, talked) = (ear.clone(), ear.clone());
-        let note = with_state(&ear, async |ear, host| renewal::note(&ear, &host).await);
+        let note = with_state(&ear, async |ear, host| renewal::publish_heartbeats(&ear, &host).await);
         Parts::new()
             .routes(routes::routes(&ear))
             .door(Listener::udp("udp", Right::Write, move |host, datagram| {
-                hear(heard.clone(), host, datagram)
+                handle_datagram(heard.clone(), host, datagram)
             }))
             // Each write checks the age of its heartbeat. A restart would drop renewals that live senders depend on.
             .task(Task::on_every_node("heartbeats", note).surviving_pauses())
             // The gossip handles pauses itself, as it must in programs without a host.
-            .task(Task::on_every_node("gossip", move |host| talk(talked.clone(), host)).surviving_pauses())
-            .page(Page::new("Members", move |host, _| page::page(host, ear.clone())))
+            .task(
+                Task::on_every_node("gossip", move |host| run_node_gossip(talked.clone(), host))
+                    .surviving_pauses(),
+            )
+            .page(Page::new("Members", move |host, _| page::render_members_page(host, ear.clone())))
     }
 }
 
 /// Dispatches a datagram: heartbeats start with `{`, which gossip never does.
-async fn hear(ear: Arc<Ear>, host: Host, datagram: Datagram) -> Result<(), Failure> {
+async fn handle_datagram(ear: Arc<MembershipState>, host: Host, datagram: Datagram) -> Result<(), Failure> {
     if datagram.bytes.trim_ascii_start().first() != Some(&b'{') {
         if let Some(gossip) = &*ear.gossip.lock() {
             gossip.hear(datagram.bytes);
         }
         return Ok(());
     }
-    let beat = Heartbeat::read(&datagram.bytes)?;
-    let arrival = ear.backlog.lock().observe(|| host.pause_count());
-    match ear.beats.lock().hear(beat, arrival) {
+    let beat = Heartbeat::parse(&datagram.bytes)?;
+    let arrival = ear.arrivals.lock().observe(|| host.pause_count());
+    match ear.heartbeats.lock().record_heartbeat(beat, arrival) {
         true => Ok(()),
         false => Err("too many heartbeat senders".into()),
     }
 }
 
 /// Runs this node's gossip participant, and discovers the other nodes through the cluster's keys.
-async fn talk(ear: Arc<Ear>, host: Host) -> Result<(), Failure> {
-    let address = own_address(&host).await?;
+async fn run_node_gossip(ear: Arc<MembershipState>, host: Host) -> Result<(), Failure> {
+    let address = advertised_address(&host).await?;
     let name = host.node().to_string();
     // Any number would do, but peers of earlier releases expect one above the Unix time of this node's last start.
     let incarnation = host.time().await?.wall_ms();
-    let (gossip, work) = Gossip::with_incarnation(&name, address, incarnation).await?;
+    let (gossip, work) = GossipHandle::with_incarnation(&name, address, incarnation).await?;
     *ear.gossip.lock() = Some(gossip.clone());
     let client = host.space();
     let roll = async {
         loop {
             // The gossip continues while the cluster is unavailable.
-            if let Err(error) = call_roll(&client, &gossip, &name, address).await {
+            if let Err(error) = advertise_and_join_peers(&client, &gossip, &name, address).await {
                 tracing::warn!(%error, "cannot list the nodes that gossip; retrying");
             }
-            sleep(ROLL_CALL).await;
+            sleep(ADVERTISE_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -149,10 +163,15 @@ async fn talk(ear: Arc<Ear>, host: Host) -> Result<(), Failure> {
 }
 
 /// Publishes this node's address, and announces it to the listed nodes that the gossip does not know as alive.
-async fn call_roll(client: &Client, gossip: &Gossip, name: &str, address: SocketAddr) -> Result<(), Error> {
+async fn advertise_and_join_peers(
+    client: &Client,
+    gossip: &GossipHandle,
+    name: &str,
+    address: SocketAddr,
+) -> Result<(), Error> {
     client
         .transaction()
-        .put_for(format!("{NODES}{name}"), address.to_string(), ROLL_LIFETIME)
+        .put_for(format!("{NODES}{name}"), address.to_string(), ADVERTISE_TTL)
         .commit()
         .await?;
     for record in client.scan(Range::prefix(NODES)).collect(usize::MAX).await? {
@@ -162,7 +181,7 @@ async fn call_roll(client: &Client, gossip: &Gossip, name: &str, address: Socket
             .members()
             .borrow()
             .values()
-            .any(|(known, standing)| *known == other && *standing != Standing::Gone);
+            .any(|(known, standing)| *known == other && *standing != GossipPeerState::Gone);
         if !is_known {
             gossip.meet(other).await;
         }
@@ -171,7 +190,7 @@ async fn call_roll(client: &Client, gossip: &Gossip, name: &str, address: Socket
 }
 
 /// The address at which peers reach this node's listener.
-async fn own_address(host: &Host) -> Result<SocketAddr, Failure> {
+async fn advertised_address(host: &Host) -> Result<SocketAddr, Failure> {
     let listen = host.door_address("udp").ok_or("the door is closed")?;
     let mut address =
         lookup_host(listen).await?.next().ok_or("cannot resolve the members listener's address")?;
@@ -184,10 +203,10 @@ async fn own_address(host: &Host) -> Result<SocketAddr, Failure> {
 }
 
 /// Lists the members whose heartbeats arrive.
-pub(crate) async fn noted(client: &Client) -> Result<Vec<(String, Noted)>, Error> {
-    let records = client.scan(Range::prefix(HEARD)).collect(usize::MAX).await?;
+pub(crate) async fn list_members(client: &Client) -> Result<Vec<(String, MemberRecord)>, Error> {
+    let records = client.scan(Range::prefix(MEMBERS_PREFIX)).collect(usize::MAX).await?;
     let noted = records.iter().filter_map(|record| {
-        let id = String::from_utf8_lossy(&record.key[HEARD.len()..]).into_owned();
+        let id = String::from_utf8_lossy(&record.key[MEMBERS_PREFIX.len()..]).into_owned();
         Some((id, serde_json::from_slice(&record.value).ok()?))
     });
     Ok(noted.collect())

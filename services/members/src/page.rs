@@ -1,8 +1,8 @@
 //! The console's `/members` page: heartbeat and gossip status side by side.
 
-use crate::routes::by_gossip;
-use crate::swim::Standing;
-use crate::{Ear, noted};
+use crate::routes::gossip_members;
+use crate::swim::GossipPeerState;
+use crate::{MembershipState, list_members};
 use maud::html;
 use service_host::html::table;
 use service_host::{Failure, Host, Markup};
@@ -10,15 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) async fn page(host: Host, ear: Arc<Ear>) -> Result<Markup, Failure> {
-    let beats: BTreeMap<_, _> = noted(&host.space()).await?.into_iter().collect();
-    let gossip = by_gossip(&ear);
+pub(crate) async fn render_members_page(host: Host, ear: Arc<MembershipState>) -> Result<Markup, Failure> {
+    let beats: BTreeMap<_, _> = list_members(&host.space()).await?.into_iter().collect();
+    let gossip = gossip_members(&ear);
     let names: BTreeSet<&String> = beats.keys().chain(gossip.keys()).collect();
     let standing = |name: &String| match gossip.get(name) {
         None => "",
-        Some((_, Standing::Alive)) => "alive",
-        Some((_, Standing::Suspected)) => "suspected",
-        Some((_, Standing::Gone)) => "gone",
+        Some((_, GossipPeerState::Alive)) => "alive",
+        Some((_, GossipPeerState::Suspected)) => "suspected",
+        Some((_, GossipPeerState::Gone)) => "gone",
     };
     Ok(html! {
         @if names.is_empty() {

@@ -3,9 +3,9 @@
 //! Any heartbeat may extend a key that exists: the sender may depend on it, and a late one only delays the sender's removal.
 //! Only a heartbeat that is certainly within its TTL may create one, so that a removed sender does not come back.
 
-use crate::backlog::Arrival;
-use crate::beats::Renewal;
-use crate::{Ear, HEARD, Noted};
+use crate::backlog::DatagramArrivalTime;
+use crate::beats::MemberKeyRenewal;
+use crate::{MEMBERS_PREFIX, MemberRecord, MembershipState};
 use client::{Client, Error, WritePrecondition};
 use futures_util::{StreamExt, stream};
 use service_host::{Failure, Host};
@@ -14,10 +14,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 /// How often due renewals are collected.
-const PACE: Duration = Duration::from_millis(200);
+const RENEWAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The maximum number of concurrent writes.
-const WRITES_AT_ONCE: usize = 32;
+const CONCURRENT_WRITES_MAX: usize = 32;
 
 /// A key lasts this much longer than its TTL, which covers the time from a last-moment heartbeat to its write.
 const WRITE_GRACE: Duration = Duration::from_millis(500);
@@ -26,29 +26,29 @@ const WRITE_GRACE: Duration = Duration::from_millis(500);
 const CREATIONS_MAX: usize = 4_096;
 
 /// The value and TTL to write to a sender's key.
-struct KeyWrite {
+struct MemberKeyWrite {
     id: String,
     value: Vec<u8>,
     ttl: Duration,
-    arrival: Arrival,
+    arrival: DatagramArrivalTime,
 }
 
 /// Publishes received heartbeats by creating and extending their senders' keys.
-pub(crate) async fn note(ear: &Ear, host: &Host) -> Result<(), Failure> {
+pub(crate) async fn publish_heartbeats(ear: &MembershipState, host: &Host) -> Result<(), Failure> {
     // Slow writes must not look like a pause.
     let tick = async {
         loop {
-            ear.backlog.lock().observe(|| host.pause_count());
-            sleep(PACE).await;
+            ear.arrivals.lock().observe(|| host.pause_count());
+            sleep(RENEWAL_POLL_INTERVAL).await;
         }
     };
     // A creation needs a lease, which another node may be slow to grant. Extensions must not wait for that.
     let (creations, mut queued) = mpsc::channel(CREATIONS_MAX);
     let create_all = stream::poll_fn(|context| queued.poll_recv(context)).for_each_concurrent(
-        WRITES_AT_ONCE,
-        async |write: KeyWrite| {
-            if let Err(error) = create(ear, host, &write).await {
-                retry(ear, &write.id, &error);
+        CONCURRENT_WRITES_MAX,
+        async |write: MemberKeyWrite| {
+            if let Err(error) = create_member_key(ear, host, &write).await {
+                schedule_retry(ear, &write.id, &error);
             }
         },
     );
@@ -60,58 +60,69 @@ pub(crate) async fn note(ear: &Ear, host: &Host) -> Result<(), Failure> {
     }
 }
 
-async fn write_renewals(ear: &Ear, host: &Host, creations: &mpsc::Sender<KeyWrite>) -> Result<(), Failure> {
+async fn write_renewals(
+    ear: &MembershipState,
+    host: &Host,
+    creations: &mpsc::Sender<MemberKeyWrite>,
+) -> Result<(), Failure> {
     loop {
-        let renewals = ear.beats.lock().news(Instant::now());
-        let renew = async |renewal: Renewal| match note_one(ear, host, &renewal).await {
+        let renewals = ear.heartbeats.lock().take_due_renewals(Instant::now());
+        let renew = async |renewal: MemberKeyRenewal| match renew_member(ear, host, &renewal).await {
             Ok(None) => {}
             Ok(Some(write)) => {
                 if creations.try_send(write).is_err() {
-                    ear.beats.lock().untold(&renewal.id);
+                    ear.heartbeats.lock().retry_renewal(&renewal.id);
                 }
             }
-            Err(error) => retry(ear, &renewal.id, &error),
+            Err(error) => schedule_retry(ear, &renewal.id, &error),
         };
-        stream::iter(renewals).for_each_concurrent(WRITES_AT_ONCE, renew).await;
-        sleep(PACE).await;
+        stream::iter(renewals).for_each_concurrent(CONCURRENT_WRITES_MAX, renew).await;
+        sleep(RENEWAL_POLL_INTERVAL).await;
     }
 }
 
-fn retry(ear: &Ear, id: &str, error: &Error) {
+fn schedule_retry(ear: &MembershipState, id: &str, error: &Error) {
     tracing::warn!(id, %error, "cannot renew a member's key; retrying");
-    ear.beats.lock().untold(id);
+    ear.heartbeats.lock().retry_renewal(id);
 }
 
 /// Extends a sender's key; returns the write if the key does not exist.
-async fn note_one(ear: &Ear, host: &Host, renewal: &Renewal) -> Result<Option<KeyWrite>, Error> {
-    let Renewal { id, heard, is_new, arrival } = renewal;
-    let (client, mut noted) = (host.space(), Noted { node: host.node().0, heard: heard.clone() });
+async fn renew_member(
+    ear: &MembershipState,
+    host: &Host,
+    renewal: &MemberKeyRenewal,
+) -> Result<Option<MemberKeyWrite>, Error> {
+    let MemberKeyRenewal { id, stats: heard, is_new, arrival } = renewal;
+    let (client, mut noted) = (host.space(), MemberRecord { node: host.node().0, heard: heard.clone() });
     if *is_new
-        && let Some(before) = client.get(format!("{HEARD}{id}")).await?
-        && let Ok(before) = serde_json::from_slice::<Noted>(&before.bytes)
+        && let Some(before) = client.get(format!("{MEMBERS_PREFIX}{id}")).await?
+        && let Ok(before) = serde_json::from_slice::<MemberRecord>(&before.bytes)
     {
         // Another node received its heartbeats until now, or this node did before a restart.
-        ear.beats.lock().resume(id, &before.heard);
+        ear.heartbeats.lock().resume_stats(id, &before.heard);
         noted.heard.for_ms += before.heard.for_ms;
     }
     let value = serde_json::to_vec(&noted).expect("strings and numbers are always JSON");
     let write =
-        KeyWrite { id: id.clone(), value, ttl: Duration::from_millis(heard.ttl_ms), arrival: *arrival };
-    Ok((!extend(&client, &write).await?).then_some(write))
+        MemberKeyWrite { id: id.clone(), value, ttl: Duration::from_millis(heard.ttl_ms), arrival: *arrival };
+    Ok((!extend_member_key(&client, &write).await?).then_some(write))
 }
 
 /// False if the key does not exist.
-async fn extend(client: &Client, KeyWrite { id, value, ttl, .. }: &KeyWrite) -> Result<bool, Error> {
-    let key = format!("{HEARD}{id}");
+async fn extend_member_key(
+    client: &Client,
+    MemberKeyWrite { id, value, ttl, .. }: &MemberKeyWrite,
+) -> Result<bool, Error> {
+    let key = format!("{MEMBERS_PREFIX}{id}");
     let extension =
         client.transaction().when(&key, WritePrecondition::Present).put_for(&key, value, *ttl + WRITE_GRACE);
     Ok(extension.commit().await?.held)
 }
 
 /// Creates a sender's key for the time that its heartbeat has left.
-async fn create(ear: &Ear, host: &Host, write: &KeyWrite) -> Result<(), Error> {
-    let (client, key) = (host.space(), format!("{HEARD}{}", write.id));
-    let time_left = || ear.backlog.lock().time_left(write.arrival, write.ttl, || host.pause_count());
+async fn create_member_key(ear: &MembershipState, host: &Host, write: &MemberKeyWrite) -> Result<(), Error> {
+    let (client, key) = (host.space(), format!("{MEMBERS_PREFIX}{}", write.id));
+    let time_left = || ear.arrivals.lock().time_left(write.arrival, write.ttl, || host.pause_count());
     while let Some(left) = time_left() {
         // A TTL would start when the write is applied, however late. A lease has started by the second check.
         let lease = client.lease_near(&key, left + WRITE_GRACE).await?;
@@ -125,7 +136,7 @@ async fn create(ear: &Ear, host: &Host, write: &KeyWrite) -> Result<(), Error> {
             &write.value,
             lease.id(),
         );
-        if creation.commit().await?.held || extend(&client, write).await? {
+        if creation.commit().await?.held || extend_member_key(&client, write).await? {
             break;
         }
     }

@@ -1,9 +1,9 @@
 //! `/v1/members`: the member list, membership events and the node's gossip view.
 
-use crate::events::SharedEvents;
-use crate::gossip::Gossip;
+use crate::events::MemberEventBroadcaster;
+use crate::gossip::GossipHandle;
 use crate::swim::Members;
-use crate::{Ear, Noted, noted};
+use crate::{MemberRecord, MembershipState, list_members};
 use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
@@ -15,43 +15,53 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-pub(crate) fn routes(ear: &Arc<Ear>) -> Routes {
+pub(crate) fn routes(ear: &Arc<MembershipState>) -> Routes {
     Routes::new()
-        .route("GET /", Read, list, "list", "List the members whose heartbeats arrive")
-        .route("GET /events", Read, events, "watch", "Stream the members that join and leave")
-        .route("GET /gossip", Read, peers, "listPeers", "List the gossip peers: address and state, by name")
-        .route("POST /gossip/{name}", Write, broadcast, "broadcast", "Spread a text by gossip")
+        .route("GET /", Read, get_members, "list", "List the members whose heartbeats arrive")
+        .route("GET /events", Read, stream_member_events, "watch", "Stream the members that join and leave")
+        .route(
+            "GET /gossip",
+            Read,
+            list_gossip_peers,
+            "listPeers",
+            "List the gossip peers: address and state, by name",
+        )
+        .route("POST /gossip/{name}", Write, broadcast_event, "broadcast", "Spread a text by gossip")
         .status(202)
         .extension(ear)
 }
 
-async fn peers(ear: Extension<Arc<Ear>>) -> Result<Json<Members>, Problem> {
-    Ok(Json(gossip(&ear)?.members().borrow().clone()))
+async fn list_gossip_peers(ear: Extension<Arc<MembershipState>>) -> Result<Json<Members>, Problem> {
+    Ok(Json(require_gossip(&ear)?.members().borrow().clone()))
 }
 
-async fn broadcast(ear: Extension<Arc<Ear>>, Path(name): Path<String>, text: String) -> Result<(), Problem> {
-    gossip(&ear)?.tell(&name, &text).await.map_err(Problem::bad_request)
+async fn broadcast_event(
+    ear: Extension<Arc<MembershipState>>,
+    Path(name): Path<String>,
+    text: String,
+) -> Result<(), Problem> {
+    require_gossip(&ear)?.tell(&name, &text).await.map_err(Problem::bad_request)
 }
 
-fn gossip(ear: &Ear) -> Result<Gossip, Problem> {
+fn require_gossip(ear: &MembershipState) -> Result<GossipHandle, Problem> {
     let closed = "this node takes no part in the gossip: set services.members.enabled";
     ear.gossip.lock().clone().ok_or_else(|| Problem::new(StatusCode::SERVICE_UNAVAILABLE, closed))
 }
 
-async fn list(State(host): State<Host>) -> Result<Json<BTreeMap<String, Noted>>, Problem> {
-    Ok(Json(noted(&host.space()).await?.into_iter().collect()))
+async fn get_members(State(host): State<Host>) -> Result<Json<BTreeMap<String, MemberRecord>>, Problem> {
+    Ok(Json(list_members(&host.space()).await?.into_iter().collect()))
 }
 
-async fn events(
+async fn stream_member_events(
     State(host): State<Host>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
-    let receiver = host.shared::<SharedEvents>().subscribe(&host.space()).await?;
+    let receiver = host.shared::<MemberEventBroadcaster>().subscribe(&host.space()).await?;
     let events =
         stream::unfold(receiver, async |mut receiver| Some((Ok(receiver.recv().await.ok()?), receiver)));
     Ok(Sse::new(events).keep_alive(KeepAlive::default()))
 }
 
 /// This node's gossip view of its peers, by name.
-pub(crate) fn by_gossip(ear: &Ear) -> Members {
+pub(crate) fn gossip_members(ear: &MembershipState) -> Members {
     ear.gossip.lock().as_ref().map(|gossip| gossip.members().borrow().clone()).unwrap_or_default()
 }

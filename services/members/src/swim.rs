@@ -31,7 +31,7 @@ const EXPECTED: NonZeroU32 = NonZeroU32::new(20).expect("not zero");
 /// How many events are remembered for deduplication.
 pub(crate) const EVENTS_MAX: usize = 1_000;
 
-/// The driver calls [`Swim::tick`] at least this often, so that a participant without timers notices a pause too.
+/// The driver calls [`SwimStateMachine::tick`] at least this often, so that a participant without timers notices a pause too.
 const TICK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// A tick that is later than this shows a pause. Timers then wait this much longer, for the answers in the socket.
@@ -46,20 +46,20 @@ const DOWN_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A participant's identity.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Peer {
+pub(crate) struct GossipPeer {
     pub(crate) address: SocketAddr,
     pub(crate) name: String,
     /// Increases with each restart.
     pub(crate) incarnation: u64,
 }
 
-impl fmt::Debug for Peer {
+impl fmt::Debug for GossipPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at {}", self.name, self.address)
     }
 }
 
-impl Identity for Peer {
+impl Identity for GossipPeer {
     type Addr = SocketAddr;
 
     fn renew(&self) -> Option<Self> {
@@ -78,7 +78,8 @@ impl Identity for Peer {
 /// A peer's state according to the gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Standing {
+#[schemars(rename = "Standing")]
+pub enum GossipPeerState {
     /// It responds to probes.
     Alive,
     /// It missed a probe, and may still respond.
@@ -89,7 +90,7 @@ pub enum Standing {
 
 /// An event broadcast to all participants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct GossipEvent {
     /// The sender's name.
     pub from: String,
     /// The sender's sequence number for the event.
@@ -101,13 +102,13 @@ pub struct Event {
 }
 
 /// The address and state of each peer, by name.
-pub type Members = BTreeMap<String, (SocketAddr, Standing)>;
+pub type Members = BTreeMap<String, (SocketAddr, GossipPeerState)>;
 
 /// Identifies an event, so that it is delivered once.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Told(String, u64);
+struct GossipEventId(String, u64);
 
-impl Invalidates for Told {
+impl Invalidates for GossipEventId {
     fn invalidates(&self, other: &Self) -> bool {
         self == other
     }
@@ -115,17 +116,21 @@ impl Invalidates for Told {
 
 /// Delivers received events and deduplicates them.
 struct EventBroadcaster {
-    known: VecDeque<Told>,
-    events: broadcast::Sender<Event>,
+    known: VecDeque<GossipEventId>,
+    events: broadcast::Sender<GossipEvent>,
 }
 
-impl BroadcastHandler<Peer> for EventBroadcaster {
-    type Key = Told;
+impl BroadcastHandler<GossipPeer> for EventBroadcaster {
+    type Key = GossipEventId;
     type Error = serde_json::Error;
 
-    fn receive_item(&mut self, data: &[u8], _from: Option<&Peer>) -> Result<Option<Told>, serde_json::Error> {
-        let event: Event = serde_json::from_slice(data)?;
-        let told = Told(event.from.clone(), event.number);
+    fn receive_item(
+        &mut self,
+        data: &[u8],
+        _from: Option<&GossipPeer>,
+    ) -> Result<Option<GossipEventId>, serde_json::Error> {
+        let event: GossipEvent = serde_json::from_slice(data)?;
+        let told = GossipEventId(event.from.clone(), event.number);
         if self.known.contains(&told) {
             return Ok(None);
         }
@@ -138,11 +143,11 @@ impl BroadcastHandler<Peer> for EventBroadcaster {
 }
 
 /// See the module.
-pub(crate) struct Swim {
-    foca: Foca<Peer, PostcardCodec, StdRng, EventBroadcaster>,
-    runtime: AccumulatingRuntime<Peer>,
+pub(crate) struct SwimStateMachine {
+    foca: Foca<GossipPeer, PostcardCodec, StdRng, EventBroadcaster>,
+    runtime: AccumulatingRuntime<GossipPeer>,
     /// By their time and a serial number.
-    timers: BTreeMap<(Instant, u64), Timer<Peer>>,
+    timers: BTreeMap<(Instant, u64), Timer<GossipPeer>>,
     timer_number: u64,
     event_number: u64,
     /// The time of the last input.
@@ -150,8 +155,13 @@ pub(crate) struct Swim {
     last_down_notice: Option<Instant>,
 }
 
-impl Swim {
-    pub(crate) fn new(own: Peer, mut random: StdRng, events: broadcast::Sender<Event>, now: Instant) -> Self {
+impl SwimStateMachine {
+    pub(crate) fn new(
+        own: GossipPeer,
+        mut random: StdRng,
+        events: broadcast::Sender<GossipEvent>,
+        now: Instant,
+    ) -> Self {
         let mut config = Config::new_lan(EXPECTED);
         config.notify_down_members = true;
         // Others remember the numbers of an earlier run. 52 bits are exact in any JSON reader.
@@ -176,44 +186,45 @@ impl Swim {
 
     /// Fires the timers that are due.
     pub(crate) fn tick(&mut self, now: Instant) {
-        self.advance(now);
+        self.advance_clock(now);
         while let Some(timer) = self.timers.first_entry().filter(|timer| timer.key().0 <= now) {
             let handled = self.foca.handle_timer(timer.remove(), &mut self.runtime);
-            self.finish(handled);
+            self.process_foca_output(handled);
         }
     }
 
     pub(crate) fn receive(&mut self, datagram: &[u8], now: Instant) {
-        self.advance(now);
-        if let Ok(header) = Codec::<Peer>::decode_header(&mut PostcardCodec, datagram) {
+        self.advance_clock(now);
+        if let Ok(header) = Codec::<GossipPeer>::decode_header(&mut PostcardCodec, datagram) {
             self.resolve_identities(&header);
             if header.message == Message::TurnUndead && !self.accept_down_notice(&header) {
                 return;
             }
         }
         let handled = self.foca.handle_data(datagram, &mut self.runtime);
-        self.finish(handled);
+        self.process_foca_output(handled);
     }
 
     /// Announces this participant to the one at `address`.
-    pub(crate) fn meet(&mut self, address: SocketAddr, now: Instant) {
-        self.advance(now);
-        self.announce(Peer { address, name: String::new(), incarnation: 0 });
+    pub(crate) fn announce_to(&mut self, address: SocketAddr, now: Instant) {
+        self.advance_clock(now);
+        self.announce(GossipPeer { address, name: String::new(), incarnation: 0 });
     }
 
     pub(crate) fn broadcast(&mut self, name: String, text: String, now: Instant) {
-        self.advance(now);
+        self.advance_clock(now);
         self.event_number += 1;
-        let event = Event { from: self.foca.identity().name.clone(), number: self.event_number, name, text };
+        let event =
+            GossipEvent { from: self.foca.identity().name.clone(), number: self.event_number, name, text };
         let event = serde_json::to_vec(&event).expect("strings and numbers are always JSON");
         let sent = self.foca.add_broadcast(&event).and_then(|_| self.foca.broadcast(&mut self.runtime));
-        self.finish(sent);
+        self.process_foca_output(sent);
     }
 
     /// Tells the others that this participant leaves.
     pub(crate) fn leave(&mut self) {
         let left = self.foca.leave_cluster(&mut self.runtime);
-        self.finish(left);
+        self.process_foca_output(left);
     }
 
     /// The next datagram to send.
@@ -224,9 +235,9 @@ impl Swim {
     pub(crate) fn members(&self) -> Members {
         let known = self.foca.iter_membership_state().map(|member| {
             let standing = match member.state() {
-                State::Alive => Standing::Alive,
-                State::Suspect => Standing::Suspected,
-                State::Down => Standing::Gone,
+                State::Alive => GossipPeerState::Alive,
+                State::Suspect => GossipPeerState::Suspected,
+                State::Down => GossipPeerState::Gone,
             };
             (member.id().name.clone(), (member.id().address, standing))
         });
@@ -234,12 +245,14 @@ impl Swim {
         let mut known: Vec<_> =
             known.filter(|(name, (address, _))| !name.is_empty() && *address != own).collect();
         // Of participants with the same name the last one stays: one that has left must not hide one that is alive.
-        known.sort_by_key(|(_, (_, standing))| (*standing != Standing::Gone, *standing == Standing::Alive));
+        known.sort_by_key(|(_, (_, standing))| {
+            (*standing != GossipPeerState::Gone, *standing == GossipPeerState::Alive)
+        });
         known.into_iter().collect()
     }
 
     /// Moves the clock on, and takes a pause out of all timers.
-    fn advance(&mut self, now: Instant) {
+    fn advance_clock(&mut self, now: Instant) {
         let pause = now.saturating_duration_since(self.next_tick());
         self.now = now;
         if pause <= TICK_DELAY_MAX {
@@ -254,7 +267,7 @@ impl Swim {
     }
 
     /// Handles a datagram whose sender or receiver has restarted with a lower incarnation than the other side remembers.
-    fn resolve_identities(&mut self, Header { src, dst, .. }: &Header<Peer>) {
+    fn resolve_identities(&mut self, Header { src, dst, .. }: &Header<GossipPeer>) {
         let own = self.foca.identity();
         if dst.address == own.address && dst.win_addr_conflict(own) {
             self.renew_identity(dst.incarnation);
@@ -269,7 +282,7 @@ impl Swim {
         }
     }
 
-    fn accept_down_notice(&mut self, header: &Header<Peer>) -> bool {
+    fn accept_down_notice(&mut self, header: &Header<GossipPeer>) -> bool {
         let is_due = self.last_down_notice.is_none_or(|last| self.now - last >= DOWN_NOTICE_INTERVAL);
         let is_accepted = is_due && header.dst == *self.foca.identity();
         if is_accepted {
@@ -280,24 +293,26 @@ impl Swim {
 
     /// Continues with an incarnation above `incarnation`. This cancels the probe and the suspicions in flight.
     fn renew_identity(&mut self, incarnation: u64) {
-        let Some(renewed) = Peer { incarnation, ..self.foca.identity().clone() }.renew() else { return };
+        let Some(renewed) = GossipPeer { incarnation, ..self.foca.identity().clone() }.renew() else {
+            return;
+        };
         let changed = self.foca.change_identity(renewed, &mut self.runtime);
-        self.finish(changed);
+        self.process_foca_output(changed);
         // The change has stopped foca's timers; any update starts them again.
         let resumed = self.foca.apply_many(std::iter::empty(), false, &mut self.runtime);
-        self.finish(resumed);
+        self.process_foca_output(resumed);
         // Others may have new identities too, and accept only an announcement under their old ones.
-        let others: Vec<Peer> = self.foca.iter_members().map(|member| member.id().clone()).collect();
+        let others: Vec<GossipPeer> = self.foca.iter_members().map(|member| member.id().clone()).collect();
         others.into_iter().for_each(|other| self.announce(other));
     }
 
-    fn announce(&mut self, to: Peer) {
+    fn announce(&mut self, to: GossipPeer) {
         let announced = self.foca.announce(to, &mut self.runtime);
-        self.finish(announced);
+        self.process_foca_output(announced);
     }
 
     /// Logs a failed foca call and schedules the timers that the call requested.
-    fn finish(&mut self, result: Result<(), foca::Error>) {
+    fn process_foca_output(&mut self, result: Result<(), foca::Error>) {
         if let Err(error) = result {
             // Datagrams are untrusted input.
             tracing::debug!(%error, "cannot process a gossip message");

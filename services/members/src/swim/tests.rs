@@ -9,7 +9,7 @@ const STEP: Duration = Duration::from_millis(50);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 struct Participant {
-    swim: Swim,
+    swim: SwimStateMachine,
     socket: Vec<Bytes>,
     is_running: bool,
 }
@@ -24,10 +24,10 @@ fn address(index: usize) -> SocketAddr {
 }
 
 fn participant(index: usize, incarnation: u64, seed: u64, now: Instant) -> Participant {
-    let own = Peer { address: address(index), name: NAMES[index].to_owned(), incarnation };
-    let mut swim = Swim::new(own, StdRng::seed_from_u64(seed), broadcast::Sender::new(1), now);
+    let own = GossipPeer { address: address(index), name: NAMES[index].to_owned(), incarnation };
+    let mut swim = SwimStateMachine::new(own, StdRng::seed_from_u64(seed), broadcast::Sender::new(1), now);
     if index > 0 {
-        swim.meet(address(0), now);
+        swim.announce_to(address(0), now);
     }
     Participant { swim, socket: Vec::new(), is_running: true }
 }
@@ -61,13 +61,17 @@ impl Network {
         }
     }
 
-    fn standing(&self, observer: usize, of: usize) -> Option<Standing> {
+    fn standing(&self, observer: usize, of: usize) -> Option<GossipPeerState> {
         self.participants[observer].swim.members().get(NAMES[of]).map(|(_, standing)| *standing)
     }
 
     fn assert_all_alive(&self) {
         for (observer, of) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-            assert_eq!(self.standing(observer, of), Some(Standing::Alive), "{of} as {observer} sees it");
+            assert_eq!(
+                self.standing(observer, of),
+                Some(GossipPeerState::Alive),
+                "{of} as {observer} sees it"
+            );
         }
     }
 }
@@ -85,7 +89,7 @@ fn a_pause_casts_no_suspicion_on_others() {
             for (observer, of) in [(2, 0), (2, 1), (0, 1), (1, 0)] {
                 assert_eq!(
                     network.standing(observer, of),
-                    Some(Standing::Alive),
+                    Some(GossipPeerState::Alive),
                     "phase {phase}, {seconds} s"
                 );
             }
@@ -101,7 +105,9 @@ fn a_pause_of_all_declares_none_down() {
     network.now += Duration::from_secs(30);
     network.run(Duration::from_secs(15), |network| {
         assert!(
-            (0..3).all(|observer| (0..3).all(|of| network.standing(observer, of) != Some(Standing::Gone)))
+            (0..3).all(
+                |observer| (0..3).all(|of| network.standing(observer, of) != Some(GossipPeerState::Gone))
+            )
         );
     });
     network.assert_all_alive();
@@ -113,17 +119,17 @@ fn old_datagrams_revive_no_member() {
     let mut network = Network::converged(1, 0);
     network.participants[1].is_running = false;
     network.run(Duration::from_secs(15), |_| ());
-    assert_eq!(network.standing(2, 1), Some(Standing::Gone));
+    assert_eq!(network.standing(2, 1), Some(GossipPeerState::Gone));
     // It runs again for a while, and dies again, during the pause of another.
     network.participants[2].is_running = false;
     network.participants[1] = participant(1, 2, 1, network.now);
     network.run(Duration::from_secs(4), |_| ());
-    assert_eq!(network.standing(0, 1), Some(Standing::Alive));
+    assert_eq!(network.standing(0, 1), Some(GossipPeerState::Alive));
     network.participants[1].is_running = false;
     network.run(Duration::from_secs(15), |_| ());
     network.participants[2].is_running = true;
     network.run(Duration::from_secs(10), |network| {
-        assert_eq!([network.standing(0, 1), network.standing(2, 1)], [Some(Standing::Gone); 2]);
+        assert_eq!([network.standing(0, 1), network.standing(2, 1)], [Some(GossipPeerState::Gone); 2]);
     });
 }
 
@@ -147,9 +153,10 @@ fn a_higher_former_incarnation_locks_no_member_out() {
 fn a_namesake_that_leaves_hides_no_member() {
     for seed in 0..4 {
         let mut network = Network::converged(1, seed);
-        let own = Peer { address: address(NAMES.len()), name: NAMES[1].to_owned(), incarnation: 2 };
-        let mut swim = Swim::new(own, StdRng::seed_from_u64(seed), broadcast::Sender::new(1), network.now);
-        swim.meet(address(0), network.now);
+        let own = GossipPeer { address: address(NAMES.len()), name: NAMES[1].to_owned(), incarnation: 2 };
+        let mut swim =
+            SwimStateMachine::new(own, StdRng::seed_from_u64(seed), broadcast::Sender::new(1), network.now);
+        swim.announce_to(address(0), network.now);
         network.participants.push(Participant { swim, socket: Vec::new(), is_running: true });
         network.run(Duration::from_secs(3), |_| ());
         network.participants[NAMES.len()].is_running = false;
