@@ -2,8 +2,8 @@
 
 mod messages;
 
-use crate::overview::{Overview, TopicSummary};
-use crate::setting::{Setting, check};
+use crate::overview::{TopicSummary, TopicsOverview};
+use crate::setting::{TopicSetting, validate_topic_name};
 use axum::http::Method;
 use client::Client;
 use jiff::SignedDuration;
@@ -14,15 +14,15 @@ use service_host::{Command, Failure, send_change};
 const ABOUT: &str =
     "List and configure persistent topics\n\n`TOPIC` shows one; `keep TOPIC` makes a topic persistent.";
 
-pub(crate) fn all() -> Vec<CliCommand> {
+pub(crate) fn cli_commands() -> Vec<CliCommand> {
     vec![
         CliCommand::new("pub", Group::Services, "Publish messages on a topic", messages::publish),
         CliCommand::new("sub", Group::Services, "Print a topic's messages", messages::subscribe),
-        command().into_cli("pubsub"),
+        pubsub_command().into_cli("pubsub"),
     ]
 }
 
-pub(crate) fn command() -> Command {
+pub(crate) fn pubsub_command() -> Command {
     Command::new(ABOUT, run).option(
         "ack-timeout",
         "TIME",
@@ -33,7 +33,7 @@ pub(crate) fn command() -> Command {
 async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
     let ack_timeout = words.iter().rev().find_map(|word| word.strip_prefix("--ack-timeout="));
     let words = words.iter().map(String::as_str).filter(|word| !word.starts_with("--ack-timeout="));
-    let overview = Overview::fetch(&client).await?;
+    let overview = TopicsOverview::fetch(&client).await?;
     match (words.collect::<Vec<_>>().as_slice(), ack_timeout) {
         ([], None) => {
             let is_empty = |name: &String| overview.kept.iter().all(|kept| kept.topic != *name);
@@ -41,24 +41,26 @@ async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
             Ok(overview
                 .kept
                 .iter()
-                .map(summary)
-                .chain(empty.map(|(name, setting)| describe(name, setting)))
+                .map(format_summary)
+                .chain(empty.map(|(name, setting)| format_setting(name, setting)))
                 .collect())
         }
         (["keep", topic], _) => {
-            check(topic, true)?;
+            validate_topic_name(topic, true)?;
             let mut setting =
-                overview.setting_of(topic).map(|(_, setting)| setting.clone()).unwrap_or_default();
+                overview.find_setting(topic).map(|(_, setting)| setting.clone()).unwrap_or_default();
             setting.ack_timeout_ms = ack_timeout.map(parse_ms).transpose()?.or(setting.ack_timeout_ms);
             let path = format!("/settings/{}", url_encode(topic));
             let route = (Method::PUT, "pubsub", path.as_str());
             send_change(&client, route, serde_json::to_vec(&setting)?, "run the command again").await?;
-            Ok(describe(topic, &setting))
+            Ok(format_setting(topic, &setting))
         }
         ([topic] | ["show", topic], None) => {
-            let kept = overview.kept.iter().find(|kept| kept.topic == *topic).map(summary);
-            match (kept, overview.setting_of(topic)) {
-                (kept, Some((name, setting))) => Ok(kept.unwrap_or_default() + &describe(name, setting)),
+            let kept = overview.kept.iter().find(|kept| kept.topic == *topic).map(format_summary);
+            match (kept, overview.find_setting(topic)) {
+                (kept, Some((name, setting))) => {
+                    Ok(kept.unwrap_or_default() + &format_setting(name, setting))
+                }
                 (Some(kept), None) => Ok(kept + "the topic is live: it has no setting\n"),
                 (None, None) => {
                     Err(format!("{topic} is not kept; `flotilla pubsub` lists the topics that are").into())
@@ -69,12 +71,12 @@ async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
     }
 }
 
-fn summary(TopicSummary { topic, messages, bytes }: &TopicSummary) -> String {
+fn format_summary(TopicSummary { topic, messages, bytes }: &TopicSummary) -> String {
     let bytes = bytes.map_or_else(String::new, |bytes| format!("  {bytes} bytes"));
     format!("{topic}  {messages} messages{bytes}\n")
 }
 
-fn describe(name: &str, setting: &Setting) -> String {
+fn format_setting(name: &str, setting: &TopicSetting) -> String {
     let fields = [
         ("count_max", setting.count_max),
         ("bytes_max", setting.bytes_max),

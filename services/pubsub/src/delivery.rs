@@ -1,11 +1,11 @@
 //! What a subscription sends to its connection.
 
-use crate::log::Entry;
+use crate::log::TopicEntry;
 use bytes::Bytes;
 
 /// An event for a subscriber.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum SubscriptionEvent {
     Message {
         topic: Bytes,
         payload: Bytes,
@@ -24,8 +24,8 @@ pub(crate) enum Told {
     },
 }
 
-impl Told {
-    pub(crate) fn of_entry(topic: &str, Entry { number, payload, reply, .. }: Entry) -> Self {
+impl SubscriptionEvent {
+    pub(crate) fn from_entry(topic: &str, TopicEntry { number, payload, reply, .. }: TopicEntry) -> Self {
         Self::Message { topic: Bytes::copy_from_slice(topic.as_bytes()), payload, reply, number }
     }
 }

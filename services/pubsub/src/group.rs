@@ -1,18 +1,19 @@
 //! A member of a consumer group on a persistent topic.
 //!
 //! The group is a consumer group of the topic's stream, which holds its cursor and its pending messages. A member reads them, lets its
-//! [`Window`] plan, and fetches in one atomic step. That step is safe on an old plan: the cursor only advances, and each claim is
+//! [`PrefetchWindow`] plan, and fetches in one atomic step. That step is safe on an old plan: the cursor only advances, and each claim is
 //! conditional on the message's idle time. It also reads the state before and after itself, so exactly one member counts each message
 //! that retention has removed.
 
-use crate::delivery::Told;
+use crate::delivery::SubscriptionEvent;
 use crate::log::{
-    Entry, count_in, entries, execute, execute_array, extent, field, id_of, log_of, read_after,
+    TopicEntry, execute, execute_array, find_info_field, format_stream_id, log_key, parse_count,
+    parse_entries, read_extent, xrange_after_command,
 };
 use crate::outbox::Outbox;
-use crate::request::Wanted;
-use crate::topics::Topics;
-use crate::window::{FetchPlan, PREFETCH_DEFAULT, Pending, Window};
+use crate::request::SubscribeRequest;
+use crate::topics::TopicBroker;
+use crate::window::{FetchPlan, PREFETCH_DEFAULT, PendingMessage, PrefetchWindow};
 use bytes::Bytes;
 use service_host::Problem;
 use service_redis::{Reply, refusal, words};
@@ -39,12 +40,12 @@ return removed";
 
 /// A consumer that fetches its share of a group's messages.
 #[derive(Debug)]
-pub(crate) struct Member<'a> {
-    topics: &'a Topics,
+pub(crate) struct ConsumerGroupMember<'a> {
+    topics: &'a TopicBroker,
     topic: &'a str,
     group: &'a str,
     name: String,
-    window: Window,
+    window: PrefetchWindow,
     /// The group's cursor is at least here.
     cursor: u64,
     has_pruned: bool,
@@ -53,14 +54,14 @@ pub(crate) struct Member<'a> {
 /// The result of a fetch.
 #[derive(Debug, Default)]
 struct FetchResult {
-    messages: Vec<Entry>,
+    messages: Vec<TopicEntry>,
     /// How many messages retention removed before the group had acknowledged them.
     lost: u64,
     member_records: u64,
 }
 
 /// What a member does after a round.
-enum NextRound {
+enum NextFetch {
     Now,
     /// When the log changes, or after this time.
     OnChange(Option<Duration>),
@@ -68,18 +69,18 @@ enum NextRound {
     Never,
 }
 
-impl<'a> Member<'a> {
-    pub(crate) fn new(topics: &'a Topics, wanted: &'a Wanted, group: &'a str) -> Self {
+impl<'a> ConsumerGroupMember<'a> {
+    pub(crate) fn new(topics: &'a TopicBroker, wanted: &'a SubscribeRequest, group: &'a str) -> Self {
         let name = wanted.subscriber.clone().unwrap_or_else(|| format!("{:016x}", rand::random::<u64>()));
-        let window = Window::new(wanted.prefetch.unwrap_or(PREFETCH_DEFAULT));
+        let window = PrefetchWindow::new(wanted.prefetch.unwrap_or(PREFETCH_DEFAULT));
         Self { topics, topic: &wanted.name, group, name, window, cursor: 0, has_pruned: false }
     }
 
     /// Creates the group unless it exists. It starts after the number `after`, or else at the end of the log.
-    pub(crate) async fn join(&mut self, after: Option<u64>) -> Result<(), Problem> {
+    pub(crate) async fn join_group(&mut self, after: Option<u64>) -> Result<(), Problem> {
         self.window.resume();
         self.cursor = 0;
-        let (log, start) = (log_of(self.topic), after.map_or("$".to_owned(), id_of));
+        let (log, start) = (log_key(self.topic), after.map_or("$".to_owned(), format_stream_id));
         let create =
             [&b"xgroup"[..], b"CREATE", log.as_bytes(), self.group.as_bytes(), start.as_bytes(), b"MKSTREAM"];
         match &self.topics.data.call(create).await {
@@ -90,14 +91,14 @@ impl<'a> Member<'a> {
 
     /// Delivers messages; returns true when the topic has become live, false when the connection has ended.
     pub(crate) async fn run(&mut self, outbox: &Outbox) -> Result<bool, Problem> {
-        let mut changes = self.topics.data.changes(log_of(self.topic).as_bytes());
+        let mut changes = self.topics.data.changes(log_key(self.topic).as_bytes());
         let mut settings = self.topics.settings.changes();
         while let Some(setting) = self.topics.settings.get(self.topic).await? {
             self.window.set_ack_timeout(setting.ack_timeout_ms());
-            let timeout = match self.round(outbox).await? {
-                NextRound::Now => continue,
-                NextRound::OnChange(timeout) => timeout,
-                NextRound::Never => return Ok(false),
+            let timeout = match self.run_fetch_round(outbox).await? {
+                NextFetch::Now => continue,
+                NextFetch::OnChange(timeout) => timeout,
+                NextFetch::Never => return Ok(false),
             };
             tokio::select! {
                 () = changes.next() => {}
@@ -108,74 +109,78 @@ impl<'a> Member<'a> {
         Ok(true)
     }
 
-    async fn round(&mut self, outbox: &Outbox) -> Result<NextRound, Problem> {
-        let _permit = outbox.page_permit().await;
+    async fn run_fetch_round(&mut self, outbox: &Outbox) -> Result<NextFetch, Problem> {
+        let _permit = outbox.acquire_page_permit().await;
         let host = &self.topics.host;
         let pause_count = host.pause_count();
-        let (plan, removed) = self.plan().await?;
+        let (plan, removed) = self.plan_fetch().await?;
         if plan.claims.is_empty() && plan.renewals.is_empty() && plan.new_max == 0 && removed <= self.cursor {
-            return Ok(NextRound::OnChange(plan.next_timeout_ms.map(Duration::from_millis)));
+            return Ok(NextFetch::OnChange(plan.next_timeout_ms.map(Duration::from_millis)));
         }
         if host.pause_count() != pause_count {
-            return Ok(NextRound::Now);
+            return Ok(NextFetch::Now);
         }
         let FetchResult { messages, lost, member_records } = self.fetch(&plan, removed).await?;
-        if lost > 0 && !outbox.send(Told::Lost { name: self.topic.to_owned(), count: lost }).await {
-            return Ok(NextRound::Never);
+        if lost > 0
+            && !outbox.send(SubscriptionEvent::Lost { name: self.topic.to_owned(), count: lost }).await
+        {
+            return Ok(NextFetch::Never);
         }
         for entry in messages {
-            let Ok(slot) = outbox.sender.reserve().await else { return Ok(NextRound::Never) };
+            let Ok(slot) = outbox.sender.reserve().await else { return Ok(NextFetch::Never) };
             if host.pause_count() != pause_count {
                 // Other members may have claimed the rest during the pause.
                 self.window.resume();
                 break;
             }
             self.window.record_delivery(entry.number);
-            slot.send(Told::of_entry(self.topic, entry));
+            slot.send(SubscriptionEvent::from_entry(self.topic, entry));
         }
         if member_records > MEMBER_RECORDS_MAX && !std::mem::replace(&mut self.has_pruned, true) {
-            let log = log_of(self.topic);
+            let log = log_key(self.topic);
             let prune =
                 words(&[b"eval", PRUNE_SCRIPT.as_bytes(), b"1", log.as_bytes(), self.group.as_bytes()]);
             execute_array(&self.topics.data, [prune]).await?;
         }
-        Ok(NextRound::Now)
+        Ok(NextFetch::Now)
     }
 
     /// Plans without writing, because a write would wake all members. Also returns a number up to which messages are removed.
-    async fn plan(&mut self) -> Result<(FetchPlan, u64), Problem> {
+    async fn plan_fetch(&mut self) -> Result<(FetchPlan, u64), Problem> {
         let data = &self.topics.data;
-        let length = words(&[b"xlen", log_of(self.topic).as_bytes()]);
-        let reads = [self.list_pending(), read_after(self.topic, self.cursor, 1), length];
+        let length = words(&[b"xlen", log_key(self.topic).as_bytes()]);
+        let reads = [self.xpending_command(), xrange_after_command(self.topic, self.cursor, 1), length];
         let [pending, unread, length] = execute_array(data, reads).await?;
-        let mut plan = self.window.plan(&self.parse_pending(&pending)?);
-        if entries(unread)?.is_empty() {
+        let mut plan = self.window.plan_fetch(&self.parse_pending(&pending)?);
+        if parse_entries(unread)?.is_empty() {
             plan.new_max = 0;
         }
         // An empty log has no next message whose number would show a gap.
-        if count_in(&length) != Some(0) && plan.renewals.is_empty() {
+        if parse_count(&length) != Some(0) && plan.renewals.is_empty() {
             return Ok((plan, 0));
         }
-        let removed = extent(data, self.topic).await?.removed;
+        let removed = read_extent(data, self.topic).await?.removed;
         // Renewing a removed message would count it as lost, although the member has it.
         plan.renewals.retain(|number| *number > removed);
         Ok((plan, removed))
     }
 
     async fn fetch(&mut self, plan: &FetchPlan, removed: u64) -> Result<FetchResult, Problem> {
-        let claims = plan.claims.iter().map(|claim| self.claim(claim.number, claim.idle_ms_min, &[]));
+        let claims =
+            plan.claims.iter().map(|claim| self.xclaim_command(claim.number, claim.idle_ms_min, &[]));
         let renewals = plan
             .renewals
             .iter()
-            .map(|number| self.claim(*number, self.window.renewal_idle_ms(), &[b"JUSTID"]));
+            .map(|number| self.xclaim_command(*number, self.window.renewal_idle_ms(), &[b"JUSTID"]));
         // No message has the number 0: this only advances the cursor, and never moves it back.
-        let skip = (removed > self.cursor).then(|| self.claim(0, 0, &[b"LASTID", id_of(removed).as_bytes()]));
+        let skip = (removed > self.cursor)
+            .then(|| self.xclaim_command(0, 0, &[b"LASTID", format_stream_id(removed).as_bytes()]));
         let ignored_replies = renewals.len() + usize::from(skip.is_some());
-        let groups = words(&[b"xinfo", b"GROUPS", log_of(self.topic).as_bytes()]);
-        let mut commands = vec![groups, self.list_pending()];
+        let groups = words(&[b"xinfo", b"GROUPS", log_key(self.topic).as_bytes()]);
+        let mut commands = vec![groups, self.xpending_command()];
         commands.extend(claims.chain(renewals).chain(skip));
-        commands.push(self.list_pending());
-        commands.extend((plan.new_max > 0).then(|| self.read_new(plan.new_max)));
+        commands.push(self.xpending_command());
+        commands.extend((plan.new_max > 0).then(|| self.xreadgroup_command(plan.new_max)));
         let mut replies = execute(&self.topics.data, commands).await?.into_iter();
         let mut next = || replies.next().unwrap_or(Reply::Nothing);
 
@@ -183,7 +188,7 @@ impl<'a> Member<'a> {
         let pending_before = self.parse_pending(&next())?.len();
         let mut messages = Vec::new();
         for _ in &plan.claims {
-            messages.extend(entries(next())?);
+            messages.extend(parse_entries(next())?);
         }
         for _ in 0..ignored_replies {
             next();
@@ -191,7 +196,9 @@ impl<'a> Member<'a> {
         // Claiming a removed message drops it from the pending ones.
         let lost_pending = pending_before.saturating_sub(self.parse_pending(&next())?.len());
         let new = match next() {
-            Reply::Named(mut streams) => streams.pop().map_or(Ok(Vec::new()), |(_, new)| entries(new))?,
+            Reply::Named(mut streams) => {
+                streams.pop().map_or(Ok(Vec::new()), |(_, new)| parse_entries(new))?
+            }
             _ => Vec::new(),
         };
         let skipped = new.first().map_or(removed, |first| first.number - 1).saturating_sub(cursor);
@@ -200,11 +207,11 @@ impl<'a> Member<'a> {
         Ok(FetchResult { messages, lost: lost_pending as u64 + skipped, member_records })
     }
 
-    fn list_pending(&self) -> Vec<Bytes> {
+    fn xpending_command(&self) -> Vec<Bytes> {
         let all = i64::MAX.to_string();
         words(&[
             b"xpending",
-            log_of(self.topic).as_bytes(),
+            log_key(self.topic).as_bytes(),
             self.group.as_bytes(),
             b"-",
             b"+",
@@ -212,16 +219,16 @@ impl<'a> Member<'a> {
         ])
     }
 
-    fn claim(&self, number: u64, idle_ms_min: u64, options: &[&[u8]]) -> Vec<Bytes> {
-        let (log, idle, id) = (log_of(self.topic), idle_ms_min.to_string(), id_of(number));
+    fn xclaim_command(&self, number: u64, idle_ms_min: u64, options: &[&[u8]]) -> Vec<Bytes> {
+        let (log, idle, id) = (log_key(self.topic), idle_ms_min.to_string(), format_stream_id(number));
         let (group, member) = (self.group.as_bytes(), self.name.as_bytes());
         words(
             &[&[b"xclaim", log.as_bytes(), group, member, idle.as_bytes(), id.as_bytes()], options].concat(),
         )
     }
 
-    fn read_new(&self, count: usize) -> Vec<Bytes> {
-        let (log, count) = (log_of(self.topic), count.to_string());
+    fn xreadgroup_command(&self, count: usize) -> Vec<Bytes> {
+        let (log, count) = (log_key(self.topic), count.to_string());
         let (group, member) = (self.group.as_bytes(), self.name.as_bytes());
         words(&[
             b"xreadgroup",
@@ -236,11 +243,15 @@ impl<'a> Member<'a> {
         ])
     }
 
-    fn parse_pending(&self, reply: &Reply) -> Result<Vec<Pending>, Problem> {
+    fn parse_pending(&self, reply: &Reply) -> Result<Vec<PendingMessage>, Problem> {
         let parse = |row: &Reply| {
             let Reply::Array(row) = row else { return None };
             let [id, Reply::Bulk(member), idle_ms, _] = row.as_slice() else { return None };
-            Some(Pending { number: count_in(id)?, is_own: *member == self.name, idle_ms: count_in(idle_ms)? })
+            Some(PendingMessage {
+                number: parse_count(id)?,
+                is_own: *member == self.name,
+                idle_ms: parse_count(idle_ms)?,
+            })
         };
         let Reply::Array(rows) = reply else { return Err(refusal(reply)) };
         rows.iter().map(|row| parse(row).ok_or_else(|| refusal(row))).collect()
@@ -249,9 +260,10 @@ impl<'a> Member<'a> {
     /// The group's cursor and its number of member records.
     fn parse_group(&self, reply: &Reply) -> Result<(u64, u64), Problem> {
         let Reply::Array(groups) = reply else { return Err(refusal(reply)) };
-        let is_own =
-            |info: &&Reply| matches!(field(info, "name"), Some(Reply::Bulk(name)) if name == self.group);
-        let count = |name| groups.iter().find(is_own).and_then(|info| field(info, name)).and_then(count_in);
+        let is_own = |info: &&Reply| matches!(find_info_field(info, "name"), Some(Reply::Bulk(name)) if name == self.group);
+        let count = |name| {
+            groups.iter().find(is_own).and_then(|info| find_info_field(info, name)).and_then(parse_count)
+        };
         count("last-delivered-id").zip(count("consumers")).ok_or_else(|| refusal(reply))
     }
 }

@@ -29,18 +29,22 @@ mod window;
 use service_cli::CliCommand;
 use service_host::{Command, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state};
 use std::sync::Arc;
-use topics::Topics;
+use topics::TopicBroker;
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::PubSubService as PubSub;
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
-    PubSub
+    PubSubService
 }
 
 /// The publish/subscribe service.
 #[derive(Clone, Copy, Debug)]
-pub struct PubSub;
+pub struct PubSubService;
 
-impl Service for PubSub {
+impl Service for PubSubService {
     fn name(&self) -> &'static str {
         "pubsub"
     }
@@ -62,28 +66,28 @@ impl Service for PubSub {
     }
 
     fn command(&self) -> Option<Command> {
-        Some(command::command())
+        Some(command::pubsub_command())
     }
 
     fn commands(&self) -> Vec<CliCommand> {
-        command::all()
+        command::cli_commands()
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let topics = Arc::new(Topics::new(host));
-        let follow = with_state(&topics, async |topics, _| Err(topics.settings.follow().await.into()));
-        let trim = with_state(&topics, async |topics, _| topics.trim().await);
+        let topics = Arc::new(TopicBroker::new(host));
+        let follow = with_state(&topics, async |topics, _| Err(topics.settings.sync_mirror().await.into()));
+        let trim = with_state(&topics, async |topics, _| topics.run_retention().await);
         let [writes, sweep] = topics.data.tasks();
         let talk = topics.clone();
         Parts::new()
             .routes(routes::routes(&topics))
             .door(Listener::tcp("lines", Right::Write, move |_, connection| {
-                lines::talk(talk.clone(), connection)
+                lines::serve_connection(talk.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))
             .task(writes)
             .task(sweep)
             .task(Task::on_one_node("trim", trim))
-            .page(Page::new("Topics", page::page))
+            .page(Page::new("Topics", page::render_topics_page))
     }
 }

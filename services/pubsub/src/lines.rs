@@ -1,9 +1,9 @@
 //! The listener for `nc` and `telnet`: one line per command or message.
 
-use crate::delivery::Told;
-use crate::request::Wanted;
-use crate::talk::Talk;
-use crate::topics::{Published, Said, Topics};
+use crate::delivery::SubscriptionEvent;
+use crate::request::SubscribeRequest;
+use crate::talk::PubSubSession;
+use crate::topics::{PublishRequest, PublishResult, TopicBroker};
 use bytes::Bytes;
 use service_bus::escape_controls;
 use service_host::{Connection, Failure, Problem};
@@ -24,38 +24,41 @@ QUIT
 ";
 
 /// How long `REQ` waits for a reply.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn talk(topics: Arc<Topics>, mut connection: Connection) -> Result<(), Failure> {
-    let mut talk = Talk::new(topics);
+pub(crate) async fn serve_connection(
+    topics: Arc<TopicBroker>,
+    mut connection: Connection,
+) -> Result<(), Failure> {
+    let mut talk = PubSubSession::new(topics);
     loop {
         let answer = tokio::select! {
             line = connection.line() => match line? {
                 Some(line) if line.trim().eq_ignore_ascii_case("quit") => return Ok(()),
                 Some(line) if line.trim().is_empty() => continue,
-                Some(line) => match answer(&mut talk, &line).await {
+                Some(line) => match handle_line(&mut talk, &line).await {
                     Ok(answer) => answer,
                     Err(problem) => format!("ERR {}\n", escape_controls(problem.to_string().as_bytes())),
                 },
                 None => return Ok(()),
             },
-            told = talk.next() => shown(&told),
+            told = talk.next_event() => format_event(&told),
         };
         connection.write_all(answer.as_bytes()).await?;
     }
 }
 
 /// A message as a line without control characters.
-fn shown(told: &Told) -> String {
+fn format_event(told: &SubscriptionEvent) -> String {
     match told {
-        Told::Message { topic, payload, reply, number } => {
+        SubscriptionEvent::Message { topic, payload, reply, number } => {
             let (topic, text) = (escape_word(topic), escape_payload(payload));
             let number = if *number == 0 { String::new() } else { format!("#{number} ") };
             let reply = if reply.is_empty() { String::new() } else { format!("({}) ", escape_word(reply)) };
             format!("MSG {topic} {number}{reply}{text}\n")
         }
-        Told::Lost { name, count } => format!("LOST {name} {count}\n"),
-        Told::Ended { name, why } => format!("END {name} {why}\n"),
+        SubscriptionEvent::Lost { name, count } => format!("LOST {name} {count}\n"),
+        SubscriptionEvent::Ended { name, why } => format!("END {name} {why}\n"),
     }
 }
 
@@ -70,32 +73,34 @@ fn escape_word(topic: &[u8]) -> String {
 }
 
 /// Splits off the first word.
-fn split(text: &str) -> (&str, &str) {
+fn split_first_word(text: &str) -> (&str, &str) {
     let text = text.trim_start();
     text.split_once(char::is_whitespace).unwrap_or((text, ""))
 }
 
-async fn answer(talk: &mut Talk, line: &str) -> Result<String, Problem> {
-    let (command, rest) = split(line);
-    let (topic, text) = split(rest);
-    let said = || Said {
+async fn handle_line(talk: &mut PubSubSession, line: &str) -> Result<String, Problem> {
+    let (command, rest) = split_first_word(line);
+    let (topic, text) = split_first_word(rest);
+    let said = || PublishRequest {
         topic: topic.to_owned(),
         payload: Bytes::copy_from_slice(text.as_bytes()),
-        ..Said::default()
+        ..PublishRequest::default()
     };
     match command.to_ascii_uppercase().as_str() {
         "SUB" => {
-            talk.subscribe(wanted(topic, text)?).await?;
+            talk.subscribe(parse_subscribe_request(topic, text)?).await?;
             Ok("OK\n".to_owned())
         }
         "UNSUB" => {
             Ok(if talk.unsubscribe(topic) { "OK\n" } else { "ERR there is no such subscription\n" }
                 .to_owned())
         }
-        "PUB" => Ok(published(talk.topics.publish(said()).await?)),
-        "KEEP" => Ok(published(talk.topics.publish(Said { stays: true, ..said() }).await?)),
+        "PUB" => Ok(format_publish_reply(talk.topics.publish(said()).await?)),
+        "KEEP" => {
+            Ok(format_publish_reply(talk.topics.publish(PublishRequest { retain: true, ..said() }).await?))
+        }
         "REQ" => {
-            let answer = talk.topics.request(topic, said().payload, PATIENCE).await?;
+            let answer = talk.topics.request_reply(topic, said().payload, REQUEST_TIMEOUT).await?;
             Ok(format!("ANS {}\n", escape_controls(&answer)))
         }
         "ACK" => {
@@ -110,7 +115,7 @@ async fn answer(talk: &mut Talk, line: &str) -> Result<String, Problem> {
     }
 }
 
-fn published(Published { heard, number }: Published) -> String {
+fn format_publish_reply(PublishResult { heard, number }: PublishResult) -> String {
     match number {
         Some(number) => format!("OK #{number}\n"),
         None => format!("OK {heard}\n"),
@@ -118,8 +123,8 @@ fn published(Published { heard, number }: Published) -> String {
 }
 
 /// Parses the arguments of `SUB`.
-fn wanted(topic: &str, options: &str) -> Result<Wanted, Problem> {
-    let mut wanted = Wanted { name: topic.to_owned(), ..Wanted::default() };
+fn parse_subscribe_request(topic: &str, options: &str) -> Result<SubscribeRequest, Problem> {
+    let mut wanted = SubscribeRequest { name: topic.to_owned(), ..SubscribeRequest::default() };
     let mut words = options.split_whitespace();
     while let Some(word) = words.next() {
         let value = words.next().ok_or_else(|| Problem::bad_request(format!("{word} needs a value")))?;
@@ -149,9 +154,9 @@ mod tests {
 
     #[test]
     fn lines_are_read_and_written() {
-        let read = wanted("a.>", "group g AS me from 5 prefetch 2 slow end").unwrap();
+        let read = parse_subscribe_request("a.>", "group g AS me from 5 prefetch 2 slow end").unwrap();
         let group = Some("g".to_owned());
-        let wanted_of = Wanted {
+        let wanted_of = SubscribeRequest {
             name: "a.>".into(),
             group,
             subscriber: Some("me".into()),
@@ -160,18 +165,32 @@ mod tests {
             ends_when_slow: true,
         };
         assert_eq!(read, wanted_of);
-        assert!(wanted("a", "from x").is_err() && wanted("a", "as").is_err());
-        let told =
-            Told::Message { topic: "a".into(), payload: "x\ny\\".into(), reply: "r".into(), number: 3 };
-        assert_eq!(shown(&told), "MSG a #3 (r) x\\ny\\\\\n");
-        assert_eq!(split("PUB a  b c"), ("PUB", "a  b c"));
+        assert!(
+            parse_subscribe_request("a", "from x").is_err() && parse_subscribe_request("a", "as").is_err()
+        );
+        let told = SubscriptionEvent::Message {
+            topic: "a".into(),
+            payload: "x\ny\\".into(),
+            reply: "r".into(),
+            number: 3,
+        };
+        assert_eq!(format_event(&told), "MSG a #3 (r) x\\ny\\\\\n");
+        assert_eq!(split_first_word("PUB a  b c"), ("PUB", "a  b c"));
     }
 
     /// No part of a message can forge a line or a field, and a payload's escapes differ from text that looks like them.
     #[test]
     fn messages_are_escaped() {
         let payload = Bytes::from_static(b"\x1b[2K\\x1b\xc2\x9b\xff");
-        let told = Told::Message { topic: "a #9\n".into(), payload, reply: "r\nMSG b".into(), number: 0 };
-        assert_eq!(shown(&told), concat!(r"MSG a\x20#9\n (r\nMSG\x20b) \x1b[2K\\x1b\xc2\x9b\xff", "\n"));
+        let told = SubscriptionEvent::Message {
+            topic: "a #9\n".into(),
+            payload,
+            reply: "r\nMSG b".into(),
+            number: 0,
+        };
+        assert_eq!(
+            format_event(&told),
+            concat!(r"MSG a\x20#9\n (r\nMSG\x20b) \x1b[2K\\x1b\xc2\x9b\xff", "\n")
+        );
     }
 }

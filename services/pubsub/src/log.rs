@@ -6,7 +6,7 @@ use service_redis::{Collections, Reply, refusal, words};
 
 /// An entry of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct TopicEntry {
     pub(crate) number: u64,
     pub(crate) payload: Bytes,
     pub(crate) reply: Bytes,
@@ -18,7 +18,7 @@ pub(crate) struct Entry {
 
 /// Which messages a log holds at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Extent {
+pub(crate) struct LogExtent {
     /// Retention has removed the messages up to this number; `removed <= last`.
     pub(crate) removed: u64,
     /// The number of the last message ever published.
@@ -26,38 +26,38 @@ pub(crate) struct Extent {
 }
 
 /// The key of a topic's log.
-pub(crate) fn log_of(topic: &str) -> String {
+pub(crate) fn log_key(topic: &str) -> String {
     format!("log:{{{topic}}}")
 }
 
 /// The key that counts the size of a topic's messages.
-pub(crate) fn bytes_of(topic: &str) -> String {
+pub(crate) fn byte_count_key(topic: &str) -> String {
     format!("bytes:{{{topic}}}")
 }
 
 /// A message's size for retention, in bytes.
-pub(crate) fn size_of(payload: &[u8]) -> u64 {
+pub(crate) fn message_size(payload: &[u8]) -> u64 {
     payload.len() as u64 + 100
 }
 
 /// The stream id of a message.
-pub(crate) fn id_of(number: u64) -> String {
+pub(crate) fn format_stream_id(number: u64) -> String {
     format!("0-{number}")
 }
 
 /// The number in an entry's id.
-pub(crate) fn number(id: &[u8]) -> Option<u64> {
-    integer(id.strip_prefix(b"0-")?)
+pub(crate) fn parse_message_number(id: &[u8]) -> Option<u64> {
+    parse_integer(id.strip_prefix(b"0-")?)
 }
 
 /// The command that reads at most `count` entries after a number.
-pub(crate) fn read_after(topic: &str, number: u64, count: usize) -> Vec<Bytes> {
-    let (from, count) = (id_of(number.saturating_add(1)), count.to_string());
-    words(&[b"xrange", log_of(topic).as_bytes(), from.as_bytes(), b"+", b"COUNT", count.as_bytes()])
+pub(crate) fn xrange_after_command(topic: &str, number: u64, count: usize) -> Vec<Bytes> {
+    let (from, count) = (format_stream_id(number.saturating_add(1)), count.to_string());
+    words(&[b"xrange", log_key(topic).as_bytes(), from.as_bytes(), b"+", b"COUNT", count.as_bytes()])
 }
 
 /// Parses the entries in a command's reply.
-pub(crate) fn entries(reply: Reply) -> Result<Vec<Entry>, Problem> {
+pub(crate) fn parse_entries(reply: Reply) -> Result<Vec<TopicEntry>, Problem> {
     let rows = match reply {
         Reply::Array(rows) => rows,
         Reply::NoArray | Reply::Nothing => Vec::new(),
@@ -66,14 +66,14 @@ pub(crate) fn entries(reply: Reply) -> Result<Vec<Entry>, Problem> {
     let entry = |row: Reply| {
         let Reply::Array(parts) = row else { return None };
         let [Reply::Bulk(id), Reply::Array(fields)] = parts.as_slice() else { return None };
-        let mut entry = Entry { number: number(id)?, ..Entry::default() };
+        let mut entry = TopicEntry { number: parse_message_number(id)?, ..TopicEntry::default() };
         for pair in fields.chunks(2) {
             let [Reply::Bulk(name), Reply::Bulk(value)] = pair else { continue };
             match &name[..] {
                 b"p" => entry.payload = value.clone(),
                 b"r" => entry.reply = value.clone(),
-                b"t" => entry.wall_ms = integer(value)?,
-                b"c" => entry.cluster_ms = integer(value),
+                b"t" => entry.wall_ms = parse_integer(value)?,
+                b"c" => entry.cluster_ms = parse_integer(value),
                 _ => {}
             }
         }
@@ -83,16 +83,16 @@ pub(crate) fn entries(reply: Reply) -> Result<Vec<Entry>, Problem> {
 }
 
 /// The count in a reply: an integer, a decimal string, or a stream id.
-pub(crate) fn count_in(reply: &Reply) -> Option<u64> {
+pub(crate) fn parse_count(reply: &Reply) -> Option<u64> {
     match reply {
         Reply::Integer(count) => u64::try_from(*count).ok(),
-        Reply::Bulk(text) => integer(text).or_else(|| number(text)),
+        Reply::Bulk(text) => parse_integer(text).or_else(|| parse_message_number(text)),
         _ => None,
     }
 }
 
 /// A field of a reply to `XINFO`.
-pub(crate) fn field<'r>(info: &'r Reply, name: &str) -> Option<&'r Reply> {
+pub(crate) fn find_info_field<'r>(info: &'r Reply, name: &str) -> Option<&'r Reply> {
     let Reply::Map(pairs) = info else { return None };
     pairs.iter().find(|(key, _)| matches!(key, Reply::Bulk(key) if key == name)).map(|(_, value)| value)
 }
@@ -115,19 +115,19 @@ pub(crate) async fn execute_array<const N: usize>(
 }
 
 /// Reads the extent of a topic's log, which need not exist.
-pub(crate) async fn extent(data: &Collections, topic: &str) -> Result<Extent, Problem> {
-    let log = log_of(topic);
+pub(crate) async fn read_extent(data: &Collections, topic: &str) -> Result<LogExtent, Problem> {
+    let log = log_key(topic);
     match data.call([b"exists", log.as_bytes()]).await {
-        Reply::Integer(0) => return Ok(Extent::default()),
+        Reply::Integer(0) => return Ok(LogExtent::default()),
         Reply::Integer(_) => {}
         other => return Err(refusal(&other)),
     }
     let [info] = execute_array(data, [words(&[b"xinfo", b"STREAM", log.as_bytes()])]).await?;
-    let count = |name| field(&info, name).and_then(count_in).ok_or_else(|| refusal(&info));
+    let count = |name| find_info_field(&info, name).and_then(parse_count).ok_or_else(|| refusal(&info));
     let last = count("last-generated-id")?;
-    Ok(Extent { removed: last.saturating_sub(count("length")?), last })
+    Ok(LogExtent { removed: last.saturating_sub(count("length")?), last })
 }
 
-fn integer(text: &[u8]) -> Option<u64> {
+fn parse_integer(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }

@@ -1,7 +1,7 @@
 //! The path from a connection's subscriptions to its socket. It bounds the memory that a client holds by not reading, however many
 //! subscriptions it has.
 
-use crate::delivery::Told;
+use crate::delivery::SubscriptionEvent;
 use service_bus::ByteBudget;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
@@ -18,25 +18,25 @@ const LIVE_BYTES_MAX: usize = 64 << 20;
 /// The sending side, which all subscriptions of a connection share.
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    pub(crate) sender: mpsc::Sender<Told>,
+    pub(crate) sender: mpsc::Sender<SubscriptionEvent>,
     pub(crate) live_budget: Arc<ByteBudget>,
     pages: Semaphore,
 }
 
 impl Outbox {
-    pub(crate) fn new() -> (Arc<Self>, mpsc::Receiver<Told>) {
+    pub(crate) fn new() -> (Arc<Self>, mpsc::Receiver<SubscriptionEvent>) {
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
         let live_budget = Arc::new(ByteBudget::new(LIVE_BYTES_MAX));
         (Arc::new(Self { sender, live_budget, pages: Semaphore::new(PAGES_MAX) }), receiver)
     }
 
     /// Waits for the right to hold a page of a log in memory; keep it until the page is sent.
-    pub(crate) async fn page_permit(&self) -> SemaphorePermit<'_> {
+    pub(crate) async fn acquire_page_permit(&self) -> SemaphorePermit<'_> {
         self.pages.acquire().await.expect("the semaphore is never closed")
     }
 
     /// Queues a message; false if the connection has ended.
-    pub(crate) async fn send(&self, told: Told) -> bool {
+    pub(crate) async fn send(&self, told: SubscriptionEvent) -> bool {
         self.sender.send(told).await.is_ok()
     }
 }

@@ -1,6 +1,6 @@
 //! The response to `GET /v1/pubsub`, which the console and the command line also read.
 
-use crate::setting::{Setting, applicable};
+use crate::setting::{TopicSetting, find_applicable_setting};
 use client::Client;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,9 +9,10 @@ use service_recipes::look_anywhere;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Overview {
+#[schemars(rename = "Overview")]
+pub(crate) struct TopicsOverview {
     pub(crate) kept: Vec<TopicSummary>,
-    pub(crate) settings: BTreeMap<String, Setting>,
+    pub(crate) settings: BTreeMap<String, TopicSetting>,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -22,13 +23,13 @@ pub(crate) struct TopicSummary {
     pub(crate) bytes: Option<u64>,
 }
 
-impl Overview {
+impl TopicsOverview {
     pub(crate) async fn fetch(client: &Client) -> Result<Self, Failure> {
         Ok(serde_json::from_slice(&look_anywhere(client, "/v1/pubsub").await?)?)
     }
 
     /// The setting that applies to a topic, with its name.
-    pub(crate) fn setting_of(&self, topic: &str) -> Option<(&String, &Setting)> {
-        applicable(&self.settings, topic)
+    pub(crate) fn find_setting(&self, topic: &str) -> Option<(&String, &TopicSetting)> {
+        find_applicable_setting(&self.settings, topic)
     }
 }

@@ -1,14 +1,14 @@
 //! Topics in the console.
 
-use crate::overview::{Overview, TopicSummary};
+use crate::overview::{TopicSummary, TopicsOverview};
 use maud::html;
 use serde_json::json;
 use service_host::html::table;
 use service_host::{Failure, Host, Markup, PageRequest};
 
 /// `/pubsub` in the console.
-pub(crate) async fn page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
-    let Overview { kept, settings } = Overview::fetch(host.client()).await?;
+pub(crate) async fn render_topics_page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
+    let TopicsOverview { kept, settings } = TopicsOverview::fetch(host.client()).await?;
     Ok(html! {
         @if settings.is_empty() {
             p.soft { "All topics are live. " code { "PUT /v1/pubsub/settings/{topic}" } " makes a topic persistent." }

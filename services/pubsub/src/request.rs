@@ -1,6 +1,6 @@
 //! The request to subscribe, as every protocol states it.
 
-use crate::setting::{check, is_pattern};
+use crate::setting::{is_pattern, validate_topic_name};
 use crate::window::PREFETCH_MAX;
 use bytes::Bytes;
 use service_bus::TopicFilter;
@@ -11,7 +11,7 @@ const NAME_BYTES_MAX: usize = 900;
 
 /// A subscription's topic and options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct SubscribeRequest {
     /// A topic, or a pattern.
     pub(crate) name: String,
     /// The consumer group; each message goes to one of its members.
@@ -26,10 +26,10 @@ pub(crate) struct Wanted {
     pub(crate) ends_when_slow: bool,
 }
 
-impl Wanted {
+impl SubscribeRequest {
     /// Rejects a subscription that could never start.
     pub(crate) fn validate(&self) -> Result<(), Problem> {
-        check(&self.name, true)?;
+        validate_topic_name(&self.name, true)?;
         if self.group.iter().chain(&self.subscriber).any(|name| name.len() > NAME_BYTES_MAX) {
             let why = format!("the name of a group or subscriber has at most {NAME_BYTES_MAX} bytes");
             return Err(Problem::bad_request(why));
@@ -43,7 +43,7 @@ impl Wanted {
         }
     }
 
-    pub(crate) fn interest(&self) -> TopicFilter {
+    pub(crate) fn topic_filter(&self) -> TopicFilter {
         let name = Bytes::copy_from_slice(self.name.as_bytes());
         if is_pattern(&self.name) { TopicFilter::Words(name) } else { TopicFilter::Topic(name) }
     }

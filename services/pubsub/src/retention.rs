@@ -4,10 +4,11 @@
 //! from, so a node that resumes from a pause removes nothing on old information.
 
 use crate::log::{
-    Entry, bytes_of, count_in, entries, execute_array, extent, id_of, log_of, read_after, size_of,
+    TopicEntry, byte_count_key, execute_array, format_stream_id, log_key, message_size, parse_count,
+    parse_entries, read_extent, xrange_after_command,
 };
-use crate::setting::Setting;
-use crate::topics::Topics;
+use crate::setting::TopicSetting;
+use crate::topics::TopicBroker;
 use client::ClusterTime;
 use service_host::{Failure, Problem};
 use service_redis::{Reply, refusal, words};
@@ -38,28 +39,28 @@ return 1";
 /// The oldest entries of a log and its totals, read at one moment.
 #[derive(Debug, Default)]
 struct LogHead {
-    oldest: Vec<Entry>,
+    oldest: Vec<TopicEntry>,
     count: u64,
     bytes: u64,
-    checkpoint: Option<Checkpoint>,
+    checkpoint: Option<RetentionCheckpoint>,
     settings_epoch: u64,
 }
 
 /// States that all messages up to `number` existed at `cluster_ms`. It bounds the publication time of messages that have only a wall
 /// time: one stamped by a clock that was years ahead would otherwise hold back itself and all later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Checkpoint {
+struct RetentionCheckpoint {
     number: u64,
     cluster_ms: u64,
 }
 
-impl Topics {
+impl TopicBroker {
     /// Trims all topics periodically; one node runs this.
-    pub(crate) async fn trim(&self) -> Result<(), Failure> {
+    pub(crate) async fn run_retention(&self) -> Result<(), Failure> {
         loop {
-            if !self.settings.all().await?.is_empty() {
-                for topic in self.with_logs().await? {
-                    self.trim_one(&topic).await?;
+            if !self.settings.all_settings().await?.is_empty() {
+                for topic in self.topics_with_logs().await? {
+                    self.trim_topic(&topic).await?;
                 }
             }
             sleep(TRIM_INTERVAL).await;
@@ -67,9 +68,11 @@ impl Topics {
     }
 
     /// Removes what exceeds a topic's setting.
-    pub(crate) async fn trim_one(&self, topic: &str) -> Result<(), Problem> {
+    pub(crate) async fn trim_topic(&self, topic: &str) -> Result<(), Problem> {
         while let Some(cached) = self.settings.get(topic).await? {
-            if !self.may_exceed(topic, &cached).await? || self.trim_batch(topic, &cached).await? < BATCH_MAX {
+            if !self.may_exceed_limits(topic, &cached).await?
+                || self.trim_batch(topic, &cached).await? < BATCH_MAX
+            {
                 break;
             }
         }
@@ -82,14 +85,14 @@ impl Topics {
     }
 
     /// Rules out most topics by reading at most their length.
-    async fn may_exceed(&self, topic: &str, setting: &Setting) -> Result<bool, Problem> {
-        if matches!(setting, Setting { count_max: None, bytes_max: None, age_ms_max: None, .. }) {
+    async fn may_exceed_limits(&self, topic: &str, setting: &TopicSetting) -> Result<bool, Problem> {
+        if matches!(setting, TopicSetting { count_max: None, bytes_max: None, age_ms_max: None, .. }) {
             return Ok(false);
         }
-        let length = self.data.call([b"xlen", log_of(topic).as_bytes()]).await;
-        let length = count_in(&length).ok_or_else(|| refusal(&length))?;
+        let length = self.data.call([b"xlen", log_key(topic).as_bytes()]).await;
+        let length = parse_count(&length).ok_or_else(|| refusal(&length))?;
         Ok(match setting {
-            Setting { count_max: Some(count_max), bytes_max: None, age_ms_max: None, .. } => {
+            TopicSetting { count_max: Some(count_max), bytes_max: None, age_ms_max: None, .. } => {
                 length > *count_max
             }
             _ => length > 0,
@@ -97,32 +100,32 @@ impl Topics {
     }
 
     /// Returns how many messages it removed.
-    async fn trim_batch(&self, topic: &str, cached: &Setting) -> Result<usize, Problem> {
+    async fn trim_batch(&self, topic: &str, cached: &TopicSetting) -> Result<usize, Problem> {
         let head = self.read_head(topic).await?;
         let now = match cached.age_ms_max {
             Some(_) => Some(self.host.time().await?),
             None => None,
         };
-        if head.surplus(cached, now).is_empty() {
+        if head.entries_to_trim(cached, now).is_empty() {
             if now.is_some_and(|now| head.needs_checkpoint(now)) {
                 self.write_checkpoint(topic).await?;
             }
             return Ok(0);
         }
         // The cache may be old. This read follows that of the epoch, so the epoch covers it.
-        let Some(setting) = self.settings.read(topic).await? else { return Ok(0) };
-        let surplus = head.surplus(&setting, now);
+        let Some(setting) = self.settings.read_uncached(topic).await? else { return Ok(0) };
+        let surplus = head.entries_to_trim(&setting, now);
         let (Some(first), Some(last)) = (surplus.first(), surplus.last()) else { return Ok(0) };
-        let size = surplus.iter().map(|entry| size_of(&entry.payload)).sum::<u64>();
+        let size = surplus.iter().map(|entry| message_size(&entry.payload)).sum::<u64>();
         let remove = words(&[
             b"eval",
             REMOVE_SCRIPT.as_bytes(),
             b"3",
-            log_of(topic).as_bytes(),
-            bytes_of(topic).as_bytes(),
+            log_key(topic).as_bytes(),
+            byte_count_key(topic).as_bytes(),
             EPOCH_KEY,
-            id_of(first.number).as_bytes(),
-            id_of(last.number + 1).as_bytes(),
+            format_stream_id(first.number).as_bytes(),
+            format_stream_id(last.number + 1).as_bytes(),
             size.to_string().as_bytes(),
             head.settings_epoch.to_string().as_bytes(),
         ]);
@@ -135,34 +138,34 @@ impl Topics {
 
     async fn read_head(&self, topic: &str) -> Result<LogHead, Problem> {
         let reads = [
-            read_after(topic, 0, BATCH_MAX),
-            words(&[b"xlen", log_of(topic).as_bytes()]),
-            words(&[b"get", bytes_of(topic).as_bytes()]),
-            words(&[b"get", checkpoint_of(topic).as_bytes()]),
+            xrange_after_command(topic, 0, BATCH_MAX),
+            words(&[b"xlen", log_key(topic).as_bytes()]),
+            words(&[b"get", byte_count_key(topic).as_bytes()]),
+            words(&[b"get", checkpoint_key(topic).as_bytes()]),
             words(&[b"get", EPOCH_KEY]),
         ];
         let [oldest, count, bytes, checkpoint, epoch] = execute_array(&self.data, reads).await?;
         Ok(LogHead {
-            oldest: entries(oldest)?,
-            count: count_in(&count).unwrap_or_default(),
-            bytes: count_in(&bytes).unwrap_or_default(),
-            checkpoint: Checkpoint::parse(&checkpoint),
-            settings_epoch: count_in(&epoch).unwrap_or_default(),
+            oldest: parse_entries(oldest)?,
+            count: parse_count(&count).unwrap_or_default(),
+            bytes: parse_count(&bytes).unwrap_or_default(),
+            checkpoint: RetentionCheckpoint::parse(&checkpoint),
+            settings_epoch: parse_count(&epoch).unwrap_or_default(),
         })
     }
 
     /// Needs no condition: the time is taken after the number, so the checkpoint stays true however late it arrives.
     async fn write_checkpoint(&self, topic: &str) -> Result<(), Problem> {
-        let number = extent(&self.data, topic).await?.last;
+        let number = read_extent(&self.data, topic).await?.last;
         let value = format!("{number} {}", self.host.fresh_time().await?.latest_ms());
-        let write = words(&[b"set", checkpoint_of(topic).as_bytes(), value.as_bytes()]);
+        let write = words(&[b"set", checkpoint_key(topic).as_bytes(), value.as_bytes()]);
         execute_array(&self.data, [write]).await.map(drop)
     }
 }
 
 impl LogHead {
     /// The oldest entries that exceed `setting`. Without `now`, age does not count.
-    fn surplus(&self, setting: &Setting, now: Option<ClusterTime>) -> &[Entry] {
+    fn entries_to_trim(&self, setting: &TopicSetting, now: Option<ClusterTime>) -> &[TopicEntry] {
         let (mut count, mut bytes) = (self.count, self.bytes);
         let stays = self.oldest.iter().position(|entry| {
             let is_expired = |(age_ms, now): (u64, ClusterTime)| {
@@ -171,14 +174,14 @@ impl LogHead {
             let is_over = setting.bytes_max.is_some_and(|most| bytes > most)
                 || setting.count_max.is_some_and(|most| count > most)
                 || setting.age_ms_max.zip(now).is_some_and(is_expired);
-            (count, bytes) = (count.saturating_sub(1), bytes.saturating_sub(size_of(&entry.payload)));
+            (count, bytes) = (count.saturating_sub(1), bytes.saturating_sub(message_size(&entry.payload)));
             !is_over
         });
         &self.oldest[..stays.unwrap_or(self.oldest.len())]
     }
 
     /// The latest cluster time at which an entry may have been published.
-    fn published_ms(&self, entry: &Entry, now: ClusterTime) -> u64 {
+    fn published_ms(&self, entry: &TopicEntry, now: ClusterTime) -> u64 {
         entry.cluster_ms.unwrap_or_else(|| {
             // The offset of the wall time may have stepped since: the later reading never removes a message early.
             let estimate = entry.wall_ms.max(now.to_cluster_ms(entry.wall_ms));
@@ -194,12 +197,12 @@ impl LogHead {
         })
     }
 
-    fn checkpoint_for(&self, entry: &Entry) -> Option<Checkpoint> {
+    fn checkpoint_for(&self, entry: &TopicEntry) -> Option<RetentionCheckpoint> {
         self.checkpoint.filter(|checkpoint| entry.number <= checkpoint.number)
     }
 }
 
-impl Checkpoint {
+impl RetentionCheckpoint {
     fn parse(reply: &Reply) -> Option<Self> {
         let Reply::Bulk(text) = reply else { return None };
         let (number, cluster_ms) = std::str::from_utf8(text).ok()?.split_once(' ')?;
@@ -207,7 +210,7 @@ impl Checkpoint {
     }
 }
 
-fn checkpoint_of(topic: &str) -> String {
+fn checkpoint_key(topic: &str) -> String {
     format!("checkpoint:{{{topic}}}")
 }
 
@@ -218,28 +221,28 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
     const START_MS: u64 = 1_700_000_000_000;
 
-    fn one_hour() -> Setting {
-        Setting { age_ms_max: Some(HOUR_MS), ..Setting::default() }
+    fn one_hour() -> TopicSetting {
+        TopicSetting { age_ms_max: Some(HOUR_MS), ..TopicSetting::default() }
     }
 
     fn log_with(wall_ms: u64, cluster_ms: Option<u64>) -> LogHead {
-        let oldest = vec![Entry { number: 1, wall_ms, cluster_ms, ..Entry::default() }];
+        let oldest = vec![TopicEntry { number: 1, wall_ms, cluster_ms, ..TopicEntry::default() }];
         LogHead { oldest, count: 1, ..LogHead::default() }
     }
 
     fn is_removed(head: &LogHead, cluster_ms: u64, wall_offset_hours: i64) -> bool {
         let now = ClusterTime::new(cluster_ms, cluster_ms + 10, wall_offset_hours * 3_600_000);
-        !head.surplus(&one_hour(), Some(now)).is_empty()
+        !head.entries_to_trim(&one_hour(), Some(now)).is_empty()
     }
 
     /// Retention removes exactly the messages that exceed a limit.
     #[test]
     fn no_more_is_removed_than_has_to_be() {
-        let entry = |number| Entry {
+        let entry = |number| TopicEntry {
             number,
             payload: vec![b'x'; 100].into(),
             cluster_ms: Some(10 * number),
-            ..Entry::default()
+            ..TopicEntry::default()
         };
         let head = LogHead {
             oldest: (1..=100).map(entry).collect(),
@@ -247,15 +250,16 @@ mod tests {
             bytes: 20_000,
             ..LogHead::default()
         };
-        let goes = |setting: Setting| head.surplus(&setting, Some(ClusterTime::exactly(1_005))).len();
-        let (count, bytes) = (Setting { count_max: Some(60), ..Setting::default() }, Some(10_000));
-        assert_eq!(goes(Setting::default()), 0);
+        let goes =
+            |setting: TopicSetting| head.entries_to_trim(&setting, Some(ClusterTime::exactly(1_005))).len();
+        let (count, bytes) = (TopicSetting { count_max: Some(60), ..TopicSetting::default() }, Some(10_000));
+        assert_eq!(goes(TopicSetting::default()), 0);
         assert_eq!(goes(count.clone()), 40);
-        assert_eq!(goes(Setting { bytes_max: bytes, ..Setting::default() }), 50);
-        assert_eq!(goes(Setting { bytes_max: bytes, ..count.clone() }), 50);
-        assert_eq!(goes(Setting { age_ms_max: Some(300), ..count }), 70);
-        assert_eq!(goes(Setting { age_ms_max: Some(0), ..Setting::default() }), 100);
-        assert_eq!(goes(Setting { age_ms_max: Some(u64::MAX), ..Setting::default() }), 0);
+        assert_eq!(goes(TopicSetting { bytes_max: bytes, ..TopicSetting::default() }), 50);
+        assert_eq!(goes(TopicSetting { bytes_max: bytes, ..count.clone() }), 50);
+        assert_eq!(goes(TopicSetting { age_ms_max: Some(300), ..count }), 70);
+        assert_eq!(goes(TopicSetting { age_ms_max: Some(0), ..TopicSetting::default() }), 100);
+        assert_eq!(goes(TopicSetting { age_ms_max: Some(u64::MAX), ..TopicSetting::default() }), 0);
     }
 
     /// A message expires by cluster time, whatever the wall time was at its publication and is now.
@@ -284,7 +288,7 @@ mod tests {
     fn a_checkpoint_bounds_stamps_from_the_future() {
         let mut head = log_with(2 * START_MS, None);
         assert!(head.needs_checkpoint(ClusterTime::exactly(START_MS)));
-        head.checkpoint = Checkpoint::parse(&Reply::Bulk(format!("1 {START_MS}").into()));
+        head.checkpoint = RetentionCheckpoint::parse(&Reply::Bulk(format!("1 {START_MS}").into()));
         assert!(!head.needs_checkpoint(ClusterTime::exactly(START_MS)));
         assert!(!is_removed(&head, START_MS + HOUR_MS - 1, 0));
         assert!(is_removed(&head, START_MS + HOUR_MS + 1, 0));

@@ -1,14 +1,14 @@
 //! `/v1/pubsub`: the HTTP API for topics.
 
 use crate::ack::acknowledge;
-use crate::log::extent;
-use crate::overview::Overview;
-use crate::request::Wanted;
-use crate::setting::{Setting, applicable};
+use crate::log::read_extent;
+use crate::overview::TopicsOverview;
+use crate::request::SubscribeRequest;
+use crate::setting::{TopicSetting, find_applicable_setting};
 use crate::socket;
-use crate::subscription::begin;
-use crate::talk::Talk;
-use crate::topics::{Published, Said, Topics};
+use crate::subscription::initial_position;
+use crate::talk::PubSubSession;
+use crate::topics::{PublishRequest, PublishResult, TopicBroker};
 use access::AccessTarget;
 use axum::extract::{Path, Query, State};
 use axum::http::HeaderMap;
@@ -57,47 +57,65 @@ struct SubscriberQuery {
 }
 
 impl SubscriberQuery {
-    fn wanted(self) -> Wanted {
+    fn into_request(self) -> SubscribeRequest {
         let Self { topic: name, group, r#as: subscriber, from, prefetch, .. } = self;
-        Wanted { name, group, subscriber, from, prefetch, ends_when_slow: false }
+        SubscribeRequest { name, group, subscriber, from, prefetch, ends_when_slow: false }
     }
 }
 
-type SharedTopics = Extension<Arc<Topics>>;
+type SharedTopics = Extension<Arc<TopicBroker>>;
 
-pub(crate) fn routes(topics: &Arc<Topics>) -> Routes {
+pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
     Routes::new()
-        .route("GET /", Read, overview, "getOverview", "List the kept topics and their settings")
+        .route("GET /", Read, get_overview, "getOverview", "List the kept topics and their settings")
         .route("POST /topics/{topic}", Write, publish, "publish", "Publish a message")
-        .returns(BodyContent::response::<Published>())
-        .route("GET /topics/{topic}", Read, retained, "getRetained", "Read a topic's retained message")
+        .returns(BodyContent::response::<PublishResult>())
+        .route(
+            "GET /topics/{topic}",
+            Read,
+            get_retained_message,
+            "getRetained",
+            "Read a topic's retained message",
+        )
         .route("PUT /settings/{topic}", Write, put_setting, "putSetting", "Set how a topic keeps messages")
         .route("GET /settings/{topic}", Read, get_setting, "getSetting", "Show a topic's own setting")
         .route("DELETE /settings/{topic}", Write, delete_setting, "deleteSetting", "Remove a topic's setting")
         .route("GET /events", Read, subscribe, "subscribe", "Receive messages as server-sent events")
         .route("POST /acks", Write, ack, "acknowledge", "Acknowledge a message")
-        .websocket("/socket", Write, socket::open, "openSocket", "Publish and subscribe over a WebSocket")
+        .websocket(
+            "/socket",
+            Write,
+            socket::upgrade_websocket,
+            "openSocket",
+            "Publish and subscribe over a WebSocket",
+        )
         .extension(topics)
 }
 
-async fn overview(topics: SharedTopics) -> Result<Json<Overview>, Problem> {
-    Ok(Json(Overview { kept: topics.kept().await?, settings: topics.settings.all().await? }))
+async fn get_overview(topics: SharedTopics) -> Result<Json<TopicsOverview>, Problem> {
+    Ok(Json(TopicsOverview {
+        kept: topics.list_persistent_topics().await?,
+        settings: topics.settings.all_settings().await?,
+    }))
 }
 
-async fn retained(topics: SharedTopics, Path(topic): Path<String>) -> Result<Bytes, Problem> {
-    topics.last(&topic).await?.ok_or_else(|| Problem::not_found(format!("{topic} has no retained message")))
+async fn get_retained_message(topics: SharedTopics, Path(topic): Path<String>) -> Result<Bytes, Problem> {
+    topics
+        .retained_message(&topic)
+        .await?
+        .ok_or_else(|| Problem::not_found(format!("{topic} has no retained message")))
 }
 
 async fn put_setting(
     topics: SharedTopics,
     Path(topic): Path<String>,
-    Json(setting): Json<Setting>,
+    Json(setting): Json<TopicSetting>,
 ) -> Result<NoContent, Problem> {
-    topics.set(&topic, Some(&setting)).await.map(|()| NoContent)
+    topics.update_setting(&topic, Some(&setting)).await.map(|()| NoContent)
 }
 
-async fn get_setting(topics: SharedTopics, Path(topic): Path<String>) -> Result<Json<Setting>, Problem> {
-    let missing = match applicable(&topics.settings.all().await?, &topic) {
+async fn get_setting(topics: SharedTopics, Path(topic): Path<String>) -> Result<Json<TopicSetting>, Problem> {
+    let missing = match find_applicable_setting(&topics.settings.all_settings().await?, &topic) {
         Some((name, setting)) if *name == topic => return Ok(Json(setting.clone())),
         Some((pattern, _)) => format!("{topic} has no setting of its own; that of {pattern} applies"),
         None => format!("{topic} has no setting of its own"),
@@ -106,7 +124,7 @@ async fn get_setting(topics: SharedTopics, Path(topic): Path<String>) -> Result<
 }
 
 async fn delete_setting(topics: SharedTopics, Path(topic): Path<String>) -> Result<NoContent, Problem> {
-    topics.set(&topic, None).await.map(|()| NoContent)
+    topics.update_setting(&topic, None).await.map(|()| NoContent)
 }
 
 async fn ack(topics: SharedTopics, Query(query): Query<SubscriberQuery>) -> Result<(), Problem> {
@@ -115,7 +133,7 @@ async fn ack(topics: SharedTopics, Query(query): Query<SubscriberQuery>) -> Resu
     }
     let number =
         query.number.ok_or_else(|| Problem::bad_request("number is required: the message to acknowledge"))?;
-    acknowledge(&topics, &query.wanted(), number).await
+    acknowledge(&topics, &query.into_request(), number).await
 }
 
 async fn publish(
@@ -130,10 +148,16 @@ async fn publish(
                 "a request with wait takes no reply, stamp or keep: leave them out",
             ));
         }
-        return Ok(topics.request(&topic, payload, Duration::from_millis(wait)).await?.into_response());
+        return Ok(topics.request_reply(&topic, payload, Duration::from_millis(wait)).await?.into_response());
     }
     let stays = query.keep.is_some_and(|keep| keep != "false");
-    let said = Said { topic, payload, reply: query.reply.unwrap_or_default(), stamp: query.stamp, stays };
+    let said = PublishRequest {
+        topic,
+        payload,
+        reply: query.reply.unwrap_or_default(),
+        stamp: query.stamp,
+        retain: stays,
+    };
     Ok(Json(topics.publish(said).await?).into_response())
 }
 
@@ -153,14 +177,14 @@ async fn subscribe(
         // A member takes messages from the group's other members.
         caller.may(Write, AccessTarget::Service(host.name()))?;
     }
-    let mut wanted = query.wanted();
+    let mut wanted = query.into_request();
     let position = start_position(&topics, &wanted, last_event_id(&headers)?).await?;
     wanted.from = position.map(|position| position.saturating_add(1)).or(wanted.from);
-    let mut talk = Talk::new(topics);
+    let mut talk = PubSubSession::new(topics);
     talk.subscribe(wanted).await?;
     let messages = stream::unfold(talk, async |mut talk| {
-        let shown = socket::shown(talk.next().await);
-        let event = Event::default().data(without_controls(&shown));
+        let shown = socket::event_to_json(talk.next_event().await);
+        let event = Event::default().data(escape_json_controls(&shown));
         let event = match shown["number"].as_u64() {
             Some(number) => event.id(number.to_string()),
             None => event,
@@ -187,8 +211,8 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
 /// The number after which a stream of events starts. `None` where message numbers cannot resume it: on a live topic, for a
 /// pattern, and in a group, which has a position of its own.
 async fn start_position(
-    topics: &Topics,
-    wanted: &Wanted,
+    topics: &TopicBroker,
+    wanted: &SubscribeRequest,
     last_event_id: Option<u64>,
 ) -> Result<Option<u64>, Problem> {
     wanted.validate()?;
@@ -197,13 +221,13 @@ async fn start_position(
     }
     Ok(Some(match last_event_id {
         // An id beyond the log's end is from before a restore, and must not hide new messages.
-        Some(id) => id.min(extent(&topics.data, &wanted.name).await?.last),
-        None => begin(topics, wanted).await?,
+        Some(id) => id.min(read_extent(&topics.data, &wanted.name).await?.last),
+        None => initial_position(topics, wanted).await?,
     }))
 }
 
 /// JSON in which DEL and C1 are escaped like C0: `curl` prints events on terminals.
-fn without_controls(value: &Value) -> String {
+fn escape_json_controls(value: &Value) -> String {
     let mut escaped = String::new();
     for character in value.to_string().chars() {
         match character.is_control() {
@@ -223,7 +247,7 @@ mod tests {
     #[test]
     fn events_escape_controls() {
         let event = json!({"data": "a\x1b\x7f\u{9b}\\ü"});
-        let text = without_controls(&event);
+        let text = escape_json_controls(&event);
         assert!(!text.contains(char::is_control), "{text:?}");
         assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), event);
     }

@@ -18,7 +18,8 @@ const ACK_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=86_400_000;
 /// The retention of a topic, or of all topics that match a pattern. A topic without a setting is live.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Setting {
+#[schemars(rename = "Setting")]
+pub(crate) struct TopicSetting {
     /// The most messages to retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) count_max: Option<u64>,
@@ -33,7 +34,7 @@ pub(crate) struct Setting {
     pub(crate) ack_timeout_ms: Option<u64>,
 }
 
-impl Setting {
+impl TopicSetting {
     pub(crate) fn ack_timeout_ms(&self) -> u64 {
         self.ack_timeout_ms.unwrap_or(ACK_TIMEOUT_MS_DEFAULT)
     }
@@ -50,17 +51,17 @@ impl Setting {
 }
 
 /// The topic's own setting, or else that of the longest pattern that matches it; with its name.
-pub(crate) fn applicable<'a>(
-    settings: &'a BTreeMap<String, Setting>,
+pub(crate) fn find_applicable_setting<'a>(
+    settings: &'a BTreeMap<String, TopicSetting>,
     topic: &str,
-) -> Option<(&'a String, &'a Setting)> {
+) -> Option<(&'a String, &'a TopicSetting)> {
     let matches = |pattern: &str| TopicFilter::Words(Bytes::from(pattern.to_owned())).wants(topic.as_bytes());
     let patterns = settings.iter().rev().filter(|(pattern, _)| matches(pattern));
     settings.get_key_value(topic).or_else(|| patterns.max_by_key(|(pattern, _)| pattern.len()))
 }
 
 /// Rejects an invalid topic name. A name consists of dot-separated words.
-pub(crate) fn check(name: &str, may_be_pattern: bool) -> Result<(), Problem> {
+pub(crate) fn validate_topic_name(name: &str, may_be_pattern: bool) -> Result<(), Problem> {
     let is_bad = |letter: char| letter.is_whitespace() || letter.is_control() || "{}/".contains(letter);
     if name.is_empty()
         || name.len() > NAME_BYTES_MAX
@@ -91,14 +92,17 @@ mod tests {
 
     #[test]
     fn names_are_checked() {
-        assert!(["a", "orders.eu.new", "größe"].iter().all(|name| check(name, false).is_ok()));
+        assert!(["a", "orders.eu.new", "größe"].iter().all(|name| validate_topic_name(name, false).is_ok()));
         let long = "x".repeat(201);
         assert!(
             ["", "a b", "a..b", "a{b}", "a\n", ".a", long.as_str()]
                 .iter()
-                .all(|name| check(name, true).is_err())
+                .all(|name| validate_topic_name(name, true).is_err())
         );
-        assert!(check("a.*", true).is_ok() && check("a.*", false).is_err());
-        assert!(check("_chat.person.0a", false).is_err() && check("_chat.>", true).is_err());
+        assert!(validate_topic_name("a.*", true).is_ok() && validate_topic_name("a.*", false).is_err());
+        assert!(
+            validate_topic_name("_chat.person.0a", false).is_err()
+                && validate_topic_name("_chat.>", true).is_err()
+        );
     }
 }

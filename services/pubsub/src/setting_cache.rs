@@ -3,7 +3,7 @@
 //! The cache answers only once it has been filled after the process's last pause. A node that resumes must not treat a topic as live
 //! that became persistent while it slept.
 
-use crate::setting::Setting;
+use crate::setting::TopicSetting;
 use bytes::Bytes;
 use client::{Client, Error, Range, Record};
 use service_bus::TopicFilter;
@@ -29,7 +29,7 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct SettingCache {
     host: Host,
     client: Client,
-    mirror: Mirror<Setting>,
+    mirror: Mirror<TopicSetting>,
     /// The host's pause count when the mirror's current listing began; `None` before the first.
     filled_at: watch::Sender<Option<u64>>,
 }
@@ -41,7 +41,7 @@ impl SettingCache {
     }
 
     /// Keeps the cache current. The host restarts this task after a pause, which lists the settings again.
-    pub(crate) async fn follow(&self) -> Error {
+    pub(crate) async fn sync_mirror(&self) -> Error {
         let (pause_count, mut changes) = (self.host.pause_count(), self.mirror.changes());
         let mark_filled = async {
             // The mirror's first change is its listing.
@@ -62,26 +62,26 @@ impl SettingCache {
     }
 
     /// A topic's retention setting; `None` if it is live.
-    pub(crate) async fn get(&self, topic: &str) -> Result<Option<Setting>, Problem> {
-        self.filled().await?;
-        if let Some(own) = self.mirror.get(&key_of(topic)) {
+    pub(crate) async fn get(&self, topic: &str) -> Result<Option<TopicSetting>, Problem> {
+        self.wait_until_filled().await?;
+        if let Some(own) = self.mirror.get(&setting_key(topic)) {
             return Ok(Some(self.with_ack_timeout(topic, own)));
         }
         let mut best = None;
-        self.mirror.each(SETTINGS, |key, setting| prefer_longer(&mut best, topic, key, &setting.value));
+        self.mirror.each(SETTINGS, |key, setting| keep_longest_match(&mut best, topic, key, &setting.value));
         Ok(best.map(|(pattern, setting)| self.with_ack_timeout(&pattern, setting)))
     }
 
-    fn with_ack_timeout(&self, name: &str, setting: Setting) -> Setting {
-        Setting {
-            ack_timeout_ms: self.mirror.get(&ack_key_of(name)).and_then(|ack| ack.ack_timeout_ms),
+    fn with_ack_timeout(&self, name: &str, setting: TopicSetting) -> TopicSetting {
+        TopicSetting {
+            ack_timeout_ms: self.mirror.get(&ack_timeout_key(name)).and_then(|ack| ack.ack_timeout_ms),
             ..setting
         }
     }
 
     /// All settings, by topic or pattern.
-    pub(crate) async fn all(&self) -> Result<BTreeMap<String, Setting>, Problem> {
-        self.filled().await?;
+    pub(crate) async fn all_settings(&self) -> Result<BTreeMap<String, TopicSetting>, Problem> {
+        self.wait_until_filled().await?;
         let mut all = BTreeMap::new();
         self.mirror.each(SETTINGS, |key, setting| {
             all.insert(String::from_utf8_lossy(&key[SETTINGS.len()..]).into_owned(), setting.value.clone());
@@ -91,27 +91,27 @@ impl SettingCache {
     }
 
     /// Reads a topic's retention limits from the cluster.
-    pub(crate) async fn read(&self, topic: &str) -> Result<Option<Setting>, Error> {
-        let parse = |value: &[u8]| serde_json::from_slice::<Setting>(value).ok();
-        if let Some(own) = self.client.get(key_of(topic)).await?.and_then(|own| parse(&own.bytes)) {
+    pub(crate) async fn read_uncached(&self, topic: &str) -> Result<Option<TopicSetting>, Error> {
+        let parse = |value: &[u8]| serde_json::from_slice::<TopicSetting>(value).ok();
+        if let Some(own) = self.client.get(setting_key(topic)).await?.and_then(|own| parse(&own.bytes)) {
             return Ok(Some(own));
         }
         let mut best = None;
         for record in self.client.scan(Range::prefix(SETTINGS)).collect(usize::MAX).await? {
             if let Some(setting) = parse(&record.value) {
-                prefer_longer(&mut best, topic, &record.key, &setting);
+                keep_longest_match(&mut best, topic, &record.key, &setting);
             }
         }
         Ok(best.map(|(_, setting)| setting))
     }
 
     /// Stores the setting of a topic or pattern; `None` removes it.
-    pub(crate) async fn write(&self, name: &str, setting: Option<&Setting>) -> Result<(), Error> {
-        let limits = setting.map(|setting| Setting { ack_timeout_ms: None, ..setting.clone() });
+    pub(crate) async fn write(&self, name: &str, setting: Option<&TopicSetting>) -> Result<(), Error> {
+        let limits = setting.map(|setting| TopicSetting { ack_timeout_ms: None, ..setting.clone() });
         let ack_timeout_ms = setting.and_then(|setting| setting.ack_timeout_ms);
-        let ack = ack_timeout_ms.map(|_| Setting { ack_timeout_ms, ..Setting::default() });
+        let ack = ack_timeout_ms.map(|_| TopicSetting { ack_timeout_ms, ..TopicSetting::default() });
         let mut transaction = self.client.transaction();
-        for (key, value) in [(key_of(name), limits), (ack_key_of(name), ack)] {
+        for (key, value) in [(setting_key(name), limits), (ack_timeout_key(name), ack)] {
             transaction = match value {
                 Some(value) => {
                     transaction.put(key, serde_json::to_vec(&value).expect("numbers are always JSON"))
@@ -122,7 +122,7 @@ impl SettingCache {
         transaction.commit().await.map(drop)
     }
 
-    async fn filled(&self) -> Result<(), Problem> {
+    async fn wait_until_filled(&self) -> Result<(), Problem> {
         let mut filled_at = self.filled_at.subscribe();
         let is_current = |filled_at: &Option<u64>| *filled_at == Some(self.host.pause_count());
         match timeout(FILL_TIMEOUT, filled_at.wait_for(is_current)).await {
@@ -135,16 +135,21 @@ impl SettingCache {
     }
 }
 
-fn key_of(name: &str) -> String {
+fn setting_key(name: &str) -> String {
     format!("{SETTINGS}{name}")
 }
 
-fn ack_key_of(name: &str) -> String {
+fn ack_timeout_key(name: &str) -> String {
     format!("{SETTINGS}{name}{ACK_SUFFIX}")
 }
 
 /// Makes the setting at `key` the best one if its pattern matches `topic` and is the longest so far.
-fn prefer_longer(best: &mut Option<(String, Setting)>, topic: &str, key: &[u8], setting: &Setting) {
+fn keep_longest_match(
+    best: &mut Option<(String, TopicSetting)>,
+    topic: &str,
+    key: &[u8],
+    setting: &TopicSetting,
+) {
     let pattern = &key[SETTINGS.len()..];
     let is_longer = best.as_ref().is_none_or(|(other, _)| other.len() < pattern.len());
     let is_longer = is_longer && !pattern.ends_with(ACK_SUFFIX.as_bytes());

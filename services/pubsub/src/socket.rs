@@ -1,9 +1,9 @@
 //! `GET /v1/pubsub/socket`: a WebSocket with one JSON object per command or message.
 
-use crate::delivery::Told;
-use crate::request::Wanted;
-use crate::talk::Talk;
-use crate::topics::{Said, Topics};
+use crate::delivery::SubscriptionEvent;
+use crate::request::SubscribeRequest;
+use crate::talk::PubSubSession;
+use crate::topics::{PublishRequest, TopicBroker};
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{Extension, State};
 use axum::response::Response;
@@ -26,7 +26,7 @@ const COMMAND_BYTES_MAX: usize = 16 << 20;
 /// A command. One of `sub`, `unsub`, `pub`, `req` and `ack` names a topic.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Asked {
+struct WebSocketRequest {
     sub: Option<String>,
     unsub: Option<String>,
     r#pub: Option<String>,
@@ -49,32 +49,37 @@ struct Asked {
     wait: Option<u64>,
 }
 
-pub(crate) async fn open(
-    Extension(topics): Extension<Arc<Topics>>,
+pub(crate) async fn upgrade_websocket(
+    Extension(topics): Extension<Arc<TopicBroker>>,
     State(host): State<Host>,
     upgrade: WebSocketUpgrade,
 ) -> Response {
-    upgrade.max_message_size(COMMAND_BYTES_MAX).on_upgrade(move |socket| talk(topics, host, socket))
+    upgrade
+        .max_message_size(COMMAND_BYTES_MAX)
+        .on_upgrade(move |socket| serve_websocket(topics, host, socket))
 }
 
-async fn talk(topics: Arc<Topics>, host: Host, mut socket: WebSocket) {
+async fn serve_websocket(topics: Arc<TopicBroker>, host: Host, mut socket: WebSocket) {
     tokio::select! {
-        last = serve(Talk::new(topics), &mut socket) => close_websocket(socket, last).await,
+        last = run_session(PubSubSession::new(topics), &mut socket) => close_websocket(socket, last).await,
         () = host.stopping() => close_for_shutdown(socket).await,
     }
 }
 
 /// Answers commands and sends messages until the connection ends. Returns what the client sent last, if that ended it.
-async fn serve(mut talk: Talk, socket: &mut WebSocket) -> Option<Result<Message, axum::Error>> {
+async fn run_session(
+    mut talk: PubSubSession,
+    socket: &mut WebSocket,
+) -> Option<Result<Message, axum::Error>> {
     loop {
         let sent = tokio::select! {
             heard = socket.recv() => match heard {
-                Some(Ok(Message::Text(text))) => answer(&mut talk, text.as_str()).await,
-                Some(Ok(Message::Binary(bytes))) => answer(&mut talk, &String::from_utf8_lossy(&bytes)).await,
+                Some(Ok(Message::Text(text))) => handle_request(&mut talk, text.as_str()).await,
+                Some(Ok(Message::Binary(bytes))) => handle_request(&mut talk, &String::from_utf8_lossy(&bytes)).await,
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
                 heard => return heard,
             },
-            told = talk.next() => shown(told),
+            told = talk.next_event() => event_to_json(told),
             () = tokio::time::sleep(HEARTBEAT) => {
                 socket.send(Message::Ping(Bytes::new())).await.ok()?;
                 continue;
@@ -85,17 +90,17 @@ async fn serve(mut talk: Talk, socket: &mut WebSocket) -> Option<Result<Message,
 }
 
 /// Encodes a payload for JSON: as text if it is UTF-8, otherwise as base64.
-pub(crate) fn data(bytes: &[u8]) -> (&'static str, Value) {
+pub(crate) fn payload_to_json(bytes: &[u8]) -> (&'static str, Value) {
     match std::str::from_utf8(bytes) {
         Ok(text) => ("data", json!(text)),
         Err(_) => ("b64", json!(STANDARD.encode(bytes))),
     }
 }
 
-pub(crate) fn shown(told: Told) -> Value {
+pub(crate) fn event_to_json(told: SubscriptionEvent) -> Value {
     match told {
-        Told::Message { topic, payload, reply, number } => {
-            let (name, data) = data(&payload);
+        SubscriptionEvent::Message { topic, payload, reply, number } => {
+            let (name, data) = payload_to_json(&payload);
             let mut shown = json!({"topic": String::from_utf8_lossy(&topic), name: data});
             if !reply.is_empty() {
                 shown["reply"] = json!(String::from_utf8_lossy(&reply));
@@ -105,18 +110,18 @@ pub(crate) fn shown(told: Told) -> Value {
             }
             shown
         }
-        Told::Lost { name, count } => json!({"lost": count, "sub": name}),
-        Told::Ended { name, why } => json!({"ended": why, "sub": name}),
+        SubscriptionEvent::Lost { name, count } => json!({"lost": count, "sub": name}),
+        SubscriptionEvent::Ended { name, why } => json!({"ended": why, "sub": name}),
     }
 }
 
-async fn answer(talk: &mut Talk, text: &str) -> Value {
-    let asked: Asked = match serde_json::from_str(text) {
+async fn handle_request(talk: &mut PubSubSession, text: &str) -> Value {
+    let asked: WebSocketRequest = match serde_json::from_str(text) {
         Ok(asked) => asked,
         Err(error) => return json!({"error": format!("this is no command: {error}")}),
     };
     let id = asked.id.clone();
-    let mut answer = match carry_out(talk, asked).await {
+    let mut answer = match execute_request(talk, asked).await {
         Ok(answer) => answer,
         Err(problem) => json!({"error": problem.to_string()}),
     };
@@ -126,7 +131,7 @@ async fn answer(talk: &mut Talk, text: &str) -> Value {
     answer
 }
 
-async fn carry_out(talk: &mut Talk, asked: Asked) -> Result<Value, Problem> {
+async fn execute_request(talk: &mut PubSubSession, asked: WebSocketRequest) -> Result<Value, Problem> {
     let payload = match (asked.data, asked.b64) {
         (Some(Value::String(text)), _) => text.into(),
         (Some(data), _) => data.to_string().into(),
@@ -138,7 +143,7 @@ async fn carry_out(talk: &mut Talk, asked: Asked) -> Result<Value, Problem> {
     };
     match (asked.sub, asked.unsub, asked.r#pub, asked.req, asked.ack) {
         (Some(name), None, None, None, None) => {
-            let wanted = Wanted {
+            let wanted = SubscribeRequest {
                 name,
                 group: asked.group,
                 subscriber: asked.r#as,
@@ -156,13 +161,13 @@ async fn carry_out(talk: &mut Talk, asked: Asked) -> Result<Value, Problem> {
         }
         (None, None, Some(topic), None, None) => {
             let (name, reply) = (topic.clone(), asked.reply.unwrap_or_default());
-            let said = Said { topic, payload, reply, stamp: asked.stamp, stays: asked.keep };
+            let said = PublishRequest { topic, payload, reply, stamp: asked.stamp, retain: asked.keep };
             let published = talk.topics.publish(said).await?;
             Ok(json!({"ok": name, "heard": published.heard, "number": published.number}))
         }
         (None, None, None, Some(topic), None) => {
             let patience = Duration::from_millis(asked.wait.unwrap_or(5_000));
-            let (name, data) = data(&talk.topics.request(&topic, payload, patience).await?);
+            let (name, data) = payload_to_json(&talk.topics.request_reply(&topic, payload, patience).await?);
             Ok(json!({"ok": topic, name: data}))
         }
         (None, None, None, None, Some(name)) => {

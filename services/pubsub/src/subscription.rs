@@ -1,13 +1,13 @@
 //! A subscription's task: delivers a topic's messages, also when the topic switches between live and persistent.
 
-use crate::ack::position;
-use crate::delivery::Told;
-use crate::group::Member;
-use crate::log::{entries, extent, log_of, read_after};
+use crate::ack::acked_position;
+use crate::delivery::SubscriptionEvent;
+use crate::group::ConsumerGroupMember;
+use crate::log::{log_key, parse_entries, read_extent, xrange_after_command};
 use crate::outbox::Outbox;
-use crate::request::Wanted;
+use crate::request::SubscribeRequest;
 use crate::setting::is_pattern;
-use crate::topics::Topics;
+use crate::topics::TopicBroker;
 use bytes::Bytes;
 use service_bus::{OverflowPolicy, QueueLimits, SubscriberEvent};
 use service_host::Problem;
@@ -20,22 +20,24 @@ use tokio::time::sleep;
 const PAGE: usize = 64;
 
 /// The retry delay after the cluster did not answer.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Delivers messages until the connection ends. Signals `ready` once no later message can be missed.
-pub(crate) async fn follow(
-    topics: Arc<Topics>,
-    wanted: Wanted,
+pub(crate) async fn run_subscription(
+    topics: Arc<TopicBroker>,
+    wanted: SubscribeRequest,
     outbox: Arc<Outbox>,
     ready: tokio::sync::oneshot::Sender<()>,
 ) {
     let (mut ready, mut heard) = (Some(ready), None);
-    let mut member = wanted.group.as_deref().map(|group| Member::new(&topics, &wanted, group));
+    let mut member = wanted.group.as_deref().map(|group| ConsumerGroupMember::new(&topics, &wanted, group));
     loop {
         let followed = match (topics.has_log(&wanted.name).await, &mut member) {
-            (Ok(false), _) => live(&topics, &wanted, &outbox, &mut ready, &mut heard).await,
-            (Ok(true), None) => alone(&topics, &wanted, &outbox, &mut ready, &mut heard).await,
-            (Ok(true), Some(member)) => together(member, &wanted, &outbox, &mut ready, &heard).await,
+            (Ok(false), _) => follow_live_topic(&topics, &wanted, &outbox, &mut ready, &mut heard).await,
+            (Ok(true), None) => follow_log(&topics, &wanted, &outbox, &mut ready, &mut heard).await,
+            (Ok(true), Some(member)) => {
+                follow_as_group_member(member, &wanted, &outbox, &mut ready, &heard).await
+            }
             (Err(problem), _) => Err(problem),
         };
         match followed {
@@ -43,69 +45,72 @@ pub(crate) async fn follow(
             Ok(false) => return,
             Err(problem) => {
                 tracing::debug!(topic = wanted.name, %problem, "cannot read a subscribed topic; retrying");
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-type Ready = Option<tokio::sync::oneshot::Sender<()>>;
+type ReadySignal = Option<tokio::sync::oneshot::Sender<()>>;
 
 /// A subscriber's position in a topic's log: the last number that it does not need, and the later ones that it received
 /// live.
-type Since = Option<(u64, BTreeSet<u64>)>;
+type LogPosition = Option<(u64, BTreeSet<u64>)>;
 
 /// The number after which a new subscription starts.
-pub(crate) async fn begin(topics: &Topics, wanted: &Wanted) -> Result<u64, Problem> {
+pub(crate) async fn initial_position(
+    topics: &TopicBroker,
+    wanted: &SubscribeRequest,
+) -> Result<u64, Problem> {
     let place = match &wanted.subscriber {
-        Some(subscriber) => position(topics, &wanted.name, subscriber).await?,
+        Some(subscriber) => acked_position(topics, &wanted.name, subscriber).await?,
         None => None,
     };
     let first = wanted.from.map(|from| from.saturating_sub(1));
     match place.max(first) {
         Some(last) => Ok(last),
         // Start at the end of the log.
-        None => Ok(extent(&topics.data, &wanted.name).await?.last),
+        None => Ok(read_extent(&topics.data, &wanted.name).await?.last),
     }
 }
 
-fn is_ready(ready: &mut Ready) {
+fn signal_ready(ready: &mut ReadySignal) {
     if ready.take().is_some_and(|ready| ready.send(()).is_err()) {
         tracing::debug!("a subscriber has gone before its subscription began");
     }
 }
 
 /// Follows a live topic or a pattern; returns true when the topic has become persistent.
-async fn live(
-    topics: &Arc<Topics>,
-    wanted: &Wanted,
+async fn follow_live_topic(
+    topics: &Arc<TopicBroker>,
+    wanted: &SubscribeRequest,
     outbox: &Outbox,
-    ready: &mut Ready,
-    heard_before: &mut Since,
+    ready: &mut ReadySignal,
+    heard_before: &mut LogPosition,
 ) -> Result<bool, Problem> {
     let policy = if wanted.ends_when_slow { OverflowPolicy::Disconnect } else { OverflowPolicy::DropOldest };
     let ear = topics
         .bus
         .listen_within(QueueLimits { policy, ..QueueLimits::default() }, outbox.live_budget.clone());
     match &wanted.group {
-        Some(group) => ear.want_with(wanted.interest(), group.clone().into()).await,
-        None => ear.want(wanted.interest()).await,
+        Some(group) => ear.want_with(wanted.topic_filter(), group.clone().into()).await,
+        None => ear.want(wanted.topic_filter()).await,
     }
     // If the topic becomes persistent, this prevents gaps and duplicates.
     let mut known = match is_pattern(&wanted.name) {
         true => None,
-        false => Some((extent(&topics.data, &wanted.name).await?.last, BTreeSet::new())),
+        false => Some((read_extent(&topics.data, &wanted.name).await?.last, BTreeSet::new())),
     };
     // A new subscriber receives the retained message.
     let stays = match ready.is_some() && !is_pattern(&wanted.name) {
-        true => topics.last(&wanted.name).await?,
+        true => topics.retained_message(&wanted.name).await?,
         false => None,
     };
     // The connection reads messages only from a ready subscription, so signal before sending.
-    is_ready(ready);
+    signal_ready(ready);
     if let Some(payload) = stays {
         let topic = Bytes::copy_from_slice(wanted.name.as_bytes());
-        if !outbox.send(Told::Message { topic, payload, reply: Bytes::new(), number: 0 }).await {
+        if !outbox.send(SubscriptionEvent::Message { topic, payload, reply: Bytes::new(), number: 0 }).await {
             return Ok(false);
         }
     }
@@ -137,16 +142,20 @@ async fn live(
             numbers.insert(message.number);
         }
         let told = match heard {
-            Some(SubscriberEvent::Message(_, message)) => Told::Message {
+            Some(SubscriberEvent::Message(_, message)) => SubscriptionEvent::Message {
                 topic: message.topic.clone(),
                 payload: message.payload.clone(),
                 reply: message.reply.clone(),
                 number: message.number,
             },
-            Some(SubscriberEvent::Lost(count)) => Told::Lost { name: wanted.name.clone(), count },
-            None => Told::Ended { name: wanted.name.clone(), why: "it reads too slowly".to_owned() },
+            Some(SubscriberEvent::Lost(count)) => {
+                SubscriptionEvent::Lost { name: wanted.name.clone(), count }
+            }
+            None => {
+                SubscriptionEvent::Ended { name: wanted.name.clone(), why: "it reads too slowly".to_owned() }
+            }
         };
-        let is_over = matches!(told, Told::Ended { .. });
+        let is_over = matches!(told, SubscriptionEvent::Ended { .. });
         slot.send(told);
         if is_over {
             return Ok(false);
@@ -155,31 +164,32 @@ async fn live(
 }
 
 /// Follows a topic's log from the position in `heard`, which survives errors; returns true when the topic has become live.
-async fn alone(
-    topics: &Arc<Topics>,
-    wanted: &Wanted,
+async fn follow_log(
+    topics: &Arc<TopicBroker>,
+    wanted: &SubscribeRequest,
     outbox: &Outbox,
-    ready: &mut Ready,
-    heard: &mut Since,
+    ready: &mut ReadySignal,
+    heard: &mut LogPosition,
 ) -> Result<bool, Problem> {
-    let log = log_of(&wanted.name);
+    let log = log_key(&wanted.name);
     let mut changes = topics.data.changes(log.as_bytes());
     let (last, heard) = match heard {
         Some(heard) => heard,
-        None => heard.insert((begin(topics, wanted).await?, BTreeSet::new())),
+        None => heard.insert((initial_position(topics, wanted).await?, BTreeSet::new())),
     };
-    is_ready(ready);
+    signal_ready(ready);
     loop {
-        let permit = outbox.page_permit().await;
-        let page = entries(topics.data.ask(read_after(&wanted.name, *last, PAGE)).await)?;
+        let permit = outbox.acquire_page_permit().await;
+        let page = parse_entries(topics.data.ask(xrange_after_command(&wanted.name, *last, PAGE)).await)?;
         let is_caught_up = page.len() < PAGE;
         for entry in page {
             let count = entry.number.saturating_sub(*last + 1);
-            if count > 0 && !outbox.send(Told::Lost { name: wanted.name.clone(), count }).await {
+            if count > 0 && !outbox.send(SubscriptionEvent::Lost { name: wanted.name.clone(), count }).await {
                 return Ok(false);
             }
             *last = entry.number;
-            if !heard.contains(last) && !outbox.send(Told::of_entry(&wanted.name, entry)).await {
+            if !heard.contains(last) && !outbox.send(SubscriptionEvent::from_entry(&wanted.name, entry)).await
+            {
                 return Ok(false);
             }
         }
@@ -190,23 +200,23 @@ async fn alone(
             }
             tokio::select! {
                 () = changes.next() => {}
-                result = topics.until_live(&wanted.name) => result?,
+                result = topics.wait_until_live(&wanted.name) => result?,
             }
         }
     }
 }
 
 /// Follows a topic's log as a member of a consumer group; returns true when the topic has become live.
-async fn together(
-    member: &mut Member<'_>,
-    wanted: &Wanted,
+async fn follow_as_group_member(
+    member: &mut ConsumerGroupMember<'_>,
+    wanted: &SubscribeRequest,
     outbox: &Outbox,
-    ready: &mut Ready,
-    heard: &Since,
+    ready: &mut ReadySignal,
+    heard: &LogPosition,
 ) -> Result<bool, Problem> {
     // A group that was live starts where the log did: this node may have learned of the setting long after the publishers.
     let live_until = heard.as_ref().map(|(last, _)| *last);
-    member.join(wanted.from.map(|from| from.saturating_sub(1)).or(live_until)).await?;
-    is_ready(ready);
+    member.join_group(wanted.from.map(|from| from.saturating_sub(1)).or(live_until)).await?;
+    signal_ready(ready);
     member.run(outbox).await
 }

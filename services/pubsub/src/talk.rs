@@ -1,11 +1,11 @@
 //! One connection's subscriptions, independent of its protocol.
 
 use crate::ack::acknowledge;
-use crate::delivery::Told;
+use crate::delivery::SubscriptionEvent;
 use crate::outbox::Outbox;
-use crate::request::Wanted;
-use crate::subscription::follow;
-use crate::topics::Topics;
+use crate::request::SubscribeRequest;
+use crate::subscription::run_subscription;
+use crate::topics::TopicBroker;
 use service_host::Problem;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use tokio::task::AbortHandle;
 const SUBSCRIPTIONS_MAX: usize = 10_000;
 
 /// A connection's subscriptions and their queued events.
-pub(crate) struct Talk {
-    pub(crate) topics: Arc<Topics>,
-    subscriptions: BTreeMap<String, (Wanted, AbortHandle)>,
+pub(crate) struct PubSubSession {
+    pub(crate) topics: Arc<TopicBroker>,
+    subscriptions: BTreeMap<String, (SubscribeRequest, AbortHandle)>,
     outbox: Arc<Outbox>,
-    told: mpsc::Receiver<Told>,
+    events: mpsc::Receiver<SubscriptionEvent>,
 }
 
-impl Talk {
-    pub(crate) fn new(topics: Arc<Topics>) -> Self {
+impl PubSubSession {
+    pub(crate) fn new(topics: Arc<TopicBroker>) -> Self {
         let (outbox, told) = Outbox::new();
-        Self { topics, subscriptions: BTreeMap::new(), outbox, told }
+        Self { topics, subscriptions: BTreeMap::new(), outbox, events: told }
     }
 
     /// Subscribes; messages published after this returns are delivered.
-    pub(crate) async fn subscribe(&mut self, wanted: Wanted) -> Result<(), Problem> {
+    pub(crate) async fn subscribe(&mut self, wanted: SubscribeRequest) -> Result<(), Problem> {
         wanted.validate()?;
         self.unsubscribe(&wanted.name);
         if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
@@ -39,7 +39,8 @@ impl Talk {
             )));
         }
         let (ready, is_ready) = oneshot::channel();
-        let following = tokio::spawn(follow(self.topics.clone(), wanted.clone(), self.outbox.clone(), ready));
+        let following =
+            tokio::spawn(run_subscription(self.topics.clone(), wanted.clone(), self.outbox.clone(), ready));
         self.subscriptions.insert(wanted.name.clone(), (wanted, following.abort_handle()));
         // This also returns if the task ended immediately.
         drop(is_ready.await);
@@ -60,8 +61,8 @@ impl Talk {
     }
 
     /// The next message of any subscription.
-    pub(crate) async fn next(&mut self) -> Told {
-        match self.told.recv().await {
+    pub(crate) async fn next_event(&mut self) -> SubscriptionEvent {
+        match self.events.recv().await {
             Some(told) => told,
             // Unreachable, because the session holds a sender.
             None => std::future::pending().await,
@@ -69,7 +70,7 @@ impl Talk {
     }
 }
 
-impl Drop for Talk {
+impl Drop for PubSubSession {
     fn drop(&mut self) {
         self.subscriptions.values().for_each(|(_, following)| following.abort());
     }

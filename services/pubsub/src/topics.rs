@@ -1,8 +1,8 @@
 //! Publishes messages and manages topics' settings.
 
-use crate::log::{bytes_of, count_in, log_of, number, size_of};
+use crate::log::{byte_count_key, log_key, message_size, parse_count, parse_message_number};
 use crate::overview::TopicSummary;
-use crate::setting::{Setting, check, is_pattern};
+use crate::setting::{TopicSetting, is_pattern, validate_topic_name};
 use crate::setting_cache::SettingCache;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -23,11 +23,11 @@ const STAMP_MS: &str = "3600000";
 const TRIM_EVERY: u64 = 100;
 
 /// How long to wait for other nodes to see a changed setting.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's access to all topics.
 #[derive(Debug)]
-pub(crate) struct Topics {
+pub(crate) struct TopicBroker {
     pub(crate) host: Host,
     pub(crate) bus: Arc<Bus>,
     pub(crate) data: Collections,
@@ -36,7 +36,8 @@ pub(crate) struct Topics {
 
 /// The result of publishing a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
-pub(crate) struct Published {
+#[schemars(rename = "Published")]
+pub(crate) struct PublishResult {
     /// The number of subscribers that receive it immediately.
     pub(crate) heard: usize,
     /// Its number, on a persistent topic.
@@ -46,21 +47,21 @@ pub(crate) struct Published {
 
 /// A message to publish.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct PublishRequest {
     pub(crate) topic: String,
     pub(crate) payload: Bytes,
     pub(crate) reply: String,
     /// An idempotency key: messages with the same stamp are published once.
     pub(crate) stamp: Option<String>,
     /// Whether the topic retains it for later subscribers, until it is replaced.
-    pub(crate) stays: bool,
+    pub(crate) retain: bool,
 }
 
-fn last_of(topic: &str) -> String {
+fn retained_message_key(topic: &str) -> String {
     format!("last:{{{topic}}}")
 }
 
-impl Topics {
+impl TopicBroker {
     pub(crate) fn new(host: &Host) -> Self {
         Self {
             host: host.clone(),
@@ -71,9 +72,13 @@ impl Topics {
     }
 
     /// Makes a topic, or all that match a pattern, persistent; `None` makes it live again.
-    pub(crate) async fn set(&self, name: &str, setting: Option<&Setting>) -> Result<(), Problem> {
-        check(name, true)?;
-        setting.map_or(Ok(()), Setting::validate)?;
+    pub(crate) async fn update_setting(
+        &self,
+        name: &str,
+        setting: Option<&TopicSetting>,
+    ) -> Result<(), Problem> {
+        validate_topic_name(name, true)?;
+        setting.map_or(Ok(()), TopicSetting::validate)?;
         self.settings.write(name, setting).await?;
         self.cancel_removals().await?;
         // The next publisher may use any node, so wait until all reachable nodes have the setting.
@@ -82,32 +87,32 @@ impl Topics {
         let known = join_all(nodes.iter().map(|node| async {
             loop {
                 let told = self.host.look(&node.http, &path).await;
-                let told = told.ok().and_then(|told| serde_json::from_slice::<Setting>(&told).ok());
+                let told = told.ok().and_then(|told| serde_json::from_slice::<TopicSetting>(&told).ok());
                 if told.as_ref() == setting {
                     return;
                 }
-                sleep(PATIENCE / 100).await;
+                sleep(PROPAGATION_TIMEOUT / 100).await;
             }
         }));
-        if timeout(PATIENCE, known).await.is_err() {
+        if timeout(PROPAGATION_TIMEOUT, known).await.is_err() {
             tracing::warn!(topic = name, "a node has not yet seen this topic's new setting");
         }
         Ok(())
     }
 
     /// Publishes a message. On a persistent topic, it is on a quorum's disks when this returns.
-    pub(crate) async fn publish(&self, said: Said) -> Result<Published, Problem> {
-        check(&said.topic, false)?;
-        let Said { topic, payload, reply, stamp, stays } = said;
+    pub(crate) async fn publish(&self, said: PublishRequest) -> Result<PublishResult, Problem> {
+        validate_topic_name(&said.topic, false)?;
+        let PublishRequest { topic, payload, reply, stamp, retain: stays } = said;
         if stays
             && let refused @ Reply::Error(_) =
-                self.data.call([b"set", last_of(&topic).as_bytes(), &payload]).await
+                self.data.call([b"set", retained_message_key(&topic).as_bytes(), &payload]).await
         {
             return Err(refusal(&refused));
         }
         let number = match self.settings.get(&topic).await? {
             None => None,
-            Some(setting) => Some(self.keep(&topic, &setting, (&payload, &reply), stamp).await?),
+            Some(setting) => Some(self.append_to_log(&topic, &setting, (&payload, &reply), stamp).await?),
         };
         let message = Message {
             topic: topic.into(),
@@ -118,18 +123,18 @@ impl Topics {
         // A duplicate is not delivered again.
         let is_new = number.is_none_or(|(_, is_new)| is_new);
         let heard = if is_new { self.bus.say(message) } else { 0 };
-        Ok(Published { heard, number: number.map(|(number, _)| number) })
+        Ok(PublishResult { heard, number: number.map(|(number, _)| number) })
     }
 
     /// Appends a message to its topic's log; returns its number and whether it is new.
-    async fn keep(
+    async fn append_to_log(
         &self,
         topic: &str,
-        setting: &Setting,
+        setting: &TopicSetting,
         (payload, reply): (&Bytes, &str),
         stamp: Option<String>,
     ) -> Result<(u64, bool), Problem> {
-        let (log, bytes) = (log_of(topic), bytes_of(topic));
+        let (log, bytes) = (log_key(topic), byte_count_key(topic));
         // The cached time lags after a pause that no local clock shows, which would shorten the message's life.
         let now = match setting.age_ms_max {
             Some(_) => self.host.fresh_time().await?,
@@ -138,7 +143,7 @@ impl Topics {
         let count = match (setting.count_max, setting.bytes_max) {
             // Nodes of the previous release trim such a topic without counting what they remove.
             (Some(_), None) => words(&[b"del", bytes.as_bytes()]),
-            _ => words(&[b"incrby", bytes.as_bytes(), size_of(payload).to_string().as_bytes()]),
+            _ => words(&[b"incrby", bytes.as_bytes(), message_size(payload).to_string().as_bytes()]),
         };
         let (wall_ms, cluster_ms) = (now.wall_ms().to_string(), now.latest_ms().to_string());
         let mut add = words(&[b"xadd", log.as_bytes(), b"0-*", b"p", payload]);
@@ -153,7 +158,7 @@ impl Topics {
         }
         match self.data.together(commands, stamp.as_ref().map(|stamp| stamp.as_bytes())).await.as_deref() {
             Some([Reply::Bulk(id), ..]) => {
-                let number = number(id).unwrap_or_default();
+                let number = parse_message_number(id).unwrap_or_default();
                 if let Some(stamp) = stamp {
                     // Store the number for retries. If this write is lost, a retry gets the number 0.
                     let number = number.to_string();
@@ -163,7 +168,7 @@ impl Topics {
                 }
                 if setting.count_max.is_some()
                     && number.is_multiple_of(TRIM_EVERY)
-                    && let Err(problem) = self.trim_one(topic).await
+                    && let Err(problem) = self.trim_topic(topic).await
                 {
                     tracing::debug!(topic, %problem, "cannot trim a topic, the periodic task will");
                 }
@@ -172,14 +177,14 @@ impl Topics {
             Some([refused, ..]) => Err(refusal(refused)),
             _ => {
                 let known = self.data.call([b"get", stamp.unwrap_or_default().as_bytes()]).await;
-                Ok((count_in(&known).unwrap_or_default(), false))
+                Ok((parse_count(&known).unwrap_or_default(), false))
             }
         }
     }
 
     /// Reads a topic's retained message.
-    pub(crate) async fn last(&self, topic: &str) -> Result<Option<Bytes>, Problem> {
-        match self.data.call([b"get", last_of(topic).as_bytes()]).await {
+    pub(crate) async fn retained_message(&self, topic: &str) -> Result<Option<Bytes>, Problem> {
+        match self.data.call([b"get", retained_message_key(topic).as_bytes()]).await {
             Reply::Bulk(payload) => Ok(Some(payload)),
             Reply::Nothing => Ok(None),
             refused => Err(refusal(&refused)),
@@ -187,17 +192,18 @@ impl Topics {
     }
 
     /// Publishes a request and waits for the first reply.
-    pub(crate) async fn request(
+    pub(crate) async fn request_reply(
         &self,
         topic: &str,
         payload: Bytes,
         patience: Duration,
     ) -> Result<Bytes, Problem> {
-        check(topic, false)?;
+        validate_topic_name(topic, false)?;
         let inbox = format!("_inbox.{:016x}", rand::random::<u64>());
         let ear = self.bus.listen(QueueLimits::default());
         ear.want(TopicFilter::Topic(inbox.clone().into())).await;
-        let said = Said { topic: topic.to_owned(), payload, reply: inbox, ..Said::default() };
+        let said =
+            PublishRequest { topic: topic.to_owned(), payload, reply: inbox, ..PublishRequest::default() };
         let published = self.publish(said).await?;
         if published.heard == 0 && published.number.is_none() {
             return Err(Problem::not_found(format!("no subscriber for {topic}")));
@@ -221,11 +227,11 @@ impl Topics {
     }
 
     /// Lists the topics that have a log, with their message count and, if tracked, their size.
-    pub(crate) async fn kept(&self) -> Result<Vec<TopicSummary>, Problem> {
+    pub(crate) async fn list_persistent_topics(&self) -> Result<Vec<TopicSummary>, Problem> {
         let mut all = Vec::new();
-        for topic in self.with_logs().await? {
-            let length = count_in(&self.data.call([b"xlen", log_of(&topic).as_bytes()]).await);
-            let bytes = count_in(&self.data.call([b"get", bytes_of(&topic).as_bytes()]).await);
+        for topic in self.topics_with_logs().await? {
+            let length = parse_count(&self.data.call([b"xlen", log_key(&topic).as_bytes()]).await);
+            let bytes = parse_count(&self.data.call([b"get", byte_count_key(&topic).as_bytes()]).await);
             all.push(TopicSummary { topic, messages: length.unwrap_or_default(), bytes });
         }
         all.sort_by(|a, b| a.topic.cmp(&b.topic));
@@ -233,7 +239,7 @@ impl Topics {
     }
 
     /// The topics that have a log, in no order.
-    pub(crate) async fn with_logs(&self) -> Result<Vec<String>, Problem> {
+    pub(crate) async fn topics_with_logs(&self) -> Result<Vec<String>, Problem> {
         let topic_of = |key: &Bytes| {
             Some(std::str::from_utf8(key).ok()?.strip_prefix("log:{")?.strip_suffix('}')?.to_owned())
         };
@@ -246,7 +252,7 @@ impl Topics {
     }
 
     /// Returns once a topic is live.
-    pub(crate) async fn until_live(&self, topic: &str) -> Result<(), Problem> {
+    pub(crate) async fn wait_until_live(&self, topic: &str) -> Result<(), Problem> {
         let mut changes = self.settings.changes();
         while self.has_log(topic).await? && changes.changed().await.is_ok() {}
         Ok(())

@@ -35,7 +35,7 @@ impl AckTimeouts {
 
 /// A message of the group that was delivered and is not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Pending {
+pub(crate) struct PendingMessage {
     pub(crate) number: u64,
     /// Whether it is pending under this member's name.
     pub(crate) is_own: bool,
@@ -45,7 +45,7 @@ pub(crate) struct Pending {
 
 /// A pending message to take, on condition that no other member has taken it since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub(crate) struct MessageClaim {
     pub(crate) number: u64,
     pub(crate) idle_ms_min: u64,
 }
@@ -53,7 +53,7 @@ pub(crate) struct Claim {
 /// What a member does next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FetchPlan {
-    pub(crate) claims: Vec<Claim>,
+    pub(crate) claims: Vec<MessageClaim>,
     /// Messages whose timeout restarts, because they waited behind one that the member has now acknowledged.
     pub(crate) renewals: Vec<u64>,
     /// The most messages to take that the group has not seen yet.
@@ -64,7 +64,7 @@ pub(crate) struct FetchPlan {
 
 /// A group member's unacknowledged messages and their timeouts.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct PrefetchWindow {
     prefetch: usize,
     timeouts: AckTimeouts,
     /// The unacknowledged messages that this subscription has delivered, in that order; at most `prefetch`.
@@ -79,7 +79,7 @@ pub(crate) struct Window {
     is_stalled: bool,
 }
 
-impl Window {
+impl PrefetchWindow {
     pub(crate) fn new(prefetch: usize) -> Self {
         let (held, inherited, overdue) = Default::default();
         let timeouts = AckTimeouts::new(ACK_TIMEOUT_MS_DEFAULT);
@@ -107,10 +107,11 @@ impl Window {
     }
 
     /// Plans the next fetch from all of the group's pending messages, oldest first.
-    pub(crate) fn plan(&mut self, pending: &[Pending]) -> FetchPlan {
+    pub(crate) fn plan_fetch(&mut self, pending: &[PendingMessage]) -> FetchPlan {
         let AckTimeouts { ack_ms, own_ms, overdue_ms, .. } = self.timeouts;
-        let by_number: BTreeMap<u64, &Pending> = pending.iter().map(|entry| (entry.number, entry)).collect();
-        let renewals = self.renewals(&by_number);
+        let by_number: BTreeMap<u64, &PendingMessage> =
+            pending.iter().map(|entry| (entry.number, entry)).collect();
+        let renewals = self.messages_to_renew(&by_number);
         let is_own = |number: &u64| by_number.get(number).is_some_and(|entry| entry.is_own);
         let gone: Vec<u64> = self.held.extract_if(.., |number| !is_own(number)).collect();
         if !gone.is_empty() {
@@ -122,20 +123,21 @@ impl Window {
         }
         self.inherited.retain(|number| is_own(number) && !self.held.contains(number));
 
-        let (held, others): (Vec<&Pending>, Vec<&Pending>) =
+        let (held, others): (Vec<&PendingMessage>, Vec<&PendingMessage>) =
             pending.iter().partition(|entry| self.held.contains(&entry.number));
         self.overdue =
             held.iter().filter(|entry| entry.idle_ms >= overdue_ms).map(|entry| entry.number).collect();
         let free = if self.is_stalled { 1 } else { self.prefetch }.saturating_sub(held.len());
         let is_claimable =
-            |entry: &&&Pending| entry.idle_ms >= ack_ms || self.inherited.contains(&entry.number);
-        let mut claims: Vec<Claim> =
-            others.iter().filter(is_claimable).take(free).map(|entry| entry.claim(ack_ms)).collect();
+            |entry: &&&PendingMessage| entry.idle_ms >= ack_ms || self.inherited.contains(&entry.number);
+        let mut claims: Vec<MessageClaim> =
+            others.iter().filter(is_claimable).take(free).map(|entry| entry.to_claim(ack_ms)).collect();
         let new_max = free - claims.len();
         // An active member takes this member's expired messages as soon as it has capacity.
         if others.iter().all(|entry| entry.idle_ms >= ack_ms) {
-            claims
-                .extend(held.iter().filter(|entry| entry.idle_ms >= own_ms).map(|entry| entry.claim(ack_ms)));
+            claims.extend(
+                held.iter().filter(|entry| entry.idle_ms >= own_ms).map(|entry| entry.to_claim(ack_ms)),
+            );
         }
         let left_ms =
             held.iter().flat_map(|entry| [overdue_ms, own_ms].map(|ms| ms.saturating_sub(entry.idle_ms)));
@@ -144,7 +146,7 @@ impl Window {
     }
 
     /// A message that the member has skipped is not renewed: it must time out.
-    fn renewals(&self, pending: &BTreeMap<u64, &Pending>) -> Vec<u64> {
+    fn messages_to_renew(&self, pending: &BTreeMap<u64, &PendingMessage>) -> Vec<u64> {
         let AckTimeouts { ack_ms, renewal_idle_ms, .. } = self.timeouts;
         let behind_acknowledged = self.held.iter().skip_while(|number| pending.contains_key(number));
         behind_acknowledged
@@ -155,9 +157,9 @@ impl Window {
     }
 }
 
-impl Pending {
-    fn claim(&self, ack_ms: u64) -> Claim {
-        Claim { number: self.number, idle_ms_min: self.idle_ms.min(ack_ms) }
+impl PendingMessage {
+    fn to_claim(&self, ack_ms: u64) -> MessageClaim {
+        MessageClaim { number: self.number, idle_ms_min: self.idle_ms.min(ack_ms) }
     }
 }
 
@@ -165,18 +167,18 @@ impl Pending {
 mod tests {
     use super::*;
 
-    fn own(number: u64, idle_ms: u64) -> Pending {
-        Pending { number, is_own: true, idle_ms }
+    fn own(number: u64, idle_ms: u64) -> PendingMessage {
+        PendingMessage { number, is_own: true, idle_ms }
     }
 
-    fn other(number: u64, idle_ms: u64) -> Pending {
-        Pending { number, is_own: false, idle_ms }
+    fn other(number: u64, idle_ms: u64) -> PendingMessage {
+        PendingMessage { number, is_own: false, idle_ms }
     }
 
     /// A window of three that has delivered these messages.
-    fn holding(numbers: &[u64]) -> Window {
-        let mut window = Window::new(3);
-        assert_eq!(window.plan(&[]), FetchPlan { new_max: 3, ..FetchPlan::default() });
+    fn holding(numbers: &[u64]) -> PrefetchWindow {
+        let mut window = PrefetchWindow::new(3);
+        assert_eq!(window.plan_fetch(&[]), FetchPlan { new_max: 3, ..FetchPlan::default() });
         numbers.iter().for_each(|number| window.record_delivery(*number));
         window
     }
@@ -189,20 +191,23 @@ mod tests {
     #[test]
     fn the_window_bounds_all_fetches() {
         let mut window = holding(&[3, 4, 5]);
-        let full = window.plan(&[other(1, 60_000), other(2, 60_000), own(3, 0), own(4, 0), own(5, 0)]);
+        let full = window.plan_fetch(&[other(1, 60_000), other(2, 60_000), own(3, 0), own(4, 0), own(5, 0)]);
         assert_eq!((claimed(&full), full.new_max), (vec![], 0));
-        let freed = window.plan(&[other(1, 60_000), other(2, 60_000), own(4, 0), own(5, 0)]);
+        let freed = window.plan_fetch(&[other(1, 60_000), other(2, 60_000), own(4, 0), own(5, 0)]);
         assert_eq!((claimed(&freed), freed.new_max), (vec![1], 0));
-        assert_eq!(window.plan(&[own(5, 0)]).new_max, 2);
+        assert_eq!(window.plan_fetch(&[own(5, 0)]).new_max, 2);
     }
 
     /// A member claims another's message after the timeout and not before, and plans to wake up for it.
     #[test]
     fn claims_wait_for_the_timeout() {
         let mut window = holding(&[]);
-        let early = window.plan(&[other(1, 29_000)]);
+        let early = window.plan_fetch(&[other(1, 29_000)]);
         assert_eq!((claimed(&early), early.next_timeout_ms), (vec![], Some(1_000)));
-        assert_eq!(window.plan(&[other(1, 31_000)]).claims, [Claim { number: 1, idle_ms_min: 30_000 }]);
+        assert_eq!(
+            window.plan_fetch(&[other(1, 31_000)]).claims,
+            [MessageClaim { number: 1, idle_ms_min: 30_000 }]
+        );
     }
 
     /// A topic's own timeout replaces the default, whether it is longer or shorter.
@@ -210,62 +215,62 @@ mod tests {
     fn the_timeout_is_configurable() {
         let mut window = holding(&[1]);
         window.set_ack_timeout(300_000);
-        assert!(window.plan(&[own(1, 200_000), other(2, 299_999)]).claims.is_empty());
+        assert!(window.plan_fetch(&[own(1, 200_000), other(2, 299_999)]).claims.is_empty());
         assert_eq!(
-            window.plan(&[own(1, 0), other(2, 300_001)]).claims,
-            [Claim { number: 2, idle_ms_min: 300_000 }]
+            window.plan_fetch(&[own(1, 0), other(2, 300_001)]).claims,
+            [MessageClaim { number: 2, idle_ms_min: 300_000 }]
         );
         window.set_ack_timeout(1_000);
-        assert!(window.plan(&[own(1, 1_499)]).claims.is_empty());
-        assert_eq!(claimed(&window.plan(&[own(1, 1_500)])), [1]);
+        assert!(window.plan_fetch(&[own(1, 1_499)]).claims.is_empty());
+        assert_eq!(claimed(&window.plan_fetch(&[own(1, 1_500)])), [1]);
     }
 
     /// An acknowledgement restarts the timeout of the messages behind it, but not of one that the member skipped.
     #[test]
     fn progress_renews_the_messages_that_waited() {
         let mut window = holding(&[1, 2, 3]);
-        assert!(window.plan(&[own(1, 20_000), own(2, 20_000), own(3, 20_000)]).renewals.is_empty());
-        assert_eq!(window.plan(&[own(1, 20_000), own(3, 20_000)]).renewals, [3]);
-        assert!(window.plan(&[own(1, 25_000), own(3, 5_000)]).renewals.is_empty());
+        assert!(window.plan_fetch(&[own(1, 20_000), own(2, 20_000), own(3, 20_000)]).renewals.is_empty());
+        assert_eq!(window.plan_fetch(&[own(1, 20_000), own(3, 20_000)]).renewals, [3]);
+        assert!(window.plan_fetch(&[own(1, 25_000), own(3, 5_000)]).renewals.is_empty());
     }
 
     /// A member that hangs does not renew its expired messages when another member finishes one of them.
     #[test]
     fn expired_messages_are_not_renewed() {
-        assert!(holding(&[1, 2]).plan(&[own(2, 30_500)]).renewals.is_empty());
+        assert!(holding(&[1, 2]).plan_fetch(&[own(2, 30_500)]).renewals.is_empty());
     }
 
     /// A member gets its own expired message again only if no other member is there to take it.
     #[test]
     fn other_members_come_first() {
         let mut window = holding(&[1]);
-        assert!(window.plan(&[own(1, 31_000)]).claims.is_empty());
-        assert!(window.plan(&[own(1, 36_000), other(2, 4_000)]).claims.is_empty());
-        assert_eq!(claimed(&window.plan(&[own(1, 36_000)])), [1]);
+        assert!(window.plan_fetch(&[own(1, 31_000)]).claims.is_empty());
+        assert!(window.plan_fetch(&[own(1, 36_000), other(2, 4_000)]).claims.is_empty());
+        assert_eq!(claimed(&window.plan_fetch(&[own(1, 36_000)])), [1]);
     }
 
     /// A member that has let its messages time out gets one at a time, until it acknowledges one in time.
     #[test]
     fn a_member_that_hangs_gets_one_message() {
-        assert_eq!(holding(&[1, 2]).plan(&[other(1, 0), other(2, 0)]).new_max, 1);
+        assert_eq!(holding(&[1, 2]).plan_fetch(&[other(1, 0), other(2, 0)]).new_max, 1);
         let (mut window, overdue_ms) = (holding(&[1, 2]), 29_000);
-        assert_eq!(window.plan(&[own(1, 0), own(2, 0)]).next_timeout_ms, Some(overdue_ms));
-        window.plan(&[own(1, overdue_ms), own(2, overdue_ms)]);
-        assert_eq!(window.plan(&[]).new_max, 1, "another member has claimed and finished both");
+        assert_eq!(window.plan_fetch(&[own(1, 0), own(2, 0)]).next_timeout_ms, Some(overdue_ms));
+        window.plan_fetch(&[own(1, overdue_ms), own(2, overdue_ms)]);
+        assert_eq!(window.plan_fetch(&[]).new_max, 1, "another member has claimed and finished both");
         window.record_delivery(3);
-        assert_eq!(window.plan(&[own(3, 5)]).new_max, 0);
-        assert_eq!(window.plan(&[]).new_max, 3);
+        assert_eq!(window.plan_fetch(&[own(3, 5)]).new_max, 0);
+        assert_eq!(window.plan_fetch(&[]).new_max, 3);
     }
 
     /// A member that returns takes what is pending under its name at once, one window at a time.
     #[test]
     fn a_member_resumes_its_own_messages() {
-        let mut window = Window::new(2);
-        let first = window.plan(&[own(1, 5), own(2, 5), own(3, 5), other(4, 5)]);
+        let mut window = PrefetchWindow::new(2);
+        let first = window.plan_fetch(&[own(1, 5), own(2, 5), own(3, 5), other(4, 5)]);
         assert_eq!((claimed(&first), first.new_max), (vec![1, 2], 0));
         window.record_delivery(1);
         window.record_delivery(2);
-        assert_eq!(claimed(&window.plan(&[own(2, 5), own(3, 9), other(4, 9)])), [3]);
+        assert_eq!(claimed(&window.plan_fetch(&[own(2, 5), own(3, 9), other(4, 9)])), [3]);
     }
 
     /// After a failure or a pause, a member takes again only what is still its own and has not reached it.
@@ -273,6 +278,6 @@ mod tests {
     fn resuming_skips_what_others_have_claimed() {
         let mut window = holding(&[1]);
         window.resume();
-        assert_eq!(claimed(&window.plan(&[own(1, 5), other(2, 5), own(3, 5)])), [3]);
+        assert_eq!(claimed(&window.plan_fetch(&[own(1, 5), other(2, 5), own(3, 5)])), [3]);
     }
 }
