@@ -1,7 +1,7 @@
 //! The client of a connection, possibly behind a proxy.
 
 use crate::trusts::TrustedRange;
-use service_recipes::draw;
+use service_recipes::stable_hash;
 use std::net::{IpAddr, SocketAddr};
 
 /// A client's addresses and whether it is trusted.
@@ -27,7 +27,7 @@ impl ClientInfo {
     pub(crate) fn new(peer: SocketAddr, local: SocketAddr, trusts: &[TrustedRange]) -> Self {
         let address = peer.ip().to_canonical();
         let peer_text = address.to_string();
-        let key = draw(peer_text.as_bytes(), 0);
+        let key = stable_hash(peer_text.as_bytes(), 0);
         let is_trusted = trusts.iter().any(|range| range.contains(address));
         Self { peer, local, peer_text, address, key, is_trusted, is_secure: false }
     }

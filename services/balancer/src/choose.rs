@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::config::BalancingAlgorithm;
-use service_recipes::draw;
+use service_recipes::stable_hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -78,13 +78,14 @@ impl BackendSelector {
                 let place = usize::try_from(key % table.len() as u64).unwrap_or_default();
                 // If that member is unavailable, rendezvous hashing spreads its share over the others.
                 let free = |member: &usize| is_free(*member);
-                let drawn = |member: &usize| draw(&key.to_le_bytes(), *member as u64);
+                let drawn = |member: &usize| stable_hash(&key.to_le_bytes(), *member as u64);
                 first_free(Box::new([table[place]].into_iter()))
                     .or_else(|| (0..members.len()).filter(free).max_by_key(drawn))
             }
             SelectionTable::None if self.choice == BalancingAlgorithm::TwoChoices => {
                 let turn = self.turns.fetch_add(1, Relaxed);
-                let drawn = [1, 2].map(|of| self.random_member(members, draw(&turn.to_le_bytes(), of)));
+                let drawn =
+                    [1, 2].map(|of| self.random_member(members, stable_hash(&turn.to_le_bytes(), of)));
                 let free = drawn.into_iter().flatten().filter(|member| is_free(*member)).min_by(by_load);
                 free.or_else(|| (0..members.len()).filter(|member| is_free(*member)).min_by(by_load))
             }
@@ -125,7 +126,8 @@ fn build_ring(members: &[WeightedBackend]) -> Vec<(u64, u32)> {
     let mut points: Vec<(u64, u32)> = (0..)
         .zip(members)
         .flat_map(|(at, WeightedBackend { backend, weight })| {
-            (0..POINTS * u64::from(*weight)).map(move |point| (draw(backend.address.as_bytes(), point), at))
+            (0..POINTS * u64::from(*weight))
+                .map(move |point| (stable_hash(backend.address.as_bytes(), point), at))
         })
         .collect();
     points.sort_unstable();
@@ -143,7 +145,7 @@ fn build_maglev_table(members: &[WeightedBackend]) -> Vec<u32> {
     let places = MAGLEV_SLOTS as u64;
     let way = |member: &WeightedBackend| {
         let name = member.backend.address.as_bytes();
-        (draw(name, 0) % places, draw(name, 1) % (places - 1) + 1)
+        (stable_hash(name, 0) % places, stable_hash(name, 1) % (places - 1) + 1)
     };
     let ways: Vec<(u64, u64)> = members.iter().map(way).collect();
     let (mut table, mut steps) = (vec![FREE; MAGLEV_SLOTS], vec![0_u64; members.len()]);
@@ -179,7 +181,7 @@ mod tests {
         let chooser = BackendSelector::new(choice, &members);
         let mut counts = vec![0; weights.len()];
         for key in 0..10_000_u64 {
-            if let Some(chosen) = chooser.choose(&members, draw(&key.to_le_bytes(), 0), &is_free) {
+            if let Some(chosen) = chooser.choose(&members, stable_hash(&key.to_le_bytes(), 0), &is_free) {
                 counts[chosen] += 1;
             }
         }
@@ -242,7 +244,7 @@ mod tests {
             let mut left = all.clone();
             left.remove(3);
             let (before, after) = (BackendSelector::new(choice, &all), BackendSelector::new(choice, &left));
-            let moved = (0..10_000_u64).map(|key| draw(&key.to_le_bytes(), 0)).filter(|key| {
+            let moved = (0..10_000_u64).map(|key| stable_hash(&key.to_le_bytes(), 0)).filter(|key| {
                 let was =
                     before.choose(&all, *key, |_| true).map(|member| all[member].backend.address.clone());
                 let is =

@@ -6,7 +6,7 @@ use crate::config::AffinityKey;
 use crate::table::{Route, RoutingTable};
 use service_http1::proxy::{ExchangeError, ProxyOptions, ProxyRequest, Responder, ResponseForwarder};
 use service_http1::{FORWARDED_FOR, Framing, HttpRejection, Request, list_items};
-use service_recipes::draw;
+use service_recipes::stable_hash;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,8 +103,8 @@ fn affinity_hash(
         AffinityKey::Cookie(name) => cookie(name),
     };
     match (said, behind) {
-        (Some(said), _) => draw(said, 0),
-        (None, Some(behind)) => draw(behind.to_string().as_bytes(), 0),
+        (Some(said), _) => stable_hash(said, 0),
+        (None, Some(behind)) => stable_hash(behind.to_string().as_bytes(), 0),
         (None, None) => caller.key,
     }
 }

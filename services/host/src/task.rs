@@ -5,7 +5,7 @@ use crate::host::Host;
 use crate::status::PartTracker;
 use crate::supervisor::catch_panic;
 use futures_util::future::BoxFuture;
-use service_recipes::Duty;
+use service_recipes::SingletonTask;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -94,7 +94,7 @@ impl Task {
             return self.run_locally(host).await;
         }
         let (node, service) = (host.node(), host.name());
-        let duty = Duty::new(&host.space(), format!("tasks/{}", self.name), node.to_string());
+        let duty = SingletonTask::new(&host.space(), format!("tasks/{}", self.name), node.to_string());
         loop {
             part.set_state(if *is_done { "done" } else { "waiting" });
             let mut turn = tokio::select! {

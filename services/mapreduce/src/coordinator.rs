@@ -12,7 +12,7 @@ use crate::record::{
 use crate::store::{JobStore, TaskOutputKind, WORK_PREFIX, work_name};
 use client::Error;
 use service_host::{Failure, Host};
-use service_recipes::Duty;
+use service_recipes::SingletonTask;
 use service_work::{Fence, JobWatch, Known, Order, Orders};
 use std::collections::HashSet;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub(crate) async fn coordinate(host: Host) -> Result<(), Failure> {
         orders: Orders::new(host.client()),
         tasks: JobWatch::default(),
     };
-    let duty = Duty::new(&jobs, COORDINATOR_KEY, host.node().to_string());
+    let duty = SingletonTask::new(&jobs, COORDINATOR_KEY, host.node().to_string());
     loop {
         let mut turn = duty.begin().await;
         let work = async {

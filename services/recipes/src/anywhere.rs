@@ -6,6 +6,6 @@ use client::{Client, Error};
 ///
 /// # Errors
 /// As [`Client::look_anywhere`].
-pub async fn look_anywhere(client: &Client, path: &str) -> Result<Vec<u8>, Error> {
+pub async fn get_from_any_node(client: &Client, path: &str) -> Result<Vec<u8>, Error> {
     Ok(client.look_anywhere(path).await?.into())
 }

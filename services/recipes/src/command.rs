@@ -82,15 +82,15 @@ pub fn commands() -> Vec<CliCommand> {
     let reported = |failure: Failure| failure.or_exit_code(EXIT_CLUSTER);
     vec![
         CliCommand::new("lock", Group::Services, "Run a program under a lock", async move |args| {
-            lock(args).await.map_err(reported)
+            run_lock_command(args).await.map_err(reported)
         }),
         CliCommand::new("elect", Group::Services, "Run a program on one leader", async move |args| {
-            elect(args).await.map_err(reported)
+            run_elect_command(args).await.map_err(reported)
         }),
     ]
 }
 
-async fn lock(args: LockArgs) -> Result<ExitCode, Failure> {
+async fn run_lock_command(args: LockArgs) -> Result<ExitCode, Failure> {
     let LockArgs { name, now, keep_daemons, common } = args;
     let daemons = if keep_daemons { DaemonPolicy::Keep } else { DaemonPolicy::Terminate };
     let mut signals = ForwardedSignals::catch()?;
@@ -117,7 +117,7 @@ async fn lock(args: LockArgs) -> Result<ExitCode, Failure> {
     code.ok_or_else(|| Failure::Exit(EXIT_LOST, format!("{name} was lost, and the program was ended")))
 }
 
-async fn elect(args: ElectArgs) -> Result<ExitCode, Failure> {
+async fn run_elect_command(args: ElectArgs) -> Result<ExitCode, Failure> {
     let ElectArgs { name, candidate, common } = args;
     let mut signals = ForwardedSignals::catch()?;
     let candidate = candidate.unwrap_or_else(whoami);

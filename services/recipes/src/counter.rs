@@ -1,6 +1,6 @@
 //! A distributed counter.
 
-use crate::fresh;
+use crate::linearizable;
 use crate::records::bad_request;
 use client::{Client, Draft, Error};
 
@@ -14,7 +14,7 @@ pub struct Counter {
 impl Counter {
     /// The counter under a key; one that does not exist is 0.
     pub fn new(client: &Client, key: &str) -> Self {
-        Self { client: fresh(client), key: key.to_owned() }
+        Self { client: linearizable(client), key: key.to_owned() }
     }
 
     /// Adds `amount` and returns the new value.
@@ -27,7 +27,7 @@ impl Counter {
         let added = move |draft: Draft| {
             let key = key.clone();
             async move {
-                let sum = number(&key, draft.get(&key).await?.as_deref())?.checked_add(amount);
+                let sum = parse_counter(&key, draft.get(&key).await?.as_deref())?.checked_add(amount);
                 let sum = sum.ok_or_else(|| bad_request(format!("{key} would become too large")))?;
                 draft.put(&key, sum.to_string());
                 Ok(sum)
@@ -42,11 +42,11 @@ impl Counter {
     /// As [`Client::get`], and [`Error::Rejected`] if the key holds no number.
     pub async fn get(&self) -> Result<i64, Error> {
         let found = self.client.get(&self.key).await?;
-        number(&self.key, found.as_ref().map(|found| &*found.bytes))
+        parse_counter(&self.key, found.as_ref().map(|found| &*found.bytes))
     }
 }
 
-fn number(key: &str, value: Option<&[u8]>) -> Result<i64, Error> {
+fn parse_counter(key: &str, value: Option<&[u8]>) -> Result<i64, Error> {
     let Some(value) = value else { return Ok(0) };
     let number = std::str::from_utf8(value).ok().and_then(|text| text.trim().parse().ok());
     number.ok_or_else(|| bad_request(format!("{key} holds no number")))

@@ -2,7 +2,7 @@
 
 /// Hashes `key` with the seed `of`. In rendezvous hashing, where the highest value wins, keys spread evenly and only a
 /// departing member's keys move.
-pub fn draw(key: &[u8], of: u64) -> u64 {
+pub fn stable_hash(key: &[u8], of: u64) -> u64 {
     // FNV-1a, then the SplitMix64 finalizer to spread similar keys.
     let seed = 0xcbf2_9ce4_8422_2325_u64;
     let sum = key.iter().fold(seed, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
@@ -18,12 +18,12 @@ mod tests {
 
     /// The values never change, and similar keys spread evenly.
     #[test]
-    fn draws_are_fair() {
-        assert_eq!(draw(b"web/1", 2), 0xa2d7_586d_b204_1a6d);
+    fn hashes_are_stable_and_uniform() {
+        assert_eq!(stable_hash(b"web/1", 2), 0xa2d7_586d_b204_1a6d);
         let mut won = [0; 5];
         for key in 0..10_000 {
             let key = format!("web/{key}");
-            let winner = (0..5).max_by_key(|of| draw(key.as_bytes(), *of)).unwrap_or_default();
+            let winner = (0..5).max_by_key(|of| stable_hash(key.as_bytes(), *of)).unwrap_or_default();
             won[usize::try_from(winner).unwrap()] += 1;
         }
         assert!(won.iter().all(|count| (1_800..2_200).contains(count)), "{won:?}");

@@ -6,9 +6,9 @@
 //! needs no lease or shared clock.
 //!
 //! A write sent before the task stopped may still take effect. If that matters, make it conditional or include the
-//! [token](OnDuty::token). Deleting the key stops the task at the owner's next renewal.
+//! [token](SingletonClaim::token). Deleting the key stops the task at the owner's next renewal.
 
-use crate::fresh;
+use crate::linearizable;
 use client::{Client, Error, Revision, Version, WritePrecondition};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -23,7 +23,7 @@ const LIFETIME: Duration = Duration::from_secs(8);
 const HOLDING_MAX: Duration = Duration::from_secs(6);
 
 /// The renewal and polling interval.
-const PACE: Duration = Duration::from_secs(2);
+const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The delay after a failed read or renewal.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -33,7 +33,7 @@ const RELEASE_TIME: Duration = Duration::from_millis(300);
 
 /// A task that one process runs at a time, while it can reach the cluster.
 #[derive(Clone, Debug)]
-pub struct Duty {
+pub struct SingletonTask {
     client: Client,
     key: String,
     /// The key's value while this process owns it.
@@ -42,81 +42,81 @@ pub struct Duty {
 
 /// The key's version and revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Mark {
+struct KeyVersion {
     version: Version,
     revision: Revision,
 }
 
 /// This process's ownership of a singleton task.
 #[derive(Debug)]
-pub struct OnDuty {
-    mark: Mark,
+pub struct SingletonClaim {
+    mark: KeyVersion,
     /// When the change that made `mark` began.
     since: Instant,
     token: u64,
 }
 
 /// Another process's renewal, and when this process first saw it.
-struct Seen {
-    mark: Mark,
+struct ObservedRenewal {
+    mark: KeyVersion,
     at: Instant,
 }
 
-impl OnDuty {
+impl SingletonClaim {
     /// The fencing token, which increases with each owner; a lower one comes from a stale owner.
     pub fn token(&self) -> u64 {
         self.token
     }
 }
 
-impl Duty {
+impl SingletonTask {
     /// The singleton task under `key`. `worker` must be unique among the participants.
     pub fn new(client: &Client, key: impl Into<String>, worker: impl Into<String>) -> Self {
-        Self { client: fresh(client), key: key.into(), worker: worker.into() }
+        Self { client: linearizable(client), key: key.into(), worker: worker.into() }
     }
 
     /// Waits until this process owns the task. Ownership expires within seconds unless [`run`](Self::run) renews it.
-    pub async fn begin(&self) -> OnDuty {
+    pub async fn begin(&self) -> SingletonClaim {
         let mut seen = None;
         loop {
-            match self.try_to_begin(&mut seen).await {
+            match self.try_acquire(&mut seen).await {
                 Ok(Some(turn)) => return turn,
                 Ok(None) => {}
                 Err(error) => {
                     tracing::debug!(key = self.key, %error, "cannot read the singleton task's owner")
                 }
             }
-            sleep(PACE).await;
+            sleep(RENEW_INTERVAL).await;
         }
     }
 
-    async fn try_to_begin(&self, seen: &mut Option<Seen>) -> Result<Option<OnDuty>, Error> {
-        let expect = match self.look().await? {
+    async fn try_acquire(&self, seen: &mut Option<ObservedRenewal>) -> Result<Option<SingletonClaim>, Error> {
+        let expect = match self.read_owner().await? {
             None => WritePrecondition::Absent,
             // This process's own claim, left by a stop or a lost reply; the task is not running.
             Some((mark, true)) => mark.expected(),
             Some((mark, false)) => match seen {
-                Some(Seen { mark: same, at }) if *same == mark => match at.elapsed() >= LIFETIME {
+                Some(ObservedRenewal { mark: same, at }) if *same == mark => match at.elapsed() >= LIFETIME {
                     true => mark.expected(),
                     false => return Ok(None),
                 },
                 _ => {
-                    *seen = Some(Seen { mark, at: Instant::now() });
+                    *seen = Some(ObservedRenewal { mark, at: Instant::now() });
                     return Ok(None);
                 }
             },
         };
-        match self.change(expect).await {
-            Ok((mark, since)) => Ok(Some(OnDuty { mark, since, token: mark.revision.0 })),
+        match self.write_claim(expect).await {
+            Ok((mark, since)) => Ok(Some(SingletonClaim { mark, since, token: mark.revision.0 })),
             Err(Error::VersionMismatch { .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     /// Runs `work` while renewing ownership; `None` if ownership was lost and `work` was dropped.
-    pub async fn run<T>(&self, turn: &mut OnDuty, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn run<T>(&self, turn: &mut SingletonClaim, work: impl Future<Output = T>) -> Option<T> {
         enum Next<T> {
-            Changed(Option<(Mark, Instant)>),
+            Changed(Option<(KeyVersion, Instant)>),
             Ended(T),
         }
         let mut work = pin!(work);
@@ -125,11 +125,11 @@ impl Duty {
             let next = async {
                 tokio::select! {
                     biased;
-                    changed = self.keep(turn) => Next::Changed(changed),
+                    changed = self.renew(turn) => Next::Changed(changed),
                     result = &mut work => Next::Ended(result),
                 }
             };
-            match before(until, next).await? {
+            match run_until_deadline(until, next).await? {
                 Next::Ended(result) => return Some(result),
                 Next::Changed(changed) => (turn.mark, turn.since) = changed?,
             }
@@ -137,15 +137,15 @@ impl Duty {
     }
 
     /// Renews the key when due, with retries; `None` if this process no longer owns it.
-    async fn keep(&self, turn: &OnDuty) -> Option<(Mark, Instant)> {
-        sleep_until(turn.since + PACE).await;
+    async fn renew(&self, turn: &SingletonClaim) -> Option<(KeyVersion, Instant)> {
+        sleep_until(turn.since + RENEW_INTERVAL).await;
         let mut mark = turn.mark;
         loop {
-            if let Ok(changed) = self.change(mark.expected()).await {
+            if let Ok(changed) = self.write_claim(mark.expected()).await {
                 return Some(changed);
             }
             // An earlier try may have taken effect without an answer.
-            match self.look().await {
+            match self.read_owner().await {
                 Ok(Some((found, true))) => mark = found,
                 Ok(_) => return None,
                 Err(error) => {
@@ -157,7 +157,7 @@ impl Duty {
     }
 
     /// Releases ownership, so that another process need not wait.
-    pub async fn end(&self, turn: OnDuty) {
+    pub async fn end(&self, turn: SingletonClaim) {
         let ended = timeout(RELEASE_TIME, self.client.delete_if(&self.key, turn.mark.expected())).await;
         if !matches!(ended, Ok(Ok(_))) {
             tracing::debug!(
@@ -169,23 +169,23 @@ impl Duty {
     }
 
     /// The key's version and whether this process owns it; `None` if the key is absent.
-    async fn look(&self) -> Result<Option<(Mark, bool)>, Error> {
+    async fn read_owner(&self) -> Result<Option<(KeyVersion, bool)>, Error> {
         let value = self.client.get(&self.key).await?;
         Ok(value.map(|value| {
-            let mark = Mark { version: value.version, revision: value.revision };
+            let mark = KeyVersion { version: value.version, revision: value.revision };
             (mark, value.bytes == self.worker.as_bytes())
         }))
     }
 
     /// Writes this process's name if `expect` holds. Also returns when the write began.
-    async fn change(&self, expect: WritePrecondition) -> Result<(Mark, Instant), Error> {
+    async fn write_claim(&self, expect: WritePrecondition) -> Result<(KeyVersion, Instant), Error> {
         let since = Instant::now();
         let written = self.client.put_if(&self.key, &self.worker, expect).await?;
-        Ok((Mark { version: written.version, revision: written.revision }, since))
+        Ok((KeyVersion { version: written.version, revision: written.revision }, since))
     }
 }
 
-impl Mark {
+impl KeyVersion {
     /// The condition that the key has been neither changed nor recreated.
     fn expected(self) -> WritePrecondition {
         WritePrecondition::Exactly { version: self.version, revision: self.revision }
@@ -193,7 +193,7 @@ impl Mark {
 }
 
 /// Runs `future` until the deadline. Checks the clock before each poll, because timers may fire late after a process pause.
-async fn before<T>(until: Instant, future: impl Future<Output = T>) -> Option<T> {
+async fn run_until_deadline<T>(until: Instant, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     let mut timer = pin!(sleep_until(until));
     poll_fn(|context| {
@@ -213,9 +213,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_clock_is_looked_at_first() {
         let now = Instant::now();
-        assert_eq!(before(now, async { "went on" }).await, None);
-        assert_eq!(before(now + PACE, async { "went on" }).await, Some("went on"));
-        assert_eq!(before(now + PACE, std::future::pending::<()>()).await, None);
-        assert_eq!(Instant::now(), now + PACE);
+        assert_eq!(run_until_deadline(now, async { "went on" }).await, None);
+        assert_eq!(run_until_deadline(now + RENEW_INTERVAL, async { "went on" }).await, Some("went on"));
+        assert_eq!(run_until_deadline(now + RENEW_INTERVAL, std::future::pending::<()>()).await, None);
+        assert_eq!(Instant::now(), now + RENEW_INTERVAL);
     }
 }

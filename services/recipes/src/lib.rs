@@ -2,11 +2,11 @@
 //!
 //! | Recipe | What it guarantees |
 //! |---|---|
-//! | [`Duty`] | one process at a time does some work, which is dropped when that process is cut off |
+//! | [`SingletonTask`] | one process at a time does some work, which is dropped when that process is cut off |
 //! | [`Counter`] | every addition counts once |
-//! | [`draw`] | all processes choose the same owner for a key, until that owner leaves |
+//! | [`stable_hash`] | all processes choose the same owner for a key, until that owner leaves |
 //! | [`Mirror`] | a slightly stale copy of keys in memory, with change notifications |
-//! | [`look_anywhere`] | a request succeeds as long as one node responds |
+//! | [`get_from_any_node`] | a request succeeds as long as one node responds |
 //! | [`now_ms`] | nothing: it reads this machine's clock |
 //!
 //! [`Lock`], [`RwLock`], [`Semaphore`], [`Election`], [`Barrier`] and [`Queue`] are re-exported from [`client::recipes`].
@@ -22,7 +22,7 @@ mod journal;
 mod mirror;
 mod records;
 
-pub use anywhere::look_anywhere;
+pub use anywhere::get_from_any_node;
 pub use client::recipes::{
     Barrier, Claim, ClaimedItem, Election, Held, Holder, Lock, Queue, RwLock, Semaphore, TTL_DEFAULT, claims,
     whoami,
@@ -30,19 +30,22 @@ pub use client::recipes::{
 pub use clock::now_ms;
 pub use command::commands;
 pub use counter::Counter;
-pub use draw::draw;
-pub use duty::{Duty, OnDuty};
+pub use draw::stable_hash;
+pub use duty::{SingletonClaim, SingletonTask};
 pub use journal::MirrorCursor;
-pub use mirror::{Mirror, Mirrored};
+pub use mirror::{Mirror, MirrorEntry};
 pub use records::{bad_request, from_json, or_empty, scan_prefix, to_hex, to_json};
 
 use client::{Client, Consistency};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::ClaimedItem as Taken;
+pub use self::{
+    ClaimedItem as Taken, MirrorEntry as Mirrored, SingletonClaim as OnDuty, SingletonTask as Duty,
+    get_from_any_node as look_anywhere, stable_hash as draw,
+};
 
 /// The same client with linearizable reads.
-fn fresh(client: &Client) -> Client {
+fn linearizable(client: &Client) -> Client {
     client.with_consistency(Consistency::Linearizable)
 }

@@ -3,7 +3,7 @@
 //! A mirror follows a watch and lags by the watch's latency. While the cluster is unreachable it serves its last state. A
 //! write based on a mirror must therefore be conditional on the mirrored revision.
 
-use crate::journal::{Journal, MirrorCursor};
+use crate::journal::{ChangeJournal, MirrorCursor};
 use client::{Change, ChangeKind, Changes, Client, Code, Error, Range, Record, Revision, WatchTarget};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
@@ -20,16 +20,16 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// A watched cache of the values that `read` decodes; records that it rejects are left out.
 pub struct Mirror<T> {
     read: fn(&Record) -> Option<T>,
-    items: RwLock<BTreeMap<Vec<u8>, Mirrored<T>>>,
+    items: RwLock<BTreeMap<Vec<u8>, MirrorEntry<T>>>,
     /// Written while `items` is locked or later: a reader of the journal finds the change in `items`.
-    journal: Mutex<Journal>,
+    journal: Mutex<ChangeJournal>,
     /// The change count; 0 until the keys are loaded.
     changes: watch::Sender<u64>,
 }
 
 /// A key's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mirrored<T> {
+pub struct MirrorEntry<T> {
     /// The decoded value.
     pub value: T,
     /// The shard's revision at its last change.
@@ -83,7 +83,7 @@ impl<T> Mirror<T> {
     fn replace(&self, records: Vec<Record>) {
         let items = records.into_iter().filter_map(|record| {
             let value = (self.read)(&record)?;
-            Some((record.key.to_vec(), Mirrored { value, revision: record.revision }))
+            Some((record.key.to_vec(), MirrorEntry { value, revision: record.revision }))
         });
         *self.items.write() = items.collect();
         self.journal.lock().reset();
@@ -106,7 +106,7 @@ impl<T> Mirror<T> {
                 (ChangeKind::Put, Some(version), Some(value)) => {
                     let record = Record { key, value, version, revision };
                     match (self.read)(&record) {
-                        Some(value) => items.insert(record.key.to_vec(), Mirrored { value, revision }),
+                        Some(value) => items.insert(record.key.to_vec(), MirrorEntry { value, revision }),
                         None => items.remove(&*record.key),
                     };
                 }
@@ -138,7 +138,7 @@ impl<T> Mirror<T> {
     }
 
     /// Calls `look` for each key under `prefix`, in order, on one consistent state.
-    pub fn each(&self, prefix: &str, mut look: impl FnMut(&[u8], &Mirrored<T>)) {
+    pub fn each(&self, prefix: &str, mut look: impl FnMut(&[u8], &MirrorEntry<T>)) {
         let items = self.items.read();
         let prefix = prefix.as_bytes();
         let from = items.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
@@ -154,7 +154,7 @@ impl<T> Mirror<T> {
     }
 
     /// The value of a key and the revision of its last change.
-    pub fn get_with_revision(&self, key: &str) -> Option<Mirrored<T>>
+    pub fn get_with_revision(&self, key: &str) -> Option<MirrorEntry<T>>
     where
         T: Clone,
     {

@@ -2,7 +2,7 @@
 
 use crate::stop::{Stop, refused};
 use bytes::Bytes;
-use service_recipes::draw;
+use service_recipes::stable_hash;
 
 /// The section of members. Each name follows four bytes of its hash, so that a numeric cursor can address their order.
 pub(crate) const NAMES: u8 = b'm';
@@ -21,7 +21,7 @@ pub(crate) fn placed(name: &[u8]) -> Result<Vec<u8>, Stop> {
             "ERR a name in a collection is {length} bytes long, limit is {NAME_BYTES_MAX}"
         ));
     }
-    let order = draw(name, 0) >> 32;
+    let order = stable_hash(name, 0) >> 32;
     Ok([&u32::try_from(order).unwrap_or_default().to_be_bytes()[..], name].concat())
 }
 

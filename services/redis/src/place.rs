@@ -8,7 +8,7 @@
 //! The part in braces selects the shard, as in Redis Cluster, so a key and all its items are in one shard. The six digits
 //! before it are a hash of the key, which lets the numeric cursor of `SCAN` address the store's order.
 
-use service_recipes::draw;
+use service_recipes::stable_hash;
 
 /// The size of the hash prefix of each key, in bits and in digits.
 pub(crate) const ORDER_BITS: u32 = 24;
@@ -54,7 +54,7 @@ fn plain(bytes: &[u8]) -> Option<Vec<u8>> {
 /// The store key of a Redis key's head.
 pub(crate) fn place(key: &[u8]) -> Vec<u8> {
     let tag = tag(key);
-    let order = draw(key, 0) >> (64 - ORDER_BITS);
+    let order = stable_hash(key, 0) >> (64 - ORDER_BITS);
     let mut place = Vec::with_capacity(ORDER_DIGITS + key.len() + 3);
     // Formatted by hand, because every command passes through here.
     for digit in (0..ORDER_DIGITS).rev() {
@@ -119,7 +119,7 @@ mod tests {
         ) {
             let at = place(&key);
             prop_assert_eq!(key_at(&at), Some(key.clone()));
-            prop_assert_eq!(order_of(&at), Some(draw(&key, 0) >> 40));
+            prop_assert_eq!(order_of(&at), Some(stable_hash(&key, 0) >> 40));
             let within = [&at[..], &[0]].concat();
             prop_assert!(key == other || !place(&other).starts_with(&within));
             prop_assert_eq!(key_at(&within), None);

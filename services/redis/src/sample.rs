@@ -8,7 +8,7 @@ use crate::names::{NAMES, name_at};
 use crate::stop::Stop;
 use crate::view::{Collection, Row, View};
 use bytes::Bytes;
-use service_recipes::draw;
+use service_recipes::stable_hash;
 use std::collections::BTreeMap;
 
 /// A collection of up to this many members is read whole.
@@ -34,7 +34,7 @@ impl ReplayableRng {
 
     fn throw(&mut self) -> u64 {
         self.throws += 1;
-        draw(&self.seed, self.throws)
+        stable_hash(&self.seed, self.throws)
     }
 
     fn below(&mut self, bound: usize) -> usize {

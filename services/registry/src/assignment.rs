@@ -4,7 +4,7 @@ use crate::catalogue::Catalogue;
 use crate::check_id::CheckId;
 use crate::check_options::CheckDefinition;
 use client::NodeId;
-use service_recipes::{MirrorCursor, draw};
+use service_recipes::{MirrorCursor, stable_hash};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The checks of one node, each with the handle `H` of its runner. Dropping a handle stops the runner.
@@ -59,7 +59,7 @@ fn needs_runner(CheckDefinition { check, .. }: &CheckDefinition) -> bool {
 /// The node that runs a check, chosen by rendezvous hashing so that only a lost node's checks move.
 fn owner(id: &CheckId, checkers: &BTreeSet<NodeId>) -> Option<NodeId> {
     let key = [id.service.as_deref().unwrap_or_default(), &id.target, &id.name].join("/");
-    checkers.iter().copied().max_by_key(|node| draw(key.as_bytes(), node.0))
+    checkers.iter().copied().max_by_key(|node| stable_hash(key.as_bytes(), node.0))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::name_index::{NameIndex, NameKind, Target};
 use crate::program::{Gathering, Item, Machine, Program, Snapshot};
 use client::{Client, Error, NodeId, Revision};
 use parking_lot::Mutex;
-use service_recipes::{Mirror, MirrorCursor, Mirrored};
+use service_recipes::{Mirror, MirrorCursor, MirrorEntry};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 
@@ -188,7 +188,8 @@ impl Catalogue {
 
     /// The result of a check, and the revision of its key.
     pub(crate) fn finding(&self, id: &CheckId) -> Option<(Finding, Revision)> {
-        let Mirrored { value: Item::Check(stored), revision } = self.mirror.get_with_revision(&id.key())?
+        let MirrorEntry { value: Item::Check(stored), revision } =
+            self.mirror.get_with_revision(&id.key())?
         else {
             return None;
         };

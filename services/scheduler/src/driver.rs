@@ -20,7 +20,7 @@ use crate::times::{Times, When};
 use client::{Client, Code, Error, Record, Revision, Value};
 use futures_util::future::{select_all, try_join_all};
 use service_host::{Failure, Host};
-use service_recipes::{Mirror, draw, from_json, to_json};
+use service_recipes::{Mirror, from_json, stable_hash, to_json};
 use service_work::{Hand, JobWatch, Known, Order, State, Worker, WorkerConfig, is_permanent};
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -223,7 +223,7 @@ impl Desk {
         nodes.retain(|node| !self.unresponsive.borrow().contains(node));
         let mut own = BTreeSet::new();
         self.known.each(SCHEDULES, |key, _| {
-            let owner = nodes.iter().copied().max_by_key(|node| draw(key, *node));
+            let owner = nodes.iter().copied().max_by_key(|node| stable_hash(key, *node));
             if owner == Some(self.host.node().0) {
                 own.extend(name_in(key, SCHEDULES));
             }

@@ -8,7 +8,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use service_host::{Failure, root_cause};
 use service_mapreduce::{Job, JobStatus, MapReduceClient, PhaseProgress};
-use service_recipes::draw;
+use service_recipes::stable_hash;
 use service_work::{Cause, Hand, Orders, Stream, Trouble, Turn, time_limit};
 use std::time::Duration;
 
@@ -173,7 +173,7 @@ impl Hand for Mapping {
 
 /// The id of the MapReduce job that an attempt of the task `run` submits.
 pub(crate) fn mapreduce_job_id(run: &str, attempt: u32) -> String {
-    format!("schedule-{:016x}", draw(run.as_bytes(), attempt.into()))
+    format!("schedule-{:016x}", stable_hash(run.as_bytes(), attempt.into()))
 }
 
 /// Whether the schedule's retries allow another job after `failed` of them.

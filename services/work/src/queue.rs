@@ -6,7 +6,7 @@
 use crate::names::{Place, QUEUE, queued};
 use crate::record::Open;
 use client::{Client, Error, Record, Revision, Version, WritePrecondition};
-use service_recipes::{Mirror, draw, from_json};
+use service_recipes::{Mirror, from_json, stable_hash};
 use std::collections::{BTreeSet, VecDeque};
 use tokio::sync::watch;
 
@@ -107,15 +107,15 @@ fn choose(items: Vec<(Place, Item, Revision)>, worker: &str, kinds: &BTreeSet<&s
             _ => jobs.push(vec![free]),
         }
     }
-    let own = draw(worker.as_bytes(), 0);
+    let own = stable_hash(worker.as_bytes(), 0);
     for job in &mut jobs {
-        job.sort_by_cached_key(|free| std::cmp::Reverse(draw(free.place.name.as_bytes(), own)));
+        job.sort_by_cached_key(|free| std::cmp::Reverse(stable_hash(free.place.name.as_bytes(), own)));
     }
     // Oldest first, but in a different order for each worker within an age bucket. Jobs take turns, so a small job does not
     // wait for a large one.
     jobs.sort_by_cached_key(|job| {
         let Free { place, open, .. } = &job[0];
-        (open.since_ms / AGE_MS, std::cmp::Reverse(draw(place.job.as_bytes(), own)))
+        (open.since_ms / AGE_MS, std::cmp::Reverse(stable_hash(place.job.as_bytes(), own)))
     });
     let longest = jobs.iter().map(Vec::len).max().unwrap_or_default();
     (0..longest).flat_map(|turn| jobs.iter().filter_map(move |job| job.get(turn).cloned())).collect()

@@ -5,7 +5,7 @@ use crate::position::{Mark, TopicAt};
 use client::{Client, Message, Subscription};
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use service_recipes::look_anywhere;
+use service_recipes::get_from_any_node;
 use service_work::Trouble;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -39,7 +39,7 @@ struct Kept {
 }
 
 async fn all(client: &Client) -> Result<All, Trouble> {
-    let answer = look_anywhere(client, "/v1/pubsub").await;
+    let answer = get_from_any_node(client, "/v1/pubsub").await;
     let answer = answer.map_err(|error| Trouble::Again(format!("cannot list topics: {error}")))?;
     serde_json::from_slice(&answer).map_err(|error| Trouble::Again(error.to_string()))
 }
