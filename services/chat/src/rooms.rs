@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use service_bus::Bus;
 use service_host::{Host, Problem};
-use service_redis::{Changes, Collections, Reply, refusal, words};
+use service_redis::{KeyWatcher, RedisCollections, Reply, build_command, reply_to_problem};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
@@ -37,7 +37,7 @@ if mark < tonumber(ARGV[2]) then redis.call('hset', KEYS[1], ARGV[1], ARGV[2]) e
 #[derive(Debug)]
 pub(crate) struct RoomStore {
     host: Host,
-    pub(crate) data: Collections,
+    pub(crate) data: RedisCollections,
     pub(crate) bus: Arc<Bus>,
     pub(crate) presence: PresenceTracker,
     /// The feeds of the rooms that this node watches.
@@ -56,14 +56,14 @@ impl RoomStore {
     pub(crate) fn new(host: &Host) -> Self {
         Self {
             host: host.clone(),
-            data: Collections::new(host),
+            data: RedisCollections::new(host),
             bus: Bus::of(host),
             presence: PresenceTracker::new(host.space()),
             feeds: Mutex::default(),
         }
     }
 
-    pub(crate) fn watch_log(&self, room: &str) -> Changes {
+    pub(crate) fn watch_log(&self, room: &str) -> KeyWatcher {
         self.data.changes(format!("log:{{{room}}}").as_bytes())
     }
 
@@ -88,7 +88,7 @@ impl RoomStore {
             .await
         {
             Reply::Integer(is_in) => Ok(is_in != 0),
-            refused => Err(refusal(&refused)),
+            refused => Err(reply_to_problem(&refused)),
         }
     }
 
@@ -110,7 +110,7 @@ impl RoomStore {
         match self.data.call([b"get", format!("owner:{{{room}}}").as_bytes()]).await {
             Reply::Bulk(owner) => Ok(owner == identity.as_bytes()),
             Reply::Nothing => Ok(false),
-            refused => Err(refusal(&refused)),
+            refused => Err(reply_to_problem(&refused)),
         }
     }
 
@@ -129,15 +129,16 @@ impl RoomStore {
             tokio::try_join!(self.reject_if_banned(room, who), self.reject_if_muted(room, who))?;
         }
         let place = format!("{:016x}", rand::random::<u64>());
-        let texts = words(&[b"hset", room_texts_key(room).as_bytes(), place.as_bytes(), text.as_bytes()]);
+        let texts =
+            build_command(&[b"hset", room_texts_key(room).as_bytes(), place.as_bytes(), text.as_bytes()]);
         let stamp = stamp.map(|stamp| format!("stamp:{{{room}}}:{}:{stamp}", who.identity));
         let wall_ms = self.host.time().await?.wall_ms();
         let mut commands = vec![xadd_event_command(room, who, kind, place.as_bytes(), None, wall_ms), texts];
         if kind == "topic" {
-            commands.push(words(&[b"set", format!("topic:{{{room}}}").as_bytes(), text.as_bytes()]));
+            commands.push(build_command(&[b"set", format!("topic:{{{room}}}").as_bytes(), text.as_bytes()]));
         }
         if let Some(stamp) = &stamp {
-            commands.push(words(&[b"set", stamp.as_bytes(), b"", b"PX", STAMP_MS.as_bytes()]));
+            commands.push(build_command(&[b"set", stamp.as_bytes(), b"", b"PX", STAMP_MS.as_bytes()]));
         }
         self.append_event(author, commands, stamp.as_deref()).await
     }
@@ -158,14 +159,14 @@ impl RoomStore {
                         std::str::from_utf8(id).ok().and_then(|id| id.strip_prefix("0-")?.parse().ok());
                     return Ok(number.unwrap_or_default());
                 }
-                Some([refused, ..]) => return Err(refusal(refused)),
+                Some([refused, ..]) => return Err(reply_to_problem(refused)),
                 _ => {}
             }
             if let Some(stamp) = stamp {
                 match self.data.call([b"exists", stamp]).await {
                     Reply::Integer(0) => {}
                     Reply::Integer(_) => return Ok(0),
-                    refused => return Err(refusal(&refused)),
+                    refused => return Err(reply_to_problem(&refused)),
                 }
             }
             author.reconfirm();
@@ -204,10 +205,11 @@ impl RoomStore {
             Some(text) if text.trim().is_empty() || text.len() > TEXT_BYTES_MAX => {
                 return Err(Problem::bad_request(format!("a message must have 1 to {TEXT_BYTES_MAX} bytes")));
             }
-            Some(text) => {
-                ("edit", words(&[b"hset", room_texts_key(room).as_bytes(), &found.place, text.as_bytes()]))
-            }
-            None => ("delete", words(&[b"hdel", room_texts_key(room).as_bytes(), &found.place])),
+            Some(text) => (
+                "edit",
+                build_command(&[b"hset", room_texts_key(room).as_bytes(), &found.place, text.as_bytes()]),
+            ),
+            None => ("delete", build_command(&[b"hdel", room_texts_key(room).as_bytes(), &found.place])),
         };
         let event = xadd_event_command(
             room,
@@ -239,7 +241,7 @@ impl RoomStore {
         match self.data.call([command, format!("{list}:{{{room}}}").as_bytes(), identity.as_bytes()]).await {
             Reply::Integer(_) if is_on && list == "banned" => self.presence.remove_member(room, nick).await,
             Reply::Integer(_) => Ok(()),
-            refused => Err(refusal(&refused)),
+            refused => Err(reply_to_problem(&refused)),
         }
     }
 
@@ -251,7 +253,7 @@ impl RoomStore {
         match self.data.call([b"get", format!("topic:{{{room}}}").as_bytes()]).await {
             Reply::Bulk(topic) => Ok(String::from_utf8_lossy(&topic).into_owned()),
             Reply::Nothing => Ok(String::new()),
-            refused => Err(refusal(&refused)),
+            refused => Err(reply_to_problem(&refused)),
         }
     }
 
@@ -286,11 +288,11 @@ impl RoomStore {
     }
 
     async fn load_texts(&self, room: &str, found: &Reply) -> Result<Vec<RoomEvent>, Problem> {
-        let mut found = parse_events(room, found).ok_or_else(|| refusal(found))?;
+        let mut found = parse_events(room, found).ok_or_else(|| reply_to_problem(found))?;
         if found.is_empty() {
             return Ok(found);
         }
-        let mut asked = words(&[b"hmget", room_texts_key(room).as_bytes()]);
+        let mut asked = build_command(&[b"hmget", room_texts_key(room).as_bytes()]);
         asked.extend(found.iter().map(|event| event.place.clone()));
         match self.data.ask(asked).await {
             Reply::Array(texts) => {
@@ -302,7 +304,7 @@ impl RoomStore {
                 }
                 Ok(found)
             }
-            refused => Err(refusal(&refused)),
+            refused => Err(reply_to_problem(&refused)),
         }
     }
 
@@ -339,7 +341,7 @@ impl RoomStore {
             .call([b"eval", MARK_SCRIPT.as_bytes(), b"1", key.as_bytes(), room.as_bytes(), number.as_bytes()])
             .await
         {
-            error @ Reply::Error(_) => Err(refusal(&error)),
+            error @ Reply::Error(_) => Err(reply_to_problem(&error)),
             _ => Ok(()),
         }
     }
@@ -398,7 +400,7 @@ fn xadd_event_command(
     wall_ms: u64,
 ) -> Vec<Bytes> {
     let time = wall_ms.to_string();
-    let mut entry = words(&[
+    let mut entry = build_command(&[
         b"xadd",
         room_log_key(room).as_bytes(),
         b"0-*",
@@ -414,7 +416,7 @@ fn xadd_event_command(
         place,
     ]);
     if let Some(of) = of {
-        entry.extend(words(&[b"o", of.to_string().as_bytes()]));
+        entry.extend(build_command(&[b"o", of.to_string().as_bytes()]));
     }
     entry
 }

@@ -6,7 +6,7 @@ use crate::log::{
 use crate::request::SubscribeRequest;
 use crate::topics::TopicBroker;
 use service_host::Problem;
-use service_redis::{Reply, refusal, words};
+use service_redis::{Reply, build_command, reply_to_problem};
 
 /// `KEYS`: the subscribers' positions. `ARGV`: a subscriber and a number. Raises the position to that number.
 const ADVANCE_SCRIPT: &str = "
@@ -21,7 +21,7 @@ pub(crate) async fn acknowledge(
 ) -> Result<(), Problem> {
     let topic = &wanted.name;
     let command = match (&wanted.group, &wanted.subscriber) {
-        (Some(group), _) => words(&[
+        (Some(group), _) => build_command(&[
             b"xack",
             log_key(topic).as_bytes(),
             group.as_bytes(),
@@ -30,7 +30,7 @@ pub(crate) async fn acknowledge(
         (None, Some(subscriber)) => {
             let (places, number) =
                 (positions_key(topic), cap_at_last_message(topics, topic, number).await?.to_string());
-            words(&[
+            build_command(&[
                 b"eval",
                 ADVANCE_SCRIPT.as_bytes(),
                 b"1",
@@ -57,7 +57,7 @@ pub(crate) async fn acked_position(
     match topics.data.call([b"hget", positions_key(topic).as_bytes(), subscriber.as_bytes()]).await {
         Reply::Bulk(place) => Ok(String::from_utf8_lossy(&place).parse().ok()),
         Reply::Nothing => Ok(None),
-        refused => Err(refusal(&refused)),
+        refused => Err(reply_to_problem(&refused)),
     }
 }
 

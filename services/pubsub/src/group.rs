@@ -16,7 +16,7 @@ use crate::topics::TopicBroker;
 use crate::window::{FetchPlan, PREFETCH_DEFAULT, PendingMessage, PrefetchWindow};
 use bytes::Bytes;
 use service_host::Problem;
-use service_redis::{Reply, refusal, words};
+use service_redis::{Reply, build_command, reply_to_problem};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -84,7 +84,7 @@ impl<'a> ConsumerGroupMember<'a> {
         let create =
             [&b"xgroup"[..], b"CREATE", log.as_bytes(), self.group.as_bytes(), start.as_bytes(), b"MKSTREAM"];
         match &self.topics.data.call(create).await {
-            error @ Reply::Error(why) if !why.starts_with("BUSYGROUP") => Err(refusal(error)),
+            error @ Reply::Error(why) if !why.starts_with("BUSYGROUP") => Err(reply_to_problem(error)),
             _ => Ok(()),
         }
     }
@@ -138,8 +138,13 @@ impl<'a> ConsumerGroupMember<'a> {
         }
         if member_records > MEMBER_RECORDS_MAX && !std::mem::replace(&mut self.has_pruned, true) {
             let log = log_key(self.topic);
-            let prune =
-                words(&[b"eval", PRUNE_SCRIPT.as_bytes(), b"1", log.as_bytes(), self.group.as_bytes()]);
+            let prune = build_command(&[
+                b"eval",
+                PRUNE_SCRIPT.as_bytes(),
+                b"1",
+                log.as_bytes(),
+                self.group.as_bytes(),
+            ]);
             execute_array(&self.topics.data, [prune]).await?;
         }
         Ok(NextFetch::Now)
@@ -148,7 +153,7 @@ impl<'a> ConsumerGroupMember<'a> {
     /// Plans without writing, because a write would wake all members. Also returns a number up to which messages are removed.
     async fn plan_fetch(&mut self) -> Result<(FetchPlan, u64), Problem> {
         let data = &self.topics.data;
-        let length = words(&[b"xlen", log_key(self.topic).as_bytes()]);
+        let length = build_command(&[b"xlen", log_key(self.topic).as_bytes()]);
         let reads = [self.xpending_command(), xrange_after_command(self.topic, self.cursor, 1), length];
         let [pending, unread, length] = execute_array(data, reads).await?;
         let mut plan = self.window.plan_fetch(&self.parse_pending(&pending)?);
@@ -176,7 +181,7 @@ impl<'a> ConsumerGroupMember<'a> {
         let skip = (removed > self.cursor)
             .then(|| self.xclaim_command(0, 0, &[b"LASTID", format_stream_id(removed).as_bytes()]));
         let ignored_replies = renewals.len() + usize::from(skip.is_some());
-        let groups = words(&[b"xinfo", b"GROUPS", log_key(self.topic).as_bytes()]);
+        let groups = build_command(&[b"xinfo", b"GROUPS", log_key(self.topic).as_bytes()]);
         let mut commands = vec![groups, self.xpending_command()];
         commands.extend(claims.chain(renewals).chain(skip));
         commands.push(self.xpending_command());
@@ -209,7 +214,7 @@ impl<'a> ConsumerGroupMember<'a> {
 
     fn xpending_command(&self) -> Vec<Bytes> {
         let all = i64::MAX.to_string();
-        words(&[
+        build_command(&[
             b"xpending",
             log_key(self.topic).as_bytes(),
             self.group.as_bytes(),
@@ -222,7 +227,7 @@ impl<'a> ConsumerGroupMember<'a> {
     fn xclaim_command(&self, number: u64, idle_ms_min: u64, options: &[&[u8]]) -> Vec<Bytes> {
         let (log, idle, id) = (log_key(self.topic), idle_ms_min.to_string(), format_stream_id(number));
         let (group, member) = (self.group.as_bytes(), self.name.as_bytes());
-        words(
+        build_command(
             &[&[b"xclaim", log.as_bytes(), group, member, idle.as_bytes(), id.as_bytes()], options].concat(),
         )
     }
@@ -230,7 +235,7 @@ impl<'a> ConsumerGroupMember<'a> {
     fn xreadgroup_command(&self, count: usize) -> Vec<Bytes> {
         let (log, count) = (log_key(self.topic), count.to_string());
         let (group, member) = (self.group.as_bytes(), self.name.as_bytes());
-        words(&[
+        build_command(&[
             b"xreadgroup",
             b"GROUP",
             group,
@@ -253,17 +258,17 @@ impl<'a> ConsumerGroupMember<'a> {
                 idle_ms: parse_count(idle_ms)?,
             })
         };
-        let Reply::Array(rows) = reply else { return Err(refusal(reply)) };
-        rows.iter().map(|row| parse(row).ok_or_else(|| refusal(row))).collect()
+        let Reply::Array(rows) = reply else { return Err(reply_to_problem(reply)) };
+        rows.iter().map(|row| parse(row).ok_or_else(|| reply_to_problem(row))).collect()
     }
 
     /// The group's cursor and its number of member records.
     fn parse_group(&self, reply: &Reply) -> Result<(u64, u64), Problem> {
-        let Reply::Array(groups) = reply else { return Err(refusal(reply)) };
+        let Reply::Array(groups) = reply else { return Err(reply_to_problem(reply)) };
         let is_own = |info: &&Reply| matches!(find_info_field(info, "name"), Some(Reply::Bulk(name)) if name == self.group);
         let count = |name| {
             groups.iter().find(is_own).and_then(|info| find_info_field(info, name)).and_then(parse_count)
         };
-        count("last-delivered-id").zip(count("consumers")).ok_or_else(|| refusal(reply))
+        count("last-delivered-id").zip(count("consumers")).ok_or_else(|| reply_to_problem(reply))
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use service_host::Problem;
-use service_redis::{Collections, Reply, refusal, words};
+use service_redis::{RedisCollections, Reply, build_command, reply_to_problem};
 
 /// An entry of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub(crate) fn parse_message_number(id: &[u8]) -> Option<u64> {
 /// The command that reads at most `count` entries after a number.
 pub(crate) fn xrange_after_command(topic: &str, number: u64, count: usize) -> Vec<Bytes> {
     let (from, count) = (format_stream_id(number.saturating_add(1)), count.to_string());
-    words(&[b"xrange", log_key(topic).as_bytes(), from.as_bytes(), b"+", b"COUNT", count.as_bytes()])
+    build_command(&[b"xrange", log_key(topic).as_bytes(), from.as_bytes(), b"+", b"COUNT", count.as_bytes()])
 }
 
 /// Parses the entries in a command's reply.
@@ -61,7 +61,7 @@ pub(crate) fn parse_entries(reply: Reply) -> Result<Vec<TopicEntry>, Problem> {
     let rows = match reply {
         Reply::Array(rows) => rows,
         Reply::NoArray | Reply::Nothing => Vec::new(),
-        other => return Err(refusal(&other)),
+        other => return Err(reply_to_problem(&other)),
     };
     let entry = |row: Reply| {
         let Reply::Array(parts) = row else { return None };
@@ -98,32 +98,36 @@ pub(crate) fn find_info_field<'r>(info: &'r Reply, name: &str) -> Option<&'r Rep
 }
 
 /// Executes commands atomically, and fails if one of them does.
-pub(crate) async fn execute(data: &Collections, commands: Vec<Vec<Bytes>>) -> Result<Vec<Reply>, Problem> {
+pub(crate) async fn execute(
+    data: &RedisCollections,
+    commands: Vec<Vec<Bytes>>,
+) -> Result<Vec<Reply>, Problem> {
     let replies = data.together(commands, None).await.expect("commands without a condition are executed");
     match replies.iter().find(|reply| matches!(reply, Reply::Error(_))) {
-        Some(error) => Err(refusal(error)),
+        Some(error) => Err(reply_to_problem(error)),
         None => Ok(replies),
     }
 }
 
 /// Like [`execute`], for a fixed number of commands.
 pub(crate) async fn execute_array<const N: usize>(
-    data: &Collections,
+    data: &RedisCollections,
     commands: [Vec<Bytes>; N],
 ) -> Result<[Reply; N], Problem> {
     Ok(execute(data, commands.into()).await?.try_into().expect("each command has one reply"))
 }
 
 /// Reads the extent of a topic's log, which need not exist.
-pub(crate) async fn read_extent(data: &Collections, topic: &str) -> Result<LogExtent, Problem> {
+pub(crate) async fn read_extent(data: &RedisCollections, topic: &str) -> Result<LogExtent, Problem> {
     let log = log_key(topic);
     match data.call([b"exists", log.as_bytes()]).await {
         Reply::Integer(0) => return Ok(LogExtent::default()),
         Reply::Integer(_) => {}
-        other => return Err(refusal(&other)),
+        other => return Err(reply_to_problem(&other)),
     }
-    let [info] = execute_array(data, [words(&[b"xinfo", b"STREAM", log.as_bytes()])]).await?;
-    let count = |name| find_info_field(&info, name).and_then(parse_count).ok_or_else(|| refusal(&info));
+    let [info] = execute_array(data, [build_command(&[b"xinfo", b"STREAM", log.as_bytes()])]).await?;
+    let count =
+        |name| find_info_field(&info, name).and_then(parse_count).ok_or_else(|| reply_to_problem(&info));
     let last = count("last-generated-id")?;
     Ok(LogExtent { removed: last.saturating_sub(count("length")?), last })
 }

@@ -11,7 +11,7 @@ use crate::setting::TopicSetting;
 use crate::topics::TopicBroker;
 use client::ClusterTime;
 use service_host::{Failure, Problem};
-use service_redis::{Reply, refusal, words};
+use service_redis::{Reply, build_command, reply_to_problem};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -81,7 +81,7 @@ impl TopicBroker {
 
     /// Keeps removals that are in flight from taking effect. Call it after a setting has changed.
     pub(crate) async fn cancel_removals(&self) -> Result<(), Problem> {
-        execute_array(&self.data, [words(&[b"incr", EPOCH_KEY])]).await.map(drop)
+        execute_array(&self.data, [build_command(&[b"incr", EPOCH_KEY])]).await.map(drop)
     }
 
     /// Rules out most topics by reading at most their length.
@@ -90,7 +90,7 @@ impl TopicBroker {
             return Ok(false);
         }
         let length = self.data.call([b"xlen", log_key(topic).as_bytes()]).await;
-        let length = parse_count(&length).ok_or_else(|| refusal(&length))?;
+        let length = parse_count(&length).ok_or_else(|| reply_to_problem(&length))?;
         Ok(match setting {
             TopicSetting { count_max: Some(count_max), bytes_max: None, age_ms_max: None, .. } => {
                 length > *count_max
@@ -117,7 +117,7 @@ impl TopicBroker {
         let surplus = head.entries_to_trim(&setting, now);
         let (Some(first), Some(last)) = (surplus.first(), surplus.last()) else { return Ok(0) };
         let size = surplus.iter().map(|entry| message_size(&entry.payload)).sum::<u64>();
-        let remove = words(&[
+        let remove = build_command(&[
             b"eval",
             REMOVE_SCRIPT.as_bytes(),
             b"3",
@@ -139,10 +139,10 @@ impl TopicBroker {
     async fn read_head(&self, topic: &str) -> Result<LogHead, Problem> {
         let reads = [
             xrange_after_command(topic, 0, BATCH_MAX),
-            words(&[b"xlen", log_key(topic).as_bytes()]),
-            words(&[b"get", byte_count_key(topic).as_bytes()]),
-            words(&[b"get", checkpoint_key(topic).as_bytes()]),
-            words(&[b"get", EPOCH_KEY]),
+            build_command(&[b"xlen", log_key(topic).as_bytes()]),
+            build_command(&[b"get", byte_count_key(topic).as_bytes()]),
+            build_command(&[b"get", checkpoint_key(topic).as_bytes()]),
+            build_command(&[b"get", EPOCH_KEY]),
         ];
         let [oldest, count, bytes, checkpoint, epoch] = execute_array(&self.data, reads).await?;
         Ok(LogHead {
@@ -158,7 +158,7 @@ impl TopicBroker {
     async fn write_checkpoint(&self, topic: &str) -> Result<(), Problem> {
         let number = read_extent(&self.data, topic).await?.last;
         let value = format!("{number} {}", self.host.fresh_time().await?.latest_ms());
-        let write = words(&[b"set", checkpoint_key(topic).as_bytes(), value.as_bytes()]);
+        let write = build_command(&[b"set", checkpoint_key(topic).as_bytes(), value.as_bytes()]);
         execute_array(&self.data, [write]).await.map(drop)
     }
 }

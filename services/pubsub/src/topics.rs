@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use service_bus::{Bus, Message, QueueLimits, SubscriberEvent, TopicFilter};
 use service_host::{Host, Problem};
-use service_redis::{Collections, Reply, refusal, words};
+use service_redis::{RedisCollections, Reply, build_command, reply_to_problem};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -30,7 +30,7 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct TopicBroker {
     pub(crate) host: Host,
     pub(crate) bus: Arc<Bus>,
-    pub(crate) data: Collections,
+    pub(crate) data: RedisCollections,
     pub(crate) settings: SettingCache,
 }
 
@@ -66,7 +66,7 @@ impl TopicBroker {
         Self {
             host: host.clone(),
             bus: Bus::of(host),
-            data: Collections::new(host),
+            data: RedisCollections::new(host),
             settings: SettingCache::new(host),
         }
     }
@@ -108,7 +108,7 @@ impl TopicBroker {
             && let refused @ Reply::Error(_) =
                 self.data.call([b"set", retained_message_key(&topic).as_bytes(), &payload]).await
         {
-            return Err(refusal(&refused));
+            return Err(reply_to_problem(&refused));
         }
         let number = match self.settings.get(&topic).await? {
             None => None,
@@ -142,19 +142,19 @@ impl TopicBroker {
         };
         let count = match (setting.count_max, setting.bytes_max) {
             // Nodes of the previous release trim such a topic without counting what they remove.
-            (Some(_), None) => words(&[b"del", bytes.as_bytes()]),
-            _ => words(&[b"incrby", bytes.as_bytes(), message_size(payload).to_string().as_bytes()]),
+            (Some(_), None) => build_command(&[b"del", bytes.as_bytes()]),
+            _ => build_command(&[b"incrby", bytes.as_bytes(), message_size(payload).to_string().as_bytes()]),
         };
         let (wall_ms, cluster_ms) = (now.wall_ms().to_string(), now.latest_ms().to_string());
-        let mut add = words(&[b"xadd", log.as_bytes(), b"0-*", b"p", payload]);
-        add.extend(words(&[b"t", wall_ms.as_bytes(), b"c", cluster_ms.as_bytes()]));
+        let mut add = build_command(&[b"xadd", log.as_bytes(), b"0-*", b"p", payload]);
+        add.extend(build_command(&[b"t", wall_ms.as_bytes(), b"c", cluster_ms.as_bytes()]));
         if !reply.is_empty() {
-            add.extend(words(&[b"r", reply.as_bytes()]));
+            add.extend(build_command(&[b"r", reply.as_bytes()]));
         }
         let stamp = stamp.map(|stamp| format!("stamp:{{{topic}}}:{stamp}"));
         let mut commands = vec![add, count];
         if let Some(stamp) = &stamp {
-            commands.push(words(&[b"set", stamp.as_bytes(), b"", b"PX", STAMP_MS.as_bytes()]));
+            commands.push(build_command(&[b"set", stamp.as_bytes(), b"", b"PX", STAMP_MS.as_bytes()]));
         }
         match self.data.together(commands, stamp.as_ref().map(|stamp| stamp.as_bytes())).await.as_deref() {
             Some([Reply::Bulk(id), ..]) => {
@@ -174,7 +174,7 @@ impl TopicBroker {
                 }
                 Ok((number, true))
             }
-            Some([refused, ..]) => Err(refusal(refused)),
+            Some([refused, ..]) => Err(reply_to_problem(refused)),
             _ => {
                 let known = self.data.call([b"get", stamp.unwrap_or_default().as_bytes()]).await;
                 Ok((parse_count(&known).unwrap_or_default(), false))
@@ -187,7 +187,7 @@ impl TopicBroker {
         match self.data.call([b"get", retained_message_key(topic).as_bytes()]).await {
             Reply::Bulk(payload) => Ok(Some(payload)),
             Reply::Nothing => Ok(None),
-            refused => Err(refusal(&refused)),
+            refused => Err(reply_to_problem(&refused)),
         }
     }
 

@@ -1,18 +1,20 @@
 //! Server and connection commands, such as `HELLO`, `AUTH`, `INFO`, `CONFIG` and `COMMAND`.
 
-use crate::caller::Caller;
+use crate::caller::ConnectionContext;
 use crate::client_command::{self, set_name};
 use crate::keys::DATABASES;
 use crate::listening;
-use crate::node::Node;
+use crate::node::RedisServer;
 use crate::reply::Reply;
-use crate::request::{integer, is};
+use crate::request::{is_keyword, parse_integer};
 use crate::scan::check_pattern;
 use crate::script::REDIS_VERSION as VERSION;
 use crate::script_host::ScriptHost;
-use crate::stop::{Done, Stop, invalid_subcommand, refused, syntax, unknown_subcommand};
+use crate::stop::{
+    CommandError, CommandResult, invalid_subcommand, reject, syntax_error, unknown_subcommand,
+};
 use crate::store::error_text;
-use crate::table::{COMMANDS, Effect, Entry, find, takes};
+use crate::table::{COMMANDS, CommandAccess, CommandSpec, find_command, matches_arity};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use service_bus::matches;
@@ -23,7 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 const DEFAULT_USER: &[u8] = b"default";
 
 /// The commands that do not operate on one key's data. This module or its caller handles them.
-const OTHERS: &[&str] = &[
+const SERVER_COMMANDS: &[&str] = &[
     "auth",
     "bgrewriteaof",
     "bgsave",
@@ -88,12 +90,12 @@ const SETTINGS: [(&str, &str); 12] = [
 const SETTINGS_ARE_FIXED: &str =
     "ERR settings are those of flotilla's nodes: see `flotilla server --sample-config`";
 
-pub(crate) fn is_known(name: &[u8]) -> bool {
-    OTHERS.iter().any(|known| is(name, known))
+pub(crate) fn is_server_command(name: &[u8]) -> bool {
+    SERVER_COMMANDS.iter().any(|known| is_keyword(name, known))
 }
 
-/// Whether a lower-case command of [`OTHERS`] accepts this many words, including its name.
-pub(crate) fn takes_count(name: &str, count: usize) -> bool {
+/// Whether a lower-case command of [`SERVER_COMMANDS`] accepts this many words, including its name.
+pub(crate) fn accepts_word_count(name: &str, count: usize) -> bool {
     let arity = match name {
         "bgrewriteaof" | "dbsize" | "discard" | "exec" | "lastsave" | "multi" | "randomkey" | "reset"
         | "role" | "save" | "time" | "unwatch" => 1,
@@ -104,10 +106,10 @@ pub(crate) fn takes_count(name: &str, count: usize) -> bool {
         "evalsha" | "evalsha_ro" => -3,
         _ => -1,
     };
-    takes(arity, count)
+    matches_arity(arity, count)
 }
 
-pub(crate) fn unknown(command: &[Bytes]) -> Reply {
+pub(crate) fn unknown_command_error(command: &[Bytes]) -> Reply {
     const SHOWN_MAX: usize = 128;
     let shown = |word: &Bytes| String::from_utf8_lossy(&word[..word.len().min(SHOWN_MAX)]).into_owned();
     let mut why = format!("ERR unknown command '{}', with args beginning with: ", shown(&command[0]));
@@ -120,19 +122,23 @@ pub(crate) fn unknown(command: &[Bytes]) -> Reply {
     Reply::Error(why.into())
 }
 
-pub(crate) fn wrong_count(name: &[u8]) -> Reply {
+pub(crate) fn wrong_arity_error(name: &[u8]) -> Reply {
     let name = String::from_utf8_lossy(name).to_lowercase();
     Reply::Error(format!("ERR wrong number of arguments for '{name}' command").into())
 }
 
-pub(crate) async fn answer(caller: &mut Caller, name: &str, command: &[Bytes]) -> Done {
-    if let Some(reply) = answer_for_node(&caller.node, name, command).await {
+pub(crate) async fn execute_server_command(
+    caller: &mut ConnectionContext,
+    name: &str,
+    command: &[Bytes],
+) -> CommandResult {
+    if let Some(reply) = execute_node_command(&caller.node, name, command).await {
         return reply;
     }
     let arguments = &command[1..];
     match (name, arguments) {
         ("hello", _) => hello(caller, arguments),
-        ("auth", [_]) if !caller.pass.is_asked() => refused(
+        ("auth", [_]) if !caller.pass.is_asked() => reject(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
              configuration is correct?",
         ),
@@ -145,107 +151,113 @@ pub(crate) async fn answer(caller: &mut Caller, name: &str, command: &[Bytes]) -
         ("bgsave", _) => Ok(Reply::Simple("Background saving started".into())),
         ("bgrewriteaof", []) => Ok(Reply::Simple("Background append only file rewriting started".into())),
         ("wait", [count, time]) => {
-            integer(time)?;
+            parse_integer(time)?;
             let others = caller.node.host.nodes().await.map_or(0, |nodes| nodes.len().saturating_sub(1));
             let majority = i64::try_from(others.div_ceil(2)).unwrap_or_default();
-            Ok(Reply::Integer(majority.min(integer(count)?.max(majority))))
+            Ok(Reply::Integer(majority.min(parse_integer(count)?.max(majority))))
         }
         ("role", []) => {
             Ok(Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
         }
-        _ if is_known(name.as_bytes()) => Ok(wrong_count(name.as_bytes())),
-        _ => Ok(unknown(command)),
+        _ if is_server_command(name.as_bytes()) => Ok(wrong_arity_error(name.as_bytes())),
+        _ => Ok(unknown_command_error(command)),
     }
 }
 
 /// Answers a command that needs no connection; `None` for any other, and for a wrong number of arguments.
-pub(crate) async fn answer_for_node(node: &Node, name: &str, command: &[Bytes]) -> Option<Done> {
+pub(crate) async fn execute_node_command(
+    node: &RedisServer,
+    name: &str,
+    command: &[Bytes],
+) -> Option<CommandResult> {
     let arguments = &command[1..];
     Some(match (name, arguments) {
         ("ping", []) => Ok(Reply::Simple("PONG".into())),
         ("ping" | "echo", [text]) => Ok(Reply::Bulk(text.clone())),
-        ("command", _) => commands(arguments),
+        ("command", _) => handle_command_subcommand(arguments),
         ("info", _) => Ok(Reply::Text(info(node, arguments).await)),
-        ("pubsub", _) => listening::about(&node.bus, arguments),
+        ("pubsub", _) => listening::pubsub_command(&node.bus, arguments),
         ("time", []) => wall_ms(node).await.map(|now| {
             Reply::Array([now / 1_000, now % 1_000 * 1_000].map(|part| Reply::text(part.to_string())).into())
         }),
         ("lastsave", []) => {
             wall_ms(node).await.map(|now| Reply::Integer(i64::try_from(now / 1_000).unwrap_or(i64::MAX)))
         }
-        ("slowlog", [get, ..]) if is(get, "GET") => Ok(Reply::Array(Vec::new())),
-        ("slowlog", [length]) if is(length, "LEN") => Ok(Reply::Integer(0)),
-        ("slowlog", [reset]) if is(reset, "RESET") => Ok(Reply::OK),
+        ("slowlog", [get, ..]) if is_keyword(get, "GET") => Ok(Reply::Array(Vec::new())),
+        ("slowlog", [length]) if is_keyword(length, "LEN") => Ok(Reply::Integer(0)),
+        ("slowlog", [reset]) if is_keyword(reset, "RESET") => Ok(Reply::OK),
         ("lolwut", _) => Ok(Reply::Text(format!("flotilla, for callers of Redis ver. {VERSION}\n"))),
         _ => return None,
     })
 }
 
-/// Lets the node's scripts call the commands of [`answer_for_node`].
-pub(crate) fn serve_scripts(node: &Arc<Node>) {
-    let answer = async |node: Option<Arc<Node>>, command: Vec<Bytes>| {
+/// Lets the node's scripts call the commands of [`execute_node_command`].
+pub(crate) fn register_script_commands(node: &Arc<RedisServer>) {
+    let answer = async |node: Option<Arc<RedisServer>>, command: Vec<Bytes>| {
         let Some(node) = node else { return Reply::Error("CLUSTERDOWN this node is about to stop".into()) };
-        match answer_for_node(&node, &String::from_utf8_lossy(&command[0]).to_lowercase(), &command).await {
+        match execute_node_command(&node, &String::from_utf8_lossy(&command[0]).to_lowercase(), &command)
+            .await
+        {
             Some(Ok(reply)) => reply,
-            Some(Err(Stop::Refused(why))) => Reply::Error(why),
-            Some(Err(Stop::Missing)) | None => wrong_count(&command[0]),
+            Some(Err(CommandError::Rejected(why))) => Reply::Error(why),
+            Some(Err(CommandError::MissingData)) | None => wrong_arity_error(&command[0]),
         }
     };
     // The node holds the host, which holds this.
     let weak = Arc::downgrade(node);
-    ScriptHost::of(&node.host)
+    ScriptHost::for_host(&node.host)
         .set_node_commands(Arc::new(move |command| answer(weak.upgrade(), command).boxed()));
 }
 
 /// The cluster's wall time, in ms.
-async fn wall_ms(node: &Node) -> Result<u64, Stop> {
+async fn wall_ms(node: &RedisServer) -> Result<u64, CommandError> {
     match node.host.time().await {
         Ok(time) => Ok(time.wall_ms()),
-        Err(error) => refused(error_text(&error)),
+        Err(error) => reject(error_text(&error)),
     }
 }
 
 /// Accepts an access token as any user's password. Without tokens the default user may give any password, as in a Redis that
 /// sets none.
-fn authenticate(caller: &Caller, user: &[u8], token: &[u8]) -> Result<(), Stop> {
+fn authenticate(caller: &ConnectionContext, user: &[u8], token: &[u8]) -> Result<(), CommandError> {
     let is_right = match caller.pass.is_asked() {
         true => std::str::from_utf8(token).is_ok_and(|token| caller.pass.show(token).is_ok()),
         false => user == DEFAULT_USER,
     };
     match is_right {
         true => Ok(()),
-        false => refused("WRONGPASS invalid username-password pair or user is disabled."),
+        false => reject("WRONGPASS invalid username-password pair or user is disabled."),
     }
 }
 
-fn hello(caller: &mut Caller, arguments: &[Bytes]) -> Done {
+fn hello(caller: &mut ConnectionContext, arguments: &[Bytes]) -> CommandResult {
     let (version, mut rest) = match arguments {
         [] => (None, arguments),
-        [version, rest @ ..] => match integer(version) {
+        [version, rest @ ..] => match parse_integer(version) {
             Ok(version) => (Some(version), rest),
-            Err(_) => return refused("ERR Protocol version is not an integer or out of range"),
+            Err(_) => return reject("ERR Protocol version is not an integer or out of range"),
         },
     };
     if version.is_some_and(|version| !(2..=3).contains(&version)) {
-        return refused("NOPROTO unsupported protocol version");
+        return reject("NOPROTO unsupported protocol version");
     }
     let mut name = None;
     loop {
         rest = match rest {
             [] => break,
-            [word, user, token, rest @ ..] if is(word, "AUTH") => {
+            [word, user, token, rest @ ..] if is_keyword(word, "AUTH") => {
                 authenticate(caller, user, token)?;
                 rest
             }
-            [word, given, rest @ ..] if is(word, "SETNAME") => {
+            [word, given, rest @ ..] if is_keyword(word, "SETNAME") => {
                 name = Some(given);
                 rest
             }
-            _ => return refused("ERR Syntax error in HELLO option"),
+            _ => return reject("ERR Syntax error in HELLO option"),
         };
     }
     if !caller.pass.is_good() {
-        return refused(
+        return reject(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         );
@@ -253,12 +265,12 @@ fn hello(caller: &mut Caller, arguments: &[Bytes]) -> Done {
     if let Some(name) = name {
         set_name(caller, name)?;
     }
-    caller.is_modern = version.map_or(caller.is_modern, |version| version == 3);
-    caller.registered.client.known().is_modern = caller.is_modern;
+    caller.is_resp3 = version.map_or(caller.is_resp3, |version| version == 3);
+    caller.registered.client.attributes().is_resp3 = caller.is_resp3;
     Ok(Reply::Map(vec![
         (Reply::text("server"), Reply::text("redis")),
         (Reply::text("version"), Reply::text(VERSION)),
-        (Reply::text("proto"), Reply::Integer(if caller.is_modern { 3 } else { 2 })),
+        (Reply::text("proto"), Reply::Integer(if caller.is_resp3 { 3 } else { 2 })),
         (Reply::text("id"), Reply::Integer(i64::try_from(caller.registered.client.id).unwrap_or(i64::MAX))),
         (Reply::text("mode"), Reply::text("standalone")),
         (Reply::text("role"), Reply::text("master")),
@@ -266,10 +278,10 @@ fn hello(caller: &mut Caller, arguments: &[Bytes]) -> Done {
     ]))
 }
 
-fn described(entry: &Entry) -> Reply {
+fn describe_command(entry: &CommandSpec) -> Reply {
     let flag = match entry.effect {
-        Effect::Reads => "readonly",
-        Effect::Writes | Effect::Waits => "write",
+        CommandAccess::Reads => "readonly",
+        CommandAccess::Writes | CommandAccess::Blocks => "write",
     };
     let (first, last, step) = entry.keys;
     Reply::Array(vec![
@@ -286,32 +298,34 @@ fn described(entry: &Entry) -> Reply {
     ])
 }
 
-fn commands(arguments: &[Bytes]) -> Done {
+fn handle_command_subcommand(arguments: &[Bytes]) -> CommandResult {
     match arguments {
-        [] => Ok(Reply::Array(COMMANDS.iter().map(described).collect())),
-        [what] if is(what, "COUNT") => Ok(Reply::count(COMMANDS.len() + OTHERS.len())),
-        [what] if is(what, "LIST") => {
-            let all = COMMANDS.iter().map(|entry| entry.name).chain(OTHERS.iter().copied());
+        [] => Ok(Reply::Array(COMMANDS.iter().map(describe_command).collect())),
+        [what] if is_keyword(what, "COUNT") => Ok(Reply::count(COMMANDS.len() + SERVER_COMMANDS.len())),
+        [what] if is_keyword(what, "LIST") => {
+            let all = COMMANDS.iter().map(|entry| entry.name).chain(SERVER_COMMANDS.iter().copied());
             Ok(Reply::Array(all.map(Reply::text).collect()))
         }
-        [what, names @ ..] if is(what, "INFO") => {
-            let told = |name: &Bytes| find(name).map_or(Reply::Nothing, described);
+        [what, names @ ..] if is_keyword(what, "INFO") => {
+            let told = |name: &Bytes| find_command(name).map_or(Reply::Nothing, describe_command);
             Ok(Reply::Array(names.iter().map(told).collect()))
         }
         // Without documentation, clients only show less help.
-        [what, ..] if is(what, "DOCS") => Ok(Reply::Map(Vec::new())),
-        [what, name, rest @ ..] if is(what, "GETKEYS") => match find(name).map(|entry| entry.keys_of(rest)) {
-            None => refused("ERR Invalid command specified"),
-            Some(keys) if keys.is_empty() => refused("ERR The command has no key arguments"),
-            Some(keys) => Ok(Reply::bulks(keys.into_iter().cloned())),
-        },
+        [what, ..] if is_keyword(what, "DOCS") => Ok(Reply::Map(Vec::new())),
+        [what, name, rest @ ..] if is_keyword(what, "GETKEYS") => {
+            match find_command(name).map(|entry| entry.key_arguments(rest)) {
+                None => reject("ERR Invalid command specified"),
+                Some(keys) if keys.is_empty() => reject("ERR The command has no key arguments"),
+                Some(keys) => Ok(Reply::bulk_array(keys.into_iter().cloned())),
+            }
+        }
         [what, ..] => unknown_subcommand("COMMAND", what),
     }
 }
 
-fn config(caller: &Caller, arguments: &[Bytes]) -> Done {
+fn config(caller: &ConnectionContext, arguments: &[Bytes]) -> CommandResult {
     match arguments {
-        [what, patterns @ ..] if is(what, "GET") && !patterns.is_empty() => {
+        [what, patterns @ ..] if is_keyword(what, "GET") && !patterns.is_empty() => {
             patterns.iter().try_for_each(|pattern| check_pattern(pattern))?;
             let wanted = |name: &str| {
                 patterns.iter().any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
@@ -319,41 +333,41 @@ fn config(caller: &Caller, arguments: &[Bytes]) -> Done {
             let found = SETTINGS.into_iter().filter(|(name, _)| wanted(name));
             Ok(Reply::Map(found.map(|(name, value)| (Reply::text(name), Reply::text(value))).collect()))
         }
-        [what] if is(what, "RESETSTAT") => {
+        [what] if is_keyword(what, "RESETSTAT") => {
             caller.node.clients.commands.store(0, Relaxed);
             Ok(Reply::OK)
         }
-        [what, pairs @ ..] if is(what, "SET") => match pairs.as_chunks::<2>() {
+        [what, pairs @ ..] if is_keyword(what, "SET") => match pairs.as_chunks::<2>() {
             (pairs @ [_, ..], []) => {
                 pairs.iter().try_for_each(|[name, value]| check_unchanged(name, value)).map(|()| Reply::OK)
             }
-            _ => Ok(wrong_count(b"config|set")),
+            _ => Ok(wrong_arity_error(b"config|set")),
         },
-        [what, ..] if is(what, "REWRITE") => refused(SETTINGS_ARE_FIXED),
+        [what, ..] if is_keyword(what, "REWRITE") => reject(SETTINGS_ARE_FIXED),
         [what, ..] => invalid_subcommand("CONFIG", what),
-        [] => syntax(),
+        [] => syntax_error(),
     }
 }
 
 /// `CONFIG SET` accepts only the value that a setting has already.
-fn check_unchanged(name: &[u8], value: &[u8]) -> Result<(), Stop> {
-    if SETTINGS.iter().any(|(known, current)| is(name, known) && is(value, current)) {
+fn check_unchanged(name: &[u8], value: &[u8]) -> Result<(), CommandError> {
+    if SETTINGS.iter().any(|(known, current)| is_keyword(name, known) && is_keyword(value, current)) {
         Ok(())
-    } else if is(name, "notify-keyspace-events") {
-        refused(
+    } else if is_keyword(name, "notify-keyspace-events") {
+        reject(
             "ERR CONFIG SET failed: flotilla does not send keyspace notifications (notify-keyspace-events)",
         )
     } else {
-        refused(SETTINGS_ARE_FIXED)
+        reject(SETTINGS_ARE_FIXED)
     }
 }
 
-async fn info(node: &Node, sections: &[Bytes]) -> String {
+async fn info(node: &RedisServer, sections: &[Bytes]) -> String {
     let wants = |section: &str| {
         sections.is_empty()
-            || sections
-                .iter()
-                .any(|wanted| ["all", "default", "everything", section].iter().any(|known| is(wanted, known)))
+            || sections.iter().any(|wanted| {
+                ["all", "default", "everything", section].iter().any(|known| is_keyword(wanted, known))
+            })
     };
     let mut text = String::new();
     let mut add = |section: &str, lines: &[(&str, String)]| {
@@ -364,7 +378,7 @@ async fn info(node: &Node, sections: &[Bytes]) -> String {
         }
     };
     let port = node.host.door_address("redis").and_then(|address| address.rsplit(':').next()).unwrap_or("0");
-    let (up, clients) = (node.since.elapsed().as_secs(), node.clients.all());
+    let (up, clients) = (node.started_at.elapsed().as_secs(), node.clients.all_clients());
     add(
         "Server",
         &[
@@ -386,7 +400,7 @@ async fn info(node: &Node, sections: &[Bytes]) -> String {
             ("maxclients", "10000".into()),
             (
                 "blocked_clients",
-                clients.iter().filter(|client| client.known().is_blocked).count().to_string(),
+                clients.iter().filter(|client| client.attributes().is_blocked).count().to_string(),
             ),
         ],
     );
@@ -407,10 +421,10 @@ async fn info(node: &Node, sections: &[Bytes]) -> String {
     add("Replication", &[("role", "master".into()), ("connected_slaves", "0".into())]);
     add("Cluster", &[("cluster_enabled", "0".into())]);
     // Counting keys takes linear time, so it needs an explicit `keyspace` or `everything`.
-    if sections.iter().any(|wanted| is(wanted, "keyspace") || is(wanted, "everything")) {
+    if sections.iter().any(|wanted| is_keyword(wanted, "keyspace") || is_keyword(wanted, "everything")) {
         let mut lines = Vec::new();
-        for (db, keys) in (0..DATABASES).zip(&node.engine.store.all(&node.host)) {
-            if let Ok(keys @ 1..) = crate::walk::count(keys).await {
+        for (db, keys) in (0..DATABASES).zip(&node.engine.store.maintenance_clients(&node.host)) {
+            if let Ok(keys @ 1..) = crate::walk::count_keys(keys).await {
                 lines.push((format!("db{db}"), format!("keys={keys},expires=0,avg_ttl=0")));
             }
         }

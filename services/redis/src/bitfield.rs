@@ -1,104 +1,114 @@
 //! `BITFIELD` and `BITFIELD_RO`: integers of any width at any bit offset of a string. Sidekiq keeps its histograms in them.
 
 use crate::reply::Reply;
-use crate::request::{integer, is};
-use crate::stop::{Done, Stop, refused, syntax};
+use crate::request::{is_keyword, parse_integer};
+use crate::stop::{CommandError, CommandResult, reject, syntax_error};
 use crate::strings::TEXT_BYTES_MAX;
-use crate::view::View;
+use crate::view::TxnView;
 use bytes::Bytes;
 use std::ops::{Range, RangeInclusive};
 
 /// An integer within a string, most significant bit first.
-struct Field {
+struct BitField {
     is_signed: bool,
     bits: Range<usize>,
 }
 
 /// What a write does with a value that does not fit its field.
 #[derive(Clone, Copy)]
-enum Overflow {
+enum OverflowMode {
     Wrap,
     Saturate,
     Fail,
 }
 
-enum Operation {
+enum BitFieldOperation {
     Get,
-    Set(i64, Overflow),
-    Increment(i64, Overflow),
+    Set(i64, OverflowMode),
+    Increment(i64, OverflowMode),
 }
 
-pub(crate) fn bitfield(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    execute(view, &arguments[0], &parse(&arguments[1..])?)
+pub(crate) fn bitfield(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    execute(view, &arguments[0], &parse_operations(&arguments[1..])?)
 }
 
-pub(crate) fn bitfield_ro(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let operations = parse(&arguments[1..])?;
-    if written_bytes(&operations).is_some() {
-        return refused("ERR BITFIELD_RO only supports the GET subcommand");
+pub(crate) fn bitfield_ro(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let operations = parse_operations(&arguments[1..])?;
+    if required_length(&operations).is_some() {
+        return reject("ERR BITFIELD_RO only supports the GET subcommand");
     }
     execute(view, &arguments[0], &operations)
 }
 
-fn execute(view: &mut View<'_>, key: &[u8], operations: &[(Field, Operation)]) -> Done {
-    let (stored, deadline) = view.text(key)?.unwrap_or_default();
-    let (mut text, written) = (stored.to_vec(), written_bytes(operations));
+fn execute(
+    view: &mut TxnView<'_>,
+    key: &[u8],
+    operations: &[(BitField, BitFieldOperation)],
+) -> CommandResult {
+    let (stored, deadline) = view.read_string(key)?.unwrap_or_default();
+    let (mut text, written) = (stored.to_vec(), required_length(operations));
     // As in Redis, a write extends the string even if it fails by overflow.
     text.resize(text.len().max(written.unwrap_or_default()), 0);
     let replies = operations.iter().map(|(field, operation)| field.apply(operation, &mut text));
     let replies = replies.map(|value| value.map_or(Reply::Nothing, Reply::Integer)).collect();
     if written.is_some() {
-        view.put_text(key, text, deadline);
+        view.put_string(key, text, deadline);
     }
     Ok(Reply::Array(replies))
 }
 
 /// The length of string that the writes need; `None` if there are none.
-fn written_bytes(operations: &[(Field, Operation)]) -> Option<usize> {
-    let writes = operations.iter().filter(|(_, operation)| !matches!(operation, Operation::Get));
+fn required_length(operations: &[(BitField, BitFieldOperation)]) -> Option<usize> {
+    let writes = operations.iter().filter(|(_, operation)| !matches!(operation, BitFieldOperation::Get));
     writes.map(|(field, _)| field.bits.end.div_ceil(8)).max()
 }
 
-fn parse(mut arguments: &[Bytes]) -> Result<Vec<(Field, Operation)>, Stop> {
-    let (mut operations, mut overflow) = (Vec::new(), Overflow::Wrap);
+fn parse_operations(mut arguments: &[Bytes]) -> Result<Vec<(BitField, BitFieldOperation)>, CommandError> {
+    let (mut operations, mut overflow) = (Vec::new(), OverflowMode::Wrap);
     loop {
         arguments = match arguments {
             [] => return Ok(operations),
-            [name, kind, offset, rest @ ..] if is(name, "GET") => {
-                operations.push((Field::parse(kind, offset)?, Operation::Get));
+            [name, kind, offset, rest @ ..] if is_keyword(name, "GET") => {
+                operations.push((BitField::parse(kind, offset)?, BitFieldOperation::Get));
                 rest
             }
-            [name, kind, offset, value, rest @ ..] if is(name, "SET") => {
-                operations.push((Field::parse(kind, offset)?, Operation::Set(integer(value)?, overflow)));
+            [name, kind, offset, value, rest @ ..] if is_keyword(name, "SET") => {
+                operations.push((
+                    BitField::parse(kind, offset)?,
+                    BitFieldOperation::Set(parse_integer(value)?, overflow),
+                ));
                 rest
             }
-            [name, kind, offset, by, rest @ ..] if is(name, "INCRBY") => {
-                operations.push((Field::parse(kind, offset)?, Operation::Increment(integer(by)?, overflow)));
+            [name, kind, offset, by, rest @ ..] if is_keyword(name, "INCRBY") => {
+                operations.push((
+                    BitField::parse(kind, offset)?,
+                    BitFieldOperation::Increment(parse_integer(by)?, overflow),
+                ));
                 rest
             }
-            [name, mode, rest @ ..] if is(name, "OVERFLOW") => {
+            [name, mode, rest @ ..] if is_keyword(name, "OVERFLOW") => {
                 overflow = match () {
-                    () if is(mode, "WRAP") => Overflow::Wrap,
-                    () if is(mode, "SAT") => Overflow::Saturate,
-                    () if is(mode, "FAIL") => Overflow::Fail,
-                    () => return refused("ERR Invalid OVERFLOW type specified"),
+                    () if is_keyword(mode, "WRAP") => OverflowMode::Wrap,
+                    () if is_keyword(mode, "SAT") => OverflowMode::Saturate,
+                    () if is_keyword(mode, "FAIL") => OverflowMode::Fail,
+                    () => return reject("ERR Invalid OVERFLOW type specified"),
                 };
                 rest
             }
-            _ => return syntax(),
+            _ => return syntax_error(),
         };
     }
 }
 
-impl Field {
+impl BitField {
     /// `kind` is like `u8` or `i64`. `offset` counts bits, or after `#` fields of that kind.
-    fn parse(kind: &[u8], offset: &[u8]) -> Result<Self, Stop> {
-        let number = |digits: &[u8]| usize::try_from(integer(digits).ok()?).ok();
+    fn parse(kind: &[u8], offset: &[u8]) -> Result<Self, CommandError> {
+        let number = |digits: &[u8]| usize::try_from(parse_integer(digits).ok()?).ok();
         let (is_signed, width) = match kind.split_first().map(|(sign, width)| (*sign, number(width))) {
             Some((b'i', Some(width @ 1..=64))) => (true, width),
             Some((b'u', Some(width @ 1..=63))) => (false, width),
             _ => {
-                return refused(
+                return reject(
                     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
                 );
             }
@@ -109,23 +119,23 @@ impl Field {
         };
         match start.filter(|start| *start <= 8 * TEXT_BYTES_MAX - width) {
             Some(start) => Ok(Self { is_signed, bits: start..start + width }),
-            None => refused("ERR bit offset is not an integer or out of range"),
+            None => reject("ERR bit offset is not an integer or out of range"),
         }
     }
 
     /// The operation's reply; `None` for a write that failed by overflow.
-    fn apply(&self, operation: &Operation, text: &mut [u8]) -> Option<i64> {
+    fn apply(&self, operation: &BitFieldOperation, text: &mut [u8]) -> Option<i64> {
         let old = self.read(text);
         let reply = match *operation {
-            Operation::Get => old,
-            Operation::Set(value, overflow) => {
+            BitFieldOperation::Get => old,
+            BitFieldOperation::Set(value, overflow) => {
                 // Redis takes a negative value for an unsigned field as a very large one.
                 let value = if self.is_signed { value.into() } else { value.cast_unsigned().into() };
-                self.write(text, self.fit(value, overflow)?);
+                self.write(text, self.apply_overflow(value, overflow)?);
                 old
             }
-            Operation::Increment(by, overflow) => {
-                let new = self.fit(old + i128::from(by), overflow)?;
+            BitFieldOperation::Increment(by, overflow) => {
+                let new = self.apply_overflow(old + i128::from(by), overflow)?;
                 self.write(text, new);
                 new
             }
@@ -133,21 +143,23 @@ impl Field {
         Some(i64::try_from(reply).expect("a field has at most 63 bits beside its sign"))
     }
 
-    fn values(&self) -> RangeInclusive<i128> {
+    fn value_range(&self) -> RangeInclusive<i128> {
         let count = 1 << self.bits.len();
         if self.is_signed { -count / 2..=count / 2 - 1 } else { 0..=count - 1 }
     }
 
-    fn fit(&self, value: i128, overflow: Overflow) -> Option<i128> {
+    fn apply_overflow(&self, value: i128, overflow: OverflowMode) -> Option<i128> {
         match overflow {
-            Overflow::Wrap => Some(self.wrap(value)),
-            Overflow::Saturate => Some(value.clamp(*self.values().start(), *self.values().end())),
-            Overflow::Fail => self.values().contains(&value).then_some(value),
+            OverflowMode::Wrap => Some(self.wrap(value)),
+            OverflowMode::Saturate => {
+                Some(value.clamp(*self.value_range().start(), *self.value_range().end()))
+            }
+            OverflowMode::Fail => self.value_range().contains(&value).then_some(value),
         }
     }
 
     fn wrap(&self, value: i128) -> i128 {
-        let lowest = *self.values().start();
+        let lowest = *self.value_range().start();
         (value - lowest).rem_euclid(1 << self.bits.len()) + lowest
     }
 

@@ -1,26 +1,29 @@
 //! The state of a connection that its commands run with.
 
-use crate::clients::Registered;
-use crate::node::Node;
+use crate::clients::RegistrationGuard;
+use crate::node::RedisServer;
 use client::Principal;
 use service_host::ConnectionAuth;
 use std::sync::Arc;
 
 /// A connection's credentials, database and protocol version.
 #[derive(Debug)]
-pub(crate) struct Caller {
-    pub(crate) node: Arc<Node>,
-    pub(crate) registered: Registered,
+pub(crate) struct ConnectionContext {
+    pub(crate) node: Arc<RedisServer>,
+    pub(crate) registered: RegistrationGuard,
     /// The credentials that the client has presented.
     pub(crate) pass: ConnectionAuth,
     pub(crate) db: u16,
     /// Whether the client uses RESP3.
-    pub(crate) is_modern: bool,
+    pub(crate) is_resp3: bool,
 }
 
-impl Caller {
+impl ConnectionContext {
     /// Runs `work`, whose writes the node's write audit records under this caller's token.
-    pub(crate) fn writing<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+    pub(crate) fn with_audit_principal<F: Future>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
         Principal::scope(self.principal(), work)
     }
 

@@ -30,7 +30,7 @@ const EVENT_BYTES_MAX: usize = 32 << 20;
 
 /// What a feed covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub(crate) enum WatchScope {
     Key(Vec<u8>),
     Database,
 }
@@ -42,7 +42,7 @@ pub(crate) enum Wakeup {
     All,
 }
 
-struct Feed {
+struct ChangeFeed {
     host: Host,
     path: String,
     events: Option<EventStream>,
@@ -50,7 +50,7 @@ struct Feed {
 }
 
 struct EventStream {
-    pieces: BoxStream<'static, Result<Bytes, TransportError>>,
+    chunks: BoxStream<'static, Result<Bytes, TransportError>>,
     buffer: Vec<u8>,
     /// No event ends within so many bytes of `buffer`.
     scanned: usize,
@@ -58,7 +58,7 @@ struct EventStream {
 }
 
 #[derive(Deserialize)]
-struct MessageData {
+struct WatchEventData {
     changes: Vec<ChangedKey>,
 }
 
@@ -70,20 +70,22 @@ struct ChangedKey {
 }
 
 /// Follows `scope` in a space until the service stops. While no node serves a watch, waiters poll by [`Wakeup::All`].
-pub(crate) fn open(host: &Host, space: &str, scope: &Scope) -> BoxStream<'static, Wakeup> {
+pub(crate) fn watch_changes(host: &Host, space: &str, scope: &WatchScope) -> BoxStream<'static, Wakeup> {
     let query = match scope {
-        Scope::Key(key) => key.iter().fold("key=".to_owned(), |query, byte| query + &format!("%{byte:02X}")),
-        Scope::Database => "prefix=".to_owned(),
+        WatchScope::Key(key) => {
+            key.iter().fold("key=".to_owned(), |query, byte| query + &format!("%{byte:02X}"))
+        }
+        WatchScope::Database => "prefix=".to_owned(),
     };
     let path = format!("/v1/spaces/{space}/watch?{query}");
-    let feed = Feed { host: host.clone(), path, events: None, retry_delay: RETRY_DELAY_MIN };
-    let wakeups = stream::unfold(feed, |mut feed| async move { Some((feed.next().await, feed)) });
+    let feed = ChangeFeed { host: host.clone(), path, events: None, retry_delay: RETRY_DELAY_MIN };
+    let wakeups = stream::unfold(feed, |mut feed| async move { Some((feed.next_wakeup().await, feed)) });
     wakeups.take_until(host.stopping()).boxed()
 }
 
-impl Feed {
-    async fn next(&mut self) -> Wakeup {
-        match self.try_next().await {
+impl ChangeFeed {
+    async fn next_wakeup(&mut self) -> Wakeup {
+        match self.try_next_wakeup().await {
             Ok(wakeup @ Wakeup::Keys(_)) => {
                 self.retry_delay = RETRY_DELAY_MIN;
                 wakeup
@@ -99,12 +101,12 @@ impl Feed {
         }
     }
 
-    async fn try_next(&mut self) -> Result<Wakeup, Failure> {
+    async fn try_next_wakeup(&mut self) -> Result<Wakeup, Failure> {
         let events = match &mut self.events {
             Some(events) => events,
             None => self.events.insert(connect(&self.host, &self.path).await?),
         };
-        events.next().await
+        events.next_wakeup().await
     }
 }
 
@@ -128,10 +130,10 @@ async fn connect(host: &Host, path: &str) -> Result<EventStream, Failure> {
 
 impl EventStream {
     fn new(pieces: BoxStream<'static, Result<Bytes, TransportError>>) -> Self {
-        Self { pieces, buffer: Vec::new(), scanned: 0, has_begun: false }
+        Self { chunks: pieces, buffer: Vec::new(), scanned: 0, has_begun: false }
     }
 
-    async fn next(&mut self) -> Result<Wakeup, Failure> {
+    async fn next_wakeup(&mut self) -> Result<Wakeup, Failure> {
         loop {
             let event = self.next_event().await?;
             let field = |name| event.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
@@ -155,14 +157,14 @@ impl EventStream {
                 return Err(format!("an event is longer than {EVENT_BYTES_MAX} bytes").into());
             }
             self.scanned = self.buffer.len().saturating_sub(1);
-            let piece = timeout(SILENCE_TIMEOUT, self.pieces.next()).await?.ok_or("the stream ended")??;
+            let piece = timeout(SILENCE_TIMEOUT, self.chunks.next()).await?.ok_or("the stream ended")??;
             self.buffer.extend_from_slice(&piece);
         }
     }
 }
 
 fn changed_keys(data: &str) -> Result<Vec<Vec<u8>>, Failure> {
-    let MessageData { changes } = serde_json::from_str(data)?;
+    let WatchEventData { changes } = serde_json::from_str(data)?;
     let decoded = |ChangedKey { key, b64 }| Ok(if b64 { STANDARD.decode(key)? } else { key.into_bytes() });
     changes.into_iter().map(decoded).collect()
 }
@@ -184,9 +186,9 @@ mod tests {
             let pieces = text.as_bytes().chunks(length).map(|piece| Ok(Bytes::from_static(piece)));
             let mut events = EventStream::new(stream::iter(pieces).chain(stream::pending()).boxed());
             for expected in [Wakeup::All, Wakeup::Keys(vec![b"a\n".to_vec(), vec![0xff]]), Wakeup::All] {
-                assert_eq!(events.next().await.unwrap(), expected);
+                assert_eq!(events.next_wakeup().await.unwrap(), expected);
             }
-            assert!(events.next().await.is_err());
+            assert!(events.next_wakeup().await.is_err());
         }
     }
 }

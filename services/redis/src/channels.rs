@@ -2,7 +2,7 @@
 
 use crate::reply::Reply;
 use crate::scan::check_pattern;
-use crate::stop::Stop;
+use crate::stop::CommandError;
 use bytes::Bytes;
 use service_bus::is_private_topic;
 
@@ -10,7 +10,7 @@ use service_bus::is_private_topic;
 const CHANNEL_BYTES_MAX: usize = 4_096;
 
 /// The bus topic for a channel of `SSUBSCRIBE`.
-pub(crate) fn sharded(channel: &[u8]) -> Bytes {
+pub(crate) fn sharded_topic(channel: &[u8]) -> Bytes {
     [SHARDED, channel].concat().into()
 }
 
@@ -21,9 +21,9 @@ pub(crate) const SHARDED: &[u8] = b"\0sharded\0";
 const REFUSED: &str = "NOPERM this user has no permissions to access one of the channels used as arguments";
 
 /// The error reply if a client may not subscribe or publish to these channels.
-pub(crate) fn refusal(name: &str, channels: &[Bytes]) -> Option<Reply> {
+pub(crate) fn channel_access_error(name: &str, channels: &[Bytes]) -> Option<Reply> {
     let longest = channels.iter().max_by_key(|channel| channel.len())?;
-    if let ("psubscribe", Err(Stop::Refused(why))) = (name, check_pattern(longest)) {
+    if let ("psubscribe", Err(CommandError::Rejected(why))) = (name, check_pattern(longest)) {
         return Some(Reply::Error(why));
     }
     if longest.len() > CHANNEL_BYTES_MAX {

@@ -17,34 +17,34 @@ const ID_RANGES: u64 = 9_000;
 
 /// A node's open connections, by ID.
 #[derive(Debug, Default)]
-pub(crate) struct Clients {
+pub(crate) struct ClientRegistry {
     last: AtomicU64,
-    all: Mutex<BTreeMap<u64, Arc<Client>>>,
+    all_clients: Mutex<BTreeMap<u64, Arc<ConnectedClient>>>,
     /// The number of commands executed since the node started.
     pub(crate) commands: AtomicU64,
 }
 
 /// A connection.
 #[derive(Debug)]
-pub(crate) struct Client {
+pub(crate) struct ConnectedClient {
     pub(crate) id: u64,
     pub(crate) peer: SocketAddr,
     local: Option<SocketAddr>,
     since: Instant,
-    known: Mutex<Known>,
+    attributes: Mutex<ClientAttributes>,
     /// Notified to close the connection.
-    pub(crate) ending: Notify,
+    pub(crate) kill: Notify,
 }
 
 /// A connection's mutable attributes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct ClientAttributes {
     pub(crate) name: String,
     pub(crate) library: String,
     pub(crate) library_version: String,
     pub(crate) db: u16,
     pub(crate) command: String,
-    pub(crate) is_modern: bool,
+    pub(crate) is_resp3: bool,
     /// Whether a command such as `BLPOP` has found nothing, and waits.
     pub(crate) is_blocked: bool,
     /// How many commands wait for `EXEC`; `None` outside of a transaction.
@@ -54,36 +54,43 @@ pub(crate) struct Known {
     pub(crate) last: Option<Instant>,
 }
 
-impl Known {
+impl ClientAttributes {
     /// Forgets what `RESET` clears.
     pub(crate) fn reset(&mut self) {
-        (self.name, self.db, self.is_modern, self.channels) = (String::new(), 0, false, (0, 0));
+        (self.name, self.db, self.is_resp3, self.channels) = (String::new(), 0, false, (0, 0));
     }
 }
 
-impl Clients {
-    pub(crate) fn add(
+impl ClientRegistry {
+    pub(crate) fn register(
         self: &Arc<Self>,
         node: NodeId,
         peer: SocketAddr,
         local: Option<SocketAddr>,
-    ) -> Registered {
+    ) -> RegistrationGuard {
         let id = node.0 % ID_RANGES * IDS_PER_NODE + self.last.fetch_add(1, Relaxed) + 1;
-        let known = Mutex::new(Known { command: "NULL".to_owned(), ..Known::default() });
-        let client =
-            Arc::new(Client { id, peer, local, since: Instant::now(), known, ending: Notify::new() });
-        self.all.lock().insert(id, client.clone());
-        Registered { clients: self.clone(), client }
+        let known =
+            Mutex::new(ClientAttributes { command: "NULL".to_owned(), ..ClientAttributes::default() });
+        let client = Arc::new(ConnectedClient {
+            id,
+            peer,
+            local,
+            since: Instant::now(),
+            attributes: known,
+            kill: Notify::new(),
+        });
+        self.all_clients.lock().insert(id, client.clone());
+        RegistrationGuard { clients: self.clone(), client }
     }
 
-    pub(crate) fn all(&self) -> Vec<Arc<Client>> {
-        self.all.lock().values().cloned().collect()
+    pub(crate) fn all_clients(&self) -> Vec<Arc<ConnectedClient>> {
+        self.all_clients.lock().values().cloned().collect()
     }
 }
 
-impl Client {
-    pub(crate) fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
+impl ConnectedClient {
+    pub(crate) fn attributes(&self) -> MutexGuard<'_, ClientAttributes> {
+        self.attributes.lock()
     }
 
     /// The address that it connected to; empty where that is unknown.
@@ -92,19 +99,19 @@ impl Client {
     }
 
     /// The connection in a line, as Redis shows it.
-    pub(crate) fn line(&self) -> String {
-        let Known {
+    pub(crate) fn client_list_line(&self) -> String {
+        let ClientAttributes {
             name,
             library,
             library_version,
             db,
             command,
-            is_modern,
+            is_resp3: is_modern,
             is_blocked,
             queued,
             channels,
             last,
-        } = self.known().clone();
+        } = self.attributes().clone();
         let (age, idle) = (self.since.elapsed().as_secs(), last.map_or(0, |last| last.elapsed().as_secs()));
         let local = self.local_address();
         let queued = queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
@@ -131,13 +138,13 @@ impl Client {
 
 /// Removes a connection from the registry when dropped.
 #[derive(Debug)]
-pub(crate) struct Registered {
-    pub(crate) clients: Arc<Clients>,
-    pub(crate) client: Arc<Client>,
+pub(crate) struct RegistrationGuard {
+    pub(crate) clients: Arc<ClientRegistry>,
+    pub(crate) client: Arc<ConnectedClient>,
 }
 
-impl Drop for Registered {
+impl Drop for RegistrationGuard {
     fn drop(&mut self) {
-        self.clients.all.lock().remove(&self.client.id);
+        self.clients.all_clients.lock().remove(&self.client.id);
     }
 }

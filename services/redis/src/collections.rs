@@ -1,13 +1,13 @@
 //! Redis' data types (strings, lists, streams and the rest) for other services, each with its own keys in its own space.
 
-use crate::engine::Engine;
-use crate::place::place;
+use crate::engine::CommandEngine;
+use crate::place::encode_head_key;
 use crate::reply::Reply;
-use crate::store::Store;
+use crate::store::RedisStore;
 use crate::sweep;
-use crate::table::{find, takes};
-use crate::unit::Asked;
-use crate::waiting::{Key, Waiting};
+use crate::table::{find_command, matches_arity};
+use crate::unit::CommandRequest;
+use crate::waiting::{KeyWaiters, WaitedKey};
 use bytes::Bytes;
 use client::WritePrecondition;
 use service_host::{Host, Problem, Task};
@@ -16,32 +16,32 @@ use tokio::sync::watch;
 
 /// Executes Redis commands in a service's space. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
-pub struct Collections {
-    engine: Arc<Engine>,
-    waiting: Arc<Waiting>,
+pub struct RedisCollections {
+    engine: Arc<CommandEngine>,
+    waiting: Arc<KeyWaiters>,
 }
 
 /// Signals when a key may have changed.
 #[derive(Debug)]
-pub struct Changes {
-    _key: Arc<Key>,
+pub struct KeyWatcher {
+    _key: Arc<WaitedKey>,
     changes: watch::Receiver<()>,
 }
 
 /// Builds a command from its words.
-pub fn words(words: &[&[u8]]) -> Vec<Bytes> {
+pub fn build_command(words: &[&[u8]]) -> Vec<Bytes> {
     words.iter().map(|word| Bytes::copy_from_slice(word)).collect()
 }
 
 /// Converts an error or unexpected reply into a problem for the service's callers.
-pub fn refusal(reply: &Reply) -> Problem {
+pub fn reply_to_problem(reply: &Reply) -> Problem {
     match reply {
         Reply::Error(why) => client::Error::Unavailable { attempts: 1, last: why.to_string() }.into(),
         other => Problem::bad_request(format!("unexpected reply: {other:?}")),
     }
 }
 
-impl Changes {
+impl KeyWatcher {
     /// Waits for a change since the last call, or since creation.
     pub async fn next(&mut self) {
         // Cannot fail: this holds the key, which owns the sender.
@@ -49,21 +49,24 @@ impl Changes {
     }
 }
 
-impl Collections {
+impl RedisCollections {
     /// Opens the collections of the host's service.
     pub fn new(host: &Host) -> Self {
-        let store = Store::new(host, 1);
-        Self { waiting: Arc::new(Waiting::new(host, &store)), engine: Arc::new(Engine::new(store)) }
+        let store = RedisStore::new(host, 1);
+        Self { waiting: Arc::new(KeyWaiters::new(host, &store)), engine: Arc::new(CommandEngine::new(store)) }
     }
 
     /// The tasks that the service must run: the first on every node, the second on one.
     pub fn tasks(&self) -> [Task; 2] {
-        [self.engine.task(), sweep::task(1)]
+        [self.engine.writer_task(), sweep::sweep_task(1)]
     }
 
-    fn asked(words: Vec<Bytes>) -> Asked {
-        let entry = words.first().and_then(|name| find(name)).filter(|entry| takes(entry.arity, words.len()));
-        Asked { db: 0, entry: entry.expect("services send only valid commands"), words }
+    fn parse_command(words: Vec<Bytes>) -> CommandRequest {
+        let entry = words
+            .first()
+            .and_then(|name| find_command(name))
+            .filter(|entry| matches_arity(entry.arity, words.len()));
+        CommandRequest { db: 0, spec: entry.expect("services send only valid commands"), words }
     }
 
     /// Executes a Redis command, given as its name and arguments.
@@ -79,11 +82,11 @@ impl Collections {
     /// # Panics
     /// As [`call`](Self::call).
     pub async fn ask(&self, words: Vec<Bytes>) -> Reply {
-        let asked = Self::asked(words);
-        if asked.reads() {
-            return self.engine.read(&asked).await;
+        let asked = Self::parse_command(words);
+        if asked.is_read_only() {
+            return self.engine.execute_read(&asked).await;
         }
-        let told = self.engine.write(vec![asked], Vec::new()).await;
+        let told = self.engine.execute_writes(vec![asked], Vec::new()).await;
         told.and_then(|mut told| told.pop()).unwrap_or(Reply::Nothing)
     }
 
@@ -92,9 +95,12 @@ impl Collections {
     /// # Panics
     /// As [`call`](Self::call).
     pub async fn together(&self, commands: Vec<Vec<Bytes>>, unless: Option<&[u8]>) -> Option<Vec<Reply>> {
-        let watched = unless.map(|key| ((0, place(key)), WritePrecondition::Absent));
+        let watched = unless.map(|key| ((0, encode_head_key(key)), WritePrecondition::Absent));
         self.engine
-            .write(commands.into_iter().map(Self::asked).collect(), watched.into_iter().collect())
+            .execute_writes(
+                commands.into_iter().map(Self::parse_command).collect(),
+                watched.into_iter().collect(),
+            )
             .await
     }
 
@@ -110,8 +116,8 @@ impl Collections {
         (fence, unchanged): (&[u8], WritePrecondition),
     ) -> Option<Vec<Reply>> {
         let mut watched = vec![((0, fence.to_vec()), unchanged)];
-        watched.extend(unless.map(|key| ((0, place(key)), WritePrecondition::Absent)));
-        self.engine.write(commands.into_iter().map(Self::asked).collect(), watched).await
+        watched.extend(unless.map(|key| ((0, encode_head_key(key)), WritePrecondition::Absent)));
+        self.engine.execute_writes(commands.into_iter().map(Self::parse_command).collect(), watched).await
     }
 
     /// Lists the keys that match a pattern, in no order.
@@ -119,15 +125,15 @@ impl Collections {
     /// # Errors
     /// Those of the client.
     pub async fn keys(&self, pattern: &[u8]) -> Result<Vec<Bytes>, client::Error> {
-        let found = crate::walk::keys(self.engine.store.database(0), pattern).await?;
+        let found = crate::walk::find_matching_keys(self.engine.store.database(0), pattern).await?;
         Ok(found.into_iter().map(Bytes::from).collect())
     }
 
     /// Watches a key for changes by any node. To miss none, call this first, then read the key, then wait. All keys share
     /// one watch.
-    pub fn changes(&self, key: &[u8]) -> Changes {
-        let key = self.waiting.key((0, place(key)));
-        let changes = key.changes();
-        Changes { _key: key, changes }
+    pub fn changes(&self, key: &[u8]) -> KeyWatcher {
+        let key = self.waiting.register_key((0, encode_head_key(key)));
+        let changes = key.subscribe_changes();
+        KeyWatcher { _key: key, changes }
     }
 }

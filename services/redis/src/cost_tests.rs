@@ -1,11 +1,11 @@
 //! Measures the store operations that commands need, against an in-memory map.
 
-use crate::known::{At, Known, Need, Reading};
+use crate::known::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reply::Reply;
-use crate::size::{CommitPlan, KEYS_MAX, TOO_LARGE, is_head};
-use crate::table::find;
-use crate::unit::{Asked, carry_out};
-use crate::view::{View, Viewed};
+use crate::size::{CommitPlan, KEYS_MAX, TOO_LARGE, is_head_key};
+use crate::table::find_command;
+use crate::unit::{CommandRequest, execute_command};
+use crate::view::{TxnView, ViewEffects};
 use bytes::Bytes;
 use client::{ClusterTime, Record, Revision, Value, Version};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use std::time::Duration;
 const SIZE: usize = 12_000;
 
 #[derive(Clone, Default)]
-struct FakeStore(Arc<BTreeMap<At, Bytes>>);
+struct FakeStore(Arc<BTreeMap<StoreKey, Bytes>>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct StoreCost {
@@ -27,16 +27,16 @@ struct StoreCost {
     records: usize,
 }
 
-struct Execution {
+struct ExecutionResult {
     replies: Vec<Reply>,
-    viewed: Viewed,
+    viewed: ViewEffects,
     cost: StoreCost,
 }
 
 impl FakeStore {
-    fn fetch(&self, needs: BTreeSet<Need>, cost: &Mutex<StoreCost>) -> Vec<Reading> {
+    fn fetch(&self, needs: BTreeSet<ReadRequest>, cost: &Mutex<StoreCost>) -> Vec<ReadResult> {
         let (version, revision) = (Version(1), Revision(1));
-        let row = |records: &mut dyn Iterator<Item = (&At, &Bytes)>, prefix: &[u8], count: usize| {
+        let row = |records: &mut dyn Iterator<Item = (&StoreKey, &Bytes)>, prefix: &[u8], count: usize| {
             let mut records = records.take_while(|((_, key), _)| key.starts_with(prefix));
             let page = records.by_ref().take(count);
             let page = page.map(|((_, key), value)| Record {
@@ -49,55 +49,55 @@ impl FakeStore {
         };
         let mut cost = cost.lock().expect("no test panics with the lock");
         cost.round_trips += 1;
-        let read = |need: Need| {
+        let read = |need: ReadRequest| {
             let (records, is_cut) = match &need {
-                Need::Key(at) => {
+                ReadRequest::Key(at) => {
                     cost.records += 1;
                     let value = self.0.get(at).map(|bytes| Value { bytes: bytes.clone(), version, revision });
-                    return Reading::Key(at.clone(), value);
+                    return ReadResult::Key(at.clone(), value);
                 }
-                Need::After { db, prefix, from, count } => {
+                ReadRequest::After { db, prefix, from, count } => {
                     row(&mut self.0.range((*db, from.clone())..), prefix, *count)
                 }
-                Need::Before { db, prefix, before, count } => {
+                ReadRequest::Before { db, prefix, before, count } => {
                     let end = (*db, before.clone().expect("views name the end"));
                     row(&mut self.0.range(..end).rev(), prefix, *count)
                 }
             };
             cost.records += records.len();
-            Reading::Row(need, records, is_cut)
+            ReadResult::Range(need, records, is_cut)
         };
         needs.into_iter().map(read).collect()
     }
 
     /// Executes commands as one unit, as an isolated lane does, without committing it.
-    fn execute(&self, commands: &[Vec<Bytes>], renews: &BTreeSet<At>) -> Execution {
-        let (mut known, cost) = (Known::default(), Arc::new(Mutex::new(StoreCost::default())));
+    fn execute(&self, commands: &[Vec<Bytes>], renews: &BTreeSet<StoreKey>) -> ExecutionResult {
+        let (mut known, cost) = (ReadCache::default(), Arc::new(Mutex::new(StoreCost::default())));
         let (store, counted) = (self.clone(), cost.clone());
         let read = move |needs| Some(store.fetch(needs, &counted));
         for runs in 1.. {
-            let mut view = View::blocking(&mut known, &read, ClusterTime::exactly(1_000));
-            (view.script_time_left, view.renews) = (Duration::from_secs(600), renews.clone());
+            let mut view = TxnView::blocking(&mut known, &read, ClusterTime::exactly(1_000));
+            (view.script_time_left, view.rewrites) = (Duration::from_secs(600), renews.clone());
             let execute = |words: &Vec<Bytes>| {
-                let entry = find(&words[0]).expect("the command exists");
-                carry_out(&mut view, &Asked { db: 0, entry, words: words.clone() })
+                let entry = find_command(&words[0]).expect("the command exists");
+                execute_command(&mut view, &CommandRequest { db: 0, spec: entry, words: words.clone() })
             };
             let replies: Vec<_> = commands.iter().map(execute).collect();
-            let viewed = view.end();
+            let viewed = view.into_effects();
             if viewed.needs.is_empty() {
                 let cost = StoreCost { runs, ..*cost.lock().expect("no test panics with the lock") };
-                return Execution { replies: replies.into_iter().flatten().collect(), viewed, cost };
+                return ExecutionResult { replies: replies.into_iter().flatten().collect(), viewed, cost };
             }
-            known.learn_all(self.fetch(viewed.needs, &cost));
+            known.insert_results(self.fetch(viewed.needs, &cost));
         }
         unreachable!("there is always another run")
     }
 
-    fn try_out(&self, line: &str) -> Execution {
-        self.execute(&[words(line)], &BTreeSet::new())
+    fn dry_run(&self, line: &str) -> ExecutionResult {
+        self.execute(&[split_command(line)], &BTreeSet::new())
     }
 
-    fn commit(&mut self, execution: Execution) -> Reply {
+    fn commit(&mut self, execution: ExecutionResult) -> Reply {
         let records = Arc::make_mut(&mut self.0);
         for (at, change) in execution.viewed.changes {
             match change.value {
@@ -109,18 +109,18 @@ impl FakeStore {
     }
 
     fn call(&mut self, line: &str) -> Reply {
-        self.commit(self.try_out(line))
+        self.commit(self.dry_run(line))
     }
 
     /// A list, a set, a hash, a sorted set by scores and one by names, and a stream of which half is pending.
-    fn filled() -> Self {
+    fn with_sample_data() -> Self {
         let mut store = Self::default();
-        store.call(&format!("rpush l {}", joined(SIZE, |n| format!("m{n:05}"))));
-        store.call(&format!("sadd s {}", joined(SIZE, |n| format!("m{n:05}"))));
-        store.call(&format!("hset h {}", joined(SIZE, |n| format!("m{n:05} v"))));
-        store.call(&format!("zadd z {}", joined(SIZE, |n| format!("{n} m{n:05}"))));
-        store.call(&format!("zadd lex {}", joined(SIZE, |n| format!("0 m{n:05}"))));
-        let entries: Vec<_> = (1..=SIZE).map(|n| words(&format!("xadd x {n}-0 f v"))).collect();
+        store.call(&format!("rpush l {}", join_generated_words(SIZE, |n| format!("m{n:05}"))));
+        store.call(&format!("sadd s {}", join_generated_words(SIZE, |n| format!("m{n:05}"))));
+        store.call(&format!("hset h {}", join_generated_words(SIZE, |n| format!("m{n:05} v"))));
+        store.call(&format!("zadd z {}", join_generated_words(SIZE, |n| format!("{n} m{n:05}"))));
+        store.call(&format!("zadd lex {}", join_generated_words(SIZE, |n| format!("0 m{n:05}"))));
+        let entries: Vec<_> = (1..=SIZE).map(|n| split_command(&format!("xadd x {n}-0 f v"))).collect();
         store.commit(store.execute(&entries, &BTreeSet::new()));
         store.call("xgroup create x g 0");
         store.call(&format!("xreadgroup group g c count {} streams x >", SIZE / 2));
@@ -128,17 +128,20 @@ impl FakeStore {
     }
 }
 
-fn words(line: &str) -> Vec<Bytes> {
+fn split_command(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
-fn joined(count: usize, word: impl Fn(usize) -> String) -> String {
+fn join_generated_words(count: usize, word: impl Fn(usize) -> String) -> String {
     (0..count).map(word).collect::<Vec<_>>().join(" ")
 }
 
 /// Commands that return or remove about `n` items.
 fn counted_commands(n: usize) -> Vec<String> {
-    let (members, ids) = (joined(n, |n| format!("m{:05}", 7 * n)), joined(n, |n| format!("{}-0", 7 * n + 1)));
+    let (members, ids) = (
+        join_generated_words(n, |n| format!("m{:05}", 7 * n)),
+        join_generated_words(n, |n| format!("{}-0", 7 * n + 1)),
+    );
     let (kept, last) = (SIZE - n, SIZE - 1);
     let lines = format!(
         "lpop l {n}; rpop l {n}; lmpop 1 l right count {n}; blmpop 0 1 l left count {n}; lrange l 5000 {middle}; \
@@ -167,10 +170,10 @@ fn counted_commands(n: usize) -> Vec<String> {
 /// single calls in a transaction or a script, where a script is never run twice.
 #[test]
 fn cost_follows_the_count() {
-    let store = FakeStore::filled();
+    let store = FakeStore::with_sample_data();
     for n in [40, 400] {
         for line in counted_commands(n) {
-            let Execution { replies, viewed, cost } = store.try_out(&line);
+            let ExecutionResult { replies, viewed, cost } = store.dry_run(&line);
             let name = &line[..line.len().min(60)];
             // `XAUTOCLAIM` looks at ten pending entries for each that it may claim.
             let records_max = if line.starts_with("xautoclaim") { 12 * n } else { 6 * n } + 400;
@@ -189,7 +192,7 @@ fn cost_follows_the_count() {
         "xadd x maxlen 12000 * f v",
         "xreadgroup group g c count 1 streams x >",
     ] {
-        let cost = store.execute(&vec![words(line); calls], &BTreeSet::new()).cost;
+        let cost = store.execute(&vec![split_command(line); calls], &BTreeSet::new()).cost;
         assert!(cost.runs <= 12 && cost.records <= 3 * calls, "{line} in a transaction: {cost:?}");
     }
     for (call, round_trips_max) in [
@@ -200,7 +203,7 @@ fn cost_follows_the_count() {
         ("'get','key'..i", calls),
     ] {
         let script = format!("for i=1,{calls} do redis.call({call}) end return 1");
-        let Execution { replies, cost, .. } =
+        let ExecutionResult { replies, cost, .. } =
             store.execute(&[vec!["eval".into(), script.into(), "0".into()]], &BTreeSet::new());
         assert_eq!((replies, cost.runs), (vec![Reply::Integer(1)], 1), "{call}");
         assert!(cost.round_trips <= round_trips_max, "{call} in a script: {cost:?}");
@@ -210,11 +213,11 @@ fn cost_follows_the_count() {
 /// Many items leave a list at the left by a commit of two keys. Those that stay in the store are never seen again, and the last
 /// stored item is the last of the list after any pop, as earlier builds expect.
 #[test]
-fn popped_items_stay_out_of_sight() {
+fn popped_items_stay_invisible() {
     let mut store = FakeStore::default();
-    let items = |range: std::ops::Range<usize>| Reply::bulks(range.map(|n| Bytes::from(n.to_string())));
-    store.call(&format!("rpush l {}", joined(3_000, |n| n.to_string())));
-    let popping = store.try_out("lpop l 1000");
+    let items = |range: std::ops::Range<usize>| Reply::bulk_array(range.map(|n| Bytes::from(n.to_string())));
+    store.call(&format!("rpush l {}", join_generated_words(3_000, |n| n.to_string())));
+    let popping = store.dry_run("lpop l 1000");
     assert_eq!(popping.viewed.changes.len(), 2, "the head and a marker");
     assert_eq!(store.commit(popping), items(0..1_000));
     store.call("rpop l 1000");
@@ -225,7 +228,7 @@ fn popped_items_stay_out_of_sight() {
     assert_eq!(store.call("lrange l 0 -1"), items(999..2_000));
     assert_eq!(store.call("lrange copied 0 -1"), items(999..2_000));
     assert_eq!(store.call("lpos l 5 rank -1"), Reply::Nothing);
-    assert_eq!(store.try_out("rpop l 5000").viewed.changes.len(), 2, "the head and a marker");
+    assert_eq!(store.dry_run("rpop l 5000").viewed.changes.len(), 2, "the head and a marker");
 }
 
 /// A command reads a head and then its items, and another node may change the collection in between. No command panics on such a
@@ -240,10 +243,13 @@ fn outdated_heads_cause_a_conflict() {
             ("zadd z", "# m#"),
             ("zadd lex", "0 m#"),
         ] {
-            store.call(&format!("{command} {}", joined(count, |n| item.replace('#', &format!("{n:05}")))));
+            store.call(&format!(
+                "{command} {}",
+                join_generated_words(count, |n| item.replace('#', &format!("{n:05}")))
+            ));
         }
         store.call("xgroup create x g 0 mkstream");
-        let entries: Vec<_> = (1..=count).map(|n| words(&format!("xadd x {n}-0 f v"))).collect();
+        let entries: Vec<_> = (1..=count).map(|n| split_command(&format!("xadd x {n}-0 f v"))).collect();
         store.commit(store.execute(&entries, &BTreeSet::new()));
         store.call("xreadgroup group g c count 30 streams x >");
     };
@@ -252,11 +258,11 @@ fn outdated_heads_cause_a_conflict() {
     let mut large = small.clone();
     fill(&mut large, 60);
     for (heads, items) in [(&small, &large), (&large, &small)] {
-        let heads = heads.0.iter().filter(|(at, _)| is_head(at));
+        let heads = heads.0.iter().filter(|(at, _)| is_head_key(at));
         let records = items.0.iter().chain(heads).map(|(at, value)| (at.clone(), value.clone()));
         let store = FakeStore(Arc::new(records.collect()));
         for line in counted_commands(5) {
-            assert!(!store.try_out(&line).viewed.heads.is_empty(), "{line}");
+            assert!(!store.dry_run(&line).viewed.heads.is_empty(), "{line}");
         }
     }
 }
@@ -265,7 +271,7 @@ fn outdated_heads_cause_a_conflict() {
 #[test]
 fn samples_cover_the_collection() {
     let mut store = FakeStore::default();
-    store.call(&format!("sadd s {}", joined(300, |n| n.to_string())));
+    store.call(&format!("sadd s {}", join_generated_words(300, |n| n.to_string())));
     let names = |reply: &Reply| -> Vec<String> {
         let Reply::Array(names) = reply else { panic!("{reply:?} is no array") };
         names.iter().map(|name| format!("{name:?}")).collect()
@@ -275,7 +281,7 @@ fn samples_cover_the_collection() {
         let drawn = names(&store.call(&format!("srandmember s {count}")));
         assert_eq!((drawn.len(), BTreeSet::from_iter(&drawn).len() == length), (length, is_distinct));
     }
-    let draws = store.execute(&vec![words("srandmember s 5"); 1_500], &BTreeSet::new()).replies;
+    let draws = store.execute(&vec![split_command("srandmember s 5"); 1_500], &BTreeSet::new()).replies;
     assert_eq!(draws.iter().flat_map(names).collect::<BTreeSet<_>>().len(), 300);
 }
 
@@ -284,22 +290,24 @@ fn samples_cover_the_collection() {
 #[test]
 fn commits_are_planned_by_size() {
     let mut store = FakeStore::default();
-    let plan = |execution: &Execution| CommitPlan::of(&execution.viewed);
+    let plan = |execution: &ExecutionResult| CommitPlan::for_effects(&execution.viewed);
     let whole = CommitPlan::Commit { ahead: BTreeSet::new() };
     assert_eq!(
-        plan(&store.try_out(&format!("mset {}", joined(10_000, |n| format!("k{n} {n:0200}"))))),
+        plan(&store.dry_run(&format!("mset {}", join_generated_words(10_000, |n| format!("k{n} {n:0200}"))))),
         whole
     );
-    let tagged = store.try_out(&format!("mset {}", joined(10_000, |n| format!("{{t}}{n} {n:0200}"))));
+    let tagged =
+        store.dry_run(&format!("mset {}", join_generated_words(10_000, |n| format!("{{t}}{n} {n:0200}"))));
     assert_eq!(plan(&tagged), CommitPlan::TooLarge);
-    let refused = store.try_out(&format!("msetnx {}", joined(KEYS_MAX + 1, |_| "k v".to_owned())));
+    let refused =
+        store.dry_run(&format!("msetnx {}", join_generated_words(KEYS_MAX + 1, |_| "k v".to_owned())));
     assert_eq!((refused.replies, refused.cost.round_trips), (vec![TOO_LARGE], 0));
 
-    store.call(&format!("zadd z {}", joined(1_000, |n| format!("{n} {n:01000}"))));
-    let CommitPlan::Renew(renews) = plan(&store.try_out("zpopmin z 900")) else {
+    store.call(&format!("zadd z {}", join_generated_words(1_000, |n| format!("{n} {n:01000}"))));
+    let CommitPlan::Rewrite(renews) = plan(&store.dry_run("zpopmin z 900")) else {
         panic!("it fits a log entry")
     };
-    let renewing = store.execute(&[words("zpopmin z 900")], &renews);
+    let renewing = store.execute(&[split_command("zpopmin z 900")], &renews);
     assert!(matches!(plan(&renewing), CommitPlan::Commit { .. }) && renewing.viewed.changes.len() == 202);
     store.commit(renewing);
     assert_eq!(store.call("zcount z 0 999"), Reply::Integer(100));

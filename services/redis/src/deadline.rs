@@ -17,7 +17,7 @@ const UNCERTAINTY_MS: u64 = 10;
 const COMMIT_WAIT_MS_MAX: u64 = 100;
 
 /// The deadline `ms` from now, or at that Unix time unless `is_span`; `None` where it is out of range.
-pub(crate) fn from_client(time: ClusterTime, ms: i64, is_span: bool) -> Option<u64> {
+pub(crate) fn deadline_from_client_time(time: ClusterTime, ms: i64, is_span: bool) -> Option<u64> {
     match u64::try_from(ms) {
         Ok(0) | Err(_) => Some(PAST),
         Ok(ms) if is_span => time.latest_ms().checked_add(ms).filter(|until| i64::try_from(*until).is_ok()),
@@ -39,23 +39,23 @@ pub(crate) fn commit_wait(time: ClusterTime) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dispatch::call;
-    use crate::known::Known;
+    use crate::dispatch::call_from_script;
+    use crate::known::ReadCache;
     use crate::reply::Reply;
-    use crate::view::View;
+    use crate::view::TxnView;
     use bytes::Bytes;
 
     const NOW_MS: u64 = 1_000_000;
 
     /// Executes commands one after the other on an empty database, each at its own time; the last reply.
     fn execute(commands: &[(ClusterTime, &str)]) -> Reply {
-        let mut known = Known::default();
-        known.learn((0, crate::place::place(b"k")), None);
-        let mut view = View::new(&known, ClusterTime::exactly(0));
+        let mut known = ReadCache::default();
+        known.insert_key((0, crate::place::encode_head_key(b"k")), None);
+        let mut view = TxnView::new(&known, ClusterTime::exactly(0));
         let replies = commands.iter().map(|(time, line)| {
             view.time = *time;
             let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
-            call(&mut view, &words).unwrap()
+            call_from_script(&mut view, &words).unwrap()
         });
         replies.collect::<Vec<_>>().pop().unwrap()
     }

@@ -4,7 +4,7 @@
 //! such commands, so only a later close counts.
 
 use crate::reply::Reply;
-use crate::request::{Reader, is};
+use crate::request::{CommandParser, is_keyword};
 use bytes::Bytes;
 use service_host::Connection;
 use std::borrow::Cow;
@@ -40,17 +40,17 @@ const REMOVING: [&str; 11] = [
 
 /// Whether one of the commands removes items for its client.
 pub(crate) fn removes_items(commands: &VecDeque<Vec<Bytes>>) -> bool {
-    commands.iter().any(|command| REMOVING.iter().any(|name| is(&command[0], name)))
+    commands.iter().any(|command| REMOVING.iter().any(|name| is_keyword(&command[0], name)))
 }
 
 /// Sets `has_departed` when the client closes its connection. Any data that it sends instead is buffered.
-pub(crate) async fn watch(
+pub(crate) async fn watch_for_disconnect(
     connection: &mut Connection,
-    reader: &mut Reader,
+    reader: &mut CommandParser,
     has_departed: &AtomicBool,
 ) -> Infallible {
     let begun = Instant::now();
-    let is_gone = match connection.read_buf(reader.buffer(true)).await {
+    let is_gone = match connection.read_buf(reader.read_buffer(true)).await {
         Ok(0) => begun.elapsed() > HALF_CLOSE_TIME,
         Ok(_) => false,
         Err(error) => {

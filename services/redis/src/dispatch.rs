@@ -1,14 +1,14 @@
 //! The commands that a script can call: those of the [table](crate::table), and those that a session otherwise answers itself.
 
-use crate::channels::{self, sharded};
-use crate::keys::database;
+use crate::channels::{self, sharded_topic};
+use crate::keys::parse_db_index;
 use crate::reply::Reply;
-use crate::request::{integer, is};
-use crate::script_context::ScriptQuery;
-use crate::stop::{Done, Stop, refused};
-use crate::table::Effect::{Reads, Writes};
-use crate::table::{self, Effect, Entry, Run, takes};
-use crate::view::View;
+use crate::request::{is_keyword, parse_integer};
+use crate::script_context::ScriptInputRequest;
+use crate::stop::{CommandError, CommandResult, reject};
+use crate::table::CommandAccess::{Reads, Writes};
+use crate::table::{self, CommandAccess, CommandHandler, CommandSpec, matches_arity};
+use crate::view::TxnView;
 use crate::{script, script_keys, streams};
 use bytes::Bytes;
 
@@ -16,22 +16,22 @@ use bytes::Bytes;
 const KEY_BYTES_MAX: usize = 1_000;
 
 /// Compiles its argument for `SCRIPT LOAD`. As a command of the lane it is scheduled and limited like a script.
-pub(crate) static COMPILE: Entry = keyless("script", 2, Writes, script::compile);
+pub(crate) static COMPILE: CommandSpec = keyless_command("script", 2, Writes, script::compile_script);
 
 /// The commands that have a form of their own within a transaction. Publishing counts as a write, as in Redis.
-static TRANSACTIONAL: [Entry; 12] = [
-    keyless("dbsize", 1, Reads, script_keys::dbsize),
-    keyless("echo", 2, Reads, ping),
-    keyless("flushall", -1, Writes, script_keys::flushall),
-    keyless("flushdb", -1, Writes, script_keys::flushdb),
-    keyless("keys", 2, Reads, script_keys::keys),
-    keyless("ping", -1, Reads, ping),
-    keyless("publish", 3, Writes, publish),
-    keyless("randomkey", 1, Reads, script_keys::randomkey),
-    keyless("scan", -2, Reads, script_keys::scan),
-    keyless("select", 2, Reads, select),
-    keyless("spublish", 3, Writes, spublish),
-    keyless("time", 1, Reads, time),
+static TRANSACTIONAL: [CommandSpec; 12] = [
+    keyless_command("dbsize", 1, Reads, script_keys::dbsize),
+    keyless_command("echo", 2, Reads, ping),
+    keyless_command("flushall", -1, Writes, script_keys::flushall),
+    keyless_command("flushdb", -1, Writes, script_keys::flushdb),
+    keyless_command("keys", 2, Reads, script_keys::keys),
+    keyless_command("ping", -1, Reads, ping),
+    keyless_command("publish", 3, Writes, publish),
+    keyless_command("randomkey", 1, Reads, script_keys::randomkey),
+    keyless_command("scan", -2, Reads, script_keys::scan),
+    keyless_command("select", 2, Reads, select),
+    keyless_command("spublish", 3, Writes, spublish),
+    keyless_command("time", 1, Reads, time),
 ];
 
 /// The commands about the node, with their arities. The lane fetches their replies.
@@ -43,126 +43,132 @@ const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discar
     fcall fcall_ro function hello latency module monitor multi psubscribe psync punsubscribe quit replconf replicaof reset role \
     save script shutdown slaveof ssubscribe subscribe sunsubscribe sync unsubscribe unwatch wait watch";
 
-const fn keyless(name: &'static str, arity: i32, effect: Effect, run: Run) -> Entry {
-    Entry { name, arity, effect, keys: (0, 0, 0), run }
+const fn keyless_command(
+    name: &'static str,
+    arity: i32,
+    effect: CommandAccess,
+    run: CommandHandler,
+) -> CommandSpec {
+    CommandSpec { name, arity, effect, keys: (0, 0, 0), run }
 }
 
 /// Executes a script's command: its name, then its arguments.
-pub(crate) fn call(view: &mut View<'_>, words: &[Bytes]) -> Done {
+pub(crate) fn call_from_script(view: &mut TxnView<'_>, words: &[Bytes]) -> CommandResult {
     let (name, arguments) = (&words[0], &words[1..]);
-    if let Some(entry) = transactional(name) {
+    if let Some(entry) = find_transactional_command(name) {
         check_arity(entry.arity, words)?;
         check_write(view, entry)?;
         return (entry.run)(view, arguments);
     }
-    if let Some(entry) = table::find(name).filter(|entry| !entry.name.starts_with("eval")) {
+    if let Some(entry) = table::find_command(name).filter(|entry| !entry.name.starts_with("eval")) {
         check_arity(entry.arity, words)?;
         check_write(view, entry)?;
         check_keys(entry, arguments)?;
-        if entry.name.starts_with("xread") && streams::Read::of(arguments)?.block_ms.is_some() {
+        if entry.name.starts_with("xread") && streams::XReadRequest::parse(arguments)?.block_ms.is_some() {
             let name = String::from_utf8_lossy(name);
-            return refused(format!("ERR {name} command is not allowed with BLOCK option from scripts"));
+            return reject(format!("ERR {name} command is not allowed with BLOCK option from scripts"));
         }
         (entry.run)(view, arguments)
     } else if let Some(arity) = node_command_arity(name) {
         check_arity(arity, words)?;
         node_reply(view, words)
     } else if is_forbidden(name) {
-        refused("ERR This Redis command is not allowed from script")
+        reject("ERR This Redis command is not allowed from script")
     } else {
-        refused("ERR Unknown Redis command called from script")
+        reject("ERR Unknown Redis command called from script")
     }
 }
 
 /// Whether a client may execute a command; `None` for an unknown one. Tokens have no rights for single commands or keys.
 pub(crate) fn check_permission(words: &[Bytes]) -> Option<bool> {
     let (name, arguments) = words.split_first()?;
-    let is_known = table::find(name).or_else(|| transactional(name)).is_some()
+    let is_known = table::find_command(name).or_else(|| find_transactional_command(name)).is_some()
         || node_command_arity(name).is_some()
         || is_forbidden(name);
-    let channels = if is(name, "publish") { &arguments[..arguments.len().min(1)] } else { &[] };
-    is_known.then(|| channels::refusal("publish", channels).is_none())
+    let channels = if is_keyword(name, "publish") { &arguments[..arguments.len().min(1)] } else { &[] };
+    is_known.then(|| channels::channel_access_error("publish", channels).is_none())
 }
 
 /// The entry by which `EXEC` makes `PUBLISH` or `SPUBLISH` a part of its transaction.
-pub(crate) fn publisher(words: &[Bytes]) -> Option<&'static Entry> {
-    transactional(&words[0])
-        .filter(|entry| entry.name.ends_with("publish") && takes(entry.arity, words.len()))
+pub(crate) fn find_publish_command(words: &[Bytes]) -> Option<&'static CommandSpec> {
+    find_transactional_command(&words[0])
+        .filter(|entry| entry.name.ends_with("publish") && matches_arity(entry.arity, words.len()))
 }
 
 /// Rejects a command with a key that is too long.
-pub(crate) fn check_keys(entry: &Entry, arguments: &[Bytes]) -> Result<(), Stop> {
-    match entry.keys_of(arguments).into_iter().map(Bytes::len).max().unwrap_or_default() {
+pub(crate) fn check_keys(entry: &CommandSpec, arguments: &[Bytes]) -> Result<(), CommandError> {
+    match entry.key_arguments(arguments).into_iter().map(Bytes::len).max().unwrap_or_default() {
         ..=KEY_BYTES_MAX => Ok(()),
-        longest => refused(format!("ERR a key is {longest} bytes long, limit is {KEY_BYTES_MAX}")),
+        longest => reject(format!("ERR a key is {longest} bytes long, limit is {KEY_BYTES_MAX}")),
     }
 }
 
-fn transactional(name: &[u8]) -> Option<&'static Entry> {
-    TRANSACTIONAL.iter().find(|entry| is(name, entry.name))
+fn find_transactional_command(name: &[u8]) -> Option<&'static CommandSpec> {
+    TRANSACTIONAL.iter().find(|entry| is_keyword(name, entry.name))
 }
 
 fn node_command_arity(name: &[u8]) -> Option<i32> {
-    NODE_COMMANDS.into_iter().find_map(|(known, arity)| is(name, known).then_some(arity))
+    NODE_COMMANDS.into_iter().find_map(|(known, arity)| is_keyword(name, known).then_some(arity))
 }
 
 fn is_forbidden(name: &[u8]) -> bool {
-    FORBIDDEN.split(' ').any(|forbidden| is(name, forbidden))
+    FORBIDDEN.split(' ').any(|forbidden| is_keyword(name, forbidden))
 }
 
-fn check_arity(arity: i32, words: &[Bytes]) -> Result<(), Stop> {
-    match takes(arity, words.len()) {
+fn check_arity(arity: i32, words: &[Bytes]) -> Result<(), CommandError> {
+    match matches_arity(arity, words.len()) {
         true => Ok(()),
-        false => refused("ERR Wrong number of args calling Redis command from script"),
+        false => reject("ERR Wrong number of args calling Redis command from script"),
     }
 }
 
-fn check_write(view: &View<'_>, entry: &Entry) -> Result<(), Stop> {
+fn check_write(view: &TxnView<'_>, entry: &CommandSpec) -> Result<(), CommandError> {
     let is_write = entry.name != "xread" && entry.effect != Reads;
     match is_write && view.script.is_read_only {
-        true => refused("ERR Write commands are not allowed from read-only scripts."),
+        true => reject("ERR Write commands are not allowed from read-only scripts."),
         false => Ok(()),
     }
 }
 
-fn node_reply(view: &mut View<'_>, words: &[Bytes]) -> Done {
+fn node_reply(view: &mut TxnView<'_>, words: &[Bytes]) -> CommandResult {
     if let Some(reply) = view.script.inputs.node_replies.get(words) {
         return Ok(Reply::clone(reply));
     }
-    view.script.queries.insert(ScriptQuery::Node(words.to_vec()));
-    Err(Stop::Missing)
+    view.script.queries.insert(ScriptInputRequest::Node(words.to_vec()));
+    Err(CommandError::MissingData)
 }
 
-fn ping(_: &mut View<'_>, arguments: &[Bytes]) -> Done {
+fn ping(_: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     match arguments {
         [] => Ok(Reply::Simple("PONG".into())),
         [text] => Ok(Reply::Bulk(text.clone())),
-        _ => refused("ERR wrong number of arguments for 'ping' command"),
+        _ => reject("ERR wrong number of arguments for 'ping' command"),
     }
 }
 
 /// Lasts until the script ends.
-fn select(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    integer(&arguments[0])?;
-    view.db = database(&arguments[0])?;
+fn select(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    parse_integer(&arguments[0])?;
+    view.db = parse_db_index(&arguments[0])?;
     Ok(Reply::OK)
 }
 
-fn time(view: &mut View<'_>, _: &[Bytes]) -> Done {
+fn time(view: &mut TxnView<'_>, _: &[Bytes]) -> CommandResult {
     // The script may store a deadline, so the lane must check for a pause before it commits.
     view.starts_duration = true;
     let time_us = view.script.next_time_us();
-    Ok(Reply::bulks([time_us / 1_000_000, time_us % 1_000_000].map(|part| part.to_string().into())))
+    Ok(Reply::bulk_array([time_us / 1_000_000, time_us % 1_000_000].map(|part| part.to_string().into())))
 }
 
-fn publish(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let refusal = channels::refusal("publish", &arguments[..1]);
+fn publish(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let refusal = channels::channel_access_error("publish", &arguments[..1]);
     Ok(refusal
         .unwrap_or_else(|| Reply::count(view.script.publish(arguments[0].clone(), arguments[1].clone()))))
 }
 
-fn spublish(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let refusal = channels::refusal("spublish", &arguments[..1]);
-    Ok(refusal
-        .unwrap_or_else(|| Reply::count(view.script.publish(sharded(&arguments[0]), arguments[1].clone()))))
+fn spublish(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let refusal = channels::channel_access_error("spublish", &arguments[..1]);
+    Ok(refusal.unwrap_or_else(|| {
+        Reply::count(view.script.publish(sharded_topic(&arguments[0]), arguments[1].clone()))
+    }))
 }

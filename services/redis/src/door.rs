@@ -1,10 +1,10 @@
 //! The Redis listener: reads commands and writes their replies in order.
 
-use crate::clients::Client;
-use crate::node::Node;
+use crate::clients::ConnectedClient;
+use crate::node::RedisServer;
 use crate::reply::Reply;
-use crate::request::{Broken, Reader};
-use crate::session::{FLUSH_BYTES, Session, Step};
+use crate::request::{CommandParser, RespProtocolError};
+use crate::session::{ConnectionAction, FLUSH_BYTES, RedisSession};
 use crate::{blocking, departure};
 use service_host::{Connection, Failure};
 use std::collections::VecDeque;
@@ -26,11 +26,14 @@ const UNAUTHENTICATED_REPLY_BYTES_MAX: usize = 64 << 10;
 /// The most bytes that a blocked client may send ahead.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
-pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result<(), Failure> {
-    let registered = node.clients.add(node.host.node(), connection.peer(), connection.local().ok());
+pub(crate) async fn serve_connection(
+    node: Arc<RedisServer>,
+    mut connection: Connection,
+) -> Result<(), Failure> {
+    let registered = node.clients.register(node.host.node(), connection.peer(), connection.local().ok());
     let client = registered.client.clone();
-    let mut session = Session::new(node, registered, connection.pass());
-    let mut reader = Reader::new(connection.message_bytes_max());
+    let mut session = RedisSession::new(node, registered, connection.pass());
+    let mut reader = CommandParser::new(connection.message_bytes_max());
     let (mut commands, mut out) = (VecDeque::new(), Vec::new());
     let mut unauthenticated_bytes = 0;
     loop {
@@ -38,10 +41,10 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
         // An unauthenticated client's commands run one at a time, because each may be the one that authenticates it.
         let is_known = session.caller.pass.is_good();
         while commands.len() < if is_known { COMMANDS_MAX } else { 1 } {
-            match reader.next(is_known) {
+            match reader.next_command(is_known) {
                 Ok(Some(command)) => commands.push_back(command),
                 Ok(None) => break,
-                Err(Broken(why)) => {
+                Err(RespProtocolError(why)) => {
                     broken = Some(why);
                     break;
                 }
@@ -49,14 +52,14 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
         }
         if commands.is_empty() && broken.is_none() {
             tokio::select! {
-                read = connection.read_buf(reader.buffer(is_known)) => if read? == 0 { return Ok(()) },
+                read = connection.read_buf(reader.read_buffer(is_known)) => if read? == 0 { return Ok(()) },
                 is_whole = session.next_messages(&mut out) => {
-                    flush(&mut connection, &client, &mut out).await?;
+                    flush_replies(&mut connection, &client, &mut out).await?;
                     if !is_whole {
                         return Err("a subscriber reads too slowly".into());
                     }
                 },
-                () = client.ending.notified() => return Ok(()),
+                () = client.kill.notified() => return Ok(()),
             }
             continue;
         }
@@ -64,32 +67,32 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
             let (removes, has_departed) = (departure::removes_items(&commands), session.has_departed.clone());
             let step = tokio::select! {
                 biased;
-                step = session.answer(&mut commands, &mut out) => step,
-                never = departure::watch(&mut connection, &mut reader, &has_departed), if removes => match never {},
+                step = session.process_commands(&mut commands, &mut out) => step,
+                never = departure::watch_for_disconnect(&mut connection, &mut reader, &has_departed), if removes => match never {},
             };
             match step {
-                Step::Done => break,
-                Step::Flush => flush(&mut connection, &client, &mut out).await?,
-                Step::Ends => {
-                    flush(&mut connection, &client, &mut out).await?;
+                ConnectionAction::Done => break,
+                ConnectionAction::Flush => flush_replies(&mut connection, &client, &mut out).await?,
+                ConnectionAction::Close => {
+                    flush_replies(&mut connection, &client, &mut out).await?;
                     return Ok(());
                 }
-                Step::Waits(asked, ms) => {
-                    flush(&mut connection, &client, &mut out).await?;
+                ConnectionAction::Block(asked, ms) => {
+                    flush_replies(&mut connection, &client, &mut out).await?;
                     let reply = tokio::select! {
-                        reply = blocking::execute(&session.caller, asked, ms) => reply,
+                        reply = blocking::execute_blocking(&session.caller, asked, ms) => reply,
                         // A client that has disconnected must not consume an item.
-                        gone = gone(&mut connection, &mut reader) => return gone.map_err(Failure::from),
-                        () = client.ending.notified() => return Ok(()),
+                        gone = wait_for_disconnect(&mut connection, &mut reader) => return gone.map_err(Failure::from),
+                        () = client.kill.notified() => return Ok(()),
                     };
-                    reply.write(session.caller.is_modern, &mut out);
+                    reply.encode(session.caller.is_resp3, &mut out);
                 }
             }
         }
         if let Some(why) = broken {
             Reply::Error(format!("ERR Protocol error: {why}").into())
-                .write(session.caller.is_modern, &mut out);
-            flush(&mut connection, &client, &mut out).await?;
+                .encode(session.caller.is_resp3, &mut out);
+            flush_replies(&mut connection, &client, &mut out).await?;
             return Ok(());
         }
         if !session.caller.pass.is_good() {
@@ -98,16 +101,20 @@ pub(crate) async fn serve(node: Arc<Node>, mut connection: Connection) -> Result
                 return Err("a client sends too many commands before AUTH".into());
             }
         }
-        flush(&mut connection, &client, &mut out).await?;
+        flush_replies(&mut connection, &client, &mut out).await?;
     }
 }
 
 /// Writes `out` and empties it, unless `CLIENT KILL` ends the connection first. No command is read or executed meanwhile.
-async fn flush(connection: &mut Connection, client: &Client, out: &mut Vec<u8>) -> io::Result<()> {
+async fn flush_replies(
+    connection: &mut Connection,
+    client: &ConnectedClient,
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
     tokio::select! {
         biased;
         written = write_with_timeout(connection, out) => written?,
-        () = client.ending.notified() => return Err(io::ErrorKind::ConnectionAborted.into()),
+        () = client.kill.notified() => return Err(io::ErrorKind::ConnectionAborted.into()),
     }
     out.clear();
     out.shrink_to(2 * FLUSH_BYTES);
@@ -124,12 +131,12 @@ async fn write_with_timeout(stream: &mut (impl AsyncWrite + Unpin), mut bytes: &
 }
 
 /// Returns when the client disconnects, buffering what it sends meanwhile.
-async fn gone(connection: &mut Connection, reader: &mut Reader) -> io::Result<()> {
+async fn wait_for_disconnect(connection: &mut Connection, reader: &mut CommandParser) -> io::Result<()> {
     loop {
-        if connection.read_buf(reader.buffer(true)).await? == 0 {
+        if connection.read_buf(reader.read_buffer(true)).await? == 0 {
             return Ok(());
         }
-        if reader.arrived.len() > AHEAD_BYTES_MAX {
+        if reader.received.len() > AHEAD_BYTES_MAX {
             return Err(io::Error::other("a blocked client sent too much data"));
         }
     }

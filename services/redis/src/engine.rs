@@ -12,15 +12,15 @@
 //! time. It delays only the writers of its own keys, and only after a conflict with them.
 
 use crate::departure::NOT_EXECUTED;
-use crate::head::{Head, What};
-use crate::known::{At, Known, Need};
-use crate::lane::{Handback, Lane, Schedule};
-use crate::place::place;
+use crate::head::{HeadValue, KeyHead};
+use crate::known::{ReadCache, ReadRequest, StoreKey};
+use crate::lane::{DeferralReason, LaneMode, WriteLane};
+use crate::place::encode_head_key;
 use crate::reply::Reply;
-use crate::reservation::{POLL_INTERVAL, reserved};
-use crate::store::{Store, failed};
-use crate::unit::{Asked, Commands, Told, Unit, carry_out};
-use crate::view::{View, Viewed};
+use crate::reservation::{POLL_INTERVAL, find_reserved_heads};
+use crate::store::{RedisStore, cluster_error_reply};
+use crate::unit::{AtomicCommands, CommandRequest, UnitReplies, WriteUnit, execute_command};
+use crate::view::{TxnView, ViewEffects};
 use bytes::Bytes;
 use client::{ClusterTime, Error, Principal, Value, WritePrecondition};
 use service_host::{Failure, Host, Task, with_state};
@@ -33,10 +33,10 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The capacity of the write queue; further writers wait to enter it.
-const WAITING_MAX: usize = 4_096;
+const QUEUED_UNITS_MAX: usize = 4_096;
 
 /// The most units in one batch.
-const TOGETHER_MAX: usize = 1_024;
+const BATCH_UNITS_MAX: usize = 1_024;
 
 /// The most queued slow units, separately for those with and without scripts.
 const SLOW_UNITS_MAX: usize = 1_024;
@@ -55,18 +55,18 @@ const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
 const READ_ATTEMPTS_MAX: usize = 2;
 
 /// A unit that has left its batch, with what was read for it.
-type SlowUnit = (Unit, Known);
+type SlowUnit = (WriteUnit, ReadCache);
 
 /// Executes a node's commands against the store.
 #[derive(Debug)]
-pub(crate) struct Engine {
-    pub(crate) store: Store,
-    queue: mpsc::Sender<Unit>,
-    waiting: Mutex<mpsc::Receiver<Unit>>,
+pub(crate) struct CommandEngine {
+    pub(crate) store: RedisStore,
+    queue: mpsc::Sender<WriteUnit>,
+    waiting: Mutex<mpsc::Receiver<WriteUnit>>,
 }
 
 /// How many items of a collection are read with its head; many commands then need no further read.
-fn read_ahead(name: &str) -> usize {
+fn read_ahead_count(name: &str) -> usize {
     match name {
         "hgetall" | "hkeys" | "hvals" | "smembers" | "lrange" | "zrange" | "zrevrange" | "zrangebyscore"
         | "xrange" | "hscan" | "sscan" | "zscan" | "sort_ro" => 1_000,
@@ -78,34 +78,38 @@ fn read_ahead(name: &str) -> usize {
 
 /// Whether a key of the store is the head of a key that expires. Only the keys of items have a zero byte.
 fn has_deadline((key, value): (&[u8], &Value)) -> bool {
-    !key.contains(&0) && Head::read(&value.bytes).is_some_and(|head| head.until != 0)
+    !key.contains(&0) && KeyHead::decode(&value.bytes).is_some_and(|head| head.expires_at_ms != 0)
 }
 
-impl Engine {
-    pub(crate) fn new(store: Store) -> Self {
-        let (queue, waiting) = mpsc::channel(WAITING_MAX);
+impl CommandEngine {
+    pub(crate) fn new(store: RedisStore) -> Self {
+        let (queue, waiting) = mpsc::channel(QUEUED_UNITS_MAX);
         Self { store, queue, waiting: Mutex::new(waiting) }
     }
 
     /// The task that executes writes. It survives pauses because its callers wait for the outcome of a transaction in
     /// flight; the lane itself discards what it computed before a pause.
-    pub(crate) fn task(self: &Arc<Self>) -> Task {
-        let run = with_state(self, async |engine, host| engine.run(host).await);
+    pub(crate) fn writer_task(self: &Arc<Self>) -> Task {
+        let run = with_state(self, async |engine, host| engine.run_lanes(host).await);
         Task::on_every_node("writes", run).surviving_pauses()
     }
 
     /// Executes commands atomically and returns their replies.
-    pub(crate) async fn write(&self, asked: Vec<Asked>, watched: Vec<(At, WritePrecondition)>) -> Told {
-        self.write_unless(None, asked, watched).await
+    pub(crate) async fn execute_writes(
+        &self,
+        asked: Vec<CommandRequest>,
+        watched: Vec<(StoreKey, WritePrecondition)>,
+    ) -> UnitReplies {
+        self.execute_writes_unless_disconnected(None, asked, watched).await
     }
 
     /// Executes commands atomically, unless `has_departed` is set before the commit.
-    pub(crate) async fn write_unless(
+    pub(crate) async fn execute_writes_unless_disconnected(
         &self,
         has_departed: Option<Arc<AtomicBool>>,
-        asked: Vec<Asked>,
-        watched: Vec<(At, WritePrecondition)>,
-    ) -> Told {
+        asked: Vec<CommandRequest>,
+        watched: Vec<(StoreKey, WritePrecondition)>,
+    ) -> UnitReplies {
         let count = asked.len();
         let (tell, told) = oneshot::channel();
         let departed = has_departed.clone();
@@ -116,10 +120,11 @@ impl Engine {
             };
             Some(vec![reply; count])
         };
-        let commands = Commands { asked, watched, script_time_left: BATCHED_SCRIPT_TIME_MAX };
+        let commands = AtomicCommands { requests: asked, watched, script_time_left: BATCHED_SCRIPT_TIME_MAX };
         let principal = Principal::current()
             .filter(|caller| self.store.spaces().any(|space| caller.is_audited_in(space)));
-        if self.queue.send(Unit { commands, tell, has_departed, principal }).await.is_err() {
+        if self.queue.send(WriteUnit { commands, reply_sender: tell, has_departed, principal }).await.is_err()
+        {
             return stopped(count);
         }
         let Ok((told, not_before)) = told.await else { return stopped(count) };
@@ -130,34 +135,37 @@ impl Engine {
     }
 
     /// Sets a key to a string, replacing any value.
-    pub(crate) async fn set(&self, db: u16, key: &[u8], text: &Bytes) -> Reply {
-        let head = Head { until: 0, what: What::Text(text.clone()) };
-        match self.store.database(db).put(place(key), head.write()).await {
+    pub(crate) async fn set_string(&self, db: u16, key: &[u8], text: &Bytes) -> Reply {
+        let head = KeyHead { expires_at_ms: 0, value: HeadValue::Text(text.clone()) };
+        match self.store.database(db).put(encode_head_key(key), head.encode()).await {
             Ok(_) => Reply::OK,
-            Err(error) => failed(&error),
+            Err(error) => cluster_error_reply(&error),
         }
     }
 
     /// Executes a read-only command.
-    pub(crate) async fn read(&self, asked: &Asked) -> Reply {
-        match self.try_read(asked).await {
+    pub(crate) async fn execute_read(&self, asked: &CommandRequest) -> Reply {
+        match self.try_execute_read(asked).await {
             Ok(reply) => reply,
-            Err(error) => failed(&error),
+            Err(error) => cluster_error_reply(&error),
         }
     }
 
-    async fn try_read(&self, asked: &Asked) -> Result<Reply, Error> {
+    async fn try_execute_read(&self, asked: &CommandRequest) -> Result<Reply, Error> {
         let keys = self.store.database(asked.db);
-        if let ("get", [key]) = (asked.entry.name, asked.arguments()) {
+        if let ("get", [key]) = (asked.spec.name, asked.arguments()) {
             // `GET` is by far the most frequent command, and needs a single read.
-            let at = (asked.db, place(key));
+            let at = (asked.db, encode_head_key(key));
             let Some(found) = keys.get(&at.1).await? else { return Ok(Reply::Nothing) };
-            if let Some(Head { until: 0, what: What::Text(text) }) = Head::read(&found.bytes) {
+            if let Some(KeyHead { expires_at_ms: 0, value: HeadValue::Text(text) }) =
+                KeyHead::decode(&found.bytes)
+            {
                 return Ok(Reply::Bulk(text));
             }
-            let mut known = Known::default();
-            known.learn(at, Some(found));
-            return Ok(carry_out(&mut View::new(&known, keys.time().await?), asked).unwrap_or(Reply::Nothing));
+            let mut known = ReadCache::default();
+            known.insert_key(at, Some(found));
+            return Ok(execute_command(&mut TxnView::new(&known, keys.time().await?), asked)
+                .unwrap_or(Reply::Nothing));
         }
         let mut heads = BTreeSet::new();
         for _ in 0..READ_ATTEMPTS_MAX {
@@ -165,58 +173,62 @@ impl Engine {
             let reply;
             (reply, heads) = self.evaluate(asked, &mut known).await?;
             // A single read is consistent by itself.
-            if known.readings <= 1 || self.store.changed(&heads, &known).await?.is_empty() {
+            if known.read_count <= 1 || self.store.changed_heads(&heads, &known).await?.is_empty() {
                 return Ok(reply);
             }
         }
         // A plain `SET` bypasses the lanes and reservations, so only a snapshot gives a consistent view of strings.
-        if read_ahead(asked.entry.name) == 0 {
+        if read_ahead_count(asked.spec.name) == 0 {
             match self.store.snapshot(&heads).await {
                 Ok(mut known) => return Ok(self.evaluate(asked, &mut known).await?.0),
                 Err(error) => tracing::debug!(%error, "no snapshot of keys that change; the lane reads them"),
             }
         }
-        let replies = self.write(vec![asked.clone()], Vec::new()).await;
+        let replies = self.execute_writes(vec![asked.clone()], Vec::new()).await;
         Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing))
     }
 
     /// Reads the heads of a command's keys together with their first items.
-    async fn read_ahead(&self, asked: &Asked) -> Result<Known, Error> {
-        let (mut known, count) = (Known::default(), read_ahead(asked.entry.name));
+    async fn read_ahead(&self, asked: &CommandRequest) -> Result<ReadCache, Error> {
+        let (mut known, count) = (ReadCache::default(), read_ahead_count(asked.spec.name));
         if count > 0 {
             let need = |key: &Bytes| {
-                let place = place(key);
-                Need::After { db: asked.db, prefix: place.clone(), from: place, count }
+                let place = encode_head_key(key);
+                ReadRequest::After { db: asked.db, prefix: place.clone(), from: place, count }
             };
-            let needs = asked.entry.keys_of(asked.arguments()).into_iter().map(need).collect();
-            self.store.read(needs, &mut known).await?;
+            let needs = asked.spec.key_arguments(asked.arguments()).into_iter().map(need).collect();
+            self.store.fill_cache(needs, &mut known).await?;
         }
         Ok(known)
     }
 
     /// Executes a read-only command, fetching what it needs. Returns the reply and the heads that it depends on.
-    async fn evaluate(&self, asked: &Asked, known: &mut Known) -> Result<(Reply, BTreeSet<At>), Error> {
+    async fn evaluate(
+        &self,
+        asked: &CommandRequest,
+        known: &mut ReadCache,
+    ) -> Result<(Reply, BTreeSet<StoreKey>), Error> {
         let luck = rand::random();
         loop {
             // Keys without a deadline stay readable while the cluster time is unavailable.
-            let shows_idle_times = matches!(asked.entry.name, "xpending" | "xinfo");
+            let shows_idle_times = matches!(asked.spec.name, "xpending" | "xinfo");
             let time = match shows_idle_times || known.items().any(has_deadline) {
                 true => self.store.database(asked.db).time().await?,
                 false => ClusterTime::exactly(0),
             };
-            let mut view = View::new(known, time);
-            view.luck = luck;
-            let reply = carry_out(&mut view, asked);
-            let Viewed { needs, heads, .. } = view.end();
+            let mut view = TxnView::new(known, time);
+            view.random_seed = luck;
+            let reply = execute_command(&mut view, asked);
+            let ViewEffects { needs, heads, .. } = view.into_effects();
             match reply {
                 Some(reply) => return Ok((reply, heads)),
-                None => self.store.read(needs, known).await?,
+                None => self.store.fill_cache(needs, known).await?,
             }
         }
     }
 
     /// Runs all lanes, for as long as the node runs.
-    async fn run(&self, host: Host) -> Result<(), Failure> {
+    async fn run_lanes(&self, host: Host) -> Result<(), Failure> {
         let mut isolated_lanes = JoinSet::new();
         let [scripts, large] = [1, LARGE_UNIT_LANES].map(|lanes| {
             let (queue, waiting) = mpsc::channel(SLOW_UNITS_MAX);
@@ -226,13 +238,13 @@ impl Engine {
             }
             queue
         });
-        let isolate = |mut unit: Unit, known: Known| {
-            let has_script = unit.commands.asked.iter().any(|asked| is_script(asked.entry.name));
+        let isolate = |mut unit: WriteUnit, known: ReadCache| {
+            let has_script = unit.commands.requests.iter().any(|asked| is_script(asked.spec.name));
             unit.commands.script_time_left = SCRIPT_TIME_MAX;
             let (queue, what) =
                 if has_script { (&scripts, "slow scripts") } else { (&large, "large commands") };
             // A script's `TIME` is among what was read, and must not be as old as its wait.
-            let known = if has_script { Known::default() } else { known };
+            let known = if has_script { ReadCache::default() } else { known };
             if let Err(refused) = queue.try_send((unit, known)) {
                 let why = format!("BUSY too many {what} are waiting on this node");
                 refused.into_inner().0.fail(Reply::Error(why.into()));
@@ -246,20 +258,20 @@ impl Engine {
     }
 
     /// Executes queued units in batches, and passes slow units to `isolate`.
-    async fn run_batched(&self, host: Host, isolate: impl Fn(Unit, Known)) {
+    async fn run_batched(&self, host: Host, isolate: impl Fn(WriteUnit, ReadCache)) {
         let mut waiting = self.waiting.lock().await;
-        let mut lane = Lane::new(host, self.store.clone(), Schedule::Batched);
+        let mut lane = WriteLane::new(host, self.store.clone(), LaneMode::Batched);
         // Each caller has one unit at a time, which bounds those that wait for a reservation.
         let (mut units, mut deferred, mut poll_at) = (VecDeque::new(), Vec::new(), Instant::now());
-        let admit = |unit: Unit, units: &mut VecDeque<Unit>| match unit
+        let admit = |unit: WriteUnit, units: &mut VecDeque<WriteUnit>| match unit
             .commands
-            .asked
+            .requests
             .iter()
             .map(|asked| asked.words.len())
             .sum()
         {
             ..=BATCHED_WORDS_MAX => units.push_back(unit),
-            _ => isolate(unit, Known::default()),
+            _ => isolate(unit, ReadCache::default()),
         };
         loop {
             tokio::select! {
@@ -276,7 +288,7 @@ impl Engine {
             // Yield, so that clients that were just answered can add their next commands to this batch.
             for _ in 0..4 {
                 let before = units.len();
-                while units.len() < TOGETHER_MAX
+                while units.len() < BATCH_UNITS_MAX
                     && let Ok(unit) = waiting.try_recv()
                 {
                     admit(unit, &mut units);
@@ -286,10 +298,10 @@ impl Engine {
                 }
                 yield_now().await;
             }
-            for (unit, handback) in lane.carry_out(&mut units, Known::default()).await {
+            for (unit, handback) in lane.execute_units(&mut units, ReadCache::default()).await {
                 match handback {
-                    Handback::Slow(known) => isolate(unit, known),
-                    Handback::Reserved(head) => deferred.push((unit, head)),
+                    DeferralReason::Slow(known) => isolate(unit, known),
+                    DeferralReason::Reserved(head) => deferred.push((unit, head)),
                 }
             }
         }
@@ -301,14 +313,17 @@ fn is_script(command: &str) -> bool {
 }
 
 /// Executes slow units, one at a time.
-async fn run_isolated(host: Host, store: Store, waiting: Arc<Mutex<mpsc::Receiver<SlowUnit>>>) {
-    let mut lane = Lane::new(host, store.clone(), Schedule::Isolated);
+async fn run_isolated(host: Host, store: RedisStore, waiting: Arc<Mutex<mpsc::Receiver<SlowUnit>>>) {
+    let mut lane = WriteLane::new(host, store.clone(), LaneMode::Isolated);
     loop {
         let Some((unit, mut known)) = waiting.lock().await.recv().await else { return };
         let mut units = VecDeque::from([unit]);
-        while let Some((unit, handback)) = lane.carry_out(&mut units, std::mem::take(&mut known)).await.pop()
+        while let Some((unit, handback)) =
+            lane.execute_units(&mut units, std::mem::take(&mut known)).await.pop()
         {
-            let Handback::Reserved(head) = handback else { unreachable!("only a batch has slow units") };
+            let DeferralReason::Reserved(head) = handback else {
+                unreachable!("only a batch has slow units")
+            };
             let mut deferred = vec![(unit, head)];
             while !deferred.is_empty() {
                 sleep(POLL_INTERVAL).await;
@@ -319,9 +334,9 @@ async fn run_isolated(host: Host, store: Store, waiting: Arc<Mutex<mpsc::Receive
 }
 
 /// Takes out the units whose heads are no longer reserved, and those whose clients have left.
-async fn take_unreserved(store: &Store, deferred: &mut Vec<(Unit, At)>) -> Vec<Unit> {
-    let heads: Vec<At> = deferred.iter().map(|(_, head)| head.clone()).collect();
-    let reserved = reserved(store, &heads).await.unwrap_or_else(|error| {
+async fn take_unreserved(store: &RedisStore, deferred: &mut Vec<(WriteUnit, StoreKey)>) -> Vec<WriteUnit> {
+    let heads: Vec<StoreKey> = deferred.iter().map(|(_, head)| head.clone()).collect();
+    let reserved = find_reserved_heads(store, &heads).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "reservations were not read; the units that wait for them try again");
         BTreeSet::new()
     });

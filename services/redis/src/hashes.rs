@@ -1,204 +1,222 @@
 //! Hash commands.
 
-use crate::head::Kind;
-use crate::names::{NAMES, name_at, placed};
+use crate::head::CollectionType;
+use crate::names::{NAMES, decode_member_name, encode_member_key};
 use crate::reply::Reply;
-use crate::request::{integer, is};
-use crate::sample::sample;
-use crate::scan::Scan;
-use crate::stop::{Done, Stop, refused, syntax};
-use crate::strings::sum;
-use crate::view::{Collection, View};
+use crate::request::{is_keyword, parse_integer};
+use crate::sample::sample_members;
+use crate::scan::ScanRequest;
+use crate::stop::{CommandError, CommandResult, reject, syntax_error};
+use crate::strings::add_float;
+use crate::view::{CollectionHandle, TxnView};
 use bytes::Bytes;
 
-fn get(view: &mut View<'_>, of: Option<&Collection>, name: &[u8]) -> Result<Option<Bytes>, Stop> {
+fn get_field(
+    view: &mut TxnView<'_>,
+    of: Option<&CollectionHandle>,
+    name: &[u8],
+) -> Result<Option<Bytes>, CommandError> {
     match of {
-        Some(of) => view.item(of, NAMES, &placed(name)?),
+        Some(of) => view.read_item(of, NAMES, &encode_member_key(name)?),
         None => Ok(None),
     }
 }
 
 /// Sets a field's value; returns whether the field is new.
-fn put(view: &mut View<'_>, of: &mut Collection, name: &[u8], value: &Bytes) -> Result<bool, Stop> {
-    let place = placed(name)?;
-    let is_new = view.item(of, NAMES, &place)?.is_none();
-    of.many.count += u64::from(is_new);
-    view.put(of, NAMES, &place, value.clone());
+fn set_field(
+    view: &mut TxnView<'_>,
+    of: &mut CollectionHandle,
+    name: &[u8],
+    value: &Bytes,
+) -> Result<bool, CommandError> {
+    let place = encode_member_key(name)?;
+    let is_new = view.read_item(of, NAMES, &place)?.is_none();
+    of.meta.count += u64::from(is_new);
+    view.put_item(of, NAMES, &place, value.clone());
     Ok(is_new)
 }
 
-fn put_all(view: &mut View<'_>, arguments: &[Bytes], command: &str) -> Result<usize, Stop> {
+fn set_fields(view: &mut TxnView<'_>, arguments: &[Bytes], command: &str) -> Result<usize, CommandError> {
     let (pairs, []) = arguments[1..].as_chunks::<2>() else {
-        return refused(format!("ERR wrong number of arguments for '{command}' command"));
+        return reject(format!("ERR wrong number of arguments for '{command}' command"));
     };
-    let mut hash = view.open_or_begin(&arguments[0], Kind::Hash)?;
+    let mut hash = view.open_or_create(&arguments[0], CollectionType::Hash)?;
     // Collect first, so that all missing records are fetched at once.
-    let put: Vec<_> = pairs.iter().map(|[name, value]| put(view, &mut hash, name, value)).collect();
+    let put: Vec<_> = pairs.iter().map(|[name, value]| set_field(view, &mut hash, name, value)).collect();
     let new = put.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().filter(|is_new| *is_new).count();
-    view.save(&hash);
+    view.save_head(&hash);
     Ok(new)
 }
 
-pub(crate) fn hset(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    Ok(Reply::count(put_all(view, arguments, "hset")?))
+pub(crate) fn hset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::count(set_fields(view, arguments, "hset")?))
 }
 
-pub(crate) fn hmset(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    put_all(view, arguments, "hmset")?;
+pub(crate) fn hmset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    set_fields(view, arguments, "hmset")?;
     Ok(Reply::OK)
 }
 
-pub(crate) fn hsetnx(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let hash = view.open(&arguments[0], Kind::Hash)?;
-    if get(view, hash.as_ref(), &arguments[1])?.is_some() {
+pub(crate) fn hsetnx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
+    if get_field(view, hash.as_ref(), &arguments[1])?.is_some() {
         return Ok(Reply::Integer(0));
     }
     hset(view, arguments)
 }
 
-pub(crate) fn hget(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let hash = view.open(&arguments[0], Kind::Hash)?;
-    Ok(Reply::maybe(get(view, hash.as_ref(), &arguments[1])?))
+pub(crate) fn hget(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
+    Ok(Reply::bulk_or_null(get_field(view, hash.as_ref(), &arguments[1])?))
 }
 
-pub(crate) fn hmget(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let hash = view.open(&arguments[0], Kind::Hash)?;
-    let found: Vec<_> = arguments[1..].iter().map(|name| get(view, hash.as_ref(), name)).collect();
-    Ok(Reply::Array(found.into_iter().map(|found| Ok(Reply::maybe(found?))).collect::<Result<_, Stop>>()?))
+pub(crate) fn hmget(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
+    let found: Vec<_> = arguments[1..].iter().map(|name| get_field(view, hash.as_ref(), name)).collect();
+    Ok(Reply::Array(
+        found
+            .into_iter()
+            .map(|found| Ok(Reply::bulk_or_null(found?)))
+            .collect::<Result<_, CommandError>>()?,
+    ))
 }
 
-pub(crate) fn hstrlen(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let hash = view.open(&arguments[0], Kind::Hash)?;
-    Ok(Reply::count(get(view, hash.as_ref(), &arguments[1])?.map_or(0, |value| value.len())))
+pub(crate) fn hstrlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
+    Ok(Reply::count(get_field(view, hash.as_ref(), &arguments[1])?.map_or(0, |value| value.len())))
 }
 
-pub(crate) fn hexists(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let hash = view.open(&arguments[0], Kind::Hash)?;
-    Ok(Reply::Integer(get(view, hash.as_ref(), &arguments[1])?.is_some().into()))
+pub(crate) fn hexists(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
+    Ok(Reply::Integer(get_field(view, hash.as_ref(), &arguments[1])?.is_some().into()))
 }
 
-pub(crate) fn hdel(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let Some(hash) = view.open_to_change(&arguments[0], Kind::Hash)? else { return Ok(Reply::Integer(0)) };
-    take_names(view, hash, &arguments[1..], |_, _, _, _| {})
+pub(crate) fn hdel(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let Some(hash) = view.open_for_write(&arguments[0], CollectionType::Hash)? else {
+        return Ok(Reply::Integer(0));
+    };
+    remove_members(view, hash, &arguments[1..], |_, _, _, _| {})
 }
 
 /// Removes members from a collection, passes each with its value to the closure, and replies with their count.
-pub(crate) fn take_names(
-    view: &mut View<'_>,
-    mut of: Collection,
+pub(crate) fn remove_members(
+    view: &mut TxnView<'_>,
+    mut of: CollectionHandle,
     names: &[Bytes],
-    mut taken: impl FnMut(&mut View<'_>, &Collection, &Bytes, &Bytes),
-) -> Done {
-    let places = names.iter().map(|name| placed(name)).collect::<Result<Vec<_>, _>>()?;
-    let found: Vec<_> = places.iter().map(|place| view.item(&of, NAMES, place)).collect();
+    mut taken: impl FnMut(&mut TxnView<'_>, &CollectionHandle, &Bytes, &Bytes),
+) -> CommandResult {
+    let places = names.iter().map(|name| encode_member_key(name)).collect::<Result<Vec<_>, _>>()?;
+    let found: Vec<_> = places.iter().map(|place| view.read_item(&of, NAMES, place)).collect();
     let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
     let mut count = 0;
     for ((place, name), value) in places.iter().zip(names).zip(found) {
         let Some(value) = value else { continue };
         // The command may list it twice.
-        if view.item(&of, NAMES, place)?.is_some() {
-            view.take(&of, NAMES, place);
+        if view.read_item(&of, NAMES, place)?.is_some() {
+            view.remove_item(&of, NAMES, place);
             taken(view, &of, name, &value);
             count += 1;
         }
     }
     if count > 0 {
         // Items that were read after their head has changed can be more; such a view is never committed.
-        of.many.count = of.many.count.saturating_sub(count as u64);
-        view.save(&of);
+        of.meta.count = of.meta.count.saturating_sub(count as u64);
+        view.save_head(&of);
     }
     Ok(Reply::count(count))
 }
 
-pub(crate) fn hlen(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    Ok(Reply::count(view.open(&arguments[0], Kind::Hash)?.map_or(0, |hash| hash.count())))
+pub(crate) fn hlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::count(
+        view.open_collection(&arguments[0], CollectionType::Hash)?.map_or(0, |hash| hash.count()),
+    ))
 }
 
-fn all(view: &mut View<'_>, key: &[u8]) -> Result<Vec<(Bytes, Bytes)>, Stop> {
-    let Some(hash) = view.open(key, Kind::Hash)? else { return Ok(Vec::new()) };
-    let all = view.first(&hash, NAMES, &[], usize::MAX)?;
-    Ok(all.into_iter().map(|(place, value)| (name_at(&place), value)).collect())
+fn read_all_fields(view: &mut TxnView<'_>, key: &[u8]) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
+    let Some(hash) = view.open_collection(key, CollectionType::Hash)? else { return Ok(Vec::new()) };
+    let all = view.first_items(&hash, NAMES, &[], usize::MAX)?;
+    Ok(all.into_iter().map(|(place, value)| (decode_member_name(&place), value)).collect())
 }
 
-pub(crate) fn hgetall(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let all = all(view, &arguments[0])?.into_iter();
+pub(crate) fn hgetall(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let all = read_all_fields(view, &arguments[0])?.into_iter();
     Ok(Reply::Map(all.map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value))).collect()))
 }
 
-pub(crate) fn hkeys(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    Ok(Reply::bulks(all(view, &arguments[0])?.into_iter().map(|(name, _)| name)))
+pub(crate) fn hkeys(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::bulk_array(read_all_fields(view, &arguments[0])?.into_iter().map(|(name, _)| name)))
 }
 
-pub(crate) fn hvals(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    Ok(Reply::bulks(all(view, &arguments[0])?.into_iter().map(|(_, value)| value)))
+pub(crate) fn hvals(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::bulk_array(read_all_fields(view, &arguments[0])?.into_iter().map(|(_, value)| value)))
 }
 
-pub(crate) fn hincrby(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let by = integer(&arguments[2])?;
-    let mut hash = view.open_or_begin(&arguments[0], Kind::Hash)?;
-    let before = get(view, Some(&hash), &arguments[1])?;
-    let before = before.map_or(Ok(0), |before| integer(&before));
-    let before = before.or_else(|_| refused("ERR hash value is not an integer"))?;
+pub(crate) fn hincrby(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let by = parse_integer(&arguments[2])?;
+    let mut hash = view.open_or_create(&arguments[0], CollectionType::Hash)?;
+    let before = get_field(view, Some(&hash), &arguments[1])?;
+    let before = before.map_or(Ok(0), |before| parse_integer(&before));
+    let before = before.or_else(|_| reject("ERR hash value is not an integer"))?;
     let Some(number) = before.checked_add(by) else {
-        return refused("ERR increment or decrement would overflow");
+        return reject("ERR increment or decrement would overflow");
     };
-    put(view, &mut hash, &arguments[1], &number.to_string().into())?;
-    view.save(&hash);
+    set_field(view, &mut hash, &arguments[1], &number.to_string().into())?;
+    view.save_head(&hash);
     Ok(Reply::Integer(number))
 }
 
-pub(crate) fn hincrbyfloat(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let mut hash = view.open_or_begin(&arguments[0], Kind::Hash)?;
-    let before = get(view, Some(&hash), &arguments[1])?;
-    let text = Bytes::from(sum(before.as_ref(), &arguments[2], "ERR hash value is not a float")?);
-    put(view, &mut hash, &arguments[1], &text)?;
-    view.save(&hash);
+pub(crate) fn hincrbyfloat(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let mut hash = view.open_or_create(&arguments[0], CollectionType::Hash)?;
+    let before = get_field(view, Some(&hash), &arguments[1])?;
+    let text = Bytes::from(add_float(before.as_ref(), &arguments[2], "ERR hash value is not a float")?);
+    set_field(view, &mut hash, &arguments[1], &text)?;
+    view.save_head(&hash);
     Ok(Reply::Bulk(text))
 }
 
 /// The most items in a random sample with repetitions.
-pub(crate) const DRAWN_MAX: i64 = 1 << 20;
+pub(crate) const SAMPLE_COUNT_MAX: i64 = 1 << 20;
 
-pub(crate) fn count_to_draw(argument: &[u8]) -> Result<i64, Stop> {
-    match integer(argument)? {
-        count if (-DRAWN_MAX..=i64::MAX / 2).contains(&count) => Ok(count),
-        _ => refused("ERR value is out of range"),
+pub(crate) fn parse_sample_count(argument: &[u8]) -> Result<i64, CommandError> {
+    match parse_integer(argument)? {
+        count if (-SAMPLE_COUNT_MAX..=i64::MAX / 2).contains(&count) => Ok(count),
+        _ => reject("ERR value is out of range"),
     }
 }
 
-pub(crate) fn hrandfield(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    random_members(view, arguments, Kind::Hash, "WITHVALUES", Reply::Bulk)
+pub(crate) fn hrandfield(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    random_members(view, arguments, CollectionType::Hash, "WITHVALUES", Reply::Bulk)
 }
 
 /// `HRANDFIELD` and `ZRANDMEMBER`. With `option`, each name is paired with the reply for its stored value.
 pub(crate) fn random_members(
-    view: &mut View<'_>,
+    view: &mut TxnView<'_>,
     arguments: &[Bytes],
-    kind: Kind,
+    kind: CollectionType,
     option: &str,
     value_reply: fn(Bytes) -> Reply,
-) -> Done {
+) -> CommandResult {
     let (count, has_values) = match &arguments[1..] {
         [] => (None, false),
-        [count] => (Some(count_to_draw(count)?), false),
-        [count, with] if is(with, option) => (Some(count_to_draw(count)?), true),
-        _ => return syntax(),
+        [count] => (Some(parse_sample_count(count)?), false),
+        [count, with] if is_keyword(with, option) => (Some(parse_sample_count(count)?), true),
+        _ => return syntax_error(),
     };
-    let of = view.open(&arguments[0], kind)?;
-    let drawn = of.map(|of| sample(view, &of, count.unwrap_or(1))).transpose()?.unwrap_or_default();
+    let of = view.open_collection(&arguments[0], kind)?;
+    let drawn = of.map(|of| sample_members(view, &of, count.unwrap_or(1))).transpose()?.unwrap_or_default();
     let pair = |(name, value)| (Reply::Bulk(name), value_reply(value));
     Ok(match count {
-        None => Reply::maybe(drawn.into_iter().next().map(|(name, _)| name)),
+        None => Reply::bulk_or_null(drawn.into_iter().next().map(|(name, _)| name)),
         Some(_) if has_values => Reply::Pairs(drawn.into_iter().map(pair).collect()),
-        Some(_) => Reply::bulks(drawn.into_iter().map(|(name, _)| name)),
+        Some(_) => Reply::bulk_array(drawn.into_iter().map(|(name, _)| name)),
     })
 }
 
-pub(crate) fn hscan(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let scan = Scan::read(&arguments[1..], &["NOVALUES"])?;
-    let hash = view.open(&arguments[0], Kind::Hash)?;
-    let names_alone = scan.has_word;
-    scan.answer(view, hash.as_ref(), |name, value, into| {
+pub(crate) fn hscan(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let scan = ScanRequest::parse(&arguments[1..], &["NOVALUES"])?;
+    let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
+    let names_alone = scan.has_flag;
+    scan.scan_collection(view, hash.as_ref(), |name, value, into| {
         into.push(Reply::Bulk(name));
         if !names_alone {
             into.push(Reply::Bulk(value));

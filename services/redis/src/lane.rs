@@ -7,16 +7,16 @@
 mod commit;
 mod evaluation;
 
-use crate::known::{At, Known};
+use crate::known::{ReadCache, StoreKey};
 use crate::reply::Reply;
-use crate::reservation::{Reservations, reserved};
+use crate::reservation::{KeyReservations, find_reserved_heads};
 use crate::script_host::ScriptHost;
 use crate::size::{CommitPlan, TAG_BYTES_MAX, TOO_LARGE, total_bytes};
-use crate::store::{Store, failed};
-use crate::unit::Unit;
+use crate::store::{RedisStore, cluster_error_reply};
+use crate::unit::WriteUnit;
 use client::{Error, Principal};
-use commit::{CommitOutcome, Committer};
-use evaluation::{Evaluator, UncommittedBatch};
+use commit::{BatchCommitter, CommitOutcome};
+use evaluation::{BatchEvaluator, UncommittedBatch};
 use service_host::Host;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 /// The backoff step after a conflict, multiplied by a random number up to the conflict count.
-const PAUSE: Duration = Duration::from_micros(300);
+const CONFLICT_BACKOFF: Duration = Duration::from_micros(300);
 
 /// The most changes of a batch of several units.
 const BATCH_CHANGES_MAX: usize = 4_096;
@@ -41,7 +41,7 @@ const ISOLATED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How units are evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Schedule {
+pub(crate) enum LaneMode {
     /// Together, on the runtime's thread. A unit that would hold up the others is handed back.
     Batched,
     /// One unit on a blocking thread, so that the node keeps running. Scripts that run out of time fail.
@@ -50,21 +50,21 @@ pub(crate) enum Schedule {
 
 /// Why a lane returns a unit unexecuted. None of it has taken effect.
 #[derive(Debug)]
-pub(crate) enum Handback {
+pub(crate) enum DeferralReason {
     /// It reads or changes much, or its scripts are slow. Holds the reads made for it so far.
-    Slow(Known),
+    Slow(ReadCache),
     /// Another lane has reserved this head, which the unit changes.
-    Reserved(At),
+    Reserved(StoreKey),
 }
 
 /// Evaluates and commits batches of writes, one at a time.
-pub(crate) struct Lane {
+pub(crate) struct WriteLane {
     host: Host,
-    store: Store,
-    schedule: Schedule,
-    evaluator: Evaluator,
-    committer: Committer,
-    reservations: Reservations,
+    store: RedisStore,
+    schedule: LaneMode,
+    evaluator: BatchEvaluator,
+    committer: BatchCommitter,
+    reservations: KeyReservations,
 }
 
 /// The state carried between attempts at the same units.
@@ -73,7 +73,7 @@ struct RetryState {
     conflicts: u32,
     recomputes: u32,
     /// The collections to rewrite, because their changes exceed one transaction.
-    renews: BTreeSet<At>,
+    rewrites: BTreeSet<StoreKey>,
 }
 
 /// The result of one attempt.
@@ -83,23 +83,23 @@ enum AttemptOutcome {
     Conflict(UncommittedBatch),
     Again,
     /// The unit at this index does not belong in a batch.
-    Slow(usize, Known),
+    Slow(usize, ReadCache),
     /// The units exceed one transaction.
     TooLarge,
 }
 
 impl RetryState {
     fn new() -> Self {
-        Self { begun: Instant::now(), conflicts: 0, recomputes: 0, renews: BTreeSet::new() }
+        Self { begun: Instant::now(), conflicts: 0, recomputes: 0, rewrites: BTreeSet::new() }
     }
 }
 
-impl Lane {
-    pub(crate) fn new(host: Host, store: Store, schedule: Schedule) -> Self {
+impl WriteLane {
+    pub(crate) fn new(host: Host, store: RedisStore, schedule: LaneMode) -> Self {
         Self {
-            evaluator: Evaluator::new(host.clone(), store.clone(), schedule),
-            committer: Committer::new(host.clone(), store.clone()),
-            reservations: Reservations::new(store.clone()),
+            evaluator: BatchEvaluator::new(host.clone(), store.clone(), schedule),
+            committer: BatchCommitter::new(host.clone(), store.clone()),
+            reservations: KeyReservations::new(store.clone()),
             host,
             store,
             schedule,
@@ -108,11 +108,11 @@ impl Lane {
 
     /// Executes units, batching as many as fit into one transaction, and returns those that it did not execute. `known` was
     /// read after all of them arrived.
-    pub(crate) async fn carry_out(
+    pub(crate) async fn execute_units(
         &mut self,
-        units: &mut VecDeque<Unit>,
-        mut known: Known,
-    ) -> Vec<(Unit, Handback)> {
+        units: &mut VecDeque<WriteUnit>,
+        mut known: ReadCache,
+    ) -> Vec<(WriteUnit, DeferralReason)> {
         let (mut count, mut attempts, mut handed_back) = (units.len(), RetryState::new(), Vec::new());
         loop {
             units.retain(|unit| !unit.is_abandoned());
@@ -126,11 +126,11 @@ impl Lane {
             let reservations = self.reservations.clone();
             let outcome = tokio::select! {
                 biased;
-                outcome = Principal::scope(principal, self.attempt(batch, std::mem::take(&mut known), &mut attempts)) => outcome,
-                never = reservations.keep() => match never {},
+                outcome = Principal::scope(principal, self.attempt_batch(batch, std::mem::take(&mut known), &mut attempts)) => outcome,
+                never = reservations.keep_alive() => match never {},
             };
             match outcome {
-                Ok(AttemptOutcome::Committed(tried)) => self.complete(tried, units.drain(..count)),
+                Ok(AttemptOutcome::Committed(tried)) => self.complete_batch(tried, units.drain(..count)),
                 Ok(AttemptOutcome::Again) => continue,
                 Ok(AttemptOutcome::Conflict(tried)) => {
                     match self.resolve_conflict(&tried, units, &mut attempts).await {
@@ -142,8 +142,8 @@ impl Lane {
                     }
                 }
                 Ok(AttemptOutcome::Slow(index, known)) => {
-                    let known = if count == 1 { known } else { Known::default() };
-                    handed_back.extend(units.remove(index).map(|unit| (unit, Handback::Slow(known))));
+                    let known = if count == 1 { known } else { ReadCache::default() };
+                    handed_back.extend(units.remove(index).map(|unit| (unit, DeferralReason::Slow(known))));
                     if !units.is_empty() {
                         yield_now().await;
                     }
@@ -154,39 +154,39 @@ impl Lane {
                     continue;
                 }
                 Ok(AttemptOutcome::TooLarge) => units.drain(..count).for_each(|unit| unit.fail(TOO_LARGE)),
-                Err(error) => units.drain(..count).for_each(|unit| unit.fail(failed(&error))),
+                Err(error) => units.drain(..count).for_each(|unit| unit.fail(cluster_error_reply(&error))),
             }
             self.reservations.release().await;
             attempts = RetryState::new();
         }
     }
 
-    async fn attempt(
+    async fn attempt_batch(
         &mut self,
-        units: &mut [Unit],
-        known: Known,
+        units: &mut [WriteUnit],
+        known: ReadCache,
         attempts: &mut RetryState,
     ) -> Result<AttemptOutcome, Error> {
-        let tried = match self.evaluator.try_out(units, known, &attempts.renews).await? {
+        let tried = match self.evaluator.evaluate_batch(units, known, &attempts.rewrites).await? {
             Ok(tried) => tried,
             Err((index, known)) => return Ok(AttemptOutcome::Slow(index, known)),
         };
-        let viewed = &tried.viewed;
+        let viewed = &tried.effects;
         if units.len() > 1
             && (viewed.changes.len() > BATCH_CHANGES_MAX || total_bytes(viewed) > TAG_BYTES_MAX)
         {
             return Ok(AttemptOutcome::TooLarge);
         }
-        let ahead = match CommitPlan::of(viewed) {
+        let ahead = match CommitPlan::for_effects(viewed) {
             CommitPlan::Commit { ahead } => ahead,
-            CommitPlan::Renew(_) if self.schedule == Schedule::Batched => {
-                return Ok(AttemptOutcome::Slow(0, Known::default()));
+            CommitPlan::Rewrite(_) if self.schedule == LaneMode::Batched => {
+                return Ok(AttemptOutcome::Slow(0, ReadCache::default()));
             }
-            CommitPlan::Renew(heads) if !heads.is_subset(&attempts.renews) => {
-                attempts.renews.extend(heads);
+            CommitPlan::Rewrite(heads) if !heads.is_subset(&attempts.rewrites) => {
+                attempts.rewrites.extend(heads);
                 return Ok(AttemptOutcome::Again);
             }
-            CommitPlan::Renew(_) | CommitPlan::TooLarge => return Ok(AttemptOutcome::TooLarge),
+            CommitPlan::Rewrite(_) | CommitPlan::TooLarge => return Ok(AttemptOutcome::TooLarge),
         };
         let yields = self.reservations.is_empty();
         Ok(match self.committer.commit(&tried, &ahead, units, attempts.recomputes, yields).await? {
@@ -200,29 +200,30 @@ impl Lane {
         })
     }
 
-    fn complete(&self, tried: UncommittedBatch, units: impl Iterator<Item = Unit>) {
+    fn complete_batch(&self, tried: UncommittedBatch, units: impl Iterator<Item = WriteUnit>) {
         let not_before = tried.commit_wait_end();
-        ScriptHost::of(&self.host).complete(&self.host, tried.viewed.script);
-        units.zip(tried.told).for_each(|(unit, told)| unit.reply(told, not_before));
+        ScriptHost::for_host(&self.host).flush_output(&self.host, tried.effects.script);
+        units.zip(tried.replies).for_each(|(unit, told)| unit.reply(told, not_before));
     }
 
     /// Prepares the next attempt. It takes out and returns the units that wait for a reservation; an error is the reply to all.
     async fn resolve_conflict(
         &mut self,
         tried: &UncommittedBatch,
-        units: &mut VecDeque<Unit>,
+        units: &mut VecDeque<WriteUnit>,
         attempts: &mut RetryState,
-    ) -> Result<Vec<(Unit, Handback)>, Reply> {
+    ) -> Result<Vec<(WriteUnit, DeferralReason)>, Reply> {
         let guarded = if self.reservations.is_empty() { tried.guarded_heads() } else { Vec::new() };
-        let reserved = reserved(&self.store, &guarded).await.map_err(|error| failed(&error))?;
+        let reserved =
+            find_reserved_heads(&self.store, &guarded).await.map_err(|error| cluster_error_reply(&error))?;
         if !reserved.is_empty() {
             let waiting = tried.units_changing(&reserved).into_iter().rev();
-            let waiting =
-                waiting.filter_map(|(index, head)| Some((units.remove(index)?, Handback::Reserved(head))));
+            let waiting = waiting
+                .filter_map(|(index, head)| Some((units.remove(index)?, DeferralReason::Reserved(head))));
             return Ok(waiting.collect::<Vec<_>>().into_iter().rev().collect());
         }
         attempts.conflicts += 1;
-        let is_isolated = self.schedule == Schedule::Isolated;
+        let is_isolated = self.schedule == LaneMode::Isolated;
         if is_isolated
             && attempts.conflicts >= ISOLATED_CONFLICTS_MIN
             && attempts.begun.elapsed() > ISOLATED_TIMEOUT
@@ -230,14 +231,18 @@ impl Lane {
             return Err(Reply::Error("TRYAGAIN other clients change these keys all the time".into()));
         }
         if is_isolated || attempts.conflicts >= BATCH_CONFLICTS_BEFORE_RESERVING {
-            let heads = &tried.viewed.heads;
+            let heads = &tried.effects.heads;
             let contended = match heads.len() {
                 ..=RESERVE_ALL_HEADS_MAX => heads.iter().cloned().collect(),
-                _ => self.store.changed(heads, &tried.known).await.map_err(|error| failed(&error))?,
+                _ => self
+                    .store
+                    .changed_heads(heads, &tried.cache)
+                    .await
+                    .map_err(|error| cluster_error_reply(&error))?,
             };
-            self.reservations.extend(contended).await;
+            self.reservations.reserve(contended).await;
         }
-        sleep(PAUSE * rand::random_range(0..=attempts.conflicts)).await;
+        sleep(CONFLICT_BACKOFF * rand::random_range(0..=attempts.conflicts)).await;
         Ok(Vec::new())
     }
 }

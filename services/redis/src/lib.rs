@@ -66,27 +66,34 @@ mod view;
 mod waiting;
 mod walk;
 
-pub use collections::{Changes, Collections, refusal, words};
+pub use collections::{KeyWatcher, RedisCollections, build_command, reply_to_problem};
 pub use reply::Reply;
 pub use service_recipes::now_ms;
 
 use maud::html;
-use node::Node;
+use node::RedisServer;
 use service_host::{
     Failure, Host, Listener, ListenerSettings, Markup, Page, PageRequest, Parts, Right, Service, Settings,
 };
 use std::sync::Arc;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    KeyWatcher as Changes, RedisCollections as Collections, RedisService as Redis, build_command as words,
+    reply_to_problem as refusal,
+};
+
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
-    Redis
+    RedisService
 }
 
 /// The Redis service.
 #[derive(Clone, Copy, Debug)]
-pub struct Redis;
+pub struct RedisService;
 
-impl Service for Redis {
+impl Service for RedisService {
     fn name(&self) -> &'static str {
         "redis"
     }
@@ -113,23 +120,24 @@ impl Service for Redis {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let node = Arc::new(Node::new(host));
-        about::serve_scripts(&node);
-        let writes = node.engine.task();
-        let door =
-            Listener::tcp("redis", Right::Write, move |_, connection| door::serve(node.clone(), connection))
-                .asking_itself();
+        let node = Arc::new(RedisServer::new(host));
+        about::register_script_commands(&node);
+        let writes = node.engine.writer_task();
+        let door = Listener::tcp("redis", Right::Write, move |_, connection| {
+            door::serve_connection(node.clone(), connection)
+        })
+        .asking_itself();
         Parts::new()
             .routes(client_command::routes())
             .door(door)
             .task(writes)
-            .task(sweep::task(keys::DATABASES))
-            .page(Page::new("Redis", page))
+            .task(sweep::sweep_task(keys::DATABASES))
+            .page(Page::new("Redis", render_console_page))
     }
 }
 
 /// `/redis` in the console.
-async fn page(_host: Host, _request: PageRequest) -> Result<Markup, Failure> {
+async fn render_console_page(_host: Host, _request: PageRequest) -> Result<Markup, Failure> {
     Ok(html! {
         p { "Redis' clients are served here: " code { "redis-cli -p 6379" } "." }
     })

@@ -1,11 +1,11 @@
 //! `SUBSCRIBE` and related commands: a connection's channel subscriptions.
 
-use crate::caller::Caller;
-use crate::channels::{SHARDED, sharded};
+use crate::caller::ConnectionContext;
+use crate::channels::{SHARDED, sharded_topic};
 use crate::reply::Reply;
-use crate::request::is;
+use crate::request::is_keyword;
 use crate::scan::check_pattern;
-use crate::stop::{Done, invalid_subcommand, refused};
+use crate::stop::{CommandResult, invalid_subcommand, reject};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use service_bus::{
@@ -19,13 +19,13 @@ use std::sync::Arc;
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
 /// Buffered messages are flushed at this many bytes.
-const TOGETHER_BYTES: usize = 64 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 
 /// A connection's subscribed channels and patterns.
 #[derive(Debug)]
-pub(crate) struct Listening {
+pub(crate) struct ChannelSubscriptions {
     bus: Arc<Bus>,
-    ear: Subscriber,
+    subscriber: Subscriber,
     /// Whether messages were lost, so that the connection must close.
     has_gap: bool,
     channels: BTreeSet<Bytes>,
@@ -35,14 +35,14 @@ pub(crate) struct Listening {
 }
 
 /// Whether a command, in lower case, changes a connection's subscriptions.
-pub(crate) fn is_subscription(command: &str) -> bool {
+pub(crate) fn is_subscription_command(command: &str) -> bool {
     matches!(
         command,
         "subscribe" | "unsubscribe" | "psubscribe" | "punsubscribe" | "ssubscribe" | "sunsubscribe"
     )
 }
 
-impl Listening {
+impl ChannelSubscriptions {
     pub(crate) fn new(bus: &Arc<Bus>) -> Self {
         let bounds = QueueLimits {
             messages: usize::MAX,
@@ -51,7 +51,7 @@ impl Listening {
         };
         Self {
             bus: bus.clone(),
-            ear: bus.listen(bounds),
+            subscriber: bus.listen(bounds),
             has_gap: false,
             channels: BTreeSet::new(),
             patterns: BTreeSet::new(),
@@ -65,7 +65,7 @@ impl Listening {
     }
 
     /// The set that a command changes: patterns, sharded channels, or channels.
-    fn names(&mut self, name: &str) -> &mut BTreeSet<Bytes> {
+    fn name_set_for(&mut self, name: &str) -> &mut BTreeSet<Bytes> {
         match name.as_bytes().first() {
             Some(b'p') => &mut self.patterns,
             Some(b's') if name.starts_with("ss") || name.starts_with("sun") => &mut self.sharded,
@@ -74,31 +74,31 @@ impl Listening {
     }
 
     /// Subscribes or unsubscribes, with a reply for each name. It returns once the other nodes know, so that their counts are right.
-    pub(crate) async fn change(&mut self, name: &str, names: &[Bytes]) -> Vec<Reply> {
+    pub(crate) async fn update_subscriptions(&mut self, name: &str, names: &[Bytes]) -> Vec<Reply> {
         let begins = !name.contains("unsub");
         let names =
-            if names.is_empty() { self.names(name).iter().cloned().collect() } else { names.to_vec() };
+            if names.is_empty() { self.name_set_for(name).iter().cloned().collect() } else { names.to_vec() };
         let (mut told, mut added) = (Vec::new(), Vec::new());
         for text in &names {
             let interest = match name.as_bytes()[0] {
                 b'p' => TopicFilter::Glob(text.clone()),
-                b's' if name != "subscribe" => TopicFilter::Topic(sharded(text)),
+                b's' if name != "subscribe" => TopicFilter::Topic(sharded_topic(text)),
                 _ => TopicFilter::Topic(text.clone()),
             };
             if begins {
-                self.names(name).insert(text.clone());
+                self.name_set_for(name).insert(text.clone());
                 added.push(interest);
             } else {
-                self.names(name).remove(text);
-                self.ear.leave(&interest);
+                self.name_set_for(name).remove(text);
+                self.subscriber.leave(&interest);
             }
-            told.push(self.told(name, Reply::Bulk(text.clone())));
+            told.push(self.confirmation_reply(name, Reply::Bulk(text.clone())));
         }
         if names.is_empty() {
-            told.push(self.told(name, Reply::Nothing));
+            told.push(self.confirmation_reply(name, Reply::Nothing));
         }
         if begins {
-            join_all(added.into_iter().map(|interest| self.ear.want(interest))).await;
+            join_all(added.into_iter().map(|interest| self.subscriber.want(interest))).await;
             return told;
         }
         self.bus.propagated().await;
@@ -111,10 +111,10 @@ impl Listening {
     /// Drains the queued messages, up to the first gap.
     fn take_messages(&mut self) -> Vec<Reply> {
         let mut messages = Vec::new();
-        while let Some(heard) = self.ear.try_next() {
+        while let Some(heard) = self.subscriber.try_next() {
             match heard {
                 SubscriberEvent::Message(interest, message) if !self.has_gap => {
-                    messages.push(as_heard(&interest, &message))
+                    messages.push(message_to_push_reply(&interest, &message))
                 }
                 _ => self.has_gap = true,
             }
@@ -122,7 +122,7 @@ impl Listening {
         messages
     }
 
-    fn told(&mut self, name: &str, channel: Reply) -> Reply {
+    fn confirmation_reply(&mut self, name: &str, channel: Reply) -> Reply {
         let count = match name.starts_with("ss") || name.starts_with("sun") {
             true => self.sharded.len(),
             false => self.channels.len() + self.patterns.len(),
@@ -132,17 +132,17 @@ impl Listening {
 
     /// Writes the next message and those queued behind it. Returns false if messages were lost: the connection then closes,
     /// so that the client notices.
-    pub(crate) async fn next(&self, is_modern: bool, out: &mut Vec<u8>) -> bool {
+    pub(crate) async fn write_next_messages(&self, is_modern: bool, out: &mut Vec<u8>) -> bool {
         if self.has_gap {
             return false;
         }
-        let mut heard = self.ear.next().await;
+        let mut heard = self.subscriber.next().await;
         while let Some(SubscriberEvent::Message(interest, message)) = heard {
-            as_heard(&interest, &message).write(is_modern, out);
-            if out.len() >= TOGETHER_BYTES {
+            message_to_push_reply(&interest, &message).encode(is_modern, out);
+            if out.len() >= BATCH_BYTES {
                 return true;
             }
-            match self.ear.try_next() {
+            match self.subscriber.try_next() {
                 None => return true,
                 more => heard = more,
             }
@@ -151,7 +151,7 @@ impl Listening {
     }
 }
 
-fn as_heard(interest: &TopicFilter, Message { topic, payload, .. }: &Message) -> Reply {
+fn message_to_push_reply(interest: &TopicFilter, Message { topic, payload, .. }: &Message) -> Reply {
     let payload = Reply::Bulk(payload.clone());
     if let Some(channel) = topic.strip_prefix(SHARDED) {
         return Reply::Push(vec![Reply::text("smessage"), Reply::text(channel), payload]);
@@ -164,17 +164,23 @@ fn as_heard(interest: &TopicFilter, Message { topic, payload, .. }: &Message) ->
 }
 
 /// `PUBLISH` and `SPUBLISH`: replies with the number of receivers.
-pub(crate) fn publish(caller: &Caller, is_sharded: bool, channel: &Bytes, payload: &Bytes) -> Reply {
-    let topic = if is_sharded { sharded(channel) } else { channel.clone() };
+pub(crate) fn publish(
+    caller: &ConnectionContext,
+    is_sharded: bool,
+    channel: &Bytes,
+    payload: &Bytes,
+) -> Reply {
+    let topic = if is_sharded { sharded_topic(channel) } else { channel.clone() };
     let message = Message { topic, payload: payload.clone(), ..Message::default() };
     Reply::count(caller.node.bus.say(message))
 }
 
 /// `PUBSUB`: the subscriptions at all nodes.
-pub(crate) fn about(bus: &Bus, arguments: &[Bytes]) -> Done {
+pub(crate) fn pubsub_command(bus: &Bus, arguments: &[Bytes]) -> CommandResult {
     let subscriptions = bus.subscriptions();
-    let is_about = |what: &[u8], word: &str| is(what, word) || is(what, &format!("SHARD{word}"));
-    let is_sharded = arguments.first().is_some_and(|what| what.len() > 5 && is(&what[..5], "SHARD"));
+    let is_about =
+        |what: &[u8], word: &str| is_keyword(what, word) || is_keyword(what, &format!("SHARD{word}"));
+    let is_sharded = arguments.first().is_some_and(|what| what.len() > 5 && is_keyword(&what[..5], "SHARD"));
     let channels = subscriptions.iter().filter_map(|(interest, count)| match interest {
         TopicFilter::Topic(topic) if is_sharded => Some((topic.strip_prefix(SHARDED)?, *count)),
         TopicFilter::Topic(topic) if !is_internal_topic(topic) => Some((&topic[..], *count)),
@@ -191,32 +197,32 @@ pub(crate) fn about(bus: &Bus, arguments: &[Bytes]) -> Done {
             let count = |name: &[u8]| Reply::count(channels.get(name).copied().unwrap_or_default());
             Ok(Reply::Array(names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect()))
         }
-        [what] if is(what, "NUMPAT") => Ok(Reply::count(
+        [what] if is_keyword(what, "NUMPAT") => Ok(Reply::count(
             subscriptions.keys().filter(|interest| matches!(interest, TopicFilter::Glob(_))).count(),
         )),
         [what, ..] => invalid_subcommand("PUBSUB", what),
-        [] => refused("ERR wrong number of arguments for 'pubsub' command"),
+        [] => reject("ERR wrong number of arguments for 'pubsub' command"),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::channels::refusal;
+    use crate::channels::channel_access_error;
 
     /// A message that still waits when a client unsubscribes comes before the confirmation, and none after it.
     #[tokio::test]
     async fn no_message_follows_the_confirmation() {
         let (bus, channel) = (Arc::new(Bus::default()), Bytes::from_static(b"news"));
-        let mut listening = Listening::new(&bus);
-        listening.change("subscribe", std::slice::from_ref(&channel)).await;
+        let mut listening = ChannelSubscriptions::new(&bus);
+        listening.update_subscriptions("subscribe", std::slice::from_ref(&channel)).await;
         bus.say(Message { topic: channel, payload: "late".into(), ..Message::default() });
         let push = |kind, last| Reply::Push(vec![Reply::text(kind), Reply::text("news"), last]);
         assert_eq!(
-            listening.change("unsubscribe", &[]).await,
+            listening.update_subscriptions("unsubscribe", &[]).await,
             [push("message", Reply::text("late")), push("unsubscribe", Reply::Integer(0))]
         );
-        assert!(listening.ear.try_next().is_none());
+        assert!(listening.subscriber.try_next().is_none());
     }
 
     /// A token for the Redis port gives no access to the chat's private topics.
@@ -224,10 +230,10 @@ mod tests {
     fn other_services_channels_are_refused() {
         let names = |name: &'static str| [Bytes::from_static(b"news"), Bytes::from_static(name.as_bytes())];
         for command in ["subscribe", "psubscribe", "publish"] {
-            assert!(refusal(command, &names("_chat.person.0a")).is_some(), "{command}");
-            assert!(refusal(command, &names("_chatter")).is_none(), "{command}");
+            assert!(channel_access_error(command, &names("_chat.person.0a")).is_some(), "{command}");
+            assert!(channel_access_error(command, &names("_chatter")).is_none(), "{command}");
         }
         // Its channels are others, whatever they are called.
-        assert!(refusal("ssubscribe", &names("_chat.a")).is_none());
+        assert!(channel_access_error("ssubscribe", &names("_chat.a")).is_none());
     }
 }

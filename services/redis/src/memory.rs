@@ -1,13 +1,13 @@
 //! `MEMORY`: estimates the bytes that a key takes in each replica.
 
-use crate::head::{Head, Kind, LIST_ITEMS, What};
+use crate::head::{CollectionType, HeadValue, KeyHead, LIST_ITEMS};
 use crate::names::NAMES;
-use crate::place::place;
+use crate::place::encode_head_key;
 use crate::reply::Reply;
-use crate::request::{integer, is};
-use crate::stop::{Done, Stop, refused, syntax, unknown_subcommand};
+use crate::request::{is_keyword, parse_integer};
+use crate::stop::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand};
 use crate::streams::ENTRIES;
-use crate::view::View;
+use crate::view::TxnView;
 use bytes::Bytes;
 
 /// The store's approximate overhead per record, in bytes.
@@ -29,44 +29,53 @@ const HELP: [&str; 7] = [
     "    Print this help.",
 ];
 
-pub(crate) fn memory(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn memory(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     match arguments {
-        [word, key, options @ ..] if is(word, "USAGE") => usage(view, key, samples(options)?),
-        [word] if is(word, "USAGE") => refused("ERR wrong number of arguments for 'memory|usage' command"),
-        [word] if is(word, "PURGE") => Ok(Reply::OK),
-        [word] if is(word, "HELP") => Ok(Reply::Array(HELP.map(|line| Reply::Simple(line.into())).into())),
+        [word, key, options @ ..] if is_keyword(word, "USAGE") => {
+            memory_usage(view, key, parse_samples_option(options)?)
+        }
+        [word] if is_keyword(word, "USAGE") => {
+            reject("ERR wrong number of arguments for 'memory|usage' command")
+        }
+        [word] if is_keyword(word, "PURGE") => Ok(Reply::OK),
+        [word] if is_keyword(word, "HELP") => {
+            Ok(Reply::Array(HELP.map(|line| Reply::Simple(line.into())).into()))
+        }
         _ => unknown_subcommand("MEMORY", &arguments[0]),
     }
 }
 
-fn samples(options: &[Bytes]) -> Result<usize, Stop> {
-    let (pairs, []) = options.as_chunks::<2>() else { return syntax() };
+fn parse_samples_option(options: &[Bytes]) -> Result<usize, CommandError> {
+    let (pairs, []) = options.as_chunks::<2>() else { return syntax_error() };
     pairs.iter().try_fold(SAMPLES_DEFAULT, |_, [option, count]| {
-        if !is(option, "SAMPLES") {
-            return syntax();
+        if !is_keyword(option, "SAMPLES") {
+            return syntax_error();
         }
-        match usize::try_from(integer(count)?) {
+        match usize::try_from(parse_integer(count)?) {
             Ok(0) => Ok(usize::MAX),
             Ok(count) => Ok(count),
-            Err(_) => syntax(),
+            Err(_) => syntax_error(),
         }
     })
 }
 
-fn usage(view: &mut View<'_>, key: &[u8], samples: usize) -> Done {
-    let Some(head) = view.head(key)? else { return Ok(Reply::Nothing) };
-    let key_bytes = place(key).len();
-    let head_bytes = RECORD_BYTES + key_bytes + head.write().len();
-    let Head { what: What::Many(many), .. } = head else { return Ok(Reply::count(head_bytes)) };
-    let Some(of) = view.open(key, many.kind)? else { return Ok(Reply::Nothing) };
-    let (section, records_per_item) = match many.kind {
-        Kind::List => (LIST_ITEMS, 1),
-        Kind::Hash | Kind::Set => (NAMES, 1),
-        Kind::Sorted => (NAMES, 2),
-        Kind::Stream => (ENTRIES, 1),
+fn memory_usage(view: &mut TxnView<'_>, key: &[u8], samples: usize) -> CommandResult {
+    let Some(head) = view.read_head(key)? else { return Ok(Reply::Nothing) };
+    let key_bytes = encode_head_key(key).len();
+    let head_bytes = RECORD_BYTES + key_bytes + head.encode().len();
+    let KeyHead { value: HeadValue::Collection(many), .. } = head else {
+        return Ok(Reply::count(head_bytes));
     };
-    let start = many.start();
-    let items = view.first(&of, section, start.get(1..).unwrap_or_default(), samples.min(of.count()))?;
+    let Some(of) = view.open_collection(key, many.kind)? else { return Ok(Reply::Nothing) };
+    let (section, records_per_item) = match many.kind {
+        CollectionType::List => (LIST_ITEMS, 1),
+        CollectionType::Hash | CollectionType::Set => (NAMES, 1),
+        CollectionType::Sorted => (NAMES, 2),
+        CollectionType::Stream => (ENTRIES, 1),
+    };
+    let start = many.first_item_key();
+    let items =
+        view.first_items(&of, section, start.get(1..).unwrap_or_default(), samples.min(of.count()))?;
     let item_bytes = |(name, value): &(Vec<u8>, Bytes)| {
         records_per_item * (RECORD_BYTES + key_bytes + ITEM_KEY_BYTES + name.len() + value.len())
     };

@@ -1,8 +1,8 @@
 //! What a connection collects for `EXEC`: queued commands and watched keys, both bounded.
 
-use crate::known::At;
+use crate::known::StoreKey;
 use crate::reply::Reply;
-use crate::request::is;
+use crate::request::is_keyword;
 use bytes::Bytes;
 use client::WritePrecondition;
 use std::collections::{BTreeMap, HashSet};
@@ -29,7 +29,7 @@ pub(crate) struct CommandQueue {
 /// The keys since `WATCH`, each as it was when it was first watched.
 #[derive(Debug, Default)]
 pub(crate) struct WatchedKeys {
-    keys: BTreeMap<At, WritePrecondition>,
+    keys: BTreeMap<StoreKey, WritePrecondition>,
     /// A `WATCH` has failed. A client that pipelines has not seen that, so `EXEC` must not run without the guard.
     is_incomplete: bool,
 }
@@ -38,8 +38,9 @@ impl CommandQueue {
     /// Queues a command, or aborts the transaction where it exceeds a limit.
     pub(crate) fn push(&mut self, command: &[Bytes]) -> Reply {
         if !self.is_aborted {
-            let is_script = is(&command[0], "eval") || is(&command[0], "eval_ro");
-            let words = command.iter().enumerate().map(|(at, word)| self.keep(word, is_script && at == 1));
+            let is_script = is_keyword(&command[0], "eval") || is_keyword(&command[0], "eval_ro");
+            let words =
+                command.iter().enumerate().map(|(at, word)| self.copy_argument(word, is_script && at == 1));
             let command = words.collect();
             self.commands.push(command);
         }
@@ -67,7 +68,7 @@ impl CommandQueue {
     }
 
     /// Copies and counts an argument: the original is a slice that would keep a whole read buffer alive.
-    fn keep(&mut self, word: &Bytes, is_script: bool) -> Bytes {
+    fn copy_argument(&mut self, word: &Bytes, is_script: bool) -> Bytes {
         self.bytes += ARGUMENT_BYTES;
         if is_script && let Some(script) = self.scripts.get(word) {
             return script.clone();
@@ -83,9 +84,9 @@ impl CommandQueue {
 
 impl WatchedKeys {
     /// Adds a key, or returns the error for a key beyond the limit.
-    pub(crate) fn add(&mut self, at: At, expect: WritePrecondition) -> Result<(), Reply> {
+    pub(crate) fn add(&mut self, at: StoreKey, expect: WritePrecondition) -> Result<(), Reply> {
         if self.keys.len() >= WATCHED_KEYS_MAX && !self.keys.contains_key(&at) {
-            self.fail();
+            self.mark_incomplete();
             return Err(Reply::Error(
                 format!("ERR too many watched keys, limit is {WATCHED_KEYS_MAX}").into(),
             ));
@@ -95,12 +96,12 @@ impl WatchedKeys {
     }
 
     /// Makes the next `EXEC` fail.
-    pub(crate) fn fail(&mut self) {
+    pub(crate) fn mark_incomplete(&mut self) {
         self.is_incomplete = true;
     }
 
     /// `None` where a `WATCH` has failed.
-    pub(crate) fn into_conditions(self) -> Option<Vec<(At, WritePrecondition)>> {
+    pub(crate) fn into_conditions(self) -> Option<Vec<(StoreKey, WritePrecondition)>> {
         (!self.is_incomplete).then(|| self.keys.into_iter().collect())
     }
 }

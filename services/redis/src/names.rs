@@ -1,6 +1,6 @@
 //! The keys of the members of hashes, sets and sorted sets.
 
-use crate::stop::{Stop, refused};
+use crate::stop::{CommandError, reject};
 use bytes::Bytes;
 use service_recipes::stable_hash;
 
@@ -14,10 +14,10 @@ pub(crate) const NAME_BYTES_MAX: usize = 2_000;
 ///
 /// # Errors
 /// If the name is too long.
-pub(crate) fn placed(name: &[u8]) -> Result<Vec<u8>, Stop> {
+pub(crate) fn encode_member_key(name: &[u8]) -> Result<Vec<u8>, CommandError> {
     if name.len() > NAME_BYTES_MAX {
         let length = name.len();
-        return refused(format!(
+        return reject(format!(
             "ERR a name in a collection is {length} bytes long, limit is {NAME_BYTES_MAX}"
         ));
     }
@@ -26,6 +26,6 @@ pub(crate) fn placed(name: &[u8]) -> Result<Vec<u8>, Stop> {
 }
 
 /// Extracts a member's name from its key.
-pub(crate) fn name_at(place: &[u8]) -> Bytes {
+pub(crate) fn decode_member_name(place: &[u8]) -> Bytes {
     Bytes::copy_from_slice(place.get(4..).unwrap_or_default())
 }

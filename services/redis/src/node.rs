@@ -1,11 +1,11 @@
 //! The state that all connections of a node share.
 
-use crate::clients::Clients;
-use crate::engine::Engine;
+use crate::clients::ClientRegistry;
+use crate::engine::CommandEngine;
 use crate::keys::DATABASES;
-use crate::scripts::Scripts;
-use crate::store::Store;
-use crate::waiting::Waiting;
+use crate::scripts::ScriptCache;
+use crate::store::RedisStore;
+use crate::waiting::KeyWaiters;
 use service_bus::Bus;
 use service_host::Host;
 use std::sync::Arc;
@@ -13,28 +13,28 @@ use tokio::time::Instant;
 
 /// A node's engine, scripts, clients and bus.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct RedisServer {
     pub(crate) host: Host,
-    pub(crate) engine: Arc<Engine>,
-    pub(crate) waiting: Waiting,
-    pub(crate) scripts: Scripts,
-    pub(crate) clients: Arc<Clients>,
+    pub(crate) engine: Arc<CommandEngine>,
+    pub(crate) waiting: KeyWaiters,
+    pub(crate) scripts: ScriptCache,
+    pub(crate) clients: Arc<ClientRegistry>,
     /// Channels are topics on the node's bus.
     pub(crate) bus: Arc<Bus>,
-    pub(crate) since: Instant,
+    pub(crate) started_at: Instant,
 }
 
-impl Node {
+impl RedisServer {
     pub(crate) fn new(host: &Host) -> Self {
-        let store = Store::new(host, DATABASES);
+        let store = RedisStore::new(host, DATABASES);
         Self {
             host: host.clone(),
-            waiting: Waiting::new(host, &store),
-            engine: Arc::new(Engine::new(store)),
-            scripts: Scripts::default(),
+            waiting: KeyWaiters::new(host, &store),
+            engine: Arc::new(CommandEngine::new(store)),
+            scripts: ScriptCache::default(),
             clients: host.shared(),
             bus: Bus::of(host),
-            since: Instant::now(),
+            started_at: Instant::now(),
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Commands outside of transactions. They need not be atomic together, so none fails because of its neighbours' size.
 //! Commands that only count their keys run in parts, between which other clients get a turn.
 
-use crate::engine::Engine;
+use crate::engine::CommandEngine;
 use crate::reply::Reply;
 use crate::size::TOO_LARGE;
-use crate::unit::Asked;
+use crate::unit::CommandRequest;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -33,30 +33,38 @@ impl BatchSize {
 }
 
 /// Executes a read-only command.
-pub(crate) async fn read(engine: &Engine, asked: &Asked) -> Reply {
-    match is_split(asked) {
-        true => sum_of_parts(asked, |part| async move { engine.read(&part).await }).await,
-        false => engine.read(asked).await,
+pub(crate) async fn execute_read(engine: &CommandEngine, asked: &CommandRequest) -> Reply {
+    match needs_splitting(asked) {
+        true => execute_in_chunks(asked, |part| async move { engine.execute_read(&part).await }).await,
+        false => engine.execute_read(asked).await,
     }
 }
 
 /// Executes a batch of writes in their order, unless `has_departed` is set first.
-pub(crate) async fn write(engine: &Engine, batch: Vec<Asked>, has_departed: &Arc<AtomicBool>) -> Vec<Reply> {
+pub(crate) async fn execute_write_batch(
+    engine: &CommandEngine,
+    batch: Vec<CommandRequest>,
+    has_departed: &Arc<AtomicBool>,
+) -> Vec<Reply> {
     let write = |batch| async move {
-        engine.write_unless(Some(has_departed.clone()), batch, Vec::new()).await.unwrap_or_default()
+        engine
+            .execute_writes_unless_disconnected(Some(has_departed.clone()), batch, Vec::new())
+            .await
+            .unwrap_or_default()
     };
     match batch.as_slice() {
-        [one] if is_split(one) => {
-            let write_part = |part| async move { write(vec![part]).await.pop().unwrap_or(Reply::Nothing) };
-            vec![sum_of_parts(one, write_part).await]
+        [one] if needs_splitting(one) => {
+            let write_part =
+                |part| async move { execute_write_batch(vec![part]).await.pop().unwrap_or(Reply::Nothing) };
+            vec![execute_in_chunks(one, write_part).await]
         }
-        [_] => write(batch).await,
+        [_] => execute_write_batch(batch).await,
         _ => {
-            let mut replies = write(batch.clone()).await;
+            let mut replies = execute_write_batch(batch.clone()).await;
             if replies.iter().all(|reply| *reply == TOO_LARGE) {
                 replies.clear();
                 for one in batch {
-                    replies.extend(write(vec![one]).await);
+                    replies.extend(execute_write_batch(vec![one]).await);
                 }
             }
             replies
@@ -64,19 +72,22 @@ pub(crate) async fn write(engine: &Engine, batch: Vec<Asked>, has_departed: &Arc
     }
 }
 
-fn is_split(asked: &Asked) -> bool {
+fn needs_splitting(asked: &CommandRequest) -> bool {
     asked.arguments().len() > PART_KEYS_MAX
-        && matches!(asked.entry.name, "del" | "unlink" | "exists" | "touch")
+        && matches!(asked.spec.name, "del" | "unlink" | "exists" | "touch")
 }
 
 /// Executes a command on successive chunks of its keys and sums the replies. It stops at the first error.
-async fn sum_of_parts<F: Future<Output = Reply>>(asked: &Asked, execute: impl Fn(Asked) -> F) -> Reply {
+async fn execute_in_chunks<F: Future<Output = Reply>>(
+    asked: &CommandRequest,
+    execute: impl Fn(CommandRequest) -> F,
+) -> Reply {
     let mut sum = 0;
     for keys in asked.arguments().chunks(PART_KEYS_MAX) {
         let words = [&asked.words[..1], keys].concat();
-        match execute(Asked { db: asked.db, entry: asked.entry, words }).await {
+        match execute(CommandRequest { db: asked.db, spec: asked.spec, words }).await {
             Reply::Integer(count) => sum += count,
-            Reply::Error(why) if sum > 0 && !asked.reads() => {
+            Reply::Error(why) if sum > 0 && !asked.is_read_only() => {
                 return Reply::Error(format!("{why}; {sum} keys were removed before").into());
             }
             error => return error,

@@ -16,7 +16,7 @@ pub(crate) const ORDER_BITS: u32 = 24;
 const ORDER_DIGITS: usize = 6;
 
 /// The hash tag: the part of a key that selects its shard.
-fn tag(key: &[u8]) -> &[u8] {
+fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
     match key[open + 1..].iter().position(|byte| *byte == b'}') {
         Some(length) if length > 0 => &key[open + 1..open + 1 + length],
@@ -25,7 +25,7 @@ fn tag(key: &[u8]) -> &[u8] {
 }
 
 /// Appends bytes with the delimiters escaped: 0 separates a head from its items, and `}` ends the tag.
-fn add(place: &mut Vec<u8>, bytes: &[u8], is_tag: bool) {
+fn push_escaped(place: &mut Vec<u8>, bytes: &[u8], is_tag: bool) {
     for &byte in bytes {
         match byte {
             0 | 1 => place.extend_from_slice(&[1, byte + 1]),
@@ -35,7 +35,7 @@ fn add(place: &mut Vec<u8>, bytes: &[u8], is_tag: bool) {
     }
 }
 
-fn plain(bytes: &[u8]) -> Option<Vec<u8>> {
+fn unescape(bytes: &[u8]) -> Option<Vec<u8>> {
     let (mut plain, mut bytes) = (Vec::with_capacity(bytes.len()), bytes.iter());
     while let Some(&byte) = bytes.next() {
         plain.push(match byte {
@@ -52,8 +52,8 @@ fn plain(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The store key of a Redis key's head.
-pub(crate) fn place(key: &[u8]) -> Vec<u8> {
-    let tag = tag(key);
+pub(crate) fn encode_head_key(key: &[u8]) -> Vec<u8> {
+    let tag = hash_tag(key);
     let order = stable_hash(key, 0) >> (64 - ORDER_BITS);
     let mut place = Vec::with_capacity(ORDER_DIGITS + key.len() + 3);
     // Formatted by hand, because every command passes through here.
@@ -64,35 +64,35 @@ pub(crate) fn place(key: &[u8]) -> Vec<u8> {
     match tag.is_empty() {
         // The store would ignore empty braces.
         true => place.extend_from_slice(&[1, 4]),
-        false => add(&mut place, tag, true),
+        false => push_escaped(&mut place, tag, true),
     }
     place.push(b'}');
     if tag.len() != key.len() {
         place.push(b':');
-        add(&mut place, key, false);
+        push_escaped(&mut place, key, false);
     }
     place
 }
 
 /// Decodes the Redis key from a head's store key; `None` for a collection's item or a foreign key.
-pub(crate) fn key_at(place: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn decode_head_key(place: &[u8]) -> Option<Vec<u8>> {
     let rest = place.get(ORDER_DIGITS..)?.strip_prefix(b"{")?;
     let end = rest.iter().position(|byte| *byte == b'}')?;
     match (&rest[..end], &rest[end + 1..]) {
         ([1, 4], []) => Some(Vec::new()),
-        (tag, []) => plain(tag),
-        (_, rest) if !rest.contains(&0) => plain(rest.strip_prefix(b":")?),
+        (tag, []) => unescape(tag),
+        (_, rest) if !rest.contains(&0) => unescape(rest.strip_prefix(b":")?),
         _ => None,
     }
 }
 
 /// The key prefix for a hash value.
-pub(crate) fn from_order(order: u64) -> Vec<u8> {
+pub(crate) fn format_hash_prefix(order: u64) -> Vec<u8> {
     format!("{order:0ORDER_DIGITS$x}").into_bytes()
 }
 
 /// The hash value in a store key's prefix.
-pub(crate) fn order_of(place: &[u8]) -> Option<u64> {
+pub(crate) fn parse_hash_prefix(place: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(place.get(..ORDER_DIGITS)?).ok()?, 16).ok()
 }
 
@@ -103,11 +103,11 @@ mod tests {
 
     /// The key layout never changes, because stored data depends on it.
     #[test]
-    fn places_stay() {
-        let text = |key: &str| String::from_utf8(place(key.as_bytes())).unwrap();
+    fn key_layout_is_stable() {
+        let text = |key: &str| String::from_utf8(encode_head_key(key.as_bytes())).unwrap();
         assert!(text("user:7").ends_with("{user:7}") && text("user:7").len() == 6 + 8);
         assert!(text("{user:7}cart").ends_with("{user:7}:{user:7}cart"));
-        assert_eq!(place(b"user:7"), b"acc910{user:7}");
+        assert_eq!(encode_head_key(b"user:7"), b"acc910{user:7}");
     }
 
     proptest! {
@@ -117,12 +117,12 @@ mod tests {
             key in proptest::collection::vec(prop_oneof![Just(0), Just(1), Just(b'{'), Just(b'}'), Just(b'a')], 0..8),
             other in proptest::collection::vec(prop_oneof![Just(0), Just(1), Just(b'{'), Just(b'}'), Just(b'a')], 0..8),
         ) {
-            let at = place(&key);
-            prop_assert_eq!(key_at(&at), Some(key.clone()));
-            prop_assert_eq!(order_of(&at), Some(stable_hash(&key, 0) >> 40));
+            let at = encode_head_key(&key);
+            prop_assert_eq!(decode_head_key(&at), Some(key.clone()));
+            prop_assert_eq!(parse_hash_prefix(&at), Some(stable_hash(&key, 0) >> 40));
             let within = [&at[..], &[0]].concat();
-            prop_assert!(key == other || !place(&other).starts_with(&within));
-            prop_assert_eq!(key_at(&within), None);
+            prop_assert!(key == other || !encode_head_key(&other).starts_with(&within));
+            prop_assert_eq!(decode_head_key(&within), None);
         }
     }
 }

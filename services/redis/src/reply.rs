@@ -73,69 +73,69 @@ impl Reply {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    pub(crate) fn maybe(bytes: Option<Bytes>) -> Self {
+    pub(crate) fn bulk_or_null(bytes: Option<Bytes>) -> Self {
         bytes.map_or(Self::Nothing, Self::Bulk)
     }
 
-    pub(crate) fn bulks(all: impl IntoIterator<Item = Bytes>) -> Self {
+    pub(crate) fn bulk_array(all: impl IntoIterator<Item = Bytes>) -> Self {
         Self::Array(all.into_iter().map(Self::Bulk).collect())
     }
 
     /// Appends the encoded reply to `out`, in RESP3 if `is_modern`.
-    pub(crate) fn write(&self, is_modern: bool, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, is_modern: bool, out: &mut Vec<u8>) {
         match self {
-            Self::Simple(text) => line(out, b'+', text),
-            Self::Error(text) => line(out, b'-', text),
-            Self::Integer(number) => line(out, b':', &number.to_string()),
-            Self::Bulk(bytes) => bulk(out, bytes),
+            Self::Simple(text) => write_line(out, b'+', text),
+            Self::Error(text) => write_line(out, b'-', text),
+            Self::Integer(number) => write_line(out, b':', &number.to_string()),
+            Self::Bulk(bytes) => write_bulk_string(out, bytes),
             Self::Nothing if is_modern => out.extend_from_slice(b"_\r\n"),
             Self::Nothing => out.extend_from_slice(b"$-1\r\n"),
             Self::NoArray if is_modern => out.extend_from_slice(b"_\r\n"),
             Self::NoArray => out.extend_from_slice(b"*-1\r\n"),
-            Self::Array(all) => list(out, b'*', all, is_modern),
-            Self::Set(all) => list(out, if is_modern { b'~' } else { b'*' }, all, is_modern),
-            Self::Push(all) => list(out, if is_modern { b'>' } else { b'*' }, all, is_modern),
+            Self::Array(all) => write_aggregate(out, b'*', all, is_modern),
+            Self::Set(all) => write_aggregate(out, if is_modern { b'~' } else { b'*' }, all, is_modern),
+            Self::Push(all) => write_aggregate(out, if is_modern { b'>' } else { b'*' }, all, is_modern),
             Self::Map(pairs) | Self::Named(pairs) if is_modern => {
-                header(out, b'%', pairs.len());
-                flat(out, pairs, is_modern);
+                write_header(out, b'%', pairs.len());
+                write_flat_pairs(out, pairs, is_modern);
             }
             Self::Map(pairs) => {
-                header(out, b'*', 2 * pairs.len());
-                flat(out, pairs, is_modern);
+                write_header(out, b'*', 2 * pairs.len());
+                write_flat_pairs(out, pairs, is_modern);
             }
             Self::Pairs(pairs) if !is_modern => {
-                header(out, b'*', 2 * pairs.len());
-                flat(out, pairs, is_modern);
+                write_header(out, b'*', 2 * pairs.len());
+                write_flat_pairs(out, pairs, is_modern);
             }
             Self::Named(pairs) | Self::Pairs(pairs) => {
-                header(out, b'*', pairs.len());
+                write_header(out, b'*', pairs.len());
                 for (one, other) in pairs {
-                    header(out, b'*', 2);
+                    write_header(out, b'*', 2);
                     one.write(is_modern, out);
                     other.write(is_modern, out);
                 }
             }
-            Self::Double(number) if is_modern => line(out, b',', &shown(*number)),
-            Self::Double(number) => bulk(out, shown(*number).as_bytes()),
+            Self::Double(number) if is_modern => write_line(out, b',', &format_double(*number)),
+            Self::Double(number) => write_bulk_string(out, format_double(*number).as_bytes()),
             Self::Text(text) if is_modern => {
-                header(out, b'=', text.len() + 4);
+                write_header(out, b'=', text.len() + 4);
                 out.extend_from_slice(b"txt:");
                 out.extend_from_slice(text.as_bytes());
                 out.extend_from_slice(b"\r\n");
             }
-            Self::Text(text) => bulk(out, text.as_bytes()),
+            Self::Text(text) => write_bulk_string(out, text.as_bytes()),
         }
     }
 }
 
 /// Writes one line. Errors may quote a client's text, so line breaks are replaced.
-fn line(out: &mut Vec<u8>, kind: u8, text: &str) {
+fn write_line(out: &mut Vec<u8>, kind: u8, text: &str) {
     out.push(kind);
     out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
     out.extend_from_slice(b"\r\n");
 }
 
-fn header(out: &mut Vec<u8>, kind: u8, length: usize) {
+fn write_header(out: &mut Vec<u8>, kind: u8, length: usize) {
     // Formatted by hand, because a reply has a header for each of its items.
     let (mut digits, mut rest) = ([0; 20], length);
     let count = length.checked_ilog10().unwrap_or(0) as usize + 1;
@@ -147,26 +147,26 @@ fn header(out: &mut Vec<u8>, kind: u8, length: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
-    header(out, b'$', bytes.len());
+fn write_bulk_string(out: &mut Vec<u8>, bytes: &[u8]) {
+    write_header(out, b'$', bytes.len());
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
 }
 
-fn list(out: &mut Vec<u8>, kind: u8, all: &[Reply], is_modern: bool) {
-    header(out, kind, all.len());
-    all.iter().for_each(|one| one.write(is_modern, out));
+fn write_aggregate(out: &mut Vec<u8>, kind: u8, all: &[Reply], is_modern: bool) {
+    write_header(out, kind, all.len());
+    all.iter().for_each(|one| one.encode(is_modern, out));
 }
 
-fn flat(out: &mut Vec<u8>, pairs: &[(Reply, Reply)], is_modern: bool) {
+fn write_flat_pairs(out: &mut Vec<u8>, pairs: &[(Reply, Reply)], is_modern: bool) {
     for (one, other) in pairs {
-        one.write(is_modern, out);
-        other.write(is_modern, out);
+        one.encode(is_modern, out);
+        other.encode(is_modern, out);
     }
 }
 
 /// Formats a number in its shortest form, with an exponent only if it is very large or small.
-pub(crate) fn shown(number: f64) -> String {
+pub(crate) fn format_double(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "inf".to_owned() } else { "-inf".to_owned() };
     }
@@ -187,7 +187,7 @@ mod tests {
     fn written(reply: &Reply) -> (String, String) {
         let write = |is_modern| {
             let mut out = Vec::new();
-            reply.write(is_modern, &mut out);
+            reply.encode(is_modern, &mut out);
             String::from_utf8(out).unwrap().replace("\r\n", " ")
         };
         (write(false), write(true))
@@ -195,7 +195,7 @@ mod tests {
 
     /// Each kind of reply is encoded correctly in RESP2 and RESP3.
     #[test]
-    fn answers_are_written() {
+    fn replies_are_encoded() {
         let pair = || vec![(Reply::text("a"), Reply::Double(1.5))];
         for (reply, old, new) in [
             (Reply::OK, "+OK ", "+OK "),
@@ -225,7 +225,7 @@ mod tests {
             (f64::INFINITY, "inf"),
             (f64::NEG_INFINITY, "-inf"),
         ] {
-            assert_eq!(shown(number), text);
+            assert_eq!(format_double(number), text);
         }
     }
 }

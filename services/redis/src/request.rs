@@ -2,7 +2,7 @@
 //!
 //! Commands are parsed incrementally, so that the cost of a long one is linear in its size.
 
-use crate::stop::Stop;
+use crate::stop::CommandError;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The most arguments of a command, including its name.
@@ -13,8 +13,8 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// Redis' limits before authentication: the number of arguments, and the bytes of each. Here the byte limit applies to their
 /// total and to a line, because thousands of unauthenticated clients may connect at once.
-const STRANGERS_ARGUMENTS_MAX: i64 = 10;
-const STRANGERS_BYTES_MAX: usize = 16 << 10;
+const UNAUTHENTICATED_ARGUMENTS_MAX: i64 = 10;
+const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 
 /// The buffer space reserved for a read, in bytes: after `AUTH`, and before.
 const READ_BYTES: usize = 16 << 10;
@@ -22,9 +22,9 @@ const UNAUTHENTICATED_READ_BYTES: usize = 1 << 10;
 
 /// Parses one connection's bytes into commands.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub(crate) struct CommandParser {
     /// Bytes that were received and not yet parsed.
-    pub(crate) arrived: BytesMut,
+    pub(crate) received: BytesMut,
     arguments: Vec<Bytes>,
     /// How many arguments of the command are still to come.
     left: usize,
@@ -37,72 +37,74 @@ pub(crate) struct Reader {
 
 /// Malformed input, which closes the connection.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Broken(pub(crate) String);
+pub(crate) struct RespProtocolError(pub(crate) String);
 
-impl Reader {
+impl CommandParser {
     pub(crate) fn new(bytes_max: usize) -> Self {
         let arrived = BytesMut::new();
-        Self { arrived, arguments: Vec::new(), left: 0, length: None, bytes: 0, bytes_max }
+        Self { received: arrived, arguments: Vec::new(), left: 0, length: None, bytes: 0, bytes_max }
     }
 
     /// The buffer, with room for a read. Arguments keep their buffer alive, so one is filled before the next is allocated.
-    pub(crate) fn buffer(&mut self, is_authenticated: bool) -> &mut BytesMut {
+    pub(crate) fn read_buffer(&mut self, is_authenticated: bool) -> &mut BytesMut {
         let read_bytes = if is_authenticated { READ_BYTES } else { UNAUTHENTICATED_READ_BYTES };
-        if self.arrived.capacity() - self.arrived.len() < read_bytes / 4 {
-            self.arrived.reserve(read_bytes);
+        if self.received.capacity() - self.received.len() < read_bytes / 4 {
+            self.received.reserve(read_bytes);
         }
-        &mut self.arrived
+        &mut self.received
     }
 
     /// Parses the next command, name first; `None` if it is incomplete. `is_known` selects the higher limits of an
     /// authenticated client.
-    pub(crate) fn next(&mut self, is_known: bool) -> Result<Option<Vec<Bytes>>, Broken> {
-        let line_bytes_max = if is_known { LINE_BYTES_MAX } else { STRANGERS_BYTES_MAX };
+    pub(crate) fn next_command(&mut self, is_known: bool) -> Result<Option<Vec<Bytes>>, RespProtocolError> {
+        let line_bytes_max = if is_known { LINE_BYTES_MAX } else { UNAUTHENTICATED_BYTES_MAX };
         loop {
             if self.left == 0 {
-                match self.arrived.first() {
+                match self.received.first() {
                     None => return Ok(None),
                     Some(b'*') => {}
-                    Some(_) => match self.typed(line_bytes_max)? {
+                    Some(_) => match self.parse_inline_command(line_bytes_max)? {
                         Some(words) if words.is_empty() => continue,
                         words => return Ok(words),
                     },
                 }
-                let Some(line) = self.line(line_bytes_max)? else { return Ok(None) };
-                let count = number(&line[1..]).filter(|count| *count <= ARGUMENTS_MAX as i64);
-                let count = count.ok_or_else(|| Broken("invalid multibulk length".to_owned()))?;
-                if !is_known && count > STRANGERS_ARGUMENTS_MAX {
-                    return Err(Broken("unauthenticated multibulk length".to_owned()));
+                let Some(line) = self.next_line(line_bytes_max)? else { return Ok(None) };
+                let count = parse_i64(&line[1..]).filter(|count| *count <= ARGUMENTS_MAX as i64);
+                let count = count.ok_or_else(|| RespProtocolError("invalid multibulk length".to_owned()))?;
+                if !is_known && count > UNAUTHENTICATED_ARGUMENTS_MAX {
+                    return Err(RespProtocolError("unauthenticated multibulk length".to_owned()));
                 }
                 self.left = usize::try_from(count).unwrap_or_default();
                 self.bytes = 0;
                 continue;
             }
             let Some(length) = self.length else {
-                let Some(line) = self.line(line_bytes_max)? else { return Ok(None) };
+                let Some(line) = self.next_line(line_bytes_max)? else { return Ok(None) };
                 if line.first() != Some(&b'$') {
                     let got = line.first().map_or(' ', |byte| char::from(*byte));
-                    return Err(Broken(format!("expected '$', got '{got}'")));
+                    return Err(RespProtocolError(format!("expected '$', got '{got}'")));
                 }
-                let length = number(&line[1..]).and_then(|length| usize::try_from(length).ok());
-                let length = length.ok_or_else(|| Broken("invalid bulk length".to_owned()))?;
+                let length = parse_i64(&line[1..]).and_then(|length| usize::try_from(length).ok());
+                let length = length.ok_or_else(|| RespProtocolError("invalid bulk length".to_owned()))?;
                 self.bytes = self.bytes.saturating_add(length);
-                if !is_known && self.bytes > STRANGERS_BYTES_MAX {
-                    return Err(Broken("unauthenticated bulk length".to_owned()));
+                if !is_known && self.bytes > UNAUTHENTICATED_BYTES_MAX {
+                    return Err(RespProtocolError("unauthenticated bulk length".to_owned()));
                 }
                 if self.bytes > self.bytes_max {
                     let (bytes, most) = (self.bytes, self.bytes_max);
-                    return Err(Broken(format!("command has {bytes} bytes and more, limit is {most}")));
+                    return Err(RespProtocolError(format!(
+                        "command has {bytes} bytes and more, limit is {most}"
+                    )));
                 }
                 self.length = Some(length);
                 continue;
             };
-            if self.arrived.len() < length + 2 {
+            if self.received.len() < length + 2 {
                 return Ok(None);
             }
-            let argument = self.arrived.split_to(length).freeze();
+            let argument = self.received.split_to(length).freeze();
             self.arguments.push(if is_known { argument } else { Bytes::copy_from_slice(&argument) });
-            self.arrived.advance(2);
+            self.received.advance(2);
             (self.length, self.left) = (None, self.left - 1);
             if self.left == 0 {
                 return Ok(Some(std::mem::take(&mut self.arguments)));
@@ -111,38 +113,43 @@ impl Reader {
     }
 
     /// Takes the next line, without its terminator.
-    fn line(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Broken> {
-        let seen = &self.arrived[..self.arrived.len().min(bytes_max)];
+    fn next_line(&mut self, bytes_max: usize) -> Result<Option<Bytes>, RespProtocolError> {
+        let seen = &self.received[..self.received.len().min(bytes_max)];
         match seen.iter().position(|byte| *byte == b'\n') {
             Some(end) => {
-                let line = self.arrived.split_to(end + 1).freeze();
+                let line = self.received.split_to(end + 1).freeze();
                 let length = if line[..end].ends_with(b"\r") { end - 1 } else { end };
                 Ok(Some(line.slice(..length)))
             }
-            None if seen.len() == bytes_max => Err(Broken("too big inline request".to_owned())),
+            None if seen.len() == bytes_max => Err(RespProtocolError("too big inline request".to_owned())),
             None => Ok(None),
         }
     }
 
     /// Parses an inline command: words, optionally quoted.
-    fn typed(&mut self, bytes_max: usize) -> Result<Option<Vec<Bytes>>, Broken> {
-        let Some(line) = self.line(bytes_max)? else { return Ok(None) };
-        let words = words(&line).ok_or_else(|| Broken("unbalanced quotes in request".to_owned()))?;
+    fn parse_inline_command(&mut self, bytes_max: usize) -> Result<Option<Vec<Bytes>>, RespProtocolError> {
+        let Some(line) = self.next_line(bytes_max)? else { return Ok(None) };
+        let words = split_inline_words(&line)
+            .ok_or_else(|| RespProtocolError("unbalanced quotes in request".to_owned()))?;
         // A web page can make its visitor's browser send these.
         let is_page = words
             .first()
             .is_some_and(|word| word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:"));
-        if is_page { Err(Broken("this port does not speak HTTP".to_owned())) } else { Ok(Some(words)) }
+        if is_page {
+            Err(RespProtocolError("this port does not speak HTTP".to_owned()))
+        } else {
+            Ok(Some(words))
+        }
     }
 }
 
 /// Parses an integer in the protocol.
-fn number(text: &[u8]) -> Option<i64> {
+fn parse_i64(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Splits a line into words; `None` if a quote is not closed.
-fn words(line: &[u8]) -> Option<Vec<Bytes>> {
+fn split_inline_words(line: &[u8]) -> Option<Vec<Bytes>> {
     let (mut words, mut rest) = (Vec::new(), line.iter().copied().peekable());
     loop {
         while rest.next_if(u8::is_ascii_whitespace).is_some() {}
@@ -182,19 +189,21 @@ fn words(line: &[u8]) -> Option<Vec<Bytes>> {
 }
 
 /// Parses an integer argument, which must be in canonical form.
-pub(crate) fn integer(text: &[u8]) -> Result<i64, Stop> {
-    let number = number(text).filter(|number| number.to_string().as_bytes() == text);
-    number.ok_or(Stop::Refused("ERR value is not an integer or out of range".into()))
+pub(crate) fn parse_integer(text: &[u8]) -> Result<i64, CommandError> {
+    let number = parse_i64(text).filter(|number| number.to_string().as_bytes() == text);
+    number.ok_or(CommandError::Rejected("ERR value is not an integer or out of range".into()))
 }
 
 /// Parses a floating-point argument, which may be infinity.
-pub(crate) fn float(text: &[u8]) -> Result<f64, Stop> {
+pub(crate) fn parse_float(text: &[u8]) -> Result<f64, CommandError> {
     let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
-    number.filter(|number| !number.is_nan()).ok_or(Stop::Refused("ERR value is not a valid float".into()))
+    number
+        .filter(|number| !number.is_nan())
+        .ok_or(CommandError::Rejected("ERR value is not a valid float".into()))
 }
 
 /// Whether an argument equals a keyword, ignoring case.
-pub(crate) fn is(argument: &[u8], word: &str) -> bool {
+pub(crate) fn is_keyword(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }
 
@@ -203,11 +212,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn all(bytes: &[u8], step: usize) -> Result<Vec<Vec<Bytes>>, Broken> {
-        let (mut reader, mut commands) = (Reader::new(1_000), Vec::new());
+    fn all(bytes: &[u8], step: usize) -> Result<Vec<Vec<Bytes>>, RespProtocolError> {
+        let (mut reader, mut commands) = (CommandParser::new(1_000), Vec::new());
         for piece in bytes.chunks(step) {
-            reader.arrived.extend_from_slice(piece);
-            while let Some(command) = reader.next(true)? {
+            reader.received.extend_from_slice(piece);
+            while let Some(command) = reader.next_command(true)? {
                 commands.push(command);
             }
         }
@@ -229,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_command_is_refused() {
+    fn malformed_commands_are_rejected() {
         for (bytes, why) in [
             (&b"*x\r\n"[..], "invalid multibulk length"),
             (b"*9999999\r\n", "invalid multibulk length"),
@@ -245,43 +254,46 @@ mod tests {
             let bytes =
                 if why == "expected" { [bytes, &[b'x'; 602], b"$600\r\n"].concat() } else { bytes.to_vec() };
             let why = if why == "expected" { "command has 1200 bytes and more, limit is 1000" } else { why };
-            assert_eq!(all(&bytes, 7_000), Err(Broken(why.to_owned())));
+            assert_eq!(all(&bytes, 7_000), Err(RespProtocolError(why.to_owned())));
         }
     }
 
     /// An unauthenticated client may send only small commands, and gets Redis' errors for larger ones.
     #[test]
-    fn strangers_say_little() {
+    fn unauthenticated_commands_are_limited() {
         let heard = |bytes: &[u8], is_known| {
-            let mut reader = Reader::new(1 << 20);
-            reader.arrived.extend_from_slice(bytes);
-            reader.next(is_known).map(|command| command.map(|words| words.len()))
+            let mut reader = CommandParser::new(1 << 20);
+            reader.received.extend_from_slice(bytes);
+            reader.next_command(is_known).map(|command| command.map(|words| words.len()))
         };
-        let long = [b'a'; STRANGERS_BYTES_MAX];
+        let long = [b'a'; UNAUTHENTICATED_BYTES_MAX];
         let of_length = |length: usize| format!("*2\r\n$4\r\nauth\r\n${length}\r\n");
         for (bytes, why) in [
             (&b"*11\r\n"[..], "unauthenticated multibulk length"),
-            (of_length(STRANGERS_BYTES_MAX - 3).as_bytes(), "unauthenticated bulk length"),
+            (of_length(UNAUTHENTICATED_BYTES_MAX - 3).as_bytes(), "unauthenticated bulk length"),
             (&long, "too big inline request"),
         ] {
-            assert_eq!(heard(bytes, false), Err(Broken(why.to_owned())));
+            assert_eq!(heard(bytes, false), Err(RespProtocolError(why.to_owned())));
             assert_eq!(heard(bytes, true), Ok(None), "{why}");
         }
-        let most = [of_length(STRANGERS_BYTES_MAX - 4).as_bytes(), &long[4..], b"\r\n"].concat();
+        let most = [of_length(UNAUTHENTICATED_BYTES_MAX - 4).as_bytes(), &long[4..], b"\r\n"].concat();
         assert_eq!(heard(&most, false), Ok(Some(2)));
         assert_eq!(heard(b"*10\r\n", false), Ok(None));
     }
 
     #[test]
-    fn numbers_are_written_in_one_way() {
-        assert_eq!(integer(b"-12").ok(), Some(-12));
+    fn integers_must_be_canonical() {
+        assert_eq!(parse_integer(b"-12").ok(), Some(-12));
         assert!(
             [&b"+1"[..], b"01", b" 1", b"1.0", b"", b"99999999999999999999"]
                 .iter()
-                .all(|text| integer(text).is_err())
+                .all(|text| parse_integer(text).is_err())
         );
-        assert_eq!((float(b"-1.5e3").ok(), float(b"+inf").ok()), (Some(-1500.0), Some(f64::INFINITY)));
-        assert!(float(b"nan").is_err() && float(b" 1").is_err());
+        assert_eq!(
+            (parse_float(b"-1.5e3").ok(), parse_float(b"+inf").ok()),
+            (Some(-1500.0), Some(f64::INFINITY))
+        );
+        assert!(parse_float(b"nan").is_err() && parse_float(b" 1").is_err());
     }
 
     proptest! {

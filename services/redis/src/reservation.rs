@@ -4,8 +4,8 @@
 //! its absence, so their commands wait. A reservation only decides who goes first: every commit still checks the heads that
 //! it has read, so a reservation that expires, is not written, or is ignored by an older node costs only an attempt.
 
-use crate::known::{At, Need, Reading};
-use crate::store::Store;
+use crate::known::{ReadRequest, ReadResult, StoreKey};
+use crate::store::RedisStore;
 use client::{Error, Transaction, WritePrecondition};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -24,14 +24,14 @@ pub(crate) const RESERVED_HEADS_MAX: usize = 2_048;
 
 /// The heads that one lane has reserved.
 #[derive(Clone, Debug)]
-pub(crate) struct Reservations {
-    store: Store,
+pub(crate) struct KeyReservations {
+    store: RedisStore,
     holder: [u8; 8],
-    heads: BTreeSet<At>,
+    heads: BTreeSet<StoreKey>,
 }
 
 /// The key of a head's reservation. It has the head's hash tag, so both are in one shard.
-pub(crate) fn key(head: &At) -> Vec<u8> {
+pub(crate) fn reservation_key(head: &StoreKey) -> Vec<u8> {
     [PREFIX, &head.1].concat()
 }
 
@@ -41,17 +41,22 @@ const PREFIX: &[u8] = b"lane/reserved/";
 ///
 /// # Errors
 /// Those of the client.
-pub(crate) async fn reserved(store: &Store, heads: &[At]) -> Result<BTreeSet<At>, Error> {
-    let readings = store.fetch(heads.iter().map(|head| Need::Key((head.0, key(head)))).collect()).await?;
+pub(crate) async fn find_reserved_heads(
+    store: &RedisStore,
+    heads: &[StoreKey],
+) -> Result<BTreeSet<StoreKey>, Error> {
+    let readings = store
+        .fetch(heads.iter().map(|head| ReadRequest::Key((head.0, reservation_key(head)))).collect())
+        .await?;
     let found = readings.into_iter().filter_map(|reading| match reading {
-        Reading::Key((db, key), Some(_)) => Some((db, key[PREFIX.len()..].to_vec())),
+        ReadResult::Key((db, key), Some(_)) => Some((db, key[PREFIX.len()..].to_vec())),
         _ => None,
     });
     Ok(found.collect())
 }
 
-impl Reservations {
-    pub(crate) fn new(store: Store) -> Self {
+impl KeyReservations {
+    pub(crate) fn new(store: RedisStore) -> Self {
         Self { store, holder: rand::random::<u64>().to_be_bytes(), heads: BTreeSet::new() }
     }
 
@@ -60,9 +65,9 @@ impl Reservations {
     }
 
     /// Reserves these heads too, unless another lane has one of them.
-    pub(crate) async fn extend(&mut self, heads: Vec<At>) {
+    pub(crate) async fn reserve(&mut self, heads: Vec<StoreKey>) {
         let room = RESERVED_HEADS_MAX - self.heads.len();
-        let new: BTreeSet<At> =
+        let new: BTreeSet<StoreKey> =
             heads.into_iter().filter(|head| !self.heads.contains(head)).take(room).collect();
         let reserve = |transaction: Transaction, key: &[u8]| {
             transaction.when(key, WritePrecondition::Absent).put_for(key, self.holder, TTL)
@@ -73,7 +78,7 @@ impl Reservations {
     }
 
     /// Renews the reservations for as long as the future is polled.
-    pub(crate) async fn keep(&self) -> Infallible {
+    pub(crate) async fn keep_alive(&self) -> Infallible {
         let renew = |transaction: Transaction, key: &[u8]| {
             transaction.when_value(key, self.holder).put_for(key, self.holder, TTL)
         };
@@ -90,13 +95,18 @@ impl Reservations {
     }
 
     /// Applies `add` to each head's reservation in one transaction; returns whether it took effect.
-    async fn commit(&self, heads: &BTreeSet<At>, add: impl Fn(Transaction, &[u8]) -> Transaction) -> bool {
+    async fn commit(
+        &self,
+        heads: &BTreeSet<StoreKey>,
+        add: impl Fn(Transaction, &[u8]) -> Transaction,
+    ) -> bool {
         if heads.is_empty() {
             return false;
         }
         let (mut transaction, mut db) = (self.store.database(0).transaction(), 0);
         for head in heads {
-            transaction = add(self.store.turn(transaction, &mut db, head.0), &key(head));
+            transaction =
+                add(self.store.switch_database(transaction, &mut db, head.0), &reservation_key(head));
         }
         match transaction.commit().await {
             Ok(done) => done.held,

@@ -4,9 +4,9 @@
 //! several runs that together are longer than it, which evens out the gaps between hashes and keeps neighbours from always
 //! appearing together.
 
-use crate::names::{NAMES, name_at};
-use crate::stop::Stop;
-use crate::view::{Collection, Row, View};
+use crate::names::{NAMES, decode_member_name};
+use crate::stop::CommandError;
+use crate::view::{CollectionHandle, NamedItems, TxnView};
 use bytes::Bytes;
 use service_recipes::stable_hash;
 use std::collections::BTreeMap;
@@ -22,83 +22,99 @@ const RUN_EXTRA: usize = 16;
 /// Random numbers that repeat each time a command restarts, so that it requests the same keys.
 struct ReplayableRng {
     seed: [u8; 4],
-    throws: u64,
+    draws: u64,
 }
 
 impl ReplayableRng {
-    fn new(view: &mut View<'_>) -> Self {
-        let seed = view.luck.to_be_bytes();
-        view.luck = view.luck.wrapping_add(1);
-        Self { seed, throws: 0 }
+    fn new(view: &mut TxnView<'_>) -> Self {
+        let seed = view.random_seed.to_be_bytes();
+        view.random_seed = view.random_seed.wrapping_add(1);
+        Self { seed, draws: 0 }
     }
 
-    fn throw(&mut self) -> u64 {
-        self.throws += 1;
-        stable_hash(&self.seed, self.throws)
+    fn next_u64(&mut self) -> u64 {
+        self.draws += 1;
+        stable_hash(&self.seed, self.draws)
     }
 
-    fn below(&mut self, bound: usize) -> usize {
-        (self.throw() % bound as u64) as usize
+    fn next_below(&mut self, bound: usize) -> usize {
+        (self.next_u64() % bound as u64) as usize
     }
 }
 
 /// Samples names with their values: up to `count` distinct ones, or for a negative count exactly that many, which may
 /// repeat.
-pub(crate) fn sample(view: &mut View<'_>, of: &Collection, count: i64) -> Result<Vec<(Bytes, Bytes)>, Stop> {
+pub(crate) fn sample_members(
+    view: &mut TxnView<'_>,
+    of: &CollectionHandle,
+    count: i64,
+) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
     let mut dice = ReplayableRng::new(view);
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 {
-        return distinct(view, of, wanted.min(of.count()), &mut dice);
+        return sample_distinct(view, of, wanted.min(of.count()), &mut dice);
     }
     // Members repeat as often as if all were loaded: each distinct rank that is drawn maps to one sampled member.
     let mut members_by_rank = BTreeMap::new();
     let draw_member = |_| {
         let next = members_by_rank.len();
-        *members_by_rank.entry(dice.below(of.count().max(1))).or_insert(next)
+        *members_by_rank.entry(dice.next_below(of.count().max(1))).or_insert(next)
     };
     let draws: Vec<usize> = (0..wanted).map(draw_member).collect();
-    let members = distinct(view, of, members_by_rank.len(), &mut dice)?;
+    let members = sample_distinct(view, of, members_by_rank.len(), &mut dice)?;
     Ok(draws.into_iter().filter_map(|index| members.get(index).cloned()).collect())
 }
 
-fn distinct(
-    view: &mut View<'_>,
-    of: &Collection,
+fn sample_distinct(
+    view: &mut TxnView<'_>,
+    of: &CollectionHandle,
     count: usize,
     dice: &mut ReplayableRng,
-) -> Result<Vec<(Bytes, Bytes)>, Stop> {
+) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
     let mut pool = match count {
         0 => Vec::new(),
-        _ if of.count() <= WHOLE_MEMBERS_MAX.max(2 * count) => view.first(of, NAMES, &[], of.count())?,
-        _ => runs(view, of, count, dice)?,
+        _ if of.count() <= WHOLE_MEMBERS_MAX.max(2 * count) => {
+            view.first_items(of, NAMES, &[], of.count())?
+        }
+        _ => read_random_runs(view, of, count, dice)?,
     };
     for index in 0..count.min(pool.len()) {
-        let other = index + dice.below(pool.len() - index);
+        let other = index + dice.next_below(pool.len() - index);
         pool.swap(index, other);
     }
-    Ok(pool.into_iter().take(count).map(|(place, value)| (name_at(&place), value)).collect())
+    Ok(pool.into_iter().take(count).map(|(place, value)| (decode_member_name(&place), value)).collect())
 }
 
 /// Reads at least `count` distinct members from random positions.
-fn runs(view: &mut View<'_>, of: &Collection, count: usize, dice: &mut ReplayableRng) -> Result<Row, Stop> {
+fn read_random_runs(
+    view: &mut TxnView<'_>,
+    of: &CollectionHandle,
+    count: usize,
+    dice: &mut ReplayableRng,
+) -> Result<NamedItems, CommandError> {
     let starts: Vec<[u8; 8]> =
-        (0..count.div_ceil(RUN_SHARE_MIN).min(RUNS_MAX)).map(|_| dice.throw().to_be_bytes()).collect();
+        (0..count.div_ceil(RUN_SHARE_MIN).min(RUNS_MAX)).map(|_| dice.next_u64().to_be_bytes()).collect();
     let length = (count + count / 2) / starts.len() + RUN_EXTRA;
     // All runs are fetched at once.
-    let runs: Vec<_> = starts.iter().map(|start| run(view, of, start, length)).collect();
+    let runs: Vec<_> = starts.iter().map(|start| read_wrapping_run(view, of, start, length)).collect();
     let mut pool = BTreeMap::new();
     for run in runs {
         pool.extend(run?);
     }
     if pool.len() < count {
-        pool.extend(run(view, of, &starts[0], count)?);
+        pool.extend(read_wrapping_run(view, of, &starts[0], count)?);
     }
     Ok(pool.into_iter().collect())
 }
 
 /// Reads `length` members from `start` on, wrapping around at the end.
-fn run(view: &mut View<'_>, of: &Collection, start: &[u8], length: usize) -> Result<Row, Stop> {
-    let mut found = view.first(of, NAMES, start, length)?;
-    found.extend(view.first(of, NAMES, &[], length - found.len())?);
+fn read_wrapping_run(
+    view: &mut TxnView<'_>,
+    of: &CollectionHandle,
+    start: &[u8],
+    length: usize,
+) -> Result<NamedItems, CommandError> {
+    let mut found = view.first_items(of, NAMES, start, length)?;
+    found.extend(view.first_items(of, NAMES, &[], length - found.len())?);
     Ok(found)
 }

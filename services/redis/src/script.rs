@@ -1,7 +1,7 @@
 //! Lua scripts: `EVAL` and `EVAL_RO`, with the globals, conversions and error texts of Redis 7.
 //!
 //! A script sees the data as any command does. When it needs data that was not read yet, its run is discarded and restarts
-//! after the read. So a run has no effect outside of the [`View`]: messages and log lines wait there for the commit, and the
+//! after the read. So a run has no effect outside of the [`TxnView`]: messages and log lines wait there for the commit, and the
 //! time and the random numbers are the same in every run.
 //!
 //! A script must not crash the node or run without end. The [`meter`] bounds Lua code and the libraries, `sandbox.lua` and
@@ -26,20 +26,20 @@ mod values;
 pub(crate) use api::{REDIS_VERSION, sha1_hex};
 
 use crate::reply::Reply;
-use crate::request::integer;
+use crate::request::parse_integer;
 use crate::script_context::MESSAGE_BYTES_MAX;
-use crate::stop::{Done, Stop, refused};
-use crate::view::View;
+use crate::stop::{CommandError, CommandResult, reject};
+use crate::view::TxnView;
 use api::CommandBridge;
 use bytes::Bytes;
-use meter::{Abort, Meter};
+use meter::{AbortReason, ScriptMeter};
 use mlua::Function;
 use std::rc::Rc;
 use std::time::Duration;
-use values::{Protocol, ValueReader, sequence};
+use values::{LuaValueReader, RespVersion, replies_to_lua_array};
 
 /// The arguments of `EVAL`.
-struct Invocation<'a> {
+struct ScriptInvocation<'a> {
     script: &'a [u8],
     /// The script without its shebang.
     code: &'a [u8],
@@ -47,35 +47,37 @@ struct Invocation<'a> {
     arguments: &'a [Bytes],
 }
 
-pub(crate) fn eval(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    evaluate(view, arguments, false)
+pub(crate) fn eval(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    evaluate_script(view, arguments, false)
 }
 
-pub(crate) fn eval_ro(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    evaluate(view, arguments, true)
+pub(crate) fn eval_ro(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    evaluate_script(view, arguments, true)
 }
 
 /// Fails unless the only argument is a script that compiles.
-pub(crate) fn compile(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn compile_script(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let source = shebang::parse(&arguments[0])?;
-    metered(view, |_, meter| sandbox::load(&sandbox::new_state()?, meter, source.code).map(|_| Reply::OK))
+    run_metered(view, |_, meter| {
+        sandbox::load_script(&sandbox::new_lua_state()?, meter, source.code).map(|_| Reply::OK)
+    })
 }
 
-fn evaluate(view: &mut View<'_>, words: &[Bytes], is_read_only: bool) -> Done {
-    let Ok(key_count) = usize::try_from(integer(&words[1])?) else {
-        return refused("ERR Number of keys can't be negative");
+fn evaluate_script(view: &mut TxnView<'_>, words: &[Bytes], is_read_only: bool) -> CommandResult {
+    let Ok(key_count) = usize::try_from(parse_integer(&words[1])?) else {
+        return reject("ERR Number of keys can't be negative");
     };
     let Some((keys, arguments)) = words[2..].split_at_checked(key_count) else {
-        return refused("ERR Number of keys can't be greater than number of args");
+        return reject("ERR Number of keys can't be greater than number of args");
     };
     let source = shebang::parse(&words[0])?;
     if is_read_only && source.declares_writes == Some(true) {
-        return refused("ERR Can not execute a script with write flag using *_ro command.");
+        return reject("ERR Can not execute a script with write flag using *_ro command.");
     }
-    let (db, mark) = (view.db, view.script.mark());
+    let (db, mark) = (view.db, view.script.savepoint());
     view.script.is_read_only = is_read_only || source.declares_writes == Some(false);
-    let invocation = Invocation { script: &words[0], code: source.code, keys, arguments };
-    let done = metered(view, |view, meter| run(view, meter, &invocation));
+    let invocation = ScriptInvocation { script: &words[0], code: source.code, keys, arguments };
+    let done = run_metered(view, |view, meter| run_script(view, meter, &invocation));
     view.db = db;
     if view.script.message_bytes() > MESSAGE_BYTES_MAX {
         // The messages may be those of other units, so the script gets a transaction of its own.
@@ -85,39 +87,49 @@ fn evaluate(view: &mut View<'_>, words: &[Bytes], is_read_only: bool) -> Done {
 }
 
 /// Runs `body` within the time that scripts have left. Any error of it undoes the script.
-fn metered(view: &mut View<'_>, body: impl FnOnce(&mut View<'_>, &Rc<Meter>) -> mlua::Result<Reply>) -> Done {
-    let meter = Meter::new(view.script_time_left);
+fn run_metered(
+    view: &mut TxnView<'_>,
+    body: impl FnOnce(&mut TxnView<'_>, &Rc<ScriptMeter>) -> mlua::Result<Reply>,
+) -> CommandResult {
+    let meter = ScriptMeter::new(view.script_time_left);
     view.script.deadline = Some(meter.deadline());
     // A transaction's earlier scripts may have used up the time.
     let result = meter.charge(0).and_then(|()| body(view, &meter));
     (view.script_time_left, view.script.deadline) = (meter.time_left(), None);
     match (meter.abort_reason(), result) {
-        (Some(Abort::MissingData), _) => Err(Stop::Missing),
-        (Some(Abort::Limit(why)), _) => refused(why),
+        (Some(AbortReason::MissingData), _) => Err(CommandError::MissingData),
+        (Some(AbortReason::Limit(why)), _) => reject(why),
         (None, Ok(reply)) => Ok(reply),
-        (None, Err(error)) => refused(failure::reply_text(&error)),
+        (None, Err(error)) => reject(failure::error_reply_text(&error)),
     }
 }
 
-fn run(view: &mut View<'_>, meter: &Rc<Meter>, invocation: &Invocation<'_>) -> mlua::Result<Reply> {
-    let lua = sandbox::new_state()?;
+fn run_script(
+    view: &mut TxnView<'_>,
+    meter: &Rc<ScriptMeter>,
+    invocation: &ScriptInvocation<'_>,
+) -> mlua::Result<Reply> {
+    let lua = sandbox::new_lua_state()?;
     let globals = lua.globals();
     for (name, values) in [("KEYS", invocation.keys), ("ARGV", invocation.arguments)] {
-        globals.set(name, sequence(&lua, values.iter().cloned().map(Reply::Bulk), Protocol::Resp2)?)?;
+        globals.set(
+            name,
+            replies_to_lua_array(&lua, values.iter().cloned().map(Reply::Bulk), RespVersion::Resp2)?,
+        )?;
     }
-    random::install(&lua, meter, view.luck)?;
-    view.luck = view.luck.wrapping_mul(0x9e37_79b1).wrapping_add(1);
+    random::install_random(&lua, meter, view.random_seed)?;
+    view.random_seed = view.random_seed.wrapping_mul(0x9e37_79b1).wrapping_add(1);
     // Lua's own, which calls its handler before the stack unwinds.
     let xpcall: Function = globals.get("xpcall")?;
     let bridge = CommandBridge::new(view, meter);
     lua.scope(|scope| {
-        globals.set("redis", bridge.redis_table(&lua, scope)?)?;
-        let script = sandbox::load(&lua, meter, invocation.code)?;
-        let result = failure::call(&lua, &xpcall, script)?;
+        globals.set("redis", bridge.create_redis_table(&lua, scope)?)?;
+        let script = sandbox::load_script(&lua, meter, invocation.code)?;
+        let result = failure::call_script(&lua, &xpcall, script)?;
         lua.remove_global_hook();
         match result {
-            Ok(value) => ValueReader::new(meter).reply(value, bridge.protocol(), 0),
-            Err(failure) if failure.is_out_of_memory() => Err(meter.abort(Abort::OUT_OF_MEMORY)),
+            Ok(value) => LuaValueReader::new(meter).read_reply(value, bridge.protocol(), 0),
+            Err(failure) if failure.is_out_of_memory() => Err(meter.abort(AbortReason::OUT_OF_MEMORY)),
             // Without this check, every run that stops for missing data would hash the script.
             Err(failure) => meter.charge(0).map(|()| failure.into_reply(&sha1_hex(invocation.script))),
         }

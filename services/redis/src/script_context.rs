@@ -4,7 +4,7 @@
 //! wait here, and [`crate::script_host`] sends those of the run that has committed.
 
 use crate::reply::Reply;
-use crate::stop::{Stop, refused};
+use crate::stop::{CommandError, reject};
 use bytes::Bytes;
 use service_bus::{Bus, Message};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ type PermissionCheck = fn(&[Bytes]) -> Option<bool>;
 
 /// An input that the lane must fetch before a script runs again.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ScriptQuery {
+pub(crate) enum ScriptInputRequest {
     /// At least `count` keys of a database, from the [order](crate::place) `from` on.
     Keys { db: u16, from: u64, count: usize },
     /// The reply to a command about the node, such as `INFO`.
@@ -59,7 +59,7 @@ pub(crate) struct ScriptInputs {
 #[derive(Debug, Default)]
 pub(crate) struct ScriptContext {
     pub(crate) inputs: ScriptInputs,
-    pub(crate) queries: BTreeSet<ScriptQuery>,
+    pub(crate) queries: BTreeSet<ScriptInputRequest>,
     /// Whether the script that is running may neither write nor publish.
     pub(crate) is_read_only: bool,
     /// The running script's deadline; `None` between scripts.
@@ -74,7 +74,7 @@ pub(crate) struct ScriptContext {
 
 /// The amount of buffered output before a script, for rolling it back.
 #[derive(Clone, Copy)]
-pub(crate) struct OutputMark {
+pub(crate) struct OutputSavepoint {
     messages: usize,
     message_bytes: usize,
     log_lines: usize,
@@ -90,9 +90,9 @@ impl ScriptContext {
     }
 
     /// Stops a long command, with an error that aborts the script.
-    pub(crate) fn check_deadline(&self) -> Result<(), Stop> {
+    pub(crate) fn check_deadline(&self) -> Result<(), CommandError> {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            refused(TOO_SLOW)
+            reject(TOO_SLOW)
         } else {
             Ok(())
         }
@@ -122,15 +122,15 @@ impl ScriptContext {
         }
     }
 
-    pub(crate) fn mark(&self) -> OutputMark {
-        OutputMark {
+    pub(crate) fn savepoint(&self) -> OutputSavepoint {
+        OutputSavepoint {
             messages: self.messages.len(),
             message_bytes: self.message_bytes,
             log_lines: self.log_lines.len(),
         }
     }
 
-    pub(crate) fn roll_back(&mut self, mark: OutputMark) {
+    pub(crate) fn roll_back(&mut self, mark: OutputSavepoint) {
         self.messages.truncate(mark.messages);
         self.message_bytes = mark.message_bytes;
         self.log_lines.truncate(mark.log_lines);

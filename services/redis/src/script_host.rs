@@ -1,8 +1,8 @@
 //! The lane's part in scripts: it supplies their [inputs](ScriptInputs), and sends their messages after the commit.
 
 use crate::reply::Reply;
-use crate::script_context::{ScriptContext, ScriptInputs, ScriptQuery};
-use crate::store::Store;
+use crate::script_context::{ScriptContext, ScriptInputRequest, ScriptInputs};
+use crate::store::RedisStore;
 use crate::walk;
 use bytes::Bytes;
 use client::{ClusterTime, Error};
@@ -24,28 +24,28 @@ const NODE_REPLIES_MAX: usize = 1_000;
 const TIME_LEAD_US_MAX: u64 = 1_000_000;
 
 /// Answers a command about the node.
-type NodeCommands = dyn Fn(Vec<Bytes>) -> BoxFuture<'static, Reply> + Send + Sync;
+type NodeCommandHandler = dyn Fn(Vec<Bytes>) -> BoxFuture<'static, Reply> + Send + Sync;
 
 /// The state that a node's scripts share.
 #[derive(Default)]
 pub(crate) struct ScriptHost {
-    node_commands: Mutex<Option<Arc<NodeCommands>>>,
+    node_commands: Mutex<Option<Arc<NodeCommandHandler>>>,
     /// What `TIME` has returned last in a run that has committed.
     last_time_us: AtomicU64,
 }
 
 impl ScriptHost {
-    pub(crate) fn of(host: &Host) -> Arc<Self> {
+    pub(crate) fn for_host(host: &Host) -> Arc<Self> {
         host.shared()
     }
 
-    pub(crate) fn set_node_commands(&self, answer: Arc<NodeCommands>) {
+    pub(crate) fn set_node_commands(&self, answer: Arc<NodeCommandHandler>) {
         *self.node_commands.lock() = Some(answer);
     }
 
     /// Prepares a run. The time stays that of the first run, unless the process was paused since: a script that makes a key or a
     /// member from it would otherwise need another one in every run.
-    pub(crate) fn prepare(
+    pub(crate) fn prepare_inputs(
         &self,
         host: &Host,
         inputs: &mut ScriptInputs,
@@ -56,22 +56,22 @@ impl ScriptHost {
         if inputs.time.is_none_or(|(_, pauses_before)| pauses_before != pause_count) {
             // The cluster's clock counts ms. Random µs keep the times of different nodes apart.
             let time_us = time.wall_ms() * 1_000 + rand::random_range(0..1_000);
-            inputs.time = Some((after(self.last_time_us.load(Relaxed), time_us), pause_count));
+            inputs.time = Some((next_unique_time_us(self.last_time_us.load(Relaxed), time_us), pause_count));
         }
     }
 
     /// Adds the answers to `queries` to `inputs`.
-    pub(crate) async fn resolve(
+    pub(crate) async fn fetch_inputs(
         &self,
-        (host, store): (&Host, &Store),
-        queries: BTreeSet<ScriptQuery>,
+        (host, store): (&Host, &RedisStore),
+        queries: BTreeSet<ScriptInputRequest>,
         inputs: &mut ScriptInputs,
     ) -> Result<(), Error> {
         for query in queries {
             match query {
-                ScriptQuery::Keys { db, from, count } => {
-                    let keys = &store.all(host)[usize::from(db)];
-                    let listing = walk::list(keys, from, count.min(LISTED_KEYS_MAX + 1)).await?;
+                ScriptInputRequest::Keys { db, from, count } => {
+                    let keys = &store.maintenance_clients(host)[usize::from(db)];
+                    let listing = walk::list_keys(keys, from, count.min(LISTED_KEYS_MAX + 1)).await?;
                     inputs.listings.insert((db, from), Arc::new(listing));
                     if inputs.listings.values().map(|listing| listing.keys.len()).sum::<usize>()
                         > LISTED_KEYS_MAX
@@ -81,12 +81,12 @@ impl ScriptHost {
                         )));
                     }
                 }
-                ScriptQuery::Node(_) if inputs.node_replies.len() >= NODE_REPLIES_MAX => {
+                ScriptInputRequest::Node(_) if inputs.node_replies.len() >= NODE_REPLIES_MAX => {
                     let why =
                         format!("this script calls too many server commands, limit is {NODE_REPLIES_MAX}");
                     return Err(bad_request(why));
                 }
-                ScriptQuery::Node(command) => {
+                ScriptInputRequest::Node(command) => {
                     let answer = self.node_commands.lock().clone();
                     let answer =
                         answer.ok_or_else(|| bad_request("the Redis service is not enabled".to_owned()))?;
@@ -98,7 +98,7 @@ impl ScriptHost {
     }
 
     /// Sends the messages and writes the log lines of a run that has committed.
-    pub(crate) fn complete(&self, host: &Host, context: ScriptContext) {
+    pub(crate) fn flush_output(&self, host: &Host, context: ScriptContext) {
         if let Some(time_us) = context.last_time_us {
             self.last_time_us.store(time_us, Relaxed);
         }
@@ -119,7 +119,7 @@ impl ScriptHost {
 }
 
 /// `time_us`, or the µs after `last_us` where that is slightly ahead.
-fn after(last_us: u64, time_us: u64) -> u64 {
+fn next_unique_time_us(last_us: u64, time_us: u64) -> u64 {
     if (time_us..time_us + TIME_LEAD_US_MAX).contains(&last_us) { last_us + 1 } else { time_us }
 }
 
@@ -132,7 +132,7 @@ mod tests {
     fn time_advances() {
         let now = 5_000_000;
         assert_eq!(
-            [now - 1, now, now + 900, now + 2_000_000].map(|last| after(last, now)),
+            [now - 1, now, now + 900, now + 2_000_000].map(|last| next_unique_time_us(last, now)),
             [now, now + 1, now + 901, now]
         );
     }

@@ -3,12 +3,12 @@
 //! A node uses its copy of a script for [`LEASE`] after it last saw the key. `SCRIPT FLUSH` removes the keys and waits that long.
 
 use crate::dispatch::COMPILE;
-use crate::engine::Engine;
+use crate::engine::CommandEngine;
 use crate::reply::Reply;
-use crate::request::is;
+use crate::request::is_keyword;
 use crate::script::sha1_hex;
-use crate::store::{Store, failed};
-use crate::unit::Asked;
+use crate::store::{RedisStore, cluster_error_reply};
+use crate::unit::CommandRequest;
 use bytes::Bytes;
 use client::{Error, Range};
 use parking_lot::Mutex;
@@ -37,42 +37,53 @@ const HELP: [&str; 5] = [
 
 /// A node's cache of the cluster's scripts.
 #[derive(Debug, Default)]
-pub(crate) struct Scripts(Mutex<ScriptCopies>);
+pub(crate) struct ScriptCache(Mutex<CachedScripts>);
 
 #[derive(Debug, Default)]
-struct ScriptCopies {
+struct CachedScripts {
     /// Each with the end of its lease.
     by_sha: HashMap<String, (Bytes, Instant)>,
     bytes: usize,
 }
 
-impl Scripts {
+impl ScriptCache {
     /// Turns `EVALSHA` into `EVAL`, and stores the script of an `EVAL`. False where no script has the SHA-1.
-    pub(crate) async fn resolve(&self, store: &Store, command: &mut [Bytes]) -> Result<bool, Error> {
+    pub(crate) async fn resolve_script(
+        &self,
+        store: &RedisStore,
+        command: &mut [Bytes],
+    ) -> Result<bool, Error> {
         let [name, script, _, ..] = command else { return Ok(true) };
-        if is(name, "eval") || is(name, "eval_ro") {
-            self.add(store, script).await?;
-        } else if is_by_sha(name) {
+        if is_keyword(name, "eval") || is_keyword(name, "eval_ro") {
+            self.store_script(store, script).await?;
+        } else if is_evalsha(name) {
             let Some(found) = self.get(store, script).await? else { return Ok(false) };
-            *name = Bytes::from_static(if is(name, "evalsha") { b"eval" } else { b"eval_ro" });
+            *name = Bytes::from_static(if is_keyword(name, "evalsha") { b"eval" } else { b"eval_ro" });
             *script = found;
         }
         Ok(true)
     }
 
     /// Executes a subcommand of `SCRIPT`.
-    pub(crate) async fn answer(&self, engine: &Engine, subcommand: &[u8], arguments: &[Bytes]) -> Reply {
+    pub(crate) async fn execute_subcommand(
+        &self,
+        engine: &CommandEngine,
+        subcommand: &[u8],
+        arguments: &[Bytes],
+    ) -> Reply {
         let (name, store) =
             (String::from_utf8_lossy(&subcommand[..subcommand.len().min(128)]), &engine.store);
         let refusal = |why: String| Ok(Reply::Error(why.into()));
         let reply = match (name.to_lowercase().as_str(), arguments) {
             ("load", [script]) => self.load(engine, script).await,
-            ("exists", [_, ..]) => self.exist(store, arguments).await,
-            ("flush", []) => flush(store).await,
-            ("flush", [mode]) if is(mode, "SYNC") || is(mode, "ASYNC") => flush(store).await,
+            ("exists", [_, ..]) => self.script_exists(store, arguments).await,
+            ("flush", []) => script_flush(store).await,
+            ("flush", [mode]) if is_keyword(mode, "SYNC") || is_keyword(mode, "ASYNC") => {
+                script_flush(store).await
+            }
             ("flush", _) => refusal("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
             ("kill", []) => refusal("NOTBUSY No scripts in execution right now.".into()),
-            ("debug", [mode]) if is(mode, "NO") => Ok(Reply::OK),
+            ("debug", [mode]) if is_keyword(mode, "NO") => Ok(Reply::OK),
             ("debug", [_]) => refusal("ERR flotilla has no script debugger".into()),
             ("help", []) => Ok(Reply::Array(HELP.map(|line| Reply::Simple(line.into())).into())),
             (known @ ("load" | "exists" | "kill" | "debug" | "help"), _) => {
@@ -80,19 +91,22 @@ impl Scripts {
             }
             _ => refusal(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
         };
-        reply.unwrap_or_else(|error| failed(&error))
+        reply.unwrap_or_else(|error| cluster_error_reply(&error))
     }
 
-    async fn load(&self, engine: &Engine, script: &Bytes) -> Result<Reply, Error> {
-        let compile =
-            Asked { db: 0, entry: &COMPILE, words: vec![Bytes::from_static(b"script"), script.clone()] };
-        match engine.write(vec![compile], Vec::new()).await.and_then(|mut replies| replies.pop()) {
+    async fn load(&self, engine: &CommandEngine, script: &Bytes) -> Result<Reply, Error> {
+        let compile = CommandRequest {
+            db: 0,
+            spec: &COMPILE,
+            words: vec![Bytes::from_static(b"script"), script.clone()],
+        };
+        match engine.execute_writes(vec![compile], Vec::new()).await.and_then(|mut replies| replies.pop()) {
             Some(error @ Reply::Error(_)) => Ok(error),
-            _ => self.add(&engine.store, script).await.map(Reply::text),
+            _ => self.store_script(&engine.store, script).await.map(Reply::text),
         }
     }
 
-    async fn exist(&self, store: &Store, shas: &[Bytes]) -> Result<Reply, Error> {
+    async fn script_exists(&self, store: &RedisStore, shas: &[Bytes]) -> Result<Reply, Error> {
         let mut replies = Vec::new();
         for sha in shas {
             replies.push(Reply::Integer(self.get(store, sha).await?.is_some().into()));
@@ -101,7 +115,7 @@ impl Scripts {
     }
 
     /// Stores a script unless the cluster has it, and returns its SHA-1.
-    async fn add(&self, store: &Store, script: &[u8]) -> Result<String, Error> {
+    async fn store_script(&self, store: &RedisStore, script: &[u8]) -> Result<String, Error> {
         let sha = sha1_hex(script);
         if self.get(store, sha.as_bytes()).await?.is_none() {
             let lease_end = Instant::now() + LEASE;
@@ -111,7 +125,7 @@ impl Scripts {
         Ok(sha)
     }
 
-    async fn get(&self, store: &Store, sha: &[u8]) -> Result<Option<Bytes>, Error> {
+    async fn get(&self, store: &RedisStore, sha: &[u8]) -> Result<Option<Bytes>, Error> {
         if sha.len() != 40 || !sha.iter().all(u8::is_ascii_hexdigit) {
             return Ok(None);
         }
@@ -125,7 +139,7 @@ impl Scripts {
     }
 }
 
-impl ScriptCopies {
+impl CachedScripts {
     /// Returns the copy. The original may be a slice that would keep a larger buffer alive.
     fn insert(&mut self, sha: String, script: &[u8], lease_end: Instant) -> Bytes {
         if let Some((copy, end)) = self.by_sha.get_mut(&sha) {
@@ -143,11 +157,11 @@ impl ScriptCopies {
 }
 
 /// Whether a command names its script by the SHA-1.
-pub(crate) fn is_by_sha(name: &[u8]) -> bool {
-    is(name, "evalsha") || is(name, "evalsha_ro")
+pub(crate) fn is_evalsha(name: &[u8]) -> bool {
+    is_keyword(name, "evalsha") || is_keyword(name, "evalsha_ro")
 }
 
-async fn flush(store: &Store) -> Result<Reply, Error> {
+async fn script_flush(store: &RedisStore) -> Result<Reply, Error> {
     let keys = store.database(0);
     let mut scan = keys.scan(Range::prefix(PREFIX));
     while let Some(page) = scan.next_page().await? {

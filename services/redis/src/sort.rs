@@ -1,45 +1,55 @@
 //! `SORT`: sorts the items of a list or set, optionally by the values of other keys.
 
-use crate::head::{Head, Kind, What};
+use crate::head::{CollectionType, HeadValue, KeyHead};
 use crate::lists;
-use crate::names::{NAMES, name_at, placed};
-use crate::ranges::{Range, ranged};
+use crate::names::{NAMES, decode_member_name, encode_member_key};
+use crate::ranges::{ZRangeQuery, read_range};
 use crate::reply::Reply;
-use crate::request::{float, integer, is};
-use crate::stop::{Done, Stop, WRONG_KIND, refused, syntax};
-use crate::view::View;
+use crate::request::{is_keyword, parse_float, parse_integer};
+use crate::stop::{CommandError, CommandResult, WRONG_TYPE, reject, syntax_error};
+use crate::view::TxnView;
 use bytes::Bytes;
 
 /// Reads items in the collection's own order or its reverse, by offset and count.
-fn items(
-    view: &mut View<'_>,
+fn read_items(
+    view: &mut TxnView<'_>,
     key: &Bytes,
     is_backwards: bool,
     part: (usize, usize),
-) -> Result<Vec<Bytes>, Stop> {
-    let kind = match view.head(key)? {
+) -> Result<Vec<Bytes>, CommandError> {
+    let kind = match view.read_head(key)? {
         None => return Ok(Vec::new()),
-        Some(Head { what: What::Many(many), .. }) => many.kind,
-        Some(_) => return refused(WRONG_KIND),
+        Some(KeyHead { value: HeadValue::Collection(many), .. }) => many.kind,
+        Some(_) => return reject(WRONG_TYPE),
     };
     match kind {
-        Kind::List => lists::part(view, key, is_backwards, part),
-        Kind::Set => {
-            let set = view.open(key, Kind::Set)?;
-            let names =
-                set.map(|set| view.first(&set, NAMES, &[], part.0.saturating_add(part.1))).transpose()?;
-            Ok(names.unwrap_or_default().iter().skip(part.0).map(|(place, _)| name_at(place)).collect())
+        CollectionType::List => lists::read_list_slice(view, key, is_backwards, part),
+        CollectionType::Set => {
+            let set = view.open_collection(key, CollectionType::Set)?;
+            let names = set
+                .map(|set| view.first_items(&set, NAMES, &[], part.0.saturating_add(part.1)))
+                .transpose()?;
+            Ok(names
+                .unwrap_or_default()
+                .iter()
+                .skip(part.0)
+                .map(|(place, _)| decode_member_name(place))
+                .collect())
         }
-        Kind::Sorted => {
-            let members = ranged(view, key, &Range::at_end(is_backwards, part))?;
+        CollectionType::Sorted => {
+            let members = read_range(view, key, &ZRangeQuery::from_end(is_backwards, part))?;
             Ok(members.into_iter().map(|(name, _)| name).collect())
         }
-        Kind::Hash | Kind::Stream => refused(WRONG_KIND),
+        CollectionType::Hash | CollectionType::Stream => reject(WRONG_TYPE),
     }
 }
 
 /// Reads the value at the key that a pattern forms from an item: `weight_*`, or `object_*->field`.
-fn looked_up(view: &mut View<'_>, pattern: &[u8], item: &Bytes) -> Result<Option<Bytes>, Stop> {
+fn lookup_by_pattern(
+    view: &mut TxnView<'_>,
+    pattern: &[u8],
+    item: &Bytes,
+) -> Result<Option<Bytes>, CommandError> {
     if pattern == b"#" {
         return Ok(Some(item.clone()));
     }
@@ -47,62 +57,64 @@ fn looked_up(view: &mut View<'_>, pattern: &[u8], item: &Bytes) -> Result<Option
     let behind = &pattern[star + 1..];
     let arrow = behind.windows(2).position(|two| two == b"->").filter(|at| at + 2 < behind.len());
     let key = [&pattern[..star], item, &behind[..arrow.unwrap_or(behind.len())]].concat();
-    let head = view.head(&key)?;
-    match (arrow, head.map(|head| head.what)) {
-        (None, Some(What::Text(text))) => Ok(Some(text)),
-        (Some(arrow), Some(What::Many(many))) if many.kind == Kind::Hash => {
-            let hash = view.open(&key, Kind::Hash)?;
-            hash.map_or(Ok(None), |hash| view.item(&hash, NAMES, &placed(&behind[arrow + 2..])?))
+    let head = view.read_head(&key)?;
+    match (arrow, head.map(|head| head.value)) {
+        (None, Some(HeadValue::Text(text))) => Ok(Some(text)),
+        (Some(arrow), Some(HeadValue::Collection(many))) if many.kind == CollectionType::Hash => {
+            let hash = view.open_collection(&key, CollectionType::Hash)?;
+            hash.map_or(Ok(None), |hash| {
+                view.read_item(&hash, NAMES, &encode_member_key(&behind[arrow + 2..])?)
+            })
         }
         _ => Ok(None),
     }
 }
 
-pub(crate) fn sort(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn sort(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     sort_with(view, arguments, true)
 }
 
-pub(crate) fn sort_ro(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn sort_ro(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     sort_with(view, arguments, false)
 }
 
-fn sort_with(view: &mut View<'_>, arguments: &[Bytes], allows_store: bool) -> Done {
+fn sort_with(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool) -> CommandResult {
     let (mut by, mut get, mut into) = (None, Vec::new(), None);
     let (mut is_backwards, mut is_text, mut part) = (false, false, (0, usize::MAX));
     let mut rest = &arguments[1..];
     loop {
         rest = match rest {
             [] => break,
-            [word, rest @ ..] if is(word, "ASC") => {
+            [word, rest @ ..] if is_keyword(word, "ASC") => {
                 is_backwards = false;
                 rest
             }
-            [word, rest @ ..] if is(word, "DESC") => {
+            [word, rest @ ..] if is_keyword(word, "DESC") => {
                 is_backwards = true;
                 rest
             }
-            [word, rest @ ..] if is(word, "ALPHA") => {
+            [word, rest @ ..] if is_keyword(word, "ALPHA") => {
                 is_text = true;
                 rest
             }
-            [word, skipped, most, rest @ ..] if is(word, "LIMIT") => {
-                let skipped = usize::try_from(integer(skipped)?).unwrap_or_default();
-                part = (skipped, usize::try_from(integer(most)?).unwrap_or(usize::MAX));
+            [word, skipped, most, rest @ ..] if is_keyword(word, "LIMIT") => {
+                let skipped = usize::try_from(parse_integer(skipped)?).unwrap_or_default();
+                part = (skipped, usize::try_from(parse_integer(most)?).unwrap_or(usize::MAX));
                 rest
             }
-            [word, pattern, rest @ ..] if is(word, "BY") => {
+            [word, pattern, rest @ ..] if is_keyword(word, "BY") => {
                 by = Some(pattern);
                 rest
             }
-            [word, pattern, rest @ ..] if is(word, "GET") => {
+            [word, pattern, rest @ ..] if is_keyword(word, "GET") => {
                 get.push(pattern);
                 rest
             }
-            [word, key, rest @ ..] if allows_store && is(word, "STORE") => {
+            [word, key, rest @ ..] if allows_store && is_keyword(word, "STORE") => {
                 into = Some(key);
                 rest
             }
-            _ => return syntax(),
+            _ => return syntax_error(),
         }
     }
     // A pattern without a star disables sorting.
@@ -110,19 +122,21 @@ fn sort_with(view: &mut View<'_>, arguments: &[Bytes], allows_store: bool) -> Do
     // A set has no order of its own, so Redis sorts it anyway for a script and for `STORE`.
     if !is_sorted
         && (view.script.is_running() || into.is_some())
-        && matches!(view.open(&arguments[0], Kind::Set), Ok(Some(_)))
+        && matches!(view.open_collection(&arguments[0], CollectionType::Set), Ok(Some(_)))
     {
         (is_sorted, is_text, by) = (true, true, None);
     }
     let items = match is_sorted {
-        true => items(view, &arguments[0], false, (0, usize::MAX))?,
-        false => items(view, &arguments[0], is_backwards, std::mem::replace(&mut part, (0, usize::MAX)))?,
+        true => read_items(view, &arguments[0], false, (0, usize::MAX))?,
+        false => {
+            read_items(view, &arguments[0], is_backwards, std::mem::replace(&mut part, (0, usize::MAX)))?
+        }
     };
-    let weights: Vec<Result<Option<Bytes>, Stop>> = items
+    let weights: Vec<Result<Option<Bytes>, CommandError>> = items
         .iter()
         .map(|item| match by {
             None => Ok(Some(item.clone())),
-            Some(pattern) => looked_up(view, pattern, item),
+            Some(pattern) => lookup_by_pattern(view, pattern, item),
         })
         .collect();
     let weights = weights.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -131,11 +145,12 @@ fn sort_with(view: &mut View<'_>, arguments: &[Bytes], allows_store: bool) -> Do
         if is_text {
             sorted.sort_by(|(one, first), (other, second)| first.cmp(second).then_with(|| one.cmp(other)));
         } else {
-            let number = |weight: &Option<Bytes>| weight.as_ref().map_or(Ok(0.0), |weight| float(weight));
+            let number =
+                |weight: &Option<Bytes>| weight.as_ref().map_or(Ok(0.0), |weight| parse_float(weight));
             let numbers = sorted.iter().map(|(item, weight)| Ok((number(weight)?, item.clone())));
-            let numbers: Result<Vec<(f64, Bytes)>, Stop> = numbers.collect();
+            let numbers: Result<Vec<(f64, Bytes)>, CommandError> = numbers.collect();
             let mut numbers =
-                numbers.or_else(|_| refused("ERR One or more scores can't be converted into double"))?;
+                numbers.or_else(|_| reject("ERR One or more scores can't be converted into double"))?;
             numbers.sort_by(|(one, first), (other, second)| {
                 one.total_cmp(other).then_with(|| first.cmp(second))
             });
@@ -146,19 +161,22 @@ fn sort_with(view: &mut View<'_>, arguments: &[Bytes], allows_store: bool) -> Do
         }
     }
     let part: Vec<Bytes> = sorted.into_iter().skip(part.0).take(part.1).map(|(item, _)| item).collect();
-    let told: Vec<Result<Option<Bytes>, Stop>> = match get.is_empty() {
+    let told: Vec<Result<Option<Bytes>, CommandError>> = match get.is_empty() {
         true => part.into_iter().map(|item| Ok(Some(item))).collect(),
         false => part
             .iter()
             .flat_map(|item| get.iter().map(move |pattern| (pattern, item)))
-            .map(|(pattern, item)| looked_up(view, pattern, item))
+            .map(|(pattern, item)| lookup_by_pattern(view, pattern, item))
             .collect(),
     };
     let told = told.into_iter().collect::<Result<Vec<_>, _>>()?;
     match into {
-        Some(key) => {
-            Ok(Reply::count(lists::write(view, key, told.into_iter().map(Option::unwrap_or_default), 0)?))
-        }
-        None => Ok(Reply::Array(told.into_iter().map(Reply::maybe).collect())),
+        Some(key) => Ok(Reply::count(lists::replace_list(
+            view,
+            key,
+            told.into_iter().map(Option::unwrap_or_default),
+            0,
+        )?)),
+        None => Ok(Reply::Array(told.into_iter().map(Reply::bulk_or_null).collect())),
     }
 }

@@ -1,71 +1,72 @@
 //! Sorted set commands.
 
 use crate::hashes::random_members;
-use crate::head::Kind;
-use crate::lists::{count_of, count_of_some, numbered};
-use crate::ranges::{Range, ranged};
+use crate::head::CollectionType;
+use crate::lists::{parse_count, parse_positive_count, split_numkeys};
+use crate::ranges::{ZRangeQuery, read_range};
 use crate::reply::Reply;
-use crate::request::{float, is};
-use crate::scan::Scan;
+use crate::request::{is_keyword, parse_float};
+use crate::scan::ScanRequest;
 use crate::scores::{
-    SCORES, Scored, put, ranked, score, score_of, scored, take, take_scored, with_scores, write,
+    SCORES, ScoredMember, decode_score, decode_score_key, encode_score_key, put_member, read_score,
+    remove_scored_members, remove_zset_members, replace_sorted_set, reply_with_scores,
 };
-use crate::sets::{self, Of, limit};
-use crate::stop::{Done, Stop, refused, syntax};
-use crate::view::{Collection, Direction, View};
+use crate::sets::{self, SetOperation, parse_limit};
+use crate::stop::{CommandError, CommandResult, reject, syntax_error};
+use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-pub(crate) fn zadd(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn zadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (mut only_new, mut only_old, mut only_more, mut only_less) = (false, false, false, false);
     let (mut counts_changes, mut adds) = (false, false);
     let mut from = 1;
     while let Some(option) = arguments.get(from) {
         match () {
-            () if is(option, "NX") => only_new = true,
-            () if is(option, "XX") => only_old = true,
-            () if is(option, "GT") => only_more = true,
-            () if is(option, "LT") => only_less = true,
-            () if is(option, "CH") => counts_changes = true,
-            () if is(option, "INCR") => adds = true,
+            () if is_keyword(option, "NX") => only_new = true,
+            () if is_keyword(option, "XX") => only_old = true,
+            () if is_keyword(option, "GT") => only_more = true,
+            () if is_keyword(option, "LT") => only_less = true,
+            () if is_keyword(option, "CH") => counts_changes = true,
+            () if is_keyword(option, "INCR") => adds = true,
             () => break,
         }
         from += 1;
     }
-    let (pairs, []) = arguments[from..].as_chunks::<2>() else { return syntax() };
+    let (pairs, []) = arguments[from..].as_chunks::<2>() else { return syntax_error() };
     if pairs.is_empty() {
-        return syntax();
+        return syntax_error();
     }
     if only_new && only_old {
-        return refused("ERR XX and NX options at the same time are not compatible");
+        return reject("ERR XX and NX options at the same time are not compatible");
     }
     if (only_new && (only_more || only_less)) || (only_more && only_less) {
-        return refused("ERR GT, LT, and/or NX options at the same time are not compatible");
+        return reject("ERR GT, LT, and/or NX options at the same time are not compatible");
     }
     if adds && pairs.len() > 1 {
-        return refused("ERR INCR option supports a single increment-element pair");
+        return reject("ERR INCR option supports a single increment-element pair");
     }
-    let pairs = pairs.iter().map(|[score, name]| Ok((float(score)?, name)));
-    let pairs = pairs.collect::<Result<Vec<_>, Stop>>()?;
+    let pairs = pairs.iter().map(|[score, name]| Ok((parse_float(score)?, name)));
+    let pairs = pairs.collect::<Result<Vec<_>, CommandError>>()?;
     let mut set = match only_old {
-        true => match view.open_to_change(&arguments[0], Kind::Sorted)? {
+        true => match view.open_for_write(&arguments[0], CollectionType::Sorted)? {
             Some(set) => set,
             None => return Ok(if adds { Reply::Nothing } else { Reply::Integer(0) }),
         },
-        false => view.open_or_begin(&arguments[0], Kind::Sorted)?,
+        false => view.open_or_create(&arguments[0], CollectionType::Sorted)?,
     };
     // Collect first, so that all missing records are fetched at once.
-    let read: Vec<_> = pairs.iter().map(|(_, name)| score(view, &set, name)).collect();
+    let read: Vec<_> = pairs.iter().map(|(_, name)| read_score(view, &set, name)).collect();
     read.into_iter().try_for_each(|score| score.map(drop))?;
     let (mut new, mut changed, mut last) = (0, 0, None);
     for (given, name) in pairs {
-        let before = score(view, &set, name)?;
+        let before = read_score(view, &set, name)?;
         let after = match before {
             Some(before) if adds => before + given,
             _ => given,
         };
         if after.is_nan() {
-            return refused("ERR resulting score is not a number (NaN)");
+            return reject("ERR resulting score is not a number (NaN)");
         }
         let is_wanted = match before {
             None => !only_old,
@@ -73,13 +74,13 @@ pub(crate) fn zadd(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
         };
         last = is_wanted.then_some(after);
         if is_wanted && before != Some(after) {
-            put(view, &mut set, name, before, after)?;
+            put_member(view, &mut set, name, before, after)?;
             new += usize::from(before.is_none());
             changed += 1;
         }
     }
     if changed > 0 {
-        view.save(&set);
+        view.save_head(&set);
     }
     Ok(match adds {
         true => last.map_or(Reply::Nothing, Reply::Double),
@@ -87,48 +88,50 @@ pub(crate) fn zadd(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     })
 }
 
-pub(crate) fn zincrby(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn zincrby(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     zadd(view, &[arguments[0].clone(), "INCR".into(), arguments[1].clone(), arguments[2].clone()])
 }
 
-pub(crate) fn zrem(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    match view.open_to_change(&arguments[0], Kind::Sorted)? {
-        Some(set) => take(view, set, &arguments[1..]),
+pub(crate) fn zrem(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    match view.open_for_write(&arguments[0], CollectionType::Sorted)? {
+        Some(set) => remove_zset_members(view, set, &arguments[1..]),
         None => Ok(Reply::Integer(0)),
     }
 }
 
-pub(crate) fn zcard(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    Ok(Reply::count(view.open(&arguments[0], Kind::Sorted)?.map_or(0, |set| set.count())))
+pub(crate) fn zcard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::count(
+        view.open_collection(&arguments[0], CollectionType::Sorted)?.map_or(0, |set| set.count()),
+    ))
 }
 
-fn scores(view: &mut View<'_>, arguments: &[Bytes]) -> Result<Vec<Reply>, Stop> {
-    let set = view.open(&arguments[0], Kind::Sorted)?;
-    let found: Vec<Result<Option<f64>, Stop>> = arguments[1..]
+fn lookup_scores(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Result<Vec<Reply>, CommandError> {
+    let set = view.open_collection(&arguments[0], CollectionType::Sorted)?;
+    let found: Vec<Result<Option<f64>, CommandError>> = arguments[1..]
         .iter()
-        .map(|name| set.as_ref().map_or(Ok(None), |set| score(view, set, name)))
+        .map(|name| set.as_ref().map_or(Ok(None), |set| read_score(view, set, name)))
         .collect();
     found.into_iter().map(|found| Ok(found?.map_or(Reply::Nothing, Reply::Double))).collect()
 }
 
-pub(crate) fn zscore(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    Ok(scores(view, arguments)?.remove(0))
+pub(crate) fn zscore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(lookup_scores(view, arguments)?.remove(0))
 }
 
-pub(crate) fn zmscore(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    Ok(Reply::Array(scores(view, arguments)?))
+pub(crate) fn zmscore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::Array(lookup_scores(view, arguments)?))
 }
 
-fn rank(view: &mut View<'_>, arguments: &[Bytes], is_backwards: bool) -> Done {
+fn rank_reply(view: &mut TxnView<'_>, arguments: &[Bytes], is_backwards: bool) -> CommandResult {
     let has_score = match &arguments[2..] {
         [] => false,
-        [with] if is(with, "WITHSCORE") => true,
-        _ => return syntax(),
+        [with] if is_keyword(with, "WITHSCORE") => true,
+        _ => return syntax_error(),
     };
     let nothing = if has_score { Reply::NoArray } else { Reply::Nothing };
-    let Some(set) = view.open(&arguments[0], Kind::Sorted)? else { return Ok(nothing) };
-    let Some(score) = score(view, &set, &arguments[1])? else { return Ok(nothing) };
-    let before = count_before(view, &set, &ranked(score, &arguments[1]))?;
+    let Some(set) = view.open_collection(&arguments[0], CollectionType::Sorted)? else { return Ok(nothing) };
+    let Some(score) = read_score(view, &set, &arguments[1])? else { return Ok(nothing) };
+    let before = count_before(view, &set, &encode_score_key(score, &arguments[1]))?;
     let rank = if is_backwards { set.count().saturating_sub(before + 1) } else { before };
     Ok(match has_score {
         true => Reply::Array(vec![Reply::count(rank), Reply::Double(score)]),
@@ -137,11 +140,11 @@ fn rank(view: &mut View<'_>, arguments: &[Bytes], is_backwards: bool) -> Done {
 }
 
 /// Counts the members before `place`. It reads towards both ends until it reaches the nearer one.
-fn count_before(view: &mut View<'_>, set: &Collection, place: &[u8]) -> Result<usize, Stop> {
+fn count_before(view: &mut TxnView<'_>, set: &CollectionHandle, place: &[u8]) -> Result<usize, CommandError> {
     let mut most = 64;
     loop {
-        let before = view.range(set, SCORES, (&[], Some(place)), most, Direction::Descending);
-        let behind = view.range(set, SCORES, (place, None), most, Direction::Ascending);
+        let before = view.items_in_range(set, SCORES, (&[], Some(place)), most, ScanDirection::Descending);
+        let behind = view.items_in_range(set, SCORES, (place, None), most, ScanDirection::Ascending);
         match (before?.len(), behind?.len()) {
             (before, _) if before < most => return Ok(before),
             (_, behind) if behind < most => return Ok(set.count().saturating_sub(behind)),
@@ -150,80 +153,85 @@ fn count_before(view: &mut View<'_>, set: &Collection, place: &[u8]) -> Result<u
     }
 }
 
-pub(crate) fn zrank(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    rank(view, arguments, false)
+pub(crate) fn zrank(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    rank_reply(view, arguments, false)
 }
 
-pub(crate) fn zrevrank(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    rank(view, arguments, true)
+pub(crate) fn zrevrank(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    rank_reply(view, arguments, true)
 }
 
-fn pop_some(view: &mut View<'_>, key: &[u8], is_last: bool, count: usize) -> Result<Vec<Scored>, Stop> {
-    let Some(set) = view.open_to_change(key, Kind::Sorted)? else { return Ok(Vec::new()) };
+fn pop_members(
+    view: &mut TxnView<'_>,
+    key: &[u8],
+    is_last: bool,
+    count: usize,
+) -> Result<Vec<ScoredMember>, CommandError> {
+    let Some(set) = view.open_for_write(key, CollectionType::Sorted)? else { return Ok(Vec::new()) };
     let count = count.min(set.count());
     let found = match is_last {
-        true => view.last(&set, SCORES, None, count)?,
-        false => view.first(&set, SCORES, &[], count)?,
+        true => view.last_items(&set, SCORES, None, count)?,
+        false => view.first_items(&set, SCORES, &[], count)?,
     };
-    let found: Vec<Scored> = found.iter().map(|(place, _)| scored(place)).collect();
-    take_scored(view, set, &found)?;
+    let found: Vec<ScoredMember> = found.iter().map(|(place, _)| decode_score_key(place)).collect();
+    remove_scored_members(view, set, &found)?;
     Ok(found)
 }
 
-fn pop(view: &mut View<'_>, arguments: &[Bytes], is_last: bool) -> Done {
+fn pop(view: &mut TxnView<'_>, arguments: &[Bytes], is_last: bool) -> CommandResult {
     let count = match &arguments[1..] {
         [] => None,
-        [count] => Some(count_of(count)?),
-        _ => return syntax(),
+        [count] => Some(parse_count(count)?),
+        _ => return syntax_error(),
     };
-    let found = pop_some(view, &arguments[0], is_last, count.unwrap_or(1))?;
+    let found = pop_members(view, &arguments[0], is_last, count.unwrap_or(1))?;
     Ok(match count {
-        Some(_) => with_scores(found),
+        Some(_) => reply_with_scores(found),
         None => Reply::Array(
             found.into_iter().flat_map(|(name, score)| [Reply::Bulk(name), Reply::Double(score)]).collect(),
         ),
     })
 }
 
-pub(crate) fn zpopmin(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn zpopmin(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     pop(view, arguments, false)
 }
 
-pub(crate) fn zpopmax(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn zpopmax(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     pop(view, arguments, true)
 }
 
-fn pop_first(view: &mut View<'_>, keys: &[Bytes], is_last: bool) -> Done {
+fn pop_first_nonempty(view: &mut TxnView<'_>, keys: &[Bytes], is_last: bool) -> CommandResult {
     for key in keys {
-        if let Some((name, score)) = pop_some(view, key, is_last, 1)?.into_iter().next() {
+        if let Some((name, score)) = pop_members(view, key, is_last, 1)?.into_iter().next() {
             return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Bulk(name), Reply::Double(score)]));
         }
     }
     Ok(Reply::NoArray)
 }
 
-pub(crate) fn bzpopmin(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    pop_first(view, &arguments[..arguments.len() - 1], false)
+pub(crate) fn bzpopmin(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    pop_first_nonempty(view, &arguments[..arguments.len() - 1], false)
 }
 
-pub(crate) fn bzpopmax(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    pop_first(view, &arguments[..arguments.len() - 1], true)
+pub(crate) fn bzpopmax(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    pop_first_nonempty(view, &arguments[..arguments.len() - 1], true)
 }
 
-pub(crate) fn zmpop(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let (keys, options) = numbered(arguments)?;
+pub(crate) fn zmpop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (keys, options) = split_numkeys(arguments)?;
     let (end, count) = match options {
         [end] => (end, 1),
-        [end, word, count] if is(word, "COUNT") => (end, count_of_some(count)?),
-        _ => return syntax(),
+        [end, word, count] if is_keyword(word, "COUNT") => (end, parse_positive_count(count)?),
+        _ => return syntax_error(),
     };
     let is_last = match () {
-        () if is(end, "MIN") => false,
-        () if is(end, "MAX") => true,
-        () => return syntax(),
+        () if is_keyword(end, "MIN") => false,
+        () if is_keyword(end, "MAX") => true,
+        () => return syntax_error(),
     };
     for key in keys {
-        let found = pop_some(view, key, is_last, count)?;
+        let found = pop_members(view, key, is_last, count)?;
         if !found.is_empty() {
             let pair = |(name, score)| Reply::Array(vec![Reply::Bulk(name), Reply::Double(score)]);
             return Ok(Reply::Array(vec![
@@ -235,69 +243,79 @@ pub(crate) fn zmpop(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::NoArray)
 }
 
-pub(crate) fn bzmpop(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn bzmpop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     zmpop(view, &arguments[1..])
 }
 
-pub(crate) fn zrandmember(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    random_members(view, arguments, Kind::Sorted, "WITHSCORES", |score| Reply::Double(score_of(&score)))
+pub(crate) fn zrandmember(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    random_members(view, arguments, CollectionType::Sorted, "WITHSCORES", |score| {
+        Reply::Double(decode_score(&score))
+    })
 }
 
-pub(crate) fn zscan(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let scan = Scan::read(&arguments[1..], &[])?;
-    let set = view.open(&arguments[0], Kind::Sorted)?;
-    scan.answer(view, set.as_ref(), |name, score, into| {
-        into.extend([Reply::Bulk(name), Reply::text(crate::reply::shown(score_of(&score)))]);
+pub(crate) fn zscan(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let scan = ScanRequest::parse(&arguments[1..], &[])?;
+    let set = view.open_collection(&arguments[0], CollectionType::Sorted)?;
+    scan.scan_collection(view, set.as_ref(), |name, score, into| {
+        into.extend([Reply::Bulk(name), Reply::text(crate::reply::format_double(decode_score(&score)))]);
     })
 }
 
 /// How a member's scores in several sets are aggregated.
 #[derive(Clone, Copy)]
-enum Sum {
-    Added,
+enum ScoreAggregate {
+    Sum,
     Min,
     Max,
 }
 
 /// The members of a set or a sorted set; those of a set have the score 1.
-fn members(view: &mut View<'_>, key: &[u8]) -> Result<Vec<Scored>, Stop> {
-    match view.open(key, Kind::Sorted) {
-        Err(Stop::Refused(_)) => Ok(sets::all(view, key)?.into_iter().map(|name| (name, 1.0)).collect()),
+fn read_scored_members(view: &mut TxnView<'_>, key: &[u8]) -> Result<Vec<ScoredMember>, CommandError> {
+    match view.open_collection(key, CollectionType::Sorted) {
+        Err(CommandError::Rejected(_)) => {
+            Ok(sets::read_all_members(view, key)?.into_iter().map(|name| (name, 1.0)).collect())
+        }
         Err(stop) => Err(stop),
         Ok(None) => Ok(Vec::new()),
-        Ok(Some(_)) => ranged(view, key, &Range::ALL),
+        Ok(Some(_)) => read_range(view, key, &ZRangeQuery::ALL),
     }
 }
 
-fn combined(view: &mut View<'_>, arguments: &[Bytes], of: Of) -> Result<(Vec<Scored>, bool), Stop> {
-    let (keys, mut options) = numbered(arguments)?;
-    let (mut weights, mut sum, mut has_scores) = (vec![1.0; keys.len()], Sum::Added, false);
+fn combine_sets(
+    view: &mut TxnView<'_>,
+    arguments: &[Bytes],
+    of: SetOperation,
+) -> Result<(Vec<ScoredMember>, bool), CommandError> {
+    let (keys, mut options) = split_numkeys(arguments)?;
+    let (mut weights, mut sum, mut has_scores) = (vec![1.0; keys.len()], ScoreAggregate::Sum, false);
     loop {
         match options {
             [] => break,
-            [word, rest @ ..] if is(word, "WEIGHTS") && of != Of::Diff && rest.len() >= keys.len() => {
-                let read = rest[..keys.len()].iter().map(|weight| float(weight));
+            [word, rest @ ..]
+                if is_keyword(word, "WEIGHTS") && of != SetOperation::Diff && rest.len() >= keys.len() =>
+            {
+                let read = rest[..keys.len()].iter().map(|weight| parse_float(weight));
                 weights =
-                    read.collect::<Result<_, _>>().or_else(|_| refused("ERR weight value is not a float"))?;
+                    read.collect::<Result<_, _>>().or_else(|_| reject("ERR weight value is not a float"))?;
                 options = &rest[keys.len()..];
             }
-            [word, how, rest @ ..] if is(word, "AGGREGATE") && of != Of::Diff => {
+            [word, how, rest @ ..] if is_keyword(word, "AGGREGATE") && of != SetOperation::Diff => {
                 sum = match () {
-                    () if is(how, "SUM") => Sum::Added,
-                    () if is(how, "MIN") => Sum::Min,
-                    () if is(how, "MAX") => Sum::Max,
-                    () => return syntax(),
+                    () if is_keyword(how, "SUM") => ScoreAggregate::Sum,
+                    () if is_keyword(how, "MIN") => ScoreAggregate::Min,
+                    () if is_keyword(how, "MAX") => ScoreAggregate::Max,
+                    () => return syntax_error(),
                 };
                 options = rest;
             }
-            [word, rest @ ..] if is(word, "WITHSCORES") => {
+            [word, rest @ ..] if is_keyword(word, "WITHSCORES") => {
                 has_scores = true;
                 options = rest;
             }
-            _ => return syntax(),
+            _ => return syntax_error(),
         }
     }
-    let sets: Vec<_> = keys.iter().map(|key| members(view, key)).collect();
+    let sets: Vec<_> = keys.iter().map(|key| read_scored_members(view, key)).collect();
     let sets = sets.into_iter().collect::<Result<Vec<_>, _>>()?;
     // The sum of opposite infinities, and zero times infinity, count as zero.
     let number = |score: f64| if score.is_nan() { 0.0 } else { score };
@@ -306,13 +324,13 @@ fn combined(view: &mut View<'_>, arguments: &[Bytes], of: Of) -> Result<(Vec<Sco
         for (name, score) in set {
             let score = number(score * weight);
             match all.get_mut(&name) {
-                Some((_, seen)) if of == Of::Diff => *seen += 1,
-                None if of == Of::Diff && at > 0 => {}
+                Some((_, seen)) if of == SetOperation::Diff => *seen += 1,
+                None if of == SetOperation::Diff && at > 0 => {}
                 Some((before, seen)) => {
                     *before = match sum {
-                        Sum::Added => number(*before + score),
-                        Sum::Min => before.min(score),
-                        Sum::Max => before.max(score),
+                        ScoreAggregate::Sum => number(*before + score),
+                        ScoreAggregate::Min => before.min(score),
+                        ScoreAggregate::Max => before.max(score),
                     };
                     *seen += 1;
                 }
@@ -321,53 +339,57 @@ fn combined(view: &mut View<'_>, arguments: &[Bytes], of: Of) -> Result<(Vec<Sco
         }
     }
     let is_in = |seen: usize| match of {
-        Of::Inter => seen == keys.len(),
-        Of::Union => true,
-        Of::Diff => seen == 1,
+        SetOperation::Inter => seen == keys.len(),
+        SetOperation::Union => true,
+        SetOperation::Diff => seen == 1,
     };
     let all = all.into_iter().filter(|(_, (_, seen))| is_in(*seen));
-    let mut all: Vec<Scored> = all.map(|(name, (score, _))| (name, score)).collect();
+    let mut all: Vec<ScoredMember> = all.map(|(name, (score, _))| (name, score)).collect();
     all.sort_by(|(_, one), (_, other)| one.total_cmp(other));
     Ok((all, has_scores))
 }
 
-fn told(view: &mut View<'_>, arguments: &[Bytes], of: Of) -> Done {
-    let (all, has_scores) = combined(view, arguments, of)?;
-    Ok(if has_scores { with_scores(all) } else { Reply::bulks(all.into_iter().map(|(name, _)| name)) })
+fn combine_and_reply(view: &mut TxnView<'_>, arguments: &[Bytes], of: SetOperation) -> CommandResult {
+    let (all, has_scores) = combine_sets(view, arguments, of)?;
+    Ok(if has_scores {
+        reply_with_scores(all)
+    } else {
+        Reply::bulk_array(all.into_iter().map(|(name, _)| name))
+    })
 }
 
-fn stored(view: &mut View<'_>, arguments: &[Bytes], of: Of) -> Done {
-    let (all, _) = combined(view, &arguments[1..], of)?;
-    write(view, &arguments[0], all)
+fn combine_and_store(view: &mut TxnView<'_>, arguments: &[Bytes], of: SetOperation) -> CommandResult {
+    let (all, _) = combine_sets(view, &arguments[1..], of)?;
+    replace_sorted_set(view, &arguments[0], all)
 }
 
-pub(crate) fn zinter(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    told(view, arguments, Of::Inter)
+pub(crate) fn zinter(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_reply(view, arguments, SetOperation::Inter)
 }
 
-pub(crate) fn zunion(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    told(view, arguments, Of::Union)
+pub(crate) fn zunion(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_reply(view, arguments, SetOperation::Union)
 }
 
-pub(crate) fn zdiff(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    told(view, arguments, Of::Diff)
+pub(crate) fn zdiff(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_reply(view, arguments, SetOperation::Diff)
 }
 
-pub(crate) fn zinterstore(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    stored(view, arguments, Of::Inter)
+pub(crate) fn zinterstore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_store(view, arguments, SetOperation::Inter)
 }
 
-pub(crate) fn zunionstore(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    stored(view, arguments, Of::Union)
+pub(crate) fn zunionstore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_store(view, arguments, SetOperation::Union)
 }
 
-pub(crate) fn zdiffstore(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    stored(view, arguments, Of::Diff)
+pub(crate) fn zdiffstore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_store(view, arguments, SetOperation::Diff)
 }
 
-pub(crate) fn zintercard(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let (keys, options) = numbered(arguments)?;
-    let limit = limit(options)?;
-    let (all, _) = combined(view, &arguments[..=keys.len()], Of::Inter)?;
+pub(crate) fn zintercard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (keys, options) = split_numkeys(arguments)?;
+    let limit = parse_limit(options)?;
+    let (all, _) = combine_sets(view, &arguments[..=keys.len()], SetOperation::Inter)?;
     Ok(Reply::count(all.len().min(limit)))
 }

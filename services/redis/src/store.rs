@@ -1,8 +1,8 @@
 //! The Redis service's access to the cluster's keys, with a space for each database.
 
-use crate::known::{At, Known, Need, Reading};
+use crate::known::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reply::Reply;
-use crate::view::Change;
+use crate::view::PendingWrite;
 use client::{Client, ClusterTime, Code, Error, PAGE_BYTES, PAGE_RECORDS, Range, Record, Transaction, Value};
 use futures_util::future::try_join_all;
 use service_host::Host;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest TTL given to the store, in ms; the [sweep](crate::sweep) removes keys that expire later.
+/// The longest TTL given to the store, in ms; the [sweep](crate::run_sweep) removes keys that expire later.
 const TTL_MS_MAX: u64 = 300 * 24 * 3_600 * 1_000;
 
 /// The most reads of one command in flight. All services of a node share the client's request slots.
@@ -22,11 +22,11 @@ const LARGE_PAGE_BYTES: u32 = 1 << 20;
 
 /// A client for each database. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
-pub(crate) struct Store {
+pub(crate) struct RedisStore {
     databases: Arc<[(String, Client)]>,
 }
 
-impl Store {
+impl RedisStore {
     /// Opens this many databases, in spaces named after the service.
     pub(crate) fn new(host: &Host, databases: u16) -> Self {
         let space = |db: u16| match db {
@@ -38,7 +38,7 @@ impl Store {
     }
 
     /// Clients for maintenance, which do not create the space of an unused database.
-    pub(crate) fn all(&self, host: &Host) -> Vec<Client> {
+    pub(crate) fn maintenance_clients(&self, host: &Host) -> Vec<Client> {
         self.databases.iter().map(|(name, _)| host.client().space(name)).collect()
     }
 
@@ -55,16 +55,20 @@ impl Store {
     ///
     /// # Errors
     /// Those of the client.
-    pub(crate) async fn read(&self, needs: BTreeSet<Need>, known: &mut Known) -> Result<(), Error> {
-        known.learn_all(self.fetch(needs).await?);
+    pub(crate) async fn fill_cache(
+        &self,
+        needs: BTreeSet<ReadRequest>,
+        known: &mut ReadCache,
+    ) -> Result<(), Error> {
+        known.insert_results(self.fetch(needs).await?);
         Ok(())
     }
 
-    /// Fetches the results that [`read`](Self::read) caches.
+    /// Fetches the results that [`fill_cache`](Self::fill_cache) caches.
     ///
     /// # Errors
     /// Those of the client.
-    pub(crate) async fn fetch(&self, needs: BTreeSet<Need>) -> Result<Vec<Reading>, Error> {
+    pub(crate) async fn fetch(&self, needs: BTreeSet<ReadRequest>) -> Result<Vec<ReadResult>, Error> {
         let (mut readings, mut needs) = (Vec::with_capacity(needs.len()), needs.into_iter());
         while needs.len() > 0 {
             let mut reads = Vec::new();
@@ -78,12 +82,14 @@ impl Store {
 
     /// A range of up to [`PAGE_RECORDS`] is read as one consistent page, which may end early if values are large: most of
     /// such a range is speculative read-ahead, and a command that needs more reads again.
-    async fn fetch_one(&self, need: Need) -> Result<Reading, Error> {
+    async fn fetch_one(&self, need: ReadRequest) -> Result<ReadResult, Error> {
         let limit = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let mut records = Vec::new();
         let is_cut = match &need {
-            Need::Key(at) => return Ok(Reading::Key(at.clone(), self.database(at.0).get(&at.1).await?)),
-            Need::After { db, prefix, from, count } => {
+            ReadRequest::Key(at) => {
+                return Ok(ReadResult::Key(at.clone(), self.database(at.0).get(&at.1).await?));
+            }
+            ReadRequest::After { db, prefix, from, count } => {
                 let is_long = limit(*count) > PAGE_RECORDS;
                 let page_bytes = if is_long { LARGE_PAGE_BYTES } else { PAGE_BYTES };
                 let mut range = Range { start: from.clone().into(), page_bytes, ..Range::prefix(prefix) };
@@ -92,19 +98,19 @@ impl Store {
                     let Some(page) = self.database(*db).scan(range.clone()).next_page().await? else {
                         break false;
                     };
-                    append(&mut records, page.records);
+                    append_page(&mut records, page.records);
                     range.after = page.cursor;
                     if !is_long || records.len() >= *count || range.after.is_none() {
                         break range.after.is_some();
                     }
                 }
             }
-            Need::Before { db, prefix, before, count } => {
+            ReadRequest::Before { db, prefix, before, count } => {
                 let mut cursor = before.clone();
                 loop {
                     let left = limit(*count - records.len());
                     let page = self.database(*db).last(prefix, cursor.as_deref(), left).await?;
-                    append(&mut records, page.records);
+                    append_page(&mut records, page.records);
                     cursor = page.cursor.map(|cursor| cursor.to_vec());
                     if limit(*count) <= PAGE_RECORDS || records.len() >= *count || cursor.is_none() {
                         break cursor.is_some();
@@ -112,17 +118,21 @@ impl Store {
                 }
             }
         };
-        Ok(Reading::Row(need, records, is_cut))
+        Ok(ReadResult::Range(need, records, is_cut))
     }
 
     /// The heads that have changed since they were read.
     ///
     /// # Errors
     /// Those of the client.
-    pub(crate) async fn changed(&self, heads: &BTreeSet<At>, known: &Known) -> Result<Vec<At>, Error> {
-        let readings = self.fetch(heads.iter().cloned().map(Need::Key).collect()).await?;
+    pub(crate) async fn changed_heads(
+        &self,
+        heads: &BTreeSet<StoreKey>,
+        known: &ReadCache,
+    ) -> Result<Vec<StoreKey>, Error> {
+        let readings = self.fetch(heads.iter().cloned().map(ReadRequest::Key).collect()).await?;
         let changed = readings.into_iter().filter_map(|reading| match reading {
-            Reading::Key(at, now)
+            ReadResult::Key(at, now)
                 if Value::unchanged(now.as_ref()) != Value::unchanged(known.get(&at).flatten()) =>
             {
                 Some(at)
@@ -136,29 +146,29 @@ impl Store {
     ///
     /// # Errors
     /// Those of the client.
-    pub(crate) async fn snapshot(&self, heads: &BTreeSet<At>) -> Result<Known, Error> {
+    pub(crate) async fn snapshot(&self, heads: &BTreeSet<StoreKey>) -> Result<ReadCache, Error> {
         let (mut transaction, mut db) = (self.database(0).transaction(), 0);
         for at in heads {
-            transaction = self.turn(transaction, &mut db, at.0).get(&at.1);
+            transaction = self.switch_database(transaction, &mut db, at.0).get(&at.1);
         }
-        let mut known = Known::default();
+        let mut known = ReadCache::default();
         for (at, found) in heads.iter().zip(transaction.commit().await?.results) {
-            known.learn(at.clone(), found);
+            known.insert_key(at.clone(), found);
         }
-        known.readings = 1;
+        known.read_count = 1;
         Ok(known)
     }
 
     /// Adds a change to a transaction. `db` tracks the transaction's current database, and becomes that of the change.
-    pub(crate) fn put(
+    pub(crate) fn add_change(
         &self,
         transaction: Transaction,
         db: &mut u16,
-        (at, change): (&At, &Change),
+        (at, change): (&StoreKey, &PendingWrite),
         time: ClusterTime,
     ) -> Transaction {
-        let transaction = self.turn(transaction, db, at.0);
-        match (&change.value, change.until) {
+        let transaction = self.switch_database(transaction, db, at.0);
+        match (&change.value, change.expires_at_ms) {
             (None, _) => transaction.delete(&at.1),
             (Some(value), 0) => transaction.put(&at.1, value),
             // The store counts from the commit, so it removes the key no sooner than the head says.
@@ -170,7 +180,7 @@ impl Store {
     }
 
     /// Switches a transaction to another database.
-    pub(crate) fn turn(&self, transaction: Transaction, db: &mut u16, to: u16) -> Transaction {
+    pub(crate) fn switch_database(&self, transaction: Transaction, db: &mut u16, to: u16) -> Transaction {
         if *db == to {
             return transaction;
         }
@@ -180,7 +190,7 @@ impl Store {
 }
 
 /// Adds a page to the records so far, without copying the first one.
-fn append(records: &mut Vec<Record>, mut page: Vec<Record>) {
+fn append_page(records: &mut Vec<Record>, mut page: Vec<Record>) {
     if records.is_empty() {
         *records = page;
     } else {
@@ -189,11 +199,11 @@ fn append(records: &mut Vec<Record>, mut page: Vec<Record>) {
 }
 
 /// The error reply for a failed request to the cluster.
-pub(crate) fn failed(error: &Error) -> Reply {
+pub(crate) fn cluster_error_reply(error: &Error) -> Reply {
     Reply::Error(error_text(error))
 }
 
-/// The text of [`failed`].
+/// The text of [`cluster_error_reply`].
 pub(crate) fn error_text(error: &Error) -> Cow<'static, str> {
     match error {
         Error::Rejected { code: Code::InsufficientStorage, message } => format!("OOM {message}").into(),

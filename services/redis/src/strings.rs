@@ -1,188 +1,188 @@
 //! String, counter and bit commands.
 
 use crate::deadline;
-use crate::head::{Head, What};
-use crate::reply::{Reply, shown};
-use crate::request::{float, integer, is};
-use crate::size::check_keys;
-use crate::stop::{Done, Stop, refused, syntax};
-use crate::view::View;
+use crate::head::{HeadValue, KeyHead};
+use crate::reply::{Reply, format_double};
+use crate::request::{is_keyword, parse_float, parse_integer};
+use crate::size::check_key_count;
+use crate::stop::{CommandError, CommandResult, reject, syntax_error};
+use crate::view::TxnView;
 use bytes::Bytes;
 
 /// The maximum length of a string, in bytes: with its head it is one value of the store.
 pub(crate) const TEXT_BYTES_MAX: usize = (1 << 20) - 16;
 
-fn within(length: usize) -> Result<usize, Stop> {
+fn check_string_length(length: usize) -> Result<usize, CommandError> {
     match length {
         ..=TEXT_BYTES_MAX => Ok(length),
-        _ => refused(format!(
+        _ => reject(format!(
             "ERR string exceeds maximum allowed size: {length} bytes, limit is {TEXT_BYTES_MAX}"
         )),
     }
 }
 
 /// Parses an option such as `EX 10` into a deadline in ms of cluster time; `None` for any other option.
-pub(crate) fn time(
-    view: &mut View<'_>,
+pub(crate) fn parse_expiry_option(
+    view: &mut TxnView<'_>,
     option: &[u8],
     value: &[u8],
     command: &str,
-) -> Result<Option<u64>, Stop> {
+) -> Result<Option<u64>, CommandError> {
     let (unit, is_span) = match () {
-        () if is(option, "EX") => (1_000, true),
-        () if is(option, "PX") => (1, true),
-        () if is(option, "EXAT") => (1_000, false),
-        () if is(option, "PXAT") => (1, false),
+        () if is_keyword(option, "EX") => (1_000, true),
+        () if is_keyword(option, "PX") => (1, true),
+        () if is_keyword(option, "EXAT") => (1_000, false),
+        () if is_keyword(option, "PXAT") => (1, false),
         () => return Ok(None),
     };
-    let number = integer(value)?;
+    let number = parse_integer(value)?;
     let ms = number.checked_mul(unit).filter(|ms| *ms > 0);
     view.starts_duration |= is_span;
-    match ms.and_then(|ms| deadline::from_client(view.time, ms, is_span)) {
+    match ms.and_then(|ms| deadline::deadline_from_client_time(view.time, ms, is_span)) {
         Some(until) => Ok(Some(until)),
-        None => refused(format!("ERR invalid expire time in '{command}' command")),
+        None => reject(format!("ERR invalid expire time in '{command}' command")),
     }
 }
 
-pub(crate) fn get(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    Ok(Reply::maybe(view.text(&arguments[0])?.map(|(text, _)| text)))
+pub(crate) fn get(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::bulk_or_null(view.read_string(&arguments[0])?.map(|(text, _)| text)))
 }
 
 /// Whether `SET` with these arguments is independent of the previous value.
-pub(crate) fn is_blind(arguments: &[Bytes]) -> bool {
+pub(crate) fn is_blind_write(arguments: &[Bytes]) -> bool {
     arguments.len() == 2
 }
 
-pub(crate) fn set(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn set(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (key, text) = (&arguments[0], &arguments[1]);
-    within(text.len())?;
+    check_string_length(text.len())?;
     let (mut until, mut keeps, mut gets, mut wanted) = (None, false, false, None);
     let mut options = arguments[2..].iter();
     while let Some(option) = options.next() {
-        if is(option, "NX") && wanted != Some(true) {
+        if is_keyword(option, "NX") && wanted != Some(true) {
             wanted = Some(false);
-        } else if is(option, "XX") && wanted != Some(false) {
+        } else if is_keyword(option, "XX") && wanted != Some(false) {
             wanted = Some(true);
-        } else if is(option, "GET") {
+        } else if is_keyword(option, "GET") {
             gets = true;
-        } else if is(option, "KEEPTTL") && until.is_none() {
+        } else if is_keyword(option, "KEEPTTL") && until.is_none() {
             keeps = true;
         } else if !keeps
             && until.is_none()
             && let Some(value) = options.next()
-            && let Some(time) = time(view, option, value, "set")?
+            && let Some(time) = parse_expiry_option(view, option, value, "set")?
         {
             until = Some(time);
         } else {
-            return syntax();
+            return syntax_error();
         }
     }
     let mut answer = Reply::OK;
     let mut before = 0;
     if gets {
-        let found = view.text(key)?;
+        let found = view.read_string(key)?;
         before = found.as_ref().map_or(0, |(_, until)| *until);
-        answer = Reply::maybe(found.map(|(text, _)| text));
+        answer = Reply::bulk_or_null(found.map(|(text, _)| text));
     }
     if keeps || wanted.is_some() {
-        let head = view.head(key)?;
+        let head = view.read_head(key)?;
         if wanted.is_some_and(|wanted| wanted != head.is_some()) {
             return Ok(if gets { answer } else { Reply::Nothing });
         }
-        before = head.map_or(0, |head| head.until);
+        before = head.map_or(0, |head| head.expires_at_ms);
     }
-    view.put_text(key, text.clone(), until.unwrap_or(if keeps { before } else { 0 }));
+    view.put_string(key, text.clone(), until.unwrap_or(if keeps { before } else { 0 }));
     Ok(answer)
 }
 
-pub(crate) fn setnx(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    within(arguments[1].len())?;
-    let is_new = view.head(&arguments[0])?.is_none();
+pub(crate) fn setnx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    check_string_length(arguments[1].len())?;
+    let is_new = view.read_head(&arguments[0])?.is_none();
     if is_new {
-        view.put_text(&arguments[0], arguments[1].clone(), 0);
+        view.put_string(&arguments[0], arguments[1].clone(), 0);
     }
     Ok(Reply::Integer(is_new.into()))
 }
 
-fn set_for(view: &mut View<'_>, arguments: &[Bytes], unit: &str, command: &str) -> Done {
-    within(arguments[2].len())?;
-    let until = time(view, unit.as_bytes(), &arguments[1], command)?.unwrap_or_default();
-    view.put_text(&arguments[0], arguments[2].clone(), until);
+fn set_with_ttl(view: &mut TxnView<'_>, arguments: &[Bytes], unit: &str, command: &str) -> CommandResult {
+    check_string_length(arguments[2].len())?;
+    let until = parse_expiry_option(view, unit.as_bytes(), &arguments[1], command)?.unwrap_or_default();
+    view.put_string(&arguments[0], arguments[2].clone(), until);
     Ok(Reply::OK)
 }
 
-pub(crate) fn setex(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    set_for(view, arguments, "EX", "setex")
+pub(crate) fn setex(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    set_with_ttl(view, arguments, "EX", "setex")
 }
 
-pub(crate) fn psetex(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    set_for(view, arguments, "PX", "psetex")
+pub(crate) fn psetex(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    set_with_ttl(view, arguments, "PX", "psetex")
 }
 
-pub(crate) fn getset(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    within(arguments[1].len())?;
-    let before = view.text(&arguments[0])?;
-    view.put_text(&arguments[0], arguments[1].clone(), 0);
-    Ok(Reply::maybe(before.map(|(text, _)| text)))
+pub(crate) fn getset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    check_string_length(arguments[1].len())?;
+    let before = view.read_string(&arguments[0])?;
+    view.put_string(&arguments[0], arguments[1].clone(), 0);
+    Ok(Reply::bulk_or_null(before.map(|(text, _)| text)))
 }
 
-pub(crate) fn getdel(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let before = view.text(&arguments[0])?;
+pub(crate) fn getdel(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let before = view.read_string(&arguments[0])?;
     if before.is_some() {
-        view.remove(&arguments[0])?;
+        view.remove_key(&arguments[0])?;
     }
-    Ok(Reply::maybe(before.map(|(text, _)| text)))
+    Ok(Reply::bulk_or_null(before.map(|(text, _)| text)))
 }
 
-pub(crate) fn getex(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn getex(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let until = match &arguments[1..] {
         [] => None,
-        [persist] if is(persist, "PERSIST") => Some(0),
-        [option, value] => match time(view, option, value, "getex")? {
-            None => return syntax(),
+        [persist] if is_keyword(persist, "PERSIST") => Some(0),
+        [option, value] => match parse_expiry_option(view, option, value, "getex")? {
+            None => return syntax_error(),
             until => until,
         },
-        _ => return syntax(),
+        _ => return syntax_error(),
     };
-    let found = view.text(&arguments[0])?;
+    let found = view.read_string(&arguments[0])?;
     if let (Some((text, before)), Some(until)) = (&found, until)
         && *before != until
     {
-        view.put_text(&arguments[0], text.clone(), until);
+        view.put_string(&arguments[0], text.clone(), until);
     }
-    Ok(Reply::maybe(found.map(|(text, _)| text)))
+    Ok(Reply::bulk_or_null(found.map(|(text, _)| text)))
 }
 
-pub(crate) fn mget(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    check_keys(arguments.len())?;
-    let heads: Vec<_> = arguments.iter().map(|key| view.head(key)).collect();
+pub(crate) fn mget(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    check_key_count(arguments.len())?;
+    let heads: Vec<_> = arguments.iter().map(|key| view.read_head(key)).collect();
     let found = heads.into_iter().map(|head| {
         Ok(match head? {
-            Some(Head { what: What::Text(text), .. }) => Reply::Bulk(text),
+            Some(KeyHead { value: HeadValue::Text(text), .. }) => Reply::Bulk(text),
             _ => Reply::Nothing,
         })
     });
-    Ok(Reply::Array(found.collect::<Result<_, Stop>>()?))
+    Ok(Reply::Array(found.collect::<Result<_, CommandError>>()?))
 }
 
-pub(crate) fn mset(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn mset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (pairs, []) = arguments.as_chunks::<2>() else {
-        return refused("ERR wrong number of arguments for 'mset' command");
+        return reject("ERR wrong number of arguments for 'mset' command");
     };
-    check_keys(pairs.len())?;
+    check_key_count(pairs.len())?;
     for [key, text] in pairs {
-        within(text.len())?;
-        view.put_text(key, text.clone(), 0);
+        check_string_length(text.len())?;
+        view.put_string(key, text.clone(), 0);
     }
     Ok(Reply::OK)
 }
 
-pub(crate) fn msetnx(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn msetnx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (pairs, []) = arguments.as_chunks::<2>() else {
-        return refused("ERR wrong number of arguments for 'msetnx' command");
+        return reject("ERR wrong number of arguments for 'msetnx' command");
     };
-    check_keys(pairs.len())?;
-    let heads: Vec<_> = pairs.iter().map(|[key, _]| view.head(key)).collect();
+    check_key_count(pairs.len())?;
+    let heads: Vec<_> = pairs.iter().map(|[key, _]| view.read_head(key)).collect();
     for head in heads {
         if head?.is_some() {
             return Ok(Reply::Integer(0));
@@ -193,21 +193,21 @@ pub(crate) fn msetnx(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
 }
 
 /// Updates a string and keeps its expiry.
-fn change<T>(
-    view: &mut View<'_>,
+fn update_string<T>(
+    view: &mut TxnView<'_>,
     key: &[u8],
-    make: impl FnOnce(Option<&Bytes>) -> Result<(Bytes, T), Stop>,
-) -> Result<T, Stop> {
-    let found = view.text(key)?;
+    make: impl FnOnce(Option<&Bytes>) -> Result<(Bytes, T), CommandError>,
+) -> Result<T, CommandError> {
+    let found = view.read_string(key)?;
     let until = found.as_ref().map_or(0, |(_, until)| *until);
     let (text, told) = make(found.as_ref().map(|(text, _)| text))?;
-    within(text.len())?;
-    view.put_text(key, text, until);
+    check_string_length(text.len())?;
+    view.put_string(key, text, until);
     Ok(told)
 }
 
-pub(crate) fn append(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let length = change(view, &arguments[0], |before| {
+pub(crate) fn append(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let length = update_string(view, &arguments[0], |before| {
         let text = [before.map_or(&b""[..], |before| before), &arguments[1]].concat();
         let length = text.len();
         Ok((text.into(), length))
@@ -215,35 +215,36 @@ pub(crate) fn append(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::count(length))
 }
 
-pub(crate) fn strlen(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    Ok(Reply::count(view.text(&arguments[0])?.map_or(0, |(text, _)| text.len())))
+pub(crate) fn strlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::count(view.read_string(&arguments[0])?.map_or(0, |(text, _)| text.len())))
 }
 
 /// Resolves an inclusive range whose indexes may count from the end; `None` if it is empty.
-pub(crate) fn range(from: i64, to: i64, length: usize) -> Option<(usize, usize)> {
+pub(crate) fn resolve_index_range(from: i64, to: i64, length: usize) -> Option<(usize, usize)> {
     let length = i64::try_from(length).unwrap_or(i64::MAX);
     let place = |at: i64| if at < 0 { at.saturating_add(length) } else { at };
     let (from, to) = (place(from).max(0), place(to).min(length - 1));
     (from <= to).then(|| (usize::try_from(from).unwrap_or_default(), usize::try_from(to).unwrap_or_default()))
 }
 
-pub(crate) fn getrange(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let (from, to) = (integer(&arguments[1])?, integer(&arguments[2])?);
-    let text = view.text(&arguments[0])?.map_or(Bytes::new(), |(text, _)| text);
-    let part = range(from, to, text.len()).map_or(Bytes::new(), |(from, to)| text.slice(from..=to));
+pub(crate) fn getrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (from, to) = (parse_integer(&arguments[1])?, parse_integer(&arguments[2])?);
+    let text = view.read_string(&arguments[0])?.map_or(Bytes::new(), |(text, _)| text);
+    let part =
+        resolve_index_range(from, to, text.len()).map_or(Bytes::new(), |(from, to)| text.slice(from..=to));
     Ok(Reply::Bulk(part))
 }
 
-pub(crate) fn setrange(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn setrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (key, part) = (&arguments[0], &arguments[2]);
-    let Ok(at) = usize::try_from(integer(&arguments[1])?) else {
-        return refused("ERR offset is out of range");
+    let Ok(at) = usize::try_from(parse_integer(&arguments[1])?) else {
+        return reject("ERR offset is out of range");
     };
     if part.is_empty() {
         return strlen(view, arguments);
     }
-    within(at.saturating_add(part.len()))?;
-    let length = change(view, key, |before| {
+    check_string_length(at.saturating_add(part.len()))?;
+    let length = update_string(view, key, |before| {
         let mut text = before.map_or_else(Vec::new, |before| before.to_vec());
         text.resize(text.len().max(at + part.len()), 0);
         text[at..at + part.len()].copy_from_slice(part);
@@ -253,79 +254,83 @@ pub(crate) fn setrange(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     Ok(Reply::count(length))
 }
 
-fn add(view: &mut View<'_>, key: &[u8], by: i64) -> Done {
-    let number = change(view, key, |before| {
-        let before = before.map_or(Ok(0), |before| integer(before))?;
+fn increment_by(view: &mut TxnView<'_>, key: &[u8], by: i64) -> CommandResult {
+    let number = update_string(view, key, |before| {
+        let before = before.map_or(Ok(0), |before| parse_integer(before))?;
         match before.checked_add(by) {
             Some(number) => Ok((number.to_string().into(), number)),
-            None => refused("ERR increment or decrement would overflow"),
+            None => reject("ERR increment or decrement would overflow"),
         }
     })?;
     Ok(Reply::Integer(number))
 }
 
-pub(crate) fn incr(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    add(view, &arguments[0], 1)
+pub(crate) fn incr(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    increment_by(view, &arguments[0], 1)
 }
 
-pub(crate) fn decr(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    add(view, &arguments[0], -1)
+pub(crate) fn decr(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    increment_by(view, &arguments[0], -1)
 }
 
-pub(crate) fn incrby(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    add(view, &arguments[0], integer(&arguments[1])?)
+pub(crate) fn incrby(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    increment_by(view, &arguments[0], parse_integer(&arguments[1])?)
 }
 
-pub(crate) fn decrby(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    match integer(&arguments[1])?.checked_neg() {
-        Some(by) => add(view, &arguments[0], by),
-        None => refused("ERR decrement would overflow"),
+pub(crate) fn decrby(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    match parse_integer(&arguments[1])?.checked_neg() {
+        Some(by) => increment_by(view, &arguments[0], by),
+        None => reject("ERR decrement would overflow"),
     }
 }
 
 /// Adds to a stored number, rounding to 16 digits so that 0.1 plus 0.2 is 0.3.
-pub(crate) fn sum(before: Option<&Bytes>, by: &[u8], what: &'static str) -> Result<String, Stop> {
-    let by = float(by)?;
-    let before = before.map_or(Ok(0.0), |before| float(before)).or_else(|_| refused(what))?;
+pub(crate) fn add_float(
+    before: Option<&Bytes>,
+    by: &[u8],
+    what: &'static str,
+) -> Result<String, CommandError> {
+    let by = parse_float(by)?;
+    let before = before.map_or(Ok(0.0), |before| parse_float(before)).or_else(|_| reject(what))?;
     let sum = before + by;
     if !sum.is_finite() {
-        return refused("ERR increment would produce NaN or Infinity");
+        return reject("ERR increment would produce NaN or Infinity");
     }
     let rounded: f64 = format!("{sum:.15e}").parse().unwrap_or(sum);
-    Ok(if rounded.abs() < 1e21 { rounded.to_string() } else { shown(rounded) })
+    Ok(if rounded.abs() < 1e21 { rounded.to_string() } else { format_double(rounded) })
 }
 
-pub(crate) fn incrbyfloat(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let text = change(view, &arguments[0], |before| {
-        let text = Bytes::from(sum(before, &arguments[1], "ERR value is not a valid float")?);
+pub(crate) fn incrbyfloat(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let text = update_string(view, &arguments[0], |before| {
+        let text = Bytes::from(add_float(before, &arguments[1], "ERR value is not a valid float")?);
         Ok((text.clone(), text))
     })?;
     Ok(Reply::Bulk(text))
 }
 
-fn bit_at(argument: &[u8]) -> Result<(usize, u8), Stop> {
-    let at = integer(argument).ok().and_then(|at| usize::try_from(at).ok());
+fn parse_bit_offset(argument: &[u8]) -> Result<(usize, u8), CommandError> {
+    let at = parse_integer(argument).ok().and_then(|at| usize::try_from(at).ok());
     match at.filter(|at| *at < 8 * TEXT_BYTES_MAX) {
         Some(at) => Ok((at / 8, 0x80 >> (at % 8))),
-        None => refused("ERR bit offset is not an integer or out of range"),
+        None => reject("ERR bit offset is not an integer or out of range"),
     }
 }
 
-pub(crate) fn getbit(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let (at, mask) = bit_at(&arguments[1])?;
-    let text = view.text(&arguments[0])?;
+pub(crate) fn getbit(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (at, mask) = parse_bit_offset(&arguments[1])?;
+    let text = view.read_string(&arguments[0])?;
     let byte = text.and_then(|(text, _)| text.get(at).copied()).unwrap_or_default();
     Ok(Reply::Integer((byte & mask != 0).into()))
 }
 
-pub(crate) fn setbit(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
-    let (at, mask) = bit_at(&arguments[1])?;
+pub(crate) fn setbit(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (at, mask) = parse_bit_offset(&arguments[1])?;
     let is_set = match &*arguments[2] {
         b"0" => false,
         b"1" => true,
-        _ => return refused("ERR bit is not an integer or out of range"),
+        _ => return reject("ERR bit is not an integer or out of range"),
     };
-    let before = change(view, &arguments[0], |before| {
+    let before = update_string(view, &arguments[0], |before| {
         let mut text = before.map_or_else(Vec::new, |before| before.to_vec());
         text.resize(text.len().max(at + 1), 0);
         let was_set = text[at] & mask != 0;
@@ -336,56 +341,57 @@ pub(crate) fn setbit(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
 }
 
 /// The half-open range of bits that a range of bytes or bits covers.
-fn bits(text: &[u8], range_of: &[Bytes]) -> Result<Option<(usize, usize)>, Stop> {
+fn parse_bit_range(text: &[u8], range_of: &[Bytes]) -> Result<Option<(usize, usize)>, CommandError> {
     let all = 8 * text.len();
     let (from, to, by_bits) = match range_of {
         [] => return Ok((all > 0).then_some((0, all))),
-        [from] => (integer(from)?, -1, false),
-        [from, to] => (integer(from)?, integer(to)?, false),
-        [from, to, unit] if is(unit, "BYTE") => (integer(from)?, integer(to)?, false),
-        [from, to, unit] if is(unit, "BIT") => (integer(from)?, integer(to)?, true),
-        _ => return syntax(),
+        [from] => (parse_integer(from)?, -1, false),
+        [from, to] => (parse_integer(from)?, parse_integer(to)?, false),
+        [from, to, unit] if is_keyword(unit, "BYTE") => (parse_integer(from)?, parse_integer(to)?, false),
+        [from, to, unit] if is_keyword(unit, "BIT") => (parse_integer(from)?, parse_integer(to)?, true),
+        _ => return syntax_error(),
     };
     Ok(match by_bits {
-        true => range(from, to, all).map(|(from, to)| (from, to + 1)),
-        false => range(from, to, text.len()).map(|(from, to)| (8 * from, 8 * to + 8)),
+        true => resolve_index_range(from, to, all).map(|(from, to)| (from, to + 1)),
+        false => resolve_index_range(from, to, text.len()).map(|(from, to)| (8 * from, 8 * to + 8)),
     })
 }
 
-fn is_set(text: &[u8], bit: usize) -> bool {
+fn is_bit_set(text: &[u8], bit: usize) -> bool {
     text[bit / 8] & (0x80 >> (bit % 8)) != 0
 }
 
-pub(crate) fn bitcount(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn bitcount(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     if arguments.len() == 2 {
-        return syntax();
+        return syntax_error();
     }
-    let text = view.text(&arguments[0])?.map_or(Bytes::new(), |(text, _)| text);
-    let Some((from, to)) = bits(&text, &arguments[1..])? else { return Ok(Reply::Integer(0)) };
+    let text = view.read_string(&arguments[0])?.map_or(Bytes::new(), |(text, _)| text);
+    let Some((from, to)) = parse_bit_range(&text, &arguments[1..])? else { return Ok(Reply::Integer(0)) };
     let whole = text[from.div_ceil(8).min(to / 8)..to / 8]
         .iter()
         .map(|byte| byte.count_ones() as usize)
         .sum::<usize>();
     let edges = match from.div_ceil(8) <= to / 8 {
-        true => {
-            (from..from.next_multiple_of(8)).chain(to / 8 * 8..to).filter(|bit| is_set(&text, *bit)).count()
-        }
-        false => (from..to).filter(|bit| is_set(&text, *bit)).count(),
+        true => (from..from.next_multiple_of(8))
+            .chain(to / 8 * 8..to)
+            .filter(|bit| is_bit_set(&text, *bit))
+            .count(),
+        false => (from..to).filter(|bit| is_bit_set(&text, *bit)).count(),
     };
     Ok(Reply::count(whole + edges))
 }
 
-pub(crate) fn bitpos(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn bitpos(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let wanted = match &*arguments[1] {
         b"0" => false,
         b"1" => true,
-        _ => return refused("ERR The bit argument must be 1 or 0."),
+        _ => return reject("ERR The bit argument must be 1 or 0."),
     };
-    let Some((text, _)) = view.text(&arguments[0])? else {
+    let Some((text, _)) = view.read_string(&arguments[0])? else {
         return Ok(Reply::Integer(if wanted { -1 } else { 0 }));
     };
-    let Some((from, to)) = bits(&text, &arguments[2..])? else { return Ok(Reply::Integer(-1)) };
-    match (from..to).find(|bit| is_set(&text, *bit) == wanted) {
+    let Some((from, to)) = parse_bit_range(&text, &arguments[2..])? else { return Ok(Reply::Integer(-1)) };
+    match (from..to).find(|bit| is_bit_set(&text, *bit) == wanted) {
         Some(bit) => Ok(Reply::count(bit)),
         // A string counts as padded with zeros, unless the range has an explicit end.
         None if !wanted && arguments.len() < 4 => Ok(Reply::count(to)),
@@ -393,11 +399,11 @@ pub(crate) fn bitpos(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
     }
 }
 
-pub(crate) fn bitop(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
+pub(crate) fn bitop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (operation, into, of) = (&arguments[0], &arguments[1], &arguments[2..]);
-    let texts: Vec<_> = of.iter().map(|key| view.text(key)).collect();
+    let texts: Vec<_> = of.iter().map(|key| view.read_string(key)).collect();
     let texts = texts.into_iter().map(|text| Ok(text?.map_or(Bytes::new(), |(text, _)| text)));
-    let texts: Vec<Bytes> = texts.collect::<Result<_, Stop>>()?;
+    let texts: Vec<Bytes> = texts.collect::<Result<_, CommandError>>()?;
     let length = texts.iter().map(Bytes::len).max().unwrap_or_default();
     let byte = |text: &Bytes, at: usize| text.get(at).copied().unwrap_or_default();
     let all = |make: fn(u8, u8) -> u8| -> Vec<u8> {
@@ -406,19 +412,19 @@ pub(crate) fn bitop(view: &mut View<'_>, arguments: &[Bytes]) -> Done {
             .collect()
     };
     let made = match () {
-        () if is(operation, "AND") => all(|one, other| one & other),
-        () if is(operation, "OR") => all(|one, other| one | other),
-        () if is(operation, "XOR") => all(|one, other| one ^ other),
-        () if is(operation, "NOT") && texts.len() == 1 => texts[0].iter().map(|byte| !byte).collect(),
-        () if is(operation, "NOT") => {
-            return refused("ERR BITOP NOT must be called with a single source key.");
+        () if is_keyword(operation, "AND") => all(|one, other| one & other),
+        () if is_keyword(operation, "OR") => all(|one, other| one | other),
+        () if is_keyword(operation, "XOR") => all(|one, other| one ^ other),
+        () if is_keyword(operation, "NOT") && texts.len() == 1 => texts[0].iter().map(|byte| !byte).collect(),
+        () if is_keyword(operation, "NOT") => {
+            return reject("ERR BITOP NOT must be called with a single source key.");
         }
-        () => return syntax(),
+        () => return syntax_error(),
     };
     if made.is_empty() {
-        view.remove(into)?;
+        view.remove_key(into)?;
     } else {
-        view.put_text(into, made, 0);
+        view.put_string(into, made, 0);
     }
     Ok(Reply::count(length))
 }

@@ -12,11 +12,11 @@
 //! unchanged, which makes a late `PERSIST` or `EXPIRE` fail. And it claims a marker first, which makes the late commit of a
 //! [written-ahead](crate::lane) collection fail.
 
-use crate::head::{Head, Kind, What};
-use crate::known::end_of;
-use crate::marker::{MARKERS, marked};
-use crate::place::key_at;
-use crate::store::Store;
+use crate::head::{CollectionType, HeadValue, KeyHead};
+use crate::known::prefix_end;
+use crate::marker::{MARKERS, decode_marker};
+use crate::place::decode_head_key;
+use crate::store::RedisStore;
 use bytes::Bytes;
 use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Record, Value, WritePrecondition};
 use service_host::{Failure, Host, Task};
@@ -26,59 +26,60 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 /// The intervals of the check for markers, and of the full scan for leftovers without one.
-const PACE: Duration = Duration::from_secs(5);
-const ROUND: Duration = Duration::from_secs(3_600);
+const MARKER_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The delay between two pages of a full scan.
-const PAUSE: Duration = Duration::from_millis(50);
+const PAGE_DELAY: Duration = Duration::from_millis(50);
 
 /// Data younger than this, in ms, may belong to a transaction in flight and is left alone.
-const YOUNG_MS: u64 = 7_200_000;
+const GARBAGE_AGE_MS_MIN: u64 = 7_200_000;
 
 /// The most keys deleted in one transaction.
-const AT_ONCE: usize = 500;
+const DELETE_BATCH_KEYS: usize = 500;
 
 /// The most markers claimed in one transaction.
 const CLAIMED_MARKERS_MAX: usize = 64;
 
 /// The task that sweeps this many databases. It restarts after a pause.
-pub(crate) fn task(databases: u16) -> Task {
+pub(crate) fn sweep_task(databases: u16) -> Task {
     // Outside the task, so that restarts do not postpone the full scan forever.
     let last_round = Arc::new(Mutex::new(Instant::now()));
     Task::on_one_node("sweep", move |host| {
         let last_round = last_round.clone();
-        async move { sweep(host, databases, &mut *last_round.lock().await).await }
+        async move { run_sweep(host, databases, &mut *last_round.lock().await).await }
     })
 }
 
-async fn sweep(host: Host, databases: u16, last_round: &mut Instant) -> Result<(), Failure> {
-    let databases = Store::new(&host, databases).all(&host);
+async fn run_sweep(host: Host, databases: u16, last_round: &mut Instant) -> Result<(), Failure> {
+    let databases = RedisStore::new(&host, databases).maintenance_clients(&host);
     loop {
         // Read before the markers, so that a full scan removes nothing whose marker was not claimed.
-        let round_time = if last_round.elapsed() > ROUND { Some(host.time().await?) } else { None };
+        let round_time =
+            if last_round.elapsed() > FULL_SCAN_INTERVAL { Some(host.time().await?) } else { None };
         for keys in &databases {
-            let is_complete = match follow_markers(keys).await {
+            let is_complete = match process_due_markers(keys).await {
                 // The database has not been used yet.
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => continue,
                 done => done?,
             };
             if let Some(time) = round_time.filter(|_| is_complete) {
-                go_round(keys, time).await?;
+                scan_for_orphans(keys, time).await?;
             }
         }
         if round_time.is_some() {
             *last_round = Instant::now();
         }
-        sleep(PACE).await;
+        sleep(MARKER_POLL_INTERVAL).await;
     }
 }
 
 /// Processes the markers that are due. Returns false if one changed meanwhile, leaving some for the next pass.
-async fn follow_markers(keys: &Client) -> Result<bool, Error> {
+async fn process_due_markers(keys: &Client) -> Result<bool, Error> {
     let mut markers = keys.scan(Range::prefix(MARKERS));
     while let Some(page) = markers.next_page().await? {
         let markers: Vec<_> =
-            page.records.iter().filter_map(|record| Some((record, marked(record)?))).collect();
+            page.records.iter().filter_map(|record| Some((record, decode_marker(record)?))).collect();
         if markers.is_empty() {
             continue;
         }
@@ -86,7 +87,7 @@ async fn follow_markers(keys: &Client) -> Result<bool, Error> {
         let due = markers.iter().take_while(|(_, (due_ms, ..))| time.has_passed(*due_ms)).count();
         for chunk in markers[..due].chunks(CLAIMED_MARKERS_MAX) {
             let claim = chunk.iter().fold(keys.transaction(), |claim, (record, _)| {
-                claim.when(&record.key, unchanged(record)).put(&record.key, &record.value)
+                claim.when(&record.key, expect_unchanged(record)).put(&record.key, &record.value)
             });
             if !claim.commit().await?.held {
                 return Ok(false);
@@ -94,7 +95,8 @@ async fn follow_markers(keys: &Client) -> Result<bool, Error> {
             for (_, (_, place, id)) in chunk {
                 remove_if_dead(keys, place, *id, time).await?;
             }
-            gone(keys, &chunk.iter().map(|(record, _)| record.key.clone()).collect::<Vec<_>>()).await?;
+            delete_keys(keys, &chunk.iter().map(|(record, _)| record.key.clone()).collect::<Vec<_>>())
+                .await?;
         }
         if due < markers.len() {
             break;
@@ -103,15 +105,15 @@ async fn follow_markers(keys: &Client) -> Result<bool, Error> {
     Ok(true)
 }
 
-fn unchanged(record: &Record) -> WritePrecondition {
+fn expect_unchanged(record: &Record) -> WritePrecondition {
     WritePrecondition::Exactly { version: record.version, revision: record.revision }
 }
 
 /// Removes a collection's items, or only the popped ones if it is still live at its key.
 async fn remove_if_dead(keys: &Client, place: &[u8], id: u64, time: ClusterTime) -> Result<(), Error> {
-    let is_own = |head: &Head| matches!(&head.what, What::Many(many) if many.id == id);
+    let is_own = |head: &KeyHead| matches!(&head.value, HeadValue::Collection(many) if many.id == id);
     while let Some(value) = keys.get(place).await?
-        && let Some(head) = Head::read(&value.bytes).filter(is_own)
+        && let Some(head) = KeyHead::decode(&value.bytes).filter(is_own)
     {
         if head.is_live(time) {
             return match list_start(&head, id) {
@@ -128,9 +130,11 @@ async fn remove_if_dead(keys: &Client, place: &[u8], id: u64, time: ClusterTime)
 }
 
 /// Where the items begin, if this is the head of the list `id`.
-fn list_start(head: &Head, id: u64) -> Option<Vec<u8>> {
-    match &head.what {
-        What::Many(many) if many.id == id && many.kind == Kind::List => Some(many.start()),
+fn list_start(head: &KeyHead, id: u64) -> Option<Vec<u8>> {
+    match &head.value {
+        HeadValue::Collection(many) if many.id == id && many.kind == CollectionType::List => {
+            Some(many.first_item_key())
+        }
         _ => None,
     }
 }
@@ -144,7 +148,7 @@ async fn remove_popped(keys: &Client, place: &[u8], id: u64, mut until: Vec<u8>)
         if records.is_empty() {
             return Ok(());
         }
-        let head = keys.get(place).await?.and_then(|value| Head::read(&value.bytes));
+        let head = keys.get(place).await?.and_then(|value| KeyHead::decode(&value.bytes));
         let Some(start) = head.and_then(|head| list_start(&head, id)) else { return Ok(()) };
         until = until.min(start);
         records.retain(|record| record.key[base.len()..] < until[..]);
@@ -152,7 +156,7 @@ async fn remove_popped(keys: &Client, place: &[u8], id: u64, mut until: Vec<u8>)
             continue;
         }
         let removal = records.iter().fold(keys.transaction(), |removal, record| {
-            removal.when(&record.key, unchanged(record)).delete(&record.key)
+            removal.when(&record.key, expect_unchanged(record)).delete(&record.key)
         });
         // After a conflict with a push, the next page shows what is left.
         removal.commit().await?;
@@ -164,20 +168,20 @@ async fn remove_items(keys: &Client, place: &[u8], id: u64) -> Result<(), Error>
     let mut items = keys.scan(range);
     while let Some(page) = items.next_page().await? {
         let names: Vec<Bytes> = page.records.into_iter().map(|record| record.key).collect();
-        for names in names.chunks(AT_ONCE) {
-            gone(keys, names).await?;
+        for names in names.chunks(DELETE_BATCH_KEYS) {
+            delete_keys(keys, names).await?;
         }
     }
     Ok(())
 }
 
-async fn gone(keys: &Client, names: &[Bytes]) -> Result<(), Error> {
+async fn delete_keys(keys: &Client, names: &[Bytes]) -> Result<(), Error> {
     let removal = names.iter().fold(keys.transaction(), |removal, name| removal.delete(name));
     removal.commit().await.map(drop)
 }
 
 /// Scans all keys for leftovers that have no marker.
-async fn go_round(keys: &Client, time: ClusterTime) -> Result<(), Error> {
+async fn scan_for_orphans(keys: &Client, time: ClusterTime) -> Result<(), Error> {
     let mut from = Vec::new();
     loop {
         let mut pages = keys.scan(Range { start: from.clone().into(), ..Range::default() });
@@ -191,12 +195,14 @@ async fn go_round(keys: &Client, time: ClusterTime) -> Result<(), Error> {
                 continue;
             }
             let Some(end) = record.key.iter().position(|byte| *byte == 0) else {
-                let head = Head::read(&record.value)
-                    .filter(|head| head.until != 0 && time.has_passed(head.until.saturating_add(YOUNG_MS)));
-                if let (Some(_), Some(_)) = (head, key_at(&record.key)) {
+                let head = KeyHead::decode(&record.value).filter(|head| {
+                    head.expires_at_ms != 0
+                        && time.has_passed(head.expires_at_ms.saturating_add(GARBAGE_AGE_MS_MIN))
+                });
+                if let (Some(_), Some(_)) = (head, decode_head_key(&record.key)) {
                     // A key whose expiry was beyond the store's longest TTL.
                     let removal =
-                        keys.transaction().when(&record.key, unchanged(&record)).delete(&record.key);
+                        keys.transaction().when(&record.key, expect_unchanged(&record)).delete(&record.key);
                     removal.commit().await?;
                 }
                 continue;
@@ -205,17 +211,17 @@ async fn go_round(keys: &Client, time: ClusterTime) -> Result<(), Error> {
                 continue;
             };
             let id = u64::from_be_bytes(*id);
-            if time.has_passed(((u64::MAX - id) >> 20) + YOUNG_MS) {
+            if time.has_passed(((u64::MAX - id) >> 20) + GARBAGE_AGE_MS_MIN) {
                 remove_if_dead(keys, place, id, time).await?;
             }
             // Checking a collection's first item is enough.
-            from = end_of(&[place, &[0], &id.to_be_bytes()].concat());
+            from = prefix_end(&[place, &[0], &id.to_be_bytes()].concat());
             next = next.map(|next| next.max(from.clone()));
         }
         match next {
             Some(next) => from = next,
             None => return Ok(()),
         }
-        sleep(PAUSE).await;
+        sleep(PAGE_DELAY).await;
     }
 }

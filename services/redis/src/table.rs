@@ -1,38 +1,44 @@
 //! The table of data commands: their names, arities, keys and handlers.
 
-use crate::stop::Done;
-use crate::view::View;
+use crate::stop::CommandResult;
+use crate::view::TxnView;
 use crate::{
     bitfield, groups, hashes, keys, lists, memory, ranges, script, sets, sort, sorted, streams, strings,
 };
 use bytes::Bytes;
 
 /// Executes a command, given its arguments without its name.
-pub(crate) type Run = fn(&mut View<'_>, &[Bytes]) -> Done;
+pub(crate) type CommandHandler = fn(&mut TxnView<'_>, &[Bytes]) -> CommandResult;
 
 /// What a command does to the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
+pub(crate) enum CommandAccess {
     Reads,
     Writes,
     /// It writes, and blocks while there is no data.
-    Waits,
+    Blocks,
 }
 
 /// A command's name, signature and handler.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct CommandSpec {
     pub(crate) name: &'static str,
     /// The number of words including the name; if negative, the minimum number.
     pub(crate) arity: i32,
-    pub(crate) effect: Effect,
+    pub(crate) effect: CommandAccess,
     /// The positions of the keys, where the name is 0: the first, the last (negative counts from the end), and the step.
     pub(crate) keys: (i32, i32, i32),
-    pub(crate) run: Run,
+    pub(crate) run: CommandHandler,
 }
 
-const fn entry(name: &'static str, arity: i32, effect: Effect, keys: (i32, i32, i32), run: Run) -> Entry {
-    Entry { name, arity, effect, keys, run }
+const fn spec(
+    name: &'static str,
+    arity: i32,
+    effect: CommandAccess,
+    keys: (i32, i32, i32),
+    run: CommandHandler,
+) -> CommandSpec {
+    CommandSpec { name, arity, effect, keys, run }
 }
 
 const ONE: (i32, i32, i32) = (1, 1, 1);
@@ -40,187 +46,187 @@ const TWO: (i32, i32, i32) = (1, 2, 1);
 const ALL: (i32, i32, i32) = (1, -1, 1);
 const BUT_LAST: (i32, i32, i32) = (1, -2, 1);
 /// The keys' positions depend on the arguments.
-const OPEN: (i32, i32, i32) = (0, 0, 0);
+const MOVABLE: (i32, i32, i32) = (0, 0, 0);
 
-use Effect::{Reads, Waits, Writes};
+use CommandAccess::{Blocks, Reads, Writes};
 
 /// Sorted by name.
-pub(crate) static COMMANDS: &[Entry] = &[
-    entry("append", 3, Writes, ONE, strings::append),
-    entry("bitcount", -2, Reads, ONE, strings::bitcount),
-    entry("bitfield", -2, Writes, ONE, bitfield::bitfield),
-    entry("bitfield_ro", -2, Reads, ONE, bitfield::bitfield_ro),
-    entry("bitop", -4, Writes, (2, -1, 1), strings::bitop),
-    entry("bitpos", -3, Reads, ONE, strings::bitpos),
-    entry("blmove", 6, Waits, TWO, lists::lmove),
-    entry("blmpop", -5, Waits, OPEN, lists::blmpop),
-    entry("blpop", -3, Waits, BUT_LAST, lists::blpop),
-    entry("brpop", -3, Waits, BUT_LAST, lists::brpop),
-    entry("brpoplpush", 4, Waits, TWO, lists::rpoplpush),
-    entry("bzmpop", -5, Waits, OPEN, sorted::bzmpop),
-    entry("bzpopmax", -3, Waits, BUT_LAST, sorted::bzpopmax),
-    entry("bzpopmin", -3, Waits, BUT_LAST, sorted::bzpopmin),
-    entry("copy", -3, Writes, TWO, keys::copy),
-    entry("decr", 2, Writes, ONE, strings::decr),
-    entry("decrby", 3, Writes, ONE, strings::decrby),
-    entry("del", -2, Writes, ALL, keys::del),
-    entry("eval", -3, Writes, OPEN, script::eval),
-    entry("eval_ro", -3, Writes, OPEN, script::eval_ro),
-    entry("exists", -2, Reads, ALL, keys::exists),
-    entry("expire", -3, Writes, ONE, keys::expire),
-    entry("expireat", -3, Writes, ONE, keys::expireat),
-    entry("expiretime", 2, Reads, ONE, keys::expiretime),
-    entry("get", 2, Reads, ONE, strings::get),
-    entry("getbit", 3, Reads, ONE, strings::getbit),
-    entry("getdel", 2, Writes, ONE, strings::getdel),
-    entry("getex", -2, Writes, ONE, strings::getex),
-    entry("getrange", 4, Reads, ONE, strings::getrange),
-    entry("getset", 3, Writes, ONE, strings::getset),
-    entry("hdel", -3, Writes, ONE, hashes::hdel),
-    entry("hexists", 3, Reads, ONE, hashes::hexists),
-    entry("hget", 3, Reads, ONE, hashes::hget),
-    entry("hgetall", 2, Reads, ONE, hashes::hgetall),
-    entry("hincrby", 4, Writes, ONE, hashes::hincrby),
-    entry("hincrbyfloat", 4, Writes, ONE, hashes::hincrbyfloat),
-    entry("hkeys", 2, Reads, ONE, hashes::hkeys),
-    entry("hlen", 2, Reads, ONE, hashes::hlen),
-    entry("hmget", -3, Reads, ONE, hashes::hmget),
-    entry("hmset", -4, Writes, ONE, hashes::hmset),
-    entry("hrandfield", -2, Reads, ONE, hashes::hrandfield),
-    entry("hscan", -3, Reads, ONE, hashes::hscan),
-    entry("hset", -4, Writes, ONE, hashes::hset),
-    entry("hsetnx", 4, Writes, ONE, hashes::hsetnx),
-    entry("hstrlen", 3, Reads, ONE, hashes::hstrlen),
-    entry("hvals", 2, Reads, ONE, hashes::hvals),
-    entry("incr", 2, Writes, ONE, strings::incr),
-    entry("incrby", 3, Writes, ONE, strings::incrby),
-    entry("incrbyfloat", 3, Writes, ONE, strings::incrbyfloat),
-    entry("lindex", 3, Reads, ONE, lists::lindex),
-    entry("linsert", 5, Writes, ONE, lists::linsert),
-    entry("llen", 2, Reads, ONE, lists::llen),
-    entry("lmove", 5, Writes, TWO, lists::lmove),
-    entry("lmpop", -4, Writes, OPEN, lists::lmpop),
-    entry("lpop", -2, Writes, ONE, lists::lpop),
-    entry("lpos", -3, Reads, ONE, lists::lpos),
-    entry("lpush", -3, Writes, ONE, lists::lpush),
-    entry("lpushx", -3, Writes, ONE, lists::lpushx),
-    entry("lrange", 4, Reads, ONE, lists::lrange),
-    entry("lrem", 4, Writes, ONE, lists::lrem),
-    entry("lset", 4, Writes, ONE, lists::lset),
-    entry("ltrim", 4, Writes, ONE, lists::ltrim),
-    entry("memory", -2, Reads, (2, 2, 1), memory::memory),
-    entry("mget", -2, Reads, ALL, strings::mget),
-    entry("move", 3, Writes, ONE, keys::shift),
-    entry("mset", -3, Writes, (1, -1, 2), strings::mset),
-    entry("msetnx", -3, Writes, (1, -1, 2), strings::msetnx),
-    entry("object", -2, Reads, (2, 2, 1), keys::object),
-    entry("persist", 2, Writes, ONE, keys::persist),
-    entry("pexpire", -3, Writes, ONE, keys::pexpire),
-    entry("pexpireat", -3, Writes, ONE, keys::pexpireat),
-    entry("pexpiretime", 2, Reads, ONE, keys::pexpiretime),
-    entry("psetex", 4, Writes, ONE, strings::psetex),
-    entry("pttl", 2, Reads, ONE, keys::pttl),
-    entry("rename", 3, Writes, TWO, keys::rename),
-    entry("renamenx", 3, Writes, TWO, keys::renamenx),
-    entry("rpop", -2, Writes, ONE, lists::rpop),
-    entry("rpoplpush", 3, Writes, TWO, lists::rpoplpush),
-    entry("rpush", -3, Writes, ONE, lists::rpush),
-    entry("rpushx", -3, Writes, ONE, lists::rpushx),
-    entry("sadd", -3, Writes, ONE, sets::sadd),
-    entry("scard", 2, Reads, ONE, sets::scard),
-    entry("sdiff", -2, Reads, ALL, sets::sdiff),
-    entry("sdiffstore", -3, Writes, ALL, sets::sdiffstore),
-    entry("set", -3, Writes, ONE, strings::set),
-    entry("setbit", 4, Writes, ONE, strings::setbit),
-    entry("setex", 4, Writes, ONE, strings::setex),
-    entry("setnx", 3, Writes, ONE, strings::setnx),
-    entry("setrange", 4, Writes, ONE, strings::setrange),
-    entry("sinter", -2, Reads, ALL, sets::sinter),
-    entry("sintercard", -3, Reads, OPEN, sets::sintercard),
-    entry("sinterstore", -3, Writes, ALL, sets::sinterstore),
-    entry("sismember", 3, Reads, ONE, sets::sismember),
-    entry("smembers", 2, Reads, ONE, sets::smembers),
-    entry("smismember", -3, Reads, ONE, sets::smismember),
-    entry("smove", 4, Writes, TWO, sets::smove),
-    entry("sort", -2, Writes, ONE, sort::sort),
-    entry("sort_ro", -2, Reads, ONE, sort::sort_ro),
-    entry("spop", -2, Writes, ONE, sets::spop),
-    entry("srandmember", -2, Reads, ONE, sets::srandmember),
-    entry("srem", -3, Writes, ONE, sets::srem),
-    entry("sscan", -3, Reads, ONE, sets::sscan),
-    entry("strlen", 2, Reads, ONE, strings::strlen),
-    entry("substr", 4, Reads, ONE, strings::getrange),
-    entry("sunion", -2, Reads, ALL, sets::sunion),
-    entry("sunionstore", -3, Writes, ALL, sets::sunionstore),
-    entry("touch", -2, Reads, ALL, keys::exists),
-    entry("ttl", 2, Reads, ONE, keys::ttl),
-    entry("type", 2, Reads, ONE, keys::kind),
-    entry("unlink", -2, Writes, ALL, keys::del),
-    entry("xack", -4, Writes, ONE, groups::xack),
-    entry("xadd", -5, Writes, ONE, streams::xadd),
-    entry("xautoclaim", -6, Writes, ONE, groups::xautoclaim),
-    entry("xclaim", -6, Writes, ONE, groups::xclaim),
-    entry("xdel", -3, Writes, ONE, streams::xdel),
-    entry("xgroup", -2, Writes, (2, 2, 1), groups::xgroup),
-    entry("xinfo", -2, Reads, (2, 2, 1), groups::xinfo),
-    entry("xlen", 2, Reads, ONE, streams::xlen),
-    entry("xpending", -3, Reads, ONE, groups::xpending),
-    entry("xrange", -4, Reads, ONE, streams::xrange),
-    entry("xread", -4, Waits, OPEN, streams::xread),
-    entry("xreadgroup", -7, Waits, OPEN, groups::xreadgroup),
-    entry("xrevrange", -4, Reads, ONE, streams::xrevrange),
-    entry("xsetid", -3, Writes, ONE, streams::xsetid),
-    entry("xtrim", -4, Writes, ONE, streams::xtrim),
-    entry("zadd", -4, Writes, ONE, sorted::zadd),
-    entry("zcard", 2, Reads, ONE, sorted::zcard),
-    entry("zcount", 4, Reads, ONE, ranges::zcount),
-    entry("zdiff", -3, Reads, OPEN, sorted::zdiff),
-    entry("zdiffstore", -4, Writes, ONE, sorted::zdiffstore),
-    entry("zincrby", 4, Writes, ONE, sorted::zincrby),
-    entry("zinter", -3, Reads, OPEN, sorted::zinter),
-    entry("zintercard", -3, Reads, OPEN, sorted::zintercard),
-    entry("zinterstore", -4, Writes, ONE, sorted::zinterstore),
-    entry("zlexcount", 4, Reads, ONE, ranges::zlexcount),
-    entry("zmpop", -4, Writes, OPEN, sorted::zmpop),
-    entry("zmscore", -3, Reads, ONE, sorted::zmscore),
-    entry("zpopmax", -2, Writes, ONE, sorted::zpopmax),
-    entry("zpopmin", -2, Writes, ONE, sorted::zpopmin),
-    entry("zrandmember", -2, Reads, ONE, sorted::zrandmember),
-    entry("zrange", -4, Reads, ONE, ranges::zrange),
-    entry("zrangebylex", -4, Reads, ONE, ranges::zrangebylex),
-    entry("zrangebyscore", -4, Reads, ONE, ranges::zrangebyscore),
-    entry("zrangestore", -5, Writes, TWO, ranges::zrangestore),
-    entry("zrank", -3, Reads, ONE, sorted::zrank),
-    entry("zrem", -3, Writes, ONE, sorted::zrem),
-    entry("zremrangebylex", 4, Writes, ONE, ranges::zremrangebylex),
-    entry("zremrangebyrank", 4, Writes, ONE, ranges::zremrangebyrank),
-    entry("zremrangebyscore", 4, Writes, ONE, ranges::zremrangebyscore),
-    entry("zrevrange", -4, Reads, ONE, ranges::zrevrange),
-    entry("zrevrangebylex", -4, Reads, ONE, ranges::zrevrangebylex),
-    entry("zrevrangebyscore", -4, Reads, ONE, ranges::zrevrangebyscore),
-    entry("zrevrank", -3, Reads, ONE, sorted::zrevrank),
-    entry("zscan", -3, Reads, ONE, sorted::zscan),
-    entry("zscore", 3, Reads, ONE, sorted::zscore),
-    entry("zunion", -3, Reads, OPEN, sorted::zunion),
-    entry("zunionstore", -4, Writes, ONE, sorted::zunionstore),
+pub(crate) static COMMANDS: &[CommandSpec] = &[
+    spec("append", 3, Writes, ONE, strings::append),
+    spec("bitcount", -2, Reads, ONE, strings::bitcount),
+    spec("bitfield", -2, Writes, ONE, bitfield::bitfield),
+    spec("bitfield_ro", -2, Reads, ONE, bitfield::bitfield_ro),
+    spec("bitop", -4, Writes, (2, -1, 1), strings::bitop),
+    spec("bitpos", -3, Reads, ONE, strings::bitpos),
+    spec("blmove", 6, Blocks, TWO, lists::lmove),
+    spec("blmpop", -5, Blocks, MOVABLE, lists::blmpop),
+    spec("blpop", -3, Blocks, BUT_LAST, lists::blpop),
+    spec("brpop", -3, Blocks, BUT_LAST, lists::brpop),
+    spec("brpoplpush", 4, Blocks, TWO, lists::rpoplpush),
+    spec("bzmpop", -5, Blocks, MOVABLE, sorted::bzmpop),
+    spec("bzpopmax", -3, Blocks, BUT_LAST, sorted::bzpopmax),
+    spec("bzpopmin", -3, Blocks, BUT_LAST, sorted::bzpopmin),
+    spec("copy", -3, Writes, TWO, keys::copy),
+    spec("decr", 2, Writes, ONE, strings::decr),
+    spec("decrby", 3, Writes, ONE, strings::decrby),
+    spec("del", -2, Writes, ALL, keys::del),
+    spec("eval", -3, Writes, MOVABLE, script::eval),
+    spec("eval_ro", -3, Writes, MOVABLE, script::eval_ro),
+    spec("exists", -2, Reads, ALL, keys::exists),
+    spec("expire", -3, Writes, ONE, keys::expire),
+    spec("expireat", -3, Writes, ONE, keys::expireat),
+    spec("expiretime", 2, Reads, ONE, keys::expiretime),
+    spec("get", 2, Reads, ONE, strings::get),
+    spec("getbit", 3, Reads, ONE, strings::getbit),
+    spec("getdel", 2, Writes, ONE, strings::getdel),
+    spec("getex", -2, Writes, ONE, strings::getex),
+    spec("getrange", 4, Reads, ONE, strings::getrange),
+    spec("getset", 3, Writes, ONE, strings::getset),
+    spec("hdel", -3, Writes, ONE, hashes::hdel),
+    spec("hexists", 3, Reads, ONE, hashes::hexists),
+    spec("hget", 3, Reads, ONE, hashes::hget),
+    spec("hgetall", 2, Reads, ONE, hashes::hgetall),
+    spec("hincrby", 4, Writes, ONE, hashes::hincrby),
+    spec("hincrbyfloat", 4, Writes, ONE, hashes::hincrbyfloat),
+    spec("hkeys", 2, Reads, ONE, hashes::hkeys),
+    spec("hlen", 2, Reads, ONE, hashes::hlen),
+    spec("hmget", -3, Reads, ONE, hashes::hmget),
+    spec("hmset", -4, Writes, ONE, hashes::hmset),
+    spec("hrandfield", -2, Reads, ONE, hashes::hrandfield),
+    spec("hscan", -3, Reads, ONE, hashes::hscan),
+    spec("hset", -4, Writes, ONE, hashes::hset),
+    spec("hsetnx", 4, Writes, ONE, hashes::hsetnx),
+    spec("hstrlen", 3, Reads, ONE, hashes::hstrlen),
+    spec("hvals", 2, Reads, ONE, hashes::hvals),
+    spec("incr", 2, Writes, ONE, strings::incr),
+    spec("incrby", 3, Writes, ONE, strings::incrby),
+    spec("incrbyfloat", 3, Writes, ONE, strings::incrbyfloat),
+    spec("lindex", 3, Reads, ONE, lists::lindex),
+    spec("linsert", 5, Writes, ONE, lists::linsert),
+    spec("llen", 2, Reads, ONE, lists::llen),
+    spec("lmove", 5, Writes, TWO, lists::lmove),
+    spec("lmpop", -4, Writes, MOVABLE, lists::lmpop),
+    spec("lpop", -2, Writes, ONE, lists::lpop),
+    spec("lpos", -3, Reads, ONE, lists::lpos),
+    spec("lpush", -3, Writes, ONE, lists::lpush),
+    spec("lpushx", -3, Writes, ONE, lists::lpushx),
+    spec("lrange", 4, Reads, ONE, lists::lrange),
+    spec("lrem", 4, Writes, ONE, lists::lrem),
+    spec("lset", 4, Writes, ONE, lists::lset),
+    spec("ltrim", 4, Writes, ONE, lists::ltrim),
+    spec("memory", -2, Reads, (2, 2, 1), memory::memory),
+    spec("mget", -2, Reads, ALL, strings::mget),
+    spec("move", 3, Writes, ONE, keys::move_command),
+    spec("mset", -3, Writes, (1, -1, 2), strings::mset),
+    spec("msetnx", -3, Writes, (1, -1, 2), strings::msetnx),
+    spec("object", -2, Reads, (2, 2, 1), keys::object),
+    spec("persist", 2, Writes, ONE, keys::persist),
+    spec("pexpire", -3, Writes, ONE, keys::pexpire),
+    spec("pexpireat", -3, Writes, ONE, keys::pexpireat),
+    spec("pexpiretime", 2, Reads, ONE, keys::pexpiretime),
+    spec("psetex", 4, Writes, ONE, strings::psetex),
+    spec("pttl", 2, Reads, ONE, keys::pttl),
+    spec("rename", 3, Writes, TWO, keys::rename),
+    spec("renamenx", 3, Writes, TWO, keys::renamenx),
+    spec("rpop", -2, Writes, ONE, lists::rpop),
+    spec("rpoplpush", 3, Writes, TWO, lists::rpoplpush),
+    spec("rpush", -3, Writes, ONE, lists::rpush),
+    spec("rpushx", -3, Writes, ONE, lists::rpushx),
+    spec("sadd", -3, Writes, ONE, sets::sadd),
+    spec("scard", 2, Reads, ONE, sets::scard),
+    spec("sdiff", -2, Reads, ALL, sets::sdiff),
+    spec("sdiffstore", -3, Writes, ALL, sets::sdiffstore),
+    spec("set", -3, Writes, ONE, strings::set),
+    spec("setbit", 4, Writes, ONE, strings::setbit),
+    spec("setex", 4, Writes, ONE, strings::setex),
+    spec("setnx", 3, Writes, ONE, strings::setnx),
+    spec("setrange", 4, Writes, ONE, strings::setrange),
+    spec("sinter", -2, Reads, ALL, sets::sinter),
+    spec("sintercard", -3, Reads, MOVABLE, sets::sintercard),
+    spec("sinterstore", -3, Writes, ALL, sets::sinterstore),
+    spec("sismember", 3, Reads, ONE, sets::sismember),
+    spec("smembers", 2, Reads, ONE, sets::smembers),
+    spec("smismember", -3, Reads, ONE, sets::smismember),
+    spec("smove", 4, Writes, TWO, sets::smove),
+    spec("sort", -2, Writes, ONE, sort::sort),
+    spec("sort_ro", -2, Reads, ONE, sort::sort_ro),
+    spec("spop", -2, Writes, ONE, sets::spop),
+    spec("srandmember", -2, Reads, ONE, sets::srandmember),
+    spec("srem", -3, Writes, ONE, sets::srem),
+    spec("sscan", -3, Reads, ONE, sets::sscan),
+    spec("strlen", 2, Reads, ONE, strings::strlen),
+    spec("substr", 4, Reads, ONE, strings::getrange),
+    spec("sunion", -2, Reads, ALL, sets::sunion),
+    spec("sunionstore", -3, Writes, ALL, sets::sunionstore),
+    spec("touch", -2, Reads, ALL, keys::exists),
+    spec("ttl", 2, Reads, ONE, keys::ttl),
+    spec("type", 2, Reads, ONE, keys::type_command),
+    spec("unlink", -2, Writes, ALL, keys::del),
+    spec("xack", -4, Writes, ONE, groups::xack),
+    spec("xadd", -5, Writes, ONE, streams::xadd),
+    spec("xautoclaim", -6, Writes, ONE, groups::xautoclaim),
+    spec("xclaim", -6, Writes, ONE, groups::xclaim),
+    spec("xdel", -3, Writes, ONE, streams::xdel),
+    spec("xgroup", -2, Writes, (2, 2, 1), groups::xgroup),
+    spec("xinfo", -2, Reads, (2, 2, 1), groups::xinfo),
+    spec("xlen", 2, Reads, ONE, streams::xlen),
+    spec("xpending", -3, Reads, ONE, groups::xpending),
+    spec("xrange", -4, Reads, ONE, streams::xrange),
+    spec("xread", -4, Blocks, MOVABLE, streams::xread),
+    spec("xreadgroup", -7, Blocks, MOVABLE, groups::xreadgroup),
+    spec("xrevrange", -4, Reads, ONE, streams::xrevrange),
+    spec("xsetid", -3, Writes, ONE, streams::xsetid),
+    spec("xtrim", -4, Writes, ONE, streams::xtrim),
+    spec("zadd", -4, Writes, ONE, sorted::zadd),
+    spec("zcard", 2, Reads, ONE, sorted::zcard),
+    spec("zcount", 4, Reads, ONE, ranges::zcount),
+    spec("zdiff", -3, Reads, MOVABLE, sorted::zdiff),
+    spec("zdiffstore", -4, Writes, ONE, sorted::zdiffstore),
+    spec("zincrby", 4, Writes, ONE, sorted::zincrby),
+    spec("zinter", -3, Reads, MOVABLE, sorted::zinter),
+    spec("zintercard", -3, Reads, MOVABLE, sorted::zintercard),
+    spec("zinterstore", -4, Writes, ONE, sorted::zinterstore),
+    spec("zlexcount", 4, Reads, ONE, ranges::zlexcount),
+    spec("zmpop", -4, Writes, MOVABLE, sorted::zmpop),
+    spec("zmscore", -3, Reads, ONE, sorted::zmscore),
+    spec("zpopmax", -2, Writes, ONE, sorted::zpopmax),
+    spec("zpopmin", -2, Writes, ONE, sorted::zpopmin),
+    spec("zrandmember", -2, Reads, ONE, sorted::zrandmember),
+    spec("zrange", -4, Reads, ONE, ranges::zrange),
+    spec("zrangebylex", -4, Reads, ONE, ranges::zrangebylex),
+    spec("zrangebyscore", -4, Reads, ONE, ranges::zrangebyscore),
+    spec("zrangestore", -5, Writes, TWO, ranges::zrangestore),
+    spec("zrank", -3, Reads, ONE, sorted::zrank),
+    spec("zrem", -3, Writes, ONE, sorted::zrem),
+    spec("zremrangebylex", 4, Writes, ONE, ranges::zremrangebylex),
+    spec("zremrangebyrank", 4, Writes, ONE, ranges::zremrangebyrank),
+    spec("zremrangebyscore", 4, Writes, ONE, ranges::zremrangebyscore),
+    spec("zrevrange", -4, Reads, ONE, ranges::zrevrange),
+    spec("zrevrangebylex", -4, Reads, ONE, ranges::zrevrangebylex),
+    spec("zrevrangebyscore", -4, Reads, ONE, ranges::zrevrangebyscore),
+    spec("zrevrank", -3, Reads, ONE, sorted::zrevrank),
+    spec("zscan", -3, Reads, ONE, sorted::zscan),
+    spec("zscore", 3, Reads, ONE, sorted::zscore),
+    spec("zunion", -3, Reads, MOVABLE, sorted::zunion),
+    spec("zunionstore", -4, Writes, ONE, sorted::zunionstore),
 ];
 
 /// Looks up a command by name, ignoring case.
-pub(crate) fn find(name: &[u8]) -> Option<&'static Entry> {
+pub(crate) fn find_command(name: &[u8]) -> Option<&'static CommandSpec> {
     let found =
         COMMANDS.binary_search_by(|entry| entry.name.bytes().cmp(name.iter().map(u8::to_ascii_lowercase)));
     found.ok().map(|at| &COMMANDS[at])
 }
 
 /// Whether an arity accepts this many words, including the name.
-pub(crate) fn takes(arity: i32, count: usize) -> bool {
+pub(crate) fn matches_arity(arity: i32, count: usize) -> bool {
     let count = i32::try_from(count).unwrap_or(i32::MAX);
     if arity < 0 { count >= -arity } else { count == arity }
 }
 
-impl Entry {
+impl CommandSpec {
     /// Selects the keys from a command's arguments, which exclude its name.
-    pub(crate) fn keys_of<'a>(&self, arguments: &'a [Bytes]) -> Vec<&'a Bytes> {
+    pub(crate) fn key_arguments<'a>(&self, arguments: &'a [Bytes]) -> Vec<&'a Bytes> {
         let (first, last, step) = self.keys;
         if step > 0 {
             let count = arguments.len();
@@ -253,12 +259,17 @@ mod tests {
     #[test]
     fn commands_are_found() {
         assert!(COMMANDS.is_sorted_by_key(|entry| entry.name));
-        assert_eq!(find(b"GeTSet").map(|entry| entry.name), Some("getset"));
-        assert!(find(b"no").is_none() && takes(-3, 4) && !takes(-3, 2) && !takes(2, 3));
+        assert_eq!(find_command(b"GeTSet").map(|entry| entry.name), Some("getset"));
+        assert!(
+            find_command(b"no").is_none()
+                && matches_arity(-3, 4)
+                && !matches_arity(-3, 2)
+                && !matches_arity(2, 3)
+        );
         let keys = |line: &str| {
             let words: Vec<Bytes> =
                 line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-            let keys = find(&words[0]).unwrap().keys_of(&words[1..]).into_iter();
+            let keys = find_command(&words[0]).unwrap().key_arguments(&words[1..]).into_iter();
             keys.map(|key| String::from_utf8_lossy(key).into_owned()).collect::<Vec<_>>().join(" ")
         };
         for (line, wanted) in [

@@ -2,20 +2,20 @@
 //!
 //! Commands are plain functions of a view. A command that needs unread data records the read and stops; after the read, it
 //! runs again from the beginning. So a command never sees another's partial effects. Nothing here waits, except in a
-//! [blocking](View::blocking) view, where only the command that a script has called restarts, not the script.
+//! [blocking](TxnView::blocking) view, where only the command that a script has called restarts, not the script.
 //!
 //! Every change to a collection rewrites its head. So an unchanged head implies unchanged items.
 
 mod rows;
 
-pub(crate) use rows::{Direction, Row};
+pub(crate) use rows::{NamedItems, ScanDirection};
 
-use crate::head::{Head, Kind, Many, What};
-use crate::known::{At, Known, Need, Reading};
-use crate::marker::marker;
-use crate::place::place;
+use crate::head::{CollectionMeta, CollectionType, HeadValue, KeyHead};
+use crate::known::{ReadCache, ReadRequest, ReadResult, StoreKey};
+use crate::marker::encode_marker;
+use crate::place::encode_head_key;
 use crate::script_context::ScriptContext;
-use crate::stop::{Done, Stop, WRONG_KIND, refused};
+use crate::stop::{CommandError, CommandResult, WRONG_TYPE, reject};
 use bytes::Bytes;
 use client::{ClusterTime, Value, WritePrecondition};
 use rows::EmptyRanges;
@@ -30,7 +30,7 @@ const READ_MIN: usize = 64;
 /// After this many blocking reads, a script's lookup of a key or an item also reads the following ones.
 const READS_BEFORE_READ_AHEAD: usize = 8;
 
-/// From this many items on, a commit leaves their removal to the [sweep](crate::sweep) if it can.
+/// From this many items on, a commit leaves their removal to the [sweep](crate::run_sweep) if it can.
 pub(crate) const SWEPT_ITEMS_MIN: usize = 512;
 
 /// The markers of a repeatedly popped list are due at multiples of this, in ms, so that they share one key.
@@ -41,50 +41,50 @@ const GRACE_MS: u64 = 5_000;
 
 /// An uncommitted write to a key of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Change {
+pub(crate) struct PendingWrite {
     /// `None` for a deletion.
     pub(crate) value: Option<Bytes>,
     /// The expiry in ms of cluster time; 0 for never.
-    pub(crate) until: u64,
+    pub(crate) expires_at_ms: u64,
 }
 
-/// A collection that a command has opened. Changes to its metadata take effect once it is [saved](View::save).
+/// A collection that a command has opened. Changes to its metadata take effect once it is [saved](TxnView::save_head).
 #[derive(Clone, Debug)]
-pub(crate) struct Collection {
-    at: At,
+pub(crate) struct CollectionHandle {
+    head_key: StoreKey,
     /// The key prefix of its items.
     base: Vec<u8>,
-    pub(crate) until: u64,
-    pub(crate) many: Many,
+    pub(crate) expires_at_ms: u64,
+    pub(crate) meta: CollectionMeta,
 }
 
-impl Collection {
+impl CollectionHandle {
     pub(crate) fn count(&self) -> usize {
-        usize::try_from(self.many.count).unwrap_or(usize::MAX)
+        usize::try_from(self.meta.count).unwrap_or(usize::MAX)
     }
 
-    fn key(&self, section: u8, name: &[u8]) -> At {
+    fn item_key(&self, section: u8, name: &[u8]) -> StoreKey {
         let mut key = Vec::with_capacity(self.base.len() + 1 + name.len());
         key.extend_from_slice(&self.base);
         key.push(section);
         key.extend_from_slice(name);
-        (self.at.0, key)
+        (self.head_key.0, key)
     }
 }
 
 /// A blocking read from the store; `None` if it failed.
-pub(crate) type BlockingRead = dyn Fn(BTreeSet<Need>) -> Option<Vec<Reading>> + Sync;
+pub(crate) type BlockingRead = dyn Fn(BTreeSet<ReadRequest>) -> Option<Vec<ReadResult>> + Sync;
 
 /// A view's read cache, and for a blocking view the means to extend it.
-enum Source<'a> {
-    Fixed(&'a Known),
-    Blocking { known: &'a mut Known, read: &'a BlockingRead, reads: usize },
+enum ViewSource<'a> {
+    Fixed(&'a ReadCache),
+    Blocking { known: &'a mut ReadCache, read: &'a BlockingRead, reads: usize },
 }
 
-impl Deref for Source<'_> {
-    type Target = Known;
+impl Deref for ViewSource<'_> {
+    type Target = ReadCache;
 
-    fn deref(&self) -> &Known {
+    fn deref(&self) -> &ReadCache {
         match self {
             Self::Fixed(known) => known,
             Self::Blocking { known, .. } => known,
@@ -93,8 +93,8 @@ impl Deref for Source<'_> {
 }
 
 /// Cached reads overlaid with the changes of the commands executed so far.
-pub(crate) struct View<'a> {
-    known: Source<'a>,
+pub(crate) struct TxnView<'a> {
+    cache: ViewSource<'a>,
     /// The current command's database.
     pub(crate) db: u16,
     pub(crate) time: ClusterTime,
@@ -107,64 +107,64 @@ pub(crate) struct View<'a> {
     pub(crate) script: ScriptContext,
     /// The bytes of all changes so far, those that were overwritten or rolled back included.
     pub(crate) written_bytes: usize,
-    changes: BTreeMap<At, Change>,
+    changes: BTreeMap<StoreKey, PendingWrite>,
     /// The undo log: each changed key with its previous change, in order. `command_start` is the current command's first
     /// index in it.
-    undo: Vec<(At, Option<Change>)>,
+    undo: Vec<(StoreKey, Option<PendingWrite>)>,
     command_start: usize,
     gaps: EmptyRanges,
     /// About how many records the range reads in `needs` request.
     needed_rows: usize,
     /// The prefixes of collections created in this view, whose items are all known.
-    begun: BTreeSet<At>,
+    created: BTreeSet<StoreKey>,
     /// The heads that the replies and changes depend on.
-    pub(crate) heads: BTreeSet<At>,
-    pub(crate) needs: BTreeSet<Need>,
+    pub(crate) heads: BTreeSet<StoreKey>,
+    pub(crate) needs: BTreeSet<ReadRequest>,
     /// Executes a command by name, for scripts.
-    pub(crate) commands: fn(&mut View<'_>, &[Bytes]) -> Done,
+    pub(crate) commands: fn(&mut TxnView<'_>, &[Bytes]) -> CommandResult,
     /// The seed for commands' random choices; the same each time they run again.
-    pub(crate) luck: u32,
+    pub(crate) random_seed: u32,
     /// The collections that are rewritten when they change, so that the size of the change does not matter.
-    pub(crate) renews: BTreeSet<At>,
+    pub(crate) rewrites: BTreeSet<StoreKey>,
 }
 
 /// The changes, dependencies and missing reads that a view has accumulated.
-pub(crate) struct Viewed {
-    pub(crate) changes: BTreeMap<At, Change>,
-    pub(crate) begun: BTreeSet<At>,
-    pub(crate) heads: BTreeSet<At>,
-    pub(crate) needs: BTreeSet<Need>,
+pub(crate) struct ViewEffects {
+    pub(crate) changes: BTreeMap<StoreKey, PendingWrite>,
+    pub(crate) created: BTreeSet<StoreKey>,
+    pub(crate) heads: BTreeSet<StoreKey>,
+    pub(crate) needs: BTreeSet<ReadRequest>,
     pub(crate) starts_duration: bool,
     pub(crate) script: ScriptContext,
     /// Every change in its order, with the one that it has replaced.
-    pub(crate) undo: Vec<(At, Option<Change>)>,
+    pub(crate) undo: Vec<(StoreKey, Option<PendingWrite>)>,
 }
 
 /// How much the commands of a view have requested from the store so far.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Workload {
+pub(crate) struct ViewWorkload {
     /// The records that are still to be read.
     pub(crate) reads: usize,
     pub(crate) changes: usize,
     pub(crate) written_bytes: usize,
 }
 
-impl<'a> View<'a> {
-    pub(crate) fn new(known: &'a Known, time: ClusterTime) -> Self {
-        Self::of(Source::Fixed(known), time)
+impl<'a> TxnView<'a> {
+    pub(crate) fn new(known: &'a ReadCache, time: ClusterTime) -> Self {
+        Self::from_source(ViewSource::Fixed(known), time)
     }
 
-    /// A view in which [`call`](Self::call) reads what is missing. It must not be used on a thread of the runtime.
-    pub(crate) fn blocking(known: &'a mut Known, read: &'a BlockingRead, time: ClusterTime) -> Self {
-        Self::of(Source::Blocking { known, read, reads: 0 }, time)
+    /// A view in which [`call_command`](Self::call_command) reads what is missing. It must not be used on a thread of the runtime.
+    pub(crate) fn blocking(known: &'a mut ReadCache, read: &'a BlockingRead, time: ClusterTime) -> Self {
+        Self::from_source(ViewSource::Blocking { known, read, reads: 0 }, time)
     }
 
-    fn of(known: Source<'a>, time: ClusterTime) -> Self {
+    fn from_source(known: ViewSource<'a>, time: ClusterTime) -> Self {
         let (changes, undo, begun) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
         let (heads, needs) = (BTreeSet::new(), BTreeSet::new());
         Self {
             script: ScriptContext::new(known.script_inputs.clone()),
-            known,
+            cache: known,
             db: 0,
             time,
             starts_duration: false,
@@ -176,55 +176,55 @@ impl<'a> View<'a> {
             command_start: 0,
             gaps: EmptyRanges::default(),
             needed_rows: 0,
-            begun,
+            created: begun,
             heads,
             needs,
-            commands: |_, _| refused("ERR Unknown Redis command called from script"),
-            luck: 0,
-            renews: BTreeSet::new(),
+            commands: |_, _| reject("ERR Unknown Redis command called from script"),
+            random_seed: 0,
+            rewrites: BTreeSet::new(),
         }
     }
 
-    pub(crate) fn end(self) -> Viewed {
-        let Self { changes, begun, heads, needs, starts_duration, script, undo, .. } = self;
-        Viewed { changes, begun, heads, needs, starts_duration, script, undo }
+    pub(crate) fn into_effects(self) -> ViewEffects {
+        let Self { changes, created: begun, heads, needs, starts_duration, script, undo, .. } = self;
+        ViewEffects { changes, created: begun, heads, needs, starts_duration, script, undo }
     }
 
-    pub(crate) fn workload(&self) -> Workload {
+    pub(crate) fn workload(&self) -> ViewWorkload {
         let reads = self.needs.len().saturating_add(self.needed_rows);
-        Workload { reads, changes: self.undo.len(), written_bytes: self.written_bytes }
+        ViewWorkload { reads, changes: self.undo.len(), written_bytes: self.written_bytes }
     }
 
     /// Starts a command in a database.
-    pub(crate) fn begin(&mut self, db: u16) {
+    pub(crate) fn begin_command(&mut self, db: u16) {
         self.db = db;
         self.command_start = self.undo.len();
     }
 
     /// Executes a nested command, given as its name and arguments. One that fails has no effect.
-    pub(crate) fn call(&mut self, words: &[Bytes]) -> Done {
+    pub(crate) fn call_command(&mut self, words: &[Bytes]) -> CommandResult {
         // An earlier command's missing reads must still be pending when the view ends, because that command has to run
         // again.
-        let (mark, luck, may_read) = (self.undo.len(), self.luck, self.needs.is_empty());
+        let (mark, luck, may_read) = (self.undo.len(), self.random_seed, self.needs.is_empty());
         loop {
             let result = (self.commands)(self, words).inspect_err(|_| self.roll_back_to(mark));
-            if !(may_read && matches!(result, Err(Stop::Missing)) && self.read_needs()) {
+            if !(may_read && matches!(result, Err(CommandError::MissingData)) && self.fetch_missing()) {
                 return result;
             }
-            self.luck = luck;
+            self.random_seed = luck;
         }
     }
 
     /// Fetches the missing reads if this view can block; returns whether it did.
-    fn read_needs(&mut self) -> bool {
-        let Source::Blocking { known, read, reads } = &mut self.known else { return false };
+    fn fetch_missing(&mut self) -> bool {
+        let ViewSource::Blocking { known, read, reads } = &mut self.cache else { return false };
         if self.needs.is_empty() {
             return false;
         }
         let begun = Instant::now();
         let Some(readings) = read(self.needs.clone()) else { return false };
         self.read_wait += begun.elapsed();
-        known.learn_all(readings);
+        known.insert_results(readings);
         *reads += 1;
         self.needs.clear();
         true
@@ -248,71 +248,71 @@ impl<'a> View<'a> {
         }
     }
 
-    fn change(&mut self, at: At, value: Option<Bytes>, until: u64) {
+    fn record_write(&mut self, at: StoreKey, value: Option<Bytes>, until: u64) {
         self.written_bytes += at.1.len() + value.as_ref().map_or(0, Bytes::len);
-        let before = self.changes.insert(at.clone(), Change { value, until });
+        let before = self.changes.insert(at.clone(), PendingWrite { value, expires_at_ms: until });
         self.undo.push((at, before));
     }
 
     /// Whether a watched head is unchanged. If it has not been read yet, this requests it.
-    pub(crate) fn is_still(&mut self, at: &At, expect: WritePrecondition) -> bool {
+    pub(crate) fn is_unchanged(&mut self, at: &StoreKey, expect: WritePrecondition) -> bool {
         self.heads.insert(at.clone());
-        match self.known.get(at) {
+        match self.cache.get(at) {
             Some(found) => !self.changes.contains_key(at) && Value::unchanged(found) == expect,
             None => {
-                self.needs.insert(Need::Key(at.clone()));
+                self.needs.insert(ReadRequest::Key(at.clone()));
                 true
             }
         }
     }
 
-    fn stored(&mut self, at: &At) -> Result<Option<Bytes>, Stop> {
+    fn read_raw(&mut self, at: &StoreKey) -> Result<Option<Bytes>, CommandError> {
         if let Some(change) = self.changes.get(at) {
             return Ok(change.value.clone());
         }
-        match self.known.get(at) {
+        match self.cache.get(at) {
             Some(found) => Ok(found.map(|value| value.bytes.clone())),
             None => {
-                self.needs.insert(Need::Key(at.clone()));
-                Err(Stop::Missing)
+                self.needs.insert(ReadRequest::Key(at.clone()));
+                Err(CommandError::MissingData)
             }
         }
     }
 
-    fn head_at(&mut self, at: &At) -> Result<Option<Head>, Stop> {
+    fn read_head_at(&mut self, at: &StoreKey) -> Result<Option<KeyHead>, CommandError> {
         if !self.changes.contains_key(at) {
             self.heads.insert(at.clone());
         }
-        if self.is_miss_in_loop(at) {
-            self.read_listed_ahead(at);
+        if self.should_read_ahead(at) {
+            self.prefetch_listed_heads(at);
         }
-        let Some(bytes) = self.stored(at)? else { return Ok(None) };
-        match Head::read(&bytes) {
+        let Some(bytes) = self.read_raw(at)? else { return Ok(None) };
+        match KeyHead::decode(&bytes) {
             Some(head) => Ok(Some(head).filter(|head| head.is_live(self.time))),
-            None => refused("ERR this key holds what was not written by way of Redis' protocol"),
+            None => reject("ERR this key holds what was not written by way of Redis' protocol"),
         }
     }
 
     /// Whether this is a command's first cache miss, in a script that has missed many keys in sequence.
-    fn is_miss_in_loop(&self, at: &At) -> bool {
-        matches!(self.known, Source::Blocking { reads: READS_BEFORE_READ_AHEAD.., .. })
+    fn should_read_ahead(&self, at: &StoreKey) -> bool {
+        matches!(self.cache, ViewSource::Blocking { reads: READS_BEFORE_READ_AHEAD.., .. })
             && self.needs.is_empty()
             && !self.changes.contains_key(at)
-            && self.known.get(at).is_none()
+            && self.cache.get(at).is_none()
     }
 
     /// Requests the heads that follow one in the listings of `KEYS` and `SCAN`: the script probably iterates over them.
-    fn read_listed_ahead(&mut self, (db, place): &At) {
+    fn prefetch_listed_heads(&mut self, (db, place): &StoreKey) {
         let listings = self.script.inputs.listings.range((*db, 0)..=(*db, u64::MAX));
         for (_, listing) in listings.filter(|(_, listing)| listing.keys.contains_key(place)) {
             let following = listing.keys.range(place.clone()..).take(READ_MIN);
-            self.needs.extend(following.map(|(place, _)| Need::Key((*db, place.clone()))));
+            self.needs.extend(following.map(|(place, _)| ReadRequest::Key((*db, place.clone()))));
         }
     }
 
     /// A key's head; `None` if the key does not exist.
-    pub(crate) fn head(&mut self, key: &[u8]) -> Result<Option<Head>, Stop> {
-        self.head_at(&(self.db, place(key)))
+    pub(crate) fn read_head(&mut self, key: &[u8]) -> Result<Option<KeyHead>, CommandError> {
+        self.read_head_at(&(self.db, encode_head_key(key)))
     }
 
     /// The store keys of the heads in a range that were read or changed.
@@ -325,162 +325,192 @@ impl<'a> View<'a> {
     }
 
     /// A string and its expiry.
-    pub(crate) fn text(&mut self, key: &[u8]) -> Result<Option<(Bytes, u64)>, Stop> {
-        match self.head(key)? {
+    pub(crate) fn read_string(&mut self, key: &[u8]) -> Result<Option<(Bytes, u64)>, CommandError> {
+        match self.read_head(key)? {
             None => Ok(None),
-            Some(Head { what: What::Text(text), until }) => Ok(Some((text, until))),
-            Some(_) => refused(WRONG_KIND),
+            Some(KeyHead { value: HeadValue::Text(text), expires_at_ms: until }) => Ok(Some((text, until))),
+            Some(_) => reject(WRONG_TYPE),
         }
     }
 
-    /// Sets a key to a string, replacing any value. The [sweep](crate::sweep) finds a replaced collection.
-    pub(crate) fn put_text(&mut self, key: &[u8], text: impl Into<Bytes>, until: u64) {
-        let head = Head { until, what: What::Text(text.into()) };
-        self.change((self.db, place(key)), Some(head.write()), until);
+    /// Sets a key to a string, replacing any value. The [sweep](crate::run_sweep) finds a replaced collection.
+    pub(crate) fn put_string(&mut self, key: &[u8], text: impl Into<Bytes>, until: u64) {
+        let head = KeyHead { expires_at_ms: until, value: HeadValue::Text(text.into()) };
+        self.record_write((self.db, encode_head_key(key)), Some(head.encode()), until);
     }
 
     /// Opens the collection at a key.
-    pub(crate) fn open(&mut self, key: &[u8], kind: Kind) -> Result<Option<Collection>, Stop> {
-        let at = (self.db, place(key));
-        match self.head_at(&at)? {
+    pub(crate) fn open_collection(
+        &mut self,
+        key: &[u8],
+        kind: CollectionType,
+    ) -> Result<Option<CollectionHandle>, CommandError> {
+        let at = (self.db, encode_head_key(key));
+        match self.read_head_at(&at)? {
             None => Ok(None),
-            Some(Head { what: What::Many(many), until }) if many.kind == kind => {
-                Ok(Some(collection(at, until, many)))
+            Some(KeyHead { value: HeadValue::Collection(many), expires_at_ms: until })
+                if many.kind == kind =>
+            {
+                Ok(Some(new_collection_handle(at, until, many)))
             }
-            Some(_) => refused(WRONG_KIND),
+            Some(_) => reject(WRONG_TYPE),
         }
     }
 
     /// Opens the collection at a key for writing, or creates an empty one.
-    pub(crate) fn open_or_begin(&mut self, key: &[u8], kind: Kind) -> Result<Collection, Stop> {
-        match self.open(key, kind)? {
-            Some(found) => self.renewed(found),
-            None => Ok(self.begin_collection(key, kind)),
+    pub(crate) fn open_or_create(
+        &mut self,
+        key: &[u8],
+        kind: CollectionType,
+    ) -> Result<CollectionHandle, CommandError> {
+        match self.open_collection(key, kind)? {
+            Some(found) => self.rewrite_if_required(found),
+            None => Ok(self.create_collection(key, kind)),
         }
     }
 
     /// Opens the collection at a key for writing.
-    pub(crate) fn open_to_change(&mut self, key: &[u8], kind: Kind) -> Result<Option<Collection>, Stop> {
-        self.open(key, kind)?.map(|found| self.renewed(found)).transpose()
+    pub(crate) fn open_for_write(
+        &mut self,
+        key: &[u8],
+        kind: CollectionType,
+    ) -> Result<Option<CollectionHandle>, CommandError> {
+        self.open_collection(key, kind)?.map(|found| self.rewrite_if_required(found)).transpose()
     }
 
     /// Creates an empty collection that will replace a key's value.
-    pub(crate) fn begin_collection(&mut self, key: &[u8], kind: Kind) -> Collection {
-        let id = self.new_id();
+    pub(crate) fn create_collection(&mut self, key: &[u8], kind: CollectionType) -> CollectionHandle {
+        let id = self.new_collection_id();
         let more = match kind {
-            Kind::List => vec![1 << 63],
-            Kind::Stream => vec![0; 5],
+            CollectionType::List => vec![1 << 63],
+            CollectionType::Stream => vec![0; 5],
             _ => Vec::new(),
         };
-        let begun = collection((self.db, place(key)), 0, Many { kind, id, count: 0, more });
-        self.begun.insert((self.db, begun.base.clone()));
+        let begun = new_collection_handle(
+            (self.db, encode_head_key(key)),
+            0,
+            CollectionMeta { kind, id, count: 0, extra: more },
+        );
+        self.created.insert((self.db, begun.base.clone()));
         begun
     }
 
     /// Newer ids sort first, and an older collection's leftovers cannot be mistaken for a new one's items.
-    fn new_id(&self) -> u64 {
+    fn new_collection_id(&self) -> u64 {
         u64::MAX - ((self.time.latest_ms() << 20) | u64::from(rand::random::<u32>() >> 12))
     }
 
-    fn is_begun(&self, of: &Collection) -> bool {
-        !self.begun.is_empty() && self.begun.contains(&(of.at.0, of.base.clone()))
+    fn is_newly_created(&self, of: &CollectionHandle) -> bool {
+        !self.created.is_empty() && self.created.contains(&(of.head_key.0, of.base.clone()))
     }
 
-    fn renewed(&mut self, found: Collection) -> Result<Collection, Stop> {
-        if !self.renews.contains(&found.at) || self.is_begun(&found) {
+    fn rewrite_if_required(&mut self, found: CollectionHandle) -> Result<CollectionHandle, CommandError> {
+        if !self.rewrites.contains(&found.head_key) || self.is_newly_created(&found) {
             return Ok(found);
         }
-        let all = self.contents(&found)?;
-        let anew = self.successor(&found);
+        let all = self.all_items(&found)?;
+        let anew = self.create_replacement(&found);
         for (name, value) in all {
-            self.change((anew.at.0, [&anew.base[..], &name].concat()), Some(value), 0);
+            self.record_write((anew.head_key.0, [&anew.base[..], &name].concat()), Some(value), 0);
         }
         // A command that changes nothing does not save, and the old items are already marked for removal.
-        self.save(&anew);
+        self.save_head(&anew);
         Ok(anew)
     }
 
     /// A collection with the same head and no items yet, to be saved in place of `old`, whose items the sweep then removes.
-    pub(crate) fn successor(&mut self, old: &Collection) -> Collection {
+    pub(crate) fn create_replacement(&mut self, old: &CollectionHandle) -> CollectionHandle {
         let mut anew = old.clone();
         // The sweep reads the age from the id, and spares the items of a young collection whose head is not written yet.
-        anew.many.id = self.new_id().min(old.many.id - 1 - u64::from(rand::random::<u16>()));
-        anew.base = base_of(&anew.at.1, anew.many.id);
-        self.begun.insert((anew.at.0, anew.base.clone()));
-        self.leave(old, self.time.earliest_ms());
-        if anew.until != 0 {
-            self.leave(&anew, anew.until + GRACE_MS);
+        anew.meta.id = self.new_collection_id().min(old.meta.id - 1 - u64::from(rand::random::<u16>()));
+        anew.base = item_key_prefix(&anew.head_key.1, anew.meta.id);
+        self.created.insert((anew.head_key.0, anew.base.clone()));
+        self.schedule_removal(old, self.time.earliest_ms());
+        if anew.expires_at_ms != 0 {
+            self.schedule_removal(&anew, anew.expires_at_ms + GRACE_MS);
         }
         anew
     }
 
     /// Empties a collection other than a stream in one step, if `count` is all of its items and large; returns whether it
     /// did.
-    pub(crate) fn take_all(&mut self, of: &mut Collection, count: usize) -> bool {
-        let pays = count == of.count() && count >= SWEPT_ITEMS_MIN && !self.is_begun(of);
+    pub(crate) fn try_bulk_clear(&mut self, of: &mut CollectionHandle, count: usize) -> bool {
+        let pays = count == of.count() && count >= SWEPT_ITEMS_MIN && !self.is_newly_created(of);
         if pays {
-            self.leave(of, self.time.earliest_ms());
-            of.many.count = 0;
+            self.schedule_removal(of, self.time.earliest_ms());
+            of.meta.count = 0;
         }
         pays
     }
 
     /// Leaves the removal of a list's first `count` items to the sweep, if they are many; returns whether it did.
-    pub(crate) fn leave_popped(&mut self, list: &Collection, count: usize) -> bool {
-        let pays = count >= SWEPT_ITEMS_MIN && !self.is_begun(list);
+    pub(crate) fn try_defer_popped_removal(&mut self, list: &CollectionHandle, count: usize) -> bool {
+        let pays = count >= SWEPT_ITEMS_MIN && !self.is_newly_created(list);
         if pays {
-            self.leave(list, (self.time.latest_ms() + 1).next_multiple_of(POPPED_MARKER_STEP_MS));
+            self.schedule_removal(list, (self.time.latest_ms() + 1).next_multiple_of(POPPED_MARKER_STEP_MS));
         }
         pays
     }
 
     /// Writes a marker that schedules the removal of a collection's items from `due` on.
-    fn leave(&mut self, left: &Collection, due: u64) {
-        let (marker, value) = marker(&left.at.1, left.many.id, due);
-        self.change((left.at.0, marker), Some(value), 0);
+    fn schedule_removal(&mut self, left: &CollectionHandle, due: u64) {
+        let (marker, value) = encode_marker(&left.head_key.1, left.meta.id, due);
+        self.record_write((left.head_key.0, marker), Some(value), 0);
     }
 
     /// Writes a collection's head. An empty collection is deleted, unless it is a stream.
-    pub(crate) fn save(&mut self, saved: &Collection) {
-        let is_gone = saved.many.count == 0 && saved.many.kind != Kind::Stream;
-        let head = Head { until: saved.until, what: What::Many(saved.many.clone()) };
-        let value = (!is_gone).then(|| head.write());
-        self.change(saved.at.clone(), value, saved.until);
+    pub(crate) fn save_head(&mut self, saved: &CollectionHandle) {
+        let is_gone = saved.meta.count == 0 && saved.meta.kind != CollectionType::Stream;
+        let head =
+            KeyHead { expires_at_ms: saved.expires_at_ms, value: HeadValue::Collection(saved.meta.clone()) };
+        let value = (!is_gone).then(|| head.encode());
+        self.record_write(saved.head_key.clone(), value, saved.expires_at_ms);
     }
 
     /// Removes a key; returns whether it existed.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Result<bool, Stop> {
-        let at = (self.db, place(key));
-        let Some(head) = self.head_at(&at)? else { return Ok(false) };
-        if let What::Many(many) = head.what {
-            self.leave(&collection(at.clone(), head.until, many), self.time.earliest_ms());
+    pub(crate) fn remove_key(&mut self, key: &[u8]) -> Result<bool, CommandError> {
+        let at = (self.db, encode_head_key(key));
+        let Some(head) = self.read_head_at(&at)? else { return Ok(false) };
+        if let HeadValue::Collection(many) = head.value {
+            self.schedule_removal(
+                &new_collection_handle(at.clone(), head.expires_at_ms, many),
+                self.time.earliest_ms(),
+            );
         }
-        self.change(at, None, 0);
+        self.record_write(at, None, 0);
         Ok(true)
     }
 
     /// Copies a key's value to another key, possibly in another database, replacing any value there.
-    pub(crate) fn copy(&mut self, key: &[u8], head: Head, (db, to): (u16, &[u8])) -> Result<(), Stop> {
-        let Head { until, what } = head;
+    pub(crate) fn copy_key(
+        &mut self,
+        key: &[u8],
+        head: KeyHead,
+        (db, to): (u16, &[u8]),
+    ) -> Result<(), CommandError> {
+        let KeyHead { expires_at_ms: until, value: what } = head;
         let own = std::mem::replace(&mut self.db, db);
         let copied = match what {
-            What::Text(text) => {
-                self.put_text(to, text, until);
+            HeadValue::Text(text) => {
+                self.put_string(to, text, until);
                 Ok(())
             }
-            What::Many(many) => {
-                let from = collection((own, place(key)), until, many);
-                self.contents(&from).map(|all| {
-                    let begun = self.begin_collection(to, from.many.kind);
+            HeadValue::Collection(many) => {
+                let from = new_collection_handle((own, encode_head_key(key)), until, many);
+                self.all_items(&from).map(|all| {
+                    let begun = self.create_collection(to, from.meta.kind);
                     for (name, value) in all {
-                        self.change((db, [&begun.base[..], &name].concat()), Some(value), 0);
+                        self.record_write((db, [&begun.base[..], &name].concat()), Some(value), 0);
                     }
-                    let copy =
-                        Collection { until, many: Many { id: begun.many.id, ..from.many.clone() }, ..begun };
+                    let copy = CollectionHandle {
+                        expires_at_ms: until,
+                        meta: CollectionMeta { id: begun.meta.id, ..from.meta.clone() },
+                        ..begun
+                    };
                     if until != 0 {
-                        self.leave(&copy, until + GRACE_MS);
+                        self.schedule_removal(&copy, until + GRACE_MS);
                     }
-                    self.save(&copy);
+                    self.save_head(&copy);
                 })
             }
         };
@@ -489,61 +519,73 @@ impl<'a> View<'a> {
     }
 
     /// Sets a key's expiry; 0 for never.
-    pub(crate) fn set_until(&mut self, key: &[u8], head: Head, until: u64) {
-        let at = (self.db, place(key));
-        if let (What::Many(many), 1..) = (&head.what, until) {
-            self.leave(&collection(at.clone(), until, many.clone()), until + GRACE_MS);
+    pub(crate) fn set_expiry(&mut self, key: &[u8], head: KeyHead, until: u64) {
+        let at = (self.db, encode_head_key(key));
+        if let (HeadValue::Collection(many), 1..) = (&head.value, until) {
+            self.schedule_removal(&new_collection_handle(at.clone(), until, many.clone()), until + GRACE_MS);
         }
-        self.change(at, Some(Head { until, ..head }.write()), until);
+        self.record_write(at, Some(KeyHead { expires_at_ms: until, ..head }.encode()), until);
     }
 
     /// Reads one item of a collection.
-    pub(crate) fn item(&mut self, of: &Collection, section: u8, name: &[u8]) -> Result<Option<Bytes>, Stop> {
-        let at = of.key(section, name);
-        if self.is_begun(of) {
+    pub(crate) fn read_item(
+        &mut self,
+        of: &CollectionHandle,
+        section: u8,
+        name: &[u8],
+    ) -> Result<Option<Bytes>, CommandError> {
+        let at = of.item_key(section, name);
+        if self.is_newly_created(of) {
             return Ok(self.changes.get(&at).and_then(|change| change.value.clone()));
         }
-        if self.is_miss_in_loop(&at) {
-            let (db, prefix) = of.key(section, &[]);
-            self.needs.insert(Need::After { db, prefix, from: at.1, count: READ_MIN });
-            return Err(Stop::Missing);
+        if self.should_read_ahead(&at) {
+            let (db, prefix) = of.item_key(section, &[]);
+            self.needs.insert(ReadRequest::After { db, prefix, from: at.1, count: READ_MIN });
+            return Err(CommandError::MissingData);
         }
-        self.stored(&at)
+        self.read_raw(&at)
     }
 
     /// Requests all of these items at once, so that a loop over them does not stop at each.
     pub(crate) fn prefetch(
         &mut self,
-        of: &Collection,
+        of: &CollectionHandle,
         section: u8,
         names: impl IntoIterator<Item = impl AsRef<[u8]>>,
-    ) -> Result<(), Stop> {
-        let found: Vec<_> = names.into_iter().map(|name| self.item(of, section, name.as_ref())).collect();
+    ) -> Result<(), CommandError> {
+        let found: Vec<_> =
+            names.into_iter().map(|name| self.read_item(of, section, name.as_ref())).collect();
         found.into_iter().try_for_each(|item| item.map(drop))
     }
 
-    pub(crate) fn put(&mut self, of: &Collection, section: u8, name: &[u8], value: impl Into<Bytes>) {
-        let at = of.key(section, name);
-        self.gaps.note_put(&at, of.base.len() + 1);
-        self.change(at, Some(value.into()), 0);
+    pub(crate) fn put_item(
+        &mut self,
+        of: &CollectionHandle,
+        section: u8,
+        name: &[u8],
+        value: impl Into<Bytes>,
+    ) {
+        let at = of.item_key(section, name);
+        self.gaps.record_put(&at, of.base.len() + 1);
+        self.record_write(at, Some(value.into()), 0);
     }
 
-    pub(crate) fn take(&mut self, of: &Collection, section: u8, name: &[u8]) {
-        let at = of.key(section, name);
-        if self.is_begun(of) {
+    pub(crate) fn remove_item(&mut self, of: &CollectionHandle, section: u8, name: &[u8]) {
+        let at = of.item_key(section, name);
+        if self.is_newly_created(of) {
             // The store never had it.
             let before = self.changes.remove(&at);
             self.undo.push((at, before));
         } else {
-            self.change(at, None, 0);
+            self.record_write(at, None, 0);
         }
     }
 }
 
-fn base_of(place: &[u8], id: u64) -> Vec<u8> {
+fn item_key_prefix(place: &[u8], id: u64) -> Vec<u8> {
     [place, &[0], &id.to_be_bytes()].concat()
 }
 
-fn collection(at: At, until: u64, many: Many) -> Collection {
-    Collection { base: base_of(&at.1, many.id), at, until, many }
+fn new_collection_handle(at: StoreKey, until: u64, many: CollectionMeta) -> CollectionHandle {
+    CollectionHandle { base: item_key_prefix(&at.1, many.id), head_key: at, expires_at_ms: until, meta: many }
 }

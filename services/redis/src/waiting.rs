@@ -7,9 +7,9 @@
 //! No wake-up is lost if a waiter registers, then reads, then waits: a running watch delivers every later change, and a watch
 //! that starts or skips changes wakes all waiters.
 
-use crate::change_feed::{self, Scope, Wakeup};
-use crate::known::At;
-use crate::store::Store;
+use crate::change_feed::{self, Wakeup, WatchScope};
+use crate::known::StoreKey;
+use crate::store::RedisStore;
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, select_all};
 use parking_lot::Mutex;
@@ -31,24 +31,24 @@ const UNWANTED_MESSAGES_MIN: usize = 10;
 
 /// The keys that have waiters, in all databases.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct KeyWaiters {
     databases: Vec<Arc<SharedWatch>>,
 }
 
 /// A key that has waiters.
 #[derive(Debug)]
-pub(crate) struct Key {
+pub(crate) struct WaitedKey {
     place: Vec<u8>,
     watch: Arc<SharedWatch>,
-    changes: watch::Sender<()>,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    subscribe_changes: watch::Sender<()>,
+    wait_for_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-type OpenFeed = dyn Fn(Scope) -> BoxStream<'static, Wakeup> + Send + Sync;
+type FeedOpener = dyn Fn(WatchScope) -> BoxStream<'static, Wakeup> + Send + Sync;
 
 /// The watch of one database, and its waiters.
 struct SharedWatch {
-    open_feed: Box<OpenFeed>,
+    open_feed: Box<FeedOpener>,
     registry: Mutex<WaiterRegistry>,
     widened: Notify,
 }
@@ -56,42 +56,42 @@ struct SharedWatch {
 #[derive(Default)]
 struct WaiterRegistry {
     /// The sender is here so that a wake-up needs no `Arc<Key>`, whose drop takes the registry's lock.
-    keys: BTreeMap<Vec<u8>, (Weak<Key>, watch::Sender<()>)>,
+    keys: BTreeMap<Vec<u8>, (Weak<WaitedKey>, watch::Sender<()>)>,
     /// What the feeds cover: all of `keys` and `recent_keys`. Empty exactly while no task runs the watch.
-    scopes: Vec<Scope>,
+    scopes: Vec<WatchScope>,
     /// Since the last check: the keys that were registered, at most one more than [`NARROW_KEYS_MAX`], and the messages that woke
     /// no waiter.
     recent_keys: BTreeSet<Vec<u8>>,
     unwanted_messages: usize,
 }
 
-impl Waiting {
-    pub(crate) fn new(host: &Host, store: &Store) -> Self {
+impl KeyWaiters {
+    pub(crate) fn new(host: &Host, store: &RedisStore) -> Self {
         let database = |space: &str| {
             let (host, space) = (host.clone(), space.to_owned());
-            SharedWatch::new(Box::new(move |scope| change_feed::open(&host, &space, &scope)))
+            SharedWatch::new(Box::new(move |scope| change_feed::watch_changes(&host, &space, &scope)))
         };
         Self { databases: store.spaces().map(database).collect() }
     }
 
     /// Registers a waiter for a key, and returns the state that all its waiters share.
-    pub(crate) fn key(&self, (db, place): At) -> Arc<Key> {
+    pub(crate) fn register_key(&self, (db, place): StoreKey) -> Arc<WaitedKey> {
         self.databases[usize::from(db)].register(place)
     }
 }
 
-impl Key {
-    pub(crate) fn changes(&self) -> watch::Receiver<()> {
-        self.changes.subscribe()
+impl WaitedKey {
+    pub(crate) fn subscribe_changes(&self) -> watch::Receiver<()> {
+        self.subscribe_changes.subscribe()
     }
 
     /// Waits for the earlier waiters, in FIFO order.
-    pub(crate) async fn turn(&self) -> OwnedMutexGuard<()> {
-        self.turn.clone().lock_owned().await
+    pub(crate) async fn wait_for_turn(&self) -> OwnedMutexGuard<()> {
+        self.wait_for_turn.clone().lock_owned().await
     }
 }
 
-impl Drop for Key {
+impl Drop for WaitedKey {
     fn drop(&mut self) {
         let mut registry = self.watch.registry.lock();
         // A new waiter may have replaced the entry already.
@@ -102,45 +102,50 @@ impl Drop for Key {
 }
 
 impl SharedWatch {
-    fn new(open_feed: Box<OpenFeed>) -> Arc<Self> {
+    fn new(open_feed: Box<FeedOpener>) -> Arc<Self> {
         Arc::new(Self { open_feed, registry: Mutex::default(), widened: Notify::new() })
     }
 
-    fn register(self: &Arc<Self>, place: Vec<u8>) -> Arc<Key> {
+    fn register(self: &Arc<Self>, place: Vec<u8>) -> Arc<WaitedKey> {
         let mut registry = self.registry.lock();
         if let Some(key) = registry.keys.get(&place).and_then(|(key, _)| key.upgrade()) {
             return key;
         }
-        let scope = Scope::Key(place.clone());
+        let scope = WatchScope::Key(place.clone());
         if registry.scopes.is_empty() {
             registry.scopes.push(scope);
             tokio::spawn(self.clone().run(registry.scopes.clone()));
-        } else if registry.scopes != [Scope::Database] && !registry.scopes.contains(&scope) {
-            registry.scopes = vec![Scope::Database];
+        } else if registry.scopes != [WatchScope::Database] && !registry.scopes.contains(&scope) {
+            registry.scopes = vec![WatchScope::Database];
             self.widened.notify_one();
         }
         if registry.recent_keys.len() <= NARROW_KEYS_MAX {
             registry.recent_keys.insert(place.clone());
         }
         let changes = watch::Sender::new(());
-        let key = Arc::new(Key { place, watch: self.clone(), changes, turn: Arc::default() });
-        registry.keys.insert(key.place.clone(), (Arc::downgrade(&key), key.changes.clone()));
+        let key = Arc::new(WaitedKey {
+            place,
+            watch: self.clone(),
+            subscribe_changes: changes,
+            wait_for_turn: Arc::default(),
+        });
+        registry.keys.insert(key.place.clone(), (Arc::downgrade(&key), key.subscribe_changes.clone()));
         key
     }
 
     /// Runs until no key has waiters. It survives pauses: a stale wake-up only makes a waiter read again.
-    async fn run(self: Arc<Self>, mut scopes: Vec<Scope>) {
+    async fn run(self: Arc<Self>, mut scopes: Vec<WatchScope>) {
         while !scopes.is_empty() {
             scopes = tokio::select! {
                 biased;
                 next = self.next_scopes(&scopes) => next,
-                never = self.deliver(&scopes) => match never {},
+                never = self.deliver_wakeups(&scopes) => match never {},
             };
         }
     }
 
     /// Wakes waiters by the feeds of `scopes`.
-    async fn deliver(&self, scopes: &[Scope]) -> Infallible {
+    async fn deliver_wakeups(&self, scopes: &[WatchScope]) -> Infallible {
         let mut feeds = select_all(scopes.iter().cloned().map(&self.open_feed));
         while let Some(wakeup) = feeds.next().await {
             self.registry.lock().wake(&wakeup);
@@ -150,14 +155,14 @@ impl SharedWatch {
     }
 
     /// Waits until the waiters need other scopes than `current`.
-    async fn next_scopes(&self, current: &[Scope]) -> Vec<Scope> {
+    async fn next_scopes(&self, current: &[WatchScope]) -> Vec<WatchScope> {
         loop {
             tokio::select! {
                 biased;
                 () = self.widened.notified() => {}
                 () = sleep(SHRINK_INTERVAL) => {
                     // Read under the same lock: once it is empty, the next waiter starts another task.
-                    if self.registry.lock().shrink().is_empty() {
+                    if self.registry.lock().narrow_scopes().is_empty() {
                         return Vec::new();
                     }
                 }
@@ -181,12 +186,12 @@ impl WaiterRegistry {
     }
 
     /// Narrows the scopes to the keys that had waiters in the last interval, if that pays.
-    fn shrink(&mut self) -> &[Scope] {
+    fn narrow_scopes(&mut self) -> &[WatchScope] {
         let mut wanted = std::mem::take(&mut self.recent_keys);
         wanted.extend(self.keys.keys().take(NARROW_KEYS_MAX + 1).cloned());
         let is_busy = std::mem::take(&mut self.unwanted_messages) >= UNWANTED_MESSAGES_MIN;
         if wanted.len() <= 1 || (is_busy && wanted.len() <= NARROW_KEYS_MAX) {
-            self.scopes = wanted.into_iter().map(Scope::Key).collect();
+            self.scopes = wanted.into_iter().map(WatchScope::Key).collect();
         }
         &self.scopes
     }
@@ -204,7 +209,7 @@ mod tests {
     use futures_util::stream;
     use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-    type OpenedFeeds = UnboundedReceiver<(Scope, UnboundedSender<Wakeup>)>;
+    type OpenedFeeds = UnboundedReceiver<(WatchScope, UnboundedSender<Wakeup>)>;
 
     fn shared_watch() -> (Arc<SharedWatch>, OpenedFeeds) {
         let (opened, feeds) = mpsc::unbounded_channel();
@@ -222,12 +227,12 @@ mod tests {
         let (watch, mut feeds) = shared_watch();
         let first = watch.register(b"first".to_vec());
         let (scope, narrow) = feeds.recv().await.unwrap();
-        assert_eq!(scope, Scope::Key(b"first".to_vec()));
+        assert_eq!(scope, WatchScope::Key(b"first".to_vec()));
 
         let keys: Vec<_> = (0..50_000).map(|n| watch.register(n.to_string().into_bytes())).collect();
-        let mut changes: Vec<_> = keys.iter().map(|key| key.changes()).collect();
+        let mut changes: Vec<_> = keys.iter().map(|key| key.subscribe_changes()).collect();
         let (scope, wide) = feeds.recv().await.unwrap();
-        assert!(scope == Scope::Database && narrow.is_closed());
+        assert!(scope == WatchScope::Database && narrow.is_closed());
         let woken = |changes: &[watch::Receiver<()>]| {
             changes.iter().filter(|changes| changes.has_changed().unwrap()).count()
         };
@@ -240,13 +245,13 @@ mod tests {
 
         drop(keys);
         let (scope, narrow) = feeds.recv().await.unwrap();
-        assert!(scope == Scope::Key(b"first".to_vec()) && wide.is_closed());
+        assert!(scope == WatchScope::Key(b"first".to_vec()) && wide.is_closed());
         drop(first);
         narrow.closed().await;
         assert!(watch.registry.lock().keys.is_empty() && feeds.is_empty());
 
         let _again = watch.register(b"again".to_vec());
-        assert_eq!(feeds.recv().await.unwrap().0, Scope::Key(b"again".to_vec()));
+        assert_eq!(feeds.recv().await.unwrap().0, WatchScope::Key(b"again".to_vec()));
     }
 
     /// A few keys share one watch, and get a stream each only while they stay the same and other keys change often.
@@ -256,19 +261,19 @@ mod tests {
         let keys = [b"a", b"b"].map(|place| watch.register(place.to_vec()));
         sleep(5 * SHRINK_INTERVAL).await;
         let (scope, wide) = std::iter::from_fn(|| feeds.try_recv().ok()).last().unwrap();
-        assert_eq!(scope, Scope::Database);
+        assert_eq!(scope, WatchScope::Database);
 
         (0..UNWANTED_MESSAGES_MIN).for_each(|_| wide.send(Wakeup::Keys(vec![b"other".to_vec()])).unwrap());
         let ((first, _first_feed), (second, feed)) =
             (feeds.recv().await.unwrap(), feeds.recv().await.unwrap());
-        assert_eq!([first, second], [b"a", b"b"].map(|place| Scope::Key(place.to_vec())));
+        assert_eq!([first, second], [b"a", b"b"].map(|place| WatchScope::Key(place.to_vec())));
         assert!(wide.is_closed());
-        let mut changes = keys[1].changes();
+        let mut changes = keys[1].subscribe_changes();
         feed.send(Wakeup::Keys(vec![b"b".to_vec()])).unwrap();
         changes.changed().await.unwrap();
 
         let _third = watch.register(b"c".to_vec());
-        assert_eq!(feeds.recv().await.unwrap().0, Scope::Database);
+        assert_eq!(feeds.recv().await.unwrap().0, WatchScope::Database);
         assert!(feed.is_closed());
     }
 }

@@ -1,12 +1,12 @@
 //! Commands that iterate over all keys of a database.
 
-use crate::head::{Head, What};
-use crate::keys::kind_of;
-use crate::known::end_of;
-use crate::place::{ORDER_BITS, from_order, key_at, order_of};
+use crate::head::{HeadValue, KeyHead};
+use crate::keys::type_name;
+use crate::known::prefix_end;
+use crate::place::{ORDER_BITS, decode_head_key, format_hash_prefix, parse_hash_prefix};
 use crate::reply::Reply;
-use crate::request::is;
-use crate::scan::Scan;
+use crate::request::is_keyword;
+use crate::scan::ScanRequest;
 use crate::script_context::KeyListing;
 use bytes::Bytes;
 use client::{Client, Code, Error, PAGE_RECORDS, Range};
@@ -19,32 +19,35 @@ const BEYOND: u8 = b'g';
 const EXTRA_RECORDS: u32 = 32;
 
 /// Iterates over keys in store order, skipping collections' items.
-struct Walk<'a> {
+struct KeyIterator<'a> {
     keys: &'a Client,
-    from: Vec<u8>,
+    starting_at: Vec<u8>,
     /// The length of the next page. It doubles up to [`PAGE_RECORDS`].
     page_records: u32,
     is_over: bool,
 }
 
-impl<'a> Walk<'a> {
-    fn from(keys: &'a Client, from: Vec<u8>) -> Self {
-        Self { keys, from, page_records: PAGE_RECORDS, is_over: false }
+impl<'a> KeyIterator<'a> {
+    fn starting_at(keys: &'a Client, from: Vec<u8>) -> Self {
+        Self { keys, starting_at: from, page_records: PAGE_RECORDS, is_over: false }
     }
 
     /// Limits the first page to little more than `count` keys.
-    fn expecting(self, count: usize) -> Self {
+    fn with_expected_count(self, count: usize) -> Self {
         let records = u32::try_from(count).unwrap_or(u32::MAX).saturating_add(EXTRA_RECORDS);
         Self { page_records: records.min(PAGE_RECORDS), ..self }
     }
 
     /// The next page of keys, possibly empty; `None` at the end.
-    async fn next(&mut self) -> Result<Option<Vec<(Vec<u8>, Head, Vec<u8>)>>, Error> {
+    async fn next_page(&mut self) -> Result<Option<Vec<(Vec<u8>, KeyHead, Vec<u8>)>>, Error> {
         if self.is_over {
             return Ok(None);
         }
-        let range =
-            Range { start: self.from.clone().into(), page_records: self.page_records, ..Range::default() };
+        let range = Range {
+            start: self.starting_at.clone().into(),
+            page_records: self.page_records,
+            ..Range::default()
+        };
         self.page_records = (2 * self.page_records).min(PAGE_RECORDS);
         let Some(page) = self.keys.scan(range).next_page().await? else { return Ok(None) };
         let mut time = None;
@@ -56,17 +59,20 @@ impl<'a> Walk<'a> {
                 break;
             }
             // The next page begins after the items of this page's last collection.
-            self.from = match record.key.iter().position(|byte| *byte == 0) {
-                Some(end) => end_of(&[&record.key[..end], &[0]].concat()),
+            self.starting_at = match record.key.iter().position(|byte| *byte == 0) {
+                Some(end) => prefix_end(&[&record.key[..end], &[0]].concat()),
                 None => [&record.key[..], &[0]].concat(),
             };
-            let (Some(key), Some(head)) = (key_at(&record.key), Head::read(&record.value)) else { continue };
-            if let What::Many(many) = &head.what
+            let (Some(key), Some(head)) = (decode_head_key(&record.key), KeyHead::decode(&record.value))
+            else {
+                continue;
+            };
+            if let HeadValue::Collection(many) = &head.value
                 && many.count > 1_000
             {
-                self.from = end_of(&self.from);
+                self.starting_at = prefix_end(&self.starting_at);
             }
-            if head.until != 0 && time.is_none() {
+            if head.expires_at_ms != 0 && time.is_none() {
                 time = Some(self.keys.time().await?);
             }
             if time.is_none_or(|time| head.is_live(time)) {
@@ -78,13 +84,13 @@ impl<'a> Walk<'a> {
 }
 
 /// Whether a command is about all keys of a database, and not one of [`crate::table`].
-pub(crate) fn is_over_all_keys(name: &[u8]) -> bool {
-    ["keys", "scan", "dbsize", "randomkey", "flushdb", "flushall"].iter().any(|known| is(name, known))
+pub(crate) fn is_keyspace_command(name: &[u8]) -> bool {
+    ["keys", "scan", "dbsize", "randomkey", "flushdb", "flushall"].iter().any(|known| is_keyword(name, known))
 }
 
-pub(crate) async fn keys(client: &Client, pattern: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-    let (mut walk, mut found) = (Walk::from(client, Vec::new()), Vec::new());
-    while let Some(keys) = walk.next().await? {
+pub(crate) async fn find_matching_keys(client: &Client, pattern: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+    let (mut walk, mut found) = (KeyIterator::starting_at(client, Vec::new()), Vec::new());
+    while let Some(keys) = walk.next_page().await? {
         for (key, ..) in keys {
             // A page of matches can take seconds.
             consume_budget().await;
@@ -96,20 +102,20 @@ pub(crate) async fn keys(client: &Client, pattern: &[u8]) -> Result<Vec<Vec<u8>>
     Ok(found)
 }
 
-pub(crate) async fn count(client: &Client) -> Result<usize, Error> {
-    let (mut walk, mut count) = (Walk::from(client, Vec::new()), 0);
-    while let Some(keys) = walk.next().await? {
+pub(crate) async fn count_keys(client: &Client) -> Result<usize, Error> {
+    let (mut walk, mut count) = (KeyIterator::starting_at(client, Vec::new()), 0);
+    while let Some(keys) = walk.next_page().await? {
         count += keys.len();
     }
     Ok(count)
 }
 
 /// A random key: the first one after a random hash.
-pub(crate) async fn any(client: &Client) -> Result<Reply, Error> {
+pub(crate) async fn random_key(client: &Client) -> Result<Reply, Error> {
     let drawn = rand::random::<u64>() >> (64 - ORDER_BITS);
-    for from in [from_order(drawn), Vec::new()] {
-        let mut walk = Walk::from(client, from).expecting(1);
-        while let Some(keys) = walk.next().await? {
+    for from in [format_hash_prefix(drawn), Vec::new()] {
+        let mut walk = KeyIterator::starting_at(client, from).with_expected_count(1);
+        while let Some(keys) = walk.next_page().await? {
             if let Some((key, ..)) = keys.into_iter().next() {
                 return Ok(Reply::Bulk(key.into()));
             }
@@ -119,49 +125,51 @@ pub(crate) async fn any(client: &Client) -> Result<Reply, Error> {
 }
 
 /// One page of `SCAN`. It never ends between keys with the same hash.
-pub(crate) async fn scan(client: &Client, scan: &Scan) -> Result<Reply, Error> {
+pub(crate) async fn scan(client: &Client, scan: &ScanRequest) -> Result<Reply, Error> {
     if scan.cursor >> ORDER_BITS != 0 {
-        return Ok(Scan::told(0, Vec::new()));
+        return Ok(ScanRequest::page_reply(0, Vec::new()));
     }
-    let (mut walk, mut found) =
-        (Walk::from(client, from_order(scan.cursor)).expecting(scan.count), Vec::new());
+    let (mut walk, mut found) = (
+        KeyIterator::starting_at(client, format_hash_prefix(scan.cursor)).with_expected_count(scan.count),
+        Vec::new(),
+    );
     let (mut seen, mut last) = (0, 0);
-    while let Some(keys) = walk.next().await? {
+    while let Some(keys) = walk.next_page().await? {
         for (key, head, place) in keys {
             consume_budget().await;
-            let order = order_of(&place).unwrap_or_default();
+            let order = parse_hash_prefix(&place).unwrap_or_default();
             if seen >= scan.count && order != last {
-                return Ok(Scan::told(order, found));
+                return Ok(ScanRequest::page_reply(order, found));
             }
             (seen, last) = (seen + 1, order);
             let is_kind =
-                scan.kind.as_ref().is_none_or(|kind| kind.eq_ignore_ascii_case(kind_of(&head).as_bytes()));
-            if is_kind && scan.is_wanted(&key) {
+                scan.kind.as_ref().is_none_or(|kind| kind.eq_ignore_ascii_case(type_name(&head).as_bytes()));
+            if is_kind && scan.matches_pattern(&key) {
                 found.push(Reply::Bulk(key.into()));
             }
         }
     }
-    Ok(Scan::told(0, found))
+    Ok(ScanRequest::page_reply(0, found))
 }
 
 /// Lists `count` keys from a hash on, plus any others with the last one's hash.
-pub(crate) async fn list(client: &Client, from: u64, count: usize) -> Result<KeyListing, Error> {
+pub(crate) async fn list_keys(client: &Client, from: u64, count: usize) -> Result<KeyListing, Error> {
     let (mut walk, mut listing, mut last) =
-        (Walk::from(client, from_order(from)), KeyListing::default(), None);
+        (KeyIterator::starting_at(client, format_hash_prefix(from)), KeyListing::default(), None);
     loop {
-        let keys = match walk.next().await {
+        let keys = match walk.next_page().await {
             Ok(Some(keys)) => keys,
             // A database has no space before its first use.
             Ok(None) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => return Ok(listing),
             Err(error) => return Err(error),
         };
         for (_, head, place) in keys {
-            let order = order_of(&place);
+            let order = parse_hash_prefix(&place);
             if listing.keys.len() >= count && order != last {
                 return Ok(KeyListing { next: order, ..listing });
             }
             last = order;
-            listing.keys.insert(place, kind_of(&head));
+            listing.keys.insert(place, type_name(&head));
         }
     }
 }

@@ -7,15 +7,15 @@
 //! lane recomputes a batch if the process was paused, or a deadline in the batch has passed, before the commit. A batch that
 //! starts a duration first reads the clock afresh, which also detects a pause that the machine's clocks have not shown.
 
-use super::PAUSE;
+use super::CONFLICT_BACKOFF;
 use super::evaluation::UncommittedBatch;
-use crate::known::At;
-use crate::marker::{UNCLAIMED, marker};
+use crate::known::StoreKey;
+use crate::marker::{UNCLAIMED, encode_marker};
 use crate::reservation;
-use crate::size::{PIECE_CHANGES_MAX, TAG_BYTES_MAX, bytes_of, is_within};
-use crate::store::Store;
-use crate::unit::Unit;
-use crate::view::{Change, Viewed};
+use crate::size::{CHUNK_CHANGES_MAX, TAG_BYTES_MAX, change_size, is_in_collections};
+use crate::store::RedisStore;
+use crate::unit::WriteUnit;
+use crate::view::{PendingWrite, ViewEffects};
 use client::{ClusterTime, Error, Value, Version, WritePrecondition};
 use service_host::Host;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,20 +23,20 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// A lane that was idle for this long switches to a new key. The key's TTL, below, is longer.
-const REST: Duration = Duration::from_secs(600);
-const STAMP_TIME: Duration = Duration::from_secs(3_600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+const STAMP_TTL: Duration = Duration::from_secs(3_600);
 
 /// How long the lane tries to resolve the outcome of an unanswered transaction.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The values of the lane's key after a transaction was applied, and after it was voided.
 const DONE: &str = "done";
 const VOID: &str = "void";
 
 /// Commits the transactions of one lane.
-pub(super) struct Committer {
+pub(super) struct BatchCommitter {
     host: Host,
-    store: Store,
+    store: RedisStore,
     /// The key that counts them, and its version.
     stamp: String,
     version: u64,
@@ -54,8 +54,8 @@ pub(super) enum CommitOutcome {
     Abandoned,
 }
 
-impl Committer {
-    pub(super) fn new(host: Host, store: Store) -> Self {
+impl BatchCommitter {
+    pub(super) fn new(host: Host, store: RedisStore) -> Self {
         let stamp = format!("lane/{:016x}", rand::random::<u64>());
         Self { host, store, stamp, version: 0, last: Instant::now() }
     }
@@ -65,15 +65,15 @@ impl Committer {
     pub(super) async fn commit(
         &mut self,
         tried: &UncommittedBatch,
-        ahead: &BTreeSet<At>,
-        units: &[Unit],
+        ahead: &BTreeSet<StoreKey>,
+        units: &[WriteUnit],
         recomputes: u32,
         yields: bool,
     ) -> Result<CommitOutcome, Error> {
         match self.try_commit(tried, ahead, units, recomputes, yields).await {
             // A read creates a database's space, but a transaction that enters it from another space does not.
             Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {
-                for db in tried.viewed.changes.keys().map(|at| at.0).collect::<BTreeSet<_>>() {
+                for db in tried.effects.changes.keys().map(|at| at.0).collect::<BTreeSet<_>>() {
                     self.store.database(db).get(&self.stamp).await?;
                 }
                 self.try_commit(tried, ahead, units, recomputes, yields).await
@@ -85,32 +85,33 @@ impl Committer {
     async fn try_commit(
         &mut self,
         tried: &UncommittedBatch,
-        ahead: &BTreeSet<At>,
-        units: &[Unit],
+        ahead: &BTreeSet<StoreKey>,
+        units: &[WriteUnit],
         recomputes: u32,
         yields: bool,
     ) -> Result<CommitOutcome, Error> {
-        let UncommittedBatch { viewed: Viewed { changes, heads, .. }, known, time, .. } = tried;
+        let UncommittedBatch { effects: ViewEffects { changes, heads, .. }, cache: known, time, .. } = tried;
         if changes.is_empty() {
-            let is_so = known.readings <= 1 || self.store.changed(heads, known).await?.is_empty();
+            let is_so = known.read_count <= 1 || self.store.changed_heads(heads, known).await?.is_empty();
             return Ok(if is_so { CommitOutcome::Applied } else { CommitOutcome::Conflict });
         }
         let mut markers = BTreeMap::new();
         if !ahead.is_empty() {
-            let items: Vec<(&At, &Change)> = changes.iter().filter(|(at, _)| is_within(ahead, at)).collect();
+            let items: Vec<(&StoreKey, &PendingWrite)> =
+                changes.iter().filter(|(at, _)| is_in_collections(ahead, at)).collect();
             markers = self.write_ahead(&items, ahead, *time).await?;
         }
-        let now = match tried.viewed.starts_duration {
+        let now = match tried.effects.starts_duration {
             true => self.host.fresh_time().await?,
             false => self.host.time().await?,
         };
         if tried.must_be_recomputed(now, self.host.pause_count(), recomputes)? {
             return Ok(CommitOutcome::Outdated);
         }
-        if units.iter().any(Unit::is_abandoned) {
+        if units.iter().any(WriteUnit::is_abandoned) {
             return Ok(CommitOutcome::Abandoned);
         }
-        if self.last.elapsed() > REST {
+        if self.last.elapsed() > IDLE_TIMEOUT {
             *self = Self::new(self.host.clone(), self.store.clone());
         }
         let mut db = 0;
@@ -120,26 +121,26 @@ impl Committer {
         } else {
             WritePrecondition::Version(Version(self.version))
         };
-        transaction = transaction.when(&self.stamp, expected).put_for(&self.stamp, DONE, STAMP_TIME);
+        transaction = transaction.when(&self.stamp, expected).put_for(&self.stamp, DONE, STAMP_TTL);
         for (of, marker) in &markers {
-            transaction = self.store.turn(transaction, &mut db, *of).when(marker, UNCLAIMED);
+            transaction = self.store.switch_database(transaction, &mut db, *of).when(marker, UNCLAIMED);
         }
         for at in heads {
-            transaction = self.store.turn(transaction, &mut db, at.0);
+            transaction = self.store.switch_database(transaction, &mut db, at.0);
             transaction = transaction.when(&at.1, Value::unchanged(known.get(at).flatten()));
         }
         for at in if yields { tried.guarded_heads() } else { Vec::new() } {
             transaction = self
                 .store
-                .turn(transaction, &mut db, at.0)
-                .when(reservation::key(&at), WritePrecondition::Absent);
+                .switch_database(transaction, &mut db, at.0)
+                .when(reservation::reservation_key(&at), WritePrecondition::Absent);
         }
-        for (at, change) in changes.iter().filter(|(at, _)| !is_within(ahead, at)) {
-            transaction = self.store.put(transaction, &mut db, (at, change), now);
+        for (at, change) in changes.iter().filter(|(at, _)| !is_in_collections(ahead, at)) {
+            transaction = self.store.add_change(transaction, &mut db, (at, change), now);
         }
         let held = match transaction.commit().await {
             Ok(done) => done.held,
-            Err(Error::Indeterminate { .. }) => self.has_happened().await?,
+            Err(Error::Indeterminate { .. }) => self.resolve_unknown_outcome().await?,
             Err(error) => return Err(error),
         };
         if held {
@@ -152,8 +153,8 @@ impl Committer {
     /// commit must depend: the sweep claims markers in the order of their keys, and before it removes any item.
     async fn write_ahead(
         &self,
-        ahead: &[(&At, &Change)],
-        begun: &BTreeSet<At>,
+        ahead: &[(&StoreKey, &PendingWrite)],
+        begun: &BTreeSet<StoreKey>,
         time: ClusterTime,
     ) -> Result<BTreeMap<u16, Vec<u8>>, Error> {
         const HOUR_MS: u64 = 3_600_000;
@@ -163,14 +164,14 @@ impl Committer {
             let (place, id) = base.split_at(base.len() - 9);
             let id = id.last_chunk::<8>().map_or(0, |id| u64::from_be_bytes(*id));
             // Lets the sweep remove the collection if it never becomes visible.
-            let (key, value) = marker(place, id, time.latest_ms() + HOUR_MS);
+            let (key, value) = encode_marker(place, id, time.latest_ms() + HOUR_MS);
             if first_markers.get(of).is_none_or(|first| key < *first) {
                 first_markers.insert(*of, key.clone());
             }
-            marking = self.store.put(
+            marking = self.store.add_change(
                 marking,
                 &mut db,
-                (&(*of, key), &Change { value: Some(value), until: 0 }),
+                (&(*of, key), &PendingWrite { value: Some(value), expires_at_ms: 0 }),
                 time,
             );
         }
@@ -178,8 +179,8 @@ impl Committer {
         let mut rest = ahead;
         while !rest.is_empty() {
             let (mut count, mut bytes) = (0, 0);
-            for change in rest.iter().take(PIECE_CHANGES_MAX) {
-                bytes += bytes_of(*change);
+            for change in rest.iter().take(CHUNK_CHANGES_MAX) {
+                bytes += change_size(*change);
                 if bytes > TAG_BYTES_MAX && count > 0 {
                     break;
                 }
@@ -188,7 +189,7 @@ impl Committer {
             let (part, others) = rest.split_at(count);
             let mut db = 0;
             let writing = part.iter().fold(self.store.database(0).transaction(), |writing, change| {
-                self.store.put(writing, &mut db, *change, time)
+                self.store.add_change(writing, &mut db, *change, time)
             });
             writing.commit().await?;
             rest = others;
@@ -197,10 +198,10 @@ impl Committer {
     }
 
     /// Resolves whether an unanswered transaction took effect. If it did not, it no longer can.
-    async fn has_happened(&mut self) -> Result<bool, Error> {
-        let until = Instant::now() + PATIENCE;
+    async fn resolve_unknown_outcome(&mut self) -> Result<bool, Error> {
+        let until = Instant::now() + RESOLVE_TIMEOUT;
         loop {
-            let error = match self.look_or_void().await {
+            let error = match self.read_outcome_or_void().await {
                 Ok(Some(has_happened)) => {
                     self.version += u64::from(!has_happened);
                     return Ok(has_happened);
@@ -213,12 +214,12 @@ impl Committer {
                 *self = Self::new(self.host.clone(), self.store.clone());
                 return Err(Error::Indeterminate { attempts: 1, last: error.to_string() });
             }
-            sleep(100 * PAUSE).await;
+            sleep(100 * CONFLICT_BACKOFF).await;
         }
     }
 
     /// Reads the last transaction's outcome from the lane's key. If it has none yet, voids the transaction.
-    async fn look_or_void(&self) -> Result<Option<bool>, Error> {
+    async fn read_outcome_or_void(&self) -> Result<Option<bool>, Error> {
         let keys = self.store.database(0);
         let found = keys.get(&self.stamp).await?;
         if let Some(found) = found.filter(|found| found.version.0 == self.version + 1) {

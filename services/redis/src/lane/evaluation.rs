@@ -1,16 +1,16 @@
 //! Executes units in memory, repeating until all the data that they need has been read.
 
-use super::Schedule;
+use super::LaneMode;
 use crate::deadline::commit_wait;
-use crate::known::{At, Known, Need, Reading};
-use crate::place::place;
+use crate::known::{ReadCache, ReadRequest, ReadResult, StoreKey};
+use crate::place::encode_head_key;
 use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::reservation::RESERVED_HEADS_MAX;
 use crate::script_host::ScriptHost;
-use crate::size::{KEYS_MAX, TAG_BYTES_MAX, is_head};
-use crate::store::Store;
-use crate::unit::{Commands, Told, Unit, carry_out};
-use crate::view::{View, Viewed, Workload};
+use crate::size::{KEYS_MAX, TAG_BYTES_MAX, is_head_key};
+use crate::store::RedisStore;
+use crate::unit::{AtomicCommands, UnitReplies, WriteUnit, execute_command};
+use crate::view::{TxnView, ViewEffects, ViewWorkload};
 use client::{ClusterTime, Error};
 use service_host::Host;
 use std::collections::BTreeSet;
@@ -28,20 +28,20 @@ const BATCHED_CHANGES_MAX: usize = 2_048;
 const BATCHED_ROUNDS_MAX: usize = 64;
 
 /// Evaluates the units of one lane.
-pub(super) struct Evaluator {
+pub(super) struct BatchEvaluator {
     host: Host,
-    store: Store,
+    store: RedisStore,
     scripts: Arc<ScriptHost>,
-    schedule: Schedule,
+    schedule: LaneMode,
 }
 
 /// The replies and changes of evaluated units, before their commit.
 pub(super) struct UncommittedBatch {
-    pub(super) told: Vec<Told>,
-    pub(super) viewed: Viewed,
+    pub(super) replies: Vec<UnitReplies>,
+    pub(super) effects: ViewEffects,
     /// For each unit, where its changes end in `viewed.undo`.
     unit_ends: Vec<usize>,
-    pub(super) known: Known,
+    pub(super) cache: ReadCache,
     pub(super) time: ClusterTime,
     /// When `time` was read, and the host's count of pauses before that.
     time_read_at: Instant,
@@ -52,75 +52,76 @@ pub(super) struct UncommittedBatch {
 #[derive(Clone)]
 struct EvaluationContext {
     time: ClusterTime,
-    renews: BTreeSet<At>,
-    luck: u32,
-    schedule: Schedule,
+    rewrites: BTreeSet<StoreKey>,
+    random_seed: u32,
+    schedule: LaneMode,
     /// How many evaluations came before in this attempt.
     round: usize,
 }
 
 /// The result of one evaluation.
 struct EvaluationResult {
-    told: Vec<Told>,
-    viewed: Viewed,
+    replies: Vec<UnitReplies>,
+    effects: ViewEffects,
     unit_ends: Vec<usize>,
 }
 
 /// The unit at this index would hold up the others of its batch.
-struct SlowUnit(usize);
+struct SlowUnitIndex(usize);
 
-impl Evaluator {
-    pub(super) fn new(host: Host, store: Store, schedule: Schedule) -> Self {
-        Self { scripts: ScriptHost::of(&host), host, store, schedule }
+impl BatchEvaluator {
+    pub(super) fn new(host: Host, store: RedisStore, schedule: LaneMode) -> Self {
+        Self { scripts: ScriptHost::for_host(&host), host, store, schedule }
     }
 
     /// Executes units in memory, fetching all that they need; or identifies a unit that must leave the batch.
-    pub(super) async fn try_out(
+    pub(super) async fn evaluate_batch(
         &self,
-        units: &mut [Unit],
-        mut known: Known,
-        renews: &BTreeSet<At>,
-    ) -> Result<Result<UncommittedBatch, (usize, Known)>, Error> {
+        units: &mut [WriteUnit],
+        mut known: ReadCache,
+        renews: &BTreeSet<StoreKey>,
+    ) -> Result<Result<UncommittedBatch, (usize, ReadCache)>, Error> {
         let (luck, schedule, mut round) = (rand::random(), self.schedule, 0);
         // The scripts of an isolated unit have their whole time in each attempt.
         let mut isolated =
-            units.first().filter(|_| schedule == Schedule::Isolated).map(|unit| unit.commands.clone());
+            units.first().filter(|_| schedule == LaneMode::Isolated).map(|unit| unit.commands.clone());
         if let Some(unit) = &isolated {
-            self.store.read(declared_keys(unit, &known), &mut known).await?;
+            self.store.fill_cache(declared_keys(unit, &known), &mut known).await?;
         }
         loop {
             let pause_count = self.host.pause_count();
             let (time, time_read_at) = (self.host.time().await?, Instant::now());
-            self.scripts.prepare(&self.host, &mut known.script_inputs, time, pause_count);
-            let context = EvaluationContext { time, renews: renews.clone(), luck, schedule, round };
+            self.scripts.prepare_inputs(&self.host, &mut known.script_inputs, time, pause_count);
+            let context =
+                EvaluationContext { time, rewrites: renews.clone(), random_seed: luck, schedule, round };
             let evaluated = match &mut isolated {
                 Some(unit) => self.evaluate_off_runtime(unit, &mut known, context).await?,
                 None => evaluate(
                     units.iter_mut().map(|unit| &mut unit.commands),
-                    View::new(&known, time),
+                    TxnView::new(&known, time),
                     context,
                 ),
             };
-            let EvaluationResult { told, mut viewed, unit_ends } = match evaluated {
+            let EvaluationResult { replies: told, effects: mut viewed, unit_ends } = match evaluated {
                 Ok(evaluated) => evaluated,
-                Err(SlowUnit(index)) => return Ok(Err((index, known))),
+                Err(SlowUnitIndex(index)) => return Ok(Err((index, known))),
             };
             let needs = std::mem::take(&mut viewed.needs);
             let queries = std::mem::take(&mut viewed.script.queries);
             // Too many keys are rejected without reading them.
             if (needs.is_empty() && queries.is_empty()) || viewed.heads.len() > KEYS_MAX {
                 return Ok(Ok(UncommittedBatch {
-                    told,
-                    viewed,
+                    replies: told,
+                    effects: viewed,
                     unit_ends,
-                    known,
+                    cache: known,
                     time,
                     time_read_at,
                     pause_count,
                 }));
             }
-            self.store.read(needs, &mut known).await?;
-            self.scripts.resolve((&self.host, &self.store), queries, &mut known.script_inputs).await?;
+            self.store.fill_cache(needs, &mut known).await?;
+            self.scripts.fetch_inputs((&self.host, &self.store), queries, &mut known.script_inputs).await?;
             round += 1;
         }
     }
@@ -128,11 +129,12 @@ impl Evaluator {
     /// [`evaluate`] for one unit, on a blocking thread. Meanwhile this serves the reads of the unit's scripts.
     async fn evaluate_off_runtime(
         &self,
-        unit: &mut Commands,
-        known: &mut Known,
+        unit: &mut AtomicCommands,
+        known: &mut ReadCache,
         context: EvaluationContext,
-    ) -> Result<Result<EvaluationResult, SlowUnit>, Error> {
-        let (requests, mut requested) = mpsc::channel::<(BTreeSet<Need>, oneshot::Sender<Vec<Reading>>)>(1);
+    ) -> Result<Result<EvaluationResult, SlowUnitIndex>, Error> {
+        let (requests, mut requested) =
+            mpsc::channel::<(BTreeSet<ReadRequest>, oneshot::Sender<Vec<ReadResult>>)>(1);
         let (mut moved_unit, mut moved_known) = (unit.clone(), std::mem::take(known));
         let evaluating = spawn_blocking(move || {
             let read = move |needs| {
@@ -140,7 +142,7 @@ impl Evaluator {
                 requests.blocking_send((needs, reply)).ok()?;
                 readings.blocking_recv().ok()
             };
-            let view = View::blocking(&mut moved_known, &read, context.time);
+            let view = TxnView::blocking(&mut moved_known, &read, context.time);
             let evaluation = evaluate([&mut moved_unit].into_iter(), view, context);
             (evaluation, moved_unit, moved_known)
         });
@@ -156,39 +158,39 @@ impl Evaluator {
 }
 
 /// The heads of the `KEYS` of a unit's scripts that were not read yet.
-fn declared_keys(unit: &Commands, known: &Known) -> BTreeSet<Need> {
-    let scripts = unit.asked.iter().filter(|asked| asked.entry.name.starts_with("eval"));
+fn declared_keys(unit: &AtomicCommands, known: &ReadCache) -> BTreeSet<ReadRequest> {
+    let scripts = unit.requests.iter().filter(|asked| asked.spec.name.starts_with("eval"));
     let heads = scripts.flat_map(|asked| {
-        asked.entry.keys_of(asked.arguments()).into_iter().map(|key| (asked.db, place(key)))
+        asked.spec.key_arguments(asked.arguments()).into_iter().map(|key| (asked.db, encode_head_key(key)))
     });
-    heads.filter(|at| known.get(at).is_none()).take(KEYS_MAX).map(Need::Key).collect()
+    heads.filter(|at| known.get(at).is_none()).take(KEYS_MAX).map(ReadRequest::Key).collect()
 }
 
 /// Executes units once in `view`.
 fn evaluate<'a>(
-    units: impl Iterator<Item = &'a mut Commands>,
-    mut view: View<'_>,
+    units: impl Iterator<Item = &'a mut AtomicCommands>,
+    mut view: TxnView<'_>,
     context: EvaluationContext,
-) -> Result<EvaluationResult, SlowUnit> {
-    (view.renews, view.luck) = (context.renews, context.luck);
+) -> Result<EvaluationResult, SlowUnitIndex> {
+    (view.rewrites, view.random_seed) = (context.rewrites, context.random_seed);
     let (mut replies, mut unit_ends) = (Vec::new(), Vec::new());
     for (index, unit) in units.enumerate() {
         let before = view.workload();
         view.script_time_left = unit.script_time_left;
-        replies.push(told(&mut view, unit));
+        replies.push(execute_unit(&mut view, unit));
         unit.script_time_left = view.script_time_left;
         let after = view.workload();
         unit_ends.push(after.changes);
-        let is_slow = unit.script_time_left.is_zero() || is_large(before, after, context.round);
-        if context.schedule == Schedule::Batched && is_slow {
-            return Err(SlowUnit(index));
+        let is_slow = unit.script_time_left.is_zero() || is_too_large_for_batch(before, after, context.round);
+        if context.schedule == LaneMode::Batched && is_slow {
+            return Err(SlowUnitIndex(index));
         }
     }
-    Ok(EvaluationResult { told: replies, viewed: view.end(), unit_ends })
+    Ok(EvaluationResult { replies, effects: view.into_effects(), unit_ends })
 }
 
 /// Whether a unit that has raised the workload from `before` to `after` is too large for a batch.
-fn is_large(before: Workload, after: Workload, round: usize) -> bool {
+fn is_too_large_for_batch(before: ViewWorkload, after: ViewWorkload, round: usize) -> bool {
     let reads_max = if round < BATCHED_ROUNDS_MAX { BATCHED_READS_MAX } else { 0 };
     after.reads.saturating_sub(before.reads) > reads_max
         || after.changes - before.changes > BATCHED_CHANGES_MAX
@@ -196,31 +198,31 @@ fn is_large(before: Workload, after: Workload, round: usize) -> bool {
 }
 
 /// Executes a unit's commands; `None` if a watched key has changed.
-fn told(view: &mut View<'_>, unit: &Commands) -> Told {
+fn execute_unit(view: &mut TxnView<'_>, unit: &AtomicCommands) -> UnitReplies {
     let mut is_same = true;
     for (at, expect) in &unit.watched {
         // Do not short-circuit, so that all missing keys are fetched at once.
-        is_same &= view.is_still(at, *expect);
+        is_same &= view.is_unchanged(at, *expect);
     }
     if !is_same {
         return None;
     }
     let mut reply_bytes = 0;
     let reply = |asked| {
-        let reply = carry_out(view, asked).unwrap_or(Reply::Nothing);
+        let reply = execute_command(view, asked).unwrap_or(Reply::Nothing);
         reply_bytes += reply.size();
         if reply_bytes > REPLY_BYTES_MAX { Reply::TOO_LARGE } else { reply }
     };
-    Some(unit.asked.iter().map(reply).collect())
+    Some(unit.requests.iter().map(reply).collect())
 }
 
 impl UncommittedBatch {
     /// The earliest deadline that is written and had not passed when it was computed.
     fn first_deadline(&self) -> Option<u64> {
-        self.viewed
+        self.effects
             .changes
             .values()
-            .map(|change| change.until)
+            .map(|change| change.expires_at_ms)
             .filter(|until| !self.time.has_passed(*until))
             .min()
     }
@@ -250,16 +252,17 @@ impl UncommittedBatch {
     }
 
     /// The changed heads for whose reservations the commit yields.
-    pub(super) fn guarded_heads(&self) -> Vec<At> {
-        let heads: Vec<&At> = self.viewed.changes.keys().filter(|at| is_head(at)).collect();
+    pub(super) fn guarded_heads(&self) -> Vec<StoreKey> {
+        let heads: Vec<&StoreKey> = self.effects.changes.keys().filter(|at| is_head_key(at)).collect();
         if heads.len() <= RESERVED_HEADS_MAX { heads.into_iter().cloned().collect() } else { Vec::new() }
     }
 
     /// The indexes of the units that change one of `heads`, in their order, each with that head.
-    pub(super) fn units_changing(&self, heads: &BTreeSet<At>) -> Vec<(usize, At)> {
+    pub(super) fn units_changing(&self, heads: &BTreeSet<StoreKey>) -> Vec<(usize, StoreKey)> {
         let starts = [0].iter().chain(&self.unit_ends);
-        let changes = starts.zip(&self.unit_ends).map(|(start, end)| &self.viewed.undo[*start..*end]);
-        let changed_head = |changes: &[(At, _)]| changes.iter().find_map(|(at, _)| heads.get(at).cloned());
+        let changes = starts.zip(&self.unit_ends).map(|(start, end)| &self.effects.undo[*start..*end]);
+        let changed_head =
+            |changes: &[(StoreKey, _)]| changes.iter().find_map(|(at, _)| heads.get(at).cloned());
         changes.enumerate().filter_map(|(index, changes)| Some((index, changed_head(changes)?))).collect()
     }
 }
@@ -267,43 +270,45 @@ impl UncommittedBatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::head::{Head, Kind, Many, What};
-    use crate::table::find;
-    use crate::unit::Asked;
+    use crate::head::{CollectionMeta, CollectionType, HeadValue, KeyHead};
+    use crate::table::find_command;
+    use crate::unit::CommandRequest;
     use bytes::Bytes;
     use client::{Revision, Value, Version};
     use std::time::Duration;
 
     const NOW: u64 = 1_000_000;
 
-    fn unit(words: &[&'static str], script_time_left: Duration) -> Commands {
+    fn unit(words: &[&'static str], script_time_left: Duration) -> AtomicCommands {
         let words: Vec<Bytes> = words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect();
-        let asked = Asked { db: 0, entry: find(&words[0]).unwrap(), words };
-        Commands { asked: vec![asked], watched: Vec::new(), script_time_left }
+        let asked = CommandRequest { db: 0, spec: find_command(&words[0]).unwrap(), words };
+        AtomicCommands { requests: vec![asked], watched: Vec::new(), script_time_left }
     }
 
     fn evaluated(
-        units: &mut [Commands],
-        known: &Known,
-        schedule: Schedule,
-    ) -> Result<EvaluationResult, SlowUnit> {
+        units: &mut [AtomicCommands],
+        known: &ReadCache,
+        schedule: LaneMode,
+    ) -> Result<EvaluationResult, SlowUnitIndex> {
         let time = ClusterTime::exactly(NOW);
-        let context = EvaluationContext { time, renews: BTreeSet::new(), luck: 0, schedule, round: 0 };
-        evaluate(units.iter_mut(), View::new(known, time), context)
+        let context =
+            EvaluationContext { time, rewrites: BTreeSet::new(), random_seed: 0, schedule, round: 0 };
+        evaluate(units.iter_mut(), TxnView::new(known, time), context)
     }
 
-    fn tried(units: &mut [Commands]) -> UncommittedBatch {
-        let known = Known::default();
-        let Ok(EvaluationResult { told, viewed, unit_ends }) = evaluated(units, &known, Schedule::Batched)
+    fn tried(units: &mut [AtomicCommands]) -> UncommittedBatch {
+        let known = ReadCache::default();
+        let Ok(EvaluationResult { replies: told, effects: viewed, unit_ends }) =
+            evaluated(units, &known, LaneMode::Batched)
         else {
             panic!("no unit is slow")
         };
         let time = ClusterTime::exactly(NOW);
         UncommittedBatch {
-            told,
-            viewed,
+            replies: told,
+            effects: viewed,
             unit_ends,
-            known,
+            cache: known,
             time,
             time_read_at: Instant::now(),
             pause_count: 0,
@@ -314,7 +319,7 @@ mod tests {
     #[test]
     fn reservations_hold_up_their_writers_only() {
         let tried = tried(&mut ["a", "b", "c", "b"].map(|key| unit(&["set", key, "v"], Duration::MAX)));
-        let head = (0, place(b"b"));
+        let head = (0, encode_head_key(b"b"));
         assert_eq!(tried.units_changing(&[head.clone()].into()), [(1, head.clone()), (3, head)]);
     }
 
@@ -322,13 +327,19 @@ mod tests {
     #[test]
     fn large_pops_leave_the_batch() {
         for (count, is_slow) in [(100, false), (100_000, true)] {
-            let list = Many { kind: Kind::List, id: 1, count, more: vec![1 << 63] };
-            let bytes = Head { until: 0, what: What::Many(list) }.write();
-            let mut known = Known::default();
-            known.learn((0, place(b"l")), Some(Value { bytes, version: Version(1), revision: Revision(1) }));
+            let list = CollectionMeta { kind: CollectionType::List, id: 1, count, extra: vec![1 << 63] };
+            let bytes = KeyHead { expires_at_ms: 0, value: HeadValue::Collection(list) }.encode();
+            let mut known = ReadCache::default();
+            known.insert_key(
+                (0, encode_head_key(b"l")),
+                Some(Value { bytes, version: Version(1), revision: Revision(1) }),
+            );
             let mut units =
                 [&["set", "a", "b"], &["rpop", "l", "10000"]].map(|words| unit(words, Duration::MAX));
-            assert_eq!(matches!(evaluated(&mut units, &known, Schedule::Batched), Err(SlowUnit(1))), is_slow);
+            assert_eq!(
+                matches!(evaluated(&mut units, &known, LaneMode::Batched), Err(SlowUnitIndex(1))),
+                is_slow
+            );
         }
     }
 
@@ -357,9 +368,10 @@ mod tests {
     fn slow_scripts_leave_the_batch() {
         let script = ["eval", "redis.call('set', 'k', 'v') while true do end", "0"];
         let slow = || unit(&script, Duration::from_millis(5));
-        let (known, mut units) = (Known::default(), [unit(&["set", "a", "b"], Duration::MAX), slow()]);
-        assert!(matches!(evaluated(&mut units, &known, Schedule::Batched), Err(SlowUnit(1))));
-        let Ok(EvaluationResult { told, viewed, .. }) = evaluated(&mut [slow()], &known, Schedule::Isolated)
+        let (known, mut units) = (ReadCache::default(), [unit(&["set", "a", "b"], Duration::MAX), slow()]);
+        assert!(matches!(evaluated(&mut units, &known, LaneMode::Batched), Err(SlowUnitIndex(1))));
+        let Ok(EvaluationResult { replies: told, effects: viewed, .. }) =
+            evaluated(&mut [slow()], &known, LaneMode::Isolated)
         else {
             panic!("an isolated unit is not handed back")
         };

@@ -1,14 +1,14 @@
 //! The global `redis`.
 
 use super::failure::{ErrorReply, error_table};
-use super::meter::{Abort, Meter};
-use super::native::{NativeCall, function};
-use super::number::truncated;
-use super::values::{Protocol, ValueReader, to_lua};
+use super::meter::{AbortReason, ScriptMeter};
+use super::native::{NativeCall, create_native_function};
+use super::number::truncate_to_i64;
+use super::values::{LuaValueReader, RespVersion, reply_to_lua};
 use crate::reply::Reply;
 use crate::script_context::{LOG_LINE_BYTES_MAX, MESSAGE_BYTES_MAX, TOO_SLOW};
-use crate::stop::Stop;
-use crate::view::View;
+use crate::stop::CommandError;
+use crate::view::TxnView;
 use mlua::{Lua, LuaString, MultiValue, Scope, Table, Value};
 use service_recipes::to_hex;
 use sha1::{Digest, Sha1};
@@ -39,9 +39,9 @@ const WRONG_ARGUMENTS: &str = "ERR wrong number or type of arguments";
 
 /// Executes the commands of one run.
 pub(super) struct CommandBridge<'a, 'v> {
-    view: RefCell<&'a mut View<'v>>,
-    meter: &'a Rc<Meter>,
-    protocol: Cell<Protocol>,
+    view: RefCell<&'a mut TxnView<'v>>,
+    meter: &'a Rc<ScriptMeter>,
+    protocol: Cell<RespVersion>,
     written_bytes_max: usize,
 }
 
@@ -50,16 +50,20 @@ pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
 }
 
 impl<'a, 'v> CommandBridge<'a, 'v> {
-    pub(super) fn new(view: &'a mut View<'v>, meter: &'a Rc<Meter>) -> Self {
+    pub(super) fn new(view: &'a mut TxnView<'v>, meter: &'a Rc<ScriptMeter>) -> Self {
         let written_bytes_max = view.written_bytes + WRITTEN_BYTES_MAX;
-        Self { view: RefCell::new(view), meter, protocol: Cell::new(Protocol::Resp2), written_bytes_max }
+        Self { view: RefCell::new(view), meter, protocol: Cell::new(RespVersion::Resp2), written_bytes_max }
     }
 
-    pub(super) fn protocol(&self) -> Protocol {
+    pub(super) fn protocol(&self) -> RespVersion {
         self.protocol.get()
     }
 
-    pub(super) fn redis_table<'s>(&'s self, lua: &Lua, scope: &'s Scope<'s, '_>) -> mlua::Result<Table> {
+    pub(super) fn create_redis_table<'s>(
+        &'s self,
+        lua: &Lua,
+        scope: &'s Scope<'s, '_>,
+    ) -> mlua::Result<Table> {
         let meter = self.meter;
         let call = |lua: &Lua, words| self.execute(lua, words)?.map_err(|why| ErrorReply::raise(&why));
         let pcall = |lua: &Lua, words| self.execute(lua, words)?.or_else(|why| error_table(lua, &why));
@@ -69,10 +73,10 @@ impl<'a, 'v> CommandBridge<'a, 'v> {
             ("acl_check_cmd", scope.create_function(|_, words| self.is_permitted(words))?),
             ("log", scope.create_function(|lua, arguments| self.log(lua, arguments))?),
             ("setresp", scope.create_function(|lua, arguments| self.set_protocol(lua, arguments))?),
-            ("error_reply", function(lua, meter, error_reply)?),
-            ("status_reply", function(lua, meter, status_reply)?),
-            ("sha1hex", function(lua, meter, sha1hex)?),
-            ("set_repl", function(lua, meter, check_replication_flags)?),
+            ("error_reply", create_native_function(lua, meter, error_reply)?),
+            ("status_reply", create_native_function(lua, meter, status_reply)?),
+            ("sha1hex", create_native_function(lua, meter, sha1hex)?),
+            ("set_repl", create_native_function(lua, meter, check_replication_flags)?),
             // Effects are replicated, never scripts.
             ("replicate_commands", lua.create_function(|_, ()| Ok(true))?),
             // As in Redis outside of its debugger.
@@ -86,30 +90,32 @@ impl<'a, 'v> CommandBridge<'a, 'v> {
 
     /// A command's reply, or its error.
     fn execute(&self, lua: &Lua, words: MultiValue) -> mlua::Result<Result<Value, String>> {
-        let words = match ValueReader::new(self.meter).command(words)? {
+        let words = match LuaValueReader::new(self.meter).read_command(words)? {
             Ok(words) => words,
             Err(why) => return Ok(Err(why.to_owned())),
         };
         let mut view = self.view.borrow_mut();
-        let done = view.call(&words);
+        let done = view.call_command(&words);
         self.meter.credit_wait(std::mem::take(&mut view.read_wait));
         view.script.deadline = Some(self.meter.deadline());
         match done {
             _ if view.written_bytes > self.written_bytes_max => {
-                Err(self.meter.abort(Abort::Limit("ERR this script writes too much")))
+                Err(self.meter.abort(AbortReason::Limit("ERR this script writes too much")))
             }
             _ if view.script.message_bytes() > MESSAGE_BYTES_MAX => {
-                Err(self.meter.abort(Abort::Limit("ERR this script publishes too much")))
+                Err(self.meter.abort(AbortReason::Limit("ERR this script publishes too much")))
             }
-            Err(Stop::Refused(why)) if why == TOO_SLOW => Err(self.meter.abort(Abort::Limit(TOO_SLOW))),
-            Ok(Reply::Error(why)) | Err(Stop::Refused(why)) => Ok(Err(why.into_owned())),
-            Ok(reply) => Ok(Ok(to_lua(lua, reply, self.protocol())?)),
-            Err(Stop::Missing) => Err(self.meter.abort(Abort::MissingData)),
+            Err(CommandError::Rejected(why)) if why == TOO_SLOW => {
+                Err(self.meter.abort(AbortReason::Limit(TOO_SLOW)))
+            }
+            Ok(Reply::Error(why)) | Err(CommandError::Rejected(why)) => Ok(Err(why.into_owned())),
+            Ok(reply) => Ok(Ok(reply_to_lua(lua, reply, self.protocol())?)),
+            Err(CommandError::MissingData) => Err(self.meter.abort(AbortReason::MissingData)),
         }
     }
 
     fn is_permitted(&self, words: MultiValue) -> mlua::Result<bool> {
-        let words = ValueReader::new(self.meter).command(words)?.map_err(ErrorReply::raise)?;
+        let words = LuaValueReader::new(self.meter).read_command(words)?.map_err(ErrorReply::raise)?;
         let is_permitted = self.view.borrow().script.check_permission.and_then(|check| check(&words));
         is_permitted.ok_or_else(|| ErrorReply::raise("ERR Invalid command passed to redis.acl_check_cmd()"))
     }
@@ -118,7 +124,7 @@ impl<'a, 'v> CommandBridge<'a, 'v> {
         let Some(level) = arguments.pop_front().filter(|_| !arguments.is_empty()) else {
             return Err(ErrorReply::raise("ERR redis.log() requires two arguments or more."));
         };
-        let level = match lua.coerce_number(level)?.map(truncated) {
+        let level = match lua.coerce_number(level)?.map(truncate_to_i64) {
             Some(0 | 1) => Level::DEBUG,
             Some(2) => Level::INFO,
             Some(3) => Level::WARN,
@@ -139,22 +145,22 @@ impl<'a, 'v> CommandBridge<'a, 'v> {
         let Some(version) = arguments.pop_front().filter(|_| arguments.is_empty()) else {
             return Err(ErrorReply::raise("ERR redis.setresp() requires one argument."));
         };
-        self.protocol.set(match lua.coerce_number(version)?.map(truncated) {
-            Some(2) => Protocol::Resp2,
-            Some(3) => Protocol::Resp3,
+        self.protocol.set(match lua.coerce_number(version)?.map(truncate_to_i64) {
+            Some(2) => RespVersion::Resp2,
+            Some(3) => RespVersion::Resp3,
             _ => return Err(ErrorReply::raise("ERR RESP version must be 2 or 3.")),
         });
         Ok(())
     }
 }
 
-fn only_string<'a>(call: &'a NativeCall<'_>) -> Option<&'a LuaString> {
-    call.get(1).filter(|_| call.arguments.len() == 1)?.as_string()
+fn single_string_argument<'a>(call: &'a NativeCall<'_>) -> Option<&'a LuaString> {
+    call.argument(1).filter(|_| call.arguments.len() == 1)?.as_string()
 }
 
 /// The first word of the text is the error's code, unless it is the only one.
 fn error_reply(call: &NativeCall<'_>) -> mlua::Result<Value> {
-    let Some(text) = only_string(call) else { return error_table(call.lua, WRONG_ARGUMENTS) };
+    let Some(text) = single_string_argument(call) else { return error_table(call.lua, WRONG_ARGUMENTS) };
     let text = text.to_string_lossy();
     let text = text.strip_prefix('-').unwrap_or(&text);
     let (code, message) = text.split_once(' ').unwrap_or(("ERR", text));
@@ -162,14 +168,14 @@ fn error_reply(call: &NativeCall<'_>) -> mlua::Result<Value> {
 }
 
 fn status_reply(call: &NativeCall<'_>) -> mlua::Result<Value> {
-    match only_string(call) {
+    match single_string_argument(call) {
         Some(text) => call.lua.create_table_from([("ok", text)]).map(Value::Table),
         None => error_table(call.lua, WRONG_ARGUMENTS),
     }
 }
 
 fn sha1hex(call: &NativeCall<'_>) -> mlua::Result<String> {
-    let Some(value) = call.get(1).filter(|_| call.arguments.len() == 1) else {
+    let Some(value) = call.argument(1).filter(|_| call.arguments.len() == 1) else {
         return Err(ErrorReply::raise("ERR wrong number of arguments"));
     };
     let Some(text) = call.lua.coerce_string(value.clone())? else { return Ok(sha1_hex(b"")) };
@@ -179,10 +185,10 @@ fn sha1hex(call: &NativeCall<'_>) -> mlua::Result<String> {
 
 /// `redis.set_repl` has no effect: every write is replicated.
 fn check_replication_flags(call: &NativeCall<'_>) -> mlua::Result<()> {
-    let Some(flags) = call.get(1).filter(|_| call.arguments.len() == 1) else {
+    let Some(flags) = call.argument(1).filter(|_| call.arguments.len() == 1) else {
         return Err(ErrorReply::raise("ERR redis.set_repl() requires one argument."));
     };
-    match call.lua.coerce_number(flags.clone())?.map_or(0, truncated) {
+    match call.lua.coerce_number(flags.clone())?.map_or(0, truncate_to_i64) {
         0..=3 => Ok(()),
         _ => Err(ErrorReply::raise(
             "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",

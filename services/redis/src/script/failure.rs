@@ -30,7 +30,7 @@ pub(super) struct ScriptFailure {
 
 impl ErrorReply {
     pub(super) fn raise(text: &str) -> Error {
-        Error::external(Self(shortened(text.as_bytes())))
+        Error::external(Self(truncate_message(text.as_bytes())))
     }
 }
 
@@ -58,7 +58,7 @@ impl ScriptFailure {
 }
 
 /// Calls a script, and returns its first result.
-pub(super) fn call(
+pub(super) fn call_script(
     lua: &Lua,
     xpcall: &Function,
     script: Function,
@@ -72,19 +72,19 @@ pub(super) fn call(
     Ok(match xpcall.call((script, handler))? {
         (true, value) => Ok(value),
         (false, error) => {
-            Err(ScriptFailure { text: uncaught_text(lua, error, line.get())?, line: line.get() })
+            Err(ScriptFailure { text: uncaught_error_text(lua, error, line.get())?, line: line.get() })
         }
     })
 }
 
 /// What a script sees of an error that it catches.
-pub(super) fn caught_value(lua: &Lua, error: Value) -> mlua::Result<Value> {
+pub(super) fn convert_caught_error(lua: &Lua, error: Value) -> mlua::Result<Value> {
     let text = match &error {
         Value::Error(error) => match root_cause(error).downcast_ref::<ErrorReply>() {
             Some(ErrorReply(text)) => return error_table(lua, text),
-            None => message(error).into_bytes(),
+            None => error_message(error).into_bytes(),
         },
-        Value::String(text) => match without_sandbox_line(&text.as_bytes()) {
+        Value::String(text) => match strip_sandbox_line(&text.as_bytes()) {
             Some(rest) => rest.to_vec(),
             None => return Ok(error),
         },
@@ -98,18 +98,18 @@ pub(super) fn error_table(lua: &Lua, text: &str) -> mlua::Result<Value> {
 }
 
 /// The error reply for an error from Rust.
-pub(super) fn reply_text(error: &Error) -> String {
+pub(super) fn error_reply_text(error: &Error) -> String {
     match root_cause(error).downcast_ref::<ErrorReply>() {
         Some(ErrorReply(text)) => text.clone(),
-        None => format!("ERR {}", shortened(message(error).as_bytes())),
+        None => format!("ERR {}", truncate_message(error_message(error).as_bytes())),
     }
 }
 
-fn uncaught_text(lua: &Lua, error: Value, line: Option<usize>) -> mlua::Result<String> {
+fn uncaught_error_text(lua: &Lua, error: Value, line: Option<usize>) -> mlua::Result<String> {
     Ok(match error {
-        Value::Error(error) => reply_text(&error),
+        Value::Error(error) => error_reply_text(&error),
         Value::Table(table) => match lua.coerce_string(table.raw_get("err")?)? {
-            Some(text) => shortened(&text.as_bytes()),
+            Some(text) => truncate_message(&text.as_bytes()),
             None => "ERR unknown error".to_owned(),
         },
         Value::Boolean(is_true) => format!("ERR {is_true}"),
@@ -117,16 +117,16 @@ fn uncaught_text(lua: &Lua, error: Value, line: Option<usize>) -> mlua::Result<S
             let name = type_name(&other);
             let Some(text) = lua.coerce_string(other)? else { return Ok(format!("ERR {name}")) };
             let text = text.as_bytes();
-            match (without_sandbox_line(&text), line) {
-                (Some(rest), Some(line)) => format!("ERR user_script:{line}: {}", shortened(rest)),
-                (rest, _) => format!("ERR {}", shortened(rest.unwrap_or(&text))),
+            match (strip_sandbox_line(&text), line) {
+                (Some(rest), Some(line)) => format!("ERR user_script:{line}: {}", truncate_message(rest)),
+                (rest, _) => format!("ERR {}", truncate_message(rest.unwrap_or(&text))),
             }
         }
     })
 }
 
 /// Lua's C functions name the line of their caller, which is the wrapper for those that the sandbox wraps.
-fn without_sandbox_line(text: &[u8]) -> Option<&[u8]> {
+fn strip_sandbox_line(text: &[u8]) -> Option<&[u8]> {
     let rest = text.strip_prefix(b"sandbox:")?;
     rest[rest.iter().take_while(|byte| byte.is_ascii_digit()).count()..].strip_prefix(b": ")
 }
@@ -138,7 +138,7 @@ fn root_cause(mut error: &Error) -> &Error {
     error
 }
 
-fn message(error: &Error) -> String {
+fn error_message(error: &Error) -> String {
     match root_cause(error) {
         Error::RuntimeError(text) => text.clone(),
         Error::MemoryError(_) => OUT_OF_MEMORY.to_owned(),
@@ -146,6 +146,6 @@ fn message(error: &Error) -> String {
     }
 }
 
-fn shortened(text: &[u8]) -> String {
+fn truncate_message(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(ERROR_BYTES_MAX)]).into_owned()
 }

@@ -3,8 +3,8 @@
 mod decode;
 mod encode;
 
-use super::meter::Meter;
-use super::native::{DEPTH_MAX, NativeCall, function};
+use super::meter::ScriptMeter;
+use super::native::{DEPTH_MAX, NativeCall, create_native_function};
 use mlua::{Lua, MultiValue, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ const INTEGER_MAX: usize = i32::MAX as usize;
 
 /// What the setters of one `cjson` table have set. Switches are indexes into [`SWITCH_NAMES`].
 #[derive(Clone, Copy)]
-struct Settings {
+struct CjsonSettings {
     /// An array is sparse if its highest index exceeds both `sparse_safe` and `sparse_ratio` times its number of values. The
     /// switch makes it an object and not an error.
     sparse_convert: usize,
@@ -34,7 +34,7 @@ struct Settings {
     decode_invalid_numbers: usize,
 }
 
-const DEFAULTS: Settings = Settings {
+const DEFAULTS: CjsonSettings = CjsonSettings {
     sparse_convert: OFF,
     sparse_ratio: 2,
     sparse_safe: 10,
@@ -55,9 +55,9 @@ enum AllowedValues {
 }
 
 /// One argument of a setter.
-type Parameter = (fn(&mut Settings) -> &mut usize, AllowedValues);
+type SetterParameter = (fn(&mut CjsonSettings) -> &mut usize, AllowedValues);
 
-const SETTERS: [(&str, &[Parameter]); 7] = [
+const SETTERS: [(&str, &[SetterParameter]); 7] = [
     (
         "encode_sparse_array",
         &[
@@ -89,20 +89,23 @@ const SETTERS: [(&str, &[Parameter]); 7] = [
     ),
 ];
 
-pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
+pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result<Table> {
     let (library, settings) = (lua.create_table()?, Rc::new(Cell::new(DEFAULTS)));
     let (for_encode, for_decode, for_new) = (settings.clone(), settings.clone(), meter.clone());
     let encode = move |call: &NativeCall<'_>| encode::encode(call, only_argument(call)?, for_encode.get());
     let decode = move |call: &NativeCall<'_>| {
         only_argument(call)?;
-        decode::decode(call, &call.string(1)?.as_bytes(), for_decode.get())
+        decode::decode(call, &call.string_argument(1)?.as_bytes(), for_decode.get())
     };
-    library.set("encode", function(lua, meter, encode)?)?;
-    library.set("decode", function(lua, meter, decode)?)?;
-    library.set("new", function(lua, meter, move |call| self::library(call.lua, &for_new))?)?;
+    library.set("encode", create_native_function(lua, meter, encode)?)?;
+    library.set("decode", create_native_function(lua, meter, decode)?)?;
+    library.set("new", create_native_function(lua, meter, move |call| self::library(call.lua, &for_new))?)?;
     for (name, parameters) in SETTERS {
         let settings = settings.clone();
-        library.set(name, function(lua, meter, move |call| configure(call, &settings, parameters))?)?;
+        library.set(
+            name,
+            create_native_function(lua, meter, move |call| apply_setter(call, &settings, parameters))?,
+        )?;
     }
     library.set("null", Value::NULL)?;
     library.set("_NAME", "cjson")?;
@@ -111,16 +114,16 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
 }
 
 fn only_argument<'a>(call: &'a NativeCall<'_>) -> mlua::Result<&'a Value> {
-    call.get(1)
+    call.argument(1)
         .filter(|_| call.arguments.len() == 1)
         .ok_or_else(|| call.bad_argument(1, "expected 1 argument"))
 }
 
 /// Sets the parameters whose arguments are not `nil`, and returns the values of all.
-fn configure(
+fn apply_setter(
     call: &NativeCall<'_>,
-    shared: &Cell<Settings>,
-    parameters: &[Parameter],
+    shared: &Cell<CjsonSettings>,
+    parameters: &[SetterParameter],
 ) -> mlua::Result<MultiValue> {
     if call.arguments.len() > parameters.len() {
         return Err(call.bad_argument(parameters.len() + 1, "found too many arguments"));
@@ -128,7 +131,7 @@ fn configure(
     let (mut settings, mut values) = (shared.get(), MultiValue::new());
     for (position, (field, domain)) in (1..).zip(parameters) {
         let field = field(&mut settings);
-        if call.has(position) {
+        if call.has_argument(position) {
             *field = domain.parse(call, position)?;
         }
         values.push_back(match (domain, *field) {
@@ -143,14 +146,14 @@ fn configure(
 
 impl AllowedValues {
     fn parse(self, call: &NativeCall<'_>, position: usize) -> mlua::Result<usize> {
-        match (self, call.get(position)) {
+        match (self, call.argument(position)) {
             (Self::Switch(_), Some(Value::Boolean(is_on))) => Ok(usize::from(*is_on)),
             (Self::Switch(count), _) => {
-                let name = call.string(position)?.to_string_lossy();
+                let name = call.string_argument(position)?.to_string_lossy();
                 let state = SWITCH_NAMES[..count].iter().position(|known| *known == name);
                 state.ok_or_else(|| call.bad_argument(position, format!("invalid option '{name}'")))
             }
-            (Self::Integer(low, high), _) => usize::try_from(call.integer(position)?)
+            (Self::Integer(low, high), _) => usize::try_from(call.integer_argument(position)?)
                 .ok()
                 .filter(|number| (low..=high).contains(number))
                 .ok_or_else(|| call.bad_argument(1, format!("expected integer between {low} and {high}"))),

@@ -21,26 +21,26 @@ const WAIT_DISCOUNT: u32 = 5;
 
 /// Why a run ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Abort {
+pub(super) enum AbortReason {
     /// The script needs a key that was not read yet, and will run again.
     MissingData,
     /// It exceeded a limit; the client gets this error.
     Limit(&'static str),
 }
 
-impl Abort {
+impl AbortReason {
     pub(super) const OUT_OF_MEMORY: Self = Self::Limit("ERR not enough memory for this script");
 }
 
 /// The step count, deadline and abort reason of one run.
 #[derive(Debug)]
-pub(super) struct Meter {
+pub(super) struct ScriptMeter {
     deadline: Cell<Instant>,
     steps: Cell<usize>,
-    abort: Cell<Option<Abort>>,
+    abort: Cell<Option<AbortReason>>,
 }
 
-impl Meter {
+impl ScriptMeter {
     pub(super) fn new(time_left: Duration) -> Rc<Self> {
         Rc::new(Self {
             deadline: Cell::new(Instant::now() + time_left),
@@ -50,7 +50,7 @@ impl Meter {
     }
 
     /// Meters everything that `lua` runs. Coroutines inherit only a global hook.
-    pub(super) fn attach(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
+    pub(super) fn install_hook(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
         let meter = self.clone();
         let triggers = HookTriggers::new().on_calls().every_nth_instruction(HOOK_INSTRUCTIONS);
         lua.set_global_hook(triggers, move |_, debug| {
@@ -63,18 +63,18 @@ impl Meter {
     pub(super) fn charge(&self, steps: usize) -> mlua::Result<()> {
         self.steps.set(self.steps.get().saturating_add(steps));
         if self.abort.get().is_some() || self.steps.get() > STEPS_MAX || self.time_left().is_zero() {
-            return Err(self.abort(Abort::Limit(TOO_SLOW)));
+            return Err(self.abort(AbortReason::Limit(TOO_SLOW)));
         }
         Ok(())
     }
 
     /// Aborts the run; the first reason holds. Returns the error that unwinds Lua.
-    pub(super) fn abort(&self, reason: Abort) -> mlua::Error {
+    pub(super) fn abort(&self, reason: AbortReason) -> mlua::Error {
         self.abort.set(self.abort.get().or(Some(reason)));
         mlua::Error::runtime("the script is aborted")
     }
 
-    pub(super) fn abort_reason(&self) -> Option<Abort> {
+    pub(super) fn abort_reason(&self) -> Option<AbortReason> {
         self.abort.get()
     }
 

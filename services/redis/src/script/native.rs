@@ -1,7 +1,7 @@
 //! What the library functions in Rust share: their arguments, checked and reported as Lua's C functions do it, and a bounded
 //! buffer for their results.
 
-use super::meter::{Abort, Meter};
+use super::meter::{AbortReason, ScriptMeter};
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 use std::fmt::Display;
 use std::rc::Rc;
@@ -22,7 +22,7 @@ const BYTES_PER_STEP: usize = 32;
 /// One call of a library function. Arguments count from 1.
 pub(super) struct NativeCall<'a> {
     pub(super) lua: &'a Lua,
-    pub(super) meter: &'a Meter,
+    pub(super) meter: &'a ScriptMeter,
     pub(super) arguments: MultiValue,
 }
 
@@ -33,9 +33,9 @@ pub(super) struct OutputBuffer<'a> {
 }
 
 /// Wraps `body` as a Lua function.
-pub(super) fn function<R: IntoLuaMulti>(
+pub(super) fn create_native_function<R: IntoLuaMulti>(
     lua: &Lua,
-    meter: &Rc<Meter>,
+    meter: &Rc<ScriptMeter>,
     body: impl Fn(&NativeCall<'_>) -> mlua::Result<R> + 'static,
 ) -> mlua::Result<Function> {
     let meter = meter.clone();
@@ -43,7 +43,7 @@ pub(super) fn function<R: IntoLuaMulti>(
 }
 
 /// The value of a number; strings are not coerced.
-pub(super) fn number_of(value: &Value) -> Option<f64> {
+pub(super) fn as_number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
         Value::Number(number) => Some(*number),
@@ -68,34 +68,34 @@ pub(super) fn script_line(lua: &Lua, level: usize) -> Option<usize> {
 }
 
 impl NativeCall<'_> {
-    pub(super) fn get(&self, position: usize) -> Option<&Value> {
+    pub(super) fn argument(&self, position: usize) -> Option<&Value> {
         self.arguments.get(position - 1)
     }
 
     /// Whether the argument is there and not `nil`.
-    pub(super) fn has(&self, position: usize) -> bool {
-        self.get(position).is_some_and(|value| !value.is_nil())
+    pub(super) fn has_argument(&self, position: usize) -> bool {
+        self.argument(position).is_some_and(|value| !value.is_nil())
     }
 
     /// A string, or a number as one.
-    pub(super) fn string(&self, position: usize) -> mlua::Result<LuaString> {
-        let text = self.lua.coerce_string(self.get(position).cloned().unwrap_or_default())?;
+    pub(super) fn string_argument(&self, position: usize) -> mlua::Result<LuaString> {
+        let text = self.lua.coerce_string(self.argument(position).cloned().unwrap_or_default())?;
         text.ok_or_else(|| self.wrong_type(position, "string"))
     }
 
     /// A number, or a string that spells one.
-    pub(super) fn number(&self, position: usize) -> mlua::Result<f64> {
-        let number = self.lua.coerce_number(self.get(position).cloned().unwrap_or_default())?;
+    pub(super) fn number_argument(&self, position: usize) -> mlua::Result<f64> {
+        let number = self.lua.coerce_number(self.argument(position).cloned().unwrap_or_default())?;
         number.ok_or_else(|| self.wrong_type(position, "number"))
     }
 
     /// A number without its fraction.
-    pub(super) fn integer(&self, position: usize) -> mlua::Result<i64> {
-        self.number(position).map(super::number::truncated)
+    pub(super) fn integer_argument(&self, position: usize) -> mlua::Result<i64> {
+        self.number_argument(position).map(super::number::truncate_to_i64)
     }
 
-    pub(super) fn integer_or(&self, position: usize, default: i64) -> mlua::Result<i64> {
-        if self.has(position) { self.integer(position) } else { Ok(default) }
+    pub(super) fn integer_argument_or(&self, position: usize, default: i64) -> mlua::Result<i64> {
+        if self.has_argument(position) { self.integer_argument(position) } else { Ok(default) }
     }
 
     /// Charges the meter for one value of so many bytes.
@@ -117,7 +117,7 @@ impl NativeCall<'_> {
     }
 
     fn wrong_type(&self, position: usize, expected: &str) -> mlua::Error {
-        let found = self.get(position).map_or("no value", type_name);
+        let found = self.argument(position).map_or("no value", type_name);
         self.bad_argument(position, format_args!("{expected} expected, got {found}"))
     }
 }
@@ -150,7 +150,7 @@ impl<'a> OutputBuffer<'a> {
     fn reserve(&self, count: usize) -> mlua::Result<()> {
         match self.bytes.len() + count {
             ..=OUTPUT_BYTES_MAX => Ok(()),
-            _ => Err(self.call.meter.abort(Abort::OUT_OF_MEMORY)),
+            _ => Err(self.call.meter.abort(AbortReason::OUT_OF_MEMORY)),
         }
     }
 }

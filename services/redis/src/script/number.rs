@@ -1,7 +1,7 @@
 //! C's conversions of numbers, which scripts can observe in Redis.
 
 /// A cast to `long long` on x86-64: what does not fit becomes the lowest integer.
-pub(super) fn truncated(number: f64) -> i64 {
+pub(super) fn truncate_to_i64(number: f64) -> i64 {
     const BOUND: f64 = 9_223_372_036_854_775_808.0;
     if (-BOUND..BOUND).contains(&number) { number as i64 } else { i64::MIN }
 }

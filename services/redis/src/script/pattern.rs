@@ -3,7 +3,7 @@
 //! Before the C function runs, a metered dry run makes the same attempts in the same order. Results and error messages still come
 //! from C. The dry run stops at a malformed pattern exactly where C raises its error, and must never stop sooner than C does.
 
-use super::meter::{Abort, Meter};
+use super::meter::{AbortReason, ScriptMeter};
 use mlua::{Function, Lua, Value};
 use std::rc::Rc;
 
@@ -38,22 +38,25 @@ enum Capture {
     Position,
 }
 
-struct Matcher<'a> {
+struct PatternMatcher<'a> {
     text: &'a [u8],
     /// Up to the first zero byte, where a pattern ends in Lua 5.1.
     pattern: &'a [u8],
     captures: Vec<Capture>,
-    meter: &'a Meter,
+    meter: &'a ScriptMeter,
     uncharged_steps: usize,
 }
 
 /// The checks of `find`, `match`, `gmatch` and `gsub`, as `sandbox.lua` takes them.
-pub(super) fn checks(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<(Function, Function, Function, Function)> {
+pub(super) fn create_pattern_checks(
+    lua: &Lua,
+    meter: &Rc<ScriptMeter>,
+) -> mlua::Result<(Function, Function, Function, Function)> {
     let [for_find, for_match, for_gmatch, for_gsub] = std::array::from_fn(|_| meter.clone());
     Ok((
         lua.create_function(move |lua, (text, pattern, start, is_plain): (Value, Value, i64, bool)| {
             dry_run(lua, &for_find, (text, pattern), |matcher, whole_pattern| {
-                let start = matcher.offset(start);
+                let start = matcher.position_to_offset(start);
                 match is_plain || !matcher.pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte)) {
                     true => matcher.find_plain(start, whole_pattern),
                     false => matcher.find(start).map(drop),
@@ -62,7 +65,7 @@ pub(super) fn checks(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<(Function, Fu
         })?,
         lua.create_function(move |lua, (text, pattern, start): (Value, Value, i64)| {
             dry_run(lua, &for_match, (text, pattern), |matcher, _| {
-                matcher.find(matcher.offset(start)).map(drop)
+                matcher.find(matcher.position_to_offset(start)).map(drop)
             })
         })?,
         lua.create_function(move |lua, arguments| {
@@ -80,31 +83,31 @@ pub(super) fn checks(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<(Function, Fu
 
 fn dry_run(
     lua: &Lua,
-    meter: &Meter,
+    meter: &ScriptMeter,
     (text, pattern): (Value, Value),
-    run: impl FnOnce(&mut Matcher<'_>, &[u8]) -> Result<(), MatchError>,
+    run: impl FnOnce(&mut PatternMatcher<'_>, &[u8]) -> Result<(), MatchError>,
 ) -> mlua::Result<()> {
     // C rejects arguments of other types.
     let (Some(text), Some(pattern)) = (lua.coerce_string(text)?, lua.coerce_string(pattern)?) else {
         return Ok(());
     };
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-    let mut matcher = Matcher::new(&text, &pattern, meter);
+    let mut matcher = PatternMatcher::new(&text, &pattern, meter);
     match run(&mut matcher, &pattern) {
         Ok(()) | Err(MatchError::Malformed) => meter.charge(matcher.uncharged_steps),
         Err(MatchError::Limit(error)) => Err(error),
     }
 }
 
-impl<'a> Matcher<'a> {
-    fn new(text: &'a [u8], pattern: &'a [u8], meter: &'a Meter) -> Self {
+impl<'a> PatternMatcher<'a> {
+    fn new(text: &'a [u8], pattern: &'a [u8], meter: &'a ScriptMeter) -> Self {
         let length = pattern.iter().position(|byte| *byte == 0).unwrap_or(pattern.len());
         let uncharged_steps = length / BYTES_PER_STEP;
         Self { text, pattern: &pattern[..length], captures: Vec::new(), meter, uncharged_steps }
     }
 
     /// The offset of a position that counts from 1, or from the end if it is negative.
-    fn offset(&self, position: i64) -> usize {
+    fn position_to_offset(&self, position: i64) -> usize {
         let distance = usize::try_from(position.unsigned_abs()).unwrap_or(usize::MAX);
         match position {
             ..0 => self.text.len().saturating_sub(distance),
@@ -141,7 +144,7 @@ impl<'a> Matcher<'a> {
         let is_anchored = self.is_anchored();
         for at in start..=if is_anchored { start } else { self.text.len() } {
             self.captures.clear();
-            if let Some(end) = self.attempt(at, usize::from(is_anchored), 0)? {
+            if let Some(end) = self.match_at(at, usize::from(is_anchored), 0)? {
                 return Ok(Some(end));
             }
         }
@@ -153,7 +156,7 @@ impl<'a> Matcher<'a> {
         let (mut at, mut count) = (0, 0);
         while count < count_max && at <= self.text.len() {
             self.captures.clear();
-            let end = self.attempt(at, usize::from(is_anchored), 0)?;
+            let end = self.match_at(at, usize::from(is_anchored), 0)?;
             if end.is_some() {
                 count += 1;
                 self.charge(match_steps)?;
@@ -167,36 +170,38 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches the pattern from `item` on against the text from `at` on.
-    fn attempt(&mut self, mut at: usize, mut item: usize, depth: usize) -> MatchResult {
+    fn match_at(&mut self, mut at: usize, mut item: usize, depth: usize) -> MatchResult {
         if depth > DEPTH_MAX {
-            return Err(MatchError::Limit(self.meter.abort(Abort::Limit("ERR pattern too complex"))));
+            return Err(MatchError::Limit(self.meter.abort(AbortReason::Limit("ERR pattern too complex"))));
         }
         loop {
             self.charge(1)?;
             let (next_at, next_item) = match self.pattern[item..] {
                 [] => return Ok(Some(at)),
                 [b'$'] => return Ok((at == self.text.len()).then_some(at)),
-                [b'(', b')', ..] => return self.open(Capture::Position, (at, item + 2), depth),
-                [b'(', ..] => return self.open(Capture::Open(at), (at, item + 1), depth),
-                [b')', ..] => return self.close(at, item + 1, depth),
-                [b'%', b'b', open, close, ..] => (self.balanced(at, open, close)?, item + 4),
-                [b'%', b'f', b'[', ..] => self.frontier(at, item + 2)?,
+                [b'(', b')', ..] => return self.open_capture(Capture::Position, (at, item + 2), depth),
+                [b'(', ..] => return self.open_capture(Capture::Open(at), (at, item + 1), depth),
+                [b')', ..] => return self.close_capture(at, item + 1, depth),
+                [b'%', b'b', open, close, ..] => (self.match_balanced(at, open, close)?, item + 4),
+                [b'%', b'f', b'[', ..] => self.match_frontier(at, item + 2)?,
                 [b'%', b'b' | b'f', ..] => return Err(MatchError::Malformed),
-                [b'%', digit @ b'0'..=b'9', ..] => (self.back_reference(at, digit)?, item + 2),
+                [b'%', digit @ b'0'..=b'9', ..] => (self.match_back_reference(at, digit)?, item + 2),
                 _ => {
-                    let class = self.class(item)?;
+                    let class = self.parse_class(item)?;
                     let after = item + class.len();
                     let is_match = self.is_match(class, at)?;
                     match self.pattern.get(after) {
                         Some(b'?') => {
-                            if is_match && let Some(end) = self.attempt(at + 1, after + 1, depth + 1)? {
+                            if is_match && let Some(end) = self.match_at(at + 1, after + 1, depth + 1)? {
                                 return Ok(Some(end));
                             }
                             (Some(at), after + 1)
                         }
-                        Some(b'*') => return self.longest(class, (at, after + 1), depth),
-                        Some(b'+') if is_match => return self.longest(class, (at + 1, after + 1), depth),
-                        Some(b'-') => return self.shortest(class, (at, after + 1), depth),
+                        Some(b'*') => return self.match_greedy(class, (at, after + 1), depth),
+                        Some(b'+') if is_match => {
+                            return self.match_greedy(class, (at + 1, after + 1), depth);
+                        }
+                        Some(b'-') => return self.match_lazy(class, (at, after + 1), depth),
                         _ => (is_match.then_some(at + 1), after),
                     }
                 }
@@ -206,22 +211,22 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn longest(&mut self, class: &[u8], (start, item): (usize, usize), depth: usize) -> MatchResult {
+    fn match_greedy(&mut self, class: &[u8], (start, item): (usize, usize), depth: usize) -> MatchResult {
         let mut end = start;
         while self.is_match(class, end)? {
             end += 1;
         }
         for at in (start..=end).rev() {
-            if let Some(end) = self.attempt(at, item, depth + 1)? {
+            if let Some(end) = self.match_at(at, item, depth + 1)? {
                 return Ok(Some(end));
             }
         }
         Ok(None)
     }
 
-    fn shortest(&mut self, class: &[u8], (mut at, item): (usize, usize), depth: usize) -> MatchResult {
+    fn match_lazy(&mut self, class: &[u8], (mut at, item): (usize, usize), depth: usize) -> MatchResult {
         loop {
-            let end = self.attempt(at, item, depth + 1)?;
+            let end = self.match_at(at, item, depth + 1)?;
             if end.is_some() || !self.is_match(class, at)? {
                 return Ok(end);
             }
@@ -229,29 +234,29 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn open(&mut self, capture: Capture, (at, item): (usize, usize), depth: usize) -> MatchResult {
+    fn open_capture(&mut self, capture: Capture, (at, item): (usize, usize), depth: usize) -> MatchResult {
         if self.captures.len() >= CAPTURES_MAX {
             return Err(MatchError::Malformed);
         }
         self.captures.push(capture);
-        let end = self.attempt(at, item, depth + 1)?;
+        let end = self.match_at(at, item, depth + 1)?;
         self.captures.pop();
         Ok(end)
     }
 
-    fn close(&mut self, at: usize, item: usize, depth: usize) -> MatchResult {
+    fn close_capture(&mut self, at: usize, item: usize, depth: usize) -> MatchResult {
         let last_open = self.captures.iter().enumerate().rev().find_map(|(index, capture)| match capture {
             Capture::Open(start) => Some((index, *start)),
             _ => None,
         });
         let (index, start) = last_open.ok_or(MatchError::Malformed)?;
         self.captures[index] = Capture::Closed(start, at);
-        let end = self.attempt(at, item, depth + 1)?;
+        let end = self.match_at(at, item, depth + 1)?;
         self.captures[index] = Capture::Open(start);
         Ok(end)
     }
 
-    fn back_reference(&mut self, at: usize, digit: u8) -> MatchResult {
+    fn match_back_reference(&mut self, at: usize, digit: u8) -> MatchResult {
         match digit.checked_sub(b'1').and_then(|index| self.captures.get(usize::from(index))).copied() {
             None | Some(Capture::Open(_)) => Err(MatchError::Malformed),
             Some(Capture::Position) => Ok(None),
@@ -262,7 +267,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn balanced(&mut self, start: usize, open: u8, close: u8) -> MatchResult {
+    fn match_balanced(&mut self, start: usize, open: u8, close: u8) -> MatchResult {
         if self.text.get(start) != Some(&open) {
             return Ok(None);
         }
@@ -280,8 +285,8 @@ impl<'a> Matcher<'a> {
     }
 
     /// `at` if the set at `item` begins to match there, and the next item.
-    fn frontier(&mut self, at: usize, item: usize) -> Result<(Option<usize>, usize), MatchError> {
-        let set = self.class(item)?;
+    fn match_frontier(&mut self, at: usize, item: usize) -> Result<(Option<usize>, usize), MatchError> {
+        let set = self.parse_class(item)?;
         self.charge(set.len())?;
         let byte = |at: Option<usize>| at.and_then(|at| self.text.get(at)).copied().unwrap_or(0);
         let is_frontier = !is_in_set(set, byte(at.checked_sub(1))) && is_in_set(set, byte(Some(at)));
@@ -289,7 +294,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// The part of the pattern at `item` that stands for one byte.
-    fn class(&self, item: usize) -> Result<&'a [u8], MatchError> {
+    fn parse_class(&self, item: usize) -> Result<&'a [u8], MatchError> {
         let rest = &self.pattern[item..];
         let length = match rest[0] {
             b'%' => 2,
@@ -377,8 +382,8 @@ mod tests {
             pattern in prop::collection::vec(select(ITEMS), 0..6),
             start in -9..9_i64,
         ) {
-            let (lua, meter, pattern) = (Lua::new(), Meter::new(Duration::from_secs(3_600)), pattern.concat());
-            let mut matcher = Matcher::new(&text, pattern.as_bytes(), &meter);
+            let (lua, meter, pattern) = (Lua::new(), ScriptMeter::new(Duration::from_secs(3_600)), pattern.concat());
+            let mut matcher = PatternMatcher::new(&text, pattern.as_bytes(), &meter);
             let native = |call: &str| {
                 let arguments = (lua.create_string(&text).unwrap(), pattern.as_str(), start);
                 let source = format!("local text, pattern, start = ... return (select(2, {call}))");
@@ -390,7 +395,7 @@ mod tests {
             let is_plain = !matcher.pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte));
             // C notices an unfinished capture only after the match.
             if !is_plain && !end.as_ref().is_err_and(|error| error.contains("unfinished capture")) {
-                let found = matcher.find(matcher.offset(start));
+                let found = matcher.find(matcher.position_to_offset(start));
                 prop_assert_eq!(found.ok().map(|end| end.map(|end| end as i64)), end.ok());
             }
         }

@@ -3,8 +3,8 @@
 //! Lua's own use the process's `rand`, so a script that starts over would draw other numbers and might never finish. This is
 //! POSIX's `lrand48` with a state for each run, and gives Redis' numbers for a seed.
 
-use super::meter::Meter;
-use super::native::{NativeCall, function};
+use super::meter::ScriptMeter;
+use super::native::{NativeCall, create_native_function};
 use mlua::{Lua, Table};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,23 +14,25 @@ const INCREMENT: u64 = 11;
 const STATE_MASK: u64 = (1 << 48) - 1;
 
 /// Replaces the two functions in the global `math`.
-pub(super) fn install(lua: &Lua, meter: &Rc<Meter>, seed: u32) -> mlua::Result<()> {
+pub(super) fn install_random(lua: &Lua, meter: &Rc<ScriptMeter>, seed: u32) -> mlua::Result<()> {
     let math: Table = lua.globals().get("math")?;
-    let state = Rc::new(Cell::new(seeded(seed)));
+    let state = Rc::new(Cell::new(state_from_seed(seed)));
     let drawn = state.clone();
-    math.set("random", function(lua, meter, move |call| random(call, &drawn))?)?;
-    let reseed = move |call: &NativeCall<'_>| call.integer(1).map(|seed| state.set(seeded(seed as u32)));
-    math.set("randomseed", function(lua, meter, reseed)?)
+    math.set("random", create_native_function(lua, meter, move |call| random(call, &drawn))?)?;
+    let reseed = move |call: &NativeCall<'_>| {
+        call.integer_argument(1).map(|seed| state.set(state_from_seed(seed as u32)))
+    };
+    math.set("randomseed", create_native_function(lua, meter, reseed)?)
 }
 
-fn seeded(seed: u32) -> u64 {
+fn state_from_seed(seed: u32) -> u64 {
     u64::from(seed) << 16 | 0x330E
 }
 
 fn random(call: &NativeCall<'_>, state: &Cell<u64>) -> mlua::Result<f64> {
     state.set(state.get().wrapping_mul(MULTIPLIER).wrapping_add(INCREMENT) & STATE_MASK);
     let fraction = f64::from((state.get() >> 17) as i32 % i32::MAX) / f64::from(i32::MAX);
-    let bound = |position| call.integer(position).map(|bound| f64::from(bound as i32));
+    let bound = |position| call.integer_argument(position).map(|bound| f64::from(bound as i32));
     let (low, high) = match call.arguments.len() {
         0 => return Ok(fraction),
         1 => (1.0, bound(1)?),

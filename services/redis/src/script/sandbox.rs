@@ -1,8 +1,8 @@
 //! The Lua state of one run: its limits, its libraries, and `sandbox.lua`, which guards its globals.
 
 use super::failure::{self, ErrorReply};
-use super::meter::{Abort, Meter};
-use super::native::{NativeCall, function};
+use super::meter::{AbortReason, ScriptMeter};
+use super::native::{NativeCall, create_native_function};
 use super::{bit, json, msgpack, pattern, structs};
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
 use std::rc::Rc;
@@ -17,24 +17,25 @@ static SANDBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
     sandbox.expect("the sandbox is valid Lua").dump(false)
 });
 
-pub(super) fn new_state() -> mlua::Result<Lua> {
+pub(super) fn new_lua_state() -> mlua::Result<Lua> {
     Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())
 }
 
 /// Makes the globals read-only, starts the meter, and compiles `code`.
-pub(super) fn load(lua: &Lua, meter: &Rc<Meter>, code: &[u8]) -> mlua::Result<Function> {
-    let (check_find, check_match, check_gmatch, check_gsub) = pattern::checks(lua, meter)?;
-    let abort_gsub = function(lua, meter, |call| -> mlua::Result<()> {
-        Err(call.meter.abort(Abort::Limit("ERR string.gsub is nested too deeply")))
+pub(super) fn load_script(lua: &Lua, meter: &Rc<ScriptMeter>, code: &[u8]) -> mlua::Result<Function> {
+    let (check_find, check_match, check_gmatch, check_gsub) = pattern::create_pattern_checks(lua, meter)?;
+    let abort_gsub = create_native_function(lua, meter, |call| -> mlua::Result<()> {
+        Err(call.meter.abort(AbortReason::Limit("ERR string.gsub is nested too deeply")))
     })?;
     let for_library = meter.clone();
-    let load_library = function(lua, meter, move |call| library(call, &for_library))?;
-    let caught_value = lua.create_function(failure::caught_value)?;
+    let load_library =
+        create_native_function(lua, meter, move |call| build_named_library(call, &for_library))?;
+    let caught_value = lua.create_function(failure::convert_caught_error)?;
     let natives = (check_find, check_match, check_gmatch, check_gsub, abort_gsub, load_library, caught_value);
     let compile: Function = lua.load(SANDBOX.as_slice()).call(natives)?;
     let code = lua.create_string(code)?;
     lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-    meter.attach(lua)?;
+    meter.install_hook(lua)?;
     match compile.call(code)? {
         (Some(script), _) => Ok(script),
         (None, why) => {
@@ -46,12 +47,12 @@ pub(super) fn load(lua: &Lua, meter: &Rc<Meter>, code: &[u8]) -> mlua::Result<Fu
 }
 
 /// The library that the first argument names. Most scripts use none, so each is built on first use.
-fn library(call: &NativeCall<'_>, meter: &Rc<Meter>) -> mlua::Result<Option<Table>> {
-    let build = match call.get(1).and_then(Value::as_string).map(LuaString::as_bytes).as_deref() {
-        Some(b"bit") => bit::library,
-        Some(b"cjson") => json::library,
-        Some(b"cmsgpack") => msgpack::library,
-        Some(b"struct") => structs::library,
+fn build_named_library(call: &NativeCall<'_>, meter: &Rc<ScriptMeter>) -> mlua::Result<Option<Table>> {
+    let build = match call.argument(1).and_then(Value::as_string).map(LuaString::as_bytes).as_deref() {
+        Some(b"bit") => bit::create_library,
+        Some(b"cjson") => json::create_library,
+        Some(b"cmsgpack") => msgpack::create_library,
+        Some(b"struct") => structs::create_library,
         _ => return Ok(None),
     };
     build(call.lua, meter).map(Some)

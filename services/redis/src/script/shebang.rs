@@ -1,42 +1,42 @@
 //! A script's optional first line: `#!lua flags=no-writes,allow-oom`.
 
-use crate::stop::{Stop, refused};
+use crate::stop::{CommandError, reject};
 
 /// Accepted, and without effect: they concern Redis' memory limit, replicas and slots.
 const OTHER_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// A script without its shebang.
-pub(super) struct Source<'a> {
+pub(super) struct ScriptSource<'a> {
     /// Starts with the shebang's line feed, so that line numbers stay right.
     pub(super) code: &'a [u8],
     /// Whether the shebang allows writes; `None` without one.
     pub(super) declares_writes: Option<bool>,
 }
 
-pub(super) fn parse(script: &[u8]) -> Result<Source<'_>, Stop> {
+pub(super) fn parse(script: &[u8]) -> Result<ScriptSource<'_>, CommandError> {
     if !script.starts_with(b"#!") {
-        return Ok(Source { code: script, declares_writes: None });
+        return Ok(ScriptSource { code: script, declares_writes: None });
     }
     let Some(end) = script.iter().position(|byte| *byte == b'\n') else {
-        return refused("ERR Invalid script shebang");
+        return reject("ERR Invalid script shebang");
     };
     let line = String::from_utf8_lossy(&script[..end]);
     let mut words = line.split_ascii_whitespace();
     if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
-        return refused(format!("ERR Unexpected engine in script shebang: {engine}"));
+        return reject(format!("ERR Unexpected engine in script shebang: {engine}"));
     }
     let mut declares_writes = true;
     for option in words {
         let Some(flags) = option.strip_prefix("flags=") else {
-            return refused(format!("ERR Unknown lua shebang option: {option}"));
+            return reject(format!("ERR Unknown lua shebang option: {option}"));
         };
         for flag in flags.split(',').filter(|_| !flags.is_empty()) {
             match flag {
                 "no-writes" => declares_writes = false,
                 _ if OTHER_FLAGS.contains(&flag) => {}
-                _ => return refused(format!("ERR Unexpected flag in script shebang: {flag}")),
+                _ => return reject(format!("ERR Unexpected flag in script shebang: {flag}")),
             }
         }
     }
-    Ok(Source { code: &script[end..], declares_writes: Some(declares_writes) })
+    Ok(ScriptSource { code: &script[end..], declares_writes: Some(declares_writes) })
 }

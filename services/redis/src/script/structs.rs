@@ -1,8 +1,8 @@
 //! The library `struct`: packs numbers and strings into bytes by a format, with the sizes of a 64-bit little-endian machine.
 
-use super::meter::Meter;
-use super::native::{NativeCall, OutputBuffer, RESULTS_MAX, function};
-use super::number::truncated;
+use super::meter::ScriptMeter;
+use super::native::{NativeCall, OutputBuffer, RESULTS_MAX, create_native_function};
+use super::number::truncate_to_i64;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 use std::rc::Rc;
 
@@ -26,7 +26,7 @@ enum FieldKind {
 }
 
 #[derive(Clone, Copy)]
-struct Field {
+struct FormatField {
     kind: FieldKind,
     size: usize,
     /// The bytes before it that align it.
@@ -34,7 +34,7 @@ struct Field {
 }
 
 /// The rest of a format, and the options that it has set so far.
-struct Format<'a> {
+struct FormatParser<'a> {
     call: &'a NativeCall<'a>,
     rest: &'a [u8],
     is_big_endian: bool,
@@ -43,30 +43,31 @@ struct Format<'a> {
     skips_unknown: bool,
 }
 
-pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
+pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result<Table> {
     lua.create_table_from([
-        ("pack", function(lua, meter, pack)?),
-        ("unpack", function(lua, meter, unpack)?),
-        ("size", function(lua, meter, size)?),
+        ("pack", create_native_function(lua, meter, pack)?),
+        ("unpack", create_native_function(lua, meter, unpack)?),
+        ("size", create_native_function(lua, meter, size)?),
     ])
 }
 
 fn pack(call: &NativeCall<'_>) -> mlua::Result<LuaString> {
-    let format = call.string(1)?.as_bytes();
-    let (mut format, mut output, mut position) = (Format::new(call, &format), OutputBuffer::new(call), 1);
-    while let Some(Field { kind, size, gap }) = format.next_field(output.len())? {
+    let format = call.string_argument(1)?.as_bytes();
+    let (mut format, mut output, mut position) =
+        (FormatParser::new(call, &format), OutputBuffer::new(call), 1);
+    while let Some(FormatField { kind, size, gap }) = format.next_field(output.len())? {
         output.push_zeros(gap)?;
         position += usize::from(kind != FieldKind::Padding);
         let bits = match kind {
             FieldKind::Padding => 0,
-            FieldKind::Float => (call.number(position)? as f32).to_bits().into(),
-            FieldKind::Double => call.number(position)?.to_bits(),
-            FieldKind::Signed | FieldKind::Unsigned => match call.number(position)? {
-                number if number < 0.0 => truncated(number).cast_unsigned(),
+            FieldKind::Float => (call.number_argument(position)? as f32).to_bits().into(),
+            FieldKind::Double => call.number_argument(position)?.to_bits(),
+            FieldKind::Signed | FieldKind::Unsigned => match call.number_argument(position)? {
+                number if number < 0.0 => truncate_to_i64(number).cast_unsigned(),
                 number => number as u64,
             },
             FieldKind::Characters | FieldKind::Terminated => {
-                let text = call.string(position)?.as_bytes();
+                let text = call.string_argument(position)?.as_bytes();
                 let text = text.get(..if size == 0 { text.len() } else { size });
                 // Redis names the next argument.
                 let text = text.ok_or_else(|| call.bad_argument(position + 1, "string too short"))?;
@@ -88,20 +89,20 @@ fn pack(call: &NativeCall<'_>) -> mlua::Result<LuaString> {
 
 /// The values, and the position of the first byte that was not read.
 fn unpack(call: &NativeCall<'_>) -> mlua::Result<MultiValue> {
-    let (format, data) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
+    let (format, data) = (call.string_argument(1)?.as_bytes(), call.string_argument(2)?.as_bytes());
     let too_short = || call.bad_argument(2, "data string too short");
-    let mut offset = match call.integer_or(3, 1)? {
+    let mut offset = match call.integer_argument_or(3, 1)? {
         0 => return Err(call.bad_argument(3, "offset must be 1 or greater")),
         start => usize::try_from(start).map_err(|_| too_short())? - 1,
     };
-    let (mut format, mut values) = (Format::new(call, &format), MultiValue::new());
-    while let Some(Field { kind, mut size, gap }) = format.next_field(offset)? {
+    let (mut format, mut values) = (FormatParser::new(call, &format), MultiValue::new());
+    while let Some(FormatField { kind, mut size, gap }) = format.next_field(offset)? {
         offset += gap;
         let rest = data.get(offset..).ok_or_else(too_short)?;
         if kind == FieldKind::Characters && size == 0 {
             let previous = call.lua.coerce_number(values.pop_back().unwrap_or_default())?;
             let previous = previous.ok_or_else(|| call.error("format 'c0' needs a previous size"))?;
-            size = usize::try_from(truncated(previous)).map_err(|_| too_short())?;
+            size = usize::try_from(truncate_to_i64(previous)).map_err(|_| too_short())?;
         } else if kind == FieldKind::Terminated {
             size = rest
                 .iter()
@@ -117,12 +118,12 @@ fn unpack(call: &NativeCall<'_>) -> mlua::Result<MultiValue> {
         values.push_back(match kind {
             FieldKind::Padding => continue,
             FieldKind::Characters | FieldKind::Terminated => Value::String(call.lua.create_string(bytes)?),
-            FieldKind::Float => Value::Number(f32::from_bits(format.bits(bytes) as u32).into()),
-            FieldKind::Double => Value::Number(f64::from_bits(format.bits(bytes))),
-            FieldKind::Unsigned => Value::Number(format.bits(bytes) as f64),
+            FieldKind::Float => Value::Number(f32::from_bits(format.decode_integer(bytes) as u32).into()),
+            FieldKind::Double => Value::Number(f64::from_bits(format.decode_integer(bytes))),
+            FieldKind::Unsigned => Value::Number(format.decode_integer(bytes) as f64),
             FieldKind::Signed => {
                 let unused_bits = 64 - 8 * size.clamp(1, 8);
-                Value::Integer((format.bits(bytes) << unused_bits).cast_signed() >> unused_bits)
+                Value::Integer((format.decode_integer(bytes) << unused_bits).cast_signed() >> unused_bits)
             }
         });
     }
@@ -131,8 +132,9 @@ fn unpack(call: &NativeCall<'_>) -> mlua::Result<MultiValue> {
 }
 
 fn size(call: &NativeCall<'_>) -> mlua::Result<usize> {
-    let format = call.string(1)?.as_bytes();
-    let (mut format, mut total) = (Format { skips_unknown: true, ..Format::new(call, &format) }, 0);
+    let format = call.string_argument(1)?.as_bytes();
+    let (mut format, mut total) =
+        (FormatParser { skips_unknown: true, ..FormatParser::new(call, &format) }, 0);
     while let Some(field) = format.next_field(total)? {
         total += match (field.kind, field.size) {
             (FieldKind::Terminated, _) => return Err(call.bad_argument(1, "option 's' has no fixed size")),
@@ -143,13 +145,13 @@ fn size(call: &NativeCall<'_>) -> mlua::Result<usize> {
     Ok(total)
 }
 
-impl<'a> Format<'a> {
+impl<'a> FormatParser<'a> {
     fn new(call: &'a NativeCall<'a>, rest: &'a [u8]) -> Self {
         Self { call, rest, is_big_endian: false, alignment: 1, skips_unknown: false }
     }
 
     /// The next field, which follows `offset` bytes of data.
-    fn next_field(&mut self, offset: usize) -> mlua::Result<Option<Field>> {
+    fn next_field(&mut self, offset: usize) -> mlua::Result<Option<FormatField>> {
         let (kind, size) = loop {
             self.call.meter.charge(1)?;
             let Some(&letter @ 1..) = self.rest.split_off_first() else { return Ok(None) };
@@ -162,20 +164,20 @@ impl<'a> Format<'a> {
                 b'f' => break (FieldKind::Float, 4),
                 b'd' => break (FieldKind::Double, 8),
                 b'x' => break (FieldKind::Padding, 1),
-                b'c' => break (FieldKind::Characters, self.count(1)?),
+                b'c' => break (FieldKind::Characters, self.parse_count(1)?),
                 b's' => break (FieldKind::Terminated, 0),
                 option => self.set_option(option)?,
             }
         };
         let mask = if kind == FieldKind::Characters { 0 } else { size.min(self.alignment).saturating_sub(1) };
-        Ok(Some(Field { kind, size, gap: (mask + 1 - (offset & mask)) & mask }))
+        Ok(Some(FormatField { kind, size, gap: (mask + 1 - (offset & mask)) & mask }))
     }
 
     fn set_option(&mut self, option: u8) -> mlua::Result<()> {
         match option {
             b' ' => {}
             b'<' | b'>' => self.is_big_endian = option == b'>',
-            b'!' => match self.count(DEFAULT_ALIGNMENT)? {
+            b'!' => match self.parse_count(DEFAULT_ALIGNMENT)? {
                 alignment if alignment.is_power_of_two() => self.alignment = alignment,
                 other => return Err(self.call.error(format_args!("alignment {other} is not a power of 2"))),
             },
@@ -189,7 +191,7 @@ impl<'a> Format<'a> {
     }
 
     fn integer_size(&mut self) -> mlua::Result<usize> {
-        match self.count(4)? {
+        match self.parse_count(4)? {
             size @ ..=INTEGER_BYTES_MAX => Ok(size),
             size => Err(self
                 .call
@@ -198,7 +200,7 @@ impl<'a> Format<'a> {
     }
 
     /// The number that follows a letter.
-    fn count(&mut self, default: usize) -> mlua::Result<usize> {
+    fn parse_count(&mut self, default: usize) -> mlua::Result<usize> {
         let length = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let (digits, rest) = self.rest.split_at(length);
         self.rest = rest;
@@ -210,7 +212,7 @@ impl<'a> Format<'a> {
     }
 
     /// The low 64 bits of an integer.
-    fn bits(&self, bytes: &[u8]) -> u64 {
+    fn decode_integer(&self, bytes: &[u8]) -> u64 {
         let add = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
         if self.is_big_endian { bytes.iter().fold(0, add) } else { bytes.iter().rev().fold(0, add) }
     }

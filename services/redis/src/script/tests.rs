@@ -1,11 +1,11 @@
 //! Scripts against a database that has only the keys that a test lists.
 
 use super::*;
-use crate::known::{Known, Need};
-use crate::place::{order_of, place};
-use crate::script_context::{KeyListing, ScriptContext, ScriptQuery};
-use crate::table::find;
-use crate::unit::{Asked, carry_out};
+use crate::known::{ReadCache, ReadRequest};
+use crate::place::{encode_head_key, parse_hash_prefix};
+use crate::script_context::{KeyListing, ScriptContext, ScriptInputRequest};
+use crate::table::find_command;
+use crate::unit::{CommandRequest, execute_command};
 use client::ClusterTime;
 use mlua::Lua;
 use proptest::prelude::*;
@@ -26,38 +26,42 @@ struct FinalRun {
 
 /// Runs a command until it lacks nothing. `listed` are the keys that a listing finds; a read finds none.
 fn execute(mut time_left: Duration, words: &[&[u8]], listed: &[String]) -> FinalRun {
-    let command = Asked { db: 0, entry: find(words[0]).expect("a command"), words: crate::words(words) };
-    let mut known = Known::default();
+    let command = CommandRequest {
+        db: 0,
+        spec: find_command(words[0]).expect("a command"),
+        words: crate::build_command(words),
+    };
+    let mut known = ReadCache::default();
     known.script_inputs.time = Some((1_700_000_000_999_999, 0));
     for runs in 1.. {
-        let mut view = View::new(&known, ClusterTime::exactly(1));
+        let mut view = TxnView::new(&known, ClusterTime::exactly(1));
         view.script_time_left = time_left;
-        let reply = carry_out(&mut view, &command);
+        let reply = execute_command(&mut view, &command);
         time_left = view.script_time_left;
-        let viewed = view.end();
+        let viewed = view.into_effects();
         if let Some(reply) = reply {
             return FinalRun { reply, has_writes: !viewed.changes.is_empty(), context: viewed.script, runs };
         }
         assert!(!viewed.needs.is_empty() || !viewed.script.queries.is_empty());
         for need in viewed.needs {
             match need {
-                Need::Key(at) => known.learn(at, None),
-                row => known.learn_row(&row, Vec::new(), false),
+                ReadRequest::Key(at) => known.insert_key(at, None),
+                row => known.insert_range(&row, Vec::new(), false),
             }
         }
         for query in viewed.script.queries {
-            let ScriptQuery::Keys { db, from, count } = query else { panic!("there is no node") };
-            known.script_inputs.listings.insert((db, from), Arc::new(listing(listed, from, count)));
+            let ScriptInputRequest::Keys { db, from, count } = query else { panic!("there is no node") };
+            known.script_inputs.listings.insert((db, from), Arc::new(list_keys(listed, from, count)));
         }
     }
     unreachable!("the loop has no end")
 }
 
-fn listing(keys: &[String], from: u64, count: usize) -> KeyListing {
-    let mut places: Vec<_> = keys.iter().map(|key| place(key.as_bytes())).collect();
-    places.retain(|place| order_of(place) >= Some(from));
+fn list_keys(keys: &[String], from: u64, count: usize) -> KeyListing {
+    let mut places: Vec<_> = keys.iter().map(|key| encode_head_key(key.as_bytes())).collect();
+    places.retain(|place| parse_hash_prefix(place) >= Some(from));
     places.sort();
-    let next = places.get(count).and_then(|place| order_of(place));
+    let next = places.get(count).and_then(|place| parse_hash_prefix(place));
     KeyListing { keys: places.into_iter().take(count).map(|place| (place, "string")).collect(), next }
 }
 
@@ -74,7 +78,7 @@ fn run_with(script: &str, argument: &[u8]) -> Reply {
 }
 
 /// A reply in the notation of `cases.txt`, as a RESP2 client sees it.
-fn notation(reply: &Reply) -> String {
+fn format_reply(reply: &Reply) -> String {
     let list = |replies: Vec<&Reply>| {
         format!("[{}]", replies.into_iter().map(notation).collect::<Vec<_>>().join(", "))
     };
@@ -88,8 +92,8 @@ fn notation(reply: &Reply) -> String {
                 None => format!("-{}", text.replace(['\r', '\n'], " ").trim_end()),
             }
         }
-        Reply::Double(number) => format!("\"{}\"", crate::reply::shown(*number)),
-        Reply::Text(text) => notation(&Reply::text(text)),
+        Reply::Double(number) => format!("\"{}\"", crate::reply::format_double(*number)),
+        Reply::Text(text) => format_reply(&Reply::text(text)),
         Reply::Bulk(bytes) => {
             let mut text = String::new();
             for byte in bytes {
@@ -119,7 +123,7 @@ fn scripts_reply_as_in_redis() {
             let run =
                 execute(AMPLE_TIME, &[name.as_bytes(), script.replace('¶', "\n").as_bytes(), b"0"], &[]);
             assert!(name == "eval" || (!run.has_writes && run.context.message_bytes() == 0), "{line}");
-            let reply = notation(&run.reply);
+            let reply = format_reply(&run.reply);
             (reply != expected).then(|| format!("{line}\n    but got {reply}"))
         })
         .collect();
@@ -156,7 +160,7 @@ fn reruns_see_the_same_time_and_random_numbers() {
         redis.call('incr', a[2]) redis.call('incr', math.random(1e9)) return {a, b}";
     let run = run_within(AMPLE_TIME, script);
     assert_eq!(
-        (run.runs, notation(&run.reply).as_str()),
+        (run.runs, format_reply(&run.reply).as_str()),
         (3, r#"[["1700000000", "999999"], ["1700000001", "0"]]"#)
     );
 }
@@ -173,7 +177,7 @@ fn listings_include_own_writes() {
         return {count, seen.new, seen.key1, seen.key2 or 0, redis.call('dbsize'), #redis.call('keys', 'key?')}";
     // The read finds that `key2` was removed after the listing.
     let run = execute(AMPLE_TIME, &[b"eval", script.as_bytes(), b"0"], &stored);
-    assert_eq!(notation(&run.reply), "[1000, 1, 1, 0, 1000, 9]");
+    assert_eq!(format_reply(&run.reply), "[1000, 1, 1, 0, 1000, 9]");
     assert!(run.runs <= 5, "{}", run.runs);
 }
 
@@ -183,7 +187,7 @@ fn blocking_commands_do_not_block() {
     let script = "redis.call('rpush', 'l', 1) \
         return {redis.call('blpop', 'l', 0), redis.call('brpop', 'l', 0), redis.call('bzpopmin', 'z', 0), \
         redis.call('blmove', 'l', 'm', 'left', 'left', 0), redis.call('brpoplpush', 'l', 'm', 0)}";
-    assert_eq!(notation(&run(script)), r#"[["l", "1"], nil, nil, nil, nil]"#);
+    assert_eq!(format_reply(&run(script)), r#"[["l", "1"], nil, nil, nil, nil]"#);
 }
 
 fn assert_fails(reply: &Reply, expected: &str, script: &str) {

@@ -1,9 +1,9 @@
 //! Converts between replies and Lua values, within limits: a table can contain itself, or another one many times over.
 
-use super::meter::{Abort, Meter};
-use super::native::number_of;
-use super::number::{format_general, truncated};
-use crate::reply::{Reply, shown};
+use super::meter::{AbortReason, ScriptMeter};
+use super::native::as_number;
+use super::number::{format_general, truncate_to_i64};
+use crate::reply::{Reply, format_double};
 use bytes::Bytes;
 use mlua::{IntoLua, Lua, LuaString, MultiValue, Table, Value};
 
@@ -21,31 +21,34 @@ const ARGUMENT_DIGITS: usize = 17;
 
 /// What `redis.setresp` has chosen.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(super) enum RespVersion {
     Resp2,
     Resp3,
 }
 
 /// Copies values out of Lua, up to [`STRING_BYTES_MAX`].
-pub(super) struct ValueReader<'a> {
-    meter: &'a Meter,
+pub(super) struct LuaValueReader<'a> {
+    meter: &'a ScriptMeter,
     bytes: usize,
 }
 
-impl<'a> ValueReader<'a> {
-    pub(super) fn new(meter: &'a Meter) -> Self {
+impl<'a> LuaValueReader<'a> {
+    pub(super) fn new(meter: &'a ScriptMeter) -> Self {
         Self { meter, bytes: 0 }
     }
 
     /// The arguments of `redis.call`, or the error reply for them.
-    pub(super) fn command(mut self, words: MultiValue) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
+    pub(super) fn read_command(
+        mut self,
+        words: MultiValue,
+    ) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
         if words.is_empty() {
             return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
         }
         let mut command = Vec::with_capacity(words.len());
         for word in words {
-            command.push(match (&word, number_of(&word)) {
-                (Value::String(text), _) => self.string(text)?,
+            command.push(match (&word, as_number(&word)) {
+                (Value::String(text), _) => self.read_string(text)?,
                 (Value::Integer(number @ -99_999_999_999_999..=99_999_999_999_999), _) => {
                     number.to_string().into()
                 }
@@ -57,46 +60,53 @@ impl<'a> ValueReader<'a> {
     }
 
     /// What a script returns, `depth` tables down.
-    pub(super) fn reply(&mut self, value: Value, protocol: Protocol, depth: usize) -> mlua::Result<Reply> {
+    pub(super) fn read_reply(
+        &mut self,
+        value: Value,
+        protocol: RespVersion,
+        depth: usize,
+    ) -> mlua::Result<Reply> {
         self.meter.charge(VALUE_STEPS)?;
         Ok(match value {
             Value::Integer(number) => Reply::Integer(number),
-            Value::Number(number) => Reply::Integer(truncated(number)),
-            Value::String(text) => Reply::Bulk(self.string(&text)?),
+            Value::Number(number) => Reply::Integer(truncate_to_i64(number)),
+            Value::String(text) => Reply::Bulk(self.read_string(&text)?),
             Value::Boolean(true) => Reply::Integer(1),
-            Value::Boolean(false) if protocol == Protocol::Resp3 => Reply::Integer(0),
+            Value::Boolean(false) if protocol == RespVersion::Resp3 => Reply::Integer(0),
             Value::Table(_) if depth >= REPLY_DEPTH_MAX => {
-                return Err(self.meter.abort(Abort::Limit("ERR the script's reply is nested too deeply")));
+                return Err(self
+                    .meter
+                    .abort(AbortReason::Limit("ERR the script's reply is nested too deeply")));
             }
-            Value::Table(table) => match self.scalar(&table)? {
+            Value::Table(table) => match self.read_scalar(&table)? {
                 Some(scalar) => scalar,
-                None => self.aggregate(&table, protocol, depth + 1)?,
+                None => self.read_aggregate(&table, protocol, depth + 1)?,
             },
             _ => Reply::Nothing,
         })
     }
 
     /// The reply that a table stands for by a field such as `err`.
-    fn scalar(&mut self, table: &Table) -> mlua::Result<Option<Reply>> {
-        if let Some(why) = self.text_field(table, "err")? {
+    fn read_scalar(&mut self, table: &Table) -> mlua::Result<Option<Reply>> {
+        if let Some(why) = self.read_text_field(table, "err")? {
             return Ok(Some(Reply::Error(why.trim_end_matches(['\r', '\n']).to_owned().into())));
         }
-        if let Some(text) = self.text_field(table, "ok")? {
+        if let Some(text) = self.read_text_field(table, "ok")? {
             return Ok(Some(Reply::Simple(text.into())));
         }
-        if let Some(number) = number_of(&table.raw_get("double")?) {
+        if let Some(number) = as_number(&table.raw_get("double")?) {
             return Ok(Some(Reply::Double(number)));
         }
-        if let Some(digits) = self.text_field(table, "big_number")? {
+        if let Some(digits) = self.read_text_field(table, "big_number")? {
             return Ok(Some(Reply::text(digits.replace(['\r', '\n'], " "))));
         }
         let Value::Table(verbatim) = table.raw_get("verbatim_string")? else { return Ok(None) };
         let (Some(format), Value::String(text)) =
-            (self.text_field(&verbatim, "format")?, verbatim.raw_get("string")?)
+            (self.read_text_field(&verbatim, "format")?, verbatim.raw_get("string")?)
         else {
             return Ok(None);
         };
-        let bytes = self.string(&text)?;
+        let bytes = self.read_string(&text)?;
         Ok(Some(match std::str::from_utf8(&bytes) {
             Ok(text) if format == "txt" => Reply::Text(text.to_owned()),
             _ => Reply::Bulk(bytes),
@@ -104,8 +114,8 @@ impl<'a> ValueReader<'a> {
     }
 
     /// A map, a set, or the array up to the first `nil`.
-    fn aggregate(&mut self, table: &Table, protocol: Protocol, depth: usize) -> mlua::Result<Reply> {
-        let mut reply = |value| self.reply(value, protocol, depth);
+    fn read_aggregate(&mut self, table: &Table, protocol: RespVersion, depth: usize) -> mlua::Result<Reply> {
+        let mut reply = |value| self.read_reply(value, protocol, depth);
         if let Value::Table(map) = table.raw_get("map")? {
             let pairs =
                 map.pairs().map(|pair| pair.and_then(|(key, value)| Ok((reply(key)?, reply(value)?))));
@@ -118,41 +128,43 @@ impl<'a> ValueReader<'a> {
         table.sequence_values().map(|value| reply(value?)).collect::<mlua::Result<_>>().map(Reply::Array)
     }
 
-    fn text_field(&mut self, table: &Table, name: &str) -> mlua::Result<Option<String>> {
+    fn read_text_field(&mut self, table: &Table, name: &str) -> mlua::Result<Option<String>> {
         let Value::String(text) = table.raw_get(name)? else { return Ok(None) };
-        Ok(Some(String::from_utf8_lossy(&self.string(&text)?).into_owned()))
+        Ok(Some(String::from_utf8_lossy(&self.read_string(&text)?).into_owned()))
     }
 
-    fn string(&mut self, text: &LuaString) -> mlua::Result<Bytes> {
+    fn read_string(&mut self, text: &LuaString) -> mlua::Result<Bytes> {
         let text = text.as_bytes();
         self.bytes += text.len();
         if self.bytes > STRING_BYTES_MAX {
-            return Err(self.meter.abort(Abort::Limit("ERR the script's reply or command is too large")));
+            return Err(self
+                .meter
+                .abort(AbortReason::Limit("ERR the script's reply or command is too large")));
         }
         Ok(Bytes::copy_from_slice(&text))
     }
 }
 
 /// An array of replies. Each goes into the table at once: mlua can hold only so many values outside of Lua.
-pub(super) fn sequence(
+pub(super) fn replies_to_lua_array(
     lua: &Lua,
     replies: impl IntoIterator<Item = Reply>,
-    protocol: Protocol,
+    protocol: RespVersion,
 ) -> mlua::Result<Value> {
     let table = lua.create_table()?;
     for (index, reply) in (1_i64..).zip(replies) {
-        table.raw_set(index, to_lua(lua, reply, protocol)?)?;
+        table.raw_set(index, reply_to_lua(lua, reply, protocol)?)?;
     }
     Ok(Value::Table(table))
 }
 
-pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Result<Value> {
-    let is_resp3 = protocol == Protocol::Resp3;
-    let convert = |reply| to_lua(lua, reply, protocol);
+pub(super) fn reply_to_lua(lua: &Lua, reply: Reply, protocol: RespVersion) -> mlua::Result<Value> {
+    let is_resp3 = protocol == RespVersion::Resp3;
+    let convert = |reply| reply_to_lua(lua, reply, protocol);
     match reply {
         Reply::Nothing | Reply::NoArray if is_resp3 => Ok(Value::Nil),
-        Reply::Double(number) if is_resp3 => tagged(lua, "double", number),
-        Reply::Text(text) if is_resp3 => tagged(
+        Reply::Double(number) if is_resp3 => single_field_table(lua, "double", number),
+        Reply::Text(text) if is_resp3 => single_field_table(
             lua,
             "verbatim_string",
             lua.create_table_from([("string", text.as_str()), ("format", "txt")])?,
@@ -160,33 +172,35 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Resul
         Reply::Map(pairs) | Reply::Named(pairs) if is_resp3 => {
             let map = lua.create_table()?;
             pairs.into_iter().try_for_each(|(key, value)| map.raw_set(convert(key)?, convert(value)?))?;
-            tagged(lua, "map", map)
+            single_field_table(lua, "map", map)
         }
         Reply::Set(members) if is_resp3 => {
             let set = lua.create_table()?;
             members.into_iter().try_for_each(|member| set.raw_set(convert(member)?, true))?;
-            tagged(lua, "set", set)
+            single_field_table(lua, "set", set)
         }
         Reply::Map(pairs) | Reply::Pairs(pairs) if !is_resp3 => {
-            sequence(lua, pairs.into_iter().flat_map(|(one, other)| [one, other]), protocol)
+            replies_to_lua_array(lua, pairs.into_iter().flat_map(|(one, other)| [one, other]), protocol)
         }
-        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Named(pairs) => {
-            sequence(lua, pairs.into_iter().map(|(one, other)| Reply::Array(vec![one, other])), protocol)
-        }
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Named(pairs) => replies_to_lua_array(
+            lua,
+            pairs.into_iter().map(|(one, other)| Reply::Array(vec![one, other])),
+            protocol,
+        ),
         Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
-            sequence(lua, replies, protocol)
+            replies_to_lua_array(lua, replies, protocol)
         }
         Reply::Integer(number) => Ok(Value::Integer(number)),
         Reply::Bulk(bytes) => lua.create_string(&bytes).map(Value::String),
         Reply::Text(text) => lua.create_string(text).map(Value::String),
-        Reply::Double(number) => lua.create_string(shown(number)).map(Value::String),
+        Reply::Double(number) => lua.create_string(format_double(number)).map(Value::String),
         Reply::Nothing | Reply::NoArray => Ok(Value::Boolean(false)),
-        Reply::Simple(text) => tagged(lua, "ok", text.as_ref()),
-        Reply::Error(text) => tagged(lua, "err", text.as_ref()),
+        Reply::Simple(text) => single_field_table(lua, "ok", text.as_ref()),
+        Reply::Error(text) => single_field_table(lua, "err", text.as_ref()),
     }
 }
 
 /// A table with one field.
-fn tagged(lua: &Lua, name: &str, value: impl IntoLua) -> mlua::Result<Value> {
+fn single_field_table(lua: &Lua, name: &str, value: impl IntoLua) -> mlua::Result<Value> {
     lua.create_table_from([(name, value)]).map(Value::Table)
 }

@@ -1,12 +1,12 @@
 //! `cjson.decode`. It accepts what Redis accepts, which is more than JSON: any bytes in strings, and any number that `strtod`
 //! reads. A zero byte ends the input.
 
-use super::{ON, Settings};
+use super::{CjsonSettings, ON};
 use crate::script::native::{DEPTH_MAX, NativeCall};
 use crate::script::number::number_length;
 use mlua::{Table, Value};
 
-enum Token {
+enum JsonToken {
     /// One of `{}[]:,`.
     Punctuation(u8),
     Scalar(Value),
@@ -15,9 +15,9 @@ enum Token {
     Invalid(&'static str),
 }
 
-struct Decoder<'a> {
+struct JsonDecoder<'a> {
     call: &'a NativeCall<'a>,
-    settings: Settings,
+    settings: CjsonSettings,
     input: &'a [u8],
     offset: usize,
     /// Where the last token starts, or where it went wrong.
@@ -25,58 +25,58 @@ struct Decoder<'a> {
 }
 
 /// An array or object that is being filled.
-struct OpenTable {
+struct PartialTable {
     table: Table,
     /// Where the next value goes: an integer in an array, a string in an object.
     key: Value,
 }
 
-pub(super) fn decode(call: &NativeCall<'_>, input: &[u8], settings: Settings) -> mlua::Result<Value> {
+pub(super) fn decode(call: &NativeCall<'_>, input: &[u8], settings: CjsonSettings) -> mlua::Result<Value> {
     if matches!(input, [0, _, ..] | [_, 0, ..]) {
         return Err(call.error("JSON parser does not support UTF-16 or UTF-32"));
     }
     call.charge_value(input.len())?;
-    let mut decoder = Decoder { call, settings, input, offset: 0, token_offset: 0 };
-    let value = decoder.value()?;
-    match decoder.token()? {
-        Token::End => Ok(value),
-        other => Err(decoder.unexpected("the end", &other)),
+    let mut decoder = JsonDecoder { call, settings, input, offset: 0, token_offset: 0 };
+    let value = decoder.parse_value()?;
+    match decoder.next_token()? {
+        JsonToken::End => Ok(value),
+        other => Err(decoder.unexpected_token_error("the end", &other)),
     }
 }
 
-impl Decoder<'_> {
-    fn value(&mut self) -> mlua::Result<Value> {
-        let (mut open, mut token) = (Vec::<OpenTable>::new(), self.token()?);
+impl JsonDecoder<'_> {
+    fn parse_value(&mut self) -> mlua::Result<Value> {
+        let (mut open, mut token) = (Vec::<PartialTable>::new(), self.next_token()?);
         loop {
             let mut value = match token {
-                Token::Scalar(value) => value,
-                Token::Punctuation(bracket @ (b'[' | b'{')) => {
+                JsonToken::Scalar(value) => value,
+                JsonToken::Punctuation(bracket @ (b'[' | b'{')) => {
                     let table = self.new_table(open.len() + 1)?;
                     let key;
-                    (key, token) = match (bracket, self.token()?) {
-                        (b'[', Token::Punctuation(b']')) | (b'{', Token::Punctuation(b'}')) => {
-                            token = Token::Scalar(Value::Table(table));
+                    (key, token) = match (bracket, self.next_token()?) {
+                        (b'[', JsonToken::Punctuation(b']')) | (b'{', JsonToken::Punctuation(b'}')) => {
+                            token = JsonToken::Scalar(Value::Table(table));
                             continue;
                         }
                         (b'[', first) => (Value::Integer(1), first),
-                        (_, first) => (self.key(first)?, self.token()?),
+                        (_, first) => (self.parse_object_key(first)?, self.next_token()?),
                     };
-                    open.push(OpenTable { table, key });
+                    open.push(PartialTable { table, key });
                     continue;
                 }
-                other => return Err(self.unexpected("value", &other)),
+                other => return Err(self.unexpected_token_error("value", &other)),
             };
             // A value may be the last one of several tables.
             loop {
                 let Some(mut parent) = open.pop() else { return Ok(value) };
                 parent.table.raw_set(&parent.key, value)?;
-                if self.advance(&mut parent.key)? {
+                if self.advance_to_next_value(&mut parent.key)? {
                     open.push(parent);
                     break;
                 }
                 value = Value::Table(parent.table);
             }
-            token = self.token()?;
+            token = self.next_token()?;
         }
     }
 
@@ -89,51 +89,53 @@ impl Decoder<'_> {
     }
 
     /// Reads up to the next value of a table and sets its key; false at the table's end.
-    fn advance(&mut self, key: &mut Value) -> mlua::Result<bool> {
-        *key = match (key.as_integer(), self.token()?) {
-            (Some(_), Token::Punctuation(b']')) | (None, Token::Punctuation(b'}')) => return Ok(false),
-            (Some(index), Token::Punctuation(b',')) => Value::Integer(index + 1),
-            (None, Token::Punctuation(b',')) => {
-                let token = self.token()?;
-                self.key(token)?
+    fn advance_to_next_value(&mut self, key: &mut Value) -> mlua::Result<bool> {
+        *key = match (key.as_integer(), self.next_token()?) {
+            (Some(_), JsonToken::Punctuation(b']')) | (None, JsonToken::Punctuation(b'}')) => {
+                return Ok(false);
             }
-            (Some(_), other) => return Err(self.unexpected("comma or array end", &other)),
-            (None, other) => return Err(self.unexpected("comma or object end", &other)),
+            (Some(index), JsonToken::Punctuation(b',')) => Value::Integer(index + 1),
+            (None, JsonToken::Punctuation(b',')) => {
+                let token = self.next_token()?;
+                self.parse_object_key(token)?
+            }
+            (Some(_), other) => return Err(self.unexpected_token_error("comma or array end", &other)),
+            (None, other) => return Err(self.unexpected_token_error("comma or object end", &other)),
         };
         Ok(true)
     }
 
     /// Takes `token` as a key, and reads the colon.
-    fn key(&mut self, token: Token) -> mlua::Result<Value> {
-        let Token::Scalar(key @ Value::String(_)) = token else {
-            return Err(self.unexpected("object key string", &token));
+    fn parse_object_key(&mut self, token: JsonToken) -> mlua::Result<Value> {
+        let JsonToken::Scalar(key @ Value::String(_)) = token else {
+            return Err(self.unexpected_token_error("object key string", &token));
         };
-        match self.token()? {
-            Token::Punctuation(b':') => Ok(key),
-            other => Err(self.unexpected("colon", &other)),
+        match self.next_token()? {
+            JsonToken::Punctuation(b':') => Ok(key),
+            other => Err(self.unexpected_token_error("colon", &other)),
         }
     }
 
-    fn token(&mut self) -> mlua::Result<Token> {
+    fn next_token(&mut self) -> mlua::Result<JsonToken> {
         self.call.charge_value(0)?;
         while matches!(self.peek(0), b' ' | b'\t' | b'\n' | b'\r') {
             self.offset += 1;
         }
         self.token_offset = self.offset;
         let (token, length) = match self.input[self.offset..] {
-            [] | [0, ..] => (Token::End, 0),
-            [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (Token::Punctuation(byte), 1),
-            [b't', b'r', b'u', b'e', ..] => (Token::Scalar(Value::Boolean(true)), 4),
-            [b'f', b'a', b'l', b's', b'e', ..] => (Token::Scalar(Value::Boolean(false)), 5),
-            [b'n', b'u', b'l', b'l', ..] => (Token::Scalar(Value::NULL), 4),
-            [b'"', ..] => return self.string(),
-            _ => return self.number(),
+            [] | [0, ..] => (JsonToken::End, 0),
+            [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (JsonToken::Punctuation(byte), 1),
+            [b't', b'r', b'u', b'e', ..] => (JsonToken::Scalar(Value::Boolean(true)), 4),
+            [b'f', b'a', b'l', b's', b'e', ..] => (JsonToken::Scalar(Value::Boolean(false)), 5),
+            [b'n', b'u', b'l', b'l', ..] => (JsonToken::Scalar(Value::NULL), 4),
+            [b'"', ..] => return self.parse_string(),
+            _ => return self.parse_number(),
         };
         self.offset += length;
         Ok(token)
     }
 
-    fn number(&mut self) -> mlua::Result<Token> {
+    fn parse_number(&mut self) -> mlua::Result<JsonToken> {
         let rest = &self.input[self.offset..];
         let text = &rest[..number_length(rest)];
         let is_lenient = self.settings.decode_invalid_numbers == ON;
@@ -142,11 +144,13 @@ impl Decoder<'_> {
             [b'+' | b'i' | b'I' | b'n' | b'N', ..] | [b'0', b'x' | b'X' | b'0'..=b'9', ..]
         );
         match rest[0] {
-            b'-' | b'0'..=b'9' if is_extension && !is_lenient => return Ok(Token::Invalid("invalid number")),
+            b'-' | b'0'..=b'9' if is_extension && !is_lenient => {
+                return Ok(JsonToken::Invalid("invalid number"));
+            }
             b'-' | b'0'..=b'9' => {}
             b'+' if is_lenient => {}
             b'i' | b'I' | b'n' | b'N' if is_lenient && !text.is_empty() => {}
-            _ => return Ok(Token::Invalid("invalid token")),
+            _ => return Ok(JsonToken::Invalid("invalid token")),
         }
         self.offset += text.len();
         let number = match String::from_utf8_lossy(text).parse() {
@@ -154,10 +158,11 @@ impl Decoder<'_> {
             // Lua reads hexadecimal numbers.
             Err(_) => self.call.lua.coerce_number(Value::String(self.call.lua.create_string(text)?))?,
         };
-        Ok(number.map_or(Token::Invalid("invalid number"), |number| Token::Scalar(Value::Number(number))))
+        Ok(number
+            .map_or(JsonToken::Invalid("invalid number"), |number| JsonToken::Scalar(Value::Number(number))))
     }
 
-    fn string(&mut self) -> mlua::Result<Token> {
+    fn parse_string(&mut self) -> mlua::Result<JsonToken> {
         let mut text = Vec::new();
         self.offset += 1;
         let why = loop {
@@ -168,7 +173,7 @@ impl Decoder<'_> {
             let byte = match (self.peek(0), self.peek(1)) {
                 (b'"', _) => {
                     self.offset += 1;
-                    return Ok(Token::Scalar(Value::String(self.call.lua.create_string(text)?)));
+                    return Ok(JsonToken::Scalar(Value::String(self.call.lua.create_string(text)?)));
                 }
                 (0, _) => break "unexpected end of string",
                 (_, byte @ (b'"' | b'\\' | b'/')) => byte,
@@ -178,7 +183,7 @@ impl Decoder<'_> {
                 (_, b'r') => b'\r',
                 (_, b't') => b'\t',
                 (_, b'u') => {
-                    let Some(character) = self.escaped_character() else {
+                    let Some(character) = self.parse_unicode_escape() else {
                         break "invalid unicode escape code";
                     };
                     text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
@@ -191,11 +196,11 @@ impl Decoder<'_> {
             self.offset += 2;
         };
         self.token_offset = self.offset;
-        Ok(Token::Invalid(why))
+        Ok(JsonToken::Invalid(why))
     }
 
     /// The character of `\uXXXX`, or of two that are a surrogate pair.
-    fn escaped_character(&self) -> Option<char> {
+    fn parse_unicode_escape(&self) -> Option<char> {
         let code_unit = |start: usize| {
             let digits = self.input.get(start..start + 6)?.strip_prefix(b"\\u")?;
             digits
@@ -210,20 +215,20 @@ impl Decoder<'_> {
         self.input.get(self.offset + ahead).copied().unwrap_or(0)
     }
 
-    fn unexpected(&self, expected: &str, token: &Token) -> mlua::Error {
+    fn unexpected_token_error(&self, expected: &str, token: &JsonToken) -> mlua::Error {
         let found = match token {
-            Token::Punctuation(b'{') => "T_OBJ_BEGIN",
-            Token::Punctuation(b'}') => "T_OBJ_END",
-            Token::Punctuation(b'[') => "T_ARR_BEGIN",
-            Token::Punctuation(b']') => "T_ARR_END",
-            Token::Punctuation(b':') => "T_COLON",
-            Token::Punctuation(_) => "T_COMMA",
-            Token::Scalar(Value::String(_)) => "T_STRING",
-            Token::Scalar(Value::Number(_)) => "T_NUMBER",
-            Token::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
-            Token::Scalar(_) => "T_NULL",
-            Token::End => "T_END",
-            Token::Invalid(why) => why,
+            JsonToken::Punctuation(b'{') => "T_OBJ_BEGIN",
+            JsonToken::Punctuation(b'}') => "T_OBJ_END",
+            JsonToken::Punctuation(b'[') => "T_ARR_BEGIN",
+            JsonToken::Punctuation(b']') => "T_ARR_END",
+            JsonToken::Punctuation(b':') => "T_COLON",
+            JsonToken::Punctuation(_) => "T_COMMA",
+            JsonToken::Scalar(Value::String(_)) => "T_STRING",
+            JsonToken::Scalar(Value::Number(_)) => "T_NUMBER",
+            JsonToken::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
+            JsonToken::Scalar(_) => "T_NULL",
+            JsonToken::End => "T_END",
+            JsonToken::Invalid(why) => why,
         };
         self.call
             .error(format!("Expected {expected} but found {found} at character {}", self.token_offset + 1))

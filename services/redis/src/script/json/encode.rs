@@ -1,19 +1,19 @@
 //! `cjson.encode`. It keeps open tables on an explicit stack, because a thousand levels might overflow the thread's.
 
-use super::{OFF, ON, Settings};
-use crate::script::native::{DEPTH_MAX, NativeCall, OutputBuffer, number_of, type_name};
+use super::{CjsonSettings, OFF, ON};
+use crate::script::native::{DEPTH_MAX, NativeCall, OutputBuffer, as_number, type_name};
 use crate::script::number::format_general;
 use mlua::{LuaString, Table, Value};
 
-struct Encoder<'a> {
+struct JsonEncoder<'a> {
     call: &'a NativeCall<'a>,
-    settings: Settings,
+    settings: CjsonSettings,
     output: OutputBuffer<'a>,
-    open: Vec<OpenTable>,
+    open: Vec<TableCursor>,
 }
 
 /// An array or object that is being written.
-struct OpenTable {
+struct TableCursor {
     /// The array itself, or a sequence of the object's alternating keys and values.
     items: Table,
     is_object: bool,
@@ -21,9 +21,13 @@ struct OpenTable {
     written: u64,
 }
 
-pub(super) fn encode(call: &NativeCall<'_>, value: &Value, settings: Settings) -> mlua::Result<LuaString> {
-    let mut encoder = Encoder { call, settings, output: OutputBuffer::new(call), open: Vec::new() };
-    encoder.value(value)?;
+pub(super) fn encode(
+    call: &NativeCall<'_>,
+    value: &Value,
+    settings: CjsonSettings,
+) -> mlua::Result<LuaString> {
+    let mut encoder = JsonEncoder { call, settings, output: OutputBuffer::new(call), open: Vec::new() };
+    encoder.write_value(value)?;
     while let Some(table) = encoder.open.last_mut() {
         if table.written == table.length {
             encoder.output.push(if table.is_object { b"}" } else { b"]" })?;
@@ -36,51 +40,51 @@ pub(super) fn encode(call: &NativeCall<'_>, value: &Value, settings: Settings) -
         let key = if table.is_object { Some(table.next_item()?) } else { None };
         let value = table.next_item()?;
         if let Some(key) = key {
-            encoder.key(&key)?;
+            encoder.write_key(&key)?;
         }
-        encoder.value(&value)?;
+        encoder.write_value(&value)?;
     }
     encoder.output.finish()
 }
 
-impl OpenTable {
+impl TableCursor {
     fn next_item(&mut self) -> mlua::Result<Value> {
         self.written += 1;
         self.items.raw_get(self.written)
     }
 }
 
-impl Encoder<'_> {
+impl JsonEncoder<'_> {
     /// Writes a value, or opens it if it is a table.
-    fn value(&mut self, value: &Value) -> mlua::Result<()> {
+    fn write_value(&mut self, value: &Value) -> mlua::Result<()> {
         self.call.charge_value(0)?;
-        match (value, number_of(value)) {
-            (_, Some(number)) => self.number(number),
-            (Value::String(text), _) => self.string(&text.as_bytes()),
+        match (value, as_number(value)) {
+            (_, Some(number)) => self.write_number(number),
+            (Value::String(text), _) => self.write_string(&text.as_bytes()),
             (Value::Boolean(true), _) => self.output.push(b"true"),
             (Value::Boolean(false), _) => self.output.push(b"false"),
             (Value::Table(table), _) => self.open_table(table),
             _ if value.is_nil() || value.is_null() => self.output.push(b"null"),
-            _ => Err(self.refusal(type_name(value), "type not supported")),
+            _ => Err(self.serialise_error(type_name(value), "type not supported")),
         }
     }
 
-    fn key(&mut self, key: &Value) -> mlua::Result<()> {
-        match (key, number_of(key)) {
-            (Value::String(text), _) => self.string(&text.as_bytes())?,
+    fn write_key(&mut self, key: &Value) -> mlua::Result<()> {
+        match (key, as_number(key)) {
+            (Value::String(text), _) => self.write_string(&text.as_bytes())?,
             (_, Some(number)) => {
                 self.output.push(b"\"")?;
-                self.number(number)?;
+                self.write_number(number)?;
                 self.output.push(b"\"")?;
             }
-            _ => return Err(self.refusal(type_name(key), "table key must be a number or string")),
+            _ => return Err(self.serialise_error(type_name(key), "table key must be a number or string")),
         }
         self.output.push(b":")
     }
 
-    fn number(&mut self, number: f64) -> mlua::Result<()> {
+    fn write_number(&mut self, number: f64) -> mlua::Result<()> {
         match self.settings.encode_invalid_numbers {
-            OFF if !number.is_finite() => Err(self.refusal("number", "must not be NaN or Inf")),
+            OFF if !number.is_finite() => Err(self.serialise_error("number", "must not be NaN or Inf")),
             ON if number.is_nan() => self.output.push(b"nan"),
             mode if mode == ON || number.is_finite() => {
                 self.output.push(format_general(number, self.settings.number_precision).as_bytes())
@@ -90,7 +94,7 @@ impl Encoder<'_> {
     }
 
     /// Bytes above 127 are written as they are, valid UTF-8 or not.
-    fn string(&mut self, mut text: &[u8]) -> mlua::Result<()> {
+    fn write_string(&mut self, mut text: &[u8]) -> mlua::Result<()> {
         self.output.push(b"\"")?;
         while let Some(at) = text.iter().position(|byte| matches!(byte, ..b' ' | b'"' | b'/' | b'\\' | 0x7f))
         {
@@ -118,7 +122,7 @@ impl Encoder<'_> {
             return Err(self.call.error(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         if let Some(length) = self.array_length(table)? {
-            self.open.push(OpenTable { items: table.clone(), is_object: false, length, written: 0 });
+            self.open.push(TableCursor { items: table.clone(), is_object: false, length, written: 0 });
             return self.output.push(b"[");
         }
         let (items, mut length) = (self.call.lua.create_table()?, 0);
@@ -127,7 +131,7 @@ impl Encoder<'_> {
             items.raw_set(length - 1, key)?;
             items.raw_set(length, value)
         })?;
-        self.open.push(OpenTable { items, is_object: true, length, written: 0 });
+        self.open.push(TableCursor { items, is_object: true, length, written: 0 });
         self.output.push(b"{")
     }
 
@@ -148,11 +152,11 @@ impl Encoder<'_> {
         match ratio > 0 && highest > count * ratio && highest > safe {
             false => Ok(Some(highest)),
             true if self.settings.sparse_convert == ON => Ok(None),
-            true => Err(self.refusal("table", "excessively sparse array")),
+            true => Err(self.serialise_error("table", "excessively sparse array")),
         }
     }
 
-    fn refusal(&self, type_name: &str, why: &str) -> mlua::Error {
+    fn serialise_error(&self, type_name: &str, why: &str) -> mlua::Error {
         self.call.error(format!("Cannot serialise {type_name}: {why}"))
     }
 }
