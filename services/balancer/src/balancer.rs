@@ -7,7 +7,7 @@ use crate::table::RoutingTable;
 use client::Error;
 use service_host::{Failure, Host};
 use service_recipes::Mirror;
-use service_registry::{Catalogue, Prober};
+use service_registry::{HealthProber, RegistryCache};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -26,7 +26,7 @@ pub(crate) struct Balancer {
     pub(crate) host: Host,
     table: RwLock<Arc<RoutingTable>>,
     kept: Mirror<ActiveConfig>,
-    catalogue: Catalogue,
+    catalogue: RegistryCache,
     pub(crate) budget: RetryBudget,
     /// Counts of the balancer's own responses, by status.
     count_rejection: Mutex<BTreeMap<u16, u64>>,
@@ -39,7 +39,7 @@ impl Balancer {
             host: host.clone(),
             table: RwLock::default(),
             kept: Mirror::new(ActiveConfig::from_record),
-            catalogue: Catalogue::default(),
+            catalogue: RegistryCache::default(),
             budget: RetryBudget::default(),
             count_rejection: Mutex::default(),
             connections: AtomicU64::new(0),
@@ -111,7 +111,7 @@ impl Balancer {
 
     /// Runs the health checks of static backends.
     pub(crate) async fn run_health_checks(&self) -> Result<(), Failure> {
-        let prober = Prober::new()?;
+        let prober = HealthProber::new()?;
         loop {
             let table = self.table();
             // A backend without a check is healthy, whatever an earlier configuration's check found.

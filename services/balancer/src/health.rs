@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 use service_http1::{is_hop_by_hop, is_host};
-use service_registry::{Check, Prober, Status};
+use service_registry::{Check, HealthProber, HealthStatus};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -56,7 +56,7 @@ impl HealthCheck {
     }
 
     /// Probes `backend` once and records the result.
-    pub(crate) async fn probe(&self, prober: &Prober, backend: &Backend) {
+    pub(crate) async fn probe(&self, prober: &HealthProber, backend: &Backend) {
         let host = self.host.iter().map(|host| ("host", host));
         let headers = self.headers.iter().map(|(name, value)| (name.as_str(), value)).chain(host);
         let check = Check {
@@ -65,7 +65,7 @@ impl HealthCheck {
             timeout_ms: TIMEOUT_MS,
             ..Check::default()
         };
-        let failure = prober.ask(&check).await.filter(|finding| finding.status == Status::Critical);
+        let failure = prober.ask(&check).await.filter(|finding| finding.status == HealthStatus::Critical);
         backend
             .record_check(failure.map(|finding| (FailureKind::from_check(&check, &finding), finding.output)));
     }

@@ -3,7 +3,7 @@
 //! A symptom holds a status code at most. Addresses, URLs, bodies and error texts stay in the log and in `/v1/balancer/status`.
 
 use service_http1::reason_phrase;
-use service_registry::{Check, Finding};
+use service_registry::{Check, CheckResult};
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
@@ -35,7 +35,7 @@ impl FailureKind {
     }
 
     /// The symptom in the output of a failed probe, which has its result after the URL or address.
-    pub(crate) fn from_check(check: &Check, finding: &Finding) -> Self {
+    pub(crate) fn from_check(check: &Check, finding: &CheckResult) -> Self {
         let target = check.http.as_ref().or(check.tcp.as_ref());
         let Some((_, result)) = target.and_then(|target| finding.output.split_once(&format!("{target}: ")))
         else {

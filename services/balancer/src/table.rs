@@ -10,7 +10,7 @@ use crate::limit::RateLimiter;
 use crate::symptom::{FailureKind, summarize_failures};
 use crate::trusts::TrustedRange;
 use service_http1::strip_port;
-use service_registry::{Program, Status};
+use service_registry::{HealthStatus, InstanceWithHealth};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ impl RoutingTable {
         revision: u64,
         document: &ConfigDocument,
         before: &Self,
-        serve: impl Fn(&str) -> Vec<Program>,
+        serve: impl Fn(&str) -> Vec<InstanceWithHealth>,
     ) -> Self {
         let ConfigDocument { config, trusts, checks, .. } = document;
         let mut table = Self { revision, trusts: trusts.clone(), checks: checks.clone(), ..Self::default() };
@@ -148,7 +148,7 @@ fn is_below(path: &str, above: &str) -> bool {
 
 /// The addresses and weights of usable instances, and the symptoms of critical ones.
 fn registry_backends(
-    programs: Vec<Program>,
+    programs: Vec<InstanceWithHealth>,
     tag: Option<&String>,
 ) -> (BTreeMap<String, u16>, Vec<FailureKind>) {
     let selected = programs.into_iter().filter(|program| {
@@ -156,9 +156,9 @@ fn registry_backends(
         tag.is_none_or(|tag| registration.tags.contains(tag)) && registration.port != 0
     });
     let (critical, usable): (Vec<_>, Vec<_>) =
-        selected.partition(|program| program.health == Status::Critical);
+        selected.partition(|program| program.health == HealthStatus::Critical);
     let symptoms = critical.iter().map(|program| {
-        let failed = program.checks.values().find(|checked| checked.finding.status == Status::Critical);
+        let failed = program.checks.values().find(|checked| checked.finding.status == HealthStatus::Critical);
         failed.map_or(FailureKind::Other, |failed| FailureKind::from_check(&failed.check, &failed.finding))
     });
     let placed = usable.into_iter().map(|program| {

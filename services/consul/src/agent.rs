@@ -19,7 +19,7 @@ use axum::response::{IntoResponse, Response};
 use client::Node;
 use serde_json::{Value, json};
 use service_host::{HttpPeer, ListenerRoutes};
-use service_registry::{Program, Snapshot, Status, without_brackets};
+use service_registry::{HealthStatus, InstanceWithHealth, RegistrySnapshot, without_brackets};
 
 /// The Consul version that this API imitates.
 const VERSION: &str = "1.21.0";
@@ -40,7 +40,7 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
 /// The health of a service with that of its machine; a later variant is worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum AggregatedStatus {
-    Checked(Status),
+    Checked(HealthStatus),
     Maintenance,
 }
 
@@ -54,7 +54,7 @@ impl AggregatedStatus {
 }
 
 /// A service's aggregated status and its row.
-fn aggregate_health(program: &Program, known: &Snapshot) -> (AggregatedStatus, Value) {
+fn aggregate_health(program: &InstanceWithHealth, known: &RegistrySnapshot) -> (AggregatedStatus, Value) {
     let of_machine = machine_check_rows(consul_node_name(program), &program.machine(), known);
     let checks: Vec<Value> = instance_check_rows(program).chain(of_machine).collect();
     let status = match checks.iter().any(|check| check["CheckID"].as_str().is_some_and(is_maintenance)) {
@@ -76,8 +76,8 @@ fn health_response(
 ) -> Response {
     let code = match worst {
         None => StatusCode::NOT_FOUND,
-        Some(AggregatedStatus::Checked(Status::Passing)) => StatusCode::OK,
-        Some(AggregatedStatus::Checked(Status::Warning)) => StatusCode::TOO_MANY_REQUESTS,
+        Some(AggregatedStatus::Checked(HealthStatus::Passing)) => StatusCode::OK,
+        Some(AggregatedStatus::Checked(HealthStatus::Warning)) => StatusCode::TOO_MANY_REQUESTS,
         Some(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
     let wants_text = match asked.get("format").filter(|format| !format.is_empty()) {
@@ -85,9 +85,8 @@ fn health_response(
         None => headers.get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/plain")),
     };
     match wants_text {
-        true => {
-            (code, worst.unwrap_or(AggregatedStatus::Checked(Status::Critical)).status_text()).into_response()
-        }
+        true => (code, worst.unwrap_or(AggregatedStatus::Checked(HealthStatus::Critical)).status_text())
+            .into_response(),
         false => (code, Json(body)).into_response(),
     }
 }
@@ -115,14 +114,15 @@ async fn health_by_id(
     headers: HeaderMap,
 ) -> Result<Response, ConsulApiError> {
     let mut found = None;
-    if let Some(Program { instance, .. }) = find_service(&state, &caller, &id).await? {
+    if let Some(InstanceWithHealth { instance, .. }) = find_service(&state, &caller, &id).await? {
         let known = state.read_registry(RegistryQueryScope::Service(&instance.service)).await?;
         let program = known.programs.iter().find(|program| program.instance.instance == instance.instance);
         found = program.map(|program| aggregate_health(program, &known));
     }
     let (status, row) = found.unzip();
-    let row =
-        row.unwrap_or_else(|| json!({"AggregatedStatus": Status::Critical, "Service": null, "Checks": null}));
+    let row = row.unwrap_or_else(
+        || json!({"AggregatedStatus": HealthStatus::Critical, "Service": null, "Checks": null}),
+    );
     Ok(health_response(&asked, &headers, status, row))
 }
 
@@ -140,7 +140,7 @@ async fn list_members(
     Ok(Json(filter_rows(&asked, nodes.iter().map(|node| member_row(node, &known, &suffix)))?))
 }
 
-fn member_row(node: &Node, known: &Snapshot, suffix: &str) -> Value {
+fn member_row(node: &Node, known: &RegistrySnapshot, suffix: &str) -> Value {
     let (host, port) = node.http.rsplit_once(':').unwrap_or((&node.http, "0"));
     let status = if known.checkers.contains(&node.id) { MEMBER_ALIVE } else { MEMBER_FAILED };
     json!({

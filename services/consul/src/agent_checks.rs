@@ -17,10 +17,10 @@ use axum::body::Bytes;
 use axum::extract::Path;
 use serde_json::{Value, json};
 use service_host::ListenerRoutes;
-use service_registry::{Check, CheckSpec, Finding, Status, Subject};
+use service_registry::{Check, CheckResult, CheckSpec, CheckSubject, HealthStatus};
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
-    let set = |status: Status| {
+    let set = |status: HealthStatus| {
         async move |state: ConsulApiState,
                     caller: CallerMachine,
                     Path(id): Path<String>,
@@ -29,7 +29,7 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
                 &state,
                 &caller,
                 &id,
-                Finding::new(status, asked.get("note").unwrap_or_default()),
+                CheckResult::new(status, asked.get("note").unwrap_or_default()),
             )
             .await
         }
@@ -39,9 +39,9 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
         .route("GET /v1/agent/checks", list_checks, "List the caller's checks")
         .route("PUT /v1/agent/check/register", register_check, "Register a check")
         .route("PUT /v1/agent/check/deregister/{*id}", deregister_check, "Deregister a check")
-        .route("PUT /v1/agent/check/pass/{*id}", set(Status::Passing), "Set a TTL check to passing")
-        .route("PUT /v1/agent/check/warn/{*id}", set(Status::Warning), "Set a TTL check to warning")
-        .route("PUT /v1/agent/check/fail/{*id}", set(Status::Critical), "Set a TTL check to critical")
+        .route("PUT /v1/agent/check/pass/{*id}", set(HealthStatus::Passing), "Set a TTL check to passing")
+        .route("PUT /v1/agent/check/warn/{*id}", set(HealthStatus::Warning), "Set a TTL check to warning")
+        .route("PUT /v1/agent/check/fail/{*id}", set(HealthStatus::Critical), "Set a TTL check to critical")
         .route("PUT /v1/agent/check/update/{*id}", update_check, "Set a TTL check's status and output")
 }
 
@@ -72,8 +72,10 @@ pub(crate) async fn set_maintenance(
         asked.get("reason").filter(|reason| !reason.is_empty()).unwrap_or("Maintenance mode is enabled");
     let more = [("Name", name), ("Notes", reason), ("Type", "maintenance"), (CALLER, &caller.node)];
     let more = more.into_iter().map(|(name, value)| (name.to_owned(), json!(value))).collect();
-    let (check, finding) =
-        (Check { ttl_ms: Some(STATIC_TTL_MS), ..Check::default() }, Finding::new(Status::Critical, reason));
+    let (check, finding) = (
+        Check { ttl_ms: Some(STATIC_TTL_MS), ..Check::default() },
+        CheckResult::new(HealthStatus::Critical, reason),
+    );
     state.registry.check(place.subject(), id, &check, finding.clone(), more).await?;
     // An existing check has kept its result.
     state.registry.report(place.subject(), id, &finding).await?;
@@ -84,7 +86,7 @@ pub(crate) async fn set_maintenance(
 pub(crate) async fn remove_duplicate_checks(
     state: &ConsulApiState,
     caller: &CallerMachine,
-    subject: Subject<'_>,
+    subject: CheckSubject<'_>,
     machine: &str,
     id: &str,
 ) -> Result<(), ConsulApiError> {
@@ -179,7 +181,7 @@ async fn report_check_status(
     state: &ConsulApiState,
     caller: &CallerMachine,
     id: &str,
-    finding: Finding,
+    finding: CheckResult,
 ) -> Result<(), ConsulApiError> {
     // Reports are frequent, and most find their check in the catalogue.
     if let Some(cached) =
@@ -209,5 +211,5 @@ async fn update_check(
     fields.reject_unknown()?;
     let status = parse_status(&word)
         .ok_or_else(|| ConsulApiError::bad_request(format!("Invalid check status: '{word}'")))?;
-    report_check_status(&state, &caller, &id, Finding::new(status, output.unwrap_or_default())).await
+    report_check_status(&state, &caller, &id, CheckResult::new(status, output.unwrap_or_default())).await
 }

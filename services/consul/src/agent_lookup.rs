@@ -9,7 +9,7 @@ use crate::place::CheckOwner;
 use crate::rows::{NODE, consul_node_name, consul_service_id, is_maintenance, qualified_instance_name};
 use crate::state::{ConsulApiState, RegistryQueryScope};
 use client::Error;
-use service_registry::{Catalogue, CheckId, Checked, Program, Snapshot};
+use service_registry::{CheckId, CheckWithResult, InstanceWithHealth, RegistryCache, RegistrySnapshot};
 use std::collections::BTreeSet;
 
 /// The field that marks an instance whose ID several machines have registered.
@@ -29,9 +29,13 @@ pub(crate) struct CheckLocation {
 }
 
 /// The instances that the agent shows to `caller`. Of those with the same ID, the one that the caller means is last.
-pub(crate) fn visible_instances<'a>(programs: &'a [Program], caller: &CallerMachine) -> Vec<&'a Program> {
-    let is_visible = |program: &&Program| [NODE, &caller.node].contains(&consul_node_name(program));
-    let mut visible: Vec<&Program> = programs.iter().filter(is_visible).collect();
+pub(crate) fn visible_instances<'a>(
+    programs: &'a [InstanceWithHealth],
+    caller: &CallerMachine,
+) -> Vec<&'a InstanceWithHealth> {
+    let is_visible =
+        |program: &&InstanceWithHealth| [NODE, &caller.node].contains(&consul_node_name(program));
+    let mut visible: Vec<&InstanceWithHealth> = programs.iter().filter(is_visible).collect();
     visible.sort_by_key(|program| {
         (
             caller.owns(&program.more),
@@ -43,7 +47,11 @@ pub(crate) fn visible_instances<'a>(programs: &'a [Program], caller: &CallerMach
 }
 
 /// The instances with this ID that the agent shows to `caller`, from a possibly stale catalogue.
-pub(crate) fn cached_services(catalogue: &Catalogue, caller: &CallerMachine, id: &str) -> Vec<Program> {
+pub(crate) fn cached_services(
+    catalogue: &RegistryCache,
+    caller: &CallerMachine,
+    id: &str,
+) -> Vec<InstanceWithHealth> {
     let named =
         candidate_instance_names(caller, id).map(|name| catalogue.instances_named(&name).programs).concat();
     visible_instances(&named, caller)
@@ -58,8 +66,8 @@ pub(crate) async fn find_service(
     state: &ConsulApiState,
     caller: &CallerMachine,
     id: &str,
-) -> Result<Option<Program>, Error> {
-    let choose = |programs: &[Program]| {
+) -> Result<Option<InstanceWithHealth>, Error> {
+    let choose = |programs: &[InstanceWithHealth]| {
         choose_instance(programs, caller, |program| consul_service_id(program) == id).cloned()
     };
     if let Some(cached) =
@@ -72,7 +80,11 @@ pub(crate) async fn find_service(
 }
 
 /// The check with this ID in a possibly stale catalogue.
-pub(crate) fn cached_check(catalogue: &Catalogue, caller: &CallerMachine, id: &str) -> Option<CheckLocation> {
+pub(crate) fn cached_check(
+    catalogue: &RegistryCache,
+    caller: &CallerMachine,
+    id: &str,
+) -> Option<CheckLocation> {
     choose_check(&catalogue.with_check_named(id), caller, id)
 }
 
@@ -99,7 +111,7 @@ async fn confirm_cached_check(
 ) -> Result<Option<CheckLocation>, Error> {
     if let (Some(service), Some(service_id)) = (&cached.place.service, &cached.service_id) {
         let programs = read_instances(state, caller, service, service_id).await?;
-        return Ok(choose_check(&Snapshot { programs, ..Snapshot::default() }, caller, id));
+        return Ok(choose_check(&RegistrySnapshot { programs, ..RegistrySnapshot::default() }, caller, id));
     }
     let found = state.registry.check_state(&CheckId::new(cached.place.subject(), id)).await?;
     Ok(found
@@ -117,7 +129,7 @@ async fn read_instances(
     caller: &CallerMachine,
     service: &str,
     id: &str,
-) -> Result<Vec<Program>, Error> {
+) -> Result<Vec<InstanceWithHealth>, Error> {
     let mut programs = Vec::new();
     for name in candidate_instance_names(caller, id) {
         programs.extend(state.registry.program(service, &name).await?);
@@ -127,11 +139,12 @@ async fn read_instances(
 
 /// The instance that the caller means among those that `matches` accepts.
 fn choose_instance<'a>(
-    programs: &'a [Program],
+    programs: &'a [InstanceWithHealth],
     caller: &CallerMachine,
-    matches: impl Fn(&Program) -> bool,
-) -> Option<&'a Program> {
-    let is_addressable = |program: &Program| caller.owns(&program.more) || !program.more.contains_key(SHARED);
+    matches: impl Fn(&InstanceWithHealth) -> bool,
+) -> Option<&'a InstanceWithHealth> {
+    let is_addressable =
+        |program: &InstanceWithHealth| caller.owns(&program.more) || !program.more.contains_key(SHARED);
     visible_instances(programs, caller)
         .into_iter()
         .rfind(|program| matches(program) && is_addressable(program))
@@ -139,9 +152,9 @@ fn choose_instance<'a>(
 
 /// The machines whose checks the agent shows to `caller`: its own, and the one that earlier releases used for all.
 pub(crate) fn node_checks_of<'a>(
-    known: &'a Snapshot,
+    known: &'a RegistrySnapshot,
     caller: &CallerMachine,
-) -> Vec<(&'a str, &'a str, &'a Checked)> {
+) -> Vec<(&'a str, &'a str, &'a CheckWithResult)> {
     let machines = BTreeSet::from([NODE, &caller.node])
         .into_iter()
         .filter_map(|name| known.machines.get_key_value(name));
@@ -151,8 +164,8 @@ pub(crate) fn node_checks_of<'a>(
     checks.filter(|(_, _, checked)| caller.owns(&checked.more)).collect()
 }
 
-fn choose_check(known: &Snapshot, caller: &CallerMachine, id: &str) -> Option<CheckLocation> {
-    let has_ttl = |checked: &Checked| checked.check.ttl_ms.is_some() && !is_maintenance(id);
+fn choose_check(known: &RegistrySnapshot, caller: &CallerMachine, id: &str) -> Option<CheckLocation> {
+    let has_ttl = |checked: &CheckWithResult| checked.check.ttl_ms.is_some() && !is_maintenance(id);
     if let Some((machine, _, checked)) =
         node_checks_of(known, caller).into_iter().rfind(|check| check.1 == id)
     {

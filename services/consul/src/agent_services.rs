@@ -24,7 +24,8 @@ use client::Error;
 use serde_json::{Map, Value, json};
 use service_host::ListenerRoutes;
 use service_registry::{
-    CheckSpec, MACHINE_FIELD, MirrorCursor, Program, Registration, Subject, is_owner_conflict, machine_at,
+    CheckSpec, CheckSubject, InstanceWithHealth, MACHINE_FIELD, MirrorCursor, Registration,
+    is_owner_conflict, machine_at,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -127,7 +128,7 @@ async fn register_service(
     let RegisterServiceRequest { service, id, checks, .. } = &request;
     let mut others = cached_services(&state.catalogue, &caller, id);
     others.retain(|other| other.instance.service != *service && is_agent_entry(&other.more));
-    let (renamed, foreign): (Vec<Program>, Vec<Program>) = others
+    let (renamed, foreign): (Vec<InstanceWithHealth>, Vec<InstanceWithHealth>) = others
         .into_iter()
         .partition(|other| request.replaces(&caller, &other.instance.registration, &other.more));
 
@@ -143,7 +144,7 @@ async fn register_service(
         request.write_on_own_node(&state, &caller, &qualified_id).await?;
         &qualified_id
     };
-    for Program { instance, .. } in &foreign {
+    for InstanceWithHealth { instance, .. } in &foreign {
         state
             .registry
             .set_instance_field(&instance.service, &instance.instance, (SHARED, json!(true)))
@@ -152,7 +153,7 @@ async fn register_service(
     for before in &renamed {
         deregister_instance(&state, before).await?;
     }
-    let subject = Subject::Program(service, instance);
+    let subject = CheckSubject::Program(service, instance);
     let machine = caller.machine_for(&request.registration.address);
     for check in checks {
         remove_duplicate_checks(&state, &caller, subject, &machine, &check.name).await?;
@@ -168,7 +169,7 @@ async fn register_service(
 /// Deregisters an instance, unless another machine has registered its name since it was read.
 async fn deregister_instance(
     state: &ConsulApiState,
-    Program { instance, more, .. }: &Program,
+    InstanceWithHealth { instance, more, .. }: &InstanceWithHealth,
 ) -> Result<bool, ConsulApiError> {
     let is_same = |fields: &Map<String, Value>| fields.get(CALLER) == more.get(CALLER);
     state
@@ -182,7 +183,7 @@ async fn require_service(
     state: &ConsulApiState,
     caller: &CallerMachine,
     id: &str,
-) -> Result<Program, ConsulApiError> {
+) -> Result<InstanceWithHealth, ConsulApiError> {
     find_service(state, caller, id).await?.ok_or_else(|| {
         ConsulApiError::not_found(format!(
             "Unknown service ID \"{id}\". Ensure that the service ID is passed, not the service name."

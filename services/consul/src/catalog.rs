@@ -16,7 +16,7 @@ use axum::Json;
 use axum::extract::Path;
 use serde_json::{Value, json};
 use service_host::{HttpPeer, ListenerRoutes};
-use service_registry::{Program, Snapshot};
+use service_registry::{InstanceWithHealth, RegistrySnapshot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -41,7 +41,7 @@ async fn list_nodes(
     caller: CallerMachine,
     asked: ConsulQueryParams,
 ) -> Result<IndexedResponse, ConsulApiError> {
-    let tell = |known: &Snapshot| {
+    let tell = |known: &RegistrySnapshot| {
         let mut names: Vec<&str> = node_names(known)
             .filter(|name| matches_node_meta(&asked, name, known) && !is_for_peer(&asked))
             .collect();
@@ -60,7 +60,7 @@ async fn list_services(
     visitor: HttpPeer,
     asked: ConsulQueryParams,
 ) -> Result<IndexedResponse, ConsulApiError> {
-    let tell = |known: &Snapshot| {
+    let tell = |known: &RegistrySnapshot| {
         let programs = known.programs.iter().filter(|program| matches_query(&asked, program, known));
         let rows = programs.map(|program| catalog_service_row(program, known, visitor.local.ip()));
         let mut services = BTreeMap::<String, BTreeSet<String>>::new();
@@ -87,8 +87,9 @@ async fn list_service_instances(
     Path(service): Path<String>,
     asked: ConsulQueryParams,
 ) -> Result<IndexedResponse, ConsulApiError> {
-    let row =
-        |program: &Program, known: &Snapshot| vec![catalog_service_row(program, known, visitor.local.ip())];
+    let row = |program: &InstanceWithHealth, known: &RegistrySnapshot| {
+        vec![catalog_service_row(program, known, visitor.local.ip())]
+    };
     query_service_instances(&state, (&asked, &caller), &service, row).await
 }
 
@@ -96,7 +97,7 @@ async fn list_service_instances(
 fn node_with_services(
     asked: &ConsulQueryParams,
     name: &str,
-    known: &Snapshot,
+    known: &RegistrySnapshot,
     here: IpAddr,
 ) -> Result<Option<(Value, Vec<Value>)>, ConsulApiError> {
     let Some(name) = find_node_name(known, name).filter(|_| !is_for_peer(asked)) else { return Ok(None) };
@@ -111,7 +112,7 @@ async fn get_node(
     Path(name): Path<String>,
     asked: ConsulQueryParams,
 ) -> Result<IndexedResponse, ConsulApiError> {
-    let tell = |known: &Snapshot| {
+    let tell = |known: &RegistrySnapshot| {
         let shown = node_with_services(&asked, &name, known, visitor.local.ip())?;
         Ok(shown.map_or(
             Value::Null,
@@ -127,7 +128,7 @@ async fn list_node_services(
     Path(name): Path<String>,
     asked: ConsulQueryParams,
 ) -> Result<IndexedResponse, ConsulApiError> {
-    let tell = |known: &Snapshot| {
+    let tell = |known: &RegistrySnapshot| {
         let shown = node_with_services(&asked, &name, known, visitor.local.ip())?;
         let (node, services) = shown.unzip();
         Ok(json!({"Node": node, "Services": services}))

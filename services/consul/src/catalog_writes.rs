@@ -18,7 +18,9 @@ use axum::Json;
 use axum::body::Bytes;
 use serde_json::{Map, Value, json};
 use service_host::ListenerRoutes;
-use service_registry::{CheckSpec, Program, Registration, Snapshot, Subject, without_brackets};
+use service_registry::{
+    CheckSpec, CheckSubject, InstanceWithHealth, Registration, RegistrySnapshot, without_brackets,
+};
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/catalog")
@@ -157,9 +159,10 @@ async fn find_instance_on_node(
     node: &str,
     id: &str,
 ) -> Result<CheckOwner, ConsulApiError> {
-    let is_meant = |program: &&Program| has_node_and_id(&program.more, node, id);
-    let places =
-        |known: &Snapshot| known.programs.iter().filter(is_meant).map(CheckOwner::from_instance).collect();
+    let is_meant = |program: &&InstanceWithHealth| has_node_and_id(&program.more, node, id);
+    let places = |known: &RegistrySnapshot| {
+        known.programs.iter().filter(is_meant).map(CheckOwner::from_instance).collect()
+    };
     let mut found = state
         .find_check_owners(|catalogue| catalogue.instances_named(&qualified_instance_name(node, id)), places)
         .await?;
@@ -184,12 +187,12 @@ async fn catalog_deregister(
     fields.reject_unknown()?;
     let known = state.read_registry(RegistryQueryScope::All).await?;
     let node = find_node_name(&known, &node).unwrap_or(&node);
-    let programs: Vec<&Program> =
+    let programs: Vec<&InstanceWithHealth> =
         known.programs.iter().filter(|program| consul_node_name(program) == node).collect();
     if let (None, Some(check)) = (&service, &check) {
-        state.registry.remove_check(Subject::Machine(node), check).await?;
+        state.registry.remove_check(CheckSubject::Machine(node), check).await?;
         if node == NODE && caller.node != NODE {
-            state.registry.remove_check(Subject::Machine(&caller.node), check).await?;
+            state.registry.remove_check(CheckSubject::Machine(&caller.node), check).await?;
         }
         for program in programs.into_iter().filter(|program| program.checks.contains_key(check)) {
             state.registry.remove_check(CheckOwner::from_instance(program).subject(), check).await?;

@@ -5,7 +5,7 @@ use crate::common_params::take_tenancy;
 use crate::fields::{JsonBodyFields, duration_to_ms, format_go_duration, is_empty};
 use crate::rows::STATIC_TTL_MS;
 use serde_json::{Map, Value, json};
-use service_registry::{Check, CheckOptions, CheckSpec, Finding, Status};
+use service_registry::{Check, CheckOptions, CheckResult, CheckSpec, HealthStatus};
 use std::collections::BTreeMap;
 
 /// The default of `Interval` and of `Timeout`.
@@ -78,13 +78,15 @@ pub(crate) fn parse_catalog_check(
     let implied =
         ["HTTP", "TCP", "GRPC", "UDP", "TTL"].into_iter().find(|kind| definition.contains_key(*kind));
     let kind = kind.or_else(|| implied.map(str::to_lowercase));
-    let mut spec = parse_check_spec(fields, id, name, Some(Status::Critical))?;
+    let mut spec = parse_check_spec(fields, id, name, Some(HealthStatus::Critical))?;
     spec.more.extend(non_empty_fields([("Type", json!(kind)), ("Definition", definition.into())]));
     Ok(spec)
 }
 
-pub(crate) fn parse_status(word: &str) -> Option<Status> {
-    [Status::Passing, Status::Warning, Status::Critical].into_iter().find(|status| status.to_string() == word)
+pub(crate) fn parse_status(word: &str) -> Option<HealthStatus> {
+    [HealthStatus::Passing, HealthStatus::Warning, HealthStatus::Critical]
+        .into_iter()
+        .find(|status| status.to_string() == word)
 }
 
 fn take_id(fields: &mut JsonBodyFields) -> Result<Option<String>, ConsulApiError> {
@@ -107,7 +109,7 @@ fn parse_check_spec(
     mut fields: JsonBodyFields,
     id: String,
     name: String,
-    default_status: Option<Status>,
+    default_status: Option<HealthStatus>,
 ) -> Result<CheckSpec, ConsulApiError> {
     reject_script_checks(&mut fields)?;
     let invalid = || ConsulApiError::bad_request("Status for checks must 'passing', 'warning', 'critical'");
@@ -133,8 +135,10 @@ fn parse_check_spec(
         ("Interval", json!(interval_ms.map(format_go_duration))),
         ("Timeout", json!(timeout_ms.map(format_go_duration))),
     ]));
-    let finding =
-        Finding::new(status.unwrap_or(Status::Critical), fields.take_string("Output")?.unwrap_or_default());
+    let finding = CheckResult::new(
+        status.unwrap_or(HealthStatus::Critical),
+        fields.take_string("Output")?.unwrap_or_default(),
+    );
     take_tenancy(&mut fields)?;
     fields.reject_unknown()?;
     if check.http.is_none() && check.tcp.is_none() && check.ttl_ms.is_none() {

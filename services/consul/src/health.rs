@@ -11,7 +11,7 @@ use crate::state::{ConsulApiState, RegistryQueryScope};
 use axum::extract::Path;
 use serde_json::{Value, json};
 use service_host::{HttpPeer, ListenerRoutes};
-use service_registry::{Program, Snapshot, Status};
+use service_registry::{HealthStatus, InstanceWithHealth, RegistrySnapshot};
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/health")
@@ -73,16 +73,16 @@ pub(crate) async fn query_service_instances(
     state: &ConsulApiState,
     (asked, caller): (&ConsulQueryParams, &CallerMachine),
     service: &str,
-    rows_of: impl Fn(&Program, &Snapshot) -> Vec<Value>,
+    rows_of: impl Fn(&InstanceWithHealth, &RegistrySnapshot) -> Vec<Value>,
 ) -> Result<IndexedResponse, ConsulApiError> {
     let has_other_spelling = state.catalogue.service_spellings(service).iter().any(|name| name != service);
     let (of, name) = (
         if has_other_spelling { RegistryQueryScope::All } else { RegistryQueryScope::Service(service) },
         service.to_lowercase(),
     );
-    let tell = |known: &Snapshot| {
+    let tell = |known: &RegistrySnapshot| {
         let named = known.programs.iter().filter(|program| program.instance.service.to_lowercase() == name);
-        let mut programs: Vec<&Program> =
+        let mut programs: Vec<&InstanceWithHealth> =
             named.filter(|program| matches_query(asked, program, known)).collect();
         if let Some(near) = near_node(asked, caller) {
             programs
@@ -94,7 +94,11 @@ pub(crate) async fn query_service_instances(
 }
 
 /// Whether an instance has all requested tags and node metadata, and the request is for this cluster.
-pub(crate) fn matches_query(asked: &ConsulQueryParams, program: &Program, known: &Snapshot) -> bool {
+pub(crate) fn matches_query(
+    asked: &ConsulQueryParams,
+    program: &InstanceWithHealth,
+    known: &RegistrySnapshot,
+) -> bool {
     let tags = &program.instance.registration.tags;
     let has_tag = |wanted: &str| tags.iter().any(|tag| tag.to_lowercase() == wanted.to_lowercase());
     asked.all("tag").filter(|tag| !tag.is_empty()).all(has_tag)
@@ -103,7 +107,7 @@ pub(crate) fn matches_query(asked: &ConsulQueryParams, program: &Program, known:
 }
 
 /// Whether a node has the requested metadata.
-pub(crate) fn matches_node_meta(asked: &ConsulQueryParams, node: &str, known: &Snapshot) -> bool {
+pub(crate) fn matches_node_meta(asked: &ConsulQueryParams, node: &str, known: &RegistrySnapshot) -> bool {
     asked.all("node-meta").all(|wanted| {
         let (name, value) = wanted.split_once(':').unwrap_or((wanted, ""));
         let meta = known.machines.get(node).and_then(|machine| machine.more.get("Meta"));
@@ -119,8 +123,8 @@ async fn service_health(
     asked: ConsulQueryParams,
 ) -> Result<IndexedResponse, ConsulApiError> {
     let only_passing = parse_bool_param(&asked, "passing")?;
-    let entry = |program: &Program, known: &Snapshot| {
-        if only_passing && program.health != Status::Passing {
+    let entry = |program: &InstanceWithHealth, known: &RegistrySnapshot| {
+        if only_passing && program.health != HealthStatus::Passing {
             return Vec::new();
         }
         let mut checks = node_check_rows(consul_node_name(program), &program.machine(), known);
@@ -146,7 +150,7 @@ async fn list_service_checks(
 /// The checks of the nodes that `is_meant` accepts, and of their services.
 fn checks_on_nodes(
     asked: &ConsulQueryParams,
-    known: &Snapshot,
+    known: &RegistrySnapshot,
     is_meant: impl Fn(&str) -> bool,
 ) -> Vec<Value> {
     if is_for_peer(asked) {
@@ -167,7 +171,7 @@ async fn list_checks_in_state(
     if !matches!(status.as_str(), "any" | "passing" | "warning" | "critical" | "unknown" | "maintenance") {
         return Err(ConsulApiError::bad_request(format!("no state of a check: {status}")));
     }
-    let tell = |known: &Snapshot| {
+    let tell = |known: &RegistrySnapshot| {
         let mut rows = checks_on_nodes(&asked, known, |node| matches_node_meta(&asked, node, known));
         rows.retain(|check| status == "any" || check["Status"] == status.as_str());
         if let Some(near) = near_node(&asked, &caller) {
@@ -184,7 +188,7 @@ async fn list_node_checks(
     Path(name): Path<String>,
     asked: ConsulQueryParams,
 ) -> Result<IndexedResponse, ConsulApiError> {
-    let tell = |known: &Snapshot| {
+    let tell = |known: &RegistrySnapshot| {
         let name = find_node_name(known, &name);
         let mut rows = checks_on_nodes(&asked, known, |node| Some(node) == name);
         // To each caller, the agent's node is its own machine.

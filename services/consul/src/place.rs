@@ -1,6 +1,6 @@
 //! Identifies an instance or a machine in the registry.
 
-use service_registry::{Program, Subject};
+use service_registry::{CheckSubject, InstanceWithHealth};
 
 /// The instance or machine that a check belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,15 +11,15 @@ pub(crate) struct CheckOwner {
 }
 
 impl CheckOwner {
-    pub(crate) fn from_instance(program: &Program) -> Self {
+    pub(crate) fn from_instance(program: &InstanceWithHealth) -> Self {
         let instance = &program.instance;
         Self { service: Some(instance.service.clone()), from_instance: instance.instance.clone() }
     }
 
-    pub(crate) fn subject(&self) -> Subject<'_> {
+    pub(crate) fn subject(&self) -> CheckSubject<'_> {
         match &self.service {
-            Some(service) => Subject::Program(service, &self.from_instance),
-            None => Subject::Machine(&self.from_instance),
+            Some(service) => CheckSubject::Program(service, &self.from_instance),
+            None => CheckSubject::Machine(&self.from_instance),
         }
     }
 }

@@ -3,7 +3,8 @@
 use crate::fields::format_go_duration;
 use serde_json::{Map, Value, json};
 use service_registry::{
-    Check, Checked, Instance, Machine, Program, Registration, Snapshot, Status, machine_host,
+    Check, CheckWithResult, HealthStatus, Instance, InstanceWithHealth, RegisteredMachine, Registration,
+    RegistrySnapshot, machine_host,
 };
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -55,17 +56,17 @@ pub(crate) fn has_node_and_id(fields: &Map<String, Value>, node: &str, id: &str)
 }
 
 /// The node that an instance is on.
-pub(crate) fn consul_node_name(program: &Program) -> &str {
+pub(crate) fn consul_node_name(program: &InstanceWithHealth) -> &str {
     program.more.get(AT_NODE).and_then(Value::as_str).unwrap_or(NODE)
 }
 
 /// An instance's ID, which is unique on its node.
-pub(crate) fn consul_service_id(program: &Program) -> &str {
+pub(crate) fn consul_service_id(program: &InstanceWithHealth) -> &str {
     program.more.get(ID).and_then(Value::as_str).unwrap_or(&program.instance.instance)
 }
 
 /// A service's pass-through fields, with defaults for those that were not given.
-fn passthrough_fields(program: &Program) -> Map<String, Value> {
+fn passthrough_fields(program: &InstanceWithHealth) -> Map<String, Value> {
     let mut fields: Map<String, Value> = [
         ("Kind", json!("")),
         ("TaggedAddresses", json!({})),
@@ -82,12 +83,12 @@ fn passthrough_fields(program: &Program) -> Map<String, Value> {
     fields
 }
 
-fn service_tags(program: &Program) -> Value {
+fn service_tags(program: &InstanceWithHealth) -> Value {
     program.more.get(TAGS).cloned().unwrap_or_else(|| json!(program.instance.registration.tags))
 }
 
 /// A service as agents show it.
-pub(crate) fn agent_service_row(program: &Program) -> Value {
+pub(crate) fn agent_service_row(program: &InstanceWithHealth) -> Value {
     let Instance { service, registration, .. } = &program.instance;
     let Registration { address, port, meta, .. } = registration;
     let mut row = passthrough_fields(program);
@@ -99,7 +100,11 @@ pub(crate) fn agent_service_row(program: &Program) -> Value {
 }
 
 /// A service beside its node, as the catalogue shows it.
-pub(crate) fn catalog_service_row(program: &Program, known: &Snapshot, here: IpAddr) -> Value {
+pub(crate) fn catalog_service_row(
+    program: &InstanceWithHealth,
+    known: &RegistrySnapshot,
+    here: IpAddr,
+) -> Value {
     let Instance { service, registration, .. } = &program.instance;
     let Registration { address, port, meta, .. } = registration;
     let mut row = into_json_object(node_row(consul_node_name(program), known, here));
@@ -117,7 +122,7 @@ pub(crate) fn catalog_service_row(program: &Program, known: &Snapshot, here: IpA
 }
 
 /// A node's JSON object. `here` is the address at which the caller reached the cluster.
-pub(crate) fn node_row(name: &str, known: &Snapshot, here: IpAddr) -> Value {
+pub(crate) fn node_row(name: &str, known: &RegistrySnapshot, here: IpAddr) -> Value {
     let more = known.machines.get(name).map(|machine| &machine.more);
     let said = |field: &str| more.and_then(|more| more.get(field)).cloned();
     let address = match name {
@@ -133,7 +138,7 @@ pub(crate) fn node_row(name: &str, known: &Snapshot, here: IpAddr) -> Value {
 }
 
 /// All nodes' names: the cluster, those registered in the catalog, and callers' machines with checks or instances of their own.
-pub(crate) fn node_names(known: &Snapshot) -> impl Iterator<Item = &str> {
+pub(crate) fn node_names(known: &RegistrySnapshot) -> impl Iterator<Item = &str> {
     let machines =
         known.machines.iter().filter(|(name, machine)| is_agent_node(name) || !machine.more.is_empty());
     let callers = known.programs.iter().map(consul_node_name).filter(|node| is_agent_node(node));
@@ -142,12 +147,17 @@ pub(crate) fn node_names(known: &Snapshot) -> impl Iterator<Item = &str> {
 }
 
 /// The node called `name`, preferring an exact match to a case-insensitive one.
-pub(crate) fn find_node_name<'a>(known: &'a Snapshot, name: &str) -> Option<&'a str> {
+pub(crate) fn find_node_name<'a>(known: &'a RegistrySnapshot, name: &str) -> Option<&'a str> {
     node_names(known).filter(|node| node.eq_ignore_ascii_case(name)).min_by_key(|node| *node != name)
 }
 
 /// The JSON object of an instance's or a node's check.
-pub(crate) fn check_row(node: &str, id: &str, program: Option<&Program>, checked: &Checked) -> Value {
+pub(crate) fn check_row(
+    node: &str,
+    id: &str,
+    program: Option<&InstanceWithHealth>,
+    checked: &CheckWithResult,
+) -> Value {
     let said = |field: &str| checked.more.get(field).cloned();
     let time = |field: &str, time_ms: u64| {
         said(field).unwrap_or_else(|| {
@@ -179,16 +189,16 @@ fn check_type_name(check: &Check) -> &'static str {
 }
 
 /// The registered checks of `machine`, shown as those of the node `name`.
-pub(crate) fn machine_check_rows(name: &str, machine: &str, known: &Snapshot) -> Vec<Value> {
-    let own = known.machines.get(machine).into_iter().flat_map(|Machine { checks, .. }| checks);
+pub(crate) fn machine_check_rows(name: &str, machine: &str, known: &RegistrySnapshot) -> Vec<Value> {
+    let own = known.machines.get(machine).into_iter().flat_map(|RegisteredMachine { checks, .. }| checks);
     own.map(|(id, checked)| check_row(name, id, None, checked)).collect()
 }
 
 /// Like `machine_check_rows`, preceded by the check that every agent has.
-pub(crate) fn node_check_rows(name: &str, machine: &str, known: &Snapshot) -> Vec<Value> {
+pub(crate) fn node_check_rows(name: &str, machine: &str, known: &RegistrySnapshot) -> Vec<Value> {
     let alive = is_agent_node(name).then(|| {
         json!({
-            "Node": name, "CheckID": SERF_CHECK_ID, "Name": "Serf Health Status", "Status": Status::Passing, "Notes": "",
+            "Node": name, "CheckID": SERF_CHECK_ID, "Name": "Serf Health Status", "Status": HealthStatus::Passing, "Notes": "",
             "Output": "Agent alive and reachable", "ServiceID": "", "ServiceName": "", "ServiceTags": [], "Type": "",
             "Interval": "", "Timeout": "", "ExposedPort": 0, "Definition": {}, "CreateIndex": 1, "ModifyIndex": 1,
         })
@@ -197,7 +207,7 @@ pub(crate) fn node_check_rows(name: &str, machine: &str, known: &Snapshot) -> Ve
 }
 
 /// The checks of an instance.
-pub(crate) fn instance_check_rows(program: &Program) -> impl Iterator<Item = Value> {
+pub(crate) fn instance_check_rows(program: &InstanceWithHealth) -> impl Iterator<Item = Value> {
     program
         .checks
         .iter()

@@ -4,7 +4,9 @@ use crate::rows::{AT_NODE, NODE, SERF_CHECK_ID, consul_node_name};
 use crate::state::{ConsulApiState, RegistryQueryScope};
 use client::{Error, Transaction};
 use serde_json::Value;
-use service_registry::{Catalogue, CheckId, CheckState, SPACE, Snapshot, Status, Subject};
+use service_registry::{
+    CheckId, CheckState, CheckSubject, HealthStatus, RegistryCache, RegistrySnapshot, SPACE,
+};
 use std::collections::BTreeSet;
 
 /// A check as a session names it.
@@ -17,7 +19,7 @@ pub(crate) struct SessionCheck {
 /// The result of linearizable reads of a [`SessionCheck`].
 pub(crate) struct SessionCheckStatus {
     /// `None` if the check exists in none of the places that were read.
-    pub(crate) status: Option<Status>,
+    pub(crate) status: Option<HealthStatus>,
     states: Vec<CheckState>,
 }
 
@@ -28,7 +30,7 @@ impl SessionCheck {
     }
 
     /// The status in this node's catalogue, which may be stale.
-    pub(crate) fn cached_status(&self, catalogue: &Catalogue) -> Option<Status> {
+    pub(crate) fn cached_status(&self, catalogue: &RegistryCache) -> Option<HealthStatus> {
         let known = catalogue.with_check_named(&self.name);
         let own = known.machines.get(&self.node).and_then(|machine| machine.checks.get(&self.name));
         let mut programs = known.programs.iter().filter(|program| consul_node_name(program) == self.node);
@@ -37,9 +39,9 @@ impl SessionCheck {
     }
 
     /// The current status, for a new session; `None` if the check does not exist.
-    pub(crate) async fn status(&self, state: &ConsulApiState) -> Result<Option<Status>, Error> {
+    pub(crate) async fn status(&self, state: &ConsulApiState) -> Result<Option<HealthStatus>, Error> {
         if self.always_passes() {
-            return Ok(Some(Status::Passing));
+            return Ok(Some(HealthStatus::Passing));
         }
         state.await_cached(|catalogue| self.cached_status(catalogue)).await;
         Ok(self.read(state, None, &mut None).await?.status)
@@ -51,7 +53,7 @@ impl SessionCheck {
         &self,
         state: &ConsulApiState,
         last_seen: Option<&CheckId>,
-        listing: &mut Option<Snapshot>,
+        listing: &mut Option<RegistrySnapshot>,
     ) -> Result<SessionCheckStatus, Error> {
         let places = self.candidate_check_ids(&state.catalogue.with_check_named(&self.name), last_seen);
         let reading = self.read_first_existing(state, places).await?;
@@ -66,13 +68,18 @@ impl SessionCheck {
     }
 
     /// Where the check may be: at its node, which sorts first, or at an instance on that node.
-    fn candidate_check_ids(&self, known: &Snapshot, last_seen: Option<&CheckId>) -> BTreeSet<CheckId> {
+    fn candidate_check_ids(
+        &self,
+        known: &RegistrySnapshot,
+        last_seen: Option<&CheckId>,
+    ) -> BTreeSet<CheckId> {
         let programs = known.programs.iter().filter(|program| consul_node_name(program) == self.node);
         let programs = programs.filter(|program| program.checks.contains_key(&self.name));
-        let subjects =
-            programs.map(|program| Subject::Program(&program.instance.service, &program.instance.instance));
-        let ids =
-            subjects.chain([Subject::Machine(&self.node)]).map(|subject| CheckId::new(subject, &self.name));
+        let subjects = programs
+            .map(|program| CheckSubject::Program(&program.instance.service, &program.instance.instance));
+        let ids = subjects
+            .chain([CheckSubject::Machine(&self.node)])
+            .map(|subject| CheckId::new(subject, &self.name));
         ids.chain(last_seen.filter(|id| id.service.is_some()).cloned()).collect()
     }
 
@@ -105,6 +112,6 @@ impl SessionCheckStatus {
 }
 
 /// A session lasts while its checks exist and are not critical.
-pub(crate) fn is_healthy(status: Option<Status>) -> bool {
-    status.is_some_and(|status| status != Status::Critical)
+pub(crate) fn is_healthy(status: Option<HealthStatus>) -> bool {
+    status.is_some_and(|status| status != HealthStatus::Critical)
 }

@@ -16,7 +16,7 @@ use axum::extract::Path;
 use client::{Client, Error, LeaseId};
 use serde_json::{Value, json};
 use service_host::ListenerRoutes;
-use service_registry::Status;
+use service_registry::HealthStatus;
 use tokio::time::timeout_at;
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
@@ -56,10 +56,10 @@ async fn create_session(
         let name = &check.name;
         match check.status(&state).await? {
             None => return Err(ConsulApiError::internal(format!("Missing check '{name}' registration"))),
-            Some(Status::Critical) => {
+            Some(HealthStatus::Critical) => {
                 return Err(ConsulApiError::internal(format!("Check '{name}' is in critical state")));
             }
-            Some(Status::Passing | Status::Warning) => {}
+            Some(HealthStatus::Passing | HealthStatus::Warning) => {}
         }
     }
     let (keys, id) = (state.kv_client(), format_uuid(rand::random()));

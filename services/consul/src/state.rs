@@ -10,7 +10,7 @@ use axum::http::request::Parts;
 use client::{Client, Error};
 use serde_json::Value;
 use service_host::Host;
-use service_registry::{Catalogue, MirrorCursor, Program, Registry, SPACE, Snapshot};
+use service_registry::{InstanceWithHealth, MirrorCursor, Registry, RegistryCache, RegistrySnapshot, SPACE};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(crate) struct ConsulApiState {
     pub(crate) host: Host,
     pub(crate) registry: Registry,
     /// This node's cache of the registry.
-    pub(crate) catalogue: Arc<Catalogue>,
+    pub(crate) catalogue: Arc<RegistryCache>,
     pub(crate) waiters: Arc<BlockingQueryWaiters>,
     pub(crate) retries: Arc<RetryQueues>,
 }
@@ -68,7 +68,7 @@ impl ConsulApiState {
     }
 
     /// Reads the registry from the cluster.
-    pub(crate) async fn read_registry(&self, of: RegistryQueryScope<'_>) -> Result<Snapshot, Error> {
+    pub(crate) async fn read_registry(&self, of: RegistryQueryScope<'_>) -> Result<RegistrySnapshot, Error> {
         match of {
             RegistryQueryScope::All => self.registry.snapshot().await,
             RegistryQueryScope::Service(service) => self.registry.service_snapshot(service).await,
@@ -76,7 +76,7 @@ impl ConsulApiState {
     }
 
     /// Polls the catalogue with `find`, waiting briefly for a result.
-    pub(crate) async fn await_cached<T>(&self, find: impl Fn(&Catalogue) -> Option<T>) -> Option<T> {
+    pub(crate) async fn await_cached<T>(&self, find: impl Fn(&RegistryCache) -> Option<T>) -> Option<T> {
         let (mut changes, deadline) = (self.catalogue.changes(), Instant::now() + CATALOGUE_WAIT_MAX);
         loop {
             if let Some(found) = find(&self.catalogue) {
@@ -89,11 +89,11 @@ impl ConsulApiState {
     /// The `places` in the part of the catalogue that `select` returns or, if it has none, in a listing of the registry.
     pub(crate) async fn find_check_owners(
         &self,
-        select: impl Fn(&Catalogue) -> Snapshot,
-        places: impl Fn(&Snapshot) -> Vec<CheckOwner>,
+        select: impl Fn(&RegistryCache) -> RegistrySnapshot,
+        places: impl Fn(&RegistrySnapshot) -> Vec<CheckOwner>,
     ) -> Result<Vec<CheckOwner>, Error> {
         let cached =
-            |catalogue: &Catalogue| Some(places(&select(catalogue))).filter(|found| !found.is_empty());
+            |catalogue: &RegistryCache| Some(places(&select(catalogue))).filter(|found| !found.is_empty());
         match self.await_cached(cached).await {
             Some(found) => Ok(found),
             None => Ok(places(&self.read_registry(RegistryQueryScope::All).await?)),
@@ -101,7 +101,7 @@ impl ConsulApiState {
     }
 
     /// Reads the registry from this node's cache.
-    fn cached_registry(&self, of: RegistryQueryScope<'_>) -> Result<Snapshot, Error> {
+    fn cached_registry(&self, of: RegistryQueryScope<'_>) -> Result<RegistrySnapshot, Error> {
         match of {
             RegistryQueryScope::All => Ok(self.catalogue.snapshot()),
             RegistryQueryScope::Service(service) => {
@@ -111,8 +111,8 @@ impl ConsulApiState {
     }
 
     /// Combines instances with the cached machines, which rarely change.
-    fn with_cached_machines(&self, programs: Vec<Program>) -> Snapshot {
-        Snapshot { programs, machines: self.catalogue.machines(), ..Snapshot::default() }
+    fn with_cached_machines(&self, programs: Vec<InstanceWithHealth>) -> RegistrySnapshot {
+        RegistrySnapshot { programs, machines: self.catalogue.machines(), ..RegistrySnapshot::default() }
     }
 
     /// Runs a possibly blocking query: responds with `tell`'s rendering of the registry once it differs from the caller's
@@ -121,7 +121,7 @@ impl ConsulApiState {
         &self,
         asked: &ConsulQueryParams,
         of: RegistryQueryScope<'_>,
-        tell: impl Fn(&Snapshot) -> Result<Value, ConsulApiError>,
+        tell: impl Fn(&RegistrySnapshot) -> Result<Value, ConsulApiError>,
     ) -> Result<IndexedResponse, ConsulApiError> {
         let waits = asked.blocking_query()?;
         // The catalogue does not know its lag, so a bound on it needs the cluster.

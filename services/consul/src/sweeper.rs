@@ -168,7 +168,7 @@ impl SessionCheckIndex {
 mod tests {
     use super::*;
     use serde_json::json;
-    use service_registry::Subject;
+    use service_registry::CheckSubject;
 
     /// A changed check makes the sweeper examine that check alone, however many sessions there are.
     #[test]
@@ -181,7 +181,7 @@ mod tests {
             });
             assert_eq!(dependents.insert(&n.to_string(), &serde_json::from_value(session).unwrap()).len(), 1);
         }
-        let changed = || Some([CheckId::new(Subject::Program("web", "7"), "service:7")].into());
+        let changed = || Some([CheckId::new(CheckSubject::Program("web", "7"), "service:7")].into());
         assert_eq!((dependents.affected_by(changed()).len(), dependents.affected_by(None).len()), (1, 500));
         dependents.remove("7");
         assert_eq!((dependents.affected_by(changed()).len(), dependents.by_check.len()), (0, 499));

@@ -5,7 +5,7 @@ use crate::question::{ParsedQueryName, canonical_name, encode_address_name, zone
 use crate::zone::DnsZone;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use service_registry::{Program, Status};
+use service_registry::{HealthStatus, InstanceWithHealth};
 use std::collections::HashSet;
 use std::net::IpAddr;
 
@@ -126,7 +126,7 @@ impl<'a> RecordResolver<'a> {
             return self.zone.servers();
         }
         if let Some(tag) = tag {
-            let has_tag = |program: &Program| {
+            let has_tag = |program: &InstanceWithHealth| {
                 program.instance.registration.tags.iter().any(|known| known.eq_ignore_ascii_case(tag))
             };
             // `_udp` is a tag to Consul, and a protocol to RFC 2782: it selects all instances if none has that tag.
@@ -135,7 +135,7 @@ impl<'a> RecordResolver<'a> {
                 programs.retain(has_tag);
             }
         }
-        let healthy = programs.iter().filter(|program| program.health != Status::Critical);
+        let healthy = programs.iter().filter(|program| program.health != HealthStatus::Critical);
         healthy.filter_map(|program| instance_endpoint(program, name)).collect()
     }
 
@@ -201,7 +201,7 @@ pub(crate) fn soa_record() -> Record {
 }
 
 /// An instance that gave the queried name as its own address is at its node, as in Consul.
-fn instance_endpoint(program: &Program, name: &Name) -> Option<DnsEndpoint> {
+fn instance_endpoint(program: &InstanceWithHealth, name: &Name) -> Option<DnsEndpoint> {
     let mut endpoint = DnsEndpoint::from_instance(program)?;
     if matches!(&endpoint.target, AddressOrHostName::Name(host) if host == name) {
         let node = program.more.get("Node").and_then(|node| node.as_str()).unwrap_or(CLUSTER_NODE);

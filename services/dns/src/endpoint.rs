@@ -2,7 +2,7 @@
 
 use hickory_proto::rr::{Name, RecordType};
 use serde_json::{Map, Value};
-use service_registry::{Program, Status};
+use service_registry::{HealthStatus, InstanceWithHealth};
 use std::net::IpAddr;
 
 /// The SRV weight of an instance that was registered without `Weights`.
@@ -57,10 +57,10 @@ impl DnsEndpoint {
         })
     }
 
-    pub(crate) fn from_instance(program: &Program) -> Option<Self> {
+    pub(crate) fn from_instance(program: &InstanceWithHealth) -> Option<Self> {
         let registration = &program.instance.registration;
         let endpoint = Self::new(&registration.address, registration.port, &program.more)?;
-        let status = if program.health == Status::Passing { "Passing" } else { "Warning" };
+        let status = if program.health == HealthStatus::Passing { "Passing" } else { "Warning" };
         let weights = program.more.get("Weights").and_then(Value::as_object).into_iter().flatten();
         let weight = weights
             .filter(|(name, _)| name.eq_ignore_ascii_case(status))

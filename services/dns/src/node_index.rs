@@ -4,7 +4,7 @@ use crate::endpoint::{AddressOrHostName, DnsEndpoint};
 use crate::question::canonical_name;
 use hickory_proto::rr::Name;
 use serde_json::Value;
-use service_registry::Snapshot;
+use service_registry::RegistrySnapshot;
 use std::collections::HashMap;
 use std::net::IpAddr;
 
@@ -26,7 +26,7 @@ pub(crate) struct NodeIndex {
 }
 
 impl NodeIndex {
-    pub(crate) fn new(snapshot: &Snapshot) -> Self {
+    pub(crate) fn new(snapshot: &RegistrySnapshot) -> Self {
         let mut index = Self::default();
         for (name, machine) in &snapshot.machines {
             let address = machine.more.get("Address").and_then(Value::as_str);

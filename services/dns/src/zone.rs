@@ -4,7 +4,7 @@ use crate::endpoint::DnsEndpoint;
 use crate::node_index::NodeIndex;
 use parking_lot::Mutex;
 use service_host::{Failure, Host};
-use service_registry::{Catalogue, Program, SPACE};
+use service_registry::{InstanceWithHealth, RegistryCache, SPACE};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ const INDEX_REUSE_FACTOR: u32 = 10;
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct DnsZone {
-    catalogue: Catalogue,
+    catalogue: RegistryCache,
     /// The host's pause count when the last listing began, once that has ended or timed out.
     listed_after_pauses: watch::Sender<u64>,
     /// The cluster's own nodes, with their HTTP ports; empty until they are listed.
@@ -92,7 +92,7 @@ impl DnsZone {
     }
 
     /// The instances of all services that have this name in any case.
-    pub(crate) fn instances(&self, service: &str) -> Vec<Program> {
+    pub(crate) fn instances(&self, service: &str) -> Vec<InstanceWithHealth> {
         let names = self.catalogue.service_spellings(service);
         // A registered name is never refused.
         names.iter().flat_map(|name| self.catalogue.programs(name).unwrap_or_default()).collect()

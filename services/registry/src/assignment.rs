@@ -1,6 +1,6 @@
 //! Which checks this node runs. A change of the registry costs work for the checks that it touches, not for all.
 
-use crate::catalogue::Catalogue;
+use crate::catalogue::RegistryCache;
 use crate::check_id::CheckId;
 use crate::check_options::CheckDefinition;
 use client::NodeId;
@@ -8,26 +8,26 @@ use service_recipes::{MirrorCursor, stable_hash};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The checks of one node, each with the handle `H` of its runner. Dropping a handle stops the runner.
-pub(crate) struct Assignment<H> {
+pub(crate) struct CheckAssignment<H> {
     node: NodeId,
     cursor: MirrorCursor,
     checkers: BTreeSet<NodeId>,
     running: BTreeMap<CheckId, (CheckDefinition, H)>,
 }
 
-impl<H> Assignment<H> {
+impl<H> CheckAssignment<H> {
     pub(crate) fn new(node: NodeId) -> Self {
         Self { node, cursor: MirrorCursor::default(), checkers: BTreeSet::new(), running: BTreeMap::new() }
     }
 
     /// Starts and stops runners to match the catalogue.
-    pub(crate) fn update(
+    pub(crate) fn reconcile(
         &mut self,
-        catalogue: &Catalogue,
+        catalogue: &RegistryCache,
         mut start: impl FnMut(&CheckId, &CheckDefinition) -> H,
     ) {
-        for id in self.outdated(catalogue) {
-            let is_own = owner(&id, &self.checkers) == Some(self.node);
+        for id in self.outdated_checks(catalogue) {
+            let is_own = check_owner_node(&id, &self.checkers) == Some(self.node);
             let wanted = is_own.then(|| catalogue.definition(&id)).flatten().filter(needs_runner);
             if self.running.get(&id).map(|(check, _)| check) == wanted.as_ref() {
                 continue;
@@ -41,7 +41,7 @@ impl<H> Assignment<H> {
     }
 
     /// The checks whose owner or definition may have changed since the last call.
-    fn outdated(&mut self, catalogue: &Catalogue) -> BTreeSet<CheckId> {
+    fn outdated_checks(&mut self, catalogue: &RegistryCache) -> BTreeSet<CheckId> {
         let changed = catalogue.changed_checks(&mut self.cursor);
         let checkers_before = std::mem::replace(&mut self.checkers, catalogue.checkers());
         match changed {
@@ -57,7 +57,7 @@ fn needs_runner(CheckDefinition { check, .. }: &CheckDefinition) -> bool {
 }
 
 /// The node that runs a check, chosen by rendezvous hashing so that only a lost node's checks move.
-fn owner(id: &CheckId, checkers: &BTreeSet<NodeId>) -> Option<NodeId> {
+fn check_owner_node(id: &CheckId, checkers: &BTreeSet<NodeId>) -> Option<NodeId> {
     let key = [id.service.as_deref().unwrap_or_default(), &id.target, &id.name].join("/");
     checkers.iter().copied().max_by_key(|node| stable_hash(key.as_bytes(), node.0))
 }
@@ -66,46 +66,46 @@ fn owner(id: &CheckId, checkers: &BTreeSet<NodeId>) -> Option<NodeId> {
 mod tests {
     use super::*;
     use crate::catalogue::tests::Fixture;
-    use crate::check_id::Subject;
+    use crate::check_id::CheckSubject;
 
     /// Checks are spread over the nodes, and only a lost node's go to others.
     #[test]
     fn checks_are_shared_out() {
-        let place = |n: u32| CheckId::new(Subject::Program("web", &n.to_string()), "alive");
+        let place = |n: u32| CheckId::new(CheckSubject::Program("web", &n.to_string()), "alive");
         let all: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
         let left: BTreeSet<NodeId> = [1, 3].map(NodeId).into();
         let mut counts = BTreeMap::new();
         for n in 0..3000 {
-            let before = owner(&place(n), &all).unwrap();
+            let before = check_owner_node(&place(n), &all).unwrap();
             *counts.entry(before).or_insert(0) += 1;
-            let after = owner(&place(n), &left).unwrap();
+            let after = check_owner_node(&place(n), &left).unwrap();
             assert!(before == after || before == NodeId(2));
         }
         assert!(counts.values().all(|count| (800..1200).contains(count)), "{counts:?}");
-        assert_eq!(owner(&place(1), &BTreeSet::new()), None);
+        assert_eq!(check_owner_node(&place(1), &BTreeSet::new()), None);
     }
 
     /// A registration makes a node examine one check, however many there are.
     #[test]
     fn a_registration_costs_the_same_with_ten_times_as_many() {
         for count in [50, 500] {
-            let (mut fixture, mut assignment) = (Fixture::default(), Assignment::new(NodeId(1)));
+            let (mut fixture, mut assignment) = (Fixture::default(), CheckAssignment::new(NodeId(1)));
             fixture.put("checkers/1", "");
             (0..count).for_each(|n| fixture.register("web", &n.to_string()));
-            assignment.update(&fixture.catalogue, |_, _| ());
+            assignment.reconcile(&fixture.catalogue, |_, _| ());
             assert_eq!(assignment.running.len(), count);
             fixture.register("web", "new");
-            assert_eq!(assignment.outdated(&fixture.catalogue).len(), 1);
+            assert_eq!(assignment.outdated_checks(&fixture.catalogue).len(), 1);
         }
     }
 
     /// Runners stop with their instance and move with the checkers; a new result restarts none.
     #[test]
     fn runners_follow_the_catalogue() {
-        let (mut fixture, mut assignment) = (Fixture::default(), Assignment::new(NodeId(1)));
+        let (mut fixture, mut assignment) = (Fixture::default(), CheckAssignment::new(NodeId(1)));
         let mut update = |fixture: &Fixture| {
             let mut started = 0;
-            assignment.update(&fixture.catalogue, |_, _| started += 1);
+            assignment.reconcile(&fixture.catalogue, |_, _| started += 1);
             (started, assignment.running.len())
         };
         (0..20).for_each(|n| fixture.register("web", &n.to_string()));

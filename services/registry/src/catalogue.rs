@@ -1,14 +1,16 @@
 //! An in-memory cache of the registry for frequent readers. It lags by the watch's latency.
 
-use crate::check::Finding;
-use crate::check_id::{CheckId, Subject};
+use crate::check::CheckResult;
+use crate::check_id::{CheckId, CheckSubject};
 use crate::check_options::CheckDefinition;
 use crate::keys::{
-    CHECKERS, CHECKS, MACHINES, OF_MACHINE, PREFIX, REPORTS, escape, instance_names, names, section_prefix,
-    service_prefixes,
+    CHECKERS, CHECKS, MACHINES, OF_MACHINE, PREFIX, REPORTS, escape, parse_instance_key, section_prefix,
+    service_prefixes, split_key,
 };
-use crate::name_index::{NameIndex, NameKind, Target};
-use crate::program::{Gathering, Item, Machine, Program, Snapshot};
+use crate::name_index::{IndexedNameKind, InstanceOrMachineName, NameIndex};
+use crate::program::{
+    InstanceWithHealth, RegisteredMachine, RegistrySnapshot, RegistrySnapshotBuilder, RegistryValue,
+};
 use client::{Client, Error, NodeId, Revision};
 use parking_lot::Mutex;
 use service_recipes::{Mirror, MirrorCursor, MirrorEntry};
@@ -17,18 +19,18 @@ use tokio::sync::watch;
 
 /// See the module.
 #[derive(Debug)]
-pub struct Catalogue {
-    mirror: Mirror<Item>,
+pub struct RegistryCache {
+    mirror: Mirror<RegistryValue>,
     index: Mutex<NameIndex>,
 }
 
-impl Default for Catalogue {
+impl Default for RegistryCache {
     fn default() -> Self {
-        Self { mirror: Mirror::new(Item::of), index: Mutex::default() }
+        Self { mirror: Mirror::new(RegistryValue::decode), index: Mutex::default() }
     }
 }
 
-impl Catalogue {
+impl RegistryCache {
     /// Keeps the cache up to date through a client of the registry's space; returns only on error.
     pub async fn follow(&self, client: &Client) -> Error {
         self.mirror.follow(client, "").await
@@ -48,89 +50,90 @@ impl Catalogue {
     ///
     /// # Errors
     /// [`Error::Rejected`] if the name is invalid.
-    pub fn programs(&self, service: &str) -> Result<Vec<Program>, Error> {
-        let mut gathering = Gathering::default();
-        service_prefixes(service)?.iter().for_each(|prefix| self.add(prefix, &mut gathering));
+    pub fn programs(&self, service: &str) -> Result<Vec<InstanceWithHealth>, Error> {
+        let mut gathering = RegistrySnapshotBuilder::default();
+        service_prefixes(service)?.iter().for_each(|prefix| self.add_prefix(prefix, &mut gathering));
         Ok(self.with_machine_checks(gathering).programs)
     }
 
     /// The registered service names that equal `name` but for letter case.
     pub fn service_spellings(&self, name: &str) -> BTreeSet<String> {
-        self.index.lock().spellings(&self.mirror, name)
+        self.index.lock().service_spellings(&self.mirror, name)
     }
 
     /// The registered machines.
-    pub fn machines(&self) -> BTreeMap<String, Machine> {
-        let mut gathering = Gathering::default();
+    pub fn machines(&self) -> BTreeMap<String, RegisteredMachine> {
+        let mut gathering = RegistrySnapshotBuilder::default();
         for section in [MACHINES, CHECKS, REPORTS] {
-            self.add(&section_prefix(section, None), &mut gathering);
+            self.add_prefix(&section_prefix(section, None), &mut gathering);
         }
         gathering.finish().machines
     }
 
     /// The instances and machines that `is_meant` selects by their names and their checks' names. On a large registry this
     /// is far cheaper than a full snapshot.
-    pub fn some(&self, is_meant: impl Fn(&str, Option<&str>) -> bool) -> Snapshot {
+    pub fn some(&self, is_meant: impl Fn(&str, Option<&str>) -> bool) -> RegistrySnapshot {
         let mut places = BTreeSet::new();
         self.mirror.each(PREFIX, |key, _| {
-            let found = instance_names(key).filter(|(_, instance)| is_meant(instance, None));
+            let found = parse_instance_key(key).filter(|(_, instance)| is_meant(instance, None));
             places.extend(found.map(|(service, instance)| (Some(service), instance)));
         });
         self.mirror.each(CHECKS, |key, _| {
             let found = CheckId::parse(key).filter(|id| is_meant(&id.target, Some(&id.name)));
             places.extend(found.map(|id| (id.service, id.target)));
         });
-        self.gather(places)
+        self.snapshot_of(places)
     }
 
     /// The instances of that name, in any service. The cost does not depend on how many others there are.
-    pub fn instances_named(&self, name: &str) -> Snapshot {
-        self.named(NameKind::Instance, name)
+    pub fn instances_named(&self, name: &str) -> RegistrySnapshot {
+        self.snapshot_by_name(IndexedNameKind::Instance, name)
     }
 
     /// The instances and machines that have a check of that name. The cost does not depend on how many others there are.
-    pub fn with_check_named(&self, name: &str) -> Snapshot {
-        self.named(NameKind::Check, name)
+    pub fn with_check_named(&self, name: &str) -> RegistrySnapshot {
+        self.snapshot_by_name(IndexedNameKind::Check, name)
     }
 
-    fn named(&self, kind: NameKind, name: &str) -> Snapshot {
+    fn snapshot_by_name(&self, kind: IndexedNameKind, name: &str) -> RegistrySnapshot {
         let targets = self.index.lock().find(&self.mirror, kind, name);
-        self.gather(targets)
+        self.snapshot_of(targets)
     }
 
-    fn gather(&self, targets: impl IntoIterator<Item = Target>) -> Snapshot {
-        let mut gathering = Gathering::default();
+    fn snapshot_of(&self, targets: impl IntoIterator<Item = InstanceOrMachineName>) -> RegistrySnapshot {
+        let mut gathering = RegistrySnapshotBuilder::default();
         for (service, of) in targets {
-            let subject =
-                service.as_ref().map_or(Subject::Machine(&of), |service| Subject::Program(service, &of));
+            let subject = service
+                .as_ref()
+                .map_or(CheckSubject::Machine(&of), |service| CheckSubject::Program(service, &of));
             let key = subject.key();
             if let Some(item) = self.mirror.get_with_revision(&key) {
                 gathering.add(key.as_bytes(), &item.value, item.revision);
             }
-            subject.check_prefixes().iter().for_each(|prefix| self.add(prefix, &mut gathering));
+            subject.check_prefixes().iter().for_each(|prefix| self.add_prefix(prefix, &mut gathering));
         }
         self.with_machine_checks(gathering)
     }
 
     /// Finishes `gathering` with the checks of the machines that its instances run on.
-    fn with_machine_checks(&self, mut gathering: Gathering) -> Snapshot {
+    fn with_machine_checks(&self, mut gathering: RegistrySnapshotBuilder) -> RegistrySnapshot {
         for machine in gathering.machines_in_use() {
-            Subject::Machine(&machine)
+            CheckSubject::Machine(&machine)
                 .check_prefixes()
                 .iter()
-                .for_each(|prefix| self.add(prefix, &mut gathering));
+                .for_each(|prefix| self.add_prefix(prefix, &mut gathering));
         }
         gathering.finish()
     }
 
-    fn add(&self, prefix: &str, gathering: &mut Gathering) {
+    fn add_prefix(&self, prefix: &str, gathering: &mut RegistrySnapshotBuilder) {
         self.mirror.each(prefix, |key, item| gathering.add(key, &item.value, item.revision));
     }
 
     /// The whole cached registry.
-    pub fn snapshot(&self) -> Snapshot {
-        let mut gathering = Gathering::default();
-        self.add("", &mut gathering);
+    pub fn snapshot(&self) -> RegistrySnapshot {
+        let mut gathering = RegistrySnapshotBuilder::default();
+        self.add_prefix("", &mut gathering);
         gathering.finish()
     }
 
@@ -139,9 +142,9 @@ impl Catalogue {
     pub fn changed_checks(&self, cursor: &mut MirrorCursor) -> Option<BTreeSet<CheckId>> {
         let mut changed = BTreeSet::new();
         for key in self.mirror.changed_keys(cursor)? {
-            match instance_names(&key) {
+            match parse_instance_key(&key) {
                 Some((service, instance)) => {
-                    let [checks, _] = Subject::Program(&service, &instance).check_prefixes();
+                    let [checks, _] = CheckSubject::Program(&service, &instance).check_prefixes();
                     changed.extend(self.check_ids_under(&checks));
                 }
                 None => changed.extend(CheckId::parse(&key)),
@@ -155,7 +158,7 @@ impl Catalogue {
         let service = escape(service);
         let is_relevant = |key: &Vec<u8>| {
             let owner =
-                [PREFIX, CHECKS, REPORTS, MACHINES].into_iter().find_map(|section| names(section, key));
+                [PREFIX, CHECKS, REPORTS, MACHINES].into_iter().find_map(|section| split_key(section, key));
             owner.is_some_and(|(owner, _)| owner == service || owner == OF_MACHINE)
         };
         self.mirror.changed_keys(cursor).is_none_or(|keys| keys.iter().any(is_relevant))
@@ -163,8 +166,8 @@ impl Catalogue {
 
     /// The nodes that run checks.
     pub(crate) fn checkers(&self) -> BTreeSet<NodeId> {
-        let mut gathering = Gathering::default();
-        self.add(CHECKERS, &mut gathering);
+        let mut gathering = RegistrySnapshotBuilder::default();
+        self.add_prefix(CHECKERS, &mut gathering);
         gathering.finish().checkers
     }
 
@@ -180,20 +183,20 @@ impl Catalogue {
 
     /// `None` if the check or its instance does not exist.
     pub(crate) fn definition(&self, id: &CheckId) -> Option<CheckDefinition> {
-        let Item::Check(stored) = self.mirror.get(&id.key())? else { return None };
+        let RegistryValue::Check(stored) = self.mirror.get(&id.key())? else { return None };
         id.instance_key()
             .is_none_or(|key| self.mirror.get(&key).is_some())
-            .then(|| CheckDefinition::of(&stored))
+            .then(|| CheckDefinition::from_stored(&stored))
     }
 
     /// The result of a check, and the revision of its key.
-    pub(crate) fn finding(&self, id: &CheckId) -> Option<(Finding, Revision)> {
-        let MirrorEntry { value: Item::Check(stored), revision } =
+    pub(crate) fn check_result(&self, id: &CheckId) -> Option<(CheckResult, Revision)> {
+        let MirrorEntry { value: RegistryValue::Check(stored), revision } =
             self.mirror.get_with_revision(&id.key())?
         else {
             return None;
         };
-        Some((stored.current_finding(self.mirror.get(&id.report_key()).is_some()), revision))
+        Some((stored.current_result(self.mirror.get(&id.report_key()).is_some()), revision))
     }
 }
 
@@ -205,7 +208,7 @@ pub(crate) mod tests {
     /// A catalogue that a test writes to in place of the cluster.
     #[derive(Default)]
     pub(crate) struct Fixture {
-        pub(crate) catalogue: Catalogue,
+        pub(crate) catalogue: RegistryCache,
         revision: u64,
     }
 

@@ -18,12 +18,13 @@ const OUTPUT_BYTES_MAX: usize = 4 << 10;
 pub(crate) const OPTIONS_FIELD: &str = "options";
 
 /// The output of a TTL check whose last report has expired.
-pub(crate) const SILENT: &str = "TTL expired";
+pub(crate) const TTL_EXPIRED_OUTPUT: &str = "TTL expired";
 
 /// A health status. With several checks, the worst counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Status {
+#[schemars(rename = "Status")]
+pub enum HealthStatus {
     /// Healthy.
     #[default]
     Passing,
@@ -33,7 +34,7 @@ pub enum Status {
     Critical,
 }
 
-impl fmt::Display for Status {
+impl fmt::Display for HealthStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Passing => "passing",
@@ -99,9 +100,10 @@ fn timeout_ms_default() -> u64 {
 
 /// The result of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Finding {
+#[schemars(rename = "Finding")]
+pub struct CheckResult {
     /// The health status.
-    pub status: Status,
+    pub status: HealthStatus,
     /// A human-readable explanation.
     #[serde(default)]
     pub output: String,
@@ -110,13 +112,13 @@ pub struct Finding {
 /// A check with its latest result.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "CheckStatus")]
-pub struct Checked {
+pub struct CheckWithResult {
     /// The check's definition.
     #[serde(flatten)]
     pub check: Check,
     /// Its latest result.
     #[serde(flatten)]
-    pub finding: Finding,
+    pub finding: CheckResult,
     /// Extra fields that an API stores with it. Only the [options](crate::CheckOptions) among these are serialized.
     #[serde(flatten, serialize_with = "serialize_options")]
     #[schemars(with = "crate::CheckOptions")]
@@ -129,9 +131,9 @@ fn serialize_options<S: Serializer>(more: &Map<String, Value>, serializer: S) ->
 
 /// What a check's key holds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct StoredCheck {
     pub(crate) check: Check,
-    pub(crate) finding: Finding,
+    pub(crate) finding: CheckResult,
     /// The instance's lease, with which this key expires; 0 if it has none.
     pub(crate) tie: u64,
     /// The lease that keeps the last report valid; 0 if there was none.
@@ -153,19 +155,19 @@ pub(crate) struct CriticalSince {
     pub(crate) instance_revision: u64,
 }
 
-impl Stored {
-    pub(crate) fn set_finding(&mut self, finding: Finding) {
-        if finding.status != Status::Critical {
+impl StoredCheck {
+    pub(crate) fn set_result(&mut self, finding: CheckResult) {
+        if finding.status != HealthStatus::Critical {
             self.critical_since = None;
         }
         self.finding = finding;
     }
 
     /// The stored result, or a critical one if this is a TTL check whose last report has expired.
-    pub(crate) fn current_finding(&self, is_reported: bool) -> Finding {
-        match self.check.ttl_ms.is_none() || is_reported || self.finding.status == Status::Critical {
+    pub(crate) fn current_result(&self, is_reported: bool) -> CheckResult {
+        match self.check.ttl_ms.is_none() || is_reported || self.finding.status == HealthStatus::Critical {
             true => self.finding.clone(),
-            false => Finding::new(Status::Critical, SILENT),
+            false => CheckResult::new(HealthStatus::Critical, TTL_EXPIRED_OUTPUT),
         }
     }
 }
@@ -204,9 +206,9 @@ impl Check {
     }
 }
 
-impl Finding {
+impl CheckResult {
     /// A result with `output` truncated to the size limit.
-    pub fn new(status: Status, output: impl Into<String>) -> Self {
+    pub fn new(status: HealthStatus, output: impl Into<String>) -> Self {
         let mut output = output.into();
         output.truncate(output.floor_char_boundary(OUTPUT_BYTES_MAX));
         Self { status, output }
@@ -240,8 +242,10 @@ mod tests {
 
     #[test]
     fn output_is_cut_at_a_letter() {
-        let long = Finding::new(Status::Warning, "ü".repeat(OUTPUT_BYTES_MAX));
+        let long = CheckResult::new(HealthStatus::Warning, "ü".repeat(OUTPUT_BYTES_MAX));
         assert_eq!(long.output.len(), OUTPUT_BYTES_MAX);
-        assert!(Status::Passing < Status::Warning && Status::Warning < Status::Critical);
+        assert!(
+            HealthStatus::Passing < HealthStatus::Warning && HealthStatus::Warning < HealthStatus::Critical
+        );
     }
 }

@@ -1,34 +1,34 @@
 //! The identity of a check, and its keys.
 
 use crate::keys::{
-    CHECKS, MACHINES, OF_MACHINE, PREFIX, REPORTS, check_name, escape, names, section_prefix, unescape,
+    CHECKS, MACHINES, OF_MACHINE, PREFIX, REPORTS, escape, section_prefix, split_key, unescape, validate_name,
 };
 use client::Error;
 
 /// The instance or machine that a check applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Subject<'a> {
+pub enum CheckSubject<'a> {
     /// An instance, by service and instance name.
     Program(&'a str, &'a str),
     /// A machine.
     Machine(&'a str),
 }
 
-impl Subject<'_> {
+impl CheckSubject<'_> {
     /// Rejects names that are invalid in a key.
     pub(crate) fn validate(self) -> Result<(), Error> {
         match self {
             Self::Program(service, instance) => {
-                check_name("service", service).and_then(|()| check_name("instance", instance))
+                validate_name("service", service).and_then(|()| validate_name("instance", instance))
             }
-            Self::Machine(machine) => check_name("machine", machine),
+            Self::Machine(machine) => validate_name("machine", machine),
         }
     }
 
     /// The keys of a check, and of its last report.
-    pub(crate) fn keys(self, check: &str) -> Result<(String, String), Error> {
+    pub(crate) fn check_and_report_keys(self, check: &str) -> Result<(String, String), Error> {
         self.validate()?;
-        check_name("check", check)?;
+        validate_name("check", check)?;
         Ok(self.check_prefixes().map(|prefix| prefix + &escape(check)).into())
     }
 
@@ -64,25 +64,25 @@ pub struct CheckId {
 
 impl CheckId {
     /// The check `name` of `subject`.
-    pub fn new(subject: Subject<'_>, name: &str) -> Self {
+    pub fn new(subject: CheckSubject<'_>, name: &str) -> Self {
         let (service, target) = match subject {
-            Subject::Program(service, instance) => (Some(service.to_owned()), instance),
-            Subject::Machine(machine) => (None, machine),
+            CheckSubject::Program(service, instance) => (Some(service.to_owned()), instance),
+            CheckSubject::Machine(machine) => (None, machine),
         };
         Self { service, target: target.to_owned(), name: name.to_owned() }
     }
 
     /// The instance or machine that is checked.
-    pub fn subject(&self) -> Subject<'_> {
+    pub fn subject(&self) -> CheckSubject<'_> {
         match &self.service {
-            Some(service) => Subject::Program(service, &self.target),
-            None => Subject::Machine(&self.target),
+            Some(service) => CheckSubject::Program(service, &self.target),
+            None => CheckSubject::Machine(&self.target),
         }
     }
 
     /// The check that a check key or a report key belongs to.
     pub(crate) fn parse(key: &[u8]) -> Option<Self> {
-        let (service, rest) = names(CHECKS, key).or_else(|| names(REPORTS, key))?;
+        let (service, rest) = split_key(CHECKS, key).or_else(|| split_key(REPORTS, key))?;
         let (target, name) = rest.split_once('/')?;
         let service = (service != OF_MACHINE).then(|| unescape(service));
         Some(Self { service, target: unescape(target), name: unescape(name) })

@@ -2,7 +2,7 @@
 //!
 //! They are stored among the check's `more` fields, which nodes of earlier releases preserve when they write a result.
 
-use crate::check::{Check, Finding, OPTIONS_FIELD, Status, Stored};
+use crate::check::{Check, CheckResult, HealthStatus, OPTIONS_FIELD, StoredCheck};
 use client::Error;
 use rustls::pki_types::ServerName;
 use schemars::JsonSchema;
@@ -53,7 +53,7 @@ pub(crate) struct CheckDefinition {
 
 /// The current run of equal probe results.
 #[derive(Debug, Default)]
-pub(crate) struct Streak {
+pub(crate) struct ProbeStreak {
     is_failing: bool,
     length: u32,
 }
@@ -100,7 +100,7 @@ impl CheckOptions {
     }
 
     /// Applies `output_bytes_max`.
-    pub(crate) fn truncate(&self, mut finding: Finding) -> Finding {
+    pub(crate) fn truncate_output(&self, mut finding: CheckResult) -> CheckResult {
         if self.output_bytes_max > 0 {
             finding.output.truncate(finding.output.floor_char_boundary(self.output_bytes_max));
         }
@@ -109,31 +109,31 @@ impl CheckOptions {
 }
 
 impl CheckDefinition {
-    pub(crate) fn of(stored: &Stored) -> Self {
+    pub(crate) fn from_stored(stored: &StoredCheck) -> Self {
         Self { check: stored.check.clone(), options: CheckOptions::from_fields(&stored.more) }
     }
 }
 
-impl Streak {
+impl ProbeStreak {
     /// Counts a probe, and returns the check's new result; `None` while no threshold is reached. A failure never improves
     /// `current`, so a new runner, which counts from zero, does not bring a critical instance back.
-    pub(crate) fn count(
+    pub(crate) fn record_probe(
         &mut self,
-        probed: Finding,
-        current: Status,
+        probed: CheckResult,
+        current: HealthStatus,
         options: &CheckOptions,
-    ) -> Option<Finding> {
-        let is_failing = probed.status == Status::Critical;
+    ) -> Option<CheckResult> {
+        let is_failing = probed.status == HealthStatus::Critical;
         let length = if is_failing == self.is_failing { self.length.saturating_add(1) } else { 1 };
         *self = Self { is_failing, length };
         if !is_failing {
             return (length >= options.success_before_passing).then_some(probed);
         }
-        if length >= options.failures_before_critical || current == Status::Critical {
+        if length >= options.failures_before_critical || current == HealthStatus::Critical {
             return Some(probed);
         }
         let is_warning = (1..=length).contains(&options.failures_before_warning);
-        is_warning.then_some(Finding { status: Status::Warning, ..probed })
+        is_warning.then_some(CheckResult { status: HealthStatus::Warning, ..probed })
     }
 }
 
@@ -146,11 +146,14 @@ mod tests {
     use super::*;
 
     /// The statuses after each probe, all written as `p`, `w` and `c`.
-    fn statuses(mut current: Status, probes: &str, options: &CheckOptions) -> String {
-        let mut streak = Streak::default();
+    fn statuses(mut current: HealthStatus, probes: &str, options: &CheckOptions) -> String {
+        let mut streak = ProbeStreak::default();
         let step = |probe| {
-            let probed = Finding::new(if probe == 'p' { Status::Passing } else { Status::Critical }, "");
-            current = streak.count(probed, current, options).map_or(current, |finding| finding.status);
+            let probed = CheckResult::new(
+                if probe == 'p' { HealthStatus::Passing } else { HealthStatus::Critical },
+                "",
+            );
+            current = streak.record_probe(probed, current, options).map_or(current, |finding| finding.status);
             current.to_string().remove(0)
         };
         probes.chars().map(step).collect()
@@ -165,11 +168,11 @@ mod tests {
             failures_before_critical: 3,
             ..CheckOptions::default()
         };
-        assert_eq!(statuses(Status::Passing, "cpcccpcpp", &options), "pppwccccp");
-        assert_eq!(statuses(Status::Critical, "ccc", &options), "ccc");
+        assert_eq!(statuses(HealthStatus::Passing, "cpcccpcpp", &options), "pppwccccp");
+        assert_eq!(statuses(HealthStatus::Critical, "ccc", &options), "ccc");
         let no_warning = CheckOptions { failures_before_warning: 0, ..options };
-        assert_eq!(statuses(Status::Passing, "ccc", &no_warning), "ppc");
-        assert_eq!(statuses(Status::Critical, "pcp", &CheckOptions::default()), "pcp");
+        assert_eq!(statuses(HealthStatus::Passing, "ccc", &no_warning), "ppc");
+        assert_eq!(statuses(HealthStatus::Critical, "pcp", &CheckOptions::default()), "pcp");
     }
 
     /// Every option is stored and is listed in `NAMES`; a check without options stores nothing.

@@ -1,12 +1,12 @@
 //! A check as read from the cluster, and writes that take effect only while it is unchanged.
 //!
-//! A [`Catalogue`](crate::Catalogue) may be arbitrarily far behind, and a node may pause between a read and a write. Code
+//! A [`RegistryCache`](crate::RegistryCache) may be arbitrarily far behind, and a node may pause between a read and a write. Code
 //! that removes something because of a check therefore reads a [`CheckState`] and [guards](CheckState::guard) its write with
 //! it.
 
-use crate::check::{Check, CriticalSince, Finding, Status, Stored};
+use crate::check::{Check, CheckResult, CriticalSince, HealthStatus, StoredCheck};
 use crate::check_id::CheckId;
-use crate::instance::Entry;
+use crate::instance::StoredInstance;
 use crate::registry::Registry;
 use client::{Code, Error, LeaseId, Revision, Transaction, Value, WritePrecondition};
 use serde_json::Map;
@@ -16,8 +16,8 @@ use serde_json::Map;
 pub struct CheckState {
     id: CheckId,
     /// The checked instance; `None` for a machine, and if it is not registered.
-    pub(crate) instance: Option<(Entry, Revision)>,
-    pub(crate) stored: Option<(Stored, Revision)>,
+    pub(crate) instance: Option<(StoredInstance, Revision)>,
+    pub(crate) stored: Option<(StoredCheck, Revision)>,
     /// Whether the last report of a TTL check is valid.
     is_reported: bool,
     /// Conditions that the keys which were read are unchanged.
@@ -26,9 +26,9 @@ pub struct CheckState {
 
 impl CheckState {
     /// The current result; `None` if the check or its instance does not exist.
-    pub fn finding(&self) -> Option<Finding> {
+    pub fn finding(&self) -> Option<CheckResult> {
         let (stored, _) = self.stored.as_ref().filter(|_| self.has_subject())?;
-        Some(stored.current_finding(self.is_reported))
+        Some(stored.current_result(self.is_reported))
     }
 
     /// The check's definition; `None` if the check does not exist.
@@ -36,7 +36,7 @@ impl CheckState {
         self.stored.as_ref().map(|(stored, _)| &stored.check)
     }
 
-    /// The extra fields of the checked instance, as [`Program::more`](crate::Program::more).
+    /// The extra fields of the checked instance, as [`Program::more`](crate::InstanceWithHealth::more).
     pub fn instance_fields(&self) -> Option<&Map<String, serde_json::Value>> {
         self.instance.as_ref().map(|(entry, _)| &entry.more)
     }
@@ -66,10 +66,11 @@ impl Registry {
     pub async fn check_state(&self, id: &CheckId) -> Result<CheckState, Error> {
         let mut conditions = Vec::new();
         let instance = match id.instance_key() {
-            Some(key) => parsed(self.read_guarded(key, &mut conditions).await?),
+            Some(key) => parse_with_revision(self.read_guarded(key, &mut conditions).await?),
             None => None,
         };
-        let stored: Option<(Stored, _)> = parsed(self.read_guarded(id.key(), &mut conditions).await?);
+        let stored: Option<(StoredCheck, _)> =
+            parse_with_revision(self.read_guarded(id.key(), &mut conditions).await?);
         // The report is read last, so that one which arrives meanwhile counts.
         let has_ttl = stored.as_ref().is_some_and(|(stored, _)| stored.check.ttl_ms.is_some());
         let is_reported = has_ttl && self.read_guarded(id.report_key(), &mut conditions).await?.is_some();
@@ -92,13 +93,13 @@ impl Registry {
 
     /// Stores the result of a probe. Here and below, `fence` is the lease that made this node the check's owner before the
     /// probe, and false means that the state has changed or that lease has ended.
-    pub(crate) async fn store_finding(
+    pub(crate) async fn store_check_result(
         &self,
         state: &CheckState,
-        finding: Finding,
+        finding: CheckResult,
         fence: LeaseId,
     ) -> Result<bool, Error> {
-        self.update(state, fence, |stored| stored.set_finding(finding)).await
+        self.update_stored_check(state, fence, |stored| stored.set_result(finding)).await
     }
 
     /// Records that a check has been critical since `cluster_ms` or earlier.
@@ -110,35 +111,44 @@ impl Registry {
     ) -> Result<bool, Error> {
         let Some((_, Revision(instance_revision))) = state.instance else { return Ok(false) };
         let since = CriticalSince { cluster_ms, instance_revision };
-        self.update(state, fence, |stored| stored.critical_since = Some(since)).await
+        self.update_stored_check(state, fence, |stored| stored.critical_since = Some(since)).await
     }
 
     /// Removes the instance of a check that is critical.
-    pub(crate) async fn remove_critical(&self, state: &CheckState, fence: LeaseId) -> Result<bool, Error> {
+    pub(crate) async fn remove_critical_instance(
+        &self,
+        state: &CheckState,
+        fence: LeaseId,
+    ) -> Result<bool, Error> {
         let CheckId { service: Some(service), target, .. } = &state.id else { return Ok(false) };
-        let is_critical = state.finding().is_some_and(|finding| finding.status == Status::Critical);
+        let is_critical = state.finding().is_some_and(|finding| finding.status == HealthStatus::Critical);
         assert!(is_critical, "only a critical check removes its instance");
-        let removal = self.client.transaction().delete(crate::keys::key(service, target)?);
-        let is_removed = commit(state, removal.delete(state.id.key()), fence).await?;
+        let removal = self.client.transaction().delete(crate::keys::instance_key(service, target)?);
+        let is_removed = commit_fenced(state, removal.delete(state.id.key()), fence).await?;
         if is_removed {
             self.remove_checks(state.id.subject()).await?;
         }
         Ok(is_removed)
     }
 
-    async fn update(
+    async fn update_stored_check(
         &self,
         state: &CheckState,
         fence: LeaseId,
-        change: impl FnOnce(&mut Stored),
+        change: impl FnOnce(&mut StoredCheck),
     ) -> Result<bool, Error> {
         let Some((mut stored, _)) = state.stored.clone() else { return Ok(false) };
         change(&mut stored);
-        commit(state, stored.put_tied(self.client.transaction(), state.id.key().as_bytes()), fence).await
+        commit_fenced(
+            state,
+            stored.put_with_instance_lease(self.client.transaction(), state.id.key().as_bytes()),
+            fence,
+        )
+        .await
     }
 }
 
-async fn commit(state: &CheckState, write: Transaction, fence: LeaseId) -> Result<bool, Error> {
+async fn commit_fenced(state: &CheckState, write: Transaction, fence: LeaseId) -> Result<bool, Error> {
     match state.guard(write).while_alive(fence).commit().await {
         Ok(committed) => Ok(committed.held),
         Err(Error::Rejected { code: Code::LeaseEnded, .. }) => Ok(false),
@@ -147,7 +157,7 @@ async fn commit(state: &CheckState, write: Transaction, fence: LeaseId) -> Resul
 }
 
 /// Also `None` for a malformed value, which listings omit too.
-fn parsed<T: serde::de::DeserializeOwned>(found: Option<Value>) -> Option<(T, Revision)> {
+fn parse_with_revision<T: serde::de::DeserializeOwned>(found: Option<Value>) -> Option<(T, Revision)> {
     let found = found?;
     Some((serde_json::from_slice(&found.bytes).ok()?, found.revision))
 }
@@ -155,7 +165,7 @@ fn parsed<T: serde::de::DeserializeOwned>(found: Option<Value>) -> Option<(T, Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check_id::Subject;
+    use crate::check_id::CheckSubject;
     use serde_json::json;
 
     /// The time for which a check is critical continues across critical results, and starts again after any other result and
@@ -167,11 +177,11 @@ mod tests {
             "critical_since": {"cluster_ms": 500, "instance_revision": 7},
         });
         let entry = json!({"registration": {"address": "a", "port": 1}, "lease": 0});
-        let since_after = |statuses: &[Status], registered: u64| {
-            let mut stored: Stored = serde_json::from_value(stored.clone()).unwrap();
-            statuses.iter().for_each(|status| stored.set_finding(Finding::new(*status, "output")));
+        let since_after = |statuses: &[HealthStatus], registered: u64| {
+            let mut stored: StoredCheck = serde_json::from_value(stored.clone()).unwrap();
+            statuses.iter().for_each(|status| stored.set_result(CheckResult::new(*status, "output")));
             let state = CheckState {
-                id: CheckId::new(Subject::Program("web", "1"), "alive"),
+                id: CheckId::new(CheckSubject::Program("web", "1"), "alive"),
                 instance: Some((serde_json::from_value(entry.clone()).unwrap(), Revision(registered))),
                 stored: Some((stored, Revision(9))),
                 is_reported: false,
@@ -179,8 +189,8 @@ mod tests {
             };
             state.critical_since_ms()
         };
-        assert_eq!(since_after(&[Status::Critical], 7), Some(500));
-        assert_eq!(since_after(&[Status::Warning, Status::Critical], 7), None);
+        assert_eq!(since_after(&[HealthStatus::Critical], 7), Some(500));
+        assert_eq!(since_after(&[HealthStatus::Warning, HealthStatus::Critical], 7), None);
         assert_eq!(since_after(&[], 8), None);
     }
 }

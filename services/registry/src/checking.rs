@@ -8,11 +8,11 @@
 //! nodes, with the same result, or on none.
 
 use crate::SPACE;
-use crate::assignment::Assignment;
-use crate::catalogue::Catalogue;
-use crate::check_runner::{CheckRunner, RunnerContext};
+use crate::assignment::CheckAssignment;
+use crate::catalogue::RegistryCache;
+use crate::check_runner::{CheckRunner, CheckRunnerContext};
 use crate::keys::CHECKERS;
-use crate::probe::Prober;
+use crate::probe::HealthProber;
 use crate::registry::Registry;
 use client::{Client, Code, Error, LeaseId, NodeId, Value};
 use service_host::{Failure, Host};
@@ -23,69 +23,81 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
 /// The TTL of a checker's lease, and its renewal interval.
-const LIFETIME: Duration = Duration::from_secs(6);
+const CHECKER_TTL: Duration = Duration::from_secs(6);
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
 /// Changes come in bursts; this delay batches them before the assignment is updated.
-const GATHERING_TIME: Duration = Duration::from_millis(50);
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(50);
 
 /// The delay before this node tries again to become a checker.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Stops a runner when it is dropped.
-struct RunnerHandle(AbortHandle);
+struct CheckRunnerGuard(AbortHandle);
 
-impl Drop for RunnerHandle {
+impl Drop for CheckRunnerGuard {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
 /// Runs the checks that are assigned to this node.
-pub(crate) async fn make_checks(host: Host, catalogue: Arc<Catalogue>) -> Result<(), Failure> {
+pub(crate) async fn run_checker(host: Host, catalogue: Arc<RegistryCache>) -> Result<(), Failure> {
     // A cluster without instances needs no registry space.
     let client = host.client().space(SPACE);
     let (leases, lease) = watch::channel(None);
-    let context =
-        RunnerContext { registry: Registry::new(client.clone()), catalogue, prober: Prober::new()?, lease };
+    let context = CheckRunnerContext {
+        registry: Registry::new(client.clone()),
+        catalogue,
+        prober: HealthProber::new()?,
+        lease,
+    };
     tokio::select! {
-        error = be_there(&client, host.node(), &leases) => Err(error.into()),
-        ended = run_assigned(&host, &context) => ended,
+        error = keep_checker_registered(&client, host.node(), &leases) => Err(error.into()),
+        ended = run_assigned_checks(&host, &context) => ended,
     }
 }
 
-async fn run_assigned(host: &Host, context: &RunnerContext) -> Result<(), Failure> {
-    let (mut assignment, mut tasks) = (Assignment::new(host.node()), JoinSet::new());
+async fn run_assigned_checks(host: &Host, context: &CheckRunnerContext) -> Result<(), Failure> {
+    let (mut assignment, mut tasks) = (CheckAssignment::new(host.node()), JoinSet::new());
     let mut changes = context.catalogue.changes();
     loop {
-        assignment.update(&context.catalogue, |id, check| {
+        assignment.reconcile(&context.catalogue, |id, check| {
             let runner = CheckRunner::new(context.clone(), id.clone(), check.clone());
             // After a pause the host starts this task again, but a runner could be polled before that.
-            RunnerHandle(tasks.spawn(host.unless_paused(runner.run())))
+            CheckRunnerGuard(tasks.spawn(host.unless_paused(runner.run())))
         });
         while tasks.try_join_next().is_some() {}
         changes.changed().await?;
-        sleep(GATHERING_TIME).await;
+        sleep(DEBOUNCE_DELAY).await;
     }
 }
 
 /// Keeps this node registered as a checker, and publishes the lease of that registration.
-async fn be_there(client: &Client, node: NodeId, leases: &watch::Sender<Option<LeaseId>>) -> Error {
+async fn keep_checker_registered(
+    client: &Client,
+    node: NodeId,
+    leases: &watch::Sender<Option<LeaseId>>,
+) -> Error {
     let key = format!("{CHECKERS}{}", node.0);
     loop {
-        match say_so(client, &key, leases).await {
+        match register_and_renew_checker(client, &key, leases).await {
             Ok(()) => {}
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => sleep(PAUSE).await,
-            Err(error) if error.retryable() => sleep(PAUSE).await,
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => sleep(RETRY_DELAY).await,
+            Err(error) if error.retryable() => sleep(RETRY_DELAY).await,
             Err(error) => return error,
         }
     }
 }
 
-async fn say_so(client: &Client, key: &str, leases: &watch::Sender<Option<LeaseId>>) -> Result<(), Error> {
+async fn register_and_renew_checker(
+    client: &Client,
+    key: &str,
+    leases: &watch::Sender<Option<LeaseId>>,
+) -> Result<(), Error> {
     // Read first, so that no lease is granted before the space exists.
     let before = client.get(key).await?;
-    let mut lease = client.lease_near(key, LIFETIME).await?;
+    let mut lease = client.lease_near(key, CHECKER_TTL).await?;
     // Without the condition, a write from before a pause could attach the key to a lease that no task renews.
     let write = client.transaction().when(key, Value::unchanged(before.as_ref()));
     if !write.put_leased(key, "", lease.id()).commit().await?.held {

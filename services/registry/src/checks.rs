@@ -1,10 +1,10 @@
 //! Writes that add, report and remove the checks of instances and machines.
 
 use crate::SPACE;
-use crate::check::{Check, Finding, Status, Stored};
-use crate::check_id::{CheckId, Subject};
+use crate::check::{Check, CheckResult, HealthStatus, StoredCheck};
+use crate::check_id::{CheckId, CheckSubject};
 use crate::check_options::CheckOptions;
-use crate::instance::Entry;
+use crate::instance::StoredInstance;
 use crate::registry::{RETRY_PAUSE, Registry, is_committed};
 #[cfg(doc)]
 use client::Client;
@@ -30,14 +30,19 @@ pub struct CheckSpec {
     /// Its definition.
     pub check: Check,
     /// Its result until the first probe or report.
-    pub finding: Finding,
+    pub finding: CheckResult,
     /// Its [options](CheckOptions::to_fields) and extra fields.
     pub more: Map<String, serde_json::Value>,
 }
 
 impl CheckSpec {
     /// A check with these fields.
-    pub fn new(name: String, check: Check, finding: Finding, more: Map<String, serde_json::Value>) -> Self {
+    pub fn new(
+        name: String,
+        check: Check,
+        finding: CheckResult,
+        more: Map<String, serde_json::Value>,
+    ) -> Self {
         Self { name, check, finding, more }
     }
 
@@ -45,14 +50,14 @@ impl CheckSpec {
     ///
     /// # Errors
     /// [`Error::Rejected`], with the field and its value.
-    pub fn validate(&self, subject: Subject<'_>) -> Result<(), Error> {
-        subject.keys(&self.name)?;
+    pub fn validate(&self, subject: CheckSubject<'_>) -> Result<(), Error> {
+        subject.check_and_report_keys(&self.name)?;
         self.check.validate()?;
         CheckOptions::from_fields(&self.more).validate(&self.check)
     }
 }
 
-pub(crate) fn validate_checks(subject: Subject<'_>, checks: &[CheckSpec]) -> Result<(), Error> {
+pub(crate) fn validate_checks(subject: CheckSubject<'_>, checks: &[CheckSpec]) -> Result<(), Error> {
     if checks.len() > CHECKS_MAX {
         return Err(too_many_checks());
     }
@@ -77,10 +82,10 @@ impl Registry {
     /// [`Error::Rejected`] for an invalid check; otherwise as [`Client::put`].
     pub async fn check(
         &self,
-        subject: Subject<'_>,
+        subject: CheckSubject<'_>,
         name: &str,
         check: &Check,
-        finding: Finding,
+        finding: CheckResult,
         more: Map<String, serde_json::Value>,
     ) -> Result<bool, Error> {
         let spec = CheckSpec::new(name.to_owned(), check.clone(), finding, more);
@@ -94,10 +99,10 @@ impl Registry {
     /// As [`check`](Self::check).
     pub async fn ensure_check(
         &self,
-        subject: Subject<'_>,
+        subject: CheckSubject<'_>,
         name: &str,
         check: &Check,
-        finding: Finding,
+        finding: CheckResult,
         more: Map<String, serde_json::Value>,
     ) -> Result<bool, Error> {
         self.put_check(subject, &CheckSpec::new(name.to_owned(), check.clone(), finding, more), |_| true)
@@ -106,13 +111,13 @@ impl Registry {
 
     async fn put_check(
         &self,
-        subject: Subject<'_>,
+        subject: CheckSubject<'_>,
         spec: &CheckSpec,
-        keeps_result: impl Fn(&Stored) -> bool,
+        keeps_result: impl Fn(&StoredCheck) -> bool,
     ) -> Result<bool, Error> {
         spec.validate(subject)?;
-        let (key, report) = subject.keys(&spec.name)?;
-        if let Subject::Machine(_) = subject {
+        let (key, report) = subject.check_and_report_keys(&spec.name)?;
+        if let CheckSubject::Machine(_) = subject {
             self.ensure_space(&key).await?;
         }
         loop {
@@ -124,15 +129,18 @@ impl Registry {
             let (before, [checks, _]) =
                 (state.stored.as_ref().map(|found| &found.0), subject.check_prefixes());
             let is_added = before.is_none() && state.instance.is_some();
-            if is_added && self.records(&checks).await?.len() >= CHECKS_MAX {
+            if is_added && self.scan_records(&checks).await?.len() >= CHECKS_MAX {
                 return Err(too_many_checks());
             }
             let kept = state.finding().filter(|_| before.is_some_and(&keeps_result));
             let tie = state.instance.as_ref().map_or(0, |(entry, _)| entry.lease);
             let report_before = before.filter(|before| before.check.ttl_ms == spec.check.ttl_ms);
-            let stored =
-                self.new_stored(&key, spec, kept, tie, report_before.map_or(0, |it| it.report)).await?;
-            if before == Some(&stored) || is_committed(stored.put(state.guard(write), &key, &report)).await? {
+            let stored = self
+                .build_stored_check(&key, spec, kept, tie, report_before.map_or(0, |it| it.report))
+                .await?;
+            if before == Some(&stored)
+                || is_committed(stored.put_with_report(state.guard(write), &key, &report)).await?
+            {
                 return Ok(true);
             }
         }
@@ -142,36 +150,47 @@ impl Registry {
     pub(crate) async fn put_first_checks(
         &self,
         mut write: Transaction,
-        subject: Subject<'_>,
+        subject: CheckSubject<'_>,
         checks: &[CheckSpec],
         tie: u64,
     ) -> Result<Transaction, Error> {
         for spec in checks {
-            let (key, report) = subject.keys(&spec.name)?;
-            write = self.new_stored(&key, spec, None, tie, 0).await?.put(write, &key, &report);
+            let (key, report) = subject.check_and_report_keys(&spec.name)?;
+            write = self
+                .build_stored_check(&key, spec, None, tie, 0)
+                .await?
+                .put_with_report(write, &key, &report);
         }
         Ok(write)
     }
 
     /// The value of a check's key, with the `kept` result or else the initial one. This starts or renews a TTL.
-    async fn new_stored(
+    async fn build_stored_check(
         &self,
         key: &str,
         CheckSpec { check, finding, more, .. }: &CheckSpec,
-        kept: Option<Finding>,
+        kept: Option<CheckResult>,
         tie: u64,
         report_before: u64,
-    ) -> Result<Stored, Error> {
-        let finding = CheckOptions::from_fields(more).truncate(kept.unwrap_or_else(|| finding.clone()));
+    ) -> Result<StoredCheck, Error> {
+        let finding =
+            CheckOptions::from_fields(more).truncate_output(kept.unwrap_or_else(|| finding.clone()));
         let report = self.report_lease(key, check, &finding, report_before).await?.map_or(0, |lease| lease.0);
-        Ok(Stored { check: check.clone(), finding, tie, report, more: more.clone(), critical_since: None })
+        Ok(StoredCheck {
+            check: check.clone(),
+            finding,
+            tie,
+            report,
+            more: more.clone(),
+            critical_since: None,
+        })
     }
 
     /// A transaction that commits only while `subject` belongs to this handle's owner. A handle without an owner may write the
     /// checks of any instance, as operators and monitors do.
-    async fn owner_guard(&self, subject: Subject<'_>) -> Result<Transaction, Error> {
+    async fn owner_guard(&self, subject: CheckSubject<'_>) -> Result<Transaction, Error> {
         let write = self.client.transaction();
-        if self.owner.is_none() || matches!(subject, Subject::Machine(_)) {
+        if self.owner.is_none() || matches!(subject, CheckSubject::Machine(_)) {
             return Ok(write);
         }
         let found = self.get(&subject.key()).await?;
@@ -193,22 +212,29 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Client::put`].
-    pub async fn report(&self, subject: Subject<'_>, name: &str, finding: &Finding) -> Result<bool, Error> {
-        let (key, report) = subject.keys(name)?;
+    pub async fn report(
+        &self,
+        subject: CheckSubject<'_>,
+        name: &str,
+        finding: &CheckResult,
+    ) -> Result<bool, Error> {
+        let (key, report) = subject.check_and_report_keys(name)?;
         loop {
             let write = self.owner_guard(subject).await?;
             let Some(found) = self.client.get(&key).await? else { return Ok(false) };
-            let Ok(mut stored) = serde_json::from_slice::<Stored>(&found.bytes) else { return Ok(false) };
-            let finding = CheckOptions::from_fields(&stored.more).truncate(finding.clone());
+            let Ok(mut stored) = serde_json::from_slice::<StoredCheck>(&found.bytes) else {
+                return Ok(false);
+            };
+            let finding = CheckOptions::from_fields(&stored.more).truncate_output(finding.clone());
             let lease = self.report_lease(&key, &stored.check, &finding, stored.report).await?;
             let lease = lease.map_or(0, |lease| lease.0);
             if stored.finding == finding && stored.report == lease {
                 return Ok(true);
             }
-            stored.set_finding(finding);
+            stored.set_result(finding);
             stored.report = lease;
             let write = write.when(&key, Value::unchanged(Some(&found)));
-            if is_committed(stored.put(write, &key, &report)).await? {
+            if is_committed(stored.put_with_report(write, &key, &report)).await? {
                 return Ok(true);
             }
         }
@@ -219,10 +245,10 @@ impl Registry {
         &self,
         key: &str,
         check: &Check,
-        finding: &Finding,
+        finding: &CheckResult,
         before: u64,
     ) -> Result<Option<LeaseId>, Error> {
-        let Some(ttl_ms) = check.ttl_ms.filter(|_| finding.status != Status::Critical) else {
+        let Some(ttl_ms) = check.ttl_ms.filter(|_| finding.status != HealthStatus::Critical) else {
             return Ok(None);
         };
         if before != 0 {
@@ -239,8 +265,8 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Client::delete`].
-    pub async fn remove_check(&self, subject: Subject<'_>, name: &str) -> Result<bool, Error> {
-        let (key, report) = subject.keys(name)?;
+    pub async fn remove_check(&self, subject: CheckSubject<'_>, name: &str) -> Result<bool, Error> {
+        let (key, report) = subject.check_and_report_keys(name)?;
         let removal = self
             .owner_guard(subject)
             .await?
@@ -251,9 +277,9 @@ impl Registry {
     }
 
     /// Removes the checks of an instance or machine that was removed, unless it has been registered again.
-    pub(crate) async fn remove_checks(&self, subject: Subject<'_>) -> Result<(), Error> {
+    pub(crate) async fn remove_checks(&self, subject: CheckSubject<'_>) -> Result<(), Error> {
         for prefix in subject.check_prefixes() {
-            for records in self.records(&prefix).await?.chunks(REMOVAL_KEYS_MAX) {
+            for records in self.scan_records(&prefix).await?.chunks(REMOVAL_KEYS_MAX) {
                 let removal = self.client.transaction().when(subject.key(), WritePrecondition::Absent);
                 let removal = records.iter().fold(removal, |removal, record| removal.delete(&record.key));
                 while let Err(error) = removal.clone().commit().await {
@@ -266,21 +292,28 @@ impl Registry {
     }
 
     /// Attaches an instance's checks to its current lease.
-    pub(crate) async fn tie_checks(&self, subject: Subject<'_>) -> Result<(), Error> {
+    pub(crate) async fn attach_checks_to_lease(&self, subject: CheckSubject<'_>) -> Result<(), Error> {
         let [checks, _] = subject.check_prefixes();
-        let records = self.records(&checks).await?;
+        let records = self.scan_records(&checks).await?;
         for id in records.iter().filter_map(|record| CheckId::parse(&record.key)) {
             loop {
                 let state = self.check_state(&id).await?;
-                let (Some((Entry { lease, .. }, _)), Some((stored, _))) = (&state.instance, &state.stored)
+                let (Some((StoredInstance { lease, .. }, _)), Some((stored, _))) =
+                    (&state.instance, &state.stored)
                 else {
                     break;
                 };
                 if stored.tie == *lease {
                     break;
                 }
-                let (stored, write) = (Stored { tie: *lease, ..stored.clone() }, self.client.transaction());
-                if stored.put_tied(state.guard(write), id.key().as_bytes()).commit().await?.held {
+                let (stored, write) =
+                    (StoredCheck { tie: *lease, ..stored.clone() }, self.client.transaction());
+                if stored
+                    .put_with_instance_lease(state.guard(write), id.key().as_bytes())
+                    .commit()
+                    .await?
+                    .held
+                {
                     break;
                 }
             }
@@ -294,7 +327,7 @@ impl Registry {
     /// As [`Client::put`].
     pub async fn set_machine(&self, name: &str, more: &Map<String, serde_json::Value>) -> Result<(), Error> {
         let value = serde_json::to_vec(more).expect("JSON can be written");
-        let key = machine(name)?;
+        let key = machine_key(name)?;
         self.ensure_space(&key).await?;
         self.client.put(key, value).await.map(drop)
     }
@@ -304,7 +337,7 @@ impl Registry {
     /// # Errors
     /// As [`Client::get`].
     pub async fn machine_fields(&self, name: &str) -> Result<Option<Map<String, serde_json::Value>>, Error> {
-        let found = self.get(&Subject::Machine(name).key()).await?;
+        let found = self.get(&CheckSubject::Machine(name).key()).await?;
         Ok(found.and_then(|found| serde_json::from_slice(&found.bytes).ok()))
     }
 
@@ -313,29 +346,29 @@ impl Registry {
     /// # Errors
     /// As [`Client::delete`].
     pub async fn remove_machine(&self, name: &str) -> Result<(), Error> {
-        match or_empty(self.client.delete(machine(name)?).await.map(drop)) {
-            Ok(()) | Err(Error::NotFound) => self.remove_checks(Subject::Machine(name)).await,
+        match or_empty(self.client.delete(machine_key(name)?).await.map(drop)) {
+            Ok(()) | Err(Error::NotFound) => self.remove_checks(CheckSubject::Machine(name)).await,
             Err(error) => Err(error),
         }
     }
 }
 
-fn machine(name: &str) -> Result<String, Error> {
-    Subject::Machine(name).validate()?;
-    Ok(Subject::Machine(name).key())
+fn machine_key(name: &str) -> Result<String, Error> {
+    CheckSubject::Machine(name).validate()?;
+    Ok(CheckSubject::Machine(name).key())
 }
 
-impl Stored {
+impl StoredCheck {
     /// Adds the writes of a check's key and its report key.
-    fn put(&self, write: Transaction, key: &str, report: &str) -> Transaction {
-        let write = self.put_tied(write, key.as_bytes());
+    fn put_with_report(&self, write: Transaction, key: &str, report: &str) -> Transaction {
+        let write = self.put_with_instance_lease(write, key.as_bytes());
         match self.report {
             0 => write.delete(report),
             lease => write.put_leased(report, "", LeaseId(lease)),
         }
     }
 
-    pub(crate) fn put_tied(&self, write: Transaction, key: &[u8]) -> Transaction {
+    pub(crate) fn put_with_instance_lease(&self, write: Transaction, key: &[u8]) -> Transaction {
         put_record(write, key, self, self.tie)
     }
 }

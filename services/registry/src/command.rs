@@ -6,7 +6,7 @@ mod script_check;
 
 use crate::SPACE;
 use crate::instance::Instance;
-use crate::program::Program;
+use crate::program::InstanceWithHealth;
 use crate::registry::Registry;
 use client::Client;
 use service_cli::program::EXIT_CLUSTER;
@@ -14,20 +14,20 @@ use service_cli::{CliCommand, Group};
 use service_host::{Command, Failure};
 use std::fmt::Write as _;
 
-pub(crate) fn all() -> Vec<CliCommand> {
+pub(crate) fn cli_commands() -> Vec<CliCommand> {
     let run = async |args| run::run(args).await.map_err(|failure| failure.or_exit_code(EXIT_CLUSTER));
     vec![
         CliCommand::new("run", Group::Services, "Run a server and register it", run),
-        command().into_cli(SPACE),
+        list_command().into_cli(SPACE),
     ]
 }
 
-pub(crate) fn command() -> Command {
-    Command::new("List the registered instances, all or those of a service", list)
+pub(crate) fn list_command() -> Command {
+    Command::new("List the registered instances, all or those of a service", list_instances)
 }
 
 /// `flotilla registry`, and `flotilla registry web`.
-async fn list(client: Client, words: Vec<String>) -> Result<String, Failure> {
+async fn list_instances(client: Client, words: Vec<String>) -> Result<String, Failure> {
     let registry = Registry::new(client.space(SPACE));
     let mut found = Vec::new();
     match words.as_slice() {
@@ -39,7 +39,8 @@ async fn list(client: Client, words: Vec<String>) -> Result<String, Failure> {
         }
     }
     let mut text = String::new();
-    for Program { instance: Instance { service, instance, registration, .. }, health, .. } in found {
+    for InstanceWithHealth { instance: Instance { service, instance, registration, .. }, health, .. } in found
+    {
         let mut words: Vec<&str> = registration.tags.iter().map(String::as_str).collect();
         let health = health.to_string();
         words.extend(Some(&*health).filter(|health| *health != "passing"));

@@ -1,6 +1,6 @@
 //! A service instance: its registration and its stored form.
 
-use crate::keys::instance_names;
+use crate::keys::parse_instance_key;
 use crate::machine::without_brackets;
 use client::{Error, Record};
 use schemars::JsonSchema;
@@ -47,7 +47,7 @@ pub struct Instance {
 
 /// The value of an instance's key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub(crate) struct StoredInstance {
     pub(crate) registration: Registration,
     pub(crate) lease: u64,
     /// Extra fields that an API for another protocol stores with the instance.
@@ -58,7 +58,7 @@ pub(crate) struct Entry {
     pub(crate) owner: Option<String>,
 }
 
-impl Entry {
+impl StoredInstance {
     /// `None` for a key that holds something else.
     pub(crate) fn parse(found: &client::Value) -> Option<Self> {
         serde_json::from_slice(&found.bytes).ok()
@@ -70,18 +70,18 @@ impl Registration {
     ///
     /// # Errors
     /// [`Code::BadRequest`], with the field and its value.
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    pub(crate) fn validate(&self) -> Result<(), Error> {
         if self.port == 0 {
             return Err(bad_request("port must be 1 to 65535: 0".to_owned()));
         }
-        self.check_address()?;
+        self.validate_address()?;
         match self.tags.iter().find(|tag| !is_word(tag)) {
             Some(tag) => Err(bad_request(format!("a tag must be a word: {tag:?}"))),
             None => Ok(()),
         }
     }
 
-    pub(crate) fn check_address(&self) -> Result<(), Error> {
+    pub(crate) fn validate_address(&self) -> Result<(), Error> {
         match is_word(&self.address) {
             true => Ok(()),
             false => Err(bad_request(format!("address must be an IP address or a name: {:?}", self.address))),
@@ -111,7 +111,7 @@ fn is_word(text: &str) -> bool {
 }
 
 /// Rejects control characters in a name given to the registry's own API.
-pub(crate) fn check_printable(what: &str, name: &str) -> Result<(), Error> {
+pub(crate) fn validate_printable(what: &str, name: &str) -> Result<(), Error> {
     match name.contains(char::is_control) {
         true => Err(bad_request(format!("the name of the {what} must have no control characters: {name:?}"))),
         false => Ok(()),
@@ -120,14 +120,17 @@ pub(crate) fn check_printable(what: &str, name: &str) -> Result<(), Error> {
 
 impl Instance {
     /// Decodes an instance from its record; `None` if the value is malformed.
-    pub(crate) fn of(record: &Record) -> Option<Self> {
-        Some(Self::named(&record.key, serde_json::from_slice(&record.value).ok()?)?.0)
+    pub(crate) fn from_record(record: &Record) -> Option<Self> {
+        Some(Self::from_key_and_entry(&record.key, serde_json::from_slice(&record.value).ok()?)?.0)
     }
 
     /// The instance with this key, and its extra fields.
-    pub(crate) fn named(key: &[u8], entry: Entry) -> Option<(Self, Map<String, Value>)> {
-        let (service, instance) = instance_names(key)?;
-        let Entry { registration, lease, more, .. } = entry;
+    pub(crate) fn from_key_and_entry(
+        key: &[u8],
+        entry: StoredInstance,
+    ) -> Option<(Self, Map<String, Value>)> {
+        let (service, instance) = parse_instance_key(key)?;
+        let StoredInstance { registration, lease, more, .. } = entry;
         Some((Self { service, instance, registration: registration.normalized(), lease }, more))
     }
 }
@@ -141,9 +144,12 @@ mod tests {
     fn brackets_are_optional() {
         for address in ["::1", "[::1]"] {
             let entry = serde_json::json!({"registration": {"address": address, "port": 80}, "lease": 0});
-            let entry: Entry = serde_json::from_value(entry).unwrap();
+            let entry: StoredInstance = serde_json::from_value(entry).unwrap();
             assert_eq!(entry.registration.endpoint(), "[::1]:80");
-            assert_eq!(Instance::named(b"services/{web}/1", entry).unwrap().0.registration.address, "::1");
+            assert_eq!(
+                Instance::from_key_and_entry(b"services/{web}/1", entry).unwrap().0.registration.address,
+                "::1"
+            );
         }
     }
 
@@ -154,13 +160,13 @@ mod tests {
         assert_eq!((plain.ttl_ms, plain.tags.len(), plain.meta.len()), (30_000, 0, 0));
         let bad = serde_json::from_str::<Registration>(r#"{"address":"10.0.0.7","port":80,"tag":"v2"}"#);
         assert!(bad.unwrap_err().to_string().contains("`tag`"));
-        plain.check().unwrap();
+        plain.validate().unwrap();
         for (field, bad) in [
             ("address", Registration { address: "a b".into(), ..plain.clone() }),
             ("port", Registration { port: 0, ..plain.clone() }),
             ("tag", Registration { tags: ["v2\n".to_owned()].into(), ..plain.clone() }),
         ] {
-            assert!(bad.check().unwrap_err().to_string().contains(field), "{bad:?}");
+            assert!(bad.validate().unwrap_err().to_string().contains(field), "{bad:?}");
         }
     }
 }

@@ -54,7 +54,7 @@ pub(crate) fn unescape(escaped: &str) -> String {
 }
 
 /// Refuses a name that is empty or too long.
-pub(crate) fn check_name(what: &str, name: &str) -> Result<(), Error> {
+pub(crate) fn validate_name(what: &str, name: &str) -> Result<(), Error> {
     match escape(name).len() {
         1..=NAME_BYTES_MAX => Ok(()),
         bytes => {
@@ -70,26 +70,26 @@ pub(crate) fn section_prefix(section: &str, service: Option<&str>) -> String {
 
 /// The prefixes of a service's instances, checks and reports. Reports are read last, so that one which arrives meanwhile counts.
 pub(crate) fn service_prefixes(service: &str) -> Result<[String; 3], Error> {
-    check_name("service", service)?;
+    validate_name("service", service)?;
     Ok([PREFIX, CHECKS, REPORTS].map(|section| section_prefix(section, Some(service))))
 }
 
 /// An instance's key.
-pub(crate) fn key(service: &str, instance: &str) -> Result<String, Error> {
-    check_name("service", service)?;
-    check_name("instance", instance)?;
+pub(crate) fn instance_key(service: &str, instance: &str) -> Result<String, Error> {
+    validate_name("service", service)?;
+    validate_name("instance", instance)?;
     Ok(section_prefix(PREFIX, Some(service)) + &escape(instance))
 }
 
 /// The service in a key of `section` and the rest of the key, both still escaped.
-pub(crate) fn names<'a>(section: &str, key: &'a [u8]) -> Option<(&'a str, &'a str)> {
+pub(crate) fn split_key<'a>(section: &str, key: &'a [u8]) -> Option<(&'a str, &'a str)> {
     let name = std::str::from_utf8(key).ok()?;
     name.strip_prefix(section)?.strip_prefix('{')?.split_once("}/")
 }
 
 /// The service and the name of the instance whose key this is.
-pub(crate) fn instance_names(key: &[u8]) -> Option<(String, String)> {
-    names(PREFIX, key).map(|(service, instance)| (unescape(service), unescape(instance)))
+pub(crate) fn parse_instance_key(key: &[u8]) -> Option<(String, String)> {
+    split_key(PREFIX, key).map(|(service, instance)| (unescape(service), unescape(instance)))
 }
 
 #[cfg(test)]
@@ -104,8 +104,8 @@ mod tests {
         for _ in 0..4 {
             names = names.iter().flat_map(|name| alphabet.map(|letter| format!("{name}{letter}"))).collect();
             for name in &names {
-                let key = key(name, name).unwrap();
-                assert_eq!(instance_names(key.as_bytes()), Some((name.clone(), name.clone())));
+                let key = instance_key(name, name).unwrap();
+                assert_eq!(parse_instance_key(key.as_bytes()), Some((name.clone(), name.clone())));
                 assert_eq!(key.matches(['/', '{', '}']).count(), 4, "{key:?}");
             }
         }
@@ -114,10 +114,10 @@ mod tests {
     /// Names that earlier releases accepted keep their keys; an empty or oversized name is refused by its role.
     #[test]
     fn names_are_checked() {
-        assert_eq!(key("web", "10.0.0.7:80 %2F").unwrap(), "services/{web}/10.0.0.7:80 %2F");
+        assert_eq!(instance_key("web", "10.0.0.7:80 %2F").unwrap(), "services/{web}/10.0.0.7:80 %2F");
         for bad in ["", &"x".repeat(NAME_BYTES_MAX + 1), &"/".repeat(NAME_BYTES_MAX)] {
-            assert!(key(bad, "1").unwrap_err().to_string().contains("service"));
-            assert!(key("web", bad).unwrap_err().to_string().contains("instance"));
+            assert!(instance_key(bad, "1").unwrap_err().to_string().contains("service"));
+            assert!(instance_key("web", bad).unwrap_err().to_string().contains("instance"));
         }
     }
 }

@@ -24,16 +24,16 @@ mod registration;
 mod registry;
 mod routes;
 
-pub use catalogue::Catalogue;
-pub use check::{Check, Checked, Finding, Status};
-pub use check_id::{CheckId, Subject};
+pub use catalogue::RegistryCache;
+pub use check::{Check, CheckResult, CheckWithResult, HealthStatus};
+pub use check_id::{CheckId, CheckSubject};
 pub use check_options::CheckOptions;
 pub use check_state::CheckState;
 pub use checks::CheckSpec;
 pub use instance::{Instance, Registration};
 pub use machine::{MACHINE_FIELD, machine_at, machine_host, without_brackets};
-pub use probe::Prober;
-pub use program::{Machine, Program, Snapshot};
+pub use probe::HealthProber;
+pub use program::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
 pub use registry::{Registry, is_owner_conflict};
 pub use service_recipes::MirrorCursor;
 
@@ -43,19 +43,27 @@ use service_host::html::table;
 use service_host::{Command, Failure, Host, Markup, Page, PageRequest, Parts, Service, Task, with_state};
 use std::sync::Arc;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    CheckResult as Finding, CheckSubject as Subject, CheckWithResult as Checked, HealthProber as Prober,
+    HealthStatus as Status, InstanceWithHealth as Program, RegisteredMachine as Machine,
+    RegistryCache as Catalogue, RegistryService as Discovery, RegistrySnapshot as Snapshot,
+};
+
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
-    Discovery
+    RegistryService
 }
 
 /// The registry service.
 #[derive(Clone, Copy, Debug)]
-pub struct Discovery;
+pub struct RegistryService;
 
 /// The space that stores registrations, which is also the service's name.
 pub const SPACE: &str = "registry";
 
-impl Service for Discovery {
+impl Service for RegistryService {
     fn name(&self) -> &'static str {
         SPACE
     }
@@ -65,15 +73,15 @@ impl Service for Discovery {
     }
 
     fn command(&self) -> Option<Command> {
-        Some(command::command())
+        Some(command::list_command())
     }
 
     fn commands(&self) -> Vec<CliCommand> {
-        command::all()
+        command::cli_commands()
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        let catalogue = Arc::new(Catalogue::default());
+        let catalogue = Arc::new(RegistryCache::default());
         // A cluster without instances needs no registry space.
         let follow = with_state(&catalogue, async |catalogue, host| {
             Err(catalogue.follow(&host.client().space(SPACE)).await.into())
@@ -81,20 +89,20 @@ impl Service for Discovery {
         Parts::new()
             .routes(routes::routes(&catalogue))
             .task(Task::on_every_node("follow", follow))
-            .task(Task::on_every_node("checks", move |host| checking::make_checks(host, catalogue.clone())))
-            .page(Page::new("Registry", page))
+            .task(Task::on_every_node("checks", move |host| checking::run_checker(host, catalogue.clone())))
+            .page(Page::new("Registry", render_registry_page))
     }
 }
 
 /// `/registry` in the console.
-async fn page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
-    let found = routes::registry(&host).snapshot().await?.programs;
+async fn render_registry_page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
+    let found = routes::registry_client(&host).snapshot().await?.programs;
     Ok(html! {
         @if found.is_empty() {
             p.soft { "No program is registered. " code { "PUT /v1/registry/{service}/{instance}" } " registers one." }
         } @else {
             (table("Registered instances", &["service", "instance", "address", "tags", "health"], html! {
-                @for Program { instance: Instance { service, instance, registration, .. }, health, checks, .. } in &found {
+                @for InstanceWithHealth { instance: Instance { service, instance, registration, .. }, health, checks, .. } in &found {
                     tr {
                         td { (service) }
                         td { (instance) }

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The field of [`Program::more`](crate::Program::more) that names the instance's machine.
+/// The field of [`Program::more`](crate::InstanceWithHealth::more) that names the instance's machine.
 pub const MACHINE_FIELD: &str = "Machine";
 
 /// The field that names the node of an instance in Consul's catalog. That is its machine unless [`MACHINE_FIELD`] is set.
@@ -35,7 +35,7 @@ pub fn without_brackets(host: &str) -> &str {
 }
 
 /// The machine of the instance with this address and these fields.
-pub(crate) fn machine_of(address: &str, more: &Map<String, Value>) -> String {
+pub(crate) fn instance_machine_name(address: &str, more: &Map<String, Value>) -> String {
     let named = [MACHINE_FIELD, NODE_FIELD].into_iter().find_map(|field| more.get(field)?.as_str());
     named.map_or_else(|| machine_at(address), str::to_owned)
 }

@@ -3,7 +3,7 @@
 //! Every probe opens a new connection. A server may close an idle one just as the next request arrives, which says nothing about
 //! its health; and an old connection may still work while the server accepts no new ones.
 
-use crate::check::{Check, Finding, Status};
+use crate::check::{Check, CheckResult, HealthStatus};
 use crate::check_options::CheckOptions;
 use crate::machine::without_brackets;
 use crate::probe_tls::client_config;
@@ -31,9 +31,9 @@ const STALLS_MAX: u32 = 20;
 
 /// Runs health probes. Clones are cheap and share one HTTP client.
 #[derive(Clone, Debug)]
-pub struct Prober(reqwest::Client);
+pub struct HealthProber(reqwest::Client);
 
-impl Prober {
+impl HealthProber {
     /// Creates a prober that uses no proxies.
     ///
     /// # Errors
@@ -44,43 +44,46 @@ impl Prober {
 
     /// Probes once; `None` for a TTL check. Time in which this process does not run does not count towards the check's
     /// timeout.
-    pub async fn ask(&self, check: &Check) -> Option<Finding> {
+    pub async fn ask(&self, check: &Check) -> Option<CheckResult> {
         self.probe(check, &CheckOptions::default()).await
     }
 
     /// Like [`ask`](Self::ask), with a check's options.
-    pub(crate) async fn probe(&self, check: &Check, options: &CheckOptions) -> Option<Finding> {
+    pub(crate) async fn probe(&self, check: &Check, options: &CheckOptions) -> Option<CheckResult> {
         let limit = Duration::from_millis(check.timeout_ms);
         let (what, outcome) = match (&check.tcp, &check.http) {
             (Some(address), _) => {
-                let connected =
-                    async { connect(address, options).await.map(|()| (Status::Passing, "Success".into())) };
+                let connected = async {
+                    probe_tcp(address, options).await.map(|()| (HealthStatus::Passing, "Success".into()))
+                };
                 let kind = if options.tcp_use_tls { "TCP+TLS" } else { "TCP" };
-                (format!("{kind} connect {address}"), running_timeout(limit, connected).await)
+                (format!("{kind} connect {address}"), timeout_excluding_pauses(limit, connected).await)
             }
             (None, Some(url)) => {
                 let method = check.method.as_deref().unwrap_or("GET");
-                let answered = async { self.request(method, url, check, options).await.map(judge) };
-                (format!("HTTP {method} {url}"), running_timeout(limit, answered).await)
+                let answered = async {
+                    self.send_http_request(method, url, check, options).await.map(classify_http_status)
+                };
+                (format!("HTTP {method} {url}"), timeout_excluding_pauses(limit, answered).await)
             }
             (None, None) => return None,
         };
         let (status, detail) = match outcome {
             Some(Ok(result)) => result,
-            Some(Err(error)) => (Status::Critical, root_cause(&*error)),
-            None => (Status::Critical, format!("no answer in {limit:?}")),
+            Some(Err(error)) => (HealthStatus::Critical, root_cause(&*error)),
+            None => (HealthStatus::Critical, format!("no answer in {limit:?}")),
         };
-        Some(Finding::new(status, format!("{what}: {detail}")))
+        Some(CheckResult::new(status, format!("{what}: {detail}")))
     }
 
-    async fn request(
+    async fn send_http_request(
         &self,
         method: &str,
         url: &str,
         check: &Check,
         options: &CheckOptions,
     ) -> Result<StatusCode, Failure> {
-        let (mut url, mut headers) = (Url::parse(url)?, headers(check)?);
+        let (mut url, mut headers) = (Url::parse(url)?, build_headers(check)?);
         let client =
             match options.tls_skip_verify || options.disable_redirects || options.tls_server_name.is_some() {
                 true => custom_client(options, &mut url, &mut headers).await?,
@@ -125,16 +128,16 @@ async fn custom_client(
     Ok(builder.build()?)
 }
 
-fn judge(code: StatusCode) -> (Status, String) {
+fn classify_http_status(code: StatusCode) -> (HealthStatus, String) {
     let status = match code {
-        StatusCode::TOO_MANY_REQUESTS => Status::Warning,
-        code if code.is_success() => Status::Passing,
-        _ => Status::Critical,
+        StatusCode::TOO_MANY_REQUESTS => HealthStatus::Warning,
+        code if code.is_success() => HealthStatus::Passing,
+        _ => HealthStatus::Critical,
     };
     (status, code.to_string())
 }
 
-async fn connect(address: &str, options: &CheckOptions) -> Result<(), Failure> {
+async fn probe_tcp(address: &str, options: &CheckOptions) -> Result<(), Failure> {
     let (host, port) = address.rsplit_once(':').ok_or("the address has no port")?;
     let host = without_brackets(host);
     let stream = TcpStream::connect((host, port.parse::<u16>()?)).await?;
@@ -146,7 +149,7 @@ async fn connect(address: &str, options: &CheckOptions) -> Result<(), Failure> {
 }
 
 /// The output of `probe`; `None` once this process has run for `limit` without one.
-async fn running_timeout<T>(limit: Duration, probe: impl Future<Output = T>) -> Option<T> {
+async fn timeout_excluding_pauses<T>(limit: Duration, probe: impl Future<Output = T>) -> Option<T> {
     let (mut probe, mut left, mut stalls) = (pin!(probe), limit, 0);
     while !left.is_zero() {
         let (step, started) = (left.min(TIMEOUT_STEP), Instant::now());
@@ -162,7 +165,7 @@ async fn running_timeout<T>(limit: Duration, probe: impl Future<Output = T>) -> 
     None
 }
 
-fn headers(check: &Check) -> Result<HeaderMap, Failure> {
+fn build_headers(check: &Check) -> Result<HeaderMap, Failure> {
     let mut headers = HeaderMap::new();
     for (name, values) in &check.headers {
         for value in values {
@@ -188,7 +191,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_pause_is_no_timeout() {
         let (answer, answered) = oneshot::channel();
-        let mut probe = pin!(running_timeout(LIMIT, answered));
+        let mut probe = pin!(timeout_excluding_pauses(LIMIT, answered));
         assert_eq!((&mut probe).now_or_never(), None);
         advance(Duration::from_millis(900)).await;
         assert_eq!((&mut probe).now_or_never(), None);
@@ -200,7 +203,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn silence_is_a_timeout() {
         let started = Instant::now();
-        assert_eq!(running_timeout(3 * LIMIT, std::future::pending::<()>()).await, None);
+        assert_eq!(timeout_excluding_pauses(3 * LIMIT, std::future::pending::<()>()).await, None);
         assert_eq!(started.elapsed(), 3 * LIMIT);
     }
 }

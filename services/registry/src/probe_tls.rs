@@ -10,7 +10,7 @@ pub(crate) fn client_config(skip_verify: bool) -> ClientConfig {
     let mut config = tls::system_roots_client_config();
     if skip_verify {
         let schemes = config.crypto_provider().signature_verification_algorithms.supported_schemes();
-        config.dangerous().set_certificate_verifier(Arc::new(NoVerification(schemes)));
+        config.dangerous().set_certificate_verifier(Arc::new(AcceptAnyCertVerifier(schemes)));
     }
     config
 }
@@ -18,9 +18,9 @@ pub(crate) fn client_config(skip_verify: bool) -> ClientConfig {
 /// Also skips the handshake's signature: it proves nothing for an unverified certificate, and rustls could not check it for
 /// the X.509 v1 certificates that `openssl x509 -req` makes.
 #[derive(Debug)]
-struct NoVerification(Vec<SignatureScheme>);
+struct AcceptAnyCertVerifier(Vec<SignatureScheme>);
 
-impl ServerCertVerifier for NoVerification {
+impl ServerCertVerifier for AcceptAnyCertVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -1,10 +1,10 @@
 //! Assembles the registry's keys into instances with their checks and health.
 
-use crate::check::{Checked, Status, Stored};
+use crate::check::{CheckWithResult, HealthStatus, StoredCheck};
 use crate::check_id::CheckId;
-use crate::instance::{Entry, Instance};
-use crate::keys::{CHECKERS, CHECKS, MACHINES, PREFIX, REPORTS, names, unescape};
-use crate::machine::{NODE_FIELD, machine_of};
+use crate::instance::{Instance, StoredInstance};
+use crate::keys::{CHECKERS, CHECKS, MACHINES, PREFIX, REPORTS, split_key, unescape};
+use crate::machine::{NODE_FIELD, instance_machine_name};
 use client::{NodeId, Record, Revision};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -14,15 +14,15 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 /// A registered instance with its health.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "InstanceStatus")]
-pub struct Program {
+pub struct InstanceWithHealth {
     /// Its names and registration.
     #[serde(flatten)]
     pub instance: Instance,
     /// The worst status of its checks and those of its [machine](Self::machine); passing if there are none.
-    pub health: Status,
+    pub health: HealthStatus,
     /// Its checks, by their names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub checks: BTreeMap<String, Checked>,
+    pub checks: BTreeMap<String, CheckWithResult>,
     /// Extra fields that an API stores with it.
     #[serde(skip)]
     pub more: Map<String, Value>,
@@ -31,51 +31,51 @@ pub struct Program {
     pub revision: Revision,
 }
 
-impl Program {
+impl InstanceWithHealth {
     /// The name of the machine that it runs on: the one in its extra fields, or else the [one at its
     /// address](crate::machine_at).
     pub fn machine(&self) -> String {
-        machine_of(&self.instance.registration.address, &self.more)
+        instance_machine_name(&self.instance.registration.address, &self.more)
     }
 }
 
 /// A registered machine.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Machine {
+pub struct RegisteredMachine {
     /// Its stored fields.
     pub more: Map<String, Value>,
     /// Its own checks, by their names.
-    pub checks: BTreeMap<String, Checked>,
+    pub checks: BTreeMap<String, CheckWithResult>,
 }
 
 /// The contents of the registry.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Snapshot {
+pub struct RegistrySnapshot {
     /// By service and name.
-    pub programs: Vec<Program>,
+    pub programs: Vec<InstanceWithHealth>,
     /// By name, including machines that have only checks.
-    pub machines: BTreeMap<String, Machine>,
+    pub machines: BTreeMap<String, RegisteredMachine>,
     /// The nodes that run checks.
     pub checkers: BTreeSet<NodeId>,
 }
 
 /// The decoded value of a registry key.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Item {
-    Program(Entry),
-    Check(Stored),
+pub(crate) enum RegistryValue {
+    Instance(StoredInstance),
+    Check(StoredCheck),
     /// The last report is still valid.
     Reported,
     Machine(Map<String, Value>),
     Checker(NodeId),
 }
 
-impl Item {
+impl RegistryValue {
     /// `None` for foreign keys and malformed values.
-    pub(crate) fn of(record: &Record) -> Option<Self> {
+    pub(crate) fn decode(record: &Record) -> Option<Self> {
         let key = std::str::from_utf8(&record.key).ok()?;
         let item = if key.starts_with(PREFIX) {
-            serde_json::from_slice(&record.value).map(Self::Program)
+            serde_json::from_slice(&record.value).map(Self::Instance)
         } else if key.starts_with(CHECKS) {
             serde_json::from_slice(&record.value).map(Self::Check)
         } else if key.starts_with(REPORTS) {
@@ -93,30 +93,32 @@ impl Item {
 
 /// Builds a snapshot from keys in any order.
 #[derive(Default)]
-pub(crate) struct Gathering {
-    programs: BTreeMap<(String, String), Program>,
-    checks: Vec<(CheckId, Stored)>,
+pub(crate) struct RegistrySnapshotBuilder {
+    programs: BTreeMap<(String, String), InstanceWithHealth>,
+    checks: Vec<(CheckId, StoredCheck)>,
     reported: HashSet<CheckId>,
-    machines: BTreeMap<String, Machine>,
+    machines: BTreeMap<String, RegisteredMachine>,
     checkers: BTreeSet<NodeId>,
 }
 
-impl Gathering {
-    pub(crate) fn add(&mut self, key: &[u8], item: &Item, revision: Revision) {
+impl RegistrySnapshotBuilder {
+    pub(crate) fn add(&mut self, key: &[u8], item: &RegistryValue, revision: Revision) {
         match item {
-            Item::Program(entry) => {
-                let Some((instance, more)) = Instance::named(key, entry.clone()) else { return };
+            RegistryValue::Instance(entry) => {
+                let Some((instance, more)) = Instance::from_key_and_entry(key, entry.clone()) else { return };
                 let name = (instance.service.clone(), instance.instance.clone());
-                let (health, checks) = (Status::Passing, BTreeMap::new());
-                self.programs.insert(name, Program { instance, health, checks, more, revision });
+                let (health, checks) = (HealthStatus::Passing, BTreeMap::new());
+                self.programs.insert(name, InstanceWithHealth { instance, health, checks, more, revision });
             }
-            Item::Check(stored) => self.checks.extend(CheckId::parse(key).map(|id| (id, stored.clone()))),
-            Item::Reported => self.reported.extend(CheckId::parse(key)),
-            Item::Machine(more) => {
-                let Some((_, name)) = names(MACHINES, key) else { return };
+            RegistryValue::Check(stored) => {
+                self.checks.extend(CheckId::parse(key).map(|id| (id, stored.clone())))
+            }
+            RegistryValue::Reported => self.reported.extend(CheckId::parse(key)),
+            RegistryValue::Machine(more) => {
+                let Some((_, name)) = split_key(MACHINES, key) else { return };
                 self.machines.entry(unescape(name)).or_default().more = more.clone();
             }
-            Item::Checker(node) => {
+            RegistryValue::Checker(node) => {
                 self.checkers.insert(*node);
             }
         }
@@ -124,7 +126,7 @@ impl Gathering {
 
     /// The machines that the gathered instances run on.
     pub(crate) fn machines_in_use(&self) -> BTreeSet<String> {
-        self.programs.values().map(Program::machine).collect()
+        self.programs.values().map(InstanceWithHealth::machine).collect()
     }
 
     /// The nodes that the gathered instances name in Consul's catalog.
@@ -133,10 +135,10 @@ impl Gathering {
         nodes.map(str::to_owned).collect()
     }
 
-    pub(crate) fn finish(mut self) -> Snapshot {
+    pub(crate) fn finish(mut self) -> RegistrySnapshot {
         for (id, stored) in std::mem::take(&mut self.checks) {
-            let finding = stored.current_finding(self.reported.contains(&id));
-            let checked = Checked { check: stored.check, finding, more: stored.more };
+            let finding = stored.current_result(self.reported.contains(&id));
+            let checked = CheckWithResult { check: stored.check, finding, more: stored.more };
             let checks = match id.service {
                 None => Some(&mut self.machines.entry(id.target).or_default().checks),
                 Some(service) => self.programs.get_mut(&(service, id.target)).map(|found| &mut found.checks),
@@ -151,24 +153,24 @@ impl Gathering {
             program.health = checks.map(|checked| checked.finding.status).max().unwrap_or_default();
         }
         let programs = self.programs.into_values().collect();
-        Snapshot { programs, machines: self.machines, checkers: self.checkers }
+        RegistrySnapshot { programs, machines: self.machines, checkers: self.checkers }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::{Check, SILENT};
+    use crate::check::{Check, TTL_EXPIRED_OUTPUT};
     use serde_json::json;
 
-    fn gathered(records: &[(&str, Value)]) -> Snapshot {
-        let mut gathering = Gathering::default();
+    fn gathered(records: &[(&str, Value)]) -> RegistrySnapshot {
+        let mut gathering = RegistrySnapshotBuilder::default();
         for (key, value) in records {
             let value = serde_json::to_vec(value).unwrap();
             let (version, revision) = (client::Version(1), Revision(1));
             let record =
                 Record { key: key.as_bytes().to_vec().into(), value: value.into(), version, revision };
-            if let Some(item) = Item::of(&record) {
+            if let Some(item) = RegistryValue::decode(&record) {
                 gathering.add(&record.key, &item, record.revision);
             }
         }
@@ -195,10 +197,10 @@ mod tests {
             ("tasks/x", json!("")),
             ("services/{web}/5", json!("nonsense")),
         ]);
-        let health: Vec<Status> = known.programs.iter().map(|program| program.health).collect();
-        assert_eq!(health, [Status::Warning, Status::Critical, Status::Passing]);
-        assert_eq!(known.programs[1].checks["a"].finding.output, SILENT);
-        assert_eq!(known.machines["n1"].checks["disk"].finding.status, Status::Warning);
+        let health: Vec<HealthStatus> = known.programs.iter().map(|program| program.health).collect();
+        assert_eq!(health, [HealthStatus::Warning, HealthStatus::Critical, HealthStatus::Passing]);
+        assert_eq!(known.programs[1].checks["a"].finding.output, TTL_EXPIRED_OUTPUT);
+        assert_eq!(known.machines["n1"].checks["disk"].finding.status, HealthStatus::Warning);
         assert_eq!(known.checkers.into_iter().collect::<Vec<_>>(), [NodeId(3)]);
         assert_eq!(
             known.programs[0].checks["b"].check,
@@ -221,7 +223,7 @@ mod tests {
             ("checks/{/}/flotilla@10.0.0.1/disk", failed.clone()),
             ("checks/{/}/n2/disk", failed),
         ]);
-        let critical = known.programs.iter().filter(|program| program.health == Status::Critical);
+        let critical = known.programs.iter().filter(|program| program.health == HealthStatus::Critical);
         assert_eq!(critical.map(|program| &*program.instance.instance).collect::<Vec<_>>(), ["1", "3", "5"]);
     }
 }

@@ -4,10 +4,10 @@
 //! no writer replaces or removes an entry of another owner, however late its request arrives.
 
 use crate::SPACE;
-use crate::check_id::Subject;
+use crate::check_id::CheckSubject;
 use crate::checks::{CheckSpec, put_record, validate_checks};
-use crate::instance::{Entry, Instance, Registration, check_printable};
-use crate::keys::key;
+use crate::instance::{Instance, Registration, StoredInstance, validate_printable};
+use crate::keys::instance_key;
 use crate::registry::{Registry, is_committed};
 use client::{Code, Error, LeaseId, Transaction, Value};
 use serde_json::Map;
@@ -15,7 +15,7 @@ use service_host::ensure_service_space;
 use std::time::Duration;
 
 /// The extra fields that an API stores with an instance.
-type Fields = Map<String, serde_json::Value>;
+type ExtraInstanceFields = Map<String, serde_json::Value>;
 
 impl Registry {
     /// Registers an instance for its TTL. Repeating an identical registration is a heartbeat, which watchers do not see.
@@ -29,9 +29,9 @@ impl Registry {
         instance: &str,
         registration: &Registration,
     ) -> Result<Instance, Error> {
-        check_printable("service", service)?;
-        check_printable("instance", instance)?;
-        registration.check()?;
+        validate_printable("service", service)?;
+        validate_printable("instance", instance)?;
+        registration.validate()?;
         self.register_beside(service, instance, registration, Map::new()).await
     }
 
@@ -45,7 +45,7 @@ impl Registry {
         service: &str,
         instance: &str,
         registration: &Registration,
-        more: Fields,
+        more: ExtraInstanceFields,
     ) -> Result<Instance, Error> {
         let written = self.register_with_checks(service, instance, registration, &[], |_| Some(more.clone()));
         Ok(written.await?.expect("these fields replace any entry"))
@@ -56,18 +56,18 @@ impl Registry {
     /// returns `None`, so does this, without a write.
     ///
     /// # Errors
-    /// As [`register`](Self::register) and [`check`](Self::check). An invalid check is refused before anything is written.
+    /// As [`register`](Self::register) and [`validate`](Self::check). An invalid check is refused before anything is written.
     pub async fn register_with_checks(
         &self,
         service: &str,
         instance: &str,
         registration: &Registration,
         checks: &[CheckSpec],
-        fields: impl Fn(Option<(&Registration, &Fields)>) -> Option<Fields>,
+        fields: impl Fn(Option<(&Registration, &ExtraInstanceFields)>) -> Option<ExtraInstanceFields>,
     ) -> Result<Option<Instance>, Error> {
-        let (key, subject) = (key(service, instance)?, Subject::Program(service, instance));
+        let (key, subject) = (instance_key(service, instance)?, CheckSubject::Program(service, instance));
         let registration = registration.clone().normalized();
-        registration.check_address()?;
+        registration.validate_address()?;
         validate_checks(subject, checks)?;
         loop {
             let found = match self.client.get(&key).await {
@@ -77,14 +77,18 @@ impl Registry {
                 }
                 found => found?,
             };
-            let before = found.as_ref().and_then(Entry::parse);
+            let before = found.as_ref().and_then(StoredInstance::parse);
             let Some(more) = fields(before.as_ref().map(|before| (&before.registration, &before.more)))
             else {
                 return Ok(None);
             };
             self.require_owner(found.as_ref())?;
-            let lease = self.lease(&key, before.as_ref(), &registration).await?.map_or(0, |lease| lease.0);
-            let entry = Entry { registration: registration.clone(), lease, more, owner: self.owner.clone() };
+            let lease = self
+                .renew_or_grant_lease(&key, before.as_ref(), &registration)
+                .await?
+                .map_or(0, |lease| lease.0);
+            let entry =
+                StoredInstance { registration: registration.clone(), lease, more, owner: self.owner.clone() };
             if before.as_ref() != Some(&entry) {
                 let mut write = self.put_entry(&key, found.as_ref(), &entry);
                 if before.is_none() {
@@ -96,7 +100,7 @@ impl Registry {
             }
             if let Some(before) = before {
                 if before.lease != lease {
-                    self.tie_checks(subject).await?;
+                    self.attach_checks_to_lease(subject).await?;
                 }
                 for CheckSpec { name, check, finding, more } in checks {
                     self.ensure_check(subject, name, check, finding.clone(), more.clone()).await?;
@@ -117,10 +121,10 @@ impl Registry {
         instance: &str,
         (name, value): (&str, serde_json::Value),
     ) -> Result<(), Error> {
-        let key = key(service, instance)?;
+        let key = instance_key(service, instance)?;
         loop {
             let found = self.get(&key).await?;
-            let Some(mut entry) = found.as_ref().and_then(Entry::parse) else { return Ok(()) };
+            let Some(mut entry) = found.as_ref().and_then(StoredInstance::parse) else { return Ok(()) };
             if entry.more.insert(name.to_owned(), value.clone()).as_ref() == Some(&value)
                 || is_committed(self.put_entry(&key, found.as_ref(), &entry)).await?
             {
@@ -129,22 +133,22 @@ impl Registry {
         }
     }
 
-    fn put_entry(&self, key: &str, found: Option<&Value>, entry: &Entry) -> Transaction {
+    fn put_entry(&self, key: &str, found: Option<&Value>, entry: &StoredInstance) -> Transaction {
         let write = self.client.transaction().when(key, Value::unchanged(found));
         put_record(write, key.as_bytes(), entry, entry.lease)
     }
 
     /// Renews or grants a lease with the registration's TTL; `None` if it has no TTL.
-    async fn lease(
+    async fn renew_or_grant_lease(
         &self,
         key: &str,
-        before: Option<&Entry>,
+        before: Option<&StoredInstance>,
         registration: &Registration,
     ) -> Result<Option<LeaseId>, Error> {
         if registration.ttl_ms == 0 {
             return Ok(None);
         }
-        if let Some(Entry { registration: known, lease, .. }) = before
+        if let Some(StoredInstance { registration: known, lease, .. }) = before
             && known.ttl_ms == registration.ttl_ms
         {
             match self.client.resume_lease(LeaseId(*lease)).await {
@@ -162,9 +166,11 @@ impl Registry {
     /// # Errors
     /// As [`register`](Self::register).
     pub async fn heartbeat(&self, service: &str, instance: &str) -> Result<Option<Duration>, Error> {
-        let found = self.client.get(key(service, instance)?).await?;
+        let found = self.client.get(instance_key(service, instance)?).await?;
         self.require_owner(found.as_ref())?;
-        let Some(Entry { lease, .. }) = found.as_ref().and_then(Entry::parse) else { return Ok(None) };
+        let Some(StoredInstance { lease, .. }) = found.as_ref().and_then(StoredInstance::parse) else {
+            return Ok(None);
+        };
         if lease == 0 {
             return Ok(Some(Duration::ZERO));
         }
@@ -192,11 +198,11 @@ impl Registry {
         &self,
         service: &str,
         instance: &str,
-        is_meant: impl Fn(&Fields) -> bool,
+        is_meant: impl Fn(&ExtraInstanceFields) -> bool,
     ) -> Result<bool, Error> {
-        self.remove(service, instance, |found| {
+        self.remove_instance(service, instance, |found| {
             self.require_owner(Some(found))?;
-            Ok(Entry::parse(found).is_none_or(|entry| is_meant(&entry.more)))
+            Ok(StoredInstance::parse(found).is_none_or(|entry| is_meant(&entry.more)))
         })
         .await
     }
@@ -206,16 +212,16 @@ impl Registry {
     /// # Errors
     /// As [`Client::delete`](client::Client::delete).
     pub async fn evict(&self, service: &str, instance: &str) -> Result<bool, Error> {
-        self.remove(service, instance, |_| Ok(true)).await
+        self.remove_instance(service, instance, |_| Ok(true)).await
     }
 
-    async fn remove(
+    async fn remove_instance(
         &self,
         service: &str,
         instance: &str,
         may_remove: impl Fn(&Value) -> Result<bool, Error>,
     ) -> Result<bool, Error> {
-        let key = key(service, instance)?;
+        let key = instance_key(service, instance)?;
         let is_removed = loop {
             let Some(found) = self.get(&key).await? else { break false };
             if !may_remove(&found)? {
@@ -227,7 +233,7 @@ impl Registry {
             }
         };
         // Also without an instance: an earlier attempt may have ended between the two steps.
-        self.remove_checks(Subject::Program(service, instance)).await?;
+        self.remove_checks(CheckSubject::Program(service, instance)).await?;
         Ok(is_removed)
     }
 }

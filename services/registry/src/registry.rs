@@ -1,9 +1,9 @@
 //! The handle of the registry, and its reads. `registration` and `checks` have the writes.
 
-use crate::check_id::Subject;
-use crate::instance::{Entry, Instance};
-use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, key, section_prefix, service_prefixes};
-use crate::program::{Gathering, Item, Program, Snapshot};
+use crate::check_id::CheckSubject;
+use crate::instance::{Instance, StoredInstance};
+use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, instance_key, section_prefix, service_prefixes};
+use crate::program::{InstanceWithHealth, RegistrySnapshot, RegistrySnapshotBuilder, RegistryValue};
 use client::{Client, Code, Error, LeaseId, Record, Transaction, Value, Watch, WatchTarget};
 use futures_util::future::select_all;
 use service_recipes::{bad_request, or_empty, scan_prefix};
@@ -57,7 +57,9 @@ impl Registry {
 
     /// Fails if an instance's key holds an entry whose owner is not this handle's.
     pub(crate) fn require_owner(&self, found: Option<&Value>) -> Result<(), Error> {
-        match found.filter(|found| Entry::parse(found).is_some_and(|entry| entry.owner != self.owner)) {
+        match found
+            .filter(|found| StoredInstance::parse(found).is_some_and(|entry| entry.owner != self.owner))
+        {
             Some(found) => Err(Error::Rejected {
                 code: Code::VersionMismatch { current: found.version },
                 message:
@@ -93,10 +95,10 @@ impl Registry {
     /// # Errors
     /// As [`Client::get`].
     pub async fn instance(&self, service: &str, instance: &str) -> Result<Option<Instance>, Error> {
-        let key = key(service, instance)?;
+        let key = instance_key(service, instance)?;
         let found = self.client.get(&key).await?;
         Ok(found.and_then(|Value { bytes, version, revision }| {
-            known(&Record { key: key.into_bytes().into(), value: bytes, version, revision })
+            decode_instance(&Record { key: key.into_bytes().into(), value: bytes, version, revision })
         }))
     }
 
@@ -106,7 +108,7 @@ impl Registry {
     /// As [`Client::scan`].
     pub async fn instances(&self, service: &str) -> Result<Vec<Instance>, Error> {
         let [instances, ..] = service_prefixes(service)?;
-        self.under(instances).await
+        self.instances_under(instances).await
     }
 
     /// All instances, by service and name.
@@ -114,14 +116,14 @@ impl Registry {
     /// # Errors
     /// As [`Client::scan`].
     pub async fn all(&self) -> Result<Vec<Instance>, Error> {
-        self.under(PREFIX.to_owned()).await
+        self.instances_under(PREFIX.to_owned()).await
     }
 
     /// The instances of `service` with their health.
     ///
     /// # Errors
     /// As [`Client::scan`].
-    pub async fn programs(&self, service: &str) -> Result<Vec<Program>, Error> {
+    pub async fn programs(&self, service: &str) -> Result<Vec<InstanceWithHealth>, Error> {
         Ok(self.gather_service(service).await?.finish().programs)
     }
 
@@ -129,38 +131,38 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Client::scan`].
-    pub async fn service_snapshot(&self, service: &str) -> Result<Snapshot, Error> {
+    pub async fn service_snapshot(&self, service: &str) -> Result<RegistrySnapshot, Error> {
         let mut gathering = self.gather_service(service).await?;
         let nodes = gathering.catalog_nodes();
         let prefixes = match nodes.len() <= MACHINE_SCANS_MAX {
-            true => nodes.iter().map(|node| Subject::Machine(node).key()).collect(),
+            true => nodes.iter().map(|node| CheckSubject::Machine(node).key()).collect(),
             false => vec![MACHINES.to_owned()],
         };
         for prefix in prefixes {
-            self.gather(&prefix, &mut gathering).await?;
+            self.scan_into(&prefix, &mut gathering).await?;
         }
         Ok(gathering.finish())
     }
 
-    async fn gather_service(&self, service: &str) -> Result<Gathering, Error> {
-        let mut gathering = Gathering::default();
+    async fn gather_service(&self, service: &str) -> Result<RegistrySnapshotBuilder, Error> {
+        let mut gathering = RegistrySnapshotBuilder::default();
         for prefix in service_prefixes(service)? {
-            self.gather(&prefix, &mut gathering).await?;
+            self.scan_into(&prefix, &mut gathering).await?;
         }
         self.gather_machine_checks(&mut gathering).await?;
         Ok(gathering)
     }
 
     /// Adds the checks of the machines that the gathered instances run on.
-    async fn gather_machine_checks(&self, gathering: &mut Gathering) -> Result<(), Error> {
+    async fn gather_machine_checks(&self, gathering: &mut RegistrySnapshotBuilder) -> Result<(), Error> {
         let machines = gathering.machines_in_use();
         let prefixes = match machines.len() <= MACHINE_SCANS_MAX {
-            true => machines.iter().map(|machine| Subject::Machine(machine).check_prefixes()).collect(),
+            true => machines.iter().map(|machine| CheckSubject::Machine(machine).check_prefixes()).collect(),
             false => vec![[CHECKS, REPORTS].map(|section| section_prefix(section, None))],
         };
         for [checks, reports] in prefixes {
-            if self.gather(&checks, gathering).await? > 0 {
-                self.gather(&reports, gathering).await?;
+            if self.scan_into(&checks, gathering).await? > 0 {
+                self.scan_into(&reports, gathering).await?;
             }
         }
         Ok(())
@@ -170,13 +172,13 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Client::scan`].
-    pub async fn program(&self, service: &str, instance: &str) -> Result<Option<Program>, Error> {
-        let (key, mut gathering) = (key(service, instance)?, Gathering::default());
+    pub async fn program(&self, service: &str, instance: &str) -> Result<Option<InstanceWithHealth>, Error> {
+        let (key, mut gathering) = (instance_key(service, instance)?, RegistrySnapshotBuilder::default());
         let Some(found) = self.get(&key).await? else { return Ok(None) };
-        let Some(entry) = Entry::parse(&found) else { return Ok(None) };
-        gathering.add(key.as_bytes(), &Item::Program(entry), found.revision);
-        for prefix in Subject::Program(service, instance).check_prefixes() {
-            self.gather(&prefix, &mut gathering).await?;
+        let Some(entry) = StoredInstance::parse(&found) else { return Ok(None) };
+        gathering.add(key.as_bytes(), &RegistryValue::Instance(entry), found.revision);
+        for prefix in CheckSubject::Program(service, instance).check_prefixes() {
+            self.scan_into(&prefix, &mut gathering).await?;
         }
         self.gather_machine_checks(&mut gathering).await?;
         Ok(gathering.finish().programs.pop())
@@ -186,17 +188,17 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Client::scan`].
-    pub async fn snapshot(&self) -> Result<Snapshot, Error> {
-        let mut gathering = Gathering::default();
-        self.gather("", &mut gathering).await?;
+    pub async fn snapshot(&self) -> Result<RegistrySnapshot, Error> {
+        let mut gathering = RegistrySnapshotBuilder::default();
+        self.scan_into("", &mut gathering).await?;
         Ok(gathering.finish())
     }
 
     /// Adds the keys below `prefix`, and returns their number.
-    async fn gather(&self, prefix: &str, into: &mut Gathering) -> Result<usize, Error> {
-        let records = self.records(prefix).await?;
+    async fn scan_into(&self, prefix: &str, into: &mut RegistrySnapshotBuilder) -> Result<usize, Error> {
+        let records = self.scan_records(prefix).await?;
         for record in &records {
-            if let Some(item) = Item::of(record) {
+            if let Some(item) = RegistryValue::decode(record) {
                 into.add(&record.key, &item, record.revision);
             }
         }
@@ -212,18 +214,18 @@ impl Registry {
         self.client.watch(WatchTarget::prefix(instances)).await
     }
 
-    async fn under(&self, prefix: String) -> Result<Vec<Instance>, Error> {
-        Ok(self.records(&prefix).await?.iter().filter_map(known).collect())
+    async fn instances_under(&self, prefix: String) -> Result<Vec<Instance>, Error> {
+        Ok(self.scan_records(&prefix).await?.iter().filter_map(decode_instance).collect())
     }
 
-    pub(crate) async fn records(&self, prefix: &str) -> Result<Vec<Record>, Error> {
+    pub(crate) async fn scan_records(&self, prefix: &str) -> Result<Vec<Record>, Error> {
         scan_prefix(&self.client, prefix).await
     }
 }
 
 /// Decodes an instance; logs and skips a malformed record.
-fn known(record: &Record) -> Option<Instance> {
-    let instance = Instance::of(record);
+fn decode_instance(record: &Record) -> Option<Instance> {
+    let instance = Instance::from_record(record);
     if instance.is_none() {
         tracing::warn!(key = ?String::from_utf8_lossy(&record.key), "this key holds no registration");
     }

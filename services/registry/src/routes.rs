@@ -1,8 +1,9 @@
 //! The registry over HTTP: `/v1/registry/{service}/{instance}`.
 
-use crate::instance::check_printable;
+use crate::instance::validate_printable;
 use crate::{
-    Catalogue, Check, CheckOptions, Finding, Instance, Program, Registration, Registry, Status, Subject,
+    Check, CheckOptions, CheckResult, CheckSubject, HealthStatus, Instance, InstanceWithHealth, Registration,
+    Registry, RegistryCache,
 };
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
@@ -26,7 +27,7 @@ use tokio::time::sleep;
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// The delay before the cluster is read again while this node's cache lags behind it.
-const PAUSE: Duration = Duration::from_millis(50);
+const REREAD_DELAY: Duration = Duration::from_millis(50);
 
 const CHECK: &str = "/{service}/{instance}/checks/{check}";
 
@@ -69,38 +70,44 @@ struct DeregisterParams {
 impl WriteParams {
     fn registry(&self, host: &Host) -> Result<Registry, Error> {
         match &self.owner {
-            Some(owner) => registry(host).with_owner(owner),
-            None => Ok(registry(host)),
+            Some(owner) => registry_client(host).with_owner(owner),
+            None => Ok(registry_client(host)),
         }
     }
 }
 
-pub(crate) fn routes(catalogue: &Arc<Catalogue>) -> Routes {
+pub(crate) fn routes(catalogue: &Arc<RegistryCache>) -> Routes {
     Routes::new()
-        .route("GET /", Read, services, "listServices", "List the services with their tags")
-        .route("GET /{service}", Read, instances, "listInstances", "List or watch a service's instances")
-        .returns(BodyContent::response::<Vec<Program>>())
-        .route("GET /{service}/{instance}", Read, instance, "getInstance", "Show an instance")
+        .route("GET /", Read, list_services, "listServices", "List the services with their tags")
+        .route("GET /{service}", Read, list_instances, "listInstances", "List or watch a service's instances")
+        .returns(BodyContent::response::<Vec<InstanceWithHealth>>())
+        .route("GET /{service}/{instance}", Read, get_instance, "getInstance", "Show an instance")
         .route("PUT /{service}/{instance}", Write, register, "register", "Register an instance")
         .body_bytes_max(BODY_BYTES_MAX)
         .route("DELETE /{service}/{instance}", Write, deregister, "deregister", "Deregister an instance")
         .route("POST /{service}/{instance}/heartbeat", Write, heartbeat, "heartbeat", "Renew the TTL")
-        .route(&format!("PUT {CHECK}"), Write, check, "putCheck", "Add or replace a health check")
+        .route(&format!("PUT {CHECK}"), Write, put_check, "putCheck", "Add or replace a health check")
         .json_body::<CheckDefinition>()
         .body_bytes_max(BODY_BYTES_MAX)
         .route(&format!("DELETE {CHECK}"), Write, remove_check, "deleteCheck", "Remove a health check")
-        .route(&format!("POST {CHECK}/{{status}}"), Write, report, "reportCheck", "Report a check's result")
+        .route(
+            &format!("POST {CHECK}/{{status}}"),
+            Write,
+            report_check,
+            "reportCheck",
+            "Report a check's result",
+        )
         .body_bytes_max(BODY_BYTES_MAX)
         .extension(catalogue)
 }
 
-pub(crate) fn registry(host: &Host) -> Registry {
+pub(crate) fn registry_client(host: &Host) -> Registry {
     Registry::new(host.space())
 }
 
-async fn services(State(host): State<Host>) -> Result<Json<BTreeMap<String, ServiceSummary>>, Problem> {
+async fn list_services(State(host): State<Host>) -> Result<Json<BTreeMap<String, ServiceSummary>>, Problem> {
     let mut services = BTreeMap::<String, ServiceSummary>::new();
-    for Instance { service, registration, .. } in registry(&host).all().await? {
+    for Instance { service, registration, .. } in registry_client(&host).all().await? {
         let listed = services.entry(service).or_default();
         listed.instances += 1;
         listed.tags.extend(registration.tags);
@@ -108,23 +115,25 @@ async fn services(State(host): State<Host>) -> Result<Json<BTreeMap<String, Serv
     Ok(Json(services))
 }
 
-async fn instances(
-    Extension(catalogue): Extension<Arc<Catalogue>>,
+async fn list_instances(
+    Extension(catalogue): Extension<Arc<RegistryCache>>,
     State(host): State<Host>,
     Path(service): Path<String>,
     Query(query): Query<InstanceQuery>,
 ) -> Result<Response, Problem> {
-    let registry = registry(&host);
+    let registry = registry_client(&host);
     if !query.watch {
-        return Ok(Json(query.select(registry.programs(&service).await?)).into_response());
+        return Ok(Json(query.filter_instances(registry.programs(&service).await?)).into_response());
     }
-    Ok(Sse::new(lists(registry, catalogue, service, query)).keep_alive(KeepAlive::default()).into_response())
+    Ok(Sse::new(watch_instances(registry, catalogue, service, query))
+        .keep_alive(KeepAlive::default())
+        .into_response())
 }
 
 /// Streams the instance list, and again after each change.
-fn lists(
+fn watch_instances(
     registry: Registry,
-    catalogue: Arc<Catalogue>,
+    catalogue: Arc<RegistryCache>,
     service: String,
     query: InstanceQuery,
 ) -> impl Stream<Item = Result<Event, Error>> {
@@ -135,7 +144,7 @@ fn lists(
         async move {
             loop {
                 changes.borrow_and_update();
-                let list = query.select(registry.programs(&service).await?);
+                let list = query.filter_instances(registry.programs(&service).await?);
                 if told.as_ref() != Some(&list) {
                     let event =
                         Event::default().json_data(&list).expect("strings and numbers are always JSON");
@@ -144,7 +153,7 @@ fn lists(
                 }
                 // The cache may be older than the read; read again only if the two differ.
                 let mut cursor = MirrorCursor::default();
-                while told.as_ref() == Some(&query.select(catalogue.programs(&service)?)) {
+                while told.as_ref() == Some(&query.filter_instances(catalogue.programs(&service)?)) {
                     while !catalogue.has_changed(&service, &mut cursor) {
                         if changes.changed().await.is_err() {
                             return Ok(None);
@@ -152,7 +161,7 @@ fn lists(
                     }
                 }
                 if !changes.has_changed().unwrap_or(false) {
-                    sleep(PAUSE).await;
+                    sleep(REREAD_DELAY).await;
                 }
             }
         }
@@ -160,22 +169,22 @@ fn lists(
 }
 
 impl InstanceQuery {
-    fn select(&self, mut list: Vec<Program>) -> Vec<Program> {
+    fn filter_instances(&self, mut list: Vec<InstanceWithHealth>) -> Vec<InstanceWithHealth> {
         list.retain(|program| {
             let tags = &program.instance.registration.tags;
             let is_tagged = self.tag.as_ref().is_none_or(|tag| tags.contains(tag));
-            is_tagged && (!self.passing || program.health == Status::Passing)
+            is_tagged && (!self.passing || program.health == HealthStatus::Passing)
         });
         list
     }
 }
 
-async fn instance(
+async fn get_instance(
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
-) -> Result<Json<Program>, Problem> {
-    let found = registry(&host).program(&service, &instance).await?;
-    found.map(Json).ok_or_else(|| unknown(&service, &instance))
+) -> Result<Json<InstanceWithHealth>, Problem> {
+    let found = registry_client(&host).program(&service, &instance).await?;
+    found.map(Json).ok_or_else(|| unknown_instance_error(&service, &instance))
 }
 
 async fn register(
@@ -194,7 +203,7 @@ async fn heartbeat(
     Query(params): Query<WriteParams>,
 ) -> Result<NoContent, Problem> {
     let renewed = params.registry(&host)?.heartbeat(&service, &instance).await?;
-    renewed.map(|_| NoContent).ok_or_else(|| unknown(&service, &instance))
+    renewed.map(|_| NoContent).ok_or_else(|| unknown_instance_error(&service, &instance))
 }
 
 async fn deregister(
@@ -207,23 +216,23 @@ async fn deregister(
         true => registry.evict(&service, &instance).await?,
         false => registry.deregister(&service, &instance).await?,
     };
-    is_removed.then_some(NoContent).ok_or_else(|| unknown(&service, &instance))
+    is_removed.then_some(NoContent).ok_or_else(|| unknown_instance_error(&service, &instance))
 }
 
-async fn check(
+async fn put_check(
     State(host): State<Host>,
     Path((service, instance, name)): Path<(String, String, String)>,
     Query(params): Query<WriteParams>,
     body: Bytes,
 ) -> Result<NoContent, Problem> {
-    check_printable("check", &name)?;
+    validate_printable("check", &name)?;
     let CheckDefinition { check, options } =
         parse_check(&body).map_err(|error| Problem::bad_request(format!("no check: {error}")))?;
-    let nothing_yet = Finding::new(Status::Critical, "not checked yet");
-    let subject = Subject::Program(&service, &instance);
+    let nothing_yet = CheckResult::new(HealthStatus::Critical, "not checked yet");
+    let subject = CheckSubject::Program(&service, &instance);
     let registry = params.registry(&host)?;
     let exists = registry.ensure_check(subject, &name, &check, nothing_yet, options.to_fields()).await?;
-    exists.then_some(NoContent).ok_or_else(|| unknown(&service, &instance))
+    exists.then_some(NoContent).ok_or_else(|| unknown_instance_error(&service, &instance))
 }
 
 /// A health check and its options, side by side.
@@ -249,25 +258,26 @@ async fn remove_check(
     Path((service, instance, name)): Path<(String, String, String)>,
     Query(params): Query<WriteParams>,
 ) -> Result<NoContent, Problem> {
-    let exists = params.registry(&host)?.remove_check(Subject::Program(&service, &instance), &name).await?;
-    exists.then_some(NoContent).ok_or_else(|| no_check(&name))
+    let exists =
+        params.registry(&host)?.remove_check(CheckSubject::Program(&service, &instance), &name).await?;
+    exists.then_some(NoContent).ok_or_else(|| unknown_check_error(&name))
 }
 
-async fn report(
+async fn report_check(
     State(host): State<Host>,
-    Path((service, instance, name, status)): Path<(String, String, String, Status)>,
+    Path((service, instance, name, status)): Path<(String, String, String, HealthStatus)>,
     Query(params): Query<WriteParams>,
     output: String,
 ) -> Result<NoContent, Problem> {
-    let (subject, finding) = (Subject::Program(&service, &instance), Finding::new(status, output));
+    let (subject, finding) = (CheckSubject::Program(&service, &instance), CheckResult::new(status, output));
     let exists = params.registry(&host)?.report(subject, &name, &finding).await?;
-    exists.then_some(NoContent).ok_or_else(|| no_check(&name))
+    exists.then_some(NoContent).ok_or_else(|| unknown_check_error(&name))
 }
 
-fn no_check(name: &str) -> Problem {
+fn unknown_check_error(name: &str) -> Problem {
     Problem::not_found(format!("there is no check {name}"))
 }
 
-fn unknown(service: &str, instance: &str) -> Problem {
+fn unknown_instance_error(service: &str, instance: &str) -> Problem {
     Problem::not_found(format!("{instance} of {service} is not registered"))
 }

@@ -3,7 +3,7 @@
 use client::Client;
 use reqwest::Method;
 use serde_json::{Map, Value, json};
-use service_registry::{Check, Finding, Registration, Registry, SPACE, Subject};
+use service_registry::{Check, CheckResult, CheckSubject, Registration, Registry, SPACE};
 use std::net::Ipv4Addr;
 use tests::{Cluster, PATIENCE, Ports, Shape, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -132,8 +132,9 @@ async fn equal_ids_remove_no_entry_of_the_registry(cluster: &Cluster, two: &Mach
     let owner = registry.clone().with_owner("a").expect("a short name");
     owner.register("owned", "1", &registration).await.expect("registered");
     registry.register("plain", "1", &registration).await.expect("registered");
-    let (subject, check) = (Subject::Program("plain", "1"), Check { ttl_ms: Some(1), ..Check::default() });
-    registry.check(subject, "alive", &check, Finding::default(), Map::new()).await.expect("set");
+    let (subject, check) =
+        (CheckSubject::Program("plain", "1"), Check { ttl_ms: Some(1), ..Check::default() });
+    registry.check(subject, "alive", &check, CheckResult::default(), Map::new()).await.expect("set");
 
     // The agent looks for equal IDs in its copy of the registry, which has them once it notices a rename.
     eventually("the old name is gone", || async {

@@ -2,7 +2,7 @@
 
 use client::{Client, NodeId};
 use serde_json::{Value, json};
-use service_registry::{CheckId, Registry, SPACE, Status, Subject};
+use service_registry::{CheckId, CheckSubject, HealthStatus, Registry, SPACE};
 use std::time::Duration;
 use tests::{Cluster, PATIENCE, Ports, Shape, eventually, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -59,7 +59,7 @@ async fn a_frozen_node_harms_no_healthy_instance() {
         (RegistryApi(format!("http://{}/v1/registry", node(leader).http())), node(leader % 3 + 1));
     let client = Client::connect(cluster.seeds()).await.expect("the nodes are ready").space(SPACE);
     let registry = Registry::new(client.clone());
-    let count = async |service: &str, health: Status, count: usize| {
+    let count = async |service: &str, health: HealthStatus, count: usize| {
         eventually(&format!("{count} of {service} are {health}"), || async {
             let found = registry.programs(service).await.ok()?;
             (found.iter().filter(|program| program.health == health).count() == count).then_some(())
@@ -86,7 +86,7 @@ async fn a_frozen_node_harms_no_healthy_instance() {
             .await;
     }
     checkers(3).await;
-    count("probed", Status::Passing, INSTANCES).await;
+    count("probed", HealthStatus::Passing, INSTANCES).await;
     let results_before = probe_results().await;
 
     // A new check is critical until its first report.
@@ -105,7 +105,7 @@ async fn a_frozen_node_harms_no_healthy_instance() {
 
     checkers(3).await;
     api.register("failed", 1, &json!({"ttl_ms": 1_000, "interval_ms": 1_000, "gone_after_ms": 1})).await;
-    count("failed", Status::Critical, 0).await;
+    count("failed", HealthStatus::Critical, 0).await;
     assert_eq!(registry.programs("recovering").await.expect("the nodes answer").len(), recovered);
     assert_eq!(probe_results().await, results_before);
 }
@@ -116,11 +116,12 @@ async fn a_late_removal_has_no_effect() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let api = RegistryApi(format!("http://{}/v1/registry", cluster.nodes()[0].http()));
     let client = Client::connect(cluster.seeds()).await.expect("the node is ready").space(SPACE);
-    let (registry, id) = (Registry::new(client.clone()), CheckId::new(Subject::Program("web", "0"), "alive"));
+    let (registry, id) =
+        (Registry::new(client.clone()), CheckId::new(CheckSubject::Program("web", "0"), "alive"));
     let removal = async || {
         let state = eventually("the check is critical", || async {
             let state = registry.check_state(&id).await.ok()?;
-            (state.finding()?.status == Status::Critical).then_some(state)
+            (state.finding()?.status == HealthStatus::Critical).then_some(state)
         });
         state.await.guard(client.transaction().delete("services/{web}/0"))
     };

@@ -3,7 +3,8 @@
 use client::Client;
 use serde_json::{Value, json};
 use service_registry::{
-    Check, Finding, Instance, Registration, Registry, SPACE, Status, Subject, is_owner_conflict,
+    Check, CheckResult, CheckSubject, HealthStatus, Instance, Registration, Registry, SPACE,
+    is_owner_conflict,
 };
 use service_work::{Orders, Worker, WorkerConfig};
 use std::process::Stdio;
@@ -180,12 +181,12 @@ async fn the_cluster_makes_checks() {
     let address = listener.local_addr().expect("it has one");
     let check = Check { tcp: Some(address.to_string()), interval_ms: 1_000, ..Check::default() };
     for name in 0..PROGRAMS {
-        let (name, finding) = (name.to_string(), Finding::new(Status::Critical, ""));
+        let (name, finding) = (name.to_string(), CheckResult::new(HealthStatus::Critical, ""));
         registry.register("api", &name, &at(address.port(), Duration::ZERO)).await.expect("registered");
-        let subject = Subject::Program("api", &name);
+        let subject = CheckSubject::Program("api", &name);
         assert!(registry.check(subject, "port", &check, finding, Default::default()).await.expect("taken"));
     }
-    let all_are = async |health: Status| {
+    let all_are = async |health: HealthStatus| {
         eventually("all programs are found to be so", || async {
             let found = registry.programs("api").await.ok()?;
             let is_so = found.iter().all(|program| program.health == health);
@@ -193,12 +194,12 @@ async fn the_cluster_makes_checks() {
         })
         .await;
     };
-    all_are(Status::Passing).await;
+    all_are(HealthStatus::Passing).await;
     drop(listener);
-    all_are(Status::Critical).await;
+    all_are(HealthStatus::Critical).await;
     cluster.node(2).kill().await;
     let listener = TcpListener::bind(address).await.expect("the port is free again");
-    all_are(Status::Passing).await;
+    all_are(HealthStatus::Passing).await;
     drop(listener);
     assert!(registry.deregister("api", "0").await.expect("taken out"));
     assert_eq!(registry.programs("api").await.expect("listed").len(), PROGRAMS - 1);
@@ -234,7 +235,7 @@ async fn owners_are_kept_apart(cluster: &Cluster, registry: &Registry) {
     for result in [
         second.register("web", "1", &at(81, Duration::ZERO)).await.map(drop),
         second
-            .check(Subject::Program("web", "1"), "c", &check, Finding::default(), Default::default())
+            .check(CheckSubject::Program("web", "1"), "c", &check, CheckResult::default(), Default::default())
             .await
             .map(drop),
         second.deregister("web", "1").await.map(drop),
@@ -260,7 +261,7 @@ async fn a_check_that_is_set_again_keeps_its_result(cluster: &Cluster, registry:
     assert_eq!(send(cluster, "POST", &format!("{path}/passing"), json!("fine")).await, 204);
     for check in [check, json!({"ttl_ms": 900_000, "output_bytes_max": 3})] {
         assert_eq!(send(cluster, "PUT", path, check).await, 204);
-        assert_eq!(registry.programs("api").await.expect("listed")[0].health, Status::Passing);
+        assert_eq!(registry.programs("api").await.expect("listed")[0].health, HealthStatus::Passing);
     }
     let shown = cluster.nodes()[0].get_json("/v1/registry/api/a%2Fb").await.expect("answered");
     let shown = &shown["checks"]["alive"];

@@ -29,7 +29,7 @@ impl OwnerFile {
         let mut hasher = DefaultHasher::new();
         (geteuid().as_raw(), identity).hash(&mut hasher);
         let path = folder.join(format!("flotilla-run-{:016x}.owner", hasher.finish()));
-        let mut file = open(&path)?;
+        let mut file = open_private_file(&path)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Ok(None),
@@ -59,7 +59,7 @@ pub(super) fn random_owner() -> String {
 }
 
 /// Other users may write to the folder, so this follows no link and opens no file of theirs.
-fn open(path: &Path) -> io::Result<File> {
+fn open_private_file(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.read(true).write(true).mode(0o600);
     match options.clone().create_new(true).open(path) {

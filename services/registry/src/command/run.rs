@@ -1,9 +1,9 @@
 //! `flotilla run`: runs a server program and keeps it registered while it runs.
 
 use super::owner_file::{OwnerFile, random_owner};
-use super::script_check::Script;
-use crate::check::{Check, Finding, Status};
-use crate::check_id::Subject;
+use super::script_check::HealthCheckScript;
+use crate::check::{Check, CheckResult, HealthStatus};
+use crate::check_id::CheckSubject;
 use crate::instance::Registration;
 use crate::machine::without_brackets;
 use crate::registry::{Registry, is_owner_conflict};
@@ -86,19 +86,19 @@ pub(super) struct RunArgs {
 }
 
 /// The registration of the program, and what renews it.
-struct Registrar {
+struct InstanceRegistrar {
     registry: Registry,
     service: String,
     instance: String,
     registration: Registration,
-    script: Option<Script>,
+    script: Option<HealthCheckScript>,
     drain: Duration,
     _owner_file: Option<OwnerFile>,
 }
 
 impl RunArgs {
     /// The owner to register under, and the file that passes it on to a restart.
-    fn owner(&self, instance: &str) -> (Option<String>, Option<OwnerFile>) {
+    fn acquire_owner(&self, instance: &str) -> (Option<String>, Option<OwnerFile>) {
         // A restart inherits the script's check, which suits it only with a script and the same TTL.
         let identity = (self.nodes.given(), &self.service, instance, self.check.as_ref().map(|_| self.ttl));
         let file = match OwnerFile::lock(&std::env::temp_dir(), identity) {
@@ -114,11 +114,11 @@ impl RunArgs {
         ((!self.ttl.is_zero()).then_some(owner), file)
     }
 
-    async fn registrar(&self) -> Result<Registrar, Failure> {
+    async fn build_registrar(&self) -> Result<InstanceRegistrar, Failure> {
         let client = self.nodes.connect().await?;
         let address = match &self.address {
             Some(address) => without_brackets(address).to_owned(),
-            None => own_address(&client).await?,
+            None => detect_own_address(&client).await?,
         };
         let registration = Registration {
             address,
@@ -128,18 +128,18 @@ impl RunArgs {
             ttl_ms: millis(self.ttl),
         };
         let instance = self.instance.clone().unwrap_or_else(|| registration.endpoint());
-        let (owner, owner_file) = self.owner(&instance);
+        let (owner, owner_file) = self.acquire_owner(&instance);
         let mut registry = Registry::new(client.space(crate::SPACE));
         if let Some(owner) = owner {
             registry = registry.with_owner(owner)?;
         }
-        Ok(Registrar {
+        Ok(InstanceRegistrar {
             registry,
             service: self.service.clone(),
             instance,
             _owner_file: owner_file,
             registration,
-            script: self.check.clone().map(Script),
+            script: self.check.clone().map(HealthCheckScript),
             drain: self.drain,
         })
     }
@@ -148,20 +148,20 @@ impl RunArgs {
 pub(super) async fn run(args: RunArgs) -> Result<ExitCode, Failure> {
     let mut signals = ForwardedSignals::catch()?;
     let registrar = tokio::select! {
-        registrar = args.registrar() => registrar?,
+        registrar = args.build_registrar() => registrar?,
         code = signals.wait_for_termination() => return Ok(code),
     };
     let variables =
         [("FLOTILLA_SERVICE", registrar.service.clone()), ("FLOTILLA_INSTANCE", registrar.instance.clone())];
     let mut program = SupervisedProcess::start(&args.command, &variables, DaemonPolicy::Terminate)?;
-    let ended = serve(&registrar, &mut program, &mut signals).await;
+    let ended = supervise_program(&registrar, &mut program, &mut signals).await;
     program.terminate(Instant::now() + END_TIME_MIN).await;
     ended
 }
 
 /// Keeps the program registered until it exits or a signal stops it.
-async fn serve(
-    registrar: &Registrar,
+async fn supervise_program(
+    registrar: &InstanceRegistrar,
     program: &mut SupervisedProcess,
     signals: &mut ForwardedSignals,
 ) -> Result<ExitCode, Failure> {
@@ -209,13 +209,13 @@ async fn next_event(program: &mut SupervisedProcess, signals: &mut ForwardedSign
     }
 }
 
-impl Registrar {
+impl InstanceRegistrar {
     /// Registers the program once it accepts connections, and renews that. Returns only if the cluster refuses.
     async fn keep_registered(&self) -> Error {
         while TcpStream::connect((&*self.registration.address, self.registration.port)).await.is_err() {
             sleep(RETRY_INTERVAL).await;
         }
-        while self.check().await.is_some_and(|found| found.status == Status::Critical) {
+        while self.run_check_script().await.is_some_and(|found| found.status == HealthStatus::Critical) {
             sleep(RETRY_INTERVAL).await;
         }
         let mut was_conflict = false;
@@ -232,7 +232,7 @@ impl Registrar {
             }
             was_conflict = is_conflict;
             match result {
-                Ok(()) => sleep(self.interval()).await,
+                Ok(()) => sleep(self.renewal_interval()).await,
                 Err(_) if is_conflict => sleep(RETRY_INTERVAL).await,
                 Err(error) if error.retryable() => {
                     tracing::warn!(%error, "the cluster does not answer: others may not find the program");
@@ -246,8 +246,8 @@ impl Registrar {
     /// Renews the registration and reports the check's result.
     async fn renew(&self) -> Result<(), Error> {
         self.registry.register(&self.service, &self.instance, &self.registration).await?;
-        let Some(found) = self.check().await else { return Ok(()) };
-        let subject = Subject::Program(&self.service, &self.instance);
+        let Some(found) = self.run_check_script().await else { return Ok(()) };
+        let subject = CheckSubject::Program(&self.service, &self.instance);
         if !self.registry.report(subject, SCRIPT, &found).await? {
             let check = Check { ttl_ms: Some(self.registration.ttl_ms), ..Check::default() };
             self.registry.check(subject, SCRIPT, &check, found, Default::default()).await?;
@@ -256,11 +256,11 @@ impl Registrar {
     }
 
     /// Runs the check, if there is one.
-    async fn check(&self) -> Option<Finding> {
-        Some(self.script.as_ref()?.check(self.interval()).await)
+    async fn run_check_script(&self) -> Option<CheckResult> {
+        Some(self.script.as_ref()?.check(self.renewal_interval()).await)
     }
 
-    fn interval(&self) -> Duration {
+    fn renewal_interval(&self) -> Duration {
         match self.registration.ttl_ms {
             0 => INTERVAL_WITHOUT_TTL,
             ttl_ms => Duration::from_millis(ttl_ms) / RENEWALS_PER_TTL,
@@ -279,11 +279,11 @@ impl Registrar {
 }
 
 /// This machine's address on the route to the cluster. Finding it sends no packet.
-async fn own_address(client: &Client) -> Result<String, Failure> {
+async fn detect_own_address(client: &Client) -> Result<String, Failure> {
     let nodes = client.cluster().await?.nodes;
     let mut last = io::Error::other("no node is known");
     for node in nodes {
-        match local_address(&node.http).await {
+        match local_address_towards(&node.http).await {
             Ok(address) => return Ok(address.to_string()),
             Err(error) => last = error,
         }
@@ -291,7 +291,7 @@ async fn own_address(client: &Client) -> Result<String, Failure> {
     Err(Failure::Failed(format!("--address must say where others reach the program: {last}")))
 }
 
-async fn local_address(peer: &str) -> io::Result<IpAddr> {
+async fn local_address_towards(peer: &str) -> io::Result<IpAddr> {
     let peer = lookup_host(peer).await?.next().ok_or(io::ErrorKind::NotFound)?;
     let any = match peer {
         SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),

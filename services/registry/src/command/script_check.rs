@@ -1,6 +1,6 @@
 //! The health check of `flotilla run --check`: a shell command that runs beside the program.
 
-use crate::check::{Finding, Status};
+use crate::check::{CheckResult, HealthStatus};
 use service_cli::program::{AwaitedChild, ProcessGroup};
 use std::io;
 use std::process::{Output, Stdio};
@@ -10,23 +10,27 @@ use tokio::time::timeout;
 
 /// A shell command whose exit code is a health status.
 #[derive(Clone, Debug)]
-pub(super) struct Script(pub(super) String);
+pub(super) struct HealthCheckScript(pub(super) String);
 
-impl Script {
+impl HealthCheckScript {
     /// Runs the script: exit code 0 is passing, 1 warning, and any other critical. Its output is the reason.
-    pub(super) async fn check(&self, within: Duration) -> Finding {
+    pub(super) async fn check(&self, within: Duration) -> CheckResult {
         match timeout(within, self.run()).await {
             Ok(Ok(ended)) => {
                 let status = match ended.status.code() {
-                    Some(0) => Status::Passing,
-                    Some(1) => Status::Warning,
-                    _ => Status::Critical,
+                    Some(0) => HealthStatus::Passing,
+                    Some(1) => HealthStatus::Warning,
+                    _ => HealthStatus::Critical,
                 };
                 let said = [ended.stdout, ended.stderr].concat();
-                Finding::new(status, String::from_utf8_lossy(&said).trim_end())
+                CheckResult::new(status, String::from_utf8_lossy(&said).trim_end())
             }
-            Ok(Err(error)) => Finding::new(Status::Critical, format!("the check cannot be started: {error}")),
-            Err(_) => Finding::new(Status::Critical, format!("the check did not end in {within:?}")),
+            Ok(Err(error)) => {
+                CheckResult::new(HealthStatus::Critical, format!("the check cannot be started: {error}"))
+            }
+            Err(_) => {
+                CheckResult::new(HealthStatus::Critical, format!("the check did not end in {within:?}"))
+            }
         }
     }
 
@@ -48,17 +52,17 @@ mod tests {
 
     /// A script's exit code is the status and its output the reason; one that times out is critical.
     #[tokio::test]
-    async fn exit_codes_say_how_it_is() {
+    async fn exit_codes_map_to_statuses() {
         for (script, status, output) in [
-            ("echo fine", Status::Passing, "fine"),
-            ("echo slow >&2; exit 1", Status::Warning, "slow"),
-            ("exit 2", Status::Critical, ""),
-            ("kill -9 $$", Status::Critical, ""),
+            ("echo fine", HealthStatus::Passing, "fine"),
+            ("echo slow >&2; exit 1", HealthStatus::Warning, "slow"),
+            ("exit 2", HealthStatus::Critical, ""),
+            ("kill -9 $$", HealthStatus::Critical, ""),
         ] {
-            let found = Script(script.to_owned()).check(Duration::from_secs(60)).await;
-            assert_eq!(found, Finding::new(status, output), "{script}");
+            let found = HealthCheckScript(script.to_owned()).check(Duration::from_secs(60)).await;
+            assert_eq!(found, CheckResult::new(status, output), "{script}");
         }
-        let late = Script("sleep 60".to_owned()).check(Duration::from_millis(10)).await;
-        assert_eq!(late.status, Status::Critical);
+        let late = HealthCheckScript("sleep 60".to_owned()).check(Duration::from_millis(10)).await;
+        assert_eq!(late.status, HealthStatus::Critical);
     }
 }

@@ -62,17 +62,17 @@ fn http(url: String) -> Check {
     Check { http: Some(url), timeout_ms: 60_000, ..Check::default() }
 }
 
-async fn probe(check: &Check, options: &CheckOptions) -> Finding {
-    Prober::new().expect("a client").probe(check, options).await.expect("it is no TTL check")
+async fn probe(check: &Check, options: &CheckOptions) -> CheckResult {
+    HealthProber::new().expect("a client").probe(check, options).await.expect("it is no TTL check")
 }
 
 /// A server that closes each kept connection as the next request arrives passes every probe.
 #[tokio::test]
 async fn a_closed_idle_connection_is_no_failure() {
-    let (server, prober) = (Server::start(None).await, Prober::new().unwrap());
+    let (server, prober) = (Server::start(None).await, HealthProber::new().unwrap());
     for path in ["", "", "moved", ""] {
         let finding = prober.ask(&http(format!("http://{}/{path}", server.address))).await.unwrap();
-        assert_eq!(finding.status, Status::Passing, "{finding:?}");
+        assert_eq!(finding.status, HealthStatus::Passing, "{finding:?}");
     }
 }
 
@@ -83,14 +83,14 @@ async fn http_options_reach_the_server() {
     let headers = [("Host".into(), vec!["shop".into()]), ("X-A".into(), vec!["1".into(), "2".into()])].into();
     let check = Check { method: Some("POST".into()), headers, ..http(format!("http://{}/", server.address)) };
     let options = CheckOptions { body: Some("ping".into()), ..CheckOptions::default() };
-    assert_eq!(probe(&check, &options).await.status, Status::Passing);
+    assert_eq!(probe(&check, &options).await.status, HealthStatus::Passing);
     let request = server.requests.recv().await.unwrap();
     for part in ["post / ", "host: shop\r\n", "x-a: 1\r\nx-a: 2\r\n", "\r\n\r\nping"] {
         assert!(request.contains(part), "{part:?} in {request:?}");
     }
     let options = CheckOptions { disable_redirects: true, ..CheckOptions::default() };
     let finding = probe(&http(format!("http://{}/moved", server.address)), &options).await;
-    assert!(finding.status == Status::Critical && finding.output.ends_with("302 Found"), "{finding:?}");
+    assert!(finding.status == HealthStatus::Critical && finding.output.ends_with("302 Found"), "{finding:?}");
 }
 
 /// A self-signed certificate passes only without verification, and the server name changes SNI but not `Host`.
@@ -104,10 +104,14 @@ async fn tls_options_are_honoured() {
     let skipping = CheckOptions { tls_skip_verify: true, ..verifying.clone() };
     for check in [&https, &tcp] {
         let (refused, accepted) = (probe(check, &verifying).await, probe(check, &skipping).await);
-        assert_eq!((refused.status, accepted.status), (Status::Critical, Status::Passing), "{accepted:?}");
+        assert_eq!(
+            (refused.status, accepted.status),
+            (HealthStatus::Critical, HealthStatus::Passing),
+            "{accepted:?}"
+        );
     }
     let request = server.requests.recv().await.unwrap();
     assert!(request.starts_with("db.internal get / "), "{request}");
     assert!(request.contains(&format!("host: {}\r\n", server.address)), "{request}");
-    assert_eq!(probe(&tcp, &CheckOptions::default()).await.status, Status::Passing);
+    assert_eq!(probe(&tcp, &CheckOptions::default()).await.status, HealthStatus::Passing);
 }
