@@ -18,7 +18,7 @@ const KEY: &str = "notices";
 const NOTICES_MAX: usize = 100;
 
 /// How often the board is polled for changes; it is trimmed ten times less often.
-const PACE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -43,25 +43,31 @@ impl Service for Sample {
 
     fn command(&self) -> Option<Command> {
         // Hidden only because this service is an example.
-        Some(Command::new("Show the notice board, or pin a notice", tell).hidden())
+        Some(Command::new("Show the notice board, or pin a notice", run_command).hidden())
     }
 
     fn parts(&self, _host: &Host) -> Parts {
         let routes = Routes::new()
-            .route("GET /", Right::Read, list, "listNotices", "Read the board")
-            .route("POST /", Right::Write, add, "addNotice", "Pin a notice, which is one line of text")
+            .route("GET /", Right::Read, get_board, "listNotices", "Read the board")
+            .route(
+                "POST /",
+                Right::Write,
+                post_notice,
+                "addNotice",
+                "Pin a notice, which is one line of text",
+            )
             .status(201)
-            .route("GET /events", Right::Read, events, "watch", "Stream the board after each change");
+            .route("GET /events", Right::Read, stream_board, "watch", "Stream the board after each change");
         Parts::new()
             .routes(routes)
-            .door(Listener::tcp("lines", Right::Write, talk))
-            .task(Task::on_one_node("trim", trim))
-            .page(Page::new("Notices", page))
+            .door(Listener::tcp("lines", Right::Write, serve_connection))
+            .task(Task::on_one_node("trim", trim_board))
+            .page(Page::new("Notices", render_page))
     }
 }
 
 /// Reads the board and its version, which is 0 before the first notice.
-async fn board(client: &Client) -> Result<(String, Version), Error> {
+async fn read_board(client: &Client) -> Result<(String, Version), Error> {
     let Some(value) = client.get(KEY).await? else { return Ok(Default::default()) };
     // `pin` refuses control characters, but any program may write the key, and terminals show it.
     let escape = |c: char| match c.is_control() && c != '\n' {
@@ -71,7 +77,7 @@ async fn board(client: &Client) -> Result<(String, Version), Error> {
     Ok((String::from_utf8_lossy(&value.bytes).chars().map(escape).collect(), value.version))
 }
 
-async fn pin(client: &Client, notice: &str) -> Result<(), Problem> {
+async fn add_notice(client: &Client, notice: &str) -> Result<(), Problem> {
     let notice = notice.trim();
     if notice.is_empty() || notice.contains(char::is_control) {
         return Err(Problem::bad_request("a notice is one line of text"));
@@ -81,32 +87,32 @@ async fn pin(client: &Client, notice: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-async fn list(State(host): State<Host>) -> Result<String, Problem> {
-    Ok(board(&host.space()).await?.0)
+async fn get_board(State(host): State<Host>) -> Result<String, Problem> {
+    Ok(read_board(&host.space()).await?.0)
 }
 
-async fn add(State(host): State<Host>, notice: String) -> Result<(), Problem> {
-    pin(&host.space(), &notice).await
+async fn post_notice(State(host): State<Host>, notice: String) -> Result<(), Problem> {
+    add_notice(&host.space(), &notice).await
 }
 
-async fn events(State(host): State<Host>) -> Sse<impl Stream<Item = Result<Event, Error>>> {
+async fn stream_board(State(host): State<Host>) -> Sse<impl Stream<Item = Result<Event, Error>>> {
     let boards = stream::try_unfold((host, None), async |(host, seen)| {
         loop {
-            let (text, version) = board(&host.space()).await?;
+            let (text, version) = read_board(&host.space()).await?;
             if seen != Some(version) {
                 return Ok(Some((Event::default().data(text.trim_end()), (host, Some(version)))));
             }
-            sleep(PACE).await;
+            sleep(POLL_INTERVAL).await;
         }
     });
     Sse::new(boards).keep_alive(KeepAlive::default())
 }
 
 /// For `nc`: sends the board, then adds a notice for each line received.
-async fn talk(host: Host, mut connection: Connection) -> Result<(), Failure> {
-    connection.write_all(board(&host.space()).await?.0.as_bytes()).await?;
+async fn serve_connection(host: Host, mut connection: Connection) -> Result<(), Failure> {
+    connection.write_all(read_board(&host.space()).await?.0.as_bytes()).await?;
     while let Some(line) = connection.line().await? {
-        let answer = match pin(&host.space(), &line).await {
+        let answer = match add_notice(&host.space(), &line).await {
             Ok(()) => "ok\n".to_owned(),
             Err(problem) => format!("{problem}\n"),
         };
@@ -116,18 +122,18 @@ async fn talk(host: Host, mut connection: Connection) -> Result<(), Failure> {
 }
 
 /// `flotilla sample`, and `flotilla sample a notice`.
-async fn tell(client: Client, words: Vec<String>) -> Result<String, Failure> {
+async fn run_command(client: Client, words: Vec<String>) -> Result<String, Failure> {
     let client = client.space("sample");
     if !words.is_empty() {
-        pin(&client, &words.join(" ")).await?;
+        add_notice(&client, &words.join(" ")).await?;
     }
-    Ok(board(&client).await?.0)
+    Ok(read_board(&client).await?.0)
 }
 
 /// Deletes old notices. Runs on one node at a time.
-async fn trim(host: Host) -> Result<(), Failure> {
+async fn trim_board(host: Host) -> Result<(), Failure> {
     loop {
-        let (text, version) = board(&host.space()).await?;
+        let (text, version) = read_board(&host.space()).await?;
         let notices: Vec<&str> = text.lines().collect();
         if let Some(old) = notices.len().checked_sub(NOTICES_MAX).filter(|old| *old > 0) {
             let kept = notices[old..].join("\n") + "\n";
@@ -137,13 +143,13 @@ async fn trim(host: Host) -> Result<(), Failure> {
                 Err(error) => return Err(error.into()),
             }
         }
-        sleep(10 * PACE).await;
+        sleep(10 * POLL_INTERVAL).await;
     }
 }
 
 /// `/sample` in the console.
-async fn page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
-    let (text, _) = board(&host.space()).await?;
+async fn render_page(host: Host, _request: PageRequest) -> Result<Markup, Failure> {
+    let (text, _) = read_board(&host.space()).await?;
     Ok(html! {
         ul { @for notice in text.lines().rev() { li { (notice) } } }
     })
