@@ -2,13 +2,13 @@
 //! implementations.
 
 use serde::Deserialize;
-use service_scheduler::When;
+use service_scheduler::ScheduleTrigger;
 use std::error::Error;
 use std::io::{Write, stdin, stdout};
 
 #[derive(Deserialize)]
-struct Asked {
-    when: When,
+struct DueTimesQuery {
+    when: ScheduleTrigger,
     after_ms: u64,
     count: usize,
 }
@@ -16,7 +16,7 @@ struct Asked {
 fn main() -> Result<(), Box<dyn Error>> {
     let mut out = stdout().lock();
     for line in stdin().lines() {
-        let Asked { when, after_ms, count } = serde_json::from_str(&line?)?;
+        let DueTimesQuery { when, after_ms, count } = serde_json::from_str(&line?)?;
         let answer = match when.times(after_ms, count) {
             Ok(times) => serde_json::to_string(&times)?,
             Err(why) => serde_json::to_string(&why)?,

@@ -16,13 +16,13 @@ pub(crate) const STEP_MS_MIN: u64 = 1_000;
 
 /// Cluster time, with the last wall-clock step that the reader observed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reading {
+pub(crate) struct ClockReading {
     pub(crate) time: ClusterTime,
     /// The cluster time at which the reader last saw wall time step forward.
     pub(crate) stepped_at_ms: Option<u64>,
 }
 
-impl From<ClusterTime> for Reading {
+impl From<ClusterTime> for ClockReading {
     fn from(time: ClusterTime) -> Self {
         Self { time, stepped_at_ms: None }
     }
@@ -30,19 +30,19 @@ impl From<ClusterTime> for Reading {
 
 /// Reads cluster time and notices forward steps of wall time. It stays valid across pauses of the process.
 #[derive(Debug, Default)]
-pub(crate) struct StepDetector(Mutex<Option<(Reading, Instant)>>);
+pub(crate) struct ClockStepDetector(Mutex<Option<(ClockReading, Instant)>>);
 
-impl StepDetector {
-    pub(crate) async fn read(&self, client: &Client) -> Result<Reading, Error> {
+impl ClockStepDetector {
+    pub(crate) async fn read(&self, client: &Client) -> Result<ClockReading, Error> {
         Ok(self.observe(client.time().await?))
     }
 
     /// Like `read`, but bypasses the node's cache, which lags after a pause that no local clock shows.
-    pub(crate) async fn read_fresh(&self, client: &Client) -> Result<Reading, Error> {
+    pub(crate) async fn read_fresh(&self, client: &Client) -> Result<ClockReading, Error> {
         Ok(self.observe(client.fresh_time().await?))
     }
 
-    fn observe(&self, time: ClusterTime) -> Reading {
+    fn observe(&self, time: ClusterTime) -> ClockReading {
         let mut last = self.0.lock();
         let stepped_at_ms = last.and_then(|(before, read_at)| {
             // Use the upper bound: it does not fall behind when a failover briefly stalls cluster time, which the offset
@@ -53,7 +53,7 @@ impl StepDetector {
                 && time.wall_offset_ms() >= before.time.wall_offset_ms().saturating_add_unsigned(STEP_MS_MIN);
             if has_stepped { Some(time.earliest_ms()) } else { before.stepped_at_ms }
         });
-        let reading = Reading { time, stepped_at_ms };
+        let reading = ClockReading { time, stepped_at_ms };
         *last = Some((reading, Instant::now()));
         reading
     }
@@ -68,7 +68,7 @@ mod tests {
     /// Wall time that outruns both the monotonic clock and cluster time has stepped; an outage and a paused machine are no steps.
     #[tokio::test(start_paused = true)]
     async fn steps_differ_from_outages_and_pauses() {
-        let detector = StepDetector::default();
+        let detector = ClockStepDetector::default();
         let stepped_at = |cluster_ms, offset_ms| {
             detector.observe(ClusterTime::new(cluster_ms, cluster_ms, offset_ms)).stepped_at_ms
         };
@@ -83,7 +83,7 @@ mod tests {
     /// The correction of the offset after a failover is no step, though the lag came with an earlier reading.
     #[tokio::test(start_paused = true)]
     async fn a_failover_is_no_step() {
-        let detector = StepDetector::default();
+        let detector = ClockStepDetector::default();
         detector.observe(ClusterTime::new(1_000, 2_400, 0));
         assert_eq!(detector.observe(ClusterTime::new(1_000, 2_400, 1_400)).stepped_at_ms, None);
     }

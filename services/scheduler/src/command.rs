@@ -8,9 +8,9 @@ mod options;
 mod report;
 mod target;
 
-use crate::page::outcome;
+use crate::page::format_outcome;
 use crate::status::RunStatus;
-use crate::store::Schedules;
+use crate::store::SchedulerClient;
 use add::AddArgs;
 use clap::{Args, Subcommand};
 use client::Client;
@@ -29,11 +29,11 @@ pub(crate) struct ScheduleArgs {
     #[arg(long, global = true, value_enum)]
     output: Option<OutputFormat>,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<ScheduleCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum ScheduleCommand {
     /// Create or change a schedule
     Add(Box<AddArgs>),
     /// Create a schedule for each job of a crontab
@@ -46,27 +46,27 @@ enum Command {
     /// Print the next times, and the effect of daylight saving changes
     Next {
         #[command(flatten)]
-        of: Named,
+        of: ScheduleNameArgs,
         /// How many times
         #[arg(long, default_value_t = 5)]
         count: usize,
     },
     /// Print the runs in progress, and how runs ended, the latest first
-    History(Named),
+    History(ScheduleNameArgs),
     /// Print the output of a run
-    Log(RunOf),
+    Log(RunSelectorArgs),
     /// Start a run now, and print its name
-    Run(Named),
+    Run(ScheduleNameArgs),
     /// Cancel runs in progress
-    Cancel(RunOf),
+    Cancel(RunSelectorArgs),
     /// Skip all times until `resume`
-    Pause(Named),
+    Pause(ScheduleNameArgs),
     /// End a pause; skipped times are not run
-    Resume(Named),
+    Resume(ScheduleNameArgs),
     /// Remove a schedule with its history and logs, and cancel its runs in progress
     Remove {
         #[command(flatten)]
-        of: Named,
+        of: ScheduleNameArgs,
         /// Remove it even if other schedules run after it
         #[arg(long)]
         force: bool,
@@ -74,13 +74,13 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Named {
+struct ScheduleNameArgs {
     /// The schedule's name
     name: String,
 }
 
 #[derive(Debug, Args)]
-struct RunOf {
+struct RunSelectorArgs {
     /// The schedule's name
     name: String,
     /// The run's name, as `history` prints it [default: the latest; for cancel, all]
@@ -88,9 +88,9 @@ struct RunOf {
 }
 
 pub(crate) async fn run(args: ScheduleArgs) -> Result<(), Failure> {
-    let command = args.command.unwrap_or(Command::Overview);
+    let command = args.command.unwrap_or(ScheduleCommand::Overview);
     if args.output == Some(OutputFormat::Json)
-        && !matches!(command, Command::Overview | Command::List | Command::History(_))
+        && !matches!(command, ScheduleCommand::Overview | ScheduleCommand::List | ScheduleCommand::History(_))
     {
         return Err(Failure::Usage("only list and history have --output json".to_owned()));
     }
@@ -102,37 +102,45 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<(), Failure> {
     })
 }
 
-async fn execute(client: &Client, command: Command, output: OutputFormat) -> Result<(), Failure> {
-    let schedules = Schedules::new(client);
+async fn execute(client: &Client, command: ScheduleCommand, output: OutputFormat) -> Result<(), Failure> {
+    let schedules = SchedulerClient::new(client);
     match command {
-        Command::Add(args) => args.add(client).await,
-        Command::Import(args) => args.import(client).await,
-        Command::List if output == OutputFormat::Text => report::list(&schedules).await,
-        Command::List | Command::Overview => report::overview(&schedules, output).await,
-        Command::Next { of: Named { name }, count } => report::next(&schedules, &name, count).await,
-        Command::History(Named { name }) => report::history(&schedules, &name, output).await,
-        Command::Log(RunOf { name, run }) => report::log(client, &name, run.as_deref()).await,
-        Command::Run(Named { name }) => {
+        ScheduleCommand::Add(args) => args.add(client).await,
+        ScheduleCommand::Import(args) => args.import(client).await,
+        ScheduleCommand::List if output == OutputFormat::Text => report::print_definitions(&schedules).await,
+        ScheduleCommand::List | ScheduleCommand::Overview => report::print_overview(&schedules, output).await,
+        ScheduleCommand::Next { of: ScheduleNameArgs { name }, count } => {
+            report::print_next_times(&schedules, &name, count).await
+        }
+        ScheduleCommand::History(ScheduleNameArgs { name }) => {
+            report::print_history(&schedules, &name, output).await
+        }
+        ScheduleCommand::Log(RunSelectorArgs { name, run }) => {
+            report::print_run_log(client, &name, run.as_deref()).await
+        }
+        ScheduleCommand::Run(ScheduleNameArgs { name }) => {
             print_text(&(schedules.run(&name).await? + "\n"))?;
             match schedules.get(&name).await? {
-                Some(known) => report::missing_worker(client, &known.schedule.target).await,
+                Some(known) => report::warn_if_no_worker(client, &known.schedule.target).await,
                 None => Ok(()),
             }
         }
-        Command::Cancel(RunOf { name, run }) => cancel(&schedules, &name, run.as_deref()).await,
-        Command::Pause(Named { name }) => Ok(schedules.pause(&name, true).await?),
-        Command::Resume(Named { name }) => Ok(schedules.pause(&name, false).await?),
-        Command::Remove { of: Named { name }, force } => {
-            report::removed(&name, &schedules.delete(&name, force).await?)
+        ScheduleCommand::Cancel(RunSelectorArgs { name, run }) => {
+            cancel_runs(&schedules, &name, run.as_deref()).await
+        }
+        ScheduleCommand::Pause(ScheduleNameArgs { name }) => Ok(schedules.pause(&name, true).await?),
+        ScheduleCommand::Resume(ScheduleNameArgs { name }) => Ok(schedules.pause(&name, false).await?),
+        ScheduleCommand::Remove { of: ScheduleNameArgs { name }, force } => {
+            report::print_removal(&name, &schedules.delete(&name, force).await?)
         }
     }
 }
 
-async fn cancel(schedules: &Schedules, name: &str, run: Option<&str>) -> Result<(), Failure> {
+async fn cancel_runs(schedules: &SchedulerClient, name: &str, run: Option<&str>) -> Result<(), Failure> {
     if run.is_some()
         && let RunStatus::Ended(ended) = schedules.run_status(name, run).await?
     {
-        print_note(&format!("run {} has already ended: {}", ended.id, outcome(&ended)));
+        print_note(&format!("run {} has already ended: {}", ended.id, format_outcome(&ended)));
         return Ok(());
     }
     Ok(schedules.cancel(name, run).await?)

@@ -1,13 +1,13 @@
 //! Reads a crontab as Debian's cron does: jobs, variables and comments. Pure: it sees neither files nor the cluster.
 //!
-//! Every line that is not empty or a comment becomes a job, a variable of later jobs, or a [`Diagnostic`]. A line that cron accepts but
+//! Every line that is not empty or a comment becomes a job, a variable of later jobs, or a [`CrontabDiagnostic`]. A line that cron accepts but
 //! reads differently from how it looks (`fri-mon`, `1#2`) is rejected.
 
 mod command;
 mod fields;
 
-use crate::schedule::{Missed, Overlap, Program, Schedule, Target};
-use crate::times::{Times, When, zone_of};
+use crate::schedule::{MissedRunPolicy, OverlapPolicy, ProgramTarget, RunTarget, Schedule};
+use crate::times::{ParsedTrigger, ScheduleTrigger, parse_zone};
 use std::collections::BTreeMap;
 
 /// The most jobs in one crontab; Debian's cron has the same limit on lines.
@@ -21,7 +21,7 @@ const BLANKS: [char; 2] = [' ', '\t'];
 /// Whether a user name stands between the time fields and the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[non_exhaustive]
-pub enum Format {
+pub enum CrontabFormat {
     /// As `crontab -l` prints it.
     User,
     /// As `/etc/crontab` and the files in `/etc/cron.d`, with a user name.
@@ -35,9 +35,9 @@ pub struct Crontab {
     /// The jobs, in the order of their lines.
     pub jobs: Vec<CronJob>,
     /// The lines that cannot be imported.
-    pub rejected: Vec<Diagnostic>,
+    pub rejected: Vec<CrontabDiagnostic>,
     /// The settings that cron acts on and the scheduler does not.
-    pub warnings: Vec<Diagnostic>,
+    pub warnings: Vec<CrontabDiagnostic>,
 }
 
 /// One job of a crontab.
@@ -57,7 +57,7 @@ pub struct CronJob {
 /// A message about one line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Diagnostic {
+pub struct CrontabDiagnostic {
     /// The number of the line, from 1.
     pub line: usize,
     /// The human-readable message.
@@ -66,52 +66,52 @@ pub struct Diagnostic {
 
 impl Crontab {
     /// Reads `text`. Times are those of `zone` until a `CRON_TZ` line names another.
-    pub fn parse(text: &str, format: Format, zone: &str) -> Self {
-        let mut parser = Parser { format, zone, variables: BTreeMap::new(), crontab: Self::default() };
+    pub fn parse(text: &str, format: CrontabFormat, zone: &str) -> Self {
+        let mut parser = CrontabParser { format, zone, variables: BTreeMap::new(), crontab: Self::default() };
         // CRLF and a lone CR end a line too: cron would pass the CR on to the command.
         let text = text.replace("\r\n", "\n");
         for (line, content) in (1..).zip(text.split(['\n', '\r'])) {
             // Files that were concatenated have byte-order marks in the middle.
             let content = content.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
-            if let Err(message) = parser.read(line, content) {
-                parser.crontab.rejected.push(Diagnostic { line, message });
+            if let Err(message) = parser.parse_line(line, content) {
+                parser.crontab.rejected.push(CrontabDiagnostic { line, message });
             }
         }
         parser.crontab
     }
 }
 
-struct Parser<'a> {
-    format: Format,
+struct CrontabParser<'a> {
+    format: CrontabFormat,
     zone: &'a str,
     /// The variables that the lines so far have set.
     variables: BTreeMap<String, String>,
     crontab: Crontab,
 }
 
-impl Parser<'_> {
-    fn read(&mut self, line: usize, content: &str) -> Result<(), String> {
+impl CrontabParser<'_> {
+    fn parse_line(&mut self, line: usize, content: &str) -> Result<(), String> {
         if content.is_empty() || content.starts_with('#') {
             return Ok(());
         }
         if content.contains('\0') {
             return Err("the line contains a NUL byte".to_owned());
         }
-        match assignment(content) {
-            Some((name, value)) => self.set(line, name, value),
+        match parse_assignment(content) {
+            Some((name, value)) => self.set_variable(line, name, value),
             None => self.add_job(line, content),
         }
     }
 
-    fn set(&mut self, line: usize, name: &str, value: &str) -> Result<(), String> {
+    fn set_variable(&mut self, line: usize, name: &str, value: &str) -> Result<(), String> {
         let value =
-            unquoted(value).ok_or_else(|| format!("the quotes in the value of {name} do not match"))?;
-        if let Some(message) = self.warning(name, value) {
-            self.crontab.warnings.push(Diagnostic { line, message });
+            strip_quotes(value).ok_or_else(|| format!("the quotes in the value of {name} do not match"))?;
+        if let Some(message) = self.variable_warning(name, value) {
+            self.crontab.warnings.push(CrontabDiagnostic { line, message });
         }
         // An invalid zone is kept too, so that the jobs below it are rejected instead of running at the wrong times.
         self.variables.insert(name.to_owned(), value.to_owned());
-        if name == "CRON_TZ" { zone_of(self.zone()).map(drop) } else { Ok(()) }
+        if name == "CRON_TZ" { parse_zone(self.zone()).map(drop) } else { Ok(()) }
     }
 
     fn zone(&self) -> &str {
@@ -119,7 +119,7 @@ impl Parser<'_> {
     }
 
     /// What a variable would do in some cron and does not do here.
-    fn warning(&self, name: &str, value: &str) -> Option<String> {
+    fn variable_warning(&self, name: &str, value: &str) -> Option<String> {
         let effect = match name {
             _ if value.is_empty() => return None,
             "MAILTO" | "MAILFROM" | "CONTENT_TYPE" | "CONTENT_TRANSFER_ENCODING" => {
@@ -140,13 +140,15 @@ impl Parser<'_> {
         if self.crontab.jobs.len() == JOBS_MAX {
             return Err(format!("the crontab has more than {JOBS_MAX} jobs"));
         }
-        let (cron, rest) = fields::split(content)?;
+        let (cron, rest) = fields::split_time_fields(content)?;
         let (user, command) = match self.format {
-            Format::User => (None, rest),
-            Format::System => user_field(rest).map(|(user, command)| (Some(user.to_owned()), command))?,
+            CrontabFormat::User => (None, rest),
+            CrontabFormat::System => {
+                split_user_field(rest).map(|(user, command)| (Some(user.to_owned()), command))?
+            }
         };
-        let when = When::Cron { cron, zone: self.zone().to_owned() }.normalized();
-        if Times::new(&when, 0)?.next(0).is_none() {
+        let when = ScheduleTrigger::Cron { cron, zone: self.zone().to_owned() }.normalized();
+        if ParsedTrigger::new(&when, 0)?.next_due_ms(0).is_none() {
             return Err("the job would never be due".to_owned());
         }
         if self.variables.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
@@ -155,16 +157,16 @@ impl Parser<'_> {
             return Err(format!("the job's variables are longer than {VARIABLES_BYTES_MAX} bytes"));
         }
         let shell = self.variables.get("SHELL").map(String::as_str).filter(|shell| !shell.is_empty());
-        let program = Program {
-            command: command::arguments(shell, command)?,
+        let program = ProgramTarget {
+            command: command::shell_arguments(shell, command)?,
             env: self.variables.clone(),
-            ..Program::default()
+            ..ProgramTarget::default()
         };
         // cron starts a job even if its last run has not ended, and never catches up on missed times.
         let schedule = Schedule {
-            overlap: Overlap::Allow,
-            missed: Missed::Skip,
-            ..Schedule::new(when, Target::Program(program))
+            overlap: OverlapPolicy::Allow,
+            missed: MissedRunPolicy::Skip,
+            ..Schedule::new(when, RunTarget::Program(program))
         };
         self.crontab.jobs.push(CronJob { line, user, command: command.trim_end().to_owned(), schedule });
         Ok(())
@@ -172,22 +174,22 @@ impl Parser<'_> {
 }
 
 /// The first word, and the rest without the blanks before it.
-fn first_word(text: &str) -> (&str, &str) {
+fn split_first_word(text: &str) -> (&str, &str) {
     let (word, rest) = text.split_once(BLANKS).unwrap_or((text, ""));
     (word, rest.trim_start_matches(BLANKS))
 }
 
 /// The name and the raw value of a line `NAME = VALUE`. A job has several words before any `=`.
-fn assignment(content: &str) -> Option<(&str, &str)> {
+fn parse_assignment(content: &str) -> Option<(&str, &str)> {
     let (name, value) = content.split_once('=')?;
     let name = name.trim_end();
     let is_quoted = name.starts_with(['"', '\'']);
     let is_name = is_quoted || !name.contains(char::is_whitespace);
-    Some((unquoted(name).filter(|name| is_name && !name.is_empty())?, value.trim()))
+    Some((strip_quotes(name).filter(|name| is_name && !name.is_empty())?, value.trim()))
 }
 
 /// `text` without a pair of quotes around it; `None` if its opening quote closes anywhere but at the end.
-fn unquoted(text: &str) -> Option<&str> {
+fn strip_quotes(text: &str) -> Option<&str> {
     let Some(quote) = text.chars().next().filter(|first| matches!(first, '"' | '\'')) else {
         return Some(text);
     };
@@ -195,8 +197,8 @@ fn unquoted(text: &str) -> Option<&str> {
 }
 
 /// Splits the user name from the command.
-fn user_field(text: &str) -> Result<(&str, &str), String> {
-    let (user, command) = first_word(text);
+fn split_user_field(text: &str) -> Result<(&str, &str), String> {
+    let (user, command) = split_first_word(text);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
     if !user.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') || !user.chars().all(is_plain) {
         return Err(format!("the system format needs a user name after the time fields, not {user:?}"));

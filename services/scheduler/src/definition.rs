@@ -3,15 +3,15 @@
 //! A schedule that follows another writes the keys of its whole chain in the same transaction, so neither a concurrent removal nor a
 //! concurrent change can leave it without a predecessor or close a cycle.
 
-use crate::model::State;
-use crate::schedule::{Schedule, Target, check_name};
+use crate::model::ScheduleState;
+use crate::schedule::{RunTarget, Schedule, check_name};
 use crate::status::{ActiveRun, RunPhase};
 use crate::store::{
-    Found, SCHEDULES, SPACE, Schedules, committed, holder, job, name_in, replacing, schedule_key, state_key,
-    timeline_key,
+    SCHEDULES, SPACE, SchedulerClient, StoredSchedule, did_commit, file_holder_name, parse_key_name,
+    replace_state_if_unchanged, run_job_name, schedule_key, state_key, timeline_key,
 };
-use crate::timeline::Timeline;
-use crate::times::When;
+use crate::timeline::WallClockHistory;
+use crate::times::ScheduleTrigger;
 use client::{ClusterTime, Code, Error, Value};
 use service_host::ensure_service_space;
 use service_mapreduce::MapReduceClient;
@@ -21,7 +21,7 @@ use service_work::{Orders, Sent};
 /// The maximum length of a chain of schedules.
 const CHAIN_MAX: usize = 16;
 
-/// What [`Schedules::apply`] did.
+/// What [`SchedulerClient::apply`] did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApplyOutcome {
@@ -33,7 +33,7 @@ pub enum ApplyOutcome {
     Unchanged,
 }
 
-impl Schedules {
+impl SchedulerClient {
     /// As [`apply`](Self::apply), without the outcome.
     ///
     /// # Errors
@@ -49,9 +49,9 @@ impl Schedules {
     pub async fn apply(&self, name: &str, schedule: &Schedule) -> Result<ApplyOutcome, Error> {
         check_name(name)?;
         let schedule = &Schedule { when: schedule.when.normalized(), ..schedule.clone() };
-        let (holder, files) = (holder(name), schedule.target.files());
+        let (holder, files) = (file_holder_name(name), schedule.target.files());
         loop {
-            let found = self.find(name).await?;
+            let found = self.load_schedule(name).await?;
             if found.as_ref().is_some_and(|found| found.schedule == *schedule) {
                 return Ok(ApplyOutcome::Unchanged);
             }
@@ -69,7 +69,12 @@ impl Schedules {
                 self.orders.hold(&holder, files).await?;
             }
             let (state, timeline) = next_state(found.as_ref(), has_same_times, time);
-            let mut changed = replacing(self.space.transaction(), name, found.as_ref(), (&state, &timeline));
+            let mut changed = replace_state_if_unchanged(
+                self.space.transaction(),
+                name,
+                found.as_ref(),
+                (&state, &timeline),
+            );
             for (key, value) in &predecessors {
                 changed = changed.when(key, Value::unchanged(Some(value))).put(key, &value.bytes);
             }
@@ -77,7 +82,7 @@ impl Schedules {
             let is_replaced = |file: &&Sent| files.iter().all(|other| other.digest != file.digest);
             let replaced: Vec<&Sent> = before_files.iter().filter(is_replaced).collect();
             let changed = changed.put(schedule_key(name), to_json(schedule));
-            if committed(Orders::let_go_of(changed, &holder, &replaced).commit().await).await? {
+            if did_commit(Orders::let_go_of(changed, &holder, &replaced).commit().await).await? {
                 return Ok(if found.is_some() { ApplyOutcome::Changed } else { ApplyOutcome::Created });
             }
         }
@@ -95,9 +100,9 @@ impl Schedules {
     }
 
     /// The keys and values of this schedule's direct and indirect predecessors.
-    async fn predecessors(&self, name: &str, when: &When) -> Result<Vec<(String, Value)>, Error> {
+    async fn predecessors(&self, name: &str, when: &ScheduleTrigger) -> Result<Vec<(String, Value)>, Error> {
         let (mut chain, mut path, mut when) = (Vec::new(), name.to_owned(), when.clone());
-        while let When::After { after } = when {
+        while let ScheduleTrigger::After { after } = when {
             path = format!("{path} after {after}");
             if after == name {
                 return Err(bad_request(format!("this schedule would follow itself: {path}")));
@@ -108,7 +113,7 @@ impl Schedules {
                 )));
             }
             check_name(&after)?;
-            let Some(found) = self.find(&after).await? else {
+            let Some(found) = self.load_schedule(&after).await? else {
                 return Err(bad_request(format!(
                     "there is no schedule {after} to follow; add it first: {path}"
                 )));
@@ -120,8 +125,8 @@ impl Schedules {
     }
 
     /// Rejects a MapReduce job that reads a space that does not exist, or a job that has no output and will have none.
-    async fn check_inputs(&self, target: &Target) -> Result<(), Error> {
-        let Target::MapReduce(job) = target else { return Ok(()) };
+    async fn check_inputs(&self, target: &RunTarget) -> Result<(), Error> {
+        let RunTarget::MapReduce(job) = target else { return Ok(()) };
         for input in &job.input {
             if let Some(id) = input.strip_prefix("job:") {
                 use service_mapreduce::JobState::{Done, Running};
@@ -175,7 +180,7 @@ impl Schedules {
         check_name(name)?;
         // Set once a transaction was sent: if its reply is lost, the schedule is gone and its runs are not.
         let mut active = None;
-        while let Some(found) = self.find(name).await? {
+        while let Some(found) = self.load_schedule(name).await? {
             if !force {
                 self.check_followers(name).await?;
             }
@@ -185,23 +190,23 @@ impl Schedules {
                 .when(schedule_key(name), Value::unchanged(Some(&found.schedule_value)));
             let gone =
                 unchanged.delete(state_key(name)).delete(schedule_key(name)).delete(timeline_key(name));
-            if committed(gone.commit().await).await? {
+            if did_commit(gone.commit().await).await? {
                 break;
             }
         }
         let active = active.ok_or(Error::NotFound)?;
         let begun = active.iter().filter(|run| run.phase != RunPhase::Queued);
-        self.forget_jobs(begun.map(|run| job(name, &run.id)).collect()).await?;
-        self.forget(name, 0).await?;
-        self.orders.let_go(&holder(name)).await?;
+        self.delete_jobs(begun.map(|run| run_job_name(name, &run.id)).collect()).await?;
+        self.prune_history(name, 0).await?;
+        self.orders.let_go(&file_holder_name(name)).await?;
         Ok(active)
     }
 
     async fn check_followers(&self, name: &str) -> Result<(), Error> {
-        let follows = |record: &&client::Record| matches!(from_json(&record.value), Some(Schedule { when: When::After { after }, .. }) if after == name);
-        let all = self.list(SCHEDULES).await?;
+        let follows = |record: &&client::Record| matches!(from_json(&record.value), Some(Schedule { when: ScheduleTrigger::After { after }, .. }) if after == name);
+        let all = self.scan_records(SCHEDULES).await?;
         let followers: Vec<_> =
-            all.iter().filter(follows).filter_map(|one| name_in(&one.key, SCHEDULES)).collect();
+            all.iter().filter(follows).filter_map(|one| parse_key_name(&one.key, SCHEDULES)).collect();
         if followers.is_empty() {
             return Ok(());
         }
@@ -213,13 +218,17 @@ impl Schedules {
 }
 
 /// The state and the timeline of a schedule once it is created or changed.
-fn next_state(found: Option<&Found>, has_same_times: bool, time: ClusterTime) -> (State, Timeline) {
+fn next_state(
+    found: Option<&StoredSchedule>,
+    has_same_times: bool,
+    time: ClusterTime,
+) -> (ScheduleState, WallClockHistory) {
     let now_ms = time.wall_ms();
     match found.map(|found| found.adjusted(time.into())) {
         Some(adjusted) if has_same_times => adjusted,
         Some((state, timeline)) => {
-            (State { since_ms: now_ms, decided_ms: now_ms, ..state }, timeline.for_other_times(now_ms))
+            (ScheduleState { since_ms: now_ms, decided_ms: now_ms, ..state }, timeline.reset_periods(now_ms))
         }
-        None => (State::new(now_ms), Timeline::new(&State::new(now_ms), time)),
+        None => (ScheduleState::new(now_ms), WallClockHistory::new(&ScheduleState::new(now_ms), time)),
     }
 }

@@ -2,7 +2,7 @@
 //! the requests, so they are restricted like the registry's health checks: HTTP only, no proxies, and limits on time and
 //! response size.
 
-use crate::schedule::{Message, Request};
+use crate::schedule::{HttpTarget, MessageTarget};
 use futures_util::future::BoxFuture;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -13,18 +13,18 @@ use service_work::{Cause, Hand, Orders, Stream, Trouble, Turn, time_limit};
 use std::time::Duration;
 
 /// The request timeout if the schedule sets none.
-const ANSWER_TIME: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How much of a response is kept in the run's log, in bytes.
-const ANSWER_BYTES_MAX: usize = 16 << 10;
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// Sends HTTP requests.
 #[derive(Clone, Debug)]
-pub(crate) struct Asking(reqwest::Client);
+pub(crate) struct HttpRequestExecutor(reqwest::Client);
 
 /// Publishes messages.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Telling;
+pub(crate) struct PublishExecutor;
 
 /// Attempts allowed beyond the schedule's retries for waiting on the same MapReduce job, because nodes may restart while it
 /// runs.
@@ -32,19 +32,19 @@ pub(crate) const WAITERS_MAX: u32 = 100;
 
 /// Submits MapReduce jobs and waits for them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Mapping;
+pub(crate) struct MapReduceJobExecutor;
 
-impl Asking {
+impl HttpRequestExecutor {
     pub(crate) fn new() -> Result<Self, Failure> {
         Ok(Self(service_host::external_http_client().build()?))
     }
 }
 
-fn read<T: serde::de::DeserializeOwned>(turn: &Turn) -> Result<T, Trouble> {
+fn parse_task_params<T: serde::de::DeserializeOwned>(turn: &Turn) -> Result<T, Trouble> {
     serde_json::from_value(turn.order().what.clone()).map_err(|error| Trouble::Never(error.to_string()))
 }
 
-impl Hand for Asking {
+impl Hand for HttpRequestExecutor {
     fn kind(&self) -> &'static str {
         "request"
     }
@@ -56,11 +56,11 @@ impl Hand for Asking {
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
         let http = self.0.clone();
         Box::pin(async move {
-            let request: Request = read(&turn)?;
-            let patience = turn.order().time_max_ms.map_or(ANSWER_TIME, Duration::from_millis);
+            let request: HttpTarget = parse_task_params(&turn)?;
+            let patience = turn.order().time_max_ms.map_or(REQUEST_TIMEOUT, Duration::from_millis);
             tokio::select! {
                 biased;
-                answered = ask(&http, &request, &turn) => answered,
+                answered = send_request(&http, &request, &turn) => answered,
                 () = time_limit(patience) => Err(Trouble::Again(format!("timed out: no answer in {patience:?}"))),
                 () = turn.over() => Err(Trouble::Again("the attempt was stopped".to_owned())),
             }
@@ -68,8 +68,8 @@ impl Hand for Asking {
     }
 }
 
-async fn ask(http: &reqwest::Client, request: &Request, turn: &Turn) -> Result<Value, Trouble> {
-    let Request { url, method, headers, body } = request;
+async fn send_request(http: &reqwest::Client, request: &HttpTarget, turn: &Turn) -> Result<Value, Trouble> {
+    let HttpTarget { url, method, headers, body } = request;
     let usual = if body.is_some() { "POST" } else { "GET" };
     let method = method.as_deref().unwrap_or(usual);
     let parsed = Method::from_bytes(method.as_bytes())
@@ -85,16 +85,16 @@ async fn ask(http: &reqwest::Client, request: &Request, turn: &Turn) -> Result<V
     let mut answer = asked.send().await.map_err(failed)?;
     let status = answer.status();
     let mut told = Vec::new();
-    while told.len() <= ANSWER_BYTES_MAX
+    while told.len() <= RESPONSE_BYTES_MAX
         && let Some(piece) = answer.chunk().await.map_err(failed)?
     {
         told.extend_from_slice(&piece);
     }
     turn.say(&format!("{method} {url}: {status}"));
-    turn.write(Stream::Stdout, &told[..told.len().min(ANSWER_BYTES_MAX)]);
-    if told.len() > ANSWER_BYTES_MAX {
+    turn.write(Stream::Stdout, &told[..told.len().min(RESPONSE_BYTES_MAX)]);
+    if told.len() > RESPONSE_BYTES_MAX {
         let notice =
-            format!("\noutput truncated: only the first {ANSWER_BYTES_MAX} bytes of the answer are kept\n");
+            format!("\noutput truncated: only the first {RESPONSE_BYTES_MAX} bytes of the answer are kept\n");
         turn.write(Stream::Stderr, notice.as_bytes());
     }
     turn.progress(json!({ "code": status.as_u16() }));
@@ -104,7 +104,7 @@ async fn ask(http: &reqwest::Client, request: &Request, turn: &Turn) -> Result<V
     }
 }
 
-impl Hand for Telling {
+impl Hand for PublishExecutor {
     fn kind(&self) -> &'static str {
         "message"
     }
@@ -115,7 +115,7 @@ impl Hand for Telling {
 
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
         Box::pin(async move {
-            let Message { topic, payload } = read(&turn)?;
+            let MessageTarget { topic, payload } = parse_task_params(&turn)?;
             let order = turn.order();
             // A persistent topic deduplicates retries by this stamp.
             let stamp = format!("{}/{}", order.job, order.name);
@@ -126,7 +126,7 @@ impl Hand for Telling {
     }
 }
 
-impl Hand for Mapping {
+impl Hand for MapReduceJobExecutor {
     fn kind(&self) -> &'static str {
         "mapreduce"
     }
@@ -138,7 +138,7 @@ impl Hand for Mapping {
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
         Box::pin(async move {
             let jobs = MapReduceClient::new(turn.client());
-            let (id, failed) = begin(&jobs, &turn).await?;
+            let (id, failed) = submit_or_resume_job(&jobs, &turn).await?;
             let tell = |seen: &JobStatus| {
                 let part = |share: Option<PhaseProgress>| share.map_or(0.0, |share| share.part);
                 turn.progress(json!({ "maps": part(seen.maps), "reduces": part(seen.reduces) }));
@@ -146,7 +146,7 @@ impl Hand for Mapping {
             let ended = tokio::select! {
                 ended = jobs.wait(&id, tell) => ended?,
                 () = turn.over() => {
-                    if !goes_on(&turn).await? {
+                    if !will_be_resumed(&turn).await? {
                         jobs.cancel(&id).await?;
                         // Wait while time remains, so that the next run does not overlap with the cancelled job.
                         jobs.wait(&id, |_| {}).await?;
@@ -177,17 +177,17 @@ pub(crate) fn mapreduce_job_id(run: &str, attempt: u32) -> String {
 }
 
 /// Whether the schedule's retries allow another job after `failed` of them.
-fn has_tries(turn: &Turn, failed: u32) -> bool {
+fn has_retries_left(turn: &Turn, failed: u32) -> bool {
     failed + WAITERS_MAX < turn.order().attempts_max
 }
 
 /// The error of an attempt whose job has failed, after `failed` earlier ones.
 fn job_failure(turn: &Turn, failed: u32, why: String) -> Trouble {
-    if has_tries(turn, failed + 1) { Trouble::Again(why) } else { Trouble::Never(why) }
+    if has_retries_left(turn, failed + 1) { Trouble::Again(why) } else { Trouble::Never(why) }
 }
 
 /// Whether another attempt will take over waiting for the job.
-async fn goes_on(turn: &Turn) -> Result<bool, Trouble> {
+async fn will_be_resumed(turn: &Turn) -> Result<bool, Trouble> {
     if turn.cause() == Some(Cause::Late) {
         return Ok(false);
     }
@@ -198,7 +198,7 @@ async fn goes_on(turn: &Turn) -> Result<bool, Trouble> {
 
 /// Submits a run's job, unless an earlier attempt's job is running or done: that attempt may have been lost. Returns the
 /// job's id and the number of failed jobs.
-async fn begin(jobs: &MapReduceClient, turn: &Turn) -> Result<(String, u32), Trouble> {
+async fn submit_or_resume_job(jobs: &MapReduceClient, turn: &Turn) -> Result<(String, u32), Trouble> {
     let run = &turn.order().job;
     let id = |attempt: u32| mapreduce_job_id(run, attempt);
     let mut failed = 0;
@@ -212,13 +212,13 @@ async fn begin(jobs: &MapReduceClient, turn: &Turn) -> Result<(String, u32), Tro
         }
     }
     // An attempt that timed out may have been dropped before it could report that it was the last.
-    if !has_tries(turn, failed) {
+    if !has_retries_left(turn, failed) {
         let task = Orders::new(turn.client()).one(run, &turn.order().name).await?;
         return Err(Trouble::Never(
             task.and_then(|task| task.why).unwrap_or_else(|| "its job failed".to_owned()),
         ));
     }
-    let mut job: Job = read(turn)?;
+    let mut job: Job = parse_task_params(turn)?;
     job.output.push(run.rsplit('/').next().unwrap_or_default());
     if job.name.is_empty() {
         job.name.clone_from(run);

@@ -39,30 +39,43 @@ mod store;
 mod timeline;
 mod times;
 
-pub use crontab::{CronJob, Crontab, Diagnostic, Format};
+pub use crontab::{CronJob, Crontab, CrontabDiagnostic, CrontabFormat};
 pub use definition::ApplyOutcome;
-pub use model::{Ended, Ending, Outcome, Run, State};
-pub use page::{next_time, outcome, what, when};
-pub use preview::{Change, Preview};
-pub use schedule::{Message, Missed, Overlap, Program, Request, Schedule, Target};
-pub use status::{ActiveRun, RunPhase, RunStatus, Status};
-pub use store::{Known, SPACE, Schedules};
-pub use times::When;
+pub use model::{EndedRun, PendingRun, RunOutcome, ScheduleState, StopReason};
+pub use page::{format_next_time, format_outcome, format_target, format_when};
+pub use preview::{ClockChangePreview, SchedulePreview};
+pub use schedule::{
+    HttpTarget, MessageTarget, MissedRunPolicy, OverlapPolicy, ProgramTarget, RunTarget, Schedule,
+};
+pub use status::{ActiveRun, RunPhase, RunStatus, ScheduleStatus};
+pub use store::{SPACE, ScheduleInfo, SchedulerClient};
+pub use times::ScheduleTrigger;
 
 use service_cli::{CliCommand, Group};
 use service_host::{Host, Page, Parts, Service, Task};
 use std::sync::Arc;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    ClockChangePreview as Change, EndedRun as Ended, HttpTarget as Request, MessageTarget as Message,
+    MissedRunPolicy as Missed, OverlapPolicy as Overlap, PendingRun as Run, ProgramTarget as Program,
+    RunOutcome as Outcome, RunTarget as Target, ScheduleInfo as Known, SchedulePreview as Preview,
+    ScheduleState as State, ScheduleTrigger as When, SchedulerClient as Schedules,
+    SchedulerService as Scheduling, StopReason as Ending, format_outcome as outcome, format_target as what,
+    format_when as when,
+};
+
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
-    Scheduling
+    SchedulerService
 }
 
 /// The scheduler service.
 #[derive(Clone, Copy, Debug)]
-pub struct Scheduling;
+pub struct SchedulerService;
 
-impl Service for Scheduling {
+impl Service for SchedulerService {
     fn name(&self) -> &'static str {
         SPACE
     }
@@ -84,15 +97,15 @@ impl Service for Scheduling {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        let shared = Arc::new(driver::NodeState::default());
+        let shared = Arc::new(driver::SchedulerNodeState::default());
         let (for_runs, for_requests) = (shared.clone(), shared);
-        let runs = move |host| driver::drive(host, for_runs.clone());
-        let requests = move |host| driver::do_requests(host, for_requests.clone());
+        let runs = move |host| driver::drive_schedules(host, for_runs.clone());
+        let requests = move |host| driver::run_builtin_worker(host, for_requests.clone());
         Parts::new()
             .routes(routes::routes())
             .task(Task::on_every_node("runs", runs))
             // A restart would fail the requests in flight. The worker's leases decide whether it keeps them after a pause.
             .task(Task::on_every_node("requests", requests).surviving_pauses())
-            .page(Page::new("Schedule", page::page))
+            .page(Page::new("Schedule", page::render_page))
     }
 }

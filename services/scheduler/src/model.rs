@@ -4,8 +4,8 @@
 //! Each decision about a due time is one conditional change of the state. A node that decides later, or by another clock,
 //! finds the state changed and starts over, so each time is decided once.
 
-use crate::schedule::{Missed, Overlap, Schedule};
-use crate::times::name;
+use crate::schedule::{MissedRunPolicy, OverlapPolicy, Schedule};
+use crate::times::format_run_id;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ pub(crate) const LATE_MS: u64 = 60_000;
 /// The times at which a schedule is due.
 pub(crate) trait DueTimes {
     /// The first one after `after_ms`.
-    fn next(&self, after_ms: u64) -> Option<u64>;
+    fn next_due_ms(&self, after_ms: u64) -> Option<u64>;
 
     /// The name of the run that is due at `at_ms`.
     fn run_id(&self, at_ms: u64) -> String;
@@ -31,7 +31,8 @@ const QUEUE_MAX: usize = 100;
 /// The mutable state of a schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct State {
+#[schemars(rename = "State")]
+pub struct ScheduleState {
     /// When the schedule was created, in ms since 1970. An interval counts from here, so for intervals this moves with steps
     /// of wall time.
     pub since_ms: u64,
@@ -42,13 +43,14 @@ pub struct State {
     pub is_paused: bool,
     /// Runs that have not ended, the oldest first.
     #[serde(default)]
-    pub runs: Vec<Run>,
+    pub runs: Vec<PendingRun>,
 }
 
 /// A run that has not ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Run {
+#[schemars(rename = "Run")]
+pub struct PendingRun {
     /// The run's id: its due time, with a suffix if something other than the schedule's times started it.
     pub id: String,
     /// That time, in ms since 1970. It moves with steps of wall time, and so does the deadline.
@@ -58,13 +60,14 @@ pub struct Run {
     pub is_waiting: bool,
     /// Why it is being stopped early.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ending: Option<Ending>,
+    pub ending: Option<StopReason>,
 }
 
 /// Why a run is stopped early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Ending {
+#[schemars(rename = "Ending")]
+pub enum StopReason {
     /// The next run replaces it.
     Replaced,
     /// Its deadline has passed.
@@ -77,15 +80,15 @@ pub enum Ending {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "EndedRun")]
-pub struct Ended {
-    /// See [`Run::id`].
+pub struct EndedRun {
+    /// See [`PendingRun::id`].
     pub id: String,
-    /// See [`Run::at_ms`].
+    /// See [`PendingRun::at_ms`].
     pub at_ms: u64,
     /// When its end was recorded, in ms since 1970.
     pub ended_ms: u64,
     /// How it ended.
-    pub outcome: Outcome,
+    pub outcome: RunOutcome,
     /// The program's exit code, or the HTTP response's status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<i64>,
@@ -97,17 +100,18 @@ pub struct Ended {
     pub why: String,
 }
 
-impl Ended {
+impl EndedRun {
     /// Whether the run was dispatched: skipped and missed runs have no task.
-    pub(crate) fn had_turn(&self) -> bool {
-        !matches!(self.outcome, Outcome::Skipped | Outcome::Missed)
+    pub(crate) fn was_dispatched(&self) -> bool {
+        !matches!(self.outcome, RunOutcome::Skipped | RunOutcome::Missed)
     }
 }
 
 /// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Outcome {
+#[schemars(rename = "Outcome")]
+pub enum RunOutcome {
     /// It succeeded.
     Done,
     /// It failed and will not be retried.
@@ -124,7 +128,7 @@ pub enum Outcome {
 
 /// The result of a submitted run's task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Fate {
+pub(crate) struct RunResult {
     pub(crate) is_done: bool,
     pub(crate) code: Option<i64>,
     pub(crate) attempts: u32,
@@ -133,13 +137,13 @@ pub(crate) struct Fate {
 
 /// The result of a decision: the next state and the ended runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Decided {
-    pub(crate) state: State,
+pub(crate) struct ScheduleDecision {
+    pub(crate) state: ScheduleState,
     /// The runs to add to the history.
-    pub(crate) ended: Vec<Ended>,
+    pub(crate) ended: Vec<EndedRun>,
 }
 
-impl Run {
+impl PendingRun {
     pub(crate) fn new(id: String, at_ms: u64) -> Self {
         Self { id, at_ms, is_waiting: false, ending: None }
     }
@@ -153,49 +157,49 @@ impl Run {
         self.deadline(schedule).is_some_and(|deadline| deadline <= now_ms)
     }
 
-    fn left_out(self, outcome: Outcome, why: String, now_ms: u64) -> Ended {
-        Ended { id: self.id, at_ms: self.at_ms, ended_ms: now_ms, outcome, code: None, attempts: 0, why }
+    fn into_skipped(self, outcome: RunOutcome, why: String, now_ms: u64) -> EndedRun {
+        EndedRun { id: self.id, at_ms: self.at_ms, ended_ms: now_ms, outcome, code: None, attempts: 0, why }
     }
 
     /// Converts the run to its history record.
-    fn ended(self, fate: Fate, now_ms: u64) -> Ended {
-        let Fate { is_done, code, attempts, mut why } = fate;
+    fn into_ended(self, fate: RunResult, now_ms: u64) -> EndedRun {
+        let RunResult { is_done, code, attempts, mut why } = fate;
         let outcome = match self.ending {
             // The run finished before it could be stopped.
-            _ if is_done => Outcome::Done,
-            Some(Ending::Replaced) => Outcome::Replaced,
-            Some(Ending::Cancelled) => Outcome::Cancelled,
-            Some(Ending::Late) => {
+            _ if is_done => RunOutcome::Done,
+            Some(StopReason::Replaced) => RunOutcome::Replaced,
+            Some(StopReason::Cancelled) => RunOutcome::Cancelled,
+            Some(StopReason::Late) => {
                 why = match (self.is_waiting, attempts) {
                     (true, _) => "timed out: its deadline passed while it waited for an earlier run",
                     (false, 0) => "timed out: its deadline passed while it was waiting for a worker",
                     (false, _) => "timed out: its deadline has passed",
                 }
                 .to_owned();
-                Outcome::Failed
+                RunOutcome::Failed
             }
-            None => Outcome::Failed,
+            None => RunOutcome::Failed,
         };
-        Ended { id: self.id, at_ms: self.at_ms, ended_ms: now_ms, outcome, code, attempts, why }
+        EndedRun { id: self.id, at_ms: self.at_ms, ended_ms: now_ms, outcome, code, attempts, why }
     }
 }
 
-impl State {
+impl ScheduleState {
     /// The state of a new schedule; earlier times do not count as missed.
     pub(crate) fn new(now_ms: u64) -> Self {
         Self { since_ms: now_ms, decided_ms: now_ms, ..Self::default() }
     }
 
     /// The state after pausing or resuming. Times during the pause do not count as missed.
-    pub(crate) fn paused(&self, is_paused: bool, now_ms: u64) -> Self {
+    pub(crate) fn with_paused(&self, is_paused: bool, now_ms: u64) -> Self {
         let goes_on = self.is_paused && !is_paused;
         let decided_ms = if goes_on { self.decided_ms.max(now_ms) } else { self.decided_ms };
         Self { is_paused, decided_ms, ..self.clone() }
     }
 
     /// When the next decision is due, unless a run ends earlier.
-    pub(crate) fn next_ms(&self, schedule: &Schedule, times: &impl DueTimes) -> Option<u64> {
-        let due = if self.is_paused { None } else { times.next(self.decided_ms) };
+    pub(crate) fn next_decision_ms(&self, schedule: &Schedule, times: &impl DueTimes) -> Option<u64> {
+        let due = if self.is_paused { None } else { times.next_due_ms(self.decided_ms) };
         let going = self.runs.iter().filter(|run| run.ending.is_none());
         let late = going.filter_map(|run| run.deadline(schedule)).min();
         due.into_iter().chain(late).min()
@@ -207,71 +211,74 @@ impl State {
         schedule: &Schedule,
         times: &impl DueTimes,
         now_ms: u64,
-        fate: impl Fn(&Run) -> Option<Fate>,
-    ) -> Decided {
-        let mut next = Decided { state: Self { runs: Vec::new(), ..self.clone() }, ended: Vec::new() };
+        fate: impl Fn(&PendingRun) -> Option<RunResult>,
+    ) -> ScheduleDecision {
+        let mut next =
+            ScheduleDecision { state: Self { runs: Vec::new(), ..self.clone() }, ended: Vec::new() };
         for run in self.runs.iter().cloned() {
             match (fate(&run).filter(|_| !run.is_waiting), run.ending) {
-                (Some(fate), _) => next.ended.push(run.ended(fate, now_ms)),
-                (None, Some(_)) if run.is_waiting => next.ended.push(run.ended(Fate::default(), now_ms)),
+                (Some(fate), _) => next.ended.push(run.into_ended(fate, now_ms)),
+                (None, Some(_)) if run.is_waiting => {
+                    next.ended.push(run.into_ended(RunResult::default(), now_ms))
+                }
                 (None, _) => next.state.runs.push(run),
             }
         }
         for run in &mut next.state.runs {
             if run.ending.is_none() && run.is_late(schedule, now_ms) {
-                run.ending = Some(Ending::Late);
+                run.ending = Some(StopReason::Late);
             }
         }
-        next.pass(schedule, times, now_ms);
-        next.begin_next();
+        next.decide_due_times(schedule, times, now_ms);
+        next.start_next_queued();
         next
     }
 
     /// Adds an unscheduled run, unless one with that id exists.
-    pub(crate) fn with_run(&self, schedule: &Schedule, id: &str, now_ms: u64) -> Decided {
-        let mut next = Decided { state: self.clone(), ended: Vec::new() };
+    pub(crate) fn with_run(&self, schedule: &Schedule, id: &str, now_ms: u64) -> ScheduleDecision {
+        let mut next = ScheduleDecision { state: self.clone(), ended: Vec::new() };
         if self.runs.iter().all(|run| run.id != id) {
-            next.add(schedule, Run::new(id.to_owned(), now_ms), true, now_ms);
-            next.begin_next();
+            next.add_run(schedule, PendingRun::new(id.to_owned(), now_ms), true, now_ms);
+            next.start_next_queued();
         }
         next
     }
 }
 
-impl Decided {
+impl ScheduleDecision {
     /// Accounts for runs of the state `before` that no worker has started. A run skipped behind one of them gives that
     /// reason. With [`QUEUE_MAX`] of them, later times are skipped under any overlap policy, unless the schedule catches up
     /// on every time.
     pub(crate) fn with_unstarted(
         mut self,
         schedule: &Schedule,
-        before: &State,
-        is_unstarted: impl Fn(&Run) -> bool,
+        before: &ScheduleState,
+        is_unstarted: impl Fn(&PendingRun) -> bool,
         now_ms: u64,
     ) -> Self {
         if let Some(first) = self.state.runs.first().filter(|run| is_unstarted(run)) {
-            for skipped in self.ended.iter_mut().filter(|ended| ended.outcome == Outcome::Skipped) {
+            for skipped in self.ended.iter_mut().filter(|ended| ended.outcome == RunOutcome::Skipped) {
                 skipped.why = format!("{} was still waiting for a worker", first.id);
             }
         }
         let unstarted = self.state.runs.iter().filter(|run| is_unstarted(run)).count();
-        if unstarted >= QUEUE_MAX && schedule.missed != Missed::All {
+        if unstarted >= QUEUE_MAX && schedule.missed != MissedRunPolicy::All {
             let earlier: BTreeSet<&str> = before.runs.iter().map(|run| &*run.id).collect();
             for run in self.state.runs.extract_if(.., |run| !earlier.contains(&*run.id)) {
                 let why = format!("{unstarted} runs were still waiting for a worker");
-                self.ended.push(run.left_out(Outcome::Skipped, why, now_ms));
+                self.ended.push(run.into_skipped(RunOutcome::Skipped, why, now_ms));
             }
         }
         self
     }
 
     /// Decides the times that are due.
-    fn pass(&mut self, schedule: &Schedule, times: &impl DueTimes, now_ms: u64) {
+    fn decide_due_times(&mut self, schedule: &Schedule, times: &impl DueTimes, now_ms: u64) {
         if self.state.is_paused {
             return;
         }
         let mut due = Vec::new();
-        while let Some(next) = times.next(due.last().copied().unwrap_or(self.state.decided_ms))
+        while let Some(next) = times.next_due_ms(due.last().copied().unwrap_or(self.state.decided_ms))
             && next <= now_ms
             && due.len() < TIMES_AT_ONCE
         {
@@ -282,31 +289,35 @@ impl Decided {
         let missed = due.partition_point(|at_ms| at_ms + LATE_MS < now_ms);
         let (missed, timely) = due.split_at(missed);
         // If more times were missed than one change decides, only the very last one is caught up.
-        let is_last = times.next(last).is_none_or(|next| next + LATE_MS >= now_ms);
-        let is_queue_full = schedule.overlap != Overlap::Allow && self.state.runs.len() > QUEUE_MAX;
-        if !is_last && (schedule.missed != Missed::All || is_queue_full) {
+        let is_last = times.next_due_ms(last).is_none_or(|next| next + LATE_MS >= now_ms);
+        let is_queue_full = schedule.overlap != OverlapPolicy::Allow && self.state.runs.len() > QUEUE_MAX;
+        if !is_last && (schedule.missed != MissedRunPolicy::All || is_queue_full) {
             return self.skip_to_last_missed(times, (due[0], last), now_ms);
         }
         let made_up = match schedule.missed {
-            Missed::All => missed.len(),
-            Missed::Once => missed.len().min(1),
-            Missed::Skip => 0,
+            MissedRunPolicy::All => missed.len(),
+            MissedRunPolicy::Once => missed.len().min(1),
+            MissedRunPolicy::Skip => 0,
         };
         let (passed, made_up) = missed.split_at(missed.len() - made_up);
         if let Some((first, last)) = passed.first().zip(passed.last()) {
             let why = match passed.len() {
                 1 => "nothing could be begun then".to_owned(),
-                count => format!("{count} times from {} to {}", name(*first), name(*last)),
+                count => format!("{count} times from {} to {}", format_run_id(*first), format_run_id(*last)),
             };
-            self.ended.push(Run::new(times.run_id(*last), *last).left_out(Outcome::Missed, why, now_ms));
+            self.ended.push(PendingRun::new(times.run_id(*last), *last).into_skipped(
+                RunOutcome::Missed,
+                why,
+                now_ms,
+            ));
         }
         for at_ms in made_up {
-            self.add(schedule, Run::new(times.run_id(*at_ms), *at_ms), true, now_ms);
+            self.add_run(schedule, PendingRun::new(times.run_id(*at_ms), *at_ms), true, now_ms);
         }
         // Several times are due together only because no run could start at the first of them.
-        let waits = due.len() > 1 && schedule.missed == Missed::All;
+        let waits = due.len() > 1 && schedule.missed == MissedRunPolicy::All;
         for at_ms in timely {
-            self.add(schedule, Run::new(times.run_id(*at_ms), *at_ms), waits, now_ms);
+            self.add_run(schedule, PendingRun::new(times.run_id(*at_ms), *at_ms), waits, now_ms);
         }
     }
 
@@ -322,16 +333,19 @@ impl Decided {
         let (mut low_ms, mut high_ms) = (counted_ms, now_ms);
         while high_ms - low_ms > 1 {
             let middle_ms = low_ms.midpoint(high_ms);
-            match times.next(middle_ms).is_some_and(|next_ms| next_ms + LATE_MS < now_ms) {
+            match times.next_due_ms(middle_ms).is_some_and(|next_ms| next_ms + LATE_MS < now_ms) {
                 true => low_ms = middle_ms,
                 false => high_ms = middle_ms,
             }
         }
         self.state.decided_ms = low_ms;
-        let why =
-            format!("{TIMES_AT_ONCE} times or more from {} until before {}", name(first_ms), name(high_ms));
-        self.ended.push(Run::new(times.run_id(counted_ms), counted_ms).left_out(
-            Outcome::Missed,
+        let why = format!(
+            "{TIMES_AT_ONCE} times or more from {} until before {}",
+            format_run_id(first_ms),
+            format_run_id(high_ms)
+        );
+        self.ended.push(PendingRun::new(times.run_id(counted_ms), counted_ms).into_skipped(
+            RunOutcome::Missed,
             why,
             now_ms,
         ));
@@ -339,32 +353,36 @@ impl Decided {
 
     /// Adds a run according to the overlap policy. With `waits`, the run is queued instead of skipped, because it is a
     /// catch-up or unscheduled run.
-    fn add(&mut self, schedule: &Schedule, run: Run, waits: bool, now_ms: u64) {
+    fn add_run(&mut self, schedule: &Schedule, run: PendingRun, waits: bool, now_ms: u64) {
         let runs = &mut self.state.runs;
-        if runs.is_empty() || schedule.overlap == Overlap::Allow {
+        if runs.is_empty() || schedule.overlap == OverlapPolicy::Allow {
             runs.push(run);
             return;
         }
-        let overlap = if waits { Overlap::Queue } else { schedule.overlap };
+        let overlap = if waits { OverlapPolicy::Queue } else { schedule.overlap };
         match overlap {
-            Overlap::Skip => {
+            OverlapPolicy::Skip => {
                 let why = format!("{} had not ended", runs[0].id);
-                self.ended.push(run.left_out(Outcome::Skipped, why, now_ms));
+                self.ended.push(run.into_skipped(RunOutcome::Skipped, why, now_ms));
             }
             _ if runs.len() > QUEUE_MAX => {
-                self.ended.push(run.left_out(Outcome::Skipped, "too many wait already".to_owned(), now_ms));
+                self.ended.push(run.into_skipped(
+                    RunOutcome::Skipped,
+                    "too many wait already".to_owned(),
+                    now_ms,
+                ));
             }
             _ => {
-                if overlap == Overlap::Replace {
-                    runs.iter_mut().for_each(|run| run.ending = run.ending.or(Some(Ending::Replaced)));
+                if overlap == OverlapPolicy::Replace {
+                    runs.iter_mut().for_each(|run| run.ending = run.ending.or(Some(StopReason::Replaced)));
                 }
-                runs.push(Run { is_waiting: true, ..run });
+                runs.push(PendingRun { is_waiting: true, ..run });
             }
         }
     }
 
     /// Starts the next queued run if none is in progress.
-    fn begin_next(&mut self) {
+    fn start_next_queued(&mut self) {
         if self.state.runs.iter().all(|run| run.is_waiting)
             && let Some(next) = self.state.runs.iter_mut().find(|run| run.ending.is_none())
         {
@@ -376,29 +394,34 @@ impl Decided {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::{Message, Target};
-    use crate::timeline::{Timeline, Timetable};
-    use crate::times::{Times, When};
+    use crate::schedule::{MessageTarget, RunTarget};
+    use crate::timeline::{AdjustedDueTimes, WallClockHistory};
+    use crate::times::{ParsedTrigger, ScheduleTrigger};
     use client::ClusterTime;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
     const MINUTE: u64 = 60_000;
 
-    fn schedule(overlap: Overlap, missed: Missed) -> Schedule {
-        let target = Target::Message(Message { topic: "t".into(), payload: None });
-        Schedule { overlap, missed, ..Schedule::new(When::Every { every_ms: MINUTE }, target) }
+    fn schedule(overlap: OverlapPolicy, missed: MissedRunPolicy) -> Schedule {
+        let target = RunTarget::Message(MessageTarget { topic: "t".into(), payload: None });
+        Schedule { overlap, missed, ..Schedule::new(ScheduleTrigger::Every { every_ms: MINUTE }, target) }
     }
 
-    fn timetable(schedule: &Schedule, state: &State) -> Timetable {
-        let times = Times::new(&schedule.when, state.since_ms).unwrap();
-        Timetable::new(times, Timeline::new(state, ClusterTime::exactly(state.since_ms)))
+    fn timetable(schedule: &Schedule, state: &ScheduleState) -> AdjustedDueTimes {
+        let times = ParsedTrigger::new(&schedule.when, state.since_ms).unwrap();
+        AdjustedDueTimes::new(times, WallClockHistory::new(state, ClusterTime::exactly(state.since_ms)))
     }
 
     /// Repeats decisions until the state stops changing.
-    fn settle(schedule: &Schedule, state: &State, now_ms: u64, fates: &BTreeMap<String, Fate>) -> Decided {
+    fn settle(
+        schedule: &Schedule,
+        state: &ScheduleState,
+        now_ms: u64,
+        fates: &BTreeMap<String, RunResult>,
+    ) -> ScheduleDecision {
         let times = timetable(schedule, state);
-        let mut all = Decided { state: state.clone(), ended: Vec::new() };
+        let mut all = ScheduleDecision { state: state.clone(), ended: Vec::new() };
         loop {
             let next = all.state.decide(schedule, &times, now_ms, |run| fates.get(&run.id).cloned());
             if next.state == all.state && next.ended.is_empty() {
@@ -409,26 +432,26 @@ mod tests {
         }
     }
 
-    fn done() -> Fate {
-        Fate { is_done: true, code: Some(0), attempts: 1, why: String::new() }
+    fn done() -> RunResult {
+        RunResult { is_done: true, code: Some(0), attempts: 1, why: String::new() }
     }
 
-    fn outcomes(decided: &Decided) -> Vec<Outcome> {
+    fn outcomes(decided: &ScheduleDecision) -> Vec<RunOutcome> {
         decided.ended.iter().map(|ended| ended.outcome).collect()
     }
 
     /// Each overlap policy, with the second time due while the first run is in progress.
     #[test]
-    fn overlaps() {
+    fn overlap_policies_are_applied() {
         let none = BTreeMap::new();
         for (overlap, going, ended) in [
-            (Overlap::Allow, vec![(false, None), (false, None)], vec![]),
-            (Overlap::Skip, vec![(false, None)], vec![Outcome::Skipped]),
-            (Overlap::Queue, vec![(false, None), (true, None)], vec![]),
-            (Overlap::Replace, vec![(false, Some(Ending::Replaced)), (true, None)], vec![]),
+            (OverlapPolicy::Allow, vec![(false, None), (false, None)], vec![]),
+            (OverlapPolicy::Skip, vec![(false, None)], vec![RunOutcome::Skipped]),
+            (OverlapPolicy::Queue, vec![(false, None), (true, None)], vec![]),
+            (OverlapPolicy::Replace, vec![(false, Some(StopReason::Replaced)), (true, None)], vec![]),
         ] {
-            let schedule = schedule(overlap, Missed::Once);
-            let first = settle(&schedule, &State::new(0), MINUTE, &none);
+            let schedule = schedule(overlap, MissedRunPolicy::Once);
+            let first = settle(&schedule, &ScheduleState::new(0), MINUTE, &none);
             assert_eq!((first.state.runs.len(), first.state.decided_ms), (1, MINUTE));
             let second = settle(&schedule, &first.state, 2 * MINUTE, &none);
             let runs: Vec<_> = second.state.runs.iter().map(|run| (run.is_waiting, run.ending)).collect();
@@ -437,7 +460,7 @@ mod tests {
             let fates = BTreeMap::from([(first.state.runs[0].id.clone(), done())]);
             let third = settle(&schedule, &second.state, 2 * MINUTE, &fates);
             assert!(third.state.runs.iter().all(|run| !run.is_waiting), "{overlap:?}");
-            assert_eq!(third.ended[0].outcome, Outcome::Done);
+            assert_eq!(third.ended[0].outcome, RunOutcome::Done);
         }
     }
 
@@ -445,10 +468,11 @@ mod tests {
     #[test]
     fn runs_without_a_worker_are_bounded() {
         for (overlap, active, why) in [
-            (Overlap::Skip, 1, "1970-01-01T00:01:00Z was still waiting for a worker"),
-            (Overlap::Allow, QUEUE_MAX, "100 runs were still waiting for a worker"),
+            (OverlapPolicy::Skip, 1, "1970-01-01T00:01:00Z was still waiting for a worker"),
+            (OverlapPolicy::Allow, QUEUE_MAX, "100 runs were still waiting for a worker"),
         ] {
-            let (schedule, mut decided) = (schedule(overlap, Missed::Skip), Decided::default());
+            let (schedule, mut decided) =
+                (schedule(overlap, MissedRunPolicy::Skip), ScheduleDecision::default());
             for now_ms in (1..=QUEUE_MAX as u64 + 5).map(|minute| minute * MINUTE) {
                 let before = decided.state;
                 decided = settle(&schedule, &before, now_ms, &BTreeMap::new());
@@ -460,17 +484,23 @@ mod tests {
 
     /// After an outage of an hour, missed times are caught up according to the policy, and all are recorded.
     #[test]
-    fn outages() {
-        for (missed, runs) in [(Missed::Once, 1 + 1), (Missed::All, 59 + 1), (Missed::Skip, 1)] {
-            let decided =
-                settle(&schedule(Overlap::Allow, missed), &State::new(0), 61 * MINUTE, &BTreeMap::new());
+    fn missed_times_follow_the_policy() {
+        for (missed, runs) in
+            [(MissedRunPolicy::Once, 1 + 1), (MissedRunPolicy::All, 59 + 1), (MissedRunPolicy::Skip, 1)]
+        {
+            let decided = settle(
+                &schedule(OverlapPolicy::Allow, missed),
+                &ScheduleState::new(0),
+                61 * MINUTE,
+                &BTreeMap::new(),
+            );
             // The last two times are a minute past at most.
             assert_eq!(decided.state.runs.len(), runs + 1, "{missed:?}");
             assert_eq!(
                 (decided.state.decided_ms, decided.ended.len()),
-                (61 * MINUTE, usize::from(missed != Missed::All))
+                (61 * MINUTE, usize::from(missed != MissedRunPolicy::All))
             );
-            if missed == Missed::Skip {
+            if missed == MissedRunPolicy::Skip {
                 assert_eq!(
                     decided.ended[0].why,
                     "59 times from 1970-01-01T00:01:00Z to 1970-01-01T00:59:00Z"
@@ -478,12 +508,20 @@ mod tests {
             }
         }
         // Of more than are decided at once, one run makes up for all.
-        let long =
-            settle(&schedule(Overlap::Allow, Missed::Once), &State::new(0), 5_000 * MINUTE, &BTreeMap::new());
+        let long = settle(
+            &schedule(OverlapPolicy::Allow, MissedRunPolicy::Once),
+            &ScheduleState::new(0),
+            5_000 * MINUTE,
+            &BTreeMap::new(),
+        );
         assert_eq!(long.state.runs.len(), 3);
         // One after the other, also where a run that is due is left out while another goes on.
-        let all =
-            settle(&schedule(Overlap::Skip, Missed::All), &State::new(0), 10 * MINUTE, &BTreeMap::new());
+        let all = settle(
+            &schedule(OverlapPolicy::Skip, MissedRunPolicy::All),
+            &ScheduleState::new(0),
+            10 * MINUTE,
+            &BTreeMap::new(),
+        );
         assert_eq!((all.state.runs.iter().filter(|run| run.is_waiting).count(), all.ended.len()), (9, 0));
     }
 
@@ -491,50 +529,57 @@ mod tests {
     #[test]
     fn a_long_gap_is_passed_at_once() {
         const NOW: u64 = 3_650 * 24 * 60 * MINUTE;
-        let each_minute = When::Cron { cron: "* * * * *".into(), zone: "UTC".into() };
-        let once = Schedule { when: each_minute, ..schedule(Overlap::Allow, Missed::Once) };
-        let decided = settle(&once, &State::new(0), NOW, &BTreeMap::new());
+        let each_minute = ScheduleTrigger::Cron { cron: "* * * * *".into(), zone: "UTC".into() };
+        let once = Schedule { when: each_minute, ..schedule(OverlapPolicy::Allow, MissedRunPolicy::Once) };
+        let decided = settle(&once, &ScheduleState::new(0), NOW, &BTreeMap::new());
         let due: Vec<u64> = decided.state.runs.iter().map(|run| run.at_ms).collect();
         assert_eq!(
             (due, outcomes(&decided)),
-            (vec![NOW - 2 * MINUTE, NOW - MINUTE, NOW], vec![Outcome::Missed])
+            (vec![NOW - 2 * MINUTE, NOW - MINUTE, NOW], vec![RunOutcome::Missed])
         );
 
-        let all = settle(&schedule(Overlap::Queue, Missed::All), &State::new(0), NOW, &BTreeMap::new());
+        let all = settle(
+            &schedule(OverlapPolicy::Queue, MissedRunPolicy::All),
+            &ScheduleState::new(0),
+            NOW,
+            &BTreeMap::new(),
+        );
         assert_eq!((all.state.decided_ms, all.state.runs.len()), (NOW, QUEUE_MAX + 1));
         assert!(all.ended.len() < TIMES_AT_ONCE);
     }
 
     /// A run past its deadline is stopped and counts as failed; a cancelled one does not.
     #[test]
-    fn endings() {
-        let schedule = Schedule { deadline_ms: Some(30_000), ..schedule(Overlap::Skip, Missed::Once) };
-        let begun = settle(&schedule, &State::new(0), MINUTE, &BTreeMap::new()).state;
+    fn late_runs_fail_and_cancelled_runs_do_not() {
+        let schedule =
+            Schedule { deadline_ms: Some(30_000), ..schedule(OverlapPolicy::Skip, MissedRunPolicy::Once) };
+        let begun = settle(&schedule, &ScheduleState::new(0), MINUTE, &BTreeMap::new()).state;
         let times = timetable(&schedule, &begun);
-        assert_eq!(begun.next_ms(&schedule, &times), Some(MINUTE + 30_000));
+        assert_eq!(begun.next_decision_ms(&schedule, &times), Some(MINUTE + 30_000));
         let mut late = settle(&schedule, &begun, MINUTE + 30_000, &BTreeMap::new()).state;
-        assert_eq!(late.runs[0].ending, Some(Ending::Late));
-        let fate = Fate { is_done: false, ..done() };
+        assert_eq!(late.runs[0].ending, Some(StopReason::Late));
+        let fate = RunResult { is_done: false, ..done() };
         let fates = BTreeMap::from([(late.runs[0].id.clone(), fate)]);
         let ended = settle(&schedule, &late, MINUTE + 31_000, &fates);
         assert_eq!(
             (outcomes(&ended), &*ended.ended[0].why),
-            (vec![Outcome::Failed], "timed out: its deadline has passed")
+            (vec![RunOutcome::Failed], "timed out: its deadline has passed")
         );
-        late.runs[0].ending = Some(Ending::Cancelled);
-        assert_eq!(outcomes(&settle(&schedule, &late, MINUTE + 31_000, &fates)), [Outcome::Cancelled]);
+        late.runs[0].ending = Some(StopReason::Cancelled);
+        assert_eq!(outcomes(&settle(&schedule, &late, MINUTE + 31_000, &fates)), [RunOutcome::Cancelled]);
     }
 
     /// Times during a pause are neither run nor missed, and a manual run can start meanwhile, once per id.
     #[test]
-    fn pauses() {
-        let schedule = schedule(Overlap::Queue, Missed::All);
-        let paused = State::new(0).paused(true, 5);
+    fn paused_times_are_not_missed() {
+        let schedule = schedule(OverlapPolicy::Queue, MissedRunPolicy::All);
+        let paused = ScheduleState::new(0).with_paused(true, 5);
         let later = settle(&schedule, &paused, 100 * MINUTE, &BTreeMap::new());
-        assert_eq!(later, Decided { state: paused.clone(), ended: Vec::new() });
+        assert_eq!(later, ScheduleDecision { state: paused.clone(), ended: Vec::new() });
         let asked = paused.with_run(&schedule, "now", 100 * MINUTE).state;
         assert_eq!(asked.with_run(&schedule, "now", 101 * MINUTE).state, asked);
-        let going_on = settle(&schedule, &asked.paused(false, 100 * MINUTE), 101 * MINUTE, &BTreeMap::new());
+        let going_on =
+            settle(&schedule, &asked.with_paused(false, 100 * MINUTE), 101 * MINUTE, &BTreeMap::new());
         let ids: Vec<&str> = going_on.state.runs.iter().map(|run| &*run.id).collect();
         assert_eq!(ids, ["now", "1970-01-01T01:41:00Z"]);
     }
@@ -546,17 +591,17 @@ mod tests {
         #[test]
         fn each_time_is_decided_once(
             jumps in prop::collection::vec((0_u64..200, any::<bool>()), 1..40),
-            missed in prop::sample::select(vec![Missed::Once, Missed::All, Missed::Skip]),
-            overlap in prop::sample::select(vec![Overlap::Allow, Overlap::Skip, Overlap::Queue, Overlap::Replace]),
+            missed in prop::sample::select(vec![MissedRunPolicy::Once, MissedRunPolicy::All, MissedRunPolicy::Skip]),
+            overlap in prop::sample::select(vec![OverlapPolicy::Allow, OverlapPolicy::Skip, OverlapPolicy::Queue, OverlapPolicy::Replace]),
         ) {
             let schedule = schedule(overlap, missed);
-            let (mut state, mut fates) = (State::new(0), BTreeMap::new());
+            let (mut state, mut fates) = (ScheduleState::new(0), BTreeMap::new());
             let (mut seen, mut ended, mut passed) = (BTreeSet::new(), BTreeSet::new(), 0);
             for (minute, ends) in jumps {
                 let decided = settle(&schedule, &state, minute * MINUTE, &fates);
                 for over in &decided.ended {
                     prop_assert!(ended.insert(over.id.clone()), "{} ended twice", over.id);
-                    if over.outcome == Outcome::Missed {
+                    if over.outcome == RunOutcome::Missed {
                         let count = over.why.split(' ').next().and_then(|count| count.parse().ok());
                         passed += count.unwrap_or(1);
                     } else {

@@ -18,7 +18,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// If the nodes' addresses cannot be read.
-pub(crate) async fn unresponsive(host: &Host, nodes: &[u64]) -> Result<BTreeSet<u64>, client::Error> {
+pub(crate) async fn find_unresponsive_nodes(
+    host: &Host,
+    nodes: &[u64],
+) -> Result<BTreeSet<u64>, client::Error> {
     let all = host.nodes().await?;
     let peers = all.iter().filter(|node| node.id != host.node() && nodes.contains(&node.id.0));
     let probes = peers.map(async |node| {

@@ -1,11 +1,11 @@
 //! Schedules over HTTP: `/v1/schedule/{name}`.
 
 use crate::clock;
-use crate::model::Ended;
-use crate::preview::Preview;
+use crate::model::EndedRun;
+use crate::preview::SchedulePreview;
 use crate::schedule::Schedule;
-use crate::status::Status;
-use crate::store::Schedules;
+use crate::status::ScheduleStatus;
+use crate::store::SchedulerClient;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, NoContent, Response};
@@ -58,129 +58,144 @@ struct RunId {
 
 pub(crate) fn routes() -> Routes {
     Routes::new()
-        .route("GET /", Read, list, "list", "List the schedules")
-        .route(&format!("GET {}", clock::PATH), Read, now, "getTime", "Read the agreed wall time, in ms")
-        .route("GET /{name}", Read, get, "get", "Show a schedule and its active runs")
-        .route("PUT /{name}", Write, put, "put", "Create or replace a schedule")
+        .route("GET /", Read, list_schedules, "list", "List the schedules")
+        .route(&format!("GET {}", clock::PATH), Read, get_time, "getTime", "Read the agreed wall time, in ms")
+        .route("GET /{name}", Read, get_schedule, "get", "Show a schedule and its active runs")
+        .route("PUT /{name}", Write, put_schedule, "put", "Create or replace a schedule")
         .body_bytes_max(BODY_BYTES_MAX)
-        .route("DELETE /{name}", Write, remove, "delete", "Remove a schedule and its history")
-        .route("GET /{name}/next", Read, preview, "preview", "List the next due times")
-        .route("GET /{name}/runs", Read, runs, "listRuns", "List the runs that have ended")
-        .route("POST /{name}/runs", Write, start, "startRun", "Start a run now")
-        .route("GET /{name}/runs/{run}/log", Read, log, "getLog", "Read a run's log")
-        .route("GET /{name}/runs/{run}/output", Read, output, "getOutput", "Download a run's exact output")
+        .route("DELETE /{name}", Write, remove_schedule, "delete", "Remove a schedule and its history")
+        .route("GET /{name}/next", Read, preview_schedule, "preview", "List the next due times")
+        .route("GET /{name}/runs", Read, list_runs, "listRuns", "List the runs that have ended")
+        .route("POST /{name}/runs", Write, start_run, "startRun", "Start a run now")
+        .route("GET /{name}/runs/{run}/log", Read, get_run_log, "getLog", "Read a run's log")
+        .route(
+            "GET /{name}/runs/{run}/output",
+            Read,
+            get_run_output,
+            "getOutput",
+            "Download a run's exact output",
+        )
         .describe(|doc| doc.responses(&[ResponseDoc::new(204, "The run has not started.")]))
-        .route("POST /{name}/runs/{run}/cancel", Write, cancel, "cancelRun", "Cancel a run")
-        .route("POST /{name}/pause", Write, pause, "pause", "Pause a schedule")
-        .route("POST /{name}/resume", Write, resume, "resume", "Resume a paused schedule")
-        .route("POST /{name}/remove", Write, remove, "remove", "Remove a schedule, for HTML forms")
+        .route("POST /{name}/runs/{run}/cancel", Write, cancel_run, "cancelRun", "Cancel a run")
+        .route("POST /{name}/pause", Write, pause_schedule, "pause", "Pause a schedule")
+        .route("POST /{name}/resume", Write, resume_schedule, "resume", "Resume a paused schedule")
+        .route("POST /{name}/remove", Write, remove_schedule, "remove", "Remove a schedule, for HTML forms")
 }
 
-fn schedules(host: &Host) -> Schedules {
-    Schedules::new(host.client())
+fn scheduler_client(host: &Host) -> SchedulerClient {
+    SchedulerClient::new(host.client())
 }
 
-fn unknown(name: &str) -> Problem {
+fn schedule_not_found(name: &str) -> Problem {
     Problem::not_found(format!("there is no schedule {name}"))
 }
 
 /// Adds the schedule's name to a not-found error.
-fn named<T>(result: Result<T, client::Error>, name: &str) -> Result<T, Problem> {
+fn map_not_found<T>(result: Result<T, client::Error>, name: &str) -> Result<T, Problem> {
     result.map_err(|error| match error {
-        client::Error::NotFound => unknown(name),
+        client::Error::NotFound => schedule_not_found(name),
         error => error.into(),
     })
 }
 
-fn changed(result: Result<(), client::Error>, name: &str) -> Result<NoContent, Problem> {
-    named(result, name).map(|()| NoContent)
+fn into_no_content(result: Result<(), client::Error>, name: &str) -> Result<NoContent, Problem> {
+    map_not_found(result, name).map(|()| NoContent)
 }
 
 /// Clients of older releases ask every node for the time.
-async fn now(State(host): State<Host>) -> Result<String, Problem> {
+async fn get_time(State(host): State<Host>) -> Result<String, Problem> {
     Ok(host.time().await?.wall_ms().to_string())
 }
 
 /// Also creates the service's space, if it is missing.
-async fn list(State(host): State<Host>) -> Result<Json<Vec<Status>>, Problem> {
+async fn list_schedules(State(host): State<Host>) -> Result<Json<Vec<ScheduleStatus>>, Problem> {
     host.space().get(crate::store::SCHEDULES).await?;
-    Ok(Json(schedules(&host).statuses().await?))
+    Ok(Json(scheduler_client(&host).statuses().await?))
 }
 
-async fn get(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<Status>, Problem> {
-    named(schedules(&host).status(&name).await, &name).map(Json)
+async fn get_schedule(
+    State(host): State<Host>,
+    Path(name): Path<String>,
+) -> Result<Json<ScheduleStatus>, Problem> {
+    map_not_found(scheduler_client(&host).status(&name).await, &name).map(Json)
 }
 
-async fn put(
+async fn put_schedule(
     State(host): State<Host>,
     Path(name): Path<String>,
     JsonBody(schedule): JsonBody<Schedule>,
 ) -> Result<NoContent, Problem> {
-    schedules(&host).put(&name, &schedule).await?;
+    scheduler_client(&host).put(&name, &schedule).await?;
     Ok(NoContent)
 }
 
-async fn remove(
+async fn remove_schedule(
     State(host): State<Host>,
     Path(name): Path<String>,
     Query(RemoveQuery { force }): Query<RemoveQuery>,
 ) -> Result<NoContent, Problem> {
-    changed(schedules(&host).delete(&name, force).await.map(drop), &name)
+    into_no_content(scheduler_client(&host).delete(&name, force).await.map(drop), &name)
 }
 
-async fn preview(
+async fn preview_schedule(
     State(host): State<Host>,
     Path(name): Path<String>,
     Query(PreviewQuery { count }): Query<PreviewQuery>,
-) -> Result<Json<Preview>, Problem> {
-    let schedules = schedules(&host);
-    let known = schedules.get(&name).await?.ok_or_else(|| unknown(&name))?;
+) -> Result<Json<SchedulePreview>, Problem> {
+    let schedules = scheduler_client(&host);
+    let known = schedules.get(&name).await?.ok_or_else(|| schedule_not_found(&name))?;
     Ok(Json(known.preview(schedules.now_ms().await?, count.unwrap_or(5).min(TIMES_MAX))))
 }
 
-async fn runs(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<Vec<Ended>>, Problem> {
-    let schedules = schedules(&host);
+async fn list_runs(
+    State(host): State<Host>,
+    Path(name): Path<String>,
+) -> Result<Json<Vec<EndedRun>>, Problem> {
+    let schedules = scheduler_client(&host);
     let ended = schedules.ended(&name).await?;
     if ended.is_empty() && schedules.get(&name).await?.is_none() {
-        return Err(unknown(&name));
+        return Err(schedule_not_found(&name));
     }
     Ok(Json(ended))
 }
 
-async fn start(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<RunId>, Problem> {
-    Ok(Json(RunId { run: named(schedules(&host).run(&name).await, &name)? }))
+async fn start_run(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<RunId>, Problem> {
+    Ok(Json(RunId { run: map_not_found(scheduler_client(&host).run(&name).await, &name)? }))
 }
 
 impl RunPath {
     /// The store, after checking that it has this run.
-    async fn store(&self, host: &Host) -> Result<Schedules, Problem> {
-        let schedules = schedules(host);
-        named(schedules.run_status(&self.name, Some(&self.run)).await, &self.name)?;
+    async fn checked_client(&self, host: &Host) -> Result<SchedulerClient, Problem> {
+        let schedules = scheduler_client(host);
+        map_not_found(schedules.run_status(&self.name, Some(&self.run)).await, &self.name)?;
         Ok(schedules)
     }
 }
 
-async fn log(State(host): State<Host>, Path(path): Path<RunPath>) -> Result<Json<Vec<Line>>, Problem> {
-    Ok(Json(path.store(&host).await?.log(&path.name, &path.run).await?))
+async fn get_run_log(
+    State(host): State<Host>,
+    Path(path): Path<RunPath>,
+) -> Result<Json<Vec<Line>>, Problem> {
+    Ok(Json(path.checked_client(&host).await?.log(&path.name, &path.run).await?))
 }
 
-async fn output(
+async fn get_run_output(
     State(host): State<Host>,
     Path(path): Path<RunPath>,
     Query(OutputQuery { stream }): Query<OutputQuery>,
 ) -> Result<Response, Problem> {
-    let output = path.store(&host).await?.output(&path.name, &path.run).await?;
+    let output = path.checked_client(&host).await?.output(&path.name, &path.run).await?;
     Ok(output.map_or_else(|| NoContent.into_response(), |output| output_response(&output, stream)))
 }
 
-async fn cancel(State(host): State<Host>, Path(path): Path<RunPath>) -> Result<NoContent, Problem> {
-    changed(path.store(&host).await?.cancel(&path.name, Some(&path.run)).await, &path.name)
+async fn cancel_run(State(host): State<Host>, Path(path): Path<RunPath>) -> Result<NoContent, Problem> {
+    into_no_content(path.checked_client(&host).await?.cancel(&path.name, Some(&path.run)).await, &path.name)
 }
 
-async fn pause(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {
-    changed(schedules(&host).pause(&name, true).await, &name)
+async fn pause_schedule(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {
+    into_no_content(scheduler_client(&host).pause(&name, true).await, &name)
 }
 
-async fn resume(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {
-    changed(schedules(&host).pause(&name, false).await, &name)
+async fn resume_schedule(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {
+    into_no_content(scheduler_client(&host).pause(&name, false).await, &name)
 }

@@ -1,6 +1,6 @@
 //! The definition of a schedule: its due times, its target, and its failure handling.
 
-use crate::times::{Times, When};
+use crate::times::{ParsedTrigger, ScheduleTrigger};
 use client::Error;
 use reqwest::header::{HeaderName, HeaderValue};
 use reqwest::{Method, Url};
@@ -28,7 +28,7 @@ const RETRIES_MAX: u32 = 100;
 
 /// The maximum and default numbers of ended runs in the history.
 const KEEP_MAX: u32 = 1_000;
-const KEEP: u32 = 20;
+const KEEP_DEFAULT: u32 = 20;
 
 /// The definition of a schedule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -36,16 +36,16 @@ const KEEP: u32 = 20;
 #[schemars(rename = "Definition")]
 pub struct Schedule {
     /// When it is due.
-    pub when: When,
+    pub when: ScheduleTrigger,
     /// What each run executes.
     #[serde(rename = "do")]
-    pub target: Target,
+    pub target: RunTarget,
     /// What happens if it is due while the previous run has not ended.
     #[serde(default)]
-    pub overlap: Overlap,
+    pub overlap: OverlapPolicy,
     /// What happens to times at which the cluster, or this service, was down.
     #[serde(default)]
-    pub missed: Missed,
+    pub missed: MissedRunPolicy,
     /// How often a failed run is retried, with backoff.
     #[serde(default)]
     pub retries: u32,
@@ -57,34 +57,36 @@ pub struct Schedule {
     pub deadline_ms: Option<u64>,
     /// Where to report a failed run: a request or a message. Its body defaults to the run as JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub on_failure: Option<Target>,
+    pub on_failure: Option<RunTarget>,
     /// How many ended runs the history keeps.
-    #[serde(default = "keep")]
+    #[serde(default = "default_keep")]
     pub keep: u32,
 }
 
-fn keep() -> u32 {
-    KEEP
+fn default_keep() -> u32 {
+    KEEP_DEFAULT
 }
 
 /// What a run executes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
-pub enum Target {
+#[schemars(rename = "Target")]
+pub enum RunTarget {
     /// A worker runs a program.
-    Program(Program),
+    Program(ProgramTarget),
     /// A node sends an HTTP request. Any 2xx status is a success.
-    Request(Request),
+    Request(HttpTarget),
     /// A node publishes a message.
-    Message(Message),
+    Message(MessageTarget),
     /// Workers run a MapReduce job. Each run writes to a subfolder named after the run.
     MapReduce(Box<service_mapreduce::Job>),
 }
 
-/// See [`Target::Program`].
+/// See [`RunTarget::Program`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Program {
+#[schemars(rename = "Program")]
+pub struct ProgramTarget {
     /// The program and its arguments.
     pub command: Vec<String>,
     /// Additional environment variables.
@@ -98,10 +100,11 @@ pub struct Program {
     pub on: Option<String>,
 }
 
-/// See [`Target::Request`].
+/// See [`RunTarget::Request`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Request {
+#[schemars(rename = "Request")]
+pub struct HttpTarget {
     /// `http://…`, or `https://…`.
     pub url: String,
     /// The HTTP method; by default GET, or POST if there is a body.
@@ -115,10 +118,11 @@ pub struct Request {
     pub body: Option<String>,
 }
 
-/// See [`Target::Message`].
+/// See [`RunTarget::Message`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Message {
+#[schemars(rename = "Message")]
+pub struct MessageTarget {
     /// The topic to publish on.
     pub topic: String,
     /// The message's payload.
@@ -129,7 +133,8 @@ pub struct Message {
 /// What happens if a run is due while the previous one has not ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Overlap {
+#[schemars(rename = "Overlap")]
+pub enum OverlapPolicy {
     /// Both run concurrently.
     Allow,
     /// The new run is skipped.
@@ -144,7 +149,8 @@ pub enum Overlap {
 /// What happens to due times at which no run could start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Missed {
+#[schemars(rename = "Missed")]
+pub enum MissedRunPolicy {
     /// One run catches up on all of them.
     #[default]
     Once,
@@ -154,13 +160,13 @@ pub enum Missed {
     Skip,
 }
 
-impl Target {
+impl RunTarget {
     /// The task kind that executes this target, and the task's parameters.
-    pub(crate) fn order(&self) -> (&'static str, Value) {
+    pub(crate) fn task_params(&self) -> (&'static str, Value) {
         let json =
             |value: Result<Value, serde_json::Error>| value.expect("strings and numbers are always JSON");
         match self {
-            Self::Program(Program { command, env, .. }) => {
+            Self::Program(ProgramTarget { command, env, .. }) => {
                 ("program", serde_json::json!({ "command": command, "env": env }))
             }
             Self::Request(request) => ("request", json(serde_json::to_value(request))),
@@ -172,21 +178,21 @@ impl Target {
     /// The target's uploaded files.
     pub(crate) fn files(&self) -> &[Sent] {
         match self {
-            Self::Program(Program { files, .. }) => files,
+            Self::Program(ProgramTarget { files, .. }) => files,
             Self::MapReduce(job) => &job.files,
             Self::Request(_) | Self::Message(_) => &[],
         }
     }
 
     /// A copy with `told` as its body or payload, unless it has one.
-    pub(crate) fn telling(&self, told: String) -> Self {
+    pub(crate) fn with_default_body(&self, told: String) -> Self {
         match self.clone() {
-            Self::Request(Request { body: None, mut headers, url, method }) => {
+            Self::Request(HttpTarget { body: None, mut headers, url, method }) => {
                 headers.entry("content-type".to_owned()).or_insert_with(|| "application/json".to_owned());
-                Self::Request(Request { body: Some(told), headers, url, method })
+                Self::Request(HttpTarget { body: Some(told), headers, url, method })
             }
-            Self::Message(Message { payload: None, topic }) => {
-                Self::Message(Message { payload: Some(told), topic })
+            Self::Message(MessageTarget { payload: None, topic }) => {
+                Self::Message(MessageTarget { payload: Some(told), topic })
             }
             other => other,
         }
@@ -200,12 +206,12 @@ impl Target {
                 error => error.to_string(),
             }),
             Self::Request(request) => request.check(),
-            Self::Message(Message { topic, .. }) => check_topic(topic),
+            Self::Message(MessageTarget { topic, .. }) => check_topic(topic),
         }
     }
 }
 
-impl Program {
+impl ProgramTarget {
     fn check(&self) -> Result<(), String> {
         if self.command.first().is_none_or(String::is_empty) {
             return Err("the command is empty".to_owned());
@@ -223,7 +229,7 @@ impl Program {
     }
 }
 
-impl Request {
+impl HttpTarget {
     fn check(&self) -> Result<(), String> {
         let Self { url, method, headers, .. } = self;
         if !Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https") && url.has_host()) {
@@ -252,44 +258,44 @@ fn check_topic(topic: &str) -> Result<(), String> {
 
 impl Schedule {
     /// A schedule with default settings.
-    pub fn new(when: When, target: Target) -> Self {
+    pub fn new(when: ScheduleTrigger, target: RunTarget) -> Self {
         Self {
             when,
             target,
-            overlap: Overlap::default(),
-            missed: Missed::default(),
+            overlap: OverlapPolicy::default(),
+            missed: MissedRunPolicy::default(),
             retries: 0,
             time_max_ms: None,
             deadline_ms: None,
             on_failure: None,
-            keep: KEEP,
+            keep: KEEP_DEFAULT,
         }
     }
 
     /// Validates the schedule and returns its due times.
-    pub(crate) fn check(&self, name: &str, since_ms: u64) -> Result<Times, Error> {
+    pub(crate) fn check(&self, name: &str, since_ms: u64) -> Result<ParsedTrigger, Error> {
         check_name(name)?;
-        self.checked(name, since_ms).map_err(bad_request)
+        self.check_fields(name, since_ms).map_err(bad_request)
     }
 
-    fn checked(&self, name: &str, since_ms: u64) -> Result<Times, String> {
+    fn check_fields(&self, name: &str, since_ms: u64) -> Result<ParsedTrigger, String> {
         // A URL cannot hold these, so the console and HTTP could not look the schedule up.
         if matches!(name, "." | "..") {
             return Err(format!("a schedule's name needs more than dots: {name:?}"));
         }
         self.target.check()?;
         match &self.on_failure {
-            Some(Target::Program(_) | Target::MapReduce(_)) => {
+            Some(RunTarget::Program(_) | RunTarget::MapReduce(_)) => {
                 return Err("on_failure is a request or a message".to_owned());
             }
             Some(told) => told.check()?,
             None => {}
         }
         match &self.when {
-            When::Every { every_ms } if *every_ms < EVERY_MS_MIN => {
+            ScheduleTrigger::Every { every_ms } if *every_ms < EVERY_MS_MIN => {
                 return Err(format!("every_ms must be at least {EVERY_MS_MIN}: {every_ms}"));
             }
-            When::After { after } if after == name => {
+            ScheduleTrigger::After { after } if after == name => {
                 return Err("a schedule cannot be due after itself".to_owned());
             }
             _ => {}
@@ -306,10 +312,10 @@ impl Schedule {
         if bytes > SCHEDULE_BYTES_MAX {
             return Err(format!("schedule is longer than {SCHEDULE_BYTES_MAX} bytes: {bytes}"));
         }
-        let times = Times::new(&self.when, since_ms)?;
-        if !matches!(times, Times::Never) && times.next(since_ms).is_none() {
+        let times = ParsedTrigger::new(&self.when, since_ms)?;
+        if !matches!(times, ParsedTrigger::Never) && times.next_due_ms(since_ms).is_none() {
             return Err(match &self.when {
-                When::At { at } => format!("it would never be due, as its time has passed: {at}"),
+                ScheduleTrigger::At { at } => format!("it would never be due, as its time has passed: {at}"),
                 _ => "it would never be due".to_owned(),
             });
         }
@@ -341,7 +347,10 @@ mod tests {
         let program = json!({"program": {"command": ["true"]}});
         let good = read(json!({"cron": "0 3 * * *", "zone": "Europe/Oslo"}), program.clone()).unwrap();
         good.check("backup", 5).unwrap();
-        assert_eq!((good.overlap, good.missed, good.keep), (Overlap::Skip, Missed::Once, KEEP));
+        assert_eq!(
+            (good.overlap, good.missed, good.keep),
+            (OverlapPolicy::Skip, MissedRunPolicy::Once, KEEP_DEFAULT)
+        );
         let text = serde_json::to_string(&good).unwrap();
         assert_eq!(serde_json::from_str::<Schedule>(&text).unwrap(), good);
         for (when, target, word) in [

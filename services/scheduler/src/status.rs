@@ -3,10 +3,10 @@
 //! All of it is computed on request from the schedule's state and the tasks of its runs. None of it is stored.
 
 use crate::hands::mapreduce_job_id;
-use crate::model::{Ended, Ending, Run, State};
+use crate::model::{EndedRun, PendingRun, ScheduleState, StopReason};
 use crate::schedule::check_name;
-use crate::store::{Known, RUNS, Schedules, TASK, job, runs_key};
-use crate::times::When;
+use crate::store::{RUNS, ScheduleInfo, SchedulerClient, TASK, run_job_name, runs_key};
+use crate::times::ScheduleTrigger;
 use client::{Code, Error, Range};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
@@ -22,14 +22,15 @@ const CONCURRENT_READS_MAX: usize = 8;
 /// A schedule with what its runs are doing.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[non_exhaustive]
-pub struct Status {
+#[schemars(rename = "Status")]
+pub struct ScheduleStatus {
     /// The schedule.
     #[serde(flatten)]
-    pub known: Known,
+    pub known: ScheduleInfo,
     /// The runs that have not ended, the oldest first.
     pub active: Vec<ActiveRun>,
     /// The run that ended last.
-    pub last: Option<Ended>,
+    pub last: Option<EndedRun>,
     /// Why the schedule does not behave as its definition suggests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
@@ -39,7 +40,7 @@ pub struct Status {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[non_exhaustive]
 pub struct ActiveRun {
-    /// See [`Run::id`].
+    /// See [`PendingRun::id`].
     pub id: String,
     /// The run's phase.
     pub phase: RunPhase,
@@ -69,33 +70,33 @@ pub enum RunStatus {
     /// It has not ended.
     Active(ActiveRun),
     /// It is in the history.
-    Ended(Ended),
+    Ended(EndedRun),
 }
 
 impl RunStatus {
-    /// See [`Run::id`].
+    /// See [`PendingRun::id`].
     pub fn id(&self) -> &str {
         match self {
-            Self::Active(ActiveRun { id, .. }) | Self::Ended(Ended { id, .. }) => id,
+            Self::Active(ActiveRun { id, .. }) | Self::Ended(EndedRun { id, .. }) => id,
         }
     }
 }
 
-impl Schedules {
+impl SchedulerClient {
     /// The status of all schedules, by name.
     ///
     /// # Errors
     /// As any read.
-    pub async fn statuses(&self) -> Result<Vec<Status>, Error> {
+    pub async fn statuses(&self) -> Result<Vec<ScheduleStatus>, Error> {
         let all = self.all().await?;
         let names: HashSet<String> = all.iter().map(|known| known.name.clone()).collect();
         let (last, roster) = (self.last_results(RUNS).await?, self.orders.roster().await?);
         let statuses: Vec<_> = (all.into_iter())
             .map(|known| {
                 let is_orphan =
-                    matches!(&known.schedule.when, When::After { after } if !names.contains(after));
+                    matches!(&known.schedule.when, ScheduleTrigger::After { after } if !names.contains(after));
                 let last = last.get(&known.name).cloned();
-                self.assemble(known, last, is_orphan, &roster)
+                self.build_status(known, last, is_orphan, &roster)
             })
             .collect();
         stream::iter(statuses).buffered(CONCURRENT_READS_MAX).try_collect().await
@@ -105,14 +106,14 @@ impl Schedules {
     ///
     /// # Errors
     /// [`Error::NotFound`] if there is no such schedule.
-    pub async fn status(&self, name: &str) -> Result<Status, Error> {
+    pub async fn status(&self, name: &str) -> Result<ScheduleStatus, Error> {
         let known = self.get(name).await?.ok_or(Error::NotFound)?;
         let last = self.last_results(&runs_key(name)).await?.remove(name);
         let is_orphan = match &known.schedule.when {
-            When::After { after } => self.find(after).await?.is_none(),
+            ScheduleTrigger::After { after } => self.load_schedule(after).await?.is_none(),
             _ => false,
         };
-        self.assemble(known, last, is_orphan, &self.orders.roster().await?).await
+        self.build_status(known, last, is_orphan, &self.orders.roster().await?).await
     }
 
     /// The run of that name. Without a name, the latest that has started, or else the latest.
@@ -128,7 +129,7 @@ impl Schedules {
             active.into_iter().rev().map(RunStatus::Active).chain(ended.into_iter().map(RunStatus::Ended));
         let is_left_out = |run: &RunStatus| match run {
             RunStatus::Active(run) => run.phase == RunPhase::Queued,
-            RunStatus::Ended(run) => !run.had_turn(),
+            RunStatus::Ended(run) => !run.was_dispatched(),
         };
         let run = runs.filter(|run| id.is_none_or(|id| id == run.id())).min_by_key(is_left_out);
         run.ok_or_else(|| {
@@ -146,7 +147,7 @@ impl Schedules {
     /// As any read.
     pub async fn task(&self, name: &str, id: &str) -> Result<Option<Task>, Error> {
         check_name(name)?;
-        self.orders.one(&job(name, id), TASK).await
+        self.orders.one(&run_job_name(name, id), TASK).await
     }
 
     /// The output of a run's last attempt.
@@ -155,15 +156,15 @@ impl Schedules {
         self.orders.output(&task, task.attempt).await.map(Some)
     }
 
-    async fn assemble(
+    async fn build_status(
         &self,
-        known: Known,
-        last: Option<Ended>,
+        known: ScheduleInfo,
+        last: Option<EndedRun>,
         is_orphan: bool,
         roster: &Roster,
-    ) -> Result<Status, Error> {
+    ) -> Result<ScheduleStatus, Error> {
         let warning = match &known.schedule.when {
-            When::After { after } if is_orphan => Some(format!("never due: there is no schedule {after}")),
+            ScheduleTrigger::After { after } if is_orphan => Some(format!("never due: there is no schedule {after}")),
             when if when.normalized() != *when => Some(
                 "due when either day field matches, as an older release stored it; add it again for cron's rule"
                     .to_owned(),
@@ -171,20 +172,21 @@ impl Schedules {
             _ => None,
         };
         let active = self.active_runs(&known.name, &known.state, roster).await?;
-        Ok(Status { known, active, last, warning })
+        Ok(ScheduleStatus { known, active, last, warning })
     }
 
     /// The run that ended last, for each schedule with a run under `prefix`.
-    async fn last_results(&self, prefix: &str) -> Result<HashMap<String, Ended>, Error> {
+    async fn last_results(&self, prefix: &str) -> Result<HashMap<String, EndedRun>, Error> {
         let (mut latest, mut pages) = (HashMap::new(), self.space.scan(Range::prefix(prefix)));
         while let Some(page) = or_empty(pages.next_page().await)? {
             for record in &page.records {
-                let Some((name, ended)) = schedule_of(&record.key).zip(from_json::<Ended>(&record.value))
+                let Some((name, ended)) =
+                    parse_schedule_name(&record.key).zip(from_json::<EndedRun>(&record.value))
                 else {
                     continue;
                 };
                 // A schedule's runs are in one shard, so revisions order them whatever clocks did. Ties go to the later name.
-                let order = (record.revision, ended.had_turn());
+                let order = (record.revision, ended.was_dispatched());
                 if latest.get(name).is_none_or(|(before, _)| order >= *before) {
                     latest.insert(name.to_owned(), (order, ended));
                 }
@@ -196,19 +198,19 @@ impl Schedules {
     pub(crate) async fn active_runs(
         &self,
         name: &str,
-        state: &State,
+        state: &ScheduleState,
         roster: &Roster,
     ) -> Result<Vec<ActiveRun>, Error> {
         let runs: Vec<_> = state.runs.iter().map(|run| self.active_run(name, run, roster)).collect();
         stream::iter(runs).buffered(CONCURRENT_READS_MAX).try_collect().await
     }
 
-    async fn active_run(&self, name: &str, run: &Run, roster: &Roster) -> Result<ActiveRun, Error> {
+    async fn active_run(&self, name: &str, run: &PendingRun, roster: &Roster) -> Result<ActiveRun, Error> {
         let (phase, status) = match run.ending {
             _ if run.is_waiting => (RunPhase::Queued, "waits for an earlier run to end".to_owned()),
-            Some(Ending::Cancelled) => (RunPhase::Ending, "stopping: cancelled".to_owned()),
-            Some(Ending::Replaced) => (RunPhase::Ending, "stopping: the next run replaces it".to_owned()),
-            Some(Ending::Late) => (RunPhase::Ending, "stopping: timed out".to_owned()),
+            Some(StopReason::Cancelled) => (RunPhase::Ending, "stopping: cancelled".to_owned()),
+            Some(StopReason::Replaced) => (RunPhase::Ending, "stopping: the next run replaces it".to_owned()),
+            Some(StopReason::Late) => (RunPhase::Ending, "stopping: timed out".to_owned()),
             None => match self.task(name, &run.id).await? {
                 Some(task) => self.task_status(&task, roster).await?,
                 None => (RunPhase::Waiting, "waiting for a node to hand it to a worker".to_owned()),
@@ -248,6 +250,6 @@ impl Schedules {
 }
 
 /// The schedule's name in the key of a run.
-fn schedule_of(key: &[u8]) -> Option<&str> {
+fn parse_schedule_name(key: &[u8]) -> Option<&str> {
     Some(str::from_utf8(key).ok()?.strip_prefix(RUNS)?.strip_prefix('{')?.split_once('}')?.0)
 }

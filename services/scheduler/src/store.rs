@@ -5,17 +5,17 @@
 //! | `known/schedules/{name}` | the definition |
 //! | `known/states/{name}` | how it goes on: until when it is decided, and which runs have not ended |
 //! | `known/nodes/NODE` | that a node starts runs; the agreed wall time, which nodes of older releases read |
-//! | `timelines/{name}` | the [`Timeline`]; a key of its own, because older releases refuse a state with further fields |
+//! | `timelines/{name}` | the [`WallClockHistory`]; a key of its own, because older releases refuse a state with further fields |
 //! | `runs/{name}/ID` | a run that has ended |
 //!
 //! A run is a job of `service_work`, named after its schedule and id. That job holds its program, attempts and output.
 
-use crate::clock::Reading;
-use crate::model::{Decided, DueTimes, Ended, Ending, State};
-use crate::preview::Preview;
+use crate::clock::ClockReading;
+use crate::model::{DueTimes, EndedRun, ScheduleDecision, ScheduleState, StopReason};
+use crate::preview::SchedulePreview;
 use crate::schedule::{Schedule, check_name};
-use crate::timeline::{Timeline, Timetable};
-use crate::times::{self, Times};
+use crate::timeline::{AdjustedDueTimes, WallClockHistory};
+use crate::times::{self, ParsedTrigger};
 use client::{Client, Code, Error, Operation, Reply, Transaction, Value, WritePrecondition};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
@@ -33,13 +33,13 @@ pub const SPACE: &str = "schedule";
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The number of runs whose jobs are deleted concurrently; each takes several sequential commits.
-const SIDE_BY_SIDE: usize = 16;
+const DELETE_CONCURRENCY: usize = 16;
 
 /// The name of a run's task in its job.
 pub(crate) const TASK: &str = "run";
 
 /// The prefix of the keys that nodes mirror.
-pub(crate) const KNOWN: &str = "known/";
+pub(crate) const MIRRORED_PREFIX: &str = "known/";
 pub(crate) const SCHEDULES: &str = "known/schedules/";
 pub(crate) const STATES: &str = "known/states/";
 pub(crate) const NODES: &str = "known/nodes/";
@@ -65,24 +65,24 @@ pub(crate) fn runs_key(name: &str) -> String {
 }
 
 /// The name under which a schedule holds its files.
-pub(crate) fn holder(name: &str) -> String {
+pub(crate) fn file_holder_name(name: &str) -> String {
     format!("{SPACE}/{name}")
 }
 
 /// The name of a run's job.
-pub(crate) fn job(name: &str, id: &str) -> String {
+pub(crate) fn run_job_name(name: &str, id: &str) -> String {
     format!("{SPACE}/{name}/{id}")
 }
 
 /// Extracts the name in braces that follows `prefix` in a key.
-pub(crate) fn name_in(key: &[u8], prefix: &str) -> Option<String> {
+pub(crate) fn parse_key_name(key: &[u8], prefix: &str) -> Option<String> {
     let key = str::from_utf8(key).ok()?;
     Some(key.strip_prefix(prefix)?.strip_prefix('{')?.strip_suffix('}')?.to_owned())
 }
 
 /// A client for a cluster's schedules. Clones are cheap and equivalent.
 #[derive(Clone, Debug)]
-pub struct Schedules {
+pub struct SchedulerClient {
     pub(crate) root: Client,
     pub(crate) space: Client,
     pub(crate) orders: Orders,
@@ -90,50 +90,53 @@ pub struct Schedules {
 
 /// A schedule with its current state.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
-pub struct Known {
+#[schemars(rename = "Known")]
+pub struct ScheduleInfo {
     /// Its name.
     pub name: String,
     /// Its definition.
     pub schedule: Schedule,
     /// Its state.
-    pub state: State,
+    pub state: ScheduleState,
     /// When it is due next, in ms since 1970.
     pub next_ms: Option<u64>,
 }
 
-impl Known {
+impl ScheduleInfo {
     /// The next due times, and those around clock changes.
-    pub fn preview(&self, now_ms: u64, count: usize) -> Preview {
-        let times = Times::new(&self.schedule.when, self.state.since_ms).unwrap_or(Times::Never);
+    pub fn preview(&self, now_ms: u64, count: usize) -> SchedulePreview {
+        let times =
+            ParsedTrigger::new(&self.schedule.when, self.state.since_ms).unwrap_or(ParsedTrigger::Never);
         // After a step back of wall time, the times before the next one may be skipped.
         let decided_ms = self.next_ms.map_or(self.state.decided_ms, |next_ms| next_ms.saturating_sub(1));
-        Preview::new(&times, now_ms.max(decided_ms), count)
+        SchedulePreview::new(&times, now_ms.max(decided_ms), count)
     }
 }
 
 /// A schedule as it was read, with the key versions for a conditional update.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct StoredSchedule {
     pub(crate) schedule: Schedule,
     pub(crate) schedule_value: Value,
-    pub(crate) state: State,
+    pub(crate) state: ScheduleState,
     pub(crate) state_value: Value,
     /// `None` until this release first changes the state.
-    pub(crate) timeline: Option<Timeline>,
+    pub(crate) timeline: Option<WallClockHistory>,
     timeline_value: Option<Value>,
 }
 
-impl Found {
+impl StoredSchedule {
     /// The state and the timeline, in line with the current wall time. Every change starts from these.
-    pub(crate) fn adjusted(&self, reading: Reading) -> (State, Timeline) {
+    pub(crate) fn adjusted(&self, reading: ClockReading) -> (ScheduleState, WallClockHistory) {
         let mut state = self.state.clone();
-        let mut timeline = self.timeline.clone().unwrap_or_else(|| Timeline::new(&state, reading.time));
+        let mut timeline =
+            self.timeline.clone().unwrap_or_else(|| WallClockHistory::new(&state, reading.time));
         timeline.adjust(&mut state, &self.schedule.when, reading);
         (state, timeline)
     }
 
-    /// Like `adjusted`, and also [repaired](Timeline::repair).
-    pub(crate) fn repaired(&self, reading: Reading) -> (State, Timeline) {
+    /// Like `adjusted`, and also [repaired](WallClockHistory::repair).
+    pub(crate) fn repaired(&self, reading: ClockReading) -> (ScheduleState, WallClockHistory) {
         let (mut state, mut timeline) = self.adjusted(reading);
         timeline.repair(&mut state, &self.schedule.when, reading.time.wall_ms());
         (state, timeline)
@@ -146,11 +149,11 @@ impl Found {
 }
 
 /// Adds the conditions that a schedule is as it was `found`, and the writes of its next state.
-pub(crate) fn replacing(
+pub(crate) fn replace_state_if_unchanged(
     transaction: Transaction,
     name: &str,
-    found: Option<&Found>,
-    (state, timeline): (&State, &Timeline),
+    found: Option<&StoredSchedule>,
+    (state, timeline): (&ScheduleState, &WallClockHistory),
 ) -> Transaction {
     let changed = transaction
         .when(schedule_key(name), Value::unchanged(found.map(|found| &found.schedule_value)))
@@ -164,7 +167,7 @@ pub(crate) fn replacing(
     }
 }
 
-impl Schedules {
+impl SchedulerClient {
     /// A client for the cluster's schedules, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
         Self { root: client.clone(), space: client.space(SPACE), orders: Orders::new(client) }
@@ -178,7 +181,7 @@ impl Schedules {
         Ok(self.root.time().await?.wall_ms())
     }
 
-    pub(crate) async fn find(&self, name: &str) -> Result<Option<Found>, Error> {
+    pub(crate) async fn load_schedule(&self, name: &str) -> Result<Option<StoredSchedule>, Error> {
         let keys = [schedule_key(name), state_key(name), timeline_key(name)];
         let mut found = Vec::new();
         for value in self.space.batch(keys.iter().map(Operation::get)).await {
@@ -196,45 +199,46 @@ impl Schedules {
             return Err(bad_request(format!("this schedule was written by another build: {name}")));
         };
         let timeline = timeline_value.as_ref().and_then(|value| from_json(&value.bytes));
-        Ok(Some(Found { schedule, schedule_value, state, state_value, timeline, timeline_value }))
+        Ok(Some(StoredSchedule { schedule, schedule_value, state, state_value, timeline, timeline_value }))
     }
 
     /// One schedule.
     ///
     /// # Errors
     /// As any read.
-    pub async fn get(&self, name: &str) -> Result<Option<Known>, Error> {
+    pub async fn get(&self, name: &str) -> Result<Option<ScheduleInfo>, Error> {
         check_name(name)?;
         Ok(self
-            .find(name)
+            .load_schedule(name)
             .await?
-            .map(|found| known(name.to_owned(), found.schedule, found.state, found.timeline)))
+            .map(|found| build_schedule_info(name.to_owned(), found.schedule, found.state, found.timeline)))
     }
 
     /// All schedules, sorted by name.
     ///
     /// # Errors
     /// As any read.
-    pub async fn all(&self) -> Result<Vec<Known>, Error> {
+    pub async fn all(&self) -> Result<Vec<ScheduleInfo>, Error> {
         let mut all = Vec::new();
-        let schedules = self.list(SCHEDULES).await?;
+        let schedules = self.scan_records(SCHEDULES).await?;
         let by_key = |records: Vec<client::Record>| -> HashMap<Vec<u8>, _> {
             records.into_iter().map(|record| (record.key.to_vec(), record.value)).collect()
         };
-        let (states, timelines) = (by_key(self.list(STATES).await?), by_key(self.list(TIMELINES).await?));
+        let (states, timelines) =
+            (by_key(self.scan_records(STATES).await?), by_key(self.scan_records(TIMELINES).await?));
         for found in schedules {
-            let Some(name) = name_in(&found.key, SCHEDULES) else { continue };
+            let Some(name) = parse_key_name(&found.key, SCHEDULES) else { continue };
             let state = states.get(state_key(&name).as_bytes()).and_then(|state| from_json(state));
             let timeline =
                 timelines.get(timeline_key(&name).as_bytes()).and_then(|timeline| from_json(timeline));
             if let Some((schedule, state)) = from_json(&found.value).zip(state) {
-                all.push(known(name, schedule, state, timeline));
+                all.push(build_schedule_info(name, schedule, state, timeline));
             }
         }
         Ok(all)
     }
 
-    pub(crate) async fn list(&self, prefix: &str) -> Result<Vec<client::Record>, Error> {
+    pub(crate) async fn scan_records(&self, prefix: &str) -> Result<Vec<client::Record>, Error> {
         scan_prefix(&self.space, prefix).await
     }
 
@@ -242,19 +246,19 @@ impl Schedules {
     ///
     /// # Errors
     /// As any read.
-    pub async fn ended(&self, name: &str) -> Result<Vec<Ended>, Error> {
+    pub async fn ended(&self, name: &str) -> Result<Vec<EndedRun>, Error> {
         check_name(name)?;
         Ok(self.history(name).await?.iter().filter_map(|found| from_json(&found.value)).collect())
     }
 
     /// The records of runs that have ended, the latest first.
     async fn history(&self, name: &str) -> Result<Vec<client::Record>, Error> {
-        let mut records = self.list(&runs_key(name)).await?;
+        let mut records = self.scan_records(&runs_key(name)).await?;
         if records.len() > 1 {
             let timeline = self.space.get(timeline_key(name)).await?;
             // Names from a clock that was ahead would stay the latest, and retention would remove the runs after them.
             if timeline
-                .and_then(|value| from_json::<Timeline>(&value.bytes))
+                .and_then(|value| from_json::<WallClockHistory>(&value.bytes))
                 .is_some_and(|timeline| timeline.has_rewound())
             {
                 records.sort_by_key(|record| record.revision);
@@ -270,7 +274,7 @@ impl Schedules {
     /// As any read.
     pub async fn log(&self, name: &str, id: &str) -> Result<Vec<Line>, Error> {
         match self.task(name, id).await? {
-            Some(task) => self.orders.log(&job(name, id), TASK, task.attempt, 0).await,
+            Some(task) => self.orders.log(&run_job_name(name, id), TASK, task.attempt, 0).await,
             None => Ok(Vec::new()),
         }
     }
@@ -280,7 +284,7 @@ impl Schedules {
     /// # Errors
     /// [`Error::NotFound`] if there is no such schedule.
     pub async fn pause(&self, name: &str, is_paused: bool) -> Result<(), Error> {
-        self.change(name, |state, now_ms| state.paused(is_paused, now_ms)).await
+        self.update_state(name, |state, now_ms| state.with_paused(is_paused, now_ms)).await
     }
 
     /// Starts a run now, or after the one in progress, and returns its id.
@@ -289,16 +293,16 @@ impl Schedules {
     /// [`Error::NotFound`] if there is no such schedule.
     pub async fn run(&self, name: &str) -> Result<String, Error> {
         let now_ms = self.now_ms().await?;
-        let id = format!("{}-{:03}-now", times::name(now_ms), now_ms % 1_000);
-        self.add(name, &id, None).await?;
+        let id = format!("{}-{:03}-now", times::format_run_id(now_ms), now_ms % 1_000);
+        self.add_run(name, &id, None).await?;
         Ok(id)
     }
 
     /// Adds a run of that name, unless there is or was one. A run that follows another schedule's has that schedule's fence as its
     /// `cause`: it is not added to a paused schedule, and fails with [`Error::VersionMismatch`] once the fence does not hold.
-    pub(crate) async fn add(&self, name: &str, id: &str, cause: Option<&Fence>) -> Result<(), Error> {
+    pub(crate) async fn add_run(&self, name: &str, id: &str, cause: Option<&Fence>) -> Result<(), Error> {
         loop {
-            let found = self.find(name).await?.ok_or(Error::NotFound)?;
+            let found = self.load_schedule(name).await?.ok_or(Error::NotFound)?;
             if found.state.is_paused && cause.is_some() {
                 return Ok(());
             }
@@ -323,9 +327,9 @@ impl Schedules {
     /// # Errors
     /// [`Error::NotFound`] if there is no such schedule.
     pub async fn cancel(&self, name: &str, id: Option<&str>) -> Result<(), Error> {
-        self.change(name, |mut state, _| {
+        self.update_state(name, |mut state, _| {
             for run in state.runs.iter_mut().filter(|run| id.is_none_or(|id| run.id == id)) {
-                run.ending = run.ending.or(Some(Ending::Cancelled));
+                run.ending = run.ending.or(Some(StopReason::Cancelled));
             }
             state
         })
@@ -333,13 +337,17 @@ impl Schedules {
     }
 
     /// Updates a schedule's state with `change`, which also gets the wall time.
-    async fn change(&self, name: &str, change: impl Fn(State, u64) -> State) -> Result<(), Error> {
+    async fn update_state(
+        &self,
+        name: &str,
+        change: impl Fn(ScheduleState, u64) -> ScheduleState,
+    ) -> Result<(), Error> {
         check_name(name)?;
         loop {
-            let found = self.find(name).await?.ok_or(Error::NotFound)?;
+            let found = self.load_schedule(name).await?.ok_or(Error::NotFound)?;
             let time = self.root.fresh_time().await?;
             let (state, timeline) = found.adjusted(time.into());
-            let decided = Decided { state: change(state, time.wall_ms()), ended: Vec::new() };
+            let decided = ScheduleDecision { state: change(state, time.wall_ms()), ended: Vec::new() };
             if self.commit(name, &found, (&decided, &timeline), None).await? {
                 return Ok(());
             }
@@ -350,36 +358,37 @@ impl Schedules {
     pub(crate) async fn commit(
         &self,
         name: &str,
-        found: &Found,
-        (decided, timeline): (&Decided, &Timeline),
+        found: &StoredSchedule,
+        (decided, timeline): (&ScheduleDecision, &WallClockHistory),
         fence: Option<&Fence>,
     ) -> Result<bool, Error> {
         let fenced =
             fence.map_or_else(|| self.space.transaction(), |fence| fence.transaction(&self.space, SPACE));
-        let mut transaction = replacing(fenced, name, Some(found), (&decided.state, timeline));
+        let mut transaction =
+            replace_state_if_unchanged(fenced, name, Some(found), (&decided.state, timeline));
         for ended in &decided.ended {
             transaction = transaction.put(format!("{}{}", runs_key(name), ended.id), to_json(ended));
         }
-        committed(transaction.commit().await).await
+        did_commit(transaction.commit().await).await
     }
 
     /// Prunes the history to the latest `keep` runs that started and `keep` that did not, because one long run can cause
     /// many skips.
-    pub(crate) async fn forget(&self, name: &str, keep: usize) -> Result<(), Error> {
+    pub(crate) async fn prune_history(&self, name: &str, keep: usize) -> Result<(), Error> {
         let ended = self.history(name).await?;
         let (mut kept, mut jobs, mut runs) = ([0, 0], Vec::new(), Vec::new());
         for found in &ended {
-            let run = from_json::<Ended>(&found.value);
+            let run = from_json::<EndedRun>(&found.value);
             let kept = &mut kept[usize::from(run.as_ref().is_some_and(|run| run.attempts > 0))];
             *kept += 1;
             if *kept > keep {
-                jobs.extend(run.filter(Ended::had_turn).map(|run| job(name, &run.id)));
+                jobs.extend(run.filter(EndedRun::was_dispatched).map(|run| run_job_name(name, &run.id)));
                 let unchanged =
                     WritePrecondition::Exactly { version: found.version, revision: found.revision };
                 runs.push(Operation::delete(&found.key, unchanged));
             }
         }
-        self.forget_jobs(jobs).await?;
+        self.delete_jobs(jobs).await?;
         // Delete the records last, so that an interrupted pruning can be repeated.
         for removed in self.space.batch(runs).await {
             match removed {
@@ -391,23 +400,28 @@ impl Schedules {
     }
 
     /// Deletes the runs' tasks and their logs.
-    pub(crate) async fn forget_jobs(&self, jobs: Vec<String>) -> Result<(), Error> {
+    pub(crate) async fn delete_jobs(&self, jobs: Vec<String>) -> Result<(), Error> {
         let forgotten: Vec<_> = jobs.iter().map(|job| self.orders.forget(job)).collect();
-        stream::iter(forgotten).buffer_unordered(SIDE_BY_SIDE).try_collect().await
+        stream::iter(forgotten).buffer_unordered(DELETE_CONCURRENCY).try_collect().await
     }
 }
 
-fn known(name: String, schedule: Schedule, state: State, timeline: Option<Timeline>) -> Known {
-    let times = Times::new(&schedule.when, state.since_ms).ok().filter(|_| !state.is_paused);
+fn build_schedule_info(
+    name: String,
+    schedule: Schedule,
+    state: ScheduleState,
+    timeline: Option<WallClockHistory>,
+) -> ScheduleInfo {
+    let times = ParsedTrigger::new(&schedule.when, state.since_ms).ok().filter(|_| !state.is_paused);
     let next_ms = times.and_then(|times| match timeline {
-        Some(timeline) => Timetable::new(times, timeline).next(state.decided_ms),
-        None => times.next(state.decided_ms),
+        Some(timeline) => AdjustedDueTimes::new(times, timeline).next_due_ms(state.decided_ms),
+        None => times.next_due_ms(state.decided_ms),
     });
-    Known { name, schedule, state, next_ms }
+    ScheduleInfo { name, schedule, state, next_ms }
 }
 
 /// Whether a transaction's conditions held. An unknown outcome counts as false, so the caller reads again.
-pub(crate) async fn committed(result: Result<client::Transacted, Error>) -> Result<bool, Error> {
+pub(crate) async fn did_commit(result: Result<client::Transacted, Error>) -> Result<bool, Error> {
     match result {
         Ok(transacted) => Ok(transacted.held),
         Err(Error::Indeterminate { .. }) => {

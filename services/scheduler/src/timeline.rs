@@ -1,6 +1,6 @@
 //! Keeps a schedule correct when the agreed wall time steps. Pure: cluster time is an argument.
 //!
-//! A schedule's [`State`] is in wall time, which every release reads. Its timeline records the offset from cluster time at which that
+//! A schedule's [`ScheduleState`] is in wall time, which every release reads. Its timeline records the offset from cluster time at which that
 //! state was written, and which wall times the schedule has been through. When the offset changes:
 //!
 //! | | Forward | Back |
@@ -12,9 +12,9 @@
 //! covered until the new clock has lasted for [`PROBATION_MS`]. Times that a forward step jumped over are not skipped: they
 //! were never reached.
 
-use crate::clock::{Reading, STEP_MS_MIN};
-use crate::model::{DueTimes, LATE_MS, State};
-use crate::times::{Times, When, name};
+use crate::clock::{ClockReading, STEP_MS_MIN};
+use crate::model::{DueTimes, LATE_MS, ScheduleState};
+use crate::times::{ParsedTrigger, ScheduleTrigger, format_run_id};
 use client::ClusterTime;
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ const PERIODS_MAX: usize = 8;
 
 /// A schedule's history of wall time. It changes only together with the schedule's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Timeline {
+pub(crate) struct WallClockHistory {
     /// Wall time minus cluster time, as the state's times assume it.
     offset_ms: i64,
     /// The cluster time at which `offset_ms` was set.
@@ -35,7 +35,7 @@ pub(crate) struct Timeline {
     /// The wall time at which the current period began.
     period_from_ms: u64,
     /// Earlier periods, the oldest first.
-    periods: Vec<Period>,
+    periods: Vec<WallClockPeriod>,
     /// The wall time until which the times of earlier periods are skipped.
     probation_until_ms: u64,
     /// How often the schedule went back to earlier times.
@@ -46,7 +46,7 @@ pub(crate) struct Timeline {
 
 /// Wall times that passed without a large step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Period {
+struct WallClockPeriod {
     /// Exclusive.
     from_ms: u64,
     /// Inclusive; the last time that was decided.
@@ -56,14 +56,14 @@ struct Period {
 
 /// The times at which a schedule is due, without those that its timeline skips.
 #[derive(Clone, Debug)]
-pub(crate) struct Timetable {
-    times: Times,
-    timeline: Timeline,
+pub(crate) struct AdjustedDueTimes {
+    times: ParsedTrigger,
+    timeline: WallClockHistory,
 }
 
-impl Timeline {
+impl WallClockHistory {
     /// The timeline of a new schedule, or of one that an older release made.
-    pub(crate) fn new(state: &State, time: ClusterTime) -> Self {
+    pub(crate) fn new(state: &ScheduleState, time: ClusterTime) -> Self {
         Self {
             offset_ms: time.wall_offset_ms(),
             offset_since_ms: time.latest_ms(),
@@ -76,7 +76,7 @@ impl Timeline {
     }
 
     /// The timeline after the schedule's due times change at `now_ms`: none of the new times has run.
-    pub(crate) fn for_other_times(self, now_ms: u64) -> Self {
+    pub(crate) fn reset_periods(self, now_ms: u64) -> Self {
         Self { period_from_ms: now_ms, periods: Vec::new(), ..self }
     }
 
@@ -91,29 +91,34 @@ impl Timeline {
     }
 
     /// Brings this timeline and `state` in line with the current wall time. Without a step it changes nothing.
-    pub(crate) fn adjust(&mut self, state: &mut State, when: &When, reading: Reading) {
+    pub(crate) fn adjust(
+        &mut self,
+        state: &mut ScheduleState,
+        when: &ScheduleTrigger,
+        reading: ClockReading,
+    ) {
         if self.is_outdated(reading.time) {
-            self.follow_offset(state, matches!(when, When::Every { .. }), reading);
+            self.apply_offset_change(state, matches!(when, ScheduleTrigger::Every { .. }), reading);
         }
     }
 
     /// Rewinds an adjusted `state` that is still decided far ahead: after several small steps back, or because a node of an older
     /// release went by its own clock. Only nodes call this; a client may have its time from one node of an older release.
-    pub(crate) fn repair(&mut self, state: &mut State, when: &When, now_ms: u64) {
+    pub(crate) fn repair(&mut self, state: &mut ScheduleState, when: &ScheduleTrigger, now_ms: u64) {
         if state.decided_ms > now_ms.saturating_add(LATE_MS) {
             // Without a recent step, the times ahead cannot really have been reached.
             let until_ms = if now_ms <= self.probation_until_ms { state.decided_ms } else { now_ms };
             self.end_period(until_ms, now_ms);
             self.probation_until_ms = now_ms.saturating_add(PROBATION_MS);
-            self.rewind(state, matches!(when, When::Every { .. }), now_ms);
+            self.rewind(state, matches!(when, ScheduleTrigger::Every { .. }), now_ms);
         }
     }
 
-    fn follow_offset(
+    fn apply_offset_change(
         &mut self,
-        state: &mut State,
+        state: &mut ScheduleState,
         is_interval: bool,
-        Reading { time, stepped_at_ms }: Reading,
+        ClockReading { time, stepped_at_ms }: ClockReading,
     ) {
         let (now_ms, new_offset_ms) = (time.wall_ms(), time.wall_offset_ms());
         let shift_ms = new_offset_ms.saturating_sub(self.offset_ms);
@@ -146,7 +151,7 @@ impl Timeline {
 
     /// Ends the current period at `until_ms`, and begins the next at `from_ms`.
     fn end_period(&mut self, until_ms: u64, from_ms: u64) {
-        let ended = Period { from_ms: self.period_from_ms, until_ms, offset_ms: self.offset_ms };
+        let ended = WallClockPeriod { from_ms: self.period_from_ms, until_ms, offset_ms: self.offset_ms };
         self.periods.push(ended);
         if self.periods.len() > PERIODS_MAX {
             let oldest = self.periods.remove(0);
@@ -161,7 +166,7 @@ impl Timeline {
     }
 
     /// Makes the times after `now_ms` undecided again.
-    fn rewind(&mut self, state: &mut State, is_interval: bool, now_ms: u64) {
+    fn rewind(&mut self, state: &mut ScheduleState, is_interval: bool, now_ms: u64) {
         if is_interval {
             self.shift_interval(state, now_ms.checked_signed_diff(state.decided_ms).unwrap_or(i64::MIN));
         } else {
@@ -170,7 +175,7 @@ impl Timeline {
         }
     }
 
-    fn shift_interval(&mut self, state: &mut State, shift_ms: i64) {
+    fn shift_interval(&mut self, state: &mut ScheduleState, shift_ms: i64) {
         if shift_ms < 0 {
             self.retire_names(state);
         }
@@ -178,31 +183,31 @@ impl Timeline {
         state.decided_ms = state.decided_ms.saturating_add_signed(shift_ms);
     }
 
-    fn retire_names(&mut self, state: &State) {
+    fn retire_names(&mut self, state: &ScheduleState) {
         self.rewinds = self.rewinds.saturating_add(1);
         self.named_until_ms = self.named_until_ms.max(state.decided_ms);
     }
 }
 
-impl Timetable {
-    pub(crate) fn new(times: Times, timeline: Timeline) -> Self {
+impl AdjustedDueTimes {
+    pub(crate) fn new(times: ParsedTrigger, timeline: WallClockHistory) -> Self {
         Self { times, timeline }
     }
 }
 
-impl DueTimes for Timetable {
-    fn next(&self, after_ms: u64) -> Option<u64> {
+impl DueTimes for AdjustedDueTimes {
+    fn next_due_ms(&self, after_ms: u64) -> Option<u64> {
         let skipped_until_ms = match self.times {
             // An interval has moved with the step, so each of its times is new.
-            Times::Every { .. } | Times::Never => 0,
-            Times::Cron(..) => self.timeline.probation_until_ms,
-            Times::Once(_) => u64::MAX,
+            ParsedTrigger::Every { .. } | ParsedTrigger::Never => 0,
+            ParsedTrigger::Cron(..) => self.timeline.probation_until_ms,
+            ParsedTrigger::Once(_) => u64::MAX,
         };
-        let mut next_ms = self.times.next(after_ms)?;
+        let mut next_ms = self.times.next_due_ms(after_ms)?;
         while next_ms <= skipped_until_ms
             && let Some(period) = self.timeline.periods.iter().find(|period| period.contains(next_ms))
         {
-            next_ms = self.times.next(period.until_ms.min(skipped_until_ms))?;
+            next_ms = self.times.next_due_ms(period.until_ms.min(skipped_until_ms))?;
         }
         Some(next_ms)
     }
@@ -211,13 +216,13 @@ impl DueTimes for Timetable {
     fn run_id(&self, at_ms: u64) -> String {
         // Names have whole seconds.
         match self.timeline.has_rewound() && at_ms / 1_000 <= self.timeline.named_until_ms / 1_000 {
-            true => format!("{}-{}", name(at_ms), u64::from(self.timeline.rewinds) + 1),
-            false => name(at_ms),
+            true => format!("{}-{}", format_run_id(at_ms), u64::from(self.timeline.rewinds) + 1),
+            false => format_run_id(at_ms),
         }
     }
 }
 
-impl Period {
+impl WallClockPeriod {
     fn contains(&self, at_ms: u64) -> bool {
         self.from_ms < at_ms && at_ms <= self.until_ms
     }

@@ -18,13 +18,14 @@ const END_MS: u64 = 221_845_392_000_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, deny_unknown_fields)]
 #[serde(expecting = "when must have exactly one of cron (with an optional zone), every_ms, at and after")]
-pub enum When {
+#[schemars(rename = "When")]
+pub enum ScheduleTrigger {
     /// At the times of a cron expression: five fields, or six with seconds first.
     Cron {
         /// The expression, or a nickname such as `@daily`.
         cron: String,
         /// The time zone, such as `Europe/Oslo`.
-        #[serde(default = "utc")]
+        #[serde(default = "default_zone")]
         zone: String,
     },
     /// At a fixed interval, counted from the schedule's creation.
@@ -44,19 +45,21 @@ pub enum When {
     },
 }
 
-fn utc() -> String {
+fn default_zone() -> String {
     "UTC".to_owned()
 }
 
-impl When {
+impl ScheduleTrigger {
     /// Up to `count` due times after `after_ms`, in ms since 1970, of a new schedule with these times. Intervals count from
     /// 1970.
     ///
     /// # Errors
     /// A human-readable description of the problem.
     pub fn times(&self, after_ms: u64, count: usize) -> Result<Vec<u64>, String> {
-        let times = Times::new(&self.normalized(), 0)?;
-        Ok(std::iter::successors(times.next(after_ms), |last| times.next(*last)).take(count).collect())
+        let times = ParsedTrigger::new(&self.normalized(), 0)?;
+        Ok(std::iter::successors(times.next_due_ms(after_ms), |last| times.next_due_ms(*last))
+            .take(count)
+            .collect())
     }
 
     /// The form in which a schedule stores these times.
@@ -81,7 +84,7 @@ impl When {
 
 /// A schedule's times, parsed for repeated queries.
 #[derive(Clone, Debug)]
-pub(crate) enum Times {
+pub(crate) enum ParsedTrigger {
     Cron(Box<Cron>, TimeZone),
     Every {
         since_ms: u64,
@@ -100,28 +103,28 @@ pub(crate) struct ClockChange {
     pub(crate) before: String,
 }
 
-impl Times {
+impl ParsedTrigger {
     /// # Errors
     /// A human-readable description of the problem.
-    pub(crate) fn new(when: &When, since_ms: u64) -> Result<Self, String> {
+    pub(crate) fn new(when: &ScheduleTrigger, since_ms: u64) -> Result<Self, String> {
         Ok(match when {
-            When::Cron { cron, zone } => {
+            ScheduleTrigger::Cron { cron, zone } => {
                 let parser = CronParser::builder();
                 let parser = parser.year(Year::Disallowed).fixed_time_rule(FixedTimeRule::NoWildcard).build();
                 let parsed = parser.parse(cron).map_err(|error| format!("cannot read {cron:?}: {error}"))?;
-                Self::Cron(Box::new(parsed), zone_of(zone)?)
+                Self::Cron(Box::new(parsed), parse_zone(zone)?)
             }
-            When::Every { every_ms } => Self::Every { since_ms, every_ms: *every_ms },
-            When::At { at } => Self::Once(moment(at)?),
-            When::After { .. } => Self::Never,
+            ScheduleTrigger::Every { every_ms } => Self::Every { since_ms, every_ms: *every_ms },
+            ScheduleTrigger::At { at } => Self::Once(parse_timestamp(at)?),
+            ScheduleTrigger::After { .. } => Self::Never,
         })
     }
 
     /// The first due time after `after_ms`, both in ms since 1970, if there is one.
-    pub(crate) fn next(&self, after_ms: u64) -> Option<u64> {
+    pub(crate) fn next_due_ms(&self, after_ms: u64) -> Option<u64> {
         match self {
             Self::Cron(cron, zone) => {
-                let after = at(after_ms.min(END_MS), zone);
+                let after = to_zoned(after_ms.min(END_MS), zone);
                 let next = cron.find_next_occurrence(&after, false).ok()?;
                 u64::try_from(next.timestamp().as_millisecond()).ok()
             }
@@ -143,34 +146,34 @@ impl Times {
     }
 
     /// The zone's next clock change.
-    pub(crate) fn clock_change(&self, after_ms: u64) -> Option<ClockChange> {
+    pub(crate) fn next_clock_change(&self, after_ms: u64) -> Option<ClockChange> {
         let zone = self.zone();
-        let changed = zone.following(at(after_ms, &zone).timestamp()).next()?;
+        let changed = zone.following(to_zoned(after_ms, &zone).timestamp()).next()?;
         let (moment, now) = (changed.timestamp(), changed.offset());
         let a_moment_ago = moment.checked_sub(jiff::SignedDuration::from_secs(1)).ok()?;
         let before = zone.to_offset(a_moment_ago);
         // Some transitions change only the zone's abbreviation.
         if before == now {
             let next_ms = u64::try_from(moment.as_millisecond()).ok()?;
-            return self.clock_change(next_ms);
+            return self.next_clock_change(next_ms);
         }
         let before = before.to_datetime(moment).strftime("%H:%M").to_string();
         Some(ClockChange { at: moment.to_zoned_datetime(zone), before })
     }
 }
 
-pub(crate) fn zone_of(name: &str) -> Result<TimeZone, String> {
+pub(crate) fn parse_zone(name: &str) -> Result<TimeZone, String> {
     TimeZone::get(name).map_err(|_| format!("there is no such time zone: {name:?}"))
 }
 
 /// Converts a time to the zone's local time.
-pub(crate) fn at(ms: u64, zone: &TimeZone) -> ZonedDateTime {
+pub(crate) fn to_zoned(ms: u64, zone: &TimeZone) -> ZonedDateTime {
     let moment = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     moment.unwrap_or(Timestamp::MAX).to_zoned_datetime(zone.clone())
 }
 
 /// Parses `2026-12-24T18:00:00+01:00` or `2026-12-24T18:00[Europe/Oslo]`.
-pub(crate) fn moment(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_timestamp(text: &str) -> Result<u64, String> {
     let zoned = text.parse::<ZonedDateTime>().map(|zoned| zoned.timestamp());
     let moment = zoned.or_else(|_| text.parse::<Timestamp>());
     let ms = moment.ok().and_then(|moment| u64::try_from(moment.as_millisecond()).ok());
@@ -178,8 +181,8 @@ pub(crate) fn moment(text: &str) -> Result<u64, String> {
 }
 
 /// Formats a time as a run id; ids sort chronologically.
-pub(crate) fn name(ms: u64) -> String {
-    at(ms, &TimeZone::UTC).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+pub(crate) fn format_run_id(ms: u64) -> String {
+    to_zoned(ms, &TimeZone::UTC).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 #[cfg(test)]
@@ -187,16 +190,19 @@ mod tests {
     use super::*;
 
     fn shown(cron: &str, zone: &str, after: &str, count: usize) -> String {
-        let when = When::Cron { cron: cron.to_owned(), zone: zone.to_owned() };
-        let times = Times::new(&when, 0).unwrap();
-        let next = std::iter::successors(times.next(moment(after).unwrap()), |last| times.next(*last));
-        let next = next.take(count).map(|ms| at(ms, &times.zone()).strftime("%m-%d %H:%M %:z").to_string());
+        let when = ScheduleTrigger::Cron { cron: cron.to_owned(), zone: zone.to_owned() };
+        let times = ParsedTrigger::new(&when, 0).unwrap();
+        let next = std::iter::successors(times.next_due_ms(parse_timestamp(after).unwrap()), |last| {
+            times.next_due_ms(*last)
+        });
+        let next =
+            next.take(count).map(|ms| to_zoned(ms, &times.zone()).strftime("%m-%d %H:%M %:z").to_string());
         next.collect::<Vec<_>>().join(", ")
     }
 
     /// The daylight saving cases that the module describes.
     #[test]
-    fn hard_cases() {
+    fn calendar_edge_cases_are_handled() {
         let (oslo, spring, autumn) = ("Europe/Oslo", "2027-03-27T12:00:00Z", "2026-10-24T12:00:00Z");
         let cases = [
             // A time of day that is left out, and one that comes twice.
@@ -254,10 +260,13 @@ mod tests {
     /// A day field that starts with `*` makes a new schedule require both day fields; a stored expression keeps its days.
     #[test]
     fn day_steps_follow_cron() {
-        let normalized = |cron: &str| match (When::Cron { cron: cron.into(), zone: utc() }).normalized() {
-            When::Cron { cron, .. } => cron,
-            other => panic!("not cron: {other:?}"),
-        };
+        let normalized =
+            |cron: &str| match (ScheduleTrigger::Cron { cron: cron.into(), zone: default_zone() })
+                .normalized()
+            {
+                ScheduleTrigger::Cron { cron, .. } => cron,
+                other => panic!("not cron: {other:?}"),
+            };
         for same in
             ["0 0 */2 * *", "0 0 * * */2", "0 0 1-31/2 * 1", "0 0 */2 * +1", "*/5 */2 1 */2 1", "@daily"]
         {
@@ -271,31 +280,33 @@ mod tests {
 
     /// Intervals count from the start, a single time is due once, and ids sort chronologically.
     #[test]
-    fn other_times() {
-        let every = Times::Every { since_ms: 500, every_ms: 1_000 };
+    fn intervals_and_single_times_are_due() {
+        let every = ParsedTrigger::Every { since_ms: 500, every_ms: 1_000 };
         assert_eq!(
-            [0, 1_499, 1_500, 1_501].map(|after| every.next(after)),
+            [0, 1_499, 1_500, 1_501].map(|after| every.next_due_ms(after)),
             [1_500, 1_500, 2_500, 2_500].map(Some)
         );
-        let once = Times::new(&When::At { at: "2026-12-24T18:00[Europe/Oslo]".into() }, 0).unwrap();
-        let at_ms = moment("2026-12-24T17:00:00Z").unwrap();
-        assert_eq!((once.next(0), once.next(at_ms)), (Some(at_ms), None));
-        assert_eq!(name(at_ms), "2026-12-24T17:00:00Z");
-        assert!(moment("tomorrow").is_err() && zone_of("Nowhere").is_err());
+        let once = ParsedTrigger::new(&ScheduleTrigger::At { at: "2026-12-24T18:00[Europe/Oslo]".into() }, 0)
+            .unwrap();
+        let at_ms = parse_timestamp("2026-12-24T17:00:00Z").unwrap();
+        assert_eq!((once.next_due_ms(0), once.next_due_ms(at_ms)), (Some(at_ms), None));
+        assert_eq!(format_run_id(at_ms), "2026-12-24T17:00:00Z");
+        assert!(parse_timestamp("tomorrow").is_err() && parse_zone("Nowhere").is_err());
     }
 
     /// The next clock change is reported.
     #[test]
     fn clocks_change() {
         let times = |zone: &str| {
-            let when = When::Cron { cron: "@daily".into(), zone: zone.into() };
-            Times::new(&when, 0).unwrap()
+            let when = ScheduleTrigger::Cron { cron: "@daily".into(), zone: zone.into() };
+            ParsedTrigger::new(&when, 0).unwrap()
         };
-        let change = times("Europe/Oslo").clock_change(moment("2026-12-24T17:00:00Z").unwrap()).unwrap();
+        let change =
+            times("Europe/Oslo").next_clock_change(parse_timestamp("2026-12-24T17:00:00Z").unwrap()).unwrap();
         assert_eq!(
             (change.before.as_str(), change.at.strftime("%F %H:%M").to_string().as_str()),
             ("02:00", "2027-03-28 03:00")
         );
-        assert_eq!(times("UTC").clock_change(0), None);
+        assert_eq!(times("UTC").next_clock_change(0), None);
     }
 }

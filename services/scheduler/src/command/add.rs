@@ -3,9 +3,11 @@
 use super::options::{RunOptions, parse_variant};
 use super::{files, report, target};
 use crate::definition::ApplyOutcome;
-use crate::schedule::{Message, Missed, Overlap, Program, Request, Schedule, Target};
-use crate::store::Schedules;
-use crate::times::When;
+use crate::schedule::{
+    HttpTarget, MessageTarget, MissedRunPolicy, OverlapPolicy, ProgramTarget, RunTarget, Schedule,
+};
+use crate::store::SchedulerClient;
+use crate::times::ScheduleTrigger;
 use clap::{ArgGroup, Args};
 use client::Client;
 use service_cli::Failure;
@@ -65,11 +67,11 @@ pub(super) struct AddArgs {
     #[arg(long, value_name = "WORKER", requires = "command")]
     on: Option<String>,
     /// What happens if the schedule is due and its last run has not ended
-    #[arg(long, value_name = "allow|skip|replace|queue", default_value = "skip", value_parser = parse_variant::<Overlap>)]
-    overlap: Overlap,
+    #[arg(long, value_name = "allow|skip|replace|queue", default_value = "skip", value_parser = parse_variant::<OverlapPolicy>)]
+    overlap: OverlapPolicy,
     /// What runs for times that were missed while the cluster was down: one run, a run for each, or nothing
-    #[arg(long, value_name = "once|all|skip", default_value = "once", value_parser = parse_variant::<Missed>)]
-    missed: Missed,
+    #[arg(long, value_name = "once|all|skip", default_value = "once", value_parser = parse_variant::<MissedRunPolicy>)]
+    missed: MissedRunPolicy,
     #[command(flatten)]
     options: RunOptions,
     /// The program and its arguments, or one quoted command line for /bin/sh; a worker runs it
@@ -79,42 +81,45 @@ pub(super) struct AddArgs {
 
 impl AddArgs {
     pub(super) async fn add(&self, client: &Client) -> Result<(), Failure> {
-        let (schedules, name) = (Schedules::new(client), &self.name);
-        let schedule = self.options.applied_to(Schedule {
+        let (schedules, name) = (SchedulerClient::new(client), &self.name);
+        let schedule = self.options.apply_to(Schedule {
             overlap: self.overlap,
             missed: self.missed,
-            ..Schedule::new(self.when(), self.target(&Orders::new(client)).await?)
+            ..Schedule::new(self.build_trigger(), self.build_target(&Orders::new(client)).await?)
         });
         match schedules.apply(name, &schedule).await? {
             ApplyOutcome::Unchanged => print_note(&format!("the schedule {name} exists and is unchanged")),
             ApplyOutcome::Changed => print_note(&format!("the schedule {name} existed and was changed")),
             _ => {}
         }
-        report::next(&schedules, name, 1).await?;
-        report::missing_worker(client, &schedule.target).await
+        report::print_next_times(&schedules, name, 1).await?;
+        report::warn_if_no_worker(client, &schedule.target).await
     }
 
-    fn when(&self) -> When {
+    fn build_trigger(&self) -> ScheduleTrigger {
         match (&self.cron, self.every, &self.at, &self.after) {
-            (Some(cron), ..) => When::Cron { cron: cron.clone(), zone: self.zone.clone() },
-            (_, Some(every), ..) => When::Every { every_ms: millis(every) },
-            (_, _, Some(at), _) => When::At { at: at.clone() },
-            (_, _, _, after) => When::After { after: after.clone().unwrap_or_default() },
+            (Some(cron), ..) => ScheduleTrigger::Cron { cron: cron.clone(), zone: self.zone.clone() },
+            (_, Some(every), ..) => ScheduleTrigger::Every { every_ms: millis(every) },
+            (_, _, Some(at), _) => ScheduleTrigger::At { at: at.clone() },
+            (_, _, _, after) => ScheduleTrigger::After { after: after.clone().unwrap_or_default() },
         }
     }
 
-    async fn target(&self, orders: &Orders) -> Result<Target, Failure> {
+    async fn build_target(&self, orders: &Orders) -> Result<RunTarget, Failure> {
         if let Some(url) = &self.url {
-            return Ok(Target::Request(Request {
+            return Ok(RunTarget::Request(HttpTarget {
                 url: url.clone(),
                 body: self.body.clone(),
-                ..Request::default()
+                ..HttpTarget::default()
             }));
         }
         if let Some(topic) = &self.topic {
-            return Ok(Target::Message(Message { topic: topic.clone(), payload: self.body.clone() }));
+            return Ok(RunTarget::Message(MessageTarget {
+                topic: topic.clone(),
+                payload: self.body.clone(),
+            }));
         }
-        let directory = files::directory(self.directory.as_deref())?;
+        let directory = files::resolve_directory(self.directory.as_deref())?;
         if !directory.is_dir() {
             print_note(&format!(
                 "warning: this machine has no directory {}; the worker must have it",
@@ -122,9 +127,11 @@ impl AddArgs {
             ));
         }
         if let Some(file) = &self.mapreduce {
-            return Ok(Target::MapReduce(Box::new(target::job(orders, file, &directory).await?)));
+            return Ok(RunTarget::MapReduce(Box::new(
+                target::load_mapreduce_job(orders, file, &directory).await?,
+            )));
         }
-        let program = target::program(orders, &self.command, &self.files, &directory).await?;
-        Ok(Target::Program(Program { on: self.on.clone(), ..program }))
+        let program = target::build_program(orders, &self.command, &self.files, &directory).await?;
+        Ok(RunTarget::Program(ProgramTarget { on: self.on.clone(), ..program }))
     }
 }

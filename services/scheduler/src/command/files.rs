@@ -17,13 +17,13 @@ pub(super) fn read_text(file: Option<&Path>) -> Result<String, Failure> {
         }
         None => std::io::stdin().take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes),
     };
-    let text = read.map_err(|error| error.to_string()).and_then(|_| decode(&bytes));
+    let text = read.map_err(|error| error.to_string()).and_then(|_| decode_text(&bytes));
     let source = file.map_or_else(|| "the standard input".to_owned(), |file| file.display().to_string());
     text.map_err(|why| Failure::Failed(format!("cannot read {source}: {why}")))
 }
 
 /// Decodes UTF-8, UTF-16 or UTF-32, with or without a byte-order mark.
-fn decode(bytes: &[u8]) -> Result<String, String> {
+fn decode_text(bytes: &[u8]) -> Result<String, String> {
     if bytes.len() as u64 > TEXT_BYTES_MAX {
         return Err(format!("it is longer than {TEXT_BYTES_MAX} bytes"));
     }
@@ -43,7 +43,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 }
 
 /// `given` as an absolute path, or else the current directory.
-pub(super) fn directory(given: Option<&Path>) -> Result<PathBuf, Failure> {
+pub(super) fn resolve_directory(given: Option<&Path>) -> Result<PathBuf, Failure> {
     let absolute = given.map_or_else(std::env::current_dir, std::path::absolute);
     absolute.map_err(|error| {
         Failure::Failed(format!("cannot tell the working directory; use --directory: {error}"))
@@ -73,10 +73,10 @@ mod tests {
             let utf16 =
                 |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
             for bytes in [marked.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-                assert_eq!(decode(&bytes).unwrap(), text);
+                assert_eq!(decode_text(&bytes).unwrap(), text);
             }
         }
-        assert!(decode(b"# J\xf6rg\n@daily true\n").unwrap().ends_with("true\n"));
-        assert!(decode(b"# J\xf6rg\n@daily echo \xf6\n").unwrap_err().contains("line 2 is not UTF-8"));
+        assert!(decode_text(b"# J\xf6rg\n@daily true\n").unwrap().ends_with("true\n"));
+        assert!(decode_text(b"# J\xf6rg\n@daily echo \xf6\n").unwrap_err().contains("line 2 is not UTF-8"));
     }
 }

@@ -1,6 +1,6 @@
 //! Detects whether a crontab is a system crontab, which has a user field, or a user's.
 
-use crate::crontab::{CronJob, Crontab, Format};
+use crate::crontab::{CronJob, Crontab, CrontabFormat};
 use service_cli::program::is_on_path;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +16,7 @@ pub(super) struct HomeDirectories(BTreeMap<String, String>);
 
 impl HomeDirectories {
     /// Reads `/etc/passwd`. A machine without one still has root.
-    pub(super) fn local() -> Self {
+    pub(super) fn load() -> Self {
         Self::parse(&std::fs::read_to_string("/etc/passwd").unwrap_or_else(|_| "root:::::/root".to_owned()))
     }
 
@@ -35,23 +35,23 @@ impl HomeDirectories {
 
 /// The format that the file's path implies. Otherwise the system format, if every job can have a user field and one of those
 /// names an account and no program.
-pub(super) fn detect(file: Option<&Path>, text: &str, accounts: &HomeDirectories) -> Format {
+pub(super) fn detect_format(file: Option<&Path>, text: &str, accounts: &HomeDirectories) -> CrontabFormat {
     let file = file.and_then(|file| std::path::absolute(file).ok());
     if file.is_some_and(|file| {
         file.ends_with("etc/crontab") || file.parent().is_some_and(|it| it.ends_with("cron.d"))
     }) {
-        return Format::System;
+        return CrontabFormat::System;
     }
     let [user, system] =
-        [Format::User, Format::System].map(|format| Crontab::parse(text, format, "UTC").jobs);
+        [CrontabFormat::User, CrontabFormat::System].map(|format| Crontab::parse(text, format, "UTC").jobs);
     let is_account = |name: &str| accounts.home(name).is_some() && !is_on_path(name);
     let has_account = system.iter().filter_map(|job| job.user.as_deref()).any(is_account);
     let starts_with_root = |job: &CronJob| job.command.split_whitespace().next() == Some("root");
     // A line that lacks its user field must not turn root into the command of all others.
     if has_account && system.len() == user.len() || user.iter().any(starts_with_root) {
-        Format::System
+        CrontabFormat::System
     } else {
-        Format::User
+        CrontabFormat::User
     }
 }
 
@@ -73,16 +73,17 @@ mod tests {
         let accounts =
             HomeDirectories::parse("root:x:0:0::/root:/bin/sh\nweb-user:x:1:1::/srv:\nsh:x:2:2::/:\n");
         for (file, text, format) in [
-            (Some("/etc/cron.d/a"), "@daily unknown true", Format::System),
-            (Some("/etc/crontab"), "", Format::System),
-            (Some("copy"), "@daily web-user true\n@daily unknown true", Format::System),
-            (None, "@daily root true\n@daily /bin/true", Format::System),
-            (None, "@daily web-user -s subject", Format::User),
-            (None, "@daily sh job.sh\n@daily unknown true", Format::User),
+            (Some("/etc/cron.d/a"), "@daily unknown true", CrontabFormat::System),
+            (Some("/etc/crontab"), "", CrontabFormat::System),
+            (Some("copy"), "@daily web-user true\n@daily unknown true", CrontabFormat::System),
+            (None, "@daily root true\n@daily /bin/true", CrontabFormat::System),
+            (None, "@daily web-user -s subject", CrontabFormat::User),
+            (None, "@daily sh job.sh\n@daily unknown true", CrontabFormat::User),
         ] {
-            assert_eq!(detect(file.map(Path::new), text, &accounts), format, "{text}");
+            assert_eq!(detect_format(file.map(Path::new), text, &accounts), format, "{text}");
         }
-        let jobs = Crontab::parse("@daily unknown true\n@daily cd /\n@daily sh a", Format::User, "UTC").jobs;
+        let jobs =
+            Crontab::parse("@daily unknown true\n@daily cd /\n@daily sh a", CrontabFormat::User, "UTC").jobs;
         assert_eq!(jobs.iter().filter_map(possible_user).collect::<Vec<_>>(), ["unknown"]);
     }
 }

@@ -3,15 +3,15 @@
 //! A job's name is `PREFIX.PROGRAM-HASH`. The hash covers its user, command and worker, and neither its times nor its line, so an edited
 //! crontab changes the schedules that it made before. An import that stops halfway is completed by running it again.
 
-use super::files::{directory, directory_text, read_text};
-use super::format::{HomeDirectories, detect, possible_user};
+use super::files::{directory_text, read_text, resolve_directory};
+use super::format::{HomeDirectories, detect_format, possible_user};
 use super::options::{RunOptions, parse_variant};
 use super::report;
-use crate::crontab::{CronJob, Crontab, Format};
+use crate::crontab::{CronJob, Crontab, CrontabFormat};
 use crate::definition::ApplyOutcome;
-use crate::page::when;
-use crate::schedule::{Missed, Overlap, Schedule, Target};
-use crate::store::Schedules;
+use crate::page::format_when;
+use crate::schedule::{MissedRunPolicy, OverlapPolicy, RunTarget, Schedule};
+use crate::store::SchedulerClient;
 use clap::Args;
 use client::{Client, Code, Error};
 use jiff::tz::TimeZone;
@@ -46,7 +46,7 @@ pub(super) struct ImportArgs {
     dry_run: bool,
     /// Whether a user name precedes each command [default: by the file's path and content]
     #[arg(long, value_enum)]
-    format: Option<Format>,
+    format: Option<CrontabFormat>,
     /// The time zone of jobs without CRON_TZ [default: this machine's]
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
@@ -63,29 +63,30 @@ pub(super) struct ImportArgs {
     #[arg(long, value_name = "WORKER")]
     on: Option<String>,
     /// What happens if a job is due and its last run has not ended [default: allow, as in cron]
-    #[arg(long, value_name = "allow|skip|replace|queue", value_parser = parse_variant::<Overlap>)]
-    overlap: Option<Overlap>,
+    #[arg(long, value_name = "allow|skip|replace|queue", value_parser = parse_variant::<OverlapPolicy>)]
+    overlap: Option<OverlapPolicy>,
     /// What runs for times that were missed while the cluster was down [default: skip, as in cron]
-    #[arg(long, value_name = "once|all|skip", value_parser = parse_variant::<Missed>)]
-    missed: Option<Missed>,
+    #[arg(long, value_name = "once|all|skip", value_parser = parse_variant::<MissedRunPolicy>)]
+    missed: Option<MissedRunPolicy>,
     #[command(flatten)]
     options: RunOptions,
 }
 
 impl ImportArgs {
     pub(super) async fn import(&self, client: &Client) -> Result<(), Failure> {
-        let (schedules, accounts, prefix) = (Schedules::new(client), HomeDirectories::local(), self.prefix());
-        let crontab = self.read(&accounts)?;
+        let (schedules, accounts, prefix) =
+            (SchedulerClient::new(client), HomeDirectories::load(), self.prefix());
+        let crontab = self.read_crontab(&accounts)?;
         self.report_diagnostics(&crontab);
         let existing: BTreeMap<_, _> =
             schedules.all().await?.into_iter().map(|known| (known.name, known.schedule)).collect();
         let (mut names, mut rejected, mut target) = (BTreeSet::new(), crontab.rejected.len(), None);
         for job in &crontab.jobs {
-            let schedule = self.schedule(job, &accounts)?;
-            let name = self.name(job, &schedule, &existing, &names);
+            let schedule = self.build_schedule(job, &accounts)?;
+            let name = self.choose_name(job, &schedule, &existing, &names);
             match self.apply(&schedules, &name, &schedule, existing.get(&name)).await {
                 Ok(verb) => {
-                    let when = when(&schedule.when);
+                    let when = format_when(&schedule.when);
                     print_text(&text_lines([format!(
                         "line {}: {verb} {name}  {when}  {}",
                         job.line, job.command
@@ -107,7 +108,7 @@ impl ImportArgs {
             self.handle_stale(&schedules, name, prunes).await?;
         }
         if let Some(target) = target {
-            report::missing_worker(client, &target).await?;
+            report::warn_if_no_worker(client, &target).await?;
         }
         if self.dry_run {
             print_note("dry run: nothing was changed");
@@ -128,17 +129,17 @@ impl ImportArgs {
 
     fn prefix(&self) -> String {
         let file_name = self.file().and_then(Path::file_name).map(|name| name.to_string_lossy());
-        name_part(self.prefix.as_deref().or(file_name.as_deref()).unwrap_or_default(), "crontab")
+        sanitize_name_part(self.prefix.as_deref().or(file_name.as_deref()).unwrap_or_default(), "crontab")
     }
 
-    fn read(&self, accounts: &HomeDirectories) -> Result<Crontab, Failure> {
+    fn read_crontab(&self, accounts: &HomeDirectories) -> Result<Crontab, Failure> {
         if self.file.is_none() && std::io::stdin().is_terminal() {
             return Err(Failure::Failed(
                 "name a crontab, or pipe one in: crontab -l | flotilla schedule import".to_owned(),
             ));
         }
         let (zone, text) = (self.zone()?, read_text(self.file())?);
-        let format = self.format.unwrap_or_else(|| detect(self.file(), &text, accounts));
+        let format = self.format.unwrap_or_else(|| detect_format(self.file(), &text, accounts));
         Ok(Crontab::parse(&text, format, &zone))
     }
 
@@ -177,15 +178,17 @@ impl ImportArgs {
         all.into_iter().for_each(|(line, message)| print_note(&format!("line {line}: {message}")));
     }
 
-    fn schedule(&self, job: &CronJob, accounts: &HomeDirectories) -> Result<Schedule, Failure> {
-        let mut schedule = self.options.applied_to(job.schedule.clone());
+    fn build_schedule(&self, job: &CronJob, accounts: &HomeDirectories) -> Result<Schedule, Failure> {
+        let mut schedule = self.options.apply_to(job.schedule.clone());
         schedule.overlap = self.overlap.unwrap_or(schedule.overlap);
         schedule.missed = self.missed.unwrap_or(schedule.missed);
-        if let Target::Program(program) = &mut schedule.target {
+        if let RunTarget::Program(program) = &mut schedule.target {
             let users_home = job.user.as_deref().and_then(|user| accounts.home(user));
             let home = program.env.get("HOME").map(String::as_str).or(users_home).map(PathBuf::from);
             let given = self.directory.clone().or(home).or_else(std::env::home_dir);
-            program.env.insert(WORKDIR_VARIABLE.to_owned(), directory_text(&directory(given.as_deref())?)?);
+            program
+                .env
+                .insert(WORKDIR_VARIABLE.to_owned(), directory_text(&resolve_directory(given.as_deref())?)?);
             program.on.clone_from(&self.on);
         }
         Ok(schedule)
@@ -193,14 +196,14 @@ impl ImportArgs {
 
     /// The job's name, which is none of those `taken` by earlier lines. The same crontab may have been imported under another prefix,
     /// as from a file and then from a pipe: an identical schedule keeps that name, so that the job does not run twice.
-    fn name(
+    fn choose_name(
         &self,
         job: &CronJob,
         schedule: &Schedule,
         existing: &BTreeMap<String, Schedule>,
         taken: &BTreeSet<String>,
     ) -> String {
-        let stem = stem(job, self.on.as_deref());
+        let stem = name_stem(job, self.on.as_deref());
         let first = format!("{}.{stem}", self.prefix());
         let mut candidates =
             std::iter::once(first.clone()).chain((2..).map(|number| format!("{first}.{number}")));
@@ -217,7 +220,7 @@ impl ImportArgs {
     /// Stores a schedule, unless this is a dry run, and returns the verb to report.
     async fn apply(
         &self,
-        schedules: &Schedules,
+        schedules: &SchedulerClient,
         name: &str,
         schedule: &Schedule,
         existing: Option<&Schedule>,
@@ -237,10 +240,15 @@ impl ImportArgs {
     }
 
     /// Removes or reports a schedule of an earlier import whose job is not in the crontab.
-    async fn handle_stale(&self, schedules: &Schedules, name: &str, prunes: bool) -> Result<(), Failure> {
+    async fn handle_stale(
+        &self,
+        schedules: &SchedulerClient,
+        name: &str,
+        prunes: bool,
+    ) -> Result<(), Failure> {
         match (prunes, self.dry_run) {
             (true, true) => print_text(&format!("would remove {name}\n"))?,
-            (true, false) => report::removed(name, &schedules.delete(name, false).await?)?,
+            (true, false) => report::print_removal(name, &schedules.delete(name, false).await?)?,
             (false, _) => print_note(&format!(
                 "warning: {name} was imported before, is not in this crontab and still runs; --prune removes it if the crontab has \
                  jobs and no rejected line"
@@ -251,7 +259,7 @@ impl ImportArgs {
 }
 
 /// `PROGRAM-HASH`. Changing how this is computed would make the next import of every crontab duplicate its jobs.
-fn stem(job: &CronJob, worker: Option<&str>) -> String {
+fn name_stem(job: &CronJob, worker: Option<&str>) -> String {
     let identity =
         [job.user.as_deref().unwrap_or_default(), worker.unwrap_or_default(), &job.command].join("\n");
     let hash = service_recipes::to_hex(&Sha256::digest(identity)[..HASH_DIGITS / 2]);
@@ -263,11 +271,11 @@ fn stem(job: &CronJob, worker: Option<&str>) -> String {
         word.contains(char::is_alphabetic) && !is_syntax
     };
     let program = last.split_whitespace().find(is_program).and_then(|word| word.rsplit('/').next());
-    format!("{}-{hash}", name_part(program.unwrap_or_default(), "job"))
+    format!("{}-{hash}", sanitize_name_part(program.unwrap_or_default(), "job"))
 }
 
 /// `text` reduced to the characters of a name, without dots, which separate the parts.
-fn name_part(text: &str, fallback: &str) -> String {
+fn sanitize_name_part(text: &str, fallback: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' };
     let part: String = text.chars().take(NAME_PART_CHARS_MAX).map(plain).collect();
     Some(part.trim_matches('-')).filter(|part| !part.is_empty()).unwrap_or(fallback).to_owned()
@@ -289,8 +297,11 @@ mod tests {
     #[test]
     fn names_are_stable() {
         let text = "@daily cd /srv && LANG=C ./bin/backup.sh -a\n\n1 2 * * * cd /srv && LANG=C ./bin/backup.sh -a \n@daily :";
-        let stems: Vec<_> =
-            Crontab::parse(text, Format::User, "UTC").jobs.iter().map(|job| stem(job, None)).collect();
+        let stems: Vec<_> = Crontab::parse(text, CrontabFormat::User, "UTC")
+            .jobs
+            .iter()
+            .map(|job| name_stem(job, None))
+            .collect();
         assert_eq!(stems, ["backup-sh-36091a01", "backup-sh-36091a01", "job-014f8821"]);
         assert!(is_imported(&format!("web.{}.2", stems[0]), "web"));
         assert!(!is_imported("web.by-hand", "web") && !is_imported(&format!("web2.{}", stems[0]), "web"));

@@ -1,6 +1,6 @@
 //! The options that `schedule add` and `schedule import` share: limits on a run, and what happens when it fails.
 
-use crate::schedule::{Message, Request, Schedule, Target};
+use crate::schedule::{HttpTarget, MessageTarget, RunTarget, Schedule};
 use clap::Args;
 use serde::de::DeserializeOwned;
 use service_cli::arguments::{millis, parse_time};
@@ -30,10 +30,14 @@ pub(super) struct RunOptions {
 
 impl RunOptions {
     /// `schedule` with these options.
-    pub(super) fn applied_to(&self, schedule: Schedule) -> Schedule {
+    pub(super) fn apply_to(&self, schedule: Schedule) -> Schedule {
         let on_failure = match (&self.failure_url, &self.failure_topic) {
-            (Some(url), _) => Some(Target::Request(Request { url: url.clone(), ..Request::default() })),
-            (_, Some(topic)) => Some(Target::Message(Message { topic: topic.clone(), payload: None })),
+            (Some(url), _) => {
+                Some(RunTarget::Request(HttpTarget { url: url.clone(), ..HttpTarget::default() }))
+            }
+            (_, Some(topic)) => {
+                Some(RunTarget::Message(MessageTarget { topic: topic.clone(), payload: None }))
+            }
             _ => None,
         };
         Schedule {

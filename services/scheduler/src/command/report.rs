@@ -1,11 +1,11 @@
 //! What the `schedule` commands print about schedules and their runs.
 
-use crate::model::Outcome;
-use crate::page::{next_time, outcome, what, when};
-use crate::schedule::Target;
-use crate::status::{ActiveRun, RunPhase, RunStatus, Status};
-use crate::store::Schedules;
-use crate::times::When;
+use crate::model::RunOutcome;
+use crate::page::{format_next_time, format_outcome, format_target, format_when};
+use crate::schedule::RunTarget;
+use crate::status::{ActiveRun, RunPhase, RunStatus, ScheduleStatus};
+use crate::store::SchedulerClient;
+use crate::times::ScheduleTrigger;
 use client::{Client, Error};
 use serde::Serialize;
 use service_cli::Failure;
@@ -18,53 +18,71 @@ use service_work::{Orders, WaitReason};
 const COLUMN_CHARS_MAX: usize = 40;
 
 /// One line for each definition. Scripts read this format, which is that of the last release.
-pub(super) async fn list(schedules: &Schedules) -> Result<(), Failure> {
+pub(super) async fn print_definitions(schedules: &SchedulerClient) -> Result<(), Failure> {
     let all = schedules.statuses().await?;
-    print_text(&text_lines(all.iter().map(|Status { known, .. }| {
+    print_text(&text_lines(all.iter().map(|ScheduleStatus { known, .. }| {
         let paused = if known.state.is_paused { "  paused" } else { "" };
-        format!("{}  {}  {}{paused}", known.name, when(&known.schedule.when), what(&known.schedule.target))
+        format!(
+            "{}  {}  {}{paused}",
+            known.name,
+            format_when(&known.schedule.when),
+            format_target(&known.schedule.target)
+        )
     })))?;
     print_warnings(&all);
     Ok(())
 }
 
 /// The schedules with their next time and last result.
-pub(super) async fn overview(schedules: &Schedules, output: OutputFormat) -> Result<(), Failure> {
+pub(super) async fn print_overview(schedules: &SchedulerClient, output: OutputFormat) -> Result<(), Failure> {
     let all = schedules.statuses().await?;
     if output == OutputFormat::Json {
         return print_text(&json_lines(&all));
     }
-    let rows: Vec<_> = all.iter().map(row).collect();
+    let rows: Vec<_> = all.iter().map(overview_row).collect();
     print_text(&format_columns_within(&rows, COLUMN_CHARS_MAX))?;
     print_warnings(&all);
     Ok(())
 }
 
-fn print_warnings(all: &[Status]) {
-    let warning =
-        |status: &Status| Some(format!("warning: {}: {}", status.known.name, status.warning.as_ref()?));
+fn print_warnings(all: &[ScheduleStatus]) {
+    let warning = |status: &ScheduleStatus| {
+        Some(format!("warning: {}: {}", status.known.name, status.warning.as_ref()?))
+    };
     all.iter().filter_map(warning).for_each(|warning| print_note(&warning));
 }
 
-fn row(Status { known, active, last, .. }: &Status) -> Vec<String> {
-    let last = last.as_ref().map_or_else(|| "none".to_owned(), outcome);
+fn overview_row(ScheduleStatus { known, active, last, .. }: &ScheduleStatus) -> Vec<String> {
+    let last = last.as_ref().map_or_else(|| "none".to_owned(), format_outcome);
     let now = match &active[..] {
         [] => String::new(),
         [run] => format!("  now: {}", run.status),
         [run, more @ ..] => format!("  now: {} (and {} more)", run.status, more.len()),
     };
-    let (next, results) = (format!("next: {}", next_time(known)), format!("last: {last}{now}"));
-    vec![known.name.clone(), when(&known.schedule.when), next, results, what(&known.schedule.target)]
+    let (next, results) = (format!("next: {}", format_next_time(known)), format!("last: {last}{now}"));
+    vec![
+        known.name.clone(),
+        format_when(&known.schedule.when),
+        next,
+        results,
+        format_target(&known.schedule.target),
+    ]
 }
 
-pub(super) async fn next(schedules: &Schedules, name: &str, count: usize) -> Result<(), Failure> {
+pub(super) async fn print_next_times(
+    schedules: &SchedulerClient,
+    name: &str,
+    count: usize,
+) -> Result<(), Failure> {
     let known = schedules.get(name).await?.ok_or(Error::NotFound)?;
     let preview = known.preview(schedules.now_ms().await?, count);
     let mut lines = preview.times;
     match &known.schedule.when {
         _ if known.state.is_paused => print_note(&format!("{name} is paused: its times pass without a run")),
-        When::After { after } => print_note(&format!("{name} runs after each successful run of {after}")),
-        When::At { at } if lines.is_empty() && count > 0 => {
+        ScheduleTrigger::After { after } => {
+            print_note(&format!("{name} runs after each successful run of {after}"))
+        }
+        ScheduleTrigger::At { at } if lines.is_empty() && count > 0 => {
             print_note(&format!("the time of {name} has passed: {at}"))
         }
         _ => {}
@@ -77,7 +95,11 @@ pub(super) async fn next(schedules: &Schedules, name: &str, count: usize) -> Res
     print_text(&text_lines(lines))
 }
 
-pub(super) async fn history(schedules: &Schedules, name: &str, output: OutputFormat) -> Result<(), Failure> {
+pub(super) async fn print_history(
+    schedules: &SchedulerClient,
+    name: &str,
+    output: OutputFormat,
+) -> Result<(), Failure> {
     let mut active = schedules.status(name).await?.active;
     let ended = schedules.ended(name).await?;
     // A run may have ended between the two reads.
@@ -86,20 +108,22 @@ pub(super) async fn history(schedules: &Schedules, name: &str, output: OutputFor
         return print_text(&(json_lines(&active) + &json_lines(&ended)));
     }
     let active = active.iter().map(|run| format!("{}  {}", run.id, run.status));
-    print_text(&text_lines(active.chain(ended.iter().map(|run| format!("{}  {}", run.id, outcome(run))))))
+    print_text(&text_lines(
+        active.chain(ended.iter().map(|run| format!("{}  {}", run.id, format_outcome(run)))),
+    ))
 }
 
 /// Prints a run's exact output, and on stderr its status unless it has succeeded.
-pub(super) async fn log(client: &Client, name: &str, id: Option<&str>) -> Result<(), Failure> {
-    let schedules = Schedules::new(client);
+pub(super) async fn print_run_log(client: &Client, name: &str, id: Option<&str>) -> Result<(), Failure> {
+    let schedules = SchedulerClient::new(client);
     let run = schedules.run_status(name, id).await?;
     if let Some(task) = schedules.task(name, run.id()).await?.filter(|task| task.attempt > 0) {
         print_log(&Orders::new(client), &task, task.attempt).await.map_err(Failure::failed)?;
     }
     match &run {
         RunStatus::Active(run) => print_note(&format!("run {}: {}", run.id, run.status)),
-        RunStatus::Ended(run) if run.outcome != Outcome::Done => {
-            print_note(&format!("run {}: {}", run.id, outcome(run)))
+        RunStatus::Ended(run) if run.outcome != RunOutcome::Done => {
+            print_note(&format!("run {}: {}", run.id, format_outcome(run)))
         }
         _ => {}
     }
@@ -107,7 +131,7 @@ pub(super) async fn log(client: &Client, name: &str, id: Option<&str>) -> Result
 }
 
 /// Prints what the removal of a schedule did to its runs.
-pub(super) fn removed(name: &str, runs: &[ActiveRun]) -> Result<(), Failure> {
+pub(super) fn print_removal(name: &str, runs: &[ActiveRun]) -> Result<(), Failure> {
     let fate = |run: &ActiveRun| match run.phase {
         RunPhase::Running => format!(
             "run {} was {} and is cancelled: a program gets SIGTERM, and SIGKILL a second later",
@@ -122,11 +146,11 @@ pub(super) fn removed(name: &str, runs: &[ActiveRun]) -> Result<(), Failure> {
 }
 
 /// Warns if no worker that could run `target` is present.
-pub(super) async fn missing_worker(client: &Client, target: &Target) -> Result<(), Failure> {
+pub(super) async fn warn_if_no_worker(client: &Client, target: &RunTarget) -> Result<(), Failure> {
     let (kind, on) = match target {
-        Target::Program(program) => ("program", program.on.as_deref()),
-        Target::MapReduce(_) => ("map", None),
-        Target::Request(_) | Target::Message(_) => return Ok(()),
+        RunTarget::Program(program) => ("program", program.on.as_deref()),
+        RunTarget::MapReduce(_) => ("map", None),
+        RunTarget::Request(_) | RunTarget::Message(_) => return Ok(()),
     };
     match Orders::new(client).roster().await?.obstacle(kind, on) {
         None | Some(WaitReason::Busy) => {}

@@ -1,7 +1,7 @@
 //! Turns a command line or a MapReduce job's file into what a schedule runs, so that it means the same on a worker as in this shell.
 
 use super::files::{directory_text, read_text};
-use crate::schedule::Program;
+use crate::schedule::ProgramTarget;
 use service_cli::Failure;
 use service_cli::escape::shell_quote;
 use service_cli::program::is_on_path;
@@ -16,13 +16,13 @@ use std::path::{Component, Path, PathBuf};
 const OPERATORS: [&str; 8] = ["|", "||", "&&", ">", ">>", "<", "2>", "2>&1"];
 
 /// Builds the program that `words` mean in `directory`, and uploads its files.
-pub(super) async fn program(
+pub(super) async fn build_program(
     orders: &Orders,
     words: &[String],
     files: &[PathBuf],
     directory: &Path,
-) -> Result<Program, Failure> {
-    let mut program = parse(words, directory);
+) -> Result<ProgramTarget, Failure> {
+    let mut program = parse_command_line(words, directory);
     program.env.insert(WORKDIR_VARIABLE.to_owned(), directory_text(directory)?);
     if let Some(operator) = words.iter().find(|word| OPERATORS.contains(&word.as_str())) {
         print_note(&format!(
@@ -30,7 +30,7 @@ pub(super) async fn program(
         ));
     }
     for file in files {
-        program.files.push(send(orders, file, &file_name(file)?).await?);
+        program.files.push(upload_file(orders, file, &file_name(file)?).await?);
     }
     let Some(first) = program.command.first_mut() else { return Ok(program) };
     let path = directory.join(&*first);
@@ -42,8 +42,10 @@ pub(super) async fn program(
     } else if path.is_file() && !is_sent {
         // Files of --send are placed next to the program. Without any, the program keeps its relative path, where a worker
         // may find it too.
-        let name = plain_path(first).filter(|_| files.is_empty()).map_or_else(|| file_name(&path), Ok)?;
-        let sent = send(orders, &path, &name).await?;
+        let name = normalize_relative_path(first)
+            .filter(|_| files.is_empty())
+            .map_or_else(|| file_name(&path), Ok)?;
+        let sent = upload_file(orders, &path, &name).await?;
         if !sent.is_executable {
             print_note(&format!(
                 "warning: {first} is not executable, so its runs will fail; use chmod +x and add it again"
@@ -59,15 +61,15 @@ pub(super) async fn program(
 
 /// One word with shell syntax is a command line for a shell, unless a file has that name. Otherwise the words are the program and its
 /// arguments, after any `NAME=VALUE`.
-fn parse(words: &[String], directory: &Path) -> Program {
+fn parse_command_line(words: &[String], directory: &Path) -> ProgramTarget {
     if let [line] = words
         && !line.is_empty()
         && shell_quote(line) != *line
         && !directory.join(line).is_file()
     {
-        return Program {
+        return ProgramTarget {
             command: vec!["/bin/sh".to_owned(), "-c".to_owned(), line.clone()],
-            ..Program::default()
+            ..ProgramTarget::default()
         };
     }
     let is_name =
@@ -76,11 +78,11 @@ fn parse(words: &[String], directory: &Path) -> Program {
         words.iter().map_while(|word| word.split_once('=').filter(|(name, _)| is_name(name))).collect();
     let env: BTreeMap<_, _> =
         assignments.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    Program { command: words[assignments.len()..].to_vec(), env, ..Program::default() }
+    ProgramTarget { command: words[assignments.len()..].to_vec(), env, ..ProgramTarget::default() }
 }
 
 /// A relative path without its `./`; `None` if it leaves the directory.
-fn plain_path(path: &str) -> Option<String> {
+fn normalize_relative_path(path: &str) -> Option<String> {
     let parts = Path::new(path).components().filter(|part| *part != Component::CurDir);
     let names = parts.map(|part| if let Component::Normal(name) = part { name.to_str() } else { None });
     Some(names.collect::<Option<Vec<_>>>()?.join("/"))
@@ -91,7 +93,7 @@ fn file_name(file: &Path) -> Result<String, Failure> {
     Ok(name.to_string_lossy().into_owned())
 }
 
-async fn send(orders: &Orders, file: &Path, name: &str) -> Result<Sent, Failure> {
+async fn upload_file(orders: &Orders, file: &Path, name: &str) -> Result<Sent, Failure> {
     let (bytes, is_executable) = read_file(file).await?;
     if let Some(problem) = shebang_problem(name, &bytes) {
         print_note(&format!("warning: {problem}"));
@@ -101,7 +103,11 @@ async fn send(orders: &Orders, file: &Path, name: &str) -> Result<Sent, Failure>
 
 /// The job that `file` describes, as `mapreduce run` would submit it in `directory`: relative paths start there, and the
 /// files that its commands name are uploaded.
-pub(super) async fn job(orders: &Orders, file: &Path, directory: &Path) -> Result<Job, Failure> {
+pub(super) async fn load_mapreduce_job(
+    orders: &Orders,
+    file: &Path,
+    directory: &Path,
+) -> Result<Job, Failure> {
     let job = serde_json::from_str::<Job>(&read_text(Some(file))?);
     let mut job = job.map_err(|why| Failure::Failed(format!("{}: {why}", file.display())))?;
     job.folder = directory.join(&job.folder).components().collect();
@@ -138,7 +144,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("my job"), "").unwrap();
         let parsed = |words: &[&str]| {
-            parse(&words.iter().map(|word| word.to_string()).collect::<Vec<_>>(), directory.path())
+            parse_command_line(
+                &words.iter().map(|word| word.to_string()).collect::<Vec<_>>(),
+                directory.path(),
+            )
         };
         for line in ["date >out", "a|b", "$HOME/job", "~/job", "A=1 job"] {
             assert_eq!(parsed(&[line]).command, ["/bin/sh", "-c", line]);

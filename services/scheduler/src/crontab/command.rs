@@ -5,14 +5,16 @@ use service_cli::escape::shell_quote;
 const DEFAULT_SHELL: &str = "/bin/sh";
 
 /// The program and arguments that do what cron does with `text`.
-pub(super) fn arguments(shell: Option<&str>, text: &str) -> Result<Vec<String>, String> {
-    let (mut command, input) = split_input(text);
+pub(super) fn shell_arguments(shell: Option<&str>, text: &str) -> Result<Vec<String>, String> {
+    let (mut command, input) = split_stdin(text);
     match command.chars().next() {
         None => return Err("the line has no command".to_owned()),
         Some('*' | '?') => {
             return Err("a crontab line has five time fields, and this one has more".to_owned());
         }
-        Some('-') => return Err(format!("job options are not supported: {}", super::first_word(&command).0)),
+        Some('-') => {
+            return Err(format!("job options are not supported: {}", super::split_first_word(&command).0));
+        }
         Some(_) => {}
     }
     // Cron leaves a background job running, and a worker ends it with its shell.
@@ -29,7 +31,7 @@ pub(super) fn arguments(shell: Option<&str>, text: &str) -> Result<Vec<String>, 
 }
 
 /// The command up to the first `%` without a backslash, and its standard input, in which each further such `%` is a line feed.
-fn split_input(text: &str) -> (String, String) {
+fn split_stdin(text: &str) -> (String, String) {
     let (mut command, mut input, mut chars) = (String::new(), String::new(), text.chars());
     while let Some(next) = chars.next().filter(|next| *next != '%') {
         match (next == '\\').then(|| chars.next()).flatten() {
@@ -61,7 +63,7 @@ mod tests {
     #[test]
     fn background_jobs_are_awaited() {
         for (line, command) in [("(sleep 1; date) &", "(sleep 1; date) & wait"), (r"echo \&", r"echo \&")] {
-            assert_eq!(arguments(None, line).unwrap()[2], command);
+            assert_eq!(shell_arguments(None, line).unwrap()[2], command);
         }
     }
 }

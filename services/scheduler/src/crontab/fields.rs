@@ -1,12 +1,12 @@
 //! The time fields of a crontab line: checked against cron's grammar, and written as an expression that means the same times here.
 
-use super::first_word;
+use super::split_first_word;
 use std::collections::BTreeSet;
 
 const NICKNAMES: [&str; 7] =
     ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
 
-struct Field {
+struct CronField {
     name: &'static str,
     min: u32,
     max: u32,
@@ -14,17 +14,17 @@ struct Field {
     names: &'static [&'static str],
 }
 
-const FIELDS: [Field; 5] = [
-    Field { name: "minute", min: 0, max: 59, names: &[] },
-    Field { name: "hour", min: 0, max: 23, names: &[] },
-    Field { name: "day of the month", min: 1, max: 31, names: &[] },
-    Field {
+const FIELDS: [CronField; 5] = [
+    CronField { name: "minute", min: 0, max: 59, names: &[] },
+    CronField { name: "hour", min: 0, max: 23, names: &[] },
+    CronField { name: "day of the month", min: 1, max: 31, names: &[] },
+    CronField {
         name: "month",
         min: 1,
         max: 12,
         names: &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"],
     },
-    Field {
+    CronField {
         name: "day of the week",
         min: 0,
         max: 7,
@@ -33,9 +33,9 @@ const FIELDS: [Field; 5] = [
 ];
 
 /// The cron expression at the start of a line, and the rest of the line.
-pub(super) fn split(line: &str) -> Result<(String, &str), String> {
+pub(super) fn split_time_fields(line: &str) -> Result<(String, &str), String> {
     if line.starts_with('@') {
-        let (nickname, rest) = first_word(line);
+        let (nickname, rest) = split_first_word(line);
         return match nickname {
             "@reboot" => {
                 Err("@reboot has no meaning in a cluster; start the command from a service unit".to_owned())
@@ -46,11 +46,11 @@ pub(super) fn split(line: &str) -> Result<(String, &str), String> {
     }
     let (mut fields, mut rest) = (Vec::new(), line);
     for field in &FIELDS {
-        let (text, after) = first_word(rest);
+        let (text, after) = split_first_word(rest);
         if text.is_empty() {
             return Err(format!("the line ends before the {}", field.name));
         }
-        let values = field.values(text).map_err(|why| format!("bad {} {text:?}: {why}", field.name))?;
+        let values = field.parse_values(text).map_err(|why| format!("bad {} {text:?}: {why}", field.name))?;
         fields.push((text.to_owned(), values));
         rest = after;
     }
@@ -65,31 +65,31 @@ pub(super) fn split(line: &str) -> Result<(String, &str), String> {
     Ok((fields.into_iter().map(|(text, _)| text).collect::<Vec<_>>().join(" "), rest))
 }
 
-impl Field {
-    fn values(&self, text: &str) -> Result<BTreeSet<u32>, String> {
+impl CronField {
+    fn parse_values(&self, text: &str) -> Result<BTreeSet<u32>, String> {
         let mut values = BTreeSet::new();
         for item in text.split(',') {
             let (range, step) =
                 item.split_once('/').map_or((item, None), |(range, step)| (range, Some(step)));
             let (first, last) = match range.split_once('-') {
-                Some((first, last)) => (self.value(first)?, self.value(last)?),
+                Some((first, last)) => (self.parse_value(first)?, self.parse_value(last)?),
                 None if range == "*" => (self.min, self.max),
                 None if step.is_some() => return Err("a step needs * or a range before it".to_owned()),
-                None => self.value(range).map(|value| (value, value))?,
+                None => self.parse_value(range).map(|value| (value, value))?,
             };
             if first > last {
                 return Err(format!("cron matches nothing in a range that runs backwards: {range}"));
             }
-            let step = step.map_or(Some(1), number).filter(|step| *step > 0);
+            let step = step.map_or(Some(1), parse_digits).filter(|step| *step > 0);
             let step = step.ok_or("a step is a number from 1 to 255")?;
             values.extend((first..=last).step_by(step.into()));
         }
         Ok(values)
     }
 
-    fn value(&self, text: &str) -> Result<u32, String> {
+    fn parse_value(&self, text: &str) -> Result<u32, String> {
         let named = (self.min..).zip(self.names).find(|(_, name)| name.eq_ignore_ascii_case(text));
-        let value = named.map(|(value, _)| value).or_else(|| number(text).map(u32::from));
+        let value = named.map(|(value, _)| value).or_else(|| parse_digits(text).map(u32::from));
         value.filter(|value| (self.min..=self.max).contains(value)).ok_or_else(|| {
             let names = self.names.first().map(|name| format!(" or a name like {name}")).unwrap_or_default();
             format!("expected {} to {}{names}", self.min, self.max)
@@ -98,6 +98,6 @@ impl Field {
 }
 
 /// Accepts only digits: `parse` would also accept a sign.
-fn number(text: &str) -> Option<u8> {
+fn parse_digits(text: &str) -> Option<u8> {
     text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
 }

@@ -1,14 +1,14 @@
 use super::*;
-use crate::times::{at, moment};
+use crate::times::{parse_timestamp, to_zoned};
 use proptest::prelude::*;
 
 fn user_crontab(text: &str) -> Crontab {
-    Crontab::parse(text, Format::User, "Europe/Oslo")
+    Crontab::parse(text, CrontabFormat::User, "Europe/Oslo")
 }
 
-fn program(job: &CronJob) -> &Program {
+fn program(job: &CronJob) -> &ProgramTarget {
     match &job.schedule.target {
-        Target::Program(program) => program,
+        RunTarget::Program(program) => program,
         other => panic!("not a program: {other:?}"),
     }
 }
@@ -29,11 +29,11 @@ fn times_are_crons() {
     ] {
         let crontab = user_crontab(&format!("{fields} true"));
         assert_eq!(crontab.rejected, [], "{fields}");
-        let after_ms = moment(&format!("{after}T12:00:00Z")).unwrap();
+        let after_ms = parse_timestamp(&format!("{after}T12:00:00Z")).unwrap();
         let times = crontab.jobs[0].schedule.when.times(after_ms, expected.split(',').count()).unwrap();
-        let zone = zone_of("Europe/Oslo").unwrap();
+        let zone = parse_zone("Europe/Oslo").unwrap();
         let shown: Vec<_> =
-            times.iter().map(|ms| at(*ms, &zone).strftime("%m-%d %H:%M").to_string()).collect();
+            times.iter().map(|ms| to_zoned(*ms, &zone).strftime("%m-%d %H:%M").to_string()).collect();
         assert_eq!(shown.join(", "), expected, "{fields}");
     }
 }
@@ -61,7 +61,9 @@ fn bad_lines_are_rejected() {
         ("export A=b", "bad minute"),
     ] {
         let crontab = user_crontab(&format!("# a comment\n{line}\n@daily good"));
-        let [Diagnostic { line: 2, message }] = &crontab.rejected[..] else { panic!("{line}: {crontab:?}") };
+        let [CrontabDiagnostic { line: 2, message }] = &crontab.rejected[..] else {
+            panic!("{line}: {crontab:?}")
+        };
         assert!(message.contains(reason) && crontab.jobs.len() == 1, "{line}: {message}");
     }
 }
@@ -78,16 +80,22 @@ fn variables_apply_to_later_jobs() {
     assert!(program(first).env.is_empty());
     assert_eq!(program(second).command, ["/bin/bash", "-c", "second"]);
     assert_eq!(program(second).env["B"], " $x ");
-    assert_eq!(second.schedule.when, When::Cron { cron: "@daily".into(), zone: "Asia/Tokyo".into() });
-    let lines = |all: &[Diagnostic]| all.iter().map(|one| one.line).collect::<Vec<_>>();
+    assert_eq!(
+        second.schedule.when,
+        ScheduleTrigger::Cron { cron: "@daily".into(), zone: "Asia/Tokyo".into() }
+    );
+    let lines = |all: &[CrontabDiagnostic]| all.iter().map(|one| one.line).collect::<Vec<_>>();
     assert_eq!((lines(&crontab.warnings), lines(&crontab.rejected)), (vec![5], vec![8, 9]));
 }
 
 /// The system format has a user name before the command.
 #[test]
 fn the_user_field_is_not_part_of_the_command() {
-    let crontab =
-        Crontab::parse("@daily\twww-data  php a.php\n@daily /bin/a b\n@daily root", Format::System, "UTC");
+    let crontab = Crontab::parse(
+        "@daily\twww-data  php a.php\n@daily /bin/a b\n@daily root",
+        CrontabFormat::System,
+        "UTC",
+    );
     let [job] = &crontab.jobs[..] else { panic!("{crontab:?}") };
     assert_eq!((job.user.as_deref(), &*job.command), (Some("www-data"), "php a.php"));
     assert_eq!(crontab.rejected.len(), 2);
@@ -130,7 +138,7 @@ proptest! {
     /// Any line that begins like a job becomes either a job or a rejection.
     #[test]
     fn no_line_is_dropped(line in r#"((\*|[0-7]|[0-3]-[2-9]|sun|é)(/[0-3]|,5)?[ \t]){4,5}[a%\\'"=é ]{0,8}"#) {
-        for format in [Format::User, Format::System] {
+        for format in [CrontabFormat::User, CrontabFormat::System] {
             let crontab = Crontab::parse(&line, format, "UTC");
             prop_assert_eq!(crontab.jobs.len() + crontab.rejected.len(), 1);
         }

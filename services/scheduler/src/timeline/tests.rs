@@ -1,8 +1,8 @@
 //! Schedules under a wall clock that steps, with true time as cluster time.
 
 use super::*;
-use crate::model::{Ending, Fate};
-use crate::schedule::{Message, Missed, Overlap, Schedule, Target};
+use crate::model::{RunResult, StopReason};
+use crate::schedule::{MessageTarget, MissedRunPolicy, OverlapPolicy, RunTarget, Schedule};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -14,10 +14,10 @@ const DAY: u64 = 24 * HOUR;
 const START: u64 = 22_000 * DAY;
 
 /// One schedule and its driver.
-struct Simulation {
+struct ScheduleSimulation {
     schedule: Schedule,
-    state: State,
-    timeline: Timeline,
+    state: ScheduleState,
+    timeline: WallClockHistory,
     cluster_ms: u64,
     offset_ms: i64,
     stepped_at_ms: Option<u64>,
@@ -31,18 +31,18 @@ fn signed(ms: u64) -> i64 {
     ms.try_into().unwrap()
 }
 
-fn cron(expression: &str) -> When {
-    When::Cron { cron: expression.to_owned(), zone: "UTC".to_owned() }
+fn cron(expression: &str) -> ScheduleTrigger {
+    ScheduleTrigger::Cron { cron: expression.to_owned(), zone: "UTC".to_owned() }
 }
 
-impl Simulation {
+impl ScheduleSimulation {
     /// A schedule that is made while the clock is off by `offset_ms`.
-    fn new(when: When, missed: Missed, offset_ms: i64) -> Self {
-        let target = Target::Message(Message { topic: "t".into(), payload: None });
-        let schedule = Schedule { overlap: Overlap::Allow, missed, ..Schedule::new(when, target) };
+    fn new(when: ScheduleTrigger, missed: MissedRunPolicy, offset_ms: i64) -> Self {
+        let target = RunTarget::Message(MessageTarget { topic: "t".into(), payload: None });
+        let schedule = Schedule { overlap: OverlapPolicy::Allow, missed, ..Schedule::new(when, target) };
         let time = ClusterTime::new(START, START, offset_ms);
-        let state = State::new(time.wall_ms());
-        let timeline = Timeline::new(&state, time);
+        let state = ScheduleState::new(time.wall_ms());
+        let timeline = WallClockHistory::new(&state, time);
         let (cluster_ms, runs) = (START, Vec::new());
         Self { schedule, state, timeline, cluster_ms, offset_ms, stepped_at_ms: None, runs_end: true, runs }
     }
@@ -68,10 +68,13 @@ impl Simulation {
     fn decide(&mut self) -> bool {
         let time = ClusterTime::new(self.cluster_ms, self.cluster_ms, self.offset_ms);
         let (before, when) = (self.state.clone(), &self.schedule.when);
-        self.timeline.adjust(&mut self.state, when, Reading { time, stepped_at_ms: self.stepped_at_ms });
+        self.timeline.adjust(&mut self.state, when, ClockReading { time, stepped_at_ms: self.stepped_at_ms });
         self.timeline.repair(&mut self.state, when, time.wall_ms());
-        let times = Timetable::new(Times::new(when, self.state.since_ms).unwrap(), self.timeline.clone());
-        let done = Fate { is_done: true, code: None, attempts: 1, why: String::new() };
+        let times = AdjustedDueTimes::new(
+            ParsedTrigger::new(when, self.state.since_ms).unwrap(),
+            self.timeline.clone(),
+        );
+        let done = RunResult { is_done: true, code: None, attempts: 1, why: String::new() };
         let fate = |_: &_| self.runs_end.then(|| done.clone());
         self.state = self.state.decide(&self.schedule, &times, time.wall_ms(), fate).state;
         let begun = self
@@ -90,7 +93,8 @@ impl Simulation {
 
     /// The times for which runs began more than once.
     fn repeated(&self) -> Vec<&str> {
-        let (times, mut seen) = (self.runs.iter().map(|(_, id)| &id[..name(0).len()]), BTreeSet::new());
+        let (times, mut seen) =
+            (self.runs.iter().map(|(_, id)| &id[..format_run_id(0).len()]), BTreeSet::new());
         times.filter(|time| !seen.insert(*time)).collect()
     }
 }
@@ -98,8 +102,8 @@ impl Simulation {
 /// After the clock was a day ahead, a schedule runs at its next proper time, under a name that its early run did not have.
 #[test]
 fn a_schedule_resumes_when_the_clock_comes_back() {
-    for missed in [Missed::Once, Missed::All, Missed::Skip] {
-        let mut simulation = Simulation::new(cron("0 * * * *"), missed, 0);
+    for missed in [MissedRunPolicy::Once, MissedRunPolicy::All, MissedRunPolicy::Skip] {
+        let mut simulation = ScheduleSimulation::new(cron("0 * * * *"), missed, 0);
         assert_eq!(simulation.run_for(90 * MINUTE), [60]);
         simulation.set_clock(signed(DAY));
         simulation.run_for(HOUR);
@@ -113,7 +117,7 @@ fn a_schedule_resumes_when_the_clock_comes_back() {
 /// A schedule that was made while the clock was ahead runs at its proper times once the clock is corrected.
 #[test]
 fn a_schedule_made_under_a_wrong_clock_is_not_silent() {
-    let mut simulation = Simulation::new(cron("*/10 * * * *"), Missed::Once, signed(DAY));
+    let mut simulation = ScheduleSimulation::new(cron("*/10 * * * *"), MissedRunPolicy::Once, signed(DAY));
     simulation.run_for(15 * MINUTE);
     simulation.set_clock(0);
     assert_eq!(simulation.run_for(20 * MINUTE), [20, 30]);
@@ -123,7 +127,7 @@ fn a_schedule_made_under_a_wrong_clock_is_not_silent() {
 #[test]
 fn a_small_step_back_repeats_nothing() {
     for step_ms in [2_000, MINUTE, 5 * MINUTE, HOUR] {
-        let mut simulation = Simulation::new(cron("* * * * *"), Missed::All, 0);
+        let mut simulation = ScheduleSimulation::new(cron("* * * * *"), MissedRunPolicy::All, 0);
         simulation.run_for(2 * HOUR);
         simulation.set_clock(-signed(step_ms));
         simulation.run_for(2 * HOUR);
@@ -135,7 +139,7 @@ fn a_small_step_back_repeats_nothing() {
 /// Steps back that are small each and large together repeat no time.
 #[test]
 fn many_small_steps_back_repeat_nothing() {
-    let mut simulation = Simulation::new(cron("* * * * *"), Missed::All, 0);
+    let mut simulation = ScheduleSimulation::new(cron("* * * * *"), MissedRunPolicy::All, 0);
     simulation.run_for(HOUR);
     for step in 1..=5 {
         simulation.set_clock(-signed(step * MINUTE));
@@ -148,7 +152,7 @@ fn many_small_steps_back_repeat_nothing() {
 #[test]
 fn a_clock_that_was_behind_repeats_nothing() {
     for age_ms in [HOUR, 2 * DAY] {
-        let mut simulation = Simulation::new(cron("*/10 * * * *"), Missed::All, 0);
+        let mut simulation = ScheduleSimulation::new(cron("*/10 * * * *"), MissedRunPolicy::All, 0);
         simulation.run_for(age_ms);
         simulation.set_clock(-signed(DAY));
         simulation.run_for(25 * MINUTE);
@@ -161,7 +165,7 @@ fn a_clock_that_was_behind_repeats_nothing() {
 /// A clock that was ahead for longer than it was off keeps a schedule silent for an hour at most when it is corrected.
 #[test]
 fn silence_ends_with_the_probation() {
-    let mut simulation = Simulation::new(cron("*/30 * * * *"), Missed::Once, signed(DAY));
+    let mut simulation = ScheduleSimulation::new(cron("*/30 * * * *"), MissedRunPolicy::Once, signed(DAY));
     simulation.run_for(2 * DAY);
     simulation.set_clock(0);
     assert_eq!(simulation.run_for(2 * HOUR), [2 * DAY / MINUTE + 90, 2 * DAY / MINUTE + 120]);
@@ -170,8 +174,8 @@ fn silence_ends_with_the_probation() {
 /// A schedule that an older release decided a day ahead, without a timeline, continues.
 #[test]
 fn a_state_that_is_ahead_is_repaired() {
-    for when in [cron("*/10 * * * *"), When::Every { every_ms: 10 * MINUTE }] {
-        let mut simulation = Simulation::new(when, Missed::Once, 0);
+    for when in [cron("*/10 * * * *"), ScheduleTrigger::Every { every_ms: 10 * MINUTE }] {
+        let mut simulation = ScheduleSimulation::new(when, MissedRunPolicy::Once, 0);
         simulation.state.decided_ms += DAY;
         assert_eq!(simulation.run_for(25 * MINUTE).len(), 2);
     }
@@ -180,7 +184,8 @@ fn a_state_that_is_ahead_is_repaired() {
 /// The times of an interval that fall into an outage, in which cluster time stands still, are missed and made up.
 #[test]
 fn an_outage_is_no_step() {
-    let mut simulation = Simulation::new(When::Every { every_ms: 10 * MINUTE }, Missed::All, 0);
+    let mut simulation =
+        ScheduleSimulation::new(ScheduleTrigger::Every { every_ms: 10 * MINUTE }, MissedRunPolicy::All, 0);
     simulation.offset_ms = signed(HOUR);
     assert_eq!(simulation.run_for(10 * MINUTE), [1, 1, 1, 1, 1, 1, 10]);
 }
@@ -189,14 +194,14 @@ fn an_outage_is_no_step() {
 #[test]
 fn deadlines_ignore_steps() {
     for offset_ms in [signed(DAY), -signed(DAY)] {
-        let mut simulation = Simulation::new(cron("@yearly"), Missed::Skip, 0);
+        let mut simulation = ScheduleSimulation::new(cron("@yearly"), MissedRunPolicy::Skip, 0);
         (simulation.schedule.deadline_ms, simulation.runs_end) = (Some(10 * MINUTE), false);
         simulation.state = simulation.state.with_run(&simulation.schedule, "manual", START).state;
         simulation.set_clock(offset_ms);
         simulation.run_for(9 * MINUTE);
         assert_eq!(simulation.state.runs[0].ending, None);
         simulation.run_for(MINUTE);
-        assert_eq!(simulation.state.runs[0].ending, Some(Ending::Late));
+        assert_eq!(simulation.state.runs[0].ending, Some(StopReason::Late));
     }
 }
 
@@ -204,7 +209,10 @@ fn deadlines_ignore_steps() {
 #[test]
 fn the_stored_form_is_stable() {
     let stored = r#"{"offset_ms":-1,"offset_since_ms":2,"period_from_ms":3,"periods":[{"from_ms":4,"until_ms":5,"offset_ms":6}],"probation_until_ms":7,"rewinds":8,"named_until_ms":9}"#;
-    assert_eq!(serde_json::to_string(&serde_json::from_str::<Timeline>(stored).unwrap()).unwrap(), stored);
+    assert_eq!(
+        serde_json::to_string(&serde_json::from_str::<WallClockHistory>(stored).unwrap()).unwrap(),
+        stored
+    );
 }
 
 /// Offsets from seconds to years, each with the minutes for which it lasts.
@@ -220,7 +228,7 @@ proptest! {
     /// An interval keeps its pace through any steps, each run has its own name, and the timeline stays bounded.
     #[test]
     fn intervals_ignore_steps(steps in steps()) {
-        let mut simulation = Simulation::new(When::Every { every_ms: 3 * MINUTE }, Missed::All, 0);
+        let mut simulation = ScheduleSimulation::new(ScheduleTrigger::Every { every_ms: 3 * MINUTE }, MissedRunPolicy::All, 0);
         let mut minutes = Vec::new();
         for (offset_ms, duration) in &steps {
             simulation.set_clock(*offset_ms);
