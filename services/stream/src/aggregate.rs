@@ -1,10 +1,10 @@
 //! Aggregates over the records of a group: counts, sums and the like. Each record yields a partial result, and partial
 //! results merge in any order, so batches, streams and their combination give the same result.
 
-use crate::amount::Amount;
-use crate::datum::{DATUM_BYTES_MAX, Datum};
-use crate::fields::{Fields, value_text};
-use crate::plan::at;
+use crate::amount::FixedDecimal;
+use crate::datum::{DATUM_BYTES_MAX, FieldValue};
+use crate::fields::{RecordFields, value_text};
+use crate::plan::with_field_context;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
@@ -18,11 +18,11 @@ pub(crate) const DISTINCT_MAX: usize = 4_096;
 pub(crate) const TOP_MAX: usize = 100;
 
 /// `distinct` compares values of this many bytes or more by their digest.
-const TOLD_APART_BYTES: usize = 32;
+const DISTINCT_KEY_BYTES: usize = 32;
 
 /// One aggregate of a job, as in `sum amount`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Aggregate {
+pub(crate) enum AggregateFunction {
     /// How many records there are, or how many have a field.
     Count(Option<String>),
     Sum(String),
@@ -42,21 +42,21 @@ pub(crate) enum Aggregate {
 
 /// The mergeable state of an aggregate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Partial {
+pub(crate) enum PartialAggregate {
     Count(u64),
-    Sum(Amount),
-    Min(Option<Datum>),
-    Max(Option<Datum>),
-    Mean(Amount, u64),
+    Sum(FixedDecimal),
+    Min(Option<FieldValue>),
+    Max(Option<FieldValue>),
+    Mean(FixedDecimal, u64),
     /// The smallest values, and whether there were more.
     Distinct(BTreeSet<String>, bool),
-    First(Option<(i64, Datum)>),
-    Last(Option<(i64, Datum)>),
+    First(Option<(i64, FieldValue)>),
+    Last(Option<(i64, FieldValue)>),
     /// The greatest values first, each with its companion field.
-    Top(usize, Vec<(Datum, Option<Datum>)>),
+    Top(usize, Vec<(FieldValue, Option<FieldValue>)>),
 }
 
-impl Aggregate {
+impl AggregateFunction {
     /// `count`, `sum amount`, `top 3 amount customer`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let words: Vec<&str> = text.split_whitespace().collect();
@@ -103,65 +103,76 @@ impl Aggregate {
     ///
     /// # Errors
     /// If a field's value does not suit the aggregate.
-    pub(crate) fn single(&self, fields: &Fields, time: i64) -> Result<Partial, String> {
+    pub(crate) fn partial_from_record(
+        &self,
+        fields: &RecordFields,
+        time: i64,
+    ) -> Result<PartialAggregate, String> {
         let amount = |field: &str| match fields.find(field) {
             None | Some(Value::Null) => Ok(None),
-            Some(value) => {
-                Amount::of(value).map(Some).ok_or_else(|| format!("{field} is no number: {}", cut(value)))
-            }
+            Some(value) => FixedDecimal::from_json(value)
+                .map(Some)
+                .ok_or_else(|| format!("{field} is no number: {}", truncate_for_error(value))),
         };
-        let compared = |field: &str| at(field, Datum::compared(fields.find(field)));
+        let compared =
+            |field: &str| with_field_context(field, FieldValue::from_json_comparable(fields.find(field)));
         let dated = |field: &str| {
-            Ok::<_, String>(at(field, Datum::of(fields.find(field)))?.map(|datum| (time, datum)))
+            Ok::<_, String>(
+                with_field_context(field, FieldValue::from_json(fields.find(field)))?
+                    .map(|datum| (time, datum)),
+            )
         };
         Ok(match self {
-            Self::Count(None) => Partial::Count(1),
+            Self::Count(None) => PartialAggregate::Count(1),
             Self::Count(Some(field)) => {
                 let is_there = fields.find(field).is_some_and(|value| !value.is_null());
-                Partial::Count(u64::from(is_there))
+                PartialAggregate::Count(u64::from(is_there))
             }
-            Self::Sum(field) => Partial::Sum(amount(field)?.unwrap_or_default()),
+            Self::Sum(field) => PartialAggregate::Sum(amount(field)?.unwrap_or_default()),
             Self::Mean(field) => {
                 let amount = amount(field)?;
-                Partial::Mean(amount.unwrap_or_default(), u64::from(amount.is_some()))
+                PartialAggregate::Mean(amount.unwrap_or_default(), u64::from(amount.is_some()))
             }
-            Self::Min(field) => Partial::Min(compared(field)?),
-            Self::Max(field) => Partial::Max(compared(field)?),
+            Self::Min(field) => PartialAggregate::Min(compared(field)?),
+            Self::Max(field) => PartialAggregate::Max(compared(field)?),
             Self::Distinct(field) => {
                 let value = fields.find(field).filter(|value| !value.is_null());
-                Partial::Distinct(value.map(told_apart).into_iter().collect(), false)
+                PartialAggregate::Distinct(value.map(distinct_key).into_iter().collect(), false)
             }
-            Self::First(field) => Partial::First(dated(field)?),
-            Self::Last(field) => Partial::Last(dated(field)?),
+            Self::First(field) => PartialAggregate::First(dated(field)?),
+            Self::Last(field) => PartialAggregate::Last(dated(field)?),
             Self::Top { count, field, beside } => {
                 let beside = match beside {
-                    Some(beside) => at(beside, Datum::of(fields.find(beside)))?,
+                    Some(beside) => with_field_context(beside, FieldValue::from_json(fields.find(beside)))?,
                     None => None,
                 };
-                Partial::Top(*count, compared(field)?.map(|datum| (datum, beside)).into_iter().collect())
+                PartialAggregate::Top(
+                    *count,
+                    compared(field)?.map(|datum| (datum, beside)).into_iter().collect(),
+                )
             }
         })
     }
 
     /// The final value of `partial`.
-    pub(crate) fn result(&self, partial: &Partial) -> Value {
-        let shown = |datum: &Option<Datum>| datum.as_ref().map_or(Value::Null, Datum::to_value);
+    pub(crate) fn final_value(&self, partial: &PartialAggregate) -> Value {
+        let shown = |datum: &Option<FieldValue>| datum.as_ref().map_or(Value::Null, FieldValue::to_value);
         match partial {
-            Partial::Count(count) => (*count).into(),
-            Partial::Sum(sum) => sum.to_value(),
-            Partial::Min(datum) | Partial::Max(datum) => shown(datum),
-            Partial::Mean(_, 0) => Value::Null,
-            Partial::Mean(sum, count) => sum.divided(*count).to_value(),
-            Partial::Distinct(_, true) => format!("more than {DISTINCT_MAX}").into(),
-            Partial::Distinct(values, false) => values.len().into(),
-            Partial::First(dated) | Partial::Last(dated) => {
+            PartialAggregate::Count(count) => (*count).into(),
+            PartialAggregate::Sum(sum) => sum.to_value(),
+            PartialAggregate::Min(datum) | PartialAggregate::Max(datum) => shown(datum),
+            PartialAggregate::Mean(_, 0) => Value::Null,
+            PartialAggregate::Mean(sum, count) => sum.div_rounded(*count).to_value(),
+            PartialAggregate::Distinct(_, true) => format!("more than {DISTINCT_MAX}").into(),
+            PartialAggregate::Distinct(values, false) => values.len().into(),
+            PartialAggregate::First(dated) | PartialAggregate::Last(dated) => {
                 dated.as_ref().map_or(Value::Null, |(_, datum)| datum.to_value())
             }
-            Partial::Top(_, values) => {
+            PartialAggregate::Top(_, values) => {
                 let Self::Top { field, beside: Some(beside), .. } = self else {
                     return values.iter().map(|(datum, _)| datum.to_value()).collect();
                 };
-                let both = |(datum, beside_it): &(Datum, Option<Datum>)| {
+                let both = |(datum, beside_it): &(FieldValue, Option<FieldValue>)| {
                     let pairs = [(field.clone(), datum.to_value()), (beside.clone(), shown(beside_it))];
                     Value::Object(pairs.into_iter().collect::<Map<_, _>>())
                 };
@@ -176,25 +187,25 @@ impl Aggregate {
         match self {
             Self::Count(_) | Self::Sum(_) | Self::Mean(_) => 64,
             Self::Min(_) | Self::Max(_) | Self::First(_) | Self::Last(_) => 32 + datum,
-            Self::Distinct(_) => DISTINCT_MAX * (TOLD_APART_BYTES + 8),
+            Self::Distinct(_) => DISTINCT_MAX * (DISTINCT_KEY_BYTES + 8),
             Self::Top { count, beside, .. } => count * datum * if beside.is_some() { 2 } else { 1 },
         }
     }
 }
 
 /// A truncated value for error messages.
-fn cut(value: &Value) -> String {
+fn truncate_for_error(value: &Value) -> String {
     value.to_string().chars().take(40).collect()
 }
 
 /// The key under which `distinct` counts a value: the value itself if it is short, else its digest.
-fn told_apart(value: &Value) -> String {
+fn distinct_key(value: &Value) -> String {
     let text = value_text(value);
-    if text.len() < TOLD_APART_BYTES {
+    if text.len() < DISTINCT_KEY_BYTES {
         return text;
     }
     let digest = Sha256::digest(text.as_bytes());
-    digest.iter().take(TOLD_APART_BYTES / 2).map(|byte| format!("{byte:02x}")).collect()
+    digest.iter().take(DISTINCT_KEY_BYTES / 2).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Replaces `mine` with `other` if it is unset, or if `other` compares to it as `wanted`.
@@ -204,7 +215,7 @@ fn keep_extreme<T: Clone + Ord>(mine: &mut Option<T>, other: Option<&T>, wanted:
     }
 }
 
-impl Partial {
+impl PartialAggregate {
     /// Merges another partial result of the same kind.
     ///
     /// # Panics
@@ -212,11 +223,11 @@ impl Partial {
     pub(crate) fn merge(&mut self, other: &Self) {
         match (self, other) {
             (Self::Count(mine), Self::Count(other)) => *mine += other,
-            (Self::Sum(mine), Self::Sum(other)) => *mine = mine.plus(*other),
+            (Self::Sum(mine), Self::Sum(other)) => *mine = mine.saturating_add(*other),
             (Self::Min(mine), Self::Min(other)) => keep_extreme(mine, other.as_ref(), Ordering::Less),
             (Self::Max(mine), Self::Max(other)) => keep_extreme(mine, other.as_ref(), Ordering::Greater),
             (Self::Mean(sum, count), Self::Mean(more, times)) => {
-                (*sum, *count) = (sum.plus(*more), *count + times);
+                (*sum, *count) = (sum.saturating_add(*more), *count + times);
             }
             (Self::Distinct(mine, is_more), Self::Distinct(other, were_more)) => {
                 mine.extend(other.iter().cloned());
@@ -244,18 +255,18 @@ impl Partial {
     }
 
     /// Its approximate stored size.
-    pub(crate) fn bytes(&self) -> usize {
-        let datum = |datum: &Option<Datum>| 16 + datum.as_ref().map_or(0, Datum::bytes);
+    pub(crate) fn estimated_bytes(&self) -> usize {
+        let datum = |datum: &Option<FieldValue>| 16 + datum.as_ref().map_or(0, FieldValue::estimated_bytes);
         match self {
             Self::Count(_) => 24,
             Self::Sum(_) | Self::Mean(..) => 64,
             Self::Min(of) | Self::Max(of) => datum(of),
             Self::Distinct(values, _) => 24 + values.iter().map(|value| value.len() + 3).sum::<usize>(),
             Self::First(dated) | Self::Last(dated) => {
-                48 + dated.as_ref().map_or(0, |(_, datum)| datum.bytes())
+                48 + dated.as_ref().map_or(0, |(_, datum)| datum.estimated_bytes())
             }
             Self::Top(_, values) => {
-                24 + values.iter().map(|(of, beside)| of.bytes() + datum(beside)).sum::<usize>()
+                24 + values.iter().map(|(of, beside)| of.estimated_bytes() + datum(beside)).sum::<usize>()
             }
         }
     }
@@ -269,12 +280,13 @@ mod tests {
     use rand::{RngExt, SeedableRng};
     use serde_json::json;
 
-    fn fields(value: Value) -> Fields {
-        Fields::of(value)
+    fn fields(value: Value) -> RecordFields {
+        RecordFields::from_json(value)
     }
 
-    fn merged(aggregate: &Aggregate, records: &[(i64, Fields)]) -> Partial {
-        let mut singles = records.iter().map(|(time, fields)| aggregate.single(fields, *time).unwrap());
+    fn merged(aggregate: &AggregateFunction, records: &[(i64, RecordFields)]) -> PartialAggregate {
+        let mut singles =
+            records.iter().map(|(time, fields)| aggregate.partial_from_record(fields, *time).unwrap());
         let first = singles.next().unwrap();
         singles.fold(first, |mut sum, single| {
             sum.merge(&single);
@@ -305,8 +317,8 @@ mod tests {
             ("top 2 n", json!([10, 9])),
             ("top 2 n who", json!([{"n": 10, "who": "ada"}, {"n": 9, "who": "bob"}])),
         ] {
-            let aggregate = Aggregate::parse(text).unwrap();
-            assert_eq!(aggregate.result(&merged(&aggregate, &records)), result, "{text}");
+            let aggregate = AggregateFunction::parse(text).unwrap();
+            assert_eq!(aggregate.final_value(&merged(&aggregate, &records)), result, "{text}");
         }
     }
 
@@ -314,10 +326,10 @@ mod tests {
     #[test]
     fn nonsense_is_refused() {
         for text in ["", "sum", "sum a b", "median n", "top n", "top 0 n", "top 101 n"] {
-            assert!(Aggregate::parse(text).is_err(), "{text}");
+            assert!(AggregateFunction::parse(text).is_err(), "{text}");
         }
-        let sum = Aggregate::parse("sum n").unwrap();
-        assert!(sum.single(&fields(json!({"n": "many"})), 0).unwrap_err().contains("no number"));
+        let sum = AggregateFunction::parse("sum n").unwrap();
+        assert!(sum.partial_from_record(&fields(json!({"n": "many"})), 0).unwrap_err().contains("no number"));
     }
 
     /// The result does not depend on how records are split or merged, even beyond the limit of `distinct`.
@@ -337,21 +349,21 @@ mod tests {
         for seed in 0..20 {
             let mut random = StdRng::seed_from_u64(seed);
             let many = if seed == 0 { 2 * DISTINCT_MAX } else { 60 };
-            let mut records: Vec<(i64, Fields)> = (0..many)
+            let mut records: Vec<(i64, RecordFields)> = (0..many)
                 .map(|number| {
                     let n = if seed == 0 { json!(number) } else { json!(random.random_range(-9..9)) };
                     (random.random_range(0..9), fields(json!({"n": n, "who": random.random_range(0..3)})))
                 })
                 .collect();
             for text in aggregates {
-                let aggregate = Aggregate::parse(text).unwrap();
+                let aggregate = AggregateFunction::parse(text).unwrap();
                 let whole = merged(&aggregate, &records);
                 records.shuffle(&mut random);
                 let (left, right) = records.split_at(random.random_range(1..many - 1));
                 let mut parts = merged(&aggregate, right);
                 parts.merge(&merged(&aggregate, left));
                 assert_eq!(parts, whole, "{text}, seed {seed}");
-                assert!(parts.bytes() <= aggregate.bytes_max() + 64, "{text}");
+                assert!(parts.estimated_bytes() <= aggregate.bytes_max() + 64, "{text}");
             }
         }
     }

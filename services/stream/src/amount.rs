@@ -19,9 +19,9 @@ const SIGNIFICANT_MAX: usize = 36;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Amount(i128);
+pub(crate) struct FixedDecimal(i128);
 
-impl Amount {
+impl FixedDecimal {
     /// Parses `12`, `-0.5` or `3e6`; `None` if `text` is not a number or exceeds 10¹⁸.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (number, exponent) = match text.split_once(['e', 'E']) {
@@ -54,7 +54,7 @@ impl Amount {
     }
 
     /// Converts a JSON number or a numeric string.
-    pub(crate) fn of(value: &Value) -> Option<Self> {
+    pub(crate) fn from_json(value: &Value) -> Option<Self> {
         match value {
             Value::Number(number) => match number.as_i64() {
                 Some(whole) if i128::from(whole).abs() * ONE <= UNITS_MAX => {
@@ -67,12 +67,12 @@ impl Amount {
         }
     }
 
-    pub(crate) fn plus(self, other: Self) -> Self {
+    pub(crate) fn saturating_add(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }
 
     /// Divides by `by`, with rounding.
-    pub(crate) fn divided(self, by: u64) -> Self {
+    pub(crate) fn div_rounded(self, by: u64) -> Self {
         let by = i128::from(by.max(1));
         let half = if self.0 < 0 { -by / 2 } else { by / 2 };
         Self(self.0.saturating_add(half) / by)
@@ -86,7 +86,7 @@ impl Amount {
     }
 }
 
-impl fmt::Display for Amount {
+impl fmt::Display for FixedDecimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (sign, units) = (if self.0 < 0 { "-" } else { "" }, self.0.unsigned_abs());
         let (whole, part) = (units / ONE.unsigned_abs(), units % ONE.unsigned_abs());
@@ -97,13 +97,13 @@ impl fmt::Display for Amount {
     }
 }
 
-impl Serialize for Amount {
+impl Serialize for FixedDecimal {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-impl<'de> Deserialize<'de> for Amount {
+impl<'de> Deserialize<'de> for FixedDecimal {
     /// Sums may exceed the limit on input values.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
@@ -133,23 +133,23 @@ mod tests {
             ("00000000000000000000000000000000000000000000001", "1"),
             ("1000000000000000000", "1000000000000000000"),
         ] {
-            let amount = Amount::parse(text).unwrap();
+            let amount = FixedDecimal::parse(text).unwrap();
             assert_eq!(amount.to_string(), same, "{text}");
-            let kept: Amount = serde_json::from_str(&serde_json::to_string(&amount).unwrap()).unwrap();
+            let kept: FixedDecimal = serde_json::from_str(&serde_json::to_string(&amount).unwrap()).unwrap();
             assert_eq!(kept, amount);
         }
         for text in ["", "-", ".", "1,5", "0x1", "1e", "e5", "NaN", "1 2", "1e18.5", "1e19", "1e400", "--1"] {
-            assert_eq!(Amount::parse(text), None, "{text}");
+            assert_eq!(FixedDecimal::parse(text), None, "{text}");
         }
     }
 
     /// Tenths add up to a whole, which floating point does not promise.
     #[test]
     fn sums_are_exact() {
-        let tenth = Amount::of(&serde_json::json!(0.1)).unwrap();
-        let sum = (0..10).fold(Amount::default(), |sum, _| sum.plus(tenth));
+        let tenth = FixedDecimal::from_json(&serde_json::json!(0.1)).unwrap();
+        let sum = (0..10).fold(FixedDecimal::default(), |sum, _| sum.saturating_add(tenth));
         assert_eq!(sum.to_value(), serde_json::json!(1));
-        assert_eq!(sum.divided(3).to_value(), serde_json::json!(0.333333333));
-        assert_eq!(Amount::parse("-2").unwrap().divided(3).to_string(), "-0.666666667");
+        assert_eq!(sum.div_rounded(3).to_value(), serde_json::json!(0.333333333));
+        assert_eq!(FixedDecimal::parse("-2").unwrap().div_rounded(3).to_string(), "-0.666666667");
     }
 }

@@ -6,25 +6,25 @@ use std::collections::BTreeMap;
 
 /// A job's event-time progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Clock {
+pub(crate) struct WatermarkTracker {
     /// The watermark, which never decreases.
     mark: Option<i64>,
     /// The source's splits, such as files. Each is roughly ordered by itself, with no order between splits.
-    splits: BTreeMap<u32, Split>,
+    splits: BTreeMap<u32, SplitProgress>,
     /// The latest timestamp of any split.
     latest: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Split {
+struct SplitProgress {
     latest: Option<i64>,
     /// Whether the split has unread records; if so it holds the watermark back.
     has_more: bool,
 }
 
-impl Clock {
+impl WatermarkTracker {
     /// The watermark; `None` before the first record.
-    pub(crate) fn mark(&self) -> Option<i64> {
+    pub(crate) fn watermark(&self) -> Option<i64> {
         self.mark
     }
 
@@ -34,7 +34,7 @@ impl Clock {
     }
 
     /// Records that `split` delivered a record with this timestamp.
-    pub(crate) fn pass(&mut self, split: u32, time: i64, disorder_ms: i64) {
+    pub(crate) fn observe_record(&mut self, split: u32, time: i64, disorder_ms: i64) {
         let of = self.splits.entry(split).or_default();
         let was = of.latest;
         of.latest = was.max(Some(time));
@@ -46,13 +46,13 @@ impl Clock {
     }
 
     /// Records whether a split has more to read or is drained for now.
-    pub(crate) fn has_more(&mut self, split: u32, has_more: bool, disorder_ms: i64) {
+    pub(crate) fn set_has_more(&mut self, split: u32, has_more: bool, disorder_ms: i64) {
         self.splits.entry(split).or_default().has_more = has_more;
         self.advance(disorder_ms);
     }
 
     /// Advances the watermark without records.
-    pub(crate) fn at_least(&mut self, time: i64) {
+    pub(crate) fn advance_to(&mut self, time: i64) {
         self.mark = self.mark.max(Some(time));
     }
 
@@ -73,21 +73,21 @@ mod tests {
     /// The watermark waits for the slowest unfinished split, follows the latest timestamp once all are drained, and never
     /// decreases.
     #[test]
-    fn the_slowest_part_holds_it() {
-        let mut clock = Clock::default();
-        clock.has_more(1, true, 5);
-        clock.has_more(2, true, 5);
-        clock.pass(1, 100, 5);
-        assert_eq!(clock.mark(), None);
-        clock.pass(2, 50, 5);
-        assert_eq!(clock.mark(), Some(45));
-        clock.pass(2, 20, 5);
-        clock.has_more(2, false, 5);
-        assert_eq!(clock.mark(), Some(95));
-        clock.has_more(2, true, 5);
-        clock.pass(2, 60, 5);
-        assert_eq!((clock.mark(), clock.latest()), (Some(95), Some(100)));
-        clock.at_least(200);
-        assert_eq!(clock.mark(), Some(200));
+    fn the_slowest_split_holds_the_watermark() {
+        let mut clock = WatermarkTracker::default();
+        clock.set_has_more(1, true, 5);
+        clock.set_has_more(2, true, 5);
+        clock.observe_record(1, 100, 5);
+        assert_eq!(clock.watermark(), None);
+        clock.observe_record(2, 50, 5);
+        assert_eq!(clock.watermark(), Some(45));
+        clock.observe_record(2, 20, 5);
+        clock.set_has_more(2, false, 5);
+        assert_eq!(clock.watermark(), Some(95));
+        clock.set_has_more(2, true, 5);
+        clock.observe_record(2, 60, 5);
+        assert_eq!((clock.watermark(), clock.latest()), (Some(95), Some(100)));
+        clock.advance_to(200);
+        assert_eq!(clock.watermark(), Some(200));
     }
 }

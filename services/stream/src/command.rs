@@ -3,9 +3,11 @@
 mod batch;
 
 use crate::KIND;
-use crate::description::{Description, Names};
+use crate::description::{OneOrManyNames, StreamJobDescription};
 use crate::fields::value_text;
-use crate::jobs::{Glance, Jobs, Pace, Part, Refusal, Shown};
+use crate::jobs::{
+    JobPartProgress, ProcessingMode, StreamJobClient, StreamJobError, StreamJobResults, StreamJobSummary,
+};
 use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::{Map, Value, json};
@@ -37,11 +39,11 @@ pub(crate) struct StreamArgs {
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
     #[command(subcommand)]
-    command: Command,
+    command: StreamSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum StreamSubcommand {
     /// Start a job, or resume a stopped one
     Run {
         /// Its description, in TOML or JSON
@@ -82,10 +84,10 @@ enum Command {
     Remove { job: String },
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
+impl From<StreamJobError> for Failure {
+    fn from(refusal: StreamJobError) -> Self {
         match refusal {
-            Refusal::Failed(error) => error.into(),
+            StreamJobError::Failed(error) => error.into(),
             other => Self::Failed(other.to_string()),
         }
     }
@@ -93,58 +95,67 @@ impl From<Refusal> for Failure {
 
 pub(crate) async fn run(args: StreamArgs) -> Result<(), Failure> {
     let StreamArgs { nodes, output, command } = args;
-    if let Command::Check { file } = &command {
-        return read(file).map(drop);
+    if let StreamSubcommand::Check { file } = &command {
+        return read_description(file).map(drop);
     }
     let client = nodes.connect().await?;
-    let jobs = Jobs::new(&client);
+    let jobs = StreamJobClient::new(&client);
     match command {
-        Command::Run { file, batch: true, strict, .. } => run_batch(&jobs, &file, strict, output).await,
-        Command::Run { file, every, .. } => {
-            begin(&client, &file, every.map_or(Pace::Stream, Pace::Every)).await
+        StreamSubcommand::Run { file, batch: true, strict, .. } => {
+            run_batch(&jobs, &file, strict, output).await
         }
-        Command::Check { .. } => Ok(()),
-        Command::List => {
-            let text = |job: &Glance| match output {
+        StreamSubcommand::Run { file, every, .. } => {
+            start_stream(&client, &file, every.map_or(ProcessingMode::Stream, ProcessingMode::Every)).await
+        }
+        StreamSubcommand::Check { .. } => Ok(()),
+        StreamSubcommand::List => {
+            let text = |job: &StreamJobSummary| match output {
                 OutputFormat::Json => json!(job).to_string(),
-                OutputFormat::Text => escape::line(line(job)),
+                OutputFormat::Text => escape::line(format_job_status(job)),
             };
             Ok(jobs.list().await?.iter().try_for_each(|job| write_line(&text(job)))?)
         }
-        Command::Show { job, late: true, .. } => {
+        StreamSubcommand::Show { job, late: true, .. } => {
             Ok(jobs.late(&job).await?.iter().try_for_each(|record| write_line(&record.to_string()))?)
         }
-        Command::Show { job, group, limit, .. } => show(&jobs, &job, &group, limit, output).await,
-        Command::Stop { job } => Ok(jobs.stop(&job).await?),
-        Command::Remove { job } => Ok(jobs.remove(&job).await?),
+        StreamSubcommand::Show { job, group, limit, .. } => {
+            show_results(&jobs, &job, &group, limit, output).await
+        }
+        StreamSubcommand::Stop { job } => Ok(jobs.stop(&job).await?),
+        StreamSubcommand::Remove { job } => Ok(jobs.remove(&job).await?),
     }
 }
 
 /// Reads a job description, and resolves its paths relative to the file.
-fn read(file: &Path) -> Result<Description, Failure> {
+fn read_description(file: &Path) -> Result<StreamJobDescription, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
     let encoding = TextEncoding::detect(&bytes);
     let text = encoding.decode(&bytes).ok().and_then(|text| String::from_utf8(text.into_owned()).ok());
     let text = text.ok_or_else(|| wrong(format!("the file is not valid {encoding}")))?;
-    let mut description = Description::parse(&text).map_err(wrong)?;
+    let mut description = StreamJobDescription::parse(&text).map_err(wrong)?;
     let folder = std::path::absolute(parent_folder(file)).map_err(|error| wrong(error.to_string()))?;
     let whole = |path: &String| folder.join(path).to_string_lossy().into_owned();
     if !description.source.files.all().is_empty() {
-        description.source.files = Names::Several(description.source.files.all().iter().map(whole).collect());
+        description.source.files =
+            OneOrManyNames::Several(description.source.files.all().iter().map(whole).collect());
     }
     description.sink.file = description.sink.file.as_ref().map(whole);
     description.check().map_err(wrong)?;
     Ok(description)
 }
 
-async fn send_files(jobs: &Jobs, description: &Description, file: &Path) -> Result<Vec<Sent>, Failure> {
+async fn send_files(
+    jobs: &StreamJobClient,
+    description: &StreamJobDescription,
+    file: &Path,
+) -> Result<Vec<Sent>, Failure> {
     jobs.send(description, parent_folder(file)).await.map_err(|error| Failure::Failed(error.to_string()))
 }
 
 /// Starts a stream. It stays queued in the cluster if no worker is available.
-async fn begin(client: &Client, file: &Path, pace: Pace) -> Result<(), Failure> {
-    let (jobs, description) = (Jobs::new(client), read(file)?);
+async fn start_stream(client: &Client, file: &Path, pace: ProcessingMode) -> Result<(), Failure> {
+    let (jobs, description) = (StreamJobClient::new(client), read_description(file)?);
     let name = jobs.begin(&description, pace, &send_files(&jobs, &description, file).await?).await?.name;
     write_line(&format!(
         "{name} begins: `flotilla stream list` says how far it is, `flotilla stream show {name}` what it came to"
@@ -157,8 +168,13 @@ async fn begin(client: &Client, file: &Path, pace: Pace) -> Result<(), Failure> 
     Ok(())
 }
 
-async fn run_batch(jobs: &Jobs, file: &Path, is_strict: bool, output: OutputFormat) -> Result<(), Failure> {
-    let description = read(file)?;
+async fn run_batch(
+    jobs: &StreamJobClient,
+    file: &Path,
+    is_strict: bool,
+    output: OutputFormat,
+) -> Result<(), Failure> {
+    let description = read_description(file)?;
     let name = &description.name;
     if !jobs.has_worker(NOTICE_TIME).await? {
         print_note(&format!("{name}: waiting for a worker"));
@@ -170,16 +186,17 @@ async fn run_batch(jobs: &Jobs, file: &Path, is_strict: bool, output: OutputForm
     }
     let files = send_files(jobs, &description, file).await?;
     let signals = ShutdownSignals::catch()?;
-    batch::wait(jobs, &jobs.begin(&description, Pace::Batch, &files).await?, signals).await?;
-    let skipped = jobs.skipped(name).await?;
+    batch::wait_for_batch(jobs, &jobs.begin(&description, ProcessingMode::Batch, &files).await?, signals)
+        .await?;
+    let skipped = jobs.describe_skipped(name).await?;
     // A closed stdout must not hide what was skipped.
-    let printed = print(&jobs.show(name, &[], RESULTS_SHOWN).await?, output);
+    let printed = print_results(&jobs.show(name, &[], RESULTS_SHOWN).await?, output);
     report_skipped(name, &skipped, is_strict).and(printed)
 }
 
 /// Prints results, and on stderr why they may be incomplete.
-async fn show(
-    jobs: &Jobs,
+async fn show_results(
+    jobs: &StreamJobClient,
     name: &str,
     group: &[String],
     limit: usize,
@@ -192,17 +209,17 @@ async fn show(
     if let Some(values) = values.filter(|values| shown.results.is_empty() && !values.is_empty()) {
         shown = jobs.show(name, &values, limit).await?;
     }
-    print(&shown, output)?;
+    print_results(&shown, output)?;
     if shown.glance.why.is_some() {
-        print_note(&line(&shown.glance));
+        print_note(&format_job_status(&shown.glance));
     }
-    jobs.skipped(name).await?.iter().for_each(|line| print_note(line));
+    jobs.describe_skipped(name).await?.iter().for_each(|line| print_note(line));
     Ok(())
 }
 
 /// Formats a job's status as one line.
-fn line(Glance { name, state, why, pace, parts }: &Glance) -> String {
-    let sum = |of: fn(&Part) -> u64| parts.iter().map(of).sum::<u64>();
+fn format_job_status(StreamJobSummary { name, state, why, pace, parts }: &StreamJobSummary) -> String {
+    let sum = |of: fn(&JobPartProgress) -> u64| parts.iter().map(of).sum::<u64>();
     let mut line = format!("{name}  {pace} {state}  {} records", sum(|part| part.records));
     for (count, word) in [
         (sum(|part| part.late), "late"),
@@ -227,7 +244,7 @@ fn line(Glance { name, state, why, pace, parts }: &Glance) -> String {
 }
 
 /// Prints one result per line, with its fields in order and two spaces between them.
-fn print(shown: &Shown, output: OutputFormat) -> Result<(), Failure> {
+fn print_results(shown: &StreamJobResults, output: OutputFormat) -> Result<(), Failure> {
     if output == OutputFormat::Json {
         return Ok(write_line(&json!(shown).to_string())?);
     }

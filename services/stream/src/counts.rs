@@ -1,6 +1,6 @@
 //! Counts of a job's processed and skipped records, and the report of the skipped ones.
 
-use crate::skipped::{ReasonCounts, counted};
+use crate::skipped::{SkipReasonCounts, pluralize};
 use serde::{Deserialize, Serialize};
 
 /// Record counts by outcome. Older releases neither write nor keep the counts by reason.
@@ -15,11 +15,11 @@ pub(crate) struct RecordCounts {
     pub(crate) why: Option<String>,
     /// Records that were deleted from their topic before they were read.
     pub(crate) missing: u64,
-    #[serde(default, skip_serializing_if = "ReasonCounts::is_empty")]
-    pub(crate) unread_by_reason: ReasonCounts,
+    #[serde(default, skip_serializing_if = "SkipReasonCounts::is_empty")]
+    pub(crate) unread_by_reason: SkipReasonCounts,
     /// Records that counted, but lack the field of an aggregate.
-    #[serde(default, skip_serializing_if = "ReasonCounts::is_empty")]
-    pub(crate) incomplete: ReasonCounts,
+    #[serde(default, skip_serializing_if = "SkipReasonCounts::is_empty")]
+    pub(crate) incomplete: SkipReasonCounts,
     /// What a batch over files did not read, as sentences. It is set at the batch's end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) file_notes: Vec<String>,
@@ -48,9 +48,9 @@ impl RecordCounts {
         ];
         let records = self.unread_by_reason.iter().chain(others).filter(|(count, _)| *count > 0);
         let records =
-            records.map(|(count, reason)| format!("skipped {}: {reason}", counted(count, "record")));
+            records.map(|(count, reason)| format!("skipped {}: {reason}", pluralize(count, "record")));
         let values = self.incomplete.iter().map(|(count, field)| {
-            format!("skipped {} in aggregates: the record has no {field}", counted(count, "value"))
+            format!("skipped {} in aggregates: the record has no {field}", pluralize(count, "value"))
         });
         records.chain(values).chain(self.file_notes.iter().cloned()).collect()
     }

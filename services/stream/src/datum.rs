@@ -1,6 +1,6 @@
 //! A field's value, as aggregates store and compare it.
 
-use crate::amount::Amount;
+use crate::amount::FixedDecimal;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -9,22 +9,22 @@ pub(crate) const DATUM_BYTES_MAX: usize = 512;
 
 /// Numbers sort before texts.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Datum {
+pub(crate) enum FieldValue {
     #[serde(rename = "n")]
-    Number(Amount),
+    Number(FixedDecimal),
     #[serde(rename = "t")]
     Text(String),
 }
 
-impl Datum {
+impl FieldValue {
     /// Converts a field's value; `None` if it is absent or null.
     ///
     /// # Errors
     /// If the value is too long.
-    pub(crate) fn of(value: Option<&Value>) -> Result<Option<Self>, String> {
+    pub(crate) fn from_json(value: Option<&Value>) -> Result<Option<Self>, String> {
         let text = match value {
             None | Some(Value::Null) => return Ok(None),
-            Some(number @ Value::Number(_)) => match Amount::of(number) {
+            Some(number @ Value::Number(_)) => match FixedDecimal::from_json(number) {
                 Some(amount) => return Ok(Some(Self::Number(amount))),
                 None => number.to_string(),
             },
@@ -38,10 +38,10 @@ impl Datum {
     }
 
     /// Like `of`, but numeric text becomes a number, so that `9` is less than `10` in CSV input too.
-    pub(crate) fn compared(value: Option<&Value>) -> Result<Option<Self>, String> {
-        let datum = Self::of(value)?;
+    pub(crate) fn from_json_comparable(value: Option<&Value>) -> Result<Option<Self>, String> {
+        let datum = Self::from_json(value)?;
         Ok(datum.map(|datum| match datum {
-            Self::Text(text) => Amount::parse(text.trim()).map_or(Self::Text(text), Self::Number),
+            Self::Text(text) => FixedDecimal::parse(text.trim()).map_or(Self::Text(text), Self::Number),
             number => number,
         }))
     }
@@ -54,7 +54,7 @@ impl Datum {
     }
 
     /// Its approximate stored size.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn estimated_bytes(&self) -> usize {
         match self {
             Self::Number(_) => 24,
             Self::Text(text) => 16 + text.len(),

@@ -7,54 +7,56 @@ use std::collections::BTreeMap;
 /// What a job reads, computes and writes. Unknown fields are rejected; the values are validated when the job starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Description {
+#[schemars(rename = "Description")]
+pub struct StreamJobDescription {
     /// The job's name: lowercase letters, digits, `-`, `_` and points.
     pub name: String,
     /// The fields that records are grouped by.
-    #[serde(default, skip_serializing_if = "Names::is_empty")]
-    pub key: Names,
+    #[serde(default, skip_serializing_if = "OneOrManyNames::is_empty")]
+    pub key: OneOrManyNames,
     /// How many workers share the job; the groups are partitioned among them.
-    #[serde(default = "one")]
+    #[serde(default = "default_parts")]
     pub parts: u32,
     /// The name of the one worker that runs the job, for files that exist on one machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on: Option<String>,
     /// The input.
-    pub source: Source,
+    pub source: SourceConfig,
     /// Transformations applied in order to each record before aggregation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub map: Vec<MapStep>,
     /// Event-time windows.
     #[serde(default)]
-    pub window: WindowWanted,
+    pub window: WindowConfig,
     /// The aggregates by name, as in `total = "sum amount"`.
     pub aggregate: BTreeMap<String, String>,
     /// Where results are written; they can be queried even without a sink.
     #[serde(default)]
-    pub sink: Sink,
+    pub sink: SinkConfig,
 }
 
-fn one() -> u32 {
+fn default_parts() -> u32 {
     1
 }
 
 /// One name, or several.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
-pub enum Names {
+#[schemars(rename = "Names")]
+pub enum OneOrManyNames {
     /// A single name.
     One(String),
     /// A list of names.
     Several(Vec<String>),
 }
 
-impl Default for Names {
+impl Default for OneOrManyNames {
     fn default() -> Self {
         Self::Several(Vec::new())
     }
 }
 
-impl Names {
+impl OneOrManyNames {
     /// The names as a slice.
     pub fn all(&self) -> &[String] {
         match self {
@@ -71,7 +73,8 @@ impl Names {
 /// The input: one of `topic`, `keys` and `files`, and the record format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Source {
+#[schemars(rename = "Source")]
+pub struct SourceConfig {
     /// A durable topic; each message is a record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
@@ -82,8 +85,8 @@ pub struct Source {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub space: Option<String>,
     /// Files, or patterns of them, as `/var/log/shop/*.log`: each line is a record.
-    #[serde(skip_serializing_if = "Names::is_empty")]
-    pub files: Names,
+    #[serde(skip_serializing_if = "OneOrManyNames::is_empty")]
+    pub files: OneOrManyNames,
     /// `json` or `text`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<String>,
@@ -132,7 +135,7 @@ pub struct MapStep {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Window")]
-pub struct WindowWanted {
+pub struct WindowConfig {
     /// The field that holds the event time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
@@ -165,7 +168,8 @@ pub struct WindowWanted {
 /// At most one of `keys`, `topic` and `file`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Sink {
+#[schemars(rename = "Sink")]
+pub struct SinkConfig {
     /// The prefix of the keys that hold the results, one each.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<String>,
@@ -183,7 +187,7 @@ pub struct Sink {
     pub when: Option<String>,
 }
 
-impl Description {
+impl StreamJobDescription {
     /// Parses TOML, or JSON if the text starts with `{`.
     ///
     /// # Errors

@@ -18,32 +18,32 @@ const GROUP_BYTES_MAX: usize = 1_024;
 
 /// A record's named values. Nested values are addressed by path, as in `customer.city`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Fields(pub(crate) Map<String, Value>);
+pub(crate) struct RecordFields(pub(crate) Map<String, Value>);
 
 /// A CSV reader. Readers break when cloned, so clones share one.
 #[derive(Clone, Debug)]
-pub(crate) struct Lines(Arc<Mutex<Separated>>);
+pub(crate) struct SharedCsvReader(Arc<Mutex<Separated>>);
 
 /// The format of input records.
 #[derive(Clone, Debug)]
-pub(crate) enum Format {
+pub(crate) enum RecordFormat {
     Json,
     Text,
     /// Separated fields, which may be quoted.
-    Separated(Lines, Vec<String>),
+    Separated(SharedCsvReader, Vec<String>),
     /// Named groups become fields.
     Pattern(Regex),
 }
 
-impl Fields {
-    pub(crate) fn of(value: Value) -> Self {
+impl RecordFields {
+    pub(crate) fn from_json(value: Value) -> Self {
         match value {
             Value::Object(fields) => Self(fields),
-            other => Self::one(VALUE, other),
+            other => Self::with_single_field(VALUE, other),
         }
     }
 
-    pub(crate) fn one(name: &str, value: Value) -> Self {
+    pub(crate) fn with_single_field(name: &str, value: Value) -> Self {
         Self([(name.to_owned(), value)].into_iter().collect())
     }
 
@@ -62,7 +62,7 @@ impl Fields {
     ///
     /// # Errors
     /// If a field is absent or the key is too long.
-    pub(crate) fn group(&self, names: &[String]) -> Result<String, String> {
+    pub(crate) fn group_key(&self, names: &[String]) -> Result<String, String> {
         let mut values = Vec::with_capacity(names.len());
         for name in names {
             values.push(match self.find(name) {
@@ -85,25 +85,25 @@ pub(crate) fn value_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-impl Format {
+impl RecordFormat {
     /// Parses one record.
     ///
     /// # Errors
     /// Why the record cannot be parsed.
-    pub(crate) fn read(&self, record: &[u8]) -> Result<Fields, String> {
+    pub(crate) fn parse_record(&self, record: &[u8]) -> Result<RecordFields, String> {
         let encoding = TextEncoding::detect(record);
         let record = &*encoding.decode(record).map_err(|_| format!("record is not valid {encoding}"))?;
         let text = || std::str::from_utf8(record).map_err(|_| "record is not UTF-8".to_owned());
         match self {
-            Self::Json => {
-                serde_json::from_slice(record).map(Fields::of).map_err(|error| format!("no JSON: {error}"))
-            }
-            Self::Text => Ok(Fields::one(TEXT, text()?.into())),
-            Self::Separated(reader, names) => separated(reader, names, text()?),
+            Self::Json => serde_json::from_slice(record)
+                .map(RecordFields::from_json)
+                .map_err(|error| format!("no JSON: {error}")),
+            Self::Text => Ok(RecordFields::with_single_field(TEXT, text()?.into())),
+            Self::Separated(reader, names) => parse_csv_line(reader, names, text()?),
             Self::Pattern(pattern) => {
                 let found = pattern.captures(text()?).ok_or("record does not match the pattern")?;
                 let named = |name: &str| Some((name.to_owned(), found.name(name)?.as_str().into()));
-                Ok(Fields(pattern.capture_names().flatten().filter_map(named).collect()))
+                Ok(RecordFields(pattern.capture_names().flatten().filter_map(named).collect()))
             }
         }
     }
@@ -113,7 +113,9 @@ impl Format {
     /// # Errors
     /// If it holds them in another order: the fields of all further lines would be mixed up.
     pub(crate) fn is_header(&self, line: &[u8]) -> Result<bool, String> {
-        let (Self::Separated(_, names), Ok(fields)) = (self, self.read(line)) else { return Ok(false) };
+        let (Self::Separated(_, names), Ok(fields)) = (self, self.parse_record(line)) else {
+            return Ok(false);
+        };
         let found: Vec<&str> =
             names.iter().filter_map(|name| Some(fields.find(name)?.as_str()?.trim())).collect();
         let is_same = |name: &str, found: &str| name.to_lowercase() == found.to_lowercase();
@@ -129,7 +131,11 @@ impl Format {
     }
 }
 
-fn separated(Lines(reader): &Lines, names: &[String], line: &str) -> Result<Fields, String> {
+fn parse_csv_line(
+    SharedCsvReader(reader): &SharedCsvReader,
+    names: &[String],
+    line: &str,
+) -> Result<RecordFields, String> {
     let mut reader = reader.lock();
     reader.reset();
     let line = format!("{line}\n");
@@ -148,12 +154,12 @@ fn separated(Lines(reader): &Lines, names: &[String], line: &str) -> Result<Fiel
         fields.insert(name.clone(), value.into());
         begin = end;
     }
-    Ok(Fields(fields))
+    Ok(RecordFields(fields))
 }
 
 /// A reader for lines with this separator.
-pub(crate) fn separated_by(separator: u8) -> Lines {
-    Lines(Arc::new(Mutex::new(ReaderBuilder::new().delimiter(separator).build())))
+pub(crate) fn csv_reader(separator: u8) -> SharedCsvReader {
+    SharedCsvReader(Arc::new(Mutex::new(ReaderBuilder::new().delimiter(separator).build())))
 }
 
 #[cfg(test)]
@@ -161,19 +167,20 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn read(format: &Format, record: &str) -> Result<Value, String> {
-        format.read(record.as_bytes()).map(|fields| Value::Object(fields.0))
+    fn read(format: &RecordFormat, record: &str) -> Result<Value, String> {
+        format.parse_record(record.as_bytes()).map(|fields| Value::Object(fields.0))
     }
 
     /// Each format extracts the expected fields, and explains why a record cannot be parsed.
     #[test]
     fn formats_find_fields() {
-        assert_eq!(read(&Format::Json, r#"{"a":{"b":[1,2]}}"#), Ok(json!({"a": {"b": [1, 2]}})));
-        assert_eq!(read(&Format::Json, "42"), Ok(json!({"value": 42})));
-        assert!(read(&Format::Json, "{").unwrap_err().starts_with("no JSON"));
-        assert_eq!(read(&Format::Json, "\u{feff}42"), read(&Format::Json, "4\x002\0"));
-        assert_eq!(read(&Format::Text, "a b"), Ok(json!({"text": "a b"})));
-        let table = Format::Separated(separated_by(b','), vec!["who".into(), "what".into(), "note".into()]);
+        assert_eq!(read(&RecordFormat::Json, r#"{"a":{"b":[1,2]}}"#), Ok(json!({"a": {"b": [1, 2]}})));
+        assert_eq!(read(&RecordFormat::Json, "42"), Ok(json!({"value": 42})));
+        assert!(read(&RecordFormat::Json, "{").unwrap_err().starts_with("no JSON"));
+        assert_eq!(read(&RecordFormat::Json, "\u{feff}42"), read(&RecordFormat::Json, "4\x002\0"));
+        assert_eq!(read(&RecordFormat::Text, "a b"), Ok(json!({"text": "a b"})));
+        let table =
+            RecordFormat::Separated(csv_reader(b','), vec!["who".into(), "what".into(), "note".into()]);
         assert_eq!(
             read(&table, r#"ada,"a, ""b""","#),
             Ok(json!({"who": "ada", "what": "a, \"b\"", "note": ""}))
@@ -187,7 +194,8 @@ mod tests {
         for line in ["a,b", "a,b,c,d", "a", ""] {
             assert!(read(&table, line).is_err(), "{line}");
         }
-        let pattern = Format::Pattern(Regex::new(r"^(?<ip>\S+) .* (?<status>\d{3})( (?<more>x))?$").unwrap());
+        let pattern =
+            RecordFormat::Pattern(Regex::new(r"^(?<ip>\S+) .* (?<status>\d{3})( (?<more>x))?$").unwrap());
         assert_eq!(read(&pattern, "::1 GET / 200"), Ok(json!({"ip": "::1", "status": "200"})));
         assert!(read(&pattern, "nothing").is_err());
     }
@@ -195,11 +203,11 @@ mod tests {
     /// An exact field name takes precedence over a path.
     #[test]
     fn paths_lead_to_fields() {
-        let fields = Fields::of(json!({"a.b": 1, "a": {"b": 2, "c": [{"d": 3}]}}));
+        let fields = RecordFields::from_json(json!({"a.b": 1, "a": {"b": 2, "c": [{"d": 3}]}}));
         assert_eq!(fields.find("a.b"), Some(&json!(1)));
         assert_eq!(fields.find("a.c.0.d"), Some(&json!(3)));
         assert_eq!(fields.find("a.x"), None);
-        assert_eq!(fields.group(&["a.b".into(), "a.c".into()]).unwrap(), r#"["1","[{\"d\":3}]"]"#);
-        assert!(fields.group(&["x".into()]).unwrap_err().contains("has no x"));
+        assert_eq!(fields.group_key(&["a.b".into(), "a.c".into()]).unwrap(), r#"["1","[{\"d\":3}]"]"#);
+        assert!(fields.group_key(&["x".into()]).unwrap_err().contains("has no x"));
     }
 }

@@ -1,14 +1,14 @@
 //! The executor of stream jobs: reads a source from the job's checkpoint and commits the results.
 
-use crate::description::Description;
+use crate::description::StreamJobDescription;
 use crate::idle::IdleTimer;
-use crate::map::{Workshop, mapped};
-use crate::names::{Layer, Place};
-use crate::plan::Plan;
-use crate::run::{Head, Run};
+use crate::map::{MapProgramContext, map_source_batch};
+use crate::names::{LayerKeys, ResultLayer};
+use crate::plan::StreamJobPlan;
+use crate::run::{StreamCheckpoint, StreamProcessor};
 use crate::sink;
-use crate::source::{Source, first_position, position_after};
-use crate::store::Store;
+use crate::source::{SourceReader, initial_position, position_after_batch};
+use crate::store::CheckpointStore;
 use crate::view::read_checkpoint;
 use client::Client;
 use futures_util::future::BoxFuture;
@@ -20,35 +20,35 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// How long a read waits for the source before the idle timer is checked.
-const PATIENCE: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The same for jobs that run at intervals; a timeout then means that the source is drained.
-const PATIENCE_OF_ROUNDS: Duration = Duration::from_millis(100);
+const INTERVAL_READ_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A batch commits at least this often, which bounds the input read again after a crash.
-const BATCH_PACE: Duration = Duration::from_secs(10);
+const BATCH_COMMIT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often the source's lag is measured.
-const LAG_PACE: Duration = Duration::from_secs(5);
+const LAG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The backoff after a failure, which doubles up to the maximum.
-const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// A batch aborts its attempt after this many failures without a commit in between. A stream never does.
-const SETBACKS_MAX: u32 = 8;
+const FAILURES_MAX: u32 = 8;
 
 /// A batch fails if its program fails after this many consecutive failures.
 const PROGRAM_RETRIES_MAX: u32 = 3;
 
 /// Executes the parts of stream jobs: tasks of the kind `stream`.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Streaming;
+pub struct StreamExecutor;
 
 /// The task payload for one part of a job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct What {
-    pub(crate) description: Description,
+pub(crate) struct StreamTaskSpec {
+    pub(crate) description: StreamJobDescription,
     pub(crate) part: u32,
     /// The batch's number; `None` for a stream.
     pub(crate) batch: Option<u64>,
@@ -56,96 +56,113 @@ pub(crate) struct What {
     pub(crate) every_ms: Option<u64>,
 }
 
-impl Hand for Streaming {
+impl Hand for StreamExecutor {
     fn kind(&self) -> &'static str {
         crate::KIND
     }
 
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
         Box::pin(async move {
-            let what: What = serde_json::from_value(turn.order().what.clone())
+            let what: StreamTaskSpec = serde_json::from_value(turn.order().what.clone())
                 .map_err(|error| Trouble::Never(format!("invalid stream task payload: {error}")))?;
-            let plan = Plan::of(&what.description).map_err(Trouble::Never)?;
+            let plan = StreamJobPlan::compile(&what.description).map_err(Trouble::Never)?;
             tokio::select! {
                 // Cancelling is safe: uncommitted input is read again.
                 () = turn.over() => Err(Trouble::Again("the attempt was ended".to_owned())),
-                result = go_on(&turn, &what, &plan) => result,
+                result = run_with_retries(&turn, &what, &plan) => result,
             }
         })
     }
 }
 
 /// Runs the part, resuming from the last commit after each failure.
-async fn go_on(turn: &Turn, what: &What, plan: &Plan) -> Result<Value, Trouble> {
+async fn run_with_retries(
+    turn: &Turn,
+    what: &StreamTaskSpec,
+    plan: &StreamJobPlan,
+) -> Result<Value, Trouble> {
     let mut setbacks = 0;
     loop {
-        let why = match read(turn, what, plan, &mut setbacks).await {
+        let why = match process_from_checkpoint(turn, what, plan, &mut setbacks).await {
             Err(Trouble::Again(why)) => why,
             ended => return ended,
         };
         turn.say(&format!("goes on from the last commit: {why}"));
         turn.progress(json!({ "retrying": why }));
         setbacks += 1;
-        if what.batch.is_some() && setbacks >= SETBACKS_MAX {
+        if what.batch.is_some() && setbacks >= FAILURES_MAX {
             return Err(Trouble::Again(why));
         }
-        sleep((PAUSE * 2_u32.saturating_pow(setbacks.min(16))).min(PAUSE_MAX)).await;
+        sleep((BACKOFF_MIN * 2_u32.saturating_pow(setbacks.min(16))).min(BACKOFF_MAX)).await;
     }
 }
 
 /// The state of a running attempt.
-struct Reading<'r> {
+struct StreamAttempt<'r> {
     turn: &'r Turn,
-    plan: &'r Plan,
-    store: Store<'r>,
-    run: Run,
+    plan: &'r StreamJobPlan,
+    store: CheckpointStore<'r>,
+    run: StreamProcessor,
     committed: Instant,
     /// When the source was last checked for being drained.
     idle_checked: Option<Instant>,
-    setbacks: &'r mut u32,
+    failures: &'r mut u32,
 }
 
-async fn read(turn: &Turn, what: &What, plan: &Plan, setbacks: &mut u32) -> Result<Value, Trouble> {
+async fn process_from_checkpoint(
+    turn: &Turn,
+    what: &StreamTaskSpec,
+    plan: &StreamJobPlan,
+    setbacks: &mut u32,
+) -> Result<Value, Trouble> {
     let (client, is_batch) = (turn.client(), what.batch.is_some());
     let job = (&*what.description.name, what.part, what.batch);
-    let (mut store, head) = Store::open(turn, plan, job).await?;
+    let (mut store, head) = CheckpointStore::open(turn, plan, job).await?;
     let head = match head {
         Some(head) => head,
-        None => first(client, plan, what, store.base()).await?,
+        None => initial_checkpoint(client, plan, what, store.base_batch()).await?,
     };
-    let cells = store.take_over(&head).await?;
-    let mut source = Source::open(client, &plan.source, &head.position, is_batch);
-    let run = Run::new(plan.rules(is_batch), plan.keeps_late, head, cells);
-    let mut reading =
-        Reading { turn, plan, store, run, committed: Instant::now(), idle_checked: None, setbacks };
-    reading.carry().await?;
-    if reading.run.head.has_ended {
-        return reading.end().await;
+    let cells = store.fence_and_load(&head).await?;
+    let mut source = SourceReader::open(client, &plan.source, &head.position, is_batch);
+    let run = StreamProcessor::new(plan.rules(is_batch), plan.keeps_late, head, cells);
+    let mut reading = StreamAttempt {
+        turn,
+        plan,
+        store,
+        run,
+        committed: Instant::now(),
+        idle_checked: None,
+        failures: setbacks,
+    };
+    reading.flush_to_sink().await?;
+    if reading.run.checkpoint.has_ended {
+        return reading.finish_batch().await;
     }
     let say = |bytes: &[u8]| turn.write(Stream::Stdout, bytes);
-    let workshop = Workshop { folder: turn.folder(), environment: turn.environment(), say: &say };
+    let workshop =
+        MapProgramContext { folder: turn.folder(), environment: turn.environment(), log_stderr: &say };
     let every = what.every_ms.map(Duration::from_millis);
-    let patience = if every.is_some() { PATIENCE_OF_ROUNDS } else { PATIENCE };
+    let patience = if every.is_some() { INTERVAL_READ_TIMEOUT } else { READ_TIMEOUT };
     let (mut idle, mut looked, mut lag) = (IdleTimer::new(), None, None);
     let mut round = Instant::now();
     loop {
         let started = Instant::now();
         let portion = source.next(patience).await?;
-        let silence = idle.silence(started, patience);
+        let silence = idle.idle_duration(started, patience);
         let (is_last, is_idle) = (portion.is_last, portion.is_idle());
-        let mut entries = match mapped(plan, what.part, portion, workshop).await {
-            Err(Trouble::Again(why)) if is_batch && *reading.setbacks >= PROGRAM_RETRIES_MAX => {
+        let mut entries = match map_source_batch(plan, what.part, portion, workshop).await {
+            Err(Trouble::Again(why)) if is_batch && *reading.failures >= PROGRAM_RETRIES_MAX => {
                 return Err(Trouble::Never(why));
             }
             entries => entries?,
         };
-        reading.take(&mut entries).await?;
+        reading.process_entries(&mut entries).await?;
         if is_last {
             // Every part reads the same files; one reports them.
             if what.part == 0 {
-                reading.run.head.counts.file_notes = source.skipped().await?;
+                reading.run.checkpoint.counts.file_notes = source.describe_skipped().await?;
             }
-            return reading.end().await;
+            return reading.finish_batch().await;
         }
         if !is_idle {
             idle.reset();
@@ -153,19 +170,19 @@ async fn read(turn: &Turn, what: &What, plan: &Plan, setbacks: &mut u32) -> Resu
             reading.advance_while_idle(&mut source, silence).await?;
         }
         let is_due = match (is_batch, every) {
-            (true, _) => reading.committed.elapsed() >= BATCH_PACE,
+            (true, _) => reading.committed.elapsed() >= BATCH_COMMIT_INTERVAL,
             (false, None) => true,
             (false, Some(every)) => is_idle || round.elapsed() >= every,
         };
-        if is_due && reading.run.has_news() {
+        if is_due && reading.run.has_changes() {
             reading.commit().await?;
         }
         if is_idle {
             lag = Some(0);
-        } else if looked.is_none_or(|looked: Instant| looked.elapsed() >= LAG_PACE) {
+        } else if looked.is_none_or(|looked: Instant| looked.elapsed() >= LAG_CHECK_INTERVAL) {
             (lag, looked) = (source.lag(client).await, Some(Instant::now()));
         }
-        reading.tell(lag);
+        reading.report_progress(lag);
         if let Some(every) = every.filter(|_| is_due) {
             // If a round took longer than the interval, the next starts at once.
             sleep_until(round + every).await;
@@ -175,82 +192,99 @@ async fn read(turn: &Turn, what: &What, plan: &Plan, setbacks: &mut u32) -> Resu
 }
 
 /// A layer's initial checkpoint: a batch covers all existing input, and a stream starts after its base batch.
-async fn first(client: &Client, plan: &Plan, what: &What, base: u64) -> Result<Head, Trouble> {
+async fn initial_checkpoint(
+    client: &Client,
+    plan: &StreamJobPlan,
+    what: &StreamTaskSpec,
+    base: u64,
+) -> Result<StreamCheckpoint, Trouble> {
     let is_batch = what.batch.is_some();
     let position = if is_batch || base == 0 {
-        first_position(client, &plan.source, is_batch).await?
+        initial_position(client, &plan.source, is_batch).await?
     } else {
-        let place = Place { job: what.description.name.clone(), part: what.part, layer: Layer::Batch(base) };
+        let place = LayerKeys {
+            job: what.description.name.clone(),
+            part: what.part,
+            layer: ResultLayer::Batch(base),
+        };
         let head = read_checkpoint(&client.space(crate::SPACE), &place).await?;
         let head = head.ok_or_else(|| Trouble::Again("the batch before has gone".to_owned()))?;
-        position_after(&head.position)
+        position_after_batch(&head.position)
     };
-    let file_bytes = sink::file_bytes(plan, what.part).await?;
-    Ok(Head { file_bytes, life: rand::random(), ..Head::new(position) })
+    let file_bytes = sink::sink_file_length(plan, what.part).await?;
+    Ok(StreamCheckpoint { file_bytes, life: rand::random(), ..StreamCheckpoint::new(position) })
 }
 
-impl Reading<'_> {
+impl StreamAttempt<'_> {
     /// Processes entries, with as many commits as they need.
-    async fn take(&mut self, entries: &mut VecDeque<crate::run::Entry>) -> Result<(), Trouble> {
+    async fn process_entries(
+        &mut self,
+        entries: &mut VecDeque<crate::run::PipelineEntry>,
+    ) -> Result<(), Trouble> {
         let too_many = |_| {
             let most = crate::machine::CELLS_MAX;
             Trouble::Never(format!(
                 "more than {most} groups are open: a wider key or shorter windows make fewer"
             ))
         };
-        while self.run.take(entries).map_err(too_many)? {
+        while self.run.apply_entries(entries).map_err(too_many)? {
             self.commit().await?;
         }
         Ok(())
     }
 
     /// Advances the watermark by a `silence` of the source that has lasted for the job's idle time.
-    async fn advance_while_idle(&mut self, source: &mut Source, silence: Duration) -> Result<(), Trouble> {
+    async fn advance_while_idle(
+        &mut self,
+        source: &mut SourceReader,
+        silence: Duration,
+    ) -> Result<(), Trouble> {
         let silence_ms = i64::try_from(silence.as_millis()).unwrap_or(i64::MAX);
         // The check costs requests, and without an open window no result waits for it.
-        let is_due = self.run.open_cells() > 0 || self.idle_checked.is_none_or(|at| at.elapsed() >= LAG_PACE);
+        let is_due = self.run.open_cells() > 0
+            || self.idle_checked.is_none_or(|at| at.elapsed() >= LAG_CHECK_INTERVAL);
         if !is_due || self.plan.idle_ms.is_none_or(|idle_ms| silence_ms < idle_ms) {
             return Ok(());
         }
         self.idle_checked = Some(Instant::now());
         if source.is_drained(self.turn.client()).await {
-            self.run.goes_on(silence_ms);
-            self.take(&mut VecDeque::new()).await?;
+            self.run.advance_idle_time(silence_ms);
+            self.process_entries(&mut VecDeque::new()).await?;
         }
         Ok(())
     }
 
     async fn commit(&mut self) -> Result<(), Trouble> {
-        let commit = self.run.commit();
-        self.store.write(commit, &mut self.run.head).await?;
-        self.carry().await?;
-        (self.committed, *self.setbacks) = (Instant::now(), 0);
+        let commit = self.run.take_commit();
+        self.store.write_commit(commit, &mut self.run.checkpoint).await?;
+        self.flush_to_sink().await?;
+        (self.committed, *self.failures) = (Instant::now(), 0);
         Ok(())
     }
 
-    async fn carry(&mut self) -> Result<(), Trouble> {
-        sink::carry(self.turn, self.plan, &mut self.store, &mut self.run.head).await
+    async fn flush_to_sink(&mut self) -> Result<(), Trouble> {
+        sink::flush_outbox(self.turn, self.plan, &mut self.store, &mut self.run.checkpoint).await
     }
 
     /// Finishes a batch: emits all results and makes them replace those of the previous batch.
-    async fn end(mut self) -> Result<Value, Trouble> {
-        self.run.end();
-        self.take(&mut VecDeque::new()).await?;
+    async fn finish_batch(mut self) -> Result<Value, Trouble> {
+        self.run.end_input();
+        self.process_entries(&mut VecDeque::new()).await?;
         self.commit().await?;
-        self.store.becomes_base().await?;
-        self.tell(Some(0));
-        let counts = &self.run.head.counts;
+        self.store.promote_to_base().await?;
+        self.report_progress(Some(0));
+        let counts = &self.run.checkpoint.counts;
         Ok(json!({ "records": counts.records, "late": counts.late, "unread": counts.unread }))
     }
 
-    fn tell(&self, lag: Option<u64>) {
-        let Head { counts, clock, .. } = &self.run.head;
+    fn report_progress(&self, lag: Option<u64>) {
+        let StreamCheckpoint { counts, clock, .. } = &self.run.checkpoint;
         self.turn.progress(json!({
             "records": counts.records,
             "late": counts.late,
             "unread": counts.unread,
             "groups": self.run.open_cells(),
-            "watermark": clock.mark(),
+            "watermark": clock.watermark(),
             "lag": lag,
         }));
     }

@@ -26,7 +26,7 @@ impl IdleTimer {
 
     /// How long the source has been silent, after a read that began at `started` has just ended empty; `None` if the read overran its
     /// `timeout`, because a timer that fires after a pause wins against records that are still in the socket.
-    pub(crate) fn silence(&self, started: Instant, timeout: Duration) -> Option<Duration> {
+    pub(crate) fn idle_duration(&self, started: Instant, timeout: Duration) -> Option<Duration> {
         (started.elapsed() <= timeout + OVERRUN_MAX).then(|| self.active_at.elapsed())
     }
 }
@@ -44,7 +44,7 @@ mod tests {
         for (read_secs, silence_secs) in [(1, Some(1)), (3, None), (1, Some(5))] {
             let started = Instant::now();
             advance(Duration::from_secs(read_secs)).await;
-            assert_eq!(timer.silence(started, TIMEOUT), silence_secs.map(Duration::from_secs));
+            assert_eq!(timer.idle_duration(started, TIMEOUT), silence_secs.map(Duration::from_secs));
         }
     }
 }

@@ -69,10 +69,15 @@ mod store;
 mod view;
 mod window;
 
-pub use description::{Description, MapStep, Names, Sink, Source, WindowWanted};
-pub use hand::Streaming;
-pub use jobs::{Begun, Glance, Jobs, Pace, Part, Refusal, Shown};
-pub use routes::pace;
+pub use description::{
+    MapStep, OneOrManyNames, SinkConfig, SourceConfig, StreamJobDescription, WindowConfig,
+};
+pub use hand::StreamExecutor;
+pub use jobs::{
+    JobPartProgress, ProcessingMode, StartedStreamJob, StreamJobClient, StreamJobError, StreamJobResults,
+    StreamJobSummary,
+};
+pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, Group};
 use service_host::{Host, Page, Parts, Service, Task};
@@ -80,22 +85,32 @@ use service_work::HandFactory;
 use std::any::Any;
 use std::sync::Arc;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    JobPartProgress as Part, OneOrManyNames as Names, ProcessingMode as Pace, SinkConfig as Sink,
+    SourceConfig as Source, StartedStreamJob as Begun, StreamExecutor as Streaming, StreamJobClient as Jobs,
+    StreamJobDescription as Description, StreamJobError as Refusal, StreamJobResults as Shown,
+    StreamJobSummary as Glance, StreamService as Streams, WindowConfig as WindowWanted,
+    parse_interval_mode as pace,
+};
+
 /// The space that stores the jobs, which is also the service's name.
 pub const SPACE: &str = "stream";
 
-/// The kind of task that [`Streaming`] executes.
+/// The kind of task that [`StreamExecutor`] executes.
 pub const KIND: &str = "stream";
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
-    Streams
+    StreamService
 }
 
 /// The stream processing service.
 #[derive(Clone, Copy, Debug)]
-pub struct Streams;
+pub struct StreamService;
 
-impl Service for Streams {
+impl Service for StreamService {
     fn name(&self) -> &'static str {
         SPACE
     }
@@ -118,15 +133,16 @@ impl Service for Streams {
     }
 
     fn extension(&self) -> Option<Box<dyn Any>> {
-        Some(Box::<HandFactory>::new(|_| vec![Arc::new(Streaming)]))
+        Some(Box::<HandFactory>::new(|_| vec![Arc::new(StreamExecutor)]))
     }
 
     fn parts(&self, _host: &Host) -> Parts {
         // Runs on every node: a singleton task would need the jobs' space, which a cluster without jobs does not have.
-        let keep = |host: Host| async move { Jobs::new(host.client()).keep().await };
+        let keep =
+            |host: Host| async move { StreamJobClient::new(host.client()).reopen_exhausted_tasks().await };
         Parts::new()
             .routes(routes::routes())
             .task(Task::on_every_node("keep", keep))
-            .page(Page::new("Streams", page::page))
+            .page(Page::new("Streams", page::render_page))
     }
 }

@@ -4,9 +4,9 @@
 //! A **cell** is one group's state in one window. It is open until the watermark passes its end; then it is complete and its
 //! result is emitted. Late records still update it until it is over.
 
-use crate::aggregate::Partial;
-use crate::clock::Clock;
-use crate::window::{Span, Window};
+use crate::aggregate::PartialAggregate;
+use crate::clock::WatermarkTracker;
+use crate::window::{WindowBounds, WindowKind};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,24 +16,24 @@ pub(crate) const CELLS_MAX: usize = 1_000_000;
 
 /// A job's windowing rules and commit limits.
 #[derive(Clone, Debug)]
-pub(crate) struct Rules {
-    pub(crate) window: Window,
+pub(crate) struct WindowingRules {
+    pub(crate) window: WindowKind,
     /// How far a record may lag behind the latest one without being late.
     pub(crate) disorder_ms: i64,
     /// How long late records still update a result.
     pub(crate) lateness_ms: i64,
     /// Whether results are emitted on each change, and not only when complete.
-    pub(crate) tells_changes: bool,
+    pub(crate) emits_changes: bool,
     /// How many finished cells are retained for queries; older ones are deleted.
     pub(crate) kept_max: usize,
     /// The maximum size of one result, in bytes.
     pub(crate) cell_bytes_max: usize,
-    pub(crate) room: Room,
+    pub(crate) commit_limits: CommitLimits,
 }
 
 /// The limits of one commit. The last step may exceed them by one cell and what it replaces.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Room {
+pub(crate) struct CommitLimits {
     /// Results and deleted cells, which go into one transaction with the position.
     pub(crate) changes: usize,
     /// The results' bytes.
@@ -45,18 +45,18 @@ pub(crate) struct Room {
 
 /// A record reduced to its time, group and partial aggregates.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Event {
+pub(crate) struct KeyedRecordEvent {
     pub(crate) split: u32,
     pub(crate) time: i64,
     pub(crate) group: Arc<str>,
-    pub(crate) partials: Vec<Partial>,
+    pub(crate) partials: Vec<PartialAggregate>,
 }
 
 /// A group and the start of a window.
-pub(crate) type CellKey = (Arc<str>, i64);
+pub(crate) type GroupWindowKey = (Arc<str>, i64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Stage {
+pub(crate) enum WindowStage {
     Open,
     Complete,
     /// Final, and no longer held in memory.
@@ -65,47 +65,47 @@ pub(crate) enum Stage {
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Cell {
+pub(crate) struct WindowAggregateCell {
     pub(crate) until: i64,
-    pub(crate) stage: Stage,
+    pub(crate) stage: WindowStage,
     /// How often its result was emitted.
     pub(crate) told: u32,
     /// Which of its two storage slots holds it. A write staged before its commit uses the other slot, and leaves the
     /// committed value intact.
     #[serde(skip)]
     pub(crate) place: bool,
-    pub(crate) partials: Vec<Partial>,
+    pub(crate) partials: Vec<PartialAggregate>,
 }
 
 /// A result to emit; `partials` is `None` if an earlier result is withdrawn because its window has merged into another.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Told {
+pub(crate) struct EmittedWindowResult {
     pub(crate) group: Arc<str>,
-    pub(crate) span: Span,
+    pub(crate) span: WindowBounds,
     /// The result's sequence number for this group and window.
     pub(crate) revision: u32,
     pub(crate) is_complete: bool,
-    pub(crate) partials: Option<Vec<Partial>>,
+    pub(crate) partials: Option<Vec<PartialAggregate>>,
 }
 
 /// What has changed since the last commit.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Changes {
-    pub(crate) cells: Vec<(CellKey, Cell)>,
+pub(crate) struct WindowStateChanges {
+    pub(crate) cells: Vec<(GroupWindowKey, WindowAggregateCell)>,
     /// Deleted cells.
-    pub(crate) gone: Vec<CellKey>,
-    pub(crate) told: Vec<Told>,
+    pub(crate) deleted: Vec<GroupWindowKey>,
+    pub(crate) results: Vec<EmittedWindowResult>,
     /// Whether the cells are too many for one transaction; each then switches slots and must be written first.
     pub(crate) is_staged: bool,
 }
 
 /// There are more groups than a worker can hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TooMany;
+pub(crate) struct TooManyGroupsError;
 
 /// How far a record was applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Taken {
+pub(crate) struct ApplyEventProgress {
     /// The window to continue with after the next commit; `None` if the record is in all of its windows.
     pub(crate) next: Option<usize>,
     /// The starts of the windows that were already over.
@@ -114,19 +114,19 @@ pub(crate) struct Taken {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Machine {
-    rules: Rules,
-    pub(crate) clock: Clock,
+pub(crate) struct WindowAggregator {
+    rules: WindowingRules,
+    pub(crate) clock: WatermarkTracker,
     /// The cells that are not over.
-    cells: BTreeMap<CellKey, Cell>,
+    cells: BTreeMap<GroupWindowKey, WindowAggregateCell>,
     /// The watermark at which each cell next changes stage.
     due: BTreeSet<(i64, Arc<str>, i64)>,
     /// The cells that are over, by their end.
     kept: BTreeSet<(i64, Arc<str>, i64)>,
     /// Changed since the last commit.
-    dirty: BTreeMap<CellKey, Dirty>,
-    gone: BTreeSet<CellKey>,
-    withdrawn: Vec<Told>,
+    dirty: BTreeMap<GroupWindowKey, DirtyCellInfo>,
+    gone: BTreeSet<GroupWindowKey>,
+    withdrawn: Vec<EmittedWindowResult>,
     /// The approximate size of the changed cells, in bytes.
     weight: usize,
     /// The number and size of the results that are due.
@@ -134,18 +134,22 @@ pub(crate) struct Machine {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Dirty {
+struct DirtyCellInfo {
     /// Whether its result is due.
-    tells: bool,
+    emits: bool,
     bytes: usize,
 }
 
 /// A row's overhead beyond its cell and its group.
 const ROW_BYTES: usize = 100;
 
-impl Machine {
+impl WindowAggregator {
     /// Resumes from committed state.
-    pub(crate) fn new(rules: Rules, clock: Clock, cells: impl IntoIterator<Item = (CellKey, Cell)>) -> Self {
+    pub(crate) fn new(
+        rules: WindowingRules,
+        clock: WatermarkTracker,
+        cells: impl IntoIterator<Item = (GroupWindowKey, WindowAggregateCell)>,
+    ) -> Self {
         let mut machine = Self {
             rules,
             clock,
@@ -159,10 +163,10 @@ impl Machine {
             due_results: (0, 0),
         };
         for (key, cell) in cells {
-            if cell.stage == Stage::Over {
+            if cell.stage == WindowStage::Over {
                 machine.kept.insert((cell.until, key.0, key.1));
             } else {
-                machine.due.insert(machine.due_of(&key, &cell));
+                machine.due.insert(machine.next_stage_deadline(&key, &cell));
                 machine.cells.insert(key, cell);
             }
         }
@@ -173,31 +177,35 @@ impl Machine {
     ///
     /// # Errors
     /// If there are too many groups.
-    pub(crate) fn take(&mut self, event: &Event, from: usize) -> Result<Taken, TooMany> {
-        let mut taken = Taken::default();
-        let spans = self.rules.window.around(event.time);
+    pub(crate) fn apply_event(
+        &mut self,
+        event: &KeyedRecordEvent,
+        from: usize,
+    ) -> Result<ApplyEventProgress, TooManyGroupsError> {
+        let mut taken = ApplyEventProgress::default();
+        let spans = self.rules.window.windows_containing(event.time);
         for (place, span) in spans.into_iter().enumerate().skip(from) {
-            if self.is_full() {
+            if self.is_commit_full() {
                 taken.next = Some(place);
                 return Ok(taken);
             }
             let is_in = match self.rules.window {
-                Window::Session { .. } => self.prolong(event, span),
-                _ => self.add(event, span),
+                WindowKind::Session { .. } => self.add_to_session(event, span),
+                _ => self.add_to_window(event, span),
             };
             if !is_in {
                 taken.late.push(span.0);
             }
             if self.cells.len() > CELLS_MAX {
-                return Err(TooMany);
+                return Err(TooManyGroupsError);
             }
         }
-        self.clock.pass(event.split, event.time, self.rules.disorder_ms);
+        self.clock.observe_record(event.split, event.time, self.rules.disorder_ms);
         Ok(taken)
     }
 
     /// Adds a record to a window; false if the window is over.
-    fn add(&mut self, event: &Event, (start, until): Span) -> bool {
+    fn add_to_window(&mut self, event: &KeyedRecordEvent, (start, until): WindowBounds) -> bool {
         if self.is_over(until) {
             return false;
         }
@@ -205,19 +213,19 @@ impl Machine {
         match self.cells.get_mut(&key) {
             Some(cell) => {
                 cell.merge(&event.partials);
-                let tells = self.rules.tells_changes || cell.stage == Stage::Complete;
-                self.touch(&key, tells, bytes_of(&event.partials));
+                let tells = self.rules.emits_changes || cell.stage == WindowStage::Complete;
+                self.mark_dirty(&key, tells, partials_bytes(&event.partials));
             }
-            None => self.open(key, Cell::new(until, event.partials.clone())),
+            None => self.open_cell(key, WindowAggregateCell::new(until, event.partials.clone())),
         }
         true
     }
 
     /// Adds a record to the sessions that it touches, merging them, or starts a session; false if it is too late.
-    fn prolong(&mut self, event: &Event, (start, until): Span) -> bool {
+    fn add_to_session(&mut self, event: &KeyedRecordEvent, (start, until): WindowBounds) -> bool {
         let of_group = (event.group.clone(), i64::MIN)..=(event.group.clone(), until);
         let touching = self.cells.range(of_group).rev().take_while(|(_, cell)| cell.until >= start);
-        let mut touching: Vec<CellKey> =
+        let mut touching: Vec<GroupWindowKey> =
             touching.filter(|(_, cell)| !self.is_over(cell.until)).map(|(key, _)| key.clone()).collect();
         if touching.is_empty() && self.is_over(until) {
             return false;
@@ -226,34 +234,34 @@ impl Machine {
         let (key, mut joined) = match touching.pop_if(|key| key.1 <= start) {
             Some(key) => {
                 let Some(mut cell) = self.cells.remove(&key) else { return false };
-                self.due.remove(&self.due_of(&key, &cell));
+                self.due.remove(&self.next_stage_deadline(&key, &cell));
                 cell.merge(&event.partials);
                 (key, cell)
             }
-            None => ((event.group.clone(), start), Cell::new(until, event.partials.clone())),
+            None => ((event.group.clone(), start), WindowAggregateCell::new(until, event.partials.clone())),
         };
         let mut end = until;
         for key in touching {
             let Some(cell) = self.cells.remove(&key) else { continue };
-            self.due.remove(&self.due_of(&key, &cell));
+            self.due.remove(&self.next_stage_deadline(&key, &cell));
             joined.merge(&cell.partials);
             end = end.max(cell.until);
-            self.leave(key, cell);
+            self.withdraw_merged_cell(key, cell);
         }
         if end > joined.until {
-            (joined.until, joined.stage) = (end, Stage::Open);
+            (joined.until, joined.stage) = (end, WindowStage::Open);
         }
-        let tells = self.rules.tells_changes || joined.stage == Stage::Complete;
-        self.due.insert(self.due_of(&key, &joined));
+        let tells = self.rules.emits_changes || joined.stage == WindowStage::Complete;
+        self.due.insert(self.next_stage_deadline(&key, &joined));
         self.cells.insert(key.clone(), joined);
-        self.touch(&key, tells, bytes_of(&event.partials));
+        self.mark_dirty(&key, tells, partials_bytes(&event.partials));
         true
     }
 
     /// Removes a cell that has merged into another, and withdraws its result.
-    fn leave(&mut self, key: CellKey, cell: Cell) {
+    fn withdraw_merged_cell(&mut self, key: GroupWindowKey, cell: WindowAggregateCell) {
         if cell.told > 0 {
-            self.withdrawn.push(Told {
+            self.withdrawn.push(EmittedWindowResult {
                 group: key.0.clone(),
                 span: (key.1, cell.until),
                 revision: cell.told + 1,
@@ -261,17 +269,17 @@ impl Machine {
                 partials: None,
             });
         }
-        self.forget(&key);
+        self.clear_dirty(&key);
         self.gone.insert(key);
     }
 
-    fn forget(&mut self, key: &CellKey) {
+    fn clear_dirty(&mut self, key: &GroupWindowKey) {
         if let Some(dirty) = self.dirty.remove(key) {
-            self.count(dirty, false);
+            self.adjust_commit_size(dirty, false);
         }
     }
 
-    fn count(&mut self, Dirty { tells, bytes }: Dirty, is_more: bool) {
+    fn adjust_commit_size(&mut self, DirtyCellInfo { emits: tells, bytes }: DirtyCellInfo, is_more: bool) {
         let (results, result_bytes) = if tells { (1, bytes) } else { (0, 0) };
         let counted = |sum: &mut usize, some| if is_more { *sum += some } else { *sum -= some };
         counted(&mut self.weight, bytes);
@@ -279,63 +287,64 @@ impl Machine {
         counted(&mut self.due_results.1, result_bytes);
     }
 
-    fn open(&mut self, key: CellKey, cell: Cell) {
-        self.due.insert(self.due_of(&key, &cell));
+    fn open_cell(&mut self, key: GroupWindowKey, cell: WindowAggregateCell) {
+        self.due.insert(self.next_stage_deadline(&key, &cell));
         self.cells.insert(key.clone(), cell);
-        self.touch(&key, self.rules.tells_changes, 0);
+        self.mark_dirty(&key, self.rules.emits_changes, 0);
     }
 
     /// Marks a cell for the next commit, after it grew by at most `more` bytes.
-    fn touch(&mut self, key: &CellKey, tells: bool, more: usize) {
+    fn mark_dirty(&mut self, key: &GroupWindowKey, tells: bool, more: usize) {
         let around = key.0.len() + ROW_BYTES;
         let next = if let Some(dirty) = self.dirty.get_mut(key) {
             // Cap the estimate: it grows with each record, but a cell's size is bounded.
             let bytes = (dirty.bytes + more).min(around + self.rules.cell_bytes_max).max(dirty.bytes);
-            let next = Dirty { tells: dirty.tells | tells, bytes };
+            let next = DirtyCellInfo { emits: dirty.emits | tells, bytes };
             let last = std::mem::replace(dirty, next);
-            self.count(last, false);
+            self.adjust_commit_size(last, false);
             next
         } else {
-            let bytes = self.cells.get(key).map_or(0, |cell| bytes_of(&cell.partials));
-            let next = Dirty { tells, bytes: around + bytes };
+            let bytes = self.cells.get(key).map_or(0, |cell| partials_bytes(&cell.partials));
+            let next = DirtyCellInfo { emits: tells, bytes: around + bytes };
             self.dirty.insert(key.clone(), next);
             next
         };
-        self.count(next, true);
+        self.adjust_commit_size(next, true);
     }
 
     /// Advances the windows that the watermark has passed, until the commit is full; true if none are left.
-    pub(crate) fn settle(&mut self) -> bool {
+    pub(crate) fn apply_watermark(&mut self) -> bool {
         loop {
-            let mark = self.clock.mark();
+            let mark = self.clock.watermark();
             if self.due.first().is_none_or(|(at, ..)| Some(*at) > mark) {
                 return true;
             }
-            if self.is_full() {
+            if self.is_commit_full() {
                 return false;
             }
             let Some((_, group, start)) = self.due.pop_first() else { return true };
             let key = (group, start);
             let Some(cell) = self.cells.get_mut(&key) else { continue };
             let (was, until) = (cell.stage, cell.until);
-            cell.stage = if was == Stage::Open { Stage::Complete } else { Stage::Over };
-            if was == Stage::Open {
-                let due = self.due_of(&key, &self.cells[&key]);
+            cell.stage = if was == WindowStage::Open { WindowStage::Complete } else { WindowStage::Over };
+            if was == WindowStage::Open {
+                let due = self.next_stage_deadline(&key, &self.cells[&key]);
                 self.due.insert(due);
             } else {
                 self.kept.insert((until, key.0.clone(), key.1));
             }
-            self.touch(&key, was == Stage::Open, 0);
+            self.mark_dirty(&key, was == WindowStage::Open, 0);
         }
     }
 
     /// Takes the changes since the last commit. The caller must commit all of them or discard this machine.
-    pub(crate) fn changes(&mut self) -> Changes {
-        let is_staged = self.dirty.len() > self.rules.room.changes || self.weight > self.rules.room.bytes;
-        let mut changes = Changes {
+    pub(crate) fn take_changes(&mut self) -> WindowStateChanges {
+        let is_staged = self.dirty.len() > self.rules.commit_limits.changes
+            || self.weight > self.rules.commit_limits.bytes;
+        let mut changes = WindowStateChanges {
             cells: Vec::with_capacity(self.dirty.len()),
-            gone: std::mem::take(&mut self.gone).into_iter().collect(),
-            told: std::mem::take(&mut self.withdrawn),
+            deleted: std::mem::take(&mut self.gone).into_iter().collect(),
+            results: std::mem::take(&mut self.withdrawn),
             is_staged,
         };
         let mut too_old = BTreeSet::new();
@@ -344,25 +353,26 @@ impl Machine {
         {
             too_old.insert((group, start));
         }
-        for (key, Dirty { tells, .. }) in std::mem::take(&mut self.dirty) {
+        for (key, DirtyCellInfo { emits: tells, .. }) in std::mem::take(&mut self.dirty) {
             let Some(cell) = self.cells.get_mut(&key) else { continue };
             cell.place ^= is_staged;
             if tells {
                 cell.told += 1;
-                changes.told.push(Told {
+                changes.results.push(EmittedWindowResult {
                     group: key.0.clone(),
                     span: (key.1, cell.until),
                     revision: cell.told,
-                    is_complete: cell.stage != Stage::Open,
+                    is_complete: cell.stage != WindowStage::Open,
                     partials: Some(cell.partials.clone()),
                 });
             }
-            let cell = if cell.stage == Stage::Over { self.cells.remove(&key) } else { Some(cell.clone()) };
+            let cell =
+                if cell.stage == WindowStage::Over { self.cells.remove(&key) } else { Some(cell.clone()) };
             if !too_old.contains(&key) {
                 changes.cells.extend(cell.map(|cell| (key, cell)));
             }
         }
-        changes.gone.extend(too_old);
+        changes.deleted.extend(too_old);
         (self.weight, self.due_results) = (0, (0, 0));
         changes
     }
@@ -373,8 +383,8 @@ impl Machine {
     }
 
     /// Whether the next commit is full.
-    pub(crate) fn is_full(&self) -> bool {
-        let room = self.rules.room;
+    pub(crate) fn is_commit_full(&self) -> bool {
+        let room = self.rules.commit_limits;
         let too_old = self.kept.len().saturating_sub(self.rules.kept_max);
         // A deleted cell is removed from both of its slots.
         let changes = self.due_results.0 + self.withdrawn.len() + 2 * (self.gone.len() + too_old);
@@ -390,30 +400,30 @@ impl Machine {
     }
 
     fn is_over(&self, until: i64) -> bool {
-        self.clock.mark().is_some_and(|mark| until.saturating_add(self.rules.lateness_ms) <= mark)
+        self.clock.watermark().is_some_and(|mark| until.saturating_add(self.rules.lateness_ms) <= mark)
     }
 
-    fn due_of(&self, key: &CellKey, cell: &Cell) -> (i64, Arc<str>, i64) {
+    fn next_stage_deadline(&self, key: &GroupWindowKey, cell: &WindowAggregateCell) -> (i64, Arc<str>, i64) {
         let at = match cell.stage {
-            Stage::Open => cell.until,
+            WindowStage::Open => cell.until,
             _ => cell.until.saturating_add(self.rules.lateness_ms),
         };
         (at, key.0.clone(), key.1)
     }
 }
 
-impl Cell {
-    pub(crate) fn new(until: i64, partials: Vec<Partial>) -> Self {
-        Self { until, stage: Stage::Open, told: 0, place: false, partials }
+impl WindowAggregateCell {
+    pub(crate) fn new(until: i64, partials: Vec<PartialAggregate>) -> Self {
+        Self { until, stage: WindowStage::Open, told: 0, place: false, partials }
     }
 
     /// Merges other partial aggregates into this cell.
-    pub(crate) fn merge(&mut self, partials: &[Partial]) {
+    pub(crate) fn merge(&mut self, partials: &[PartialAggregate]) {
         assert_eq!(self.partials.len(), partials.len(), "a job's results are always the same");
         self.partials.iter_mut().zip(partials).for_each(|(mine, other)| mine.merge(other));
     }
 }
 
-fn bytes_of(partials: &[Partial]) -> usize {
-    partials.iter().map(Partial::bytes).sum()
+fn partials_bytes(partials: &[PartialAggregate]) -> usize {
+    partials.iter().map(PartialAggregate::estimated_bytes).sum()
 }

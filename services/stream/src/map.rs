@@ -1,10 +1,10 @@
 //! The map stage: parses source records and runs them through a job's steps, some of which may be external programs.
 
-use crate::fields::{Fields, Format, TEXT};
-use crate::plan::{Origin, Plan, Work};
-use crate::run::Entry;
-use crate::source::{Item, Portion, Record};
-use crate::steps::Step;
+use crate::fields::{RecordFields, RecordFormat, TEXT};
+use crate::plan::{MapStage, SourcePlan, StreamJobPlan};
+use crate::run::PipelineEntry;
+use crate::source::{SourceBatch, SourceItem, SourceRecord};
+use crate::steps::BuiltinMapStep;
 use futures_util::future::try_join3;
 use serde_json::Value;
 use service_work::{Environment, Trouble};
@@ -22,70 +22,72 @@ const KEY: &str = "_key";
 const WRITTEN_BYTES_MAX: u64 = 256 << 20;
 
 /// How much of a program's standard error is read at a time.
-const LOG_PIECE_BYTES: usize = 8 << 10;
+const STDERR_CHUNK_BYTES: usize = 8 << 10;
 
 /// The working directory, environment and stderr sink of map programs.
 #[derive(Clone, Copy)]
-pub(crate) struct Workshop<'w> {
+pub(crate) struct MapProgramContext<'w> {
     pub(crate) folder: &'w Path,
     pub(crate) environment: &'w Environment,
-    pub(crate) say: &'w (dyn Fn(&[u8]) + Send + Sync),
+    pub(crate) log_stderr: &'w (dyn Fn(&[u8]) + Send + Sync),
 }
 
 /// Maps a source batch to the entries for one part of a job.
-pub(crate) async fn mapped(
-    plan: &Plan,
+pub(crate) async fn map_source_batch(
+    plan: &StreamJobPlan,
     part: u32,
-    mut portion: Portion,
-    workshop: Workshop<'_>,
-) -> Result<VecDeque<Entry>, Trouble> {
+    mut portion: SourceBatch,
+    workshop: MapProgramContext<'_>,
+) -> Result<VecDeque<PipelineEntry>, Trouble> {
     // A line's order is its offset, and a source batch comes from one file.
     let first_line = portion.items.iter().enumerate().find_map(|(place, item)| match item {
-        Item::Record(record) if record.order == 0 => Some((place, &record.bytes)),
+        SourceItem::Record(record) if record.order == 0 => Some((place, &record.bytes)),
         _ => None,
     });
-    if let (Origin::Files(_), Some((place, line))) = (&plan.source, first_line)
+    if let (SourcePlan::Files(_), Some((place, line))) = (&plan.source, first_line)
         && plan.format.is_header(line).map_err(Trouble::Never)?
     {
         portion.items.remove(place);
     }
-    if plan.steps.iter().any(|step| matches!(step, Work::Program { .. })) {
-        return by_programs(plan, part, portion, workshop).await;
+    if plan.steps.iter().any(|step| matches!(step, MapStage::Program { .. })) {
+        return map_with_programs(plan, part, portion, workshop).await;
     }
     let mut entries = VecDeque::with_capacity(portion.items.len());
     for item in portion.items {
         match item {
-            Item::Record(record) => {
+            SourceItem::Record(record) => {
                 let (split, order) = (record.split, record.order);
                 let steps = plan.steps.iter().filter_map(|step| match step {
-                    Work::Step(step) => Some(step),
-                    Work::Program { .. } => None,
+                    MapStage::Step(step) => Some(step),
+                    MapStage::Program { .. } => None,
                 });
-                match read(&plan.format, record).and_then(|fields| through(steps, vec![fields])) {
-                    Ok(all) => {
-                        entries.extend(all.into_iter().filter_map(|one| plan.entry(one, split, order, part)))
-                    }
-                    Err(why) => entries.extend(unread(part, why)),
+                match parse_source_record(&plan.format, record)
+                    .and_then(|fields| apply_steps(steps, vec![fields]))
+                {
+                    Ok(all) => entries.extend(
+                        all.into_iter().filter_map(|one| plan.record_to_entry(one, split, order, part)),
+                    ),
+                    Err(why) => entries.extend(unreadable_entry(part, why)),
                 }
             }
-            other => entries.extend(passed(part, other)),
+            other => entries.extend(control_entry(part, other)),
         }
     }
     Ok(entries)
 }
 
-fn read(format: &Format, record: Record) -> Result<Fields, String> {
-    let mut fields = format.read(&record.bytes)?;
+fn parse_source_record(format: &RecordFormat, record: SourceRecord) -> Result<RecordFields, String> {
+    let mut fields = format.parse_record(&record.bytes)?;
     if let Some(key) = record.key {
         fields.0.insert(KEY.to_owned(), key.into());
     }
     Ok(fields)
 }
 
-fn through<'s>(
-    steps: impl Iterator<Item = &'s Step>,
-    mut records: Vec<Fields>,
-) -> Result<Vec<Fields>, String> {
+fn apply_steps<'s>(
+    steps: impl Iterator<Item = &'s BuiltinMapStep>,
+    mut records: Vec<RecordFields>,
+) -> Result<Vec<RecordFields>, String> {
     for step in steps {
         let mut next = Vec::with_capacity(records.len());
         for record in records {
@@ -97,77 +99,77 @@ fn through<'s>(
 }
 
 /// Only the first part counts unreadable records.
-fn unread(part: u32, why: String) -> Option<Entry> {
-    (part == 0).then_some(Entry::Unread(why))
+fn unreadable_entry(part: u32, why: String) -> Option<PipelineEntry> {
+    (part == 0).then_some(PipelineEntry::Unreadable(why))
 }
 
-fn passed(part: u32, item: Item) -> Option<Entry> {
+fn control_entry(part: u32, item: SourceItem) -> Option<PipelineEntry> {
     match item {
-        Item::Unread(why) => unread(part, why),
-        Item::Passed(mark) => Some(Entry::Passed(mark)),
-        Item::HasMore(split, has_more) => Some(Entry::HasMore(split, has_more)),
-        Item::Record(_) => None,
+        SourceItem::Unreadable(why) => unreadable_entry(part, why),
+        SourceItem::Position(mark) => Some(PipelineEntry::Position(mark)),
+        SourceItem::HasMore(split, has_more) => Some(PipelineEntry::HasMore(split, has_more)),
+        SourceItem::Record(_) => None,
     }
 }
 
 /// A program's output lines cannot be traced to input records, so the position advances once, after the whole source batch.
-async fn by_programs(
-    plan: &Plan,
+async fn map_with_programs(
+    plan: &StreamJobPlan,
     part: u32,
-    portion: Portion,
-    workshop: Workshop<'_>,
-) -> Result<VecDeque<Entry>, Trouble> {
+    portion: SourceBatch,
+    workshop: MapProgramContext<'_>,
+) -> Result<VecDeque<PipelineEntry>, Trouble> {
     let (mut records, mut entries, mut behind) = (Vec::new(), VecDeque::new(), Vec::new());
     let (mut split, mut order) = (0, 0);
     for item in portion.items {
         match item {
-            Item::Record(record) => {
+            SourceItem::Record(record) => {
                 (split, order) = (record.split, record.order);
-                match read(&plan.format, record) {
+                match parse_source_record(&plan.format, record) {
                     Ok(fields) => records.push(fields),
-                    Err(why) => entries.extend(unread(part, why)),
+                    Err(why) => entries.extend(unreadable_entry(part, why)),
                 }
             }
             // The split holds the watermark back from now on.
-            Item::HasMore(split, true) => entries.push_back(Entry::HasMore(split, true)),
-            Item::Unread(why) => entries.extend(unread(part, why)),
-            other => behind.extend(passed(part, other)),
+            SourceItem::HasMore(split, true) => entries.push_back(PipelineEntry::HasMore(split, true)),
+            SourceItem::Unreadable(why) => entries.extend(unreadable_entry(part, why)),
+            other => behind.extend(control_entry(part, other)),
         }
     }
     for step in &plan.steps {
         let mut next = Vec::with_capacity(records.len());
         match step {
-            Work::Step(step) => {
+            MapStage::Step(step) => {
                 for record in records {
                     match step.apply(record) {
                         Ok(all) => next.extend(all),
-                        Err(why) => entries.extend(unread(part, why)),
+                        Err(why) => entries.extend(unreadable_entry(part, why)),
                     }
                 }
             }
-            Work::Program { .. } if records.is_empty() => {}
-            Work::Program { command, format } => {
-                for line in run(command, format, &records, workshop).await? {
-                    match format.read(&line) {
+            MapStage::Program { .. } if records.is_empty() => {}
+            MapStage::Program { command, format } => {
+                for line in run_map_program(command, format, &records, workshop).await? {
+                    match format.parse_record(&line) {
                         Ok(fields) => next.push(fields),
-                        Err(why) => entries.extend(unread(part, why)),
+                        Err(why) => entries.extend(unreadable_entry(part, why)),
                     }
                 }
             }
         }
         records = next;
     }
-    entries.extend(records.into_iter().filter_map(|one| plan.entry(one, split, order, part)));
+    entries.extend(records.into_iter().filter_map(|one| plan.record_to_entry(one, split, order, part)));
     entries.extend(behind);
     Ok(entries)
 }
 
 /// Pipes records through a program and returns its output lines.
-async fn run(
+async fn run_map_program(
     command: &[String],
-    format: &Format,
-    records: &[Fields],
-    workshop: Workshop<'_>,
+    format: &RecordFormat,
+    records: &[RecordFields],
+    workshop: MapProgramContext<'_>,
 ) -> Result<Vec<Vec<u8>>, Trouble> {
     let name = &command[0];
     let path = if name.contains('/') { workshop.folder.join(name) } else { Path::new(name).to_owned() };
@@ -194,7 +196,7 @@ async fn run(
         return Err(Trouble::Again(format!("cannot talk to {name}")));
     };
     let mut text = Vec::new();
-    records.iter().for_each(|record| write(format, record, &mut text));
+    records.iter().for_each(|record| write_record_line(format, record, &mut text));
     let tell = async {
         // A program may exit before it has read all input; its exit code decides whether that is an error.
         drop(stdin.write_all(&text).await);
@@ -221,11 +223,11 @@ async fn run(
         }
     };
     let complaints = async {
-        let mut piece = vec![0; LOG_PIECE_BYTES];
+        let mut piece = vec![0; STDERR_CHUNK_BYTES];
         loop {
             match stderr.read(&mut piece).await? {
                 0 => return Ok::<_, Trouble>(()),
-                count => (workshop.say)(&piece[..count]),
+                count => (workshop.log_stderr)(&piece[..count]),
             }
         }
     };
@@ -238,9 +240,9 @@ async fn run(
 }
 
 /// Appends a record as one line.
-fn write(format: &Format, record: &Fields, text: &mut Vec<u8>) {
+fn write_record_line(format: &RecordFormat, record: &RecordFields, text: &mut Vec<u8>) {
     match (format, record.find(TEXT)) {
-        (Format::Text, Some(Value::String(line))) => text.extend(line.bytes().map(|byte| match byte {
+        (RecordFormat::Text, Some(Value::String(line))) => text.extend(line.bytes().map(|byte| match byte {
             b'\n' => b' ',
             byte => byte,
         })),

@@ -1,6 +1,6 @@
 //! Parses timestamps in records and durations in job descriptions, all to ms.
 
-use crate::amount::Amount;
+use crate::amount::FixedDecimal;
 use jiff::Timestamp;
 use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
@@ -16,15 +16,17 @@ const LENGTH_MS_MAX: u64 = 10 * 366 * 86_400_000;
 ///
 /// # Errors
 /// If the value is not a timestamp.
-pub(crate) fn read(value: &Value, format: Option<&str>) -> Result<i64, String> {
+pub(crate) fn parse_timestamp(value: &Value, format: Option<&str>) -> Result<i64, String> {
     let text = match (value, format) {
-        (Value::String(text), None) => match Amount::parse(text) {
-            Some(amount) => return counted(amount),
+        (Value::String(text), None) => match FixedDecimal::parse(text) {
+            Some(amount) => return parse_epoch_number(amount),
             None => text,
         },
-        (Value::String(text), Some(format)) => return by_format(text, format),
+        (Value::String(text), Some(format)) => return parse_with_format(text, format),
         (number, _) => {
-            return Amount::of(number).ok_or_else(|| format!("no time: {number}")).and_then(counted);
+            return FixedDecimal::from_json(number)
+                .ok_or_else(|| format!("no time: {number}"))
+                .and_then(parse_epoch_number);
         }
     };
     text.parse::<Timestamp>()
@@ -32,7 +34,7 @@ pub(crate) fn read(value: &Value, format: Option<&str>) -> Result<i64, String> {
         .map_err(|_| format!("no time, as 2030-01-31T12:00:00Z: {text}"))
 }
 
-fn counted(amount: Amount) -> Result<i64, String> {
+fn parse_epoch_number(amount: FixedDecimal) -> Result<i64, String> {
     let number: f64 = amount.to_string().parse().map_err(|_| format!("no time: {amount}"))?;
     let ms = if number.abs() >= MS_FROM { number } else { number * 1_000.0 };
     match ms.abs() < 1e15 {
@@ -43,7 +45,7 @@ fn counted(amount: Amount) -> Result<i64, String> {
 }
 
 /// Parses with an explicit format. The default zone is UTC.
-fn by_format(text: &str, format: &str) -> Result<i64, String> {
+fn parse_with_format(text: &str, format: &str) -> Result<i64, String> {
     let wrong = |error: jiff::Error| format!("no time of the form {format}: {text}: {error}");
     let broken_down = strtime::parse(format, text).map_err(wrong)?;
     if broken_down.offset().is_some() {
@@ -57,7 +59,7 @@ fn by_format(text: &str, format: &str) -> Result<i64, String> {
 ///
 /// # Errors
 /// If the text is not a duration.
-pub(crate) fn length(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_duration_ms(text: &str) -> Result<u64, String> {
     let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let unit = match unit {
@@ -74,7 +76,7 @@ pub(crate) fn length(text: &str) -> Result<u64, String> {
 }
 
 /// Formats a timestamp for display.
-pub(crate) fn shown(ms: i64) -> String {
+pub(crate) fn format_timestamp(ms: i64) -> String {
     Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |time| time.to_string())
 }
 
@@ -90,26 +92,26 @@ mod tests {
         for value in
             [json!(971186136), json!(971186136000_i64), json!("971186136"), json!("2000-10-10T13:55:36Z")]
         {
-            assert_eq!(read(&value, None), Ok(ms), "{value}");
+            assert_eq!(parse_timestamp(&value, None), Ok(ms), "{value}");
         }
         let apache = "%d/%b/%Y:%H:%M:%S %z";
-        assert_eq!(read(&json!("10/Oct/2000:06:55:36 -0700"), Some(apache)), Ok(ms));
-        assert_eq!(read(&json!("2000-10-10 13:55:36"), Some("%Y-%m-%d %H:%M:%S")), Ok(ms));
-        assert_eq!(read(&json!(0.25), None), Ok(250));
+        assert_eq!(parse_timestamp(&json!("10/Oct/2000:06:55:36 -0700"), Some(apache)), Ok(ms));
+        assert_eq!(parse_timestamp(&json!("2000-10-10 13:55:36"), Some("%Y-%m-%d %H:%M:%S")), Ok(ms));
+        assert_eq!(parse_timestamp(&json!(0.25), None), Ok(250));
         for value in [json!("yesterday"), json!(null), json!(1e17), json!("2000-10-10")] {
-            assert!(read(&value, None).is_err(), "{value}");
+            assert!(parse_timestamp(&value, None).is_err(), "{value}");
         }
-        assert_eq!(shown(ms), "2000-10-10T13:55:36Z");
+        assert_eq!(format_timestamp(ms), "2000-10-10T13:55:36Z");
     }
 
     #[test]
     fn lengths_have_units() {
         assert_eq!(
-            ["250ms", "5s", "1m", "2h", "7d"].map(|text| length(text).unwrap()),
+            ["250ms", "5s", "1m", "2h", "7d"].map(|text| parse_duration_ms(text).unwrap()),
             [250, 5_000, 60_000, 7_200_000, 604_800_000]
         );
         for text in ["", "5", "m", "1.5h", "-1s", "1 s", "9999999999d"] {
-            assert!(length(text).is_err(), "{text}");
+            assert!(parse_duration_ms(text).is_err(), "{text}");
         }
     }
 }

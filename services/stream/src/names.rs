@@ -9,7 +9,7 @@
 //! | `asides/{stream/JOB}/PART/LAYER/NUMBER` | a late record |
 //! | `outbox/{stream/JOB}/PART/LAYER/NUMBER` | a result on its way to a topic or a file |
 
-use crate::machine::CellKey;
+use crate::machine::GroupWindowKey;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ pub(crate) const JOBS: &str = "jobs/";
 
 /// The results of one pass over a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Layer {
+pub(crate) enum ResultLayer {
     /// All records that existed when this batch started.
     Batch(u64),
     /// The records since that batch; all records if it is 0.
     Since(u64),
 }
 
-impl fmt::Display for Layer {
+impl fmt::Display for ResultLayer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Batch(number) => write!(f, "batch-{number}"),
@@ -34,7 +34,7 @@ impl fmt::Display for Layer {
     }
 }
 
-impl FromStr for Layer {
+impl FromStr for ResultLayer {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -49,73 +49,73 @@ impl FromStr for Layer {
 }
 
 /// The job name of a stream job's tasks in the work service.
-pub(crate) fn tasks(job: &str) -> String {
+pub(crate) fn task_job_name(job: &str) -> String {
     format!("stream/{job}")
 }
 
-pub(crate) fn job(job: &str) -> String {
+pub(crate) fn job_key(job: &str) -> String {
     format!("{JOBS}{{stream/{job}}}")
 }
 
-pub(crate) fn base(job: &str, part: u32) -> String {
+pub(crate) fn base_batch_key(job: &str, part: u32) -> String {
     format!("bases/{{stream/{job}}}/{part}")
 }
 
 /// The prefix of a part's checkpoint keys; a layer follows.
-pub(crate) fn heads(job: &str, part: u32) -> String {
+pub(crate) fn checkpoints_prefix(job: &str, part: u32) -> String {
     format!("heads/{{stream/{job}}}/{part}/")
 }
 
-/// The prefixes of all of a job's keys, except [`job`] itself.
-pub(crate) fn all(job: &str) -> [String; 5] {
+/// The prefixes of all of a job's keys, except [`job_key`] itself.
+pub(crate) fn job_prefixes(job: &str) -> [String; 5] {
     ["outbox", "asides", "cells", "heads", "bases"].map(|kind| format!("{kind}/{{stream/{job}}}/"))
 }
 
 /// Builds the keys of one layer of one part.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct LayerKeys {
     pub(crate) job: String,
     pub(crate) part: u32,
-    pub(crate) layer: Layer,
+    pub(crate) layer: ResultLayer,
 }
 
-impl Place {
-    fn under(&self, kind: &str) -> String {
+impl LayerKeys {
+    fn prefix(&self, kind: &str) -> String {
         let Self { job, part, layer } = self;
         format!("{kind}/{{stream/{job}}}/{part}/{layer}/")
     }
 
-    pub(crate) fn head(&self) -> String {
-        format!("{}{}", heads(&self.job, self.part), self.layer)
+    pub(crate) fn checkpoint_key(&self) -> String {
+        format!("{}{}", checkpoints_prefix(&self.job, self.part), self.layer)
     }
 
-    pub(crate) fn cells(&self) -> String {
-        self.under("cells")
+    pub(crate) fn cells_prefix(&self) -> String {
+        self.prefix("cells")
     }
 
-    pub(crate) fn asides(&self) -> String {
-        self.under("asides")
+    pub(crate) fn late_records_prefix(&self) -> String {
+        self.prefix("asides")
     }
 
-    pub(crate) fn outbox(&self) -> String {
-        self.under("outbox")
+    pub(crate) fn outbox_prefix(&self) -> String {
+        self.prefix("outbox")
     }
 
-    pub(crate) fn cell(&self, (group, start): &CellKey, place: bool) -> String {
-        format!("{}{group}{start}/{}", self.cells(), u8::from(place))
+    pub(crate) fn cell_key(&self, (group, start): &GroupWindowKey, place: bool) -> String {
+        format!("{}{group}{start}/{}", self.cells_prefix(), u8::from(place))
     }
 
-    pub(crate) fn aside(&self, number: u64) -> String {
-        format!("{}{number:012}", self.asides())
+    pub(crate) fn late_record_key(&self, number: u64) -> String {
+        format!("{}{number:012}", self.late_records_prefix())
     }
 
-    pub(crate) fn result(&self, number: u64) -> String {
-        format!("{}{number:012}", self.outbox())
+    pub(crate) fn outbox_key(&self, number: u64) -> String {
+        format!("{}{number:012}", self.outbox_prefix())
     }
 }
 
 /// Parses a cell's key, without its prefix, into the cell and its slot.
-pub(crate) fn cell_of(rest: &[u8]) -> Option<(CellKey, bool)> {
+pub(crate) fn parse_cell_key(rest: &[u8]) -> Option<(GroupWindowKey, bool)> {
     let (cell, place) = std::str::from_utf8(rest).ok()?.rsplit_once('/')?;
     let (group, start) = cell.split_at(cell.rfind(']')? + 1);
     Some(((Arc::from(group), start.parse().ok()?), place == "1"))
@@ -128,14 +128,14 @@ mod tests {
     /// Keys round-trip, whatever a group contains.
     #[test]
     fn keys_lead_back() {
-        let place = Place { job: "sales".into(), part: 3, layer: Layer::Since(7) };
+        let place = LayerKeys { job: "sales".into(), part: 3, layer: ResultLayer::Since(7) };
         for (group, start) in [("[]", 0), (r#"["a/1]","{b}"]"#, -5), (r#"["größe"]"#, i64::MAX)] {
             let key = (Arc::from(group), start);
-            let whole = place.cell(&key, true);
-            let rest = whole.strip_prefix(&place.cells()).unwrap();
-            assert_eq!(cell_of(rest.as_bytes()), Some((key, true)));
+            let whole = place.cell_key(&key, true);
+            let rest = whole.strip_prefix(&place.cells_prefix()).unwrap();
+            assert_eq!(parse_cell_key(rest.as_bytes()), Some((key, true)));
         }
-        assert_eq!("since-7".parse(), Ok(Layer::Since(7)));
-        assert_eq!("x-7".parse::<Layer>(), Err(()));
+        assert_eq!("since-7".parse(), Ok(ResultLayer::Since(7)));
+        assert_eq!("x-7".parse::<ResultLayer>(), Err(()));
     }
 }

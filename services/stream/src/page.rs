@@ -1,7 +1,7 @@
 //! The console's page for stream jobs.
 
 use crate::fields::value_text;
-use crate::jobs::{Glance, Jobs, Part, Shown};
+use crate::jobs::{JobPartProgress, StreamJobClient, StreamJobResults, StreamJobSummary};
 use maud::html;
 use serde_json::Value;
 use service_host::html::{table, url_encode};
@@ -12,31 +12,31 @@ use service_work::html::{live_view, post_button};
 const RESULTS_SHOWN: usize = 50;
 const LATE_SHOWN: usize = 20;
 
-fn shown(value: &Value) -> String {
+fn display_value(value: &Value) -> String {
     if value.is_null() { String::new() } else { value_text(value) }
 }
 
 /// `/stream` in the console, and one job with `?job=…`.
-pub(crate) async fn page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
-    let jobs = Jobs::new(host.client());
+pub(crate) async fn render_page(host: Host, request: PageRequest) -> Result<Markup, Failure> {
+    let jobs = StreamJobClient::new(host.client());
     let fresh = match request.query.get("job") {
-        None => all(&jobs.list().await?),
+        None => render_job_list(&jobs.list().await?),
         Some(job) => {
             let shown = jobs.show(job, &[], RESULTS_SHOWN).await?;
             let has_late = shown.glance.parts.iter().any(|part| part.late > 0);
             let records = if has_late { jobs.late(job).await? } else { Vec::new() };
-            let skipped = jobs.skipped(job).await?;
+            let skipped = jobs.describe_skipped(job).await?;
             html! {
-                (one(&shown))
+                (render_job(&shown))
                 @if !skipped.is_empty() { h2 { "Skipped" } ul { @for note in &skipped { li { (note) } } } }
-                (late(&records))
+                (render_late_records(&records))
             }
         }
     };
     Ok(live_view("stream", fresh))
 }
 
-fn all(jobs: &[Glance]) -> Markup {
+fn render_job_list(jobs: &[StreamJobSummary]) -> Markup {
     html! {
         @if jobs.is_empty() {
             p.soft { "There is no job. " code { "flotilla stream run JOB.toml" } " begins one." }
@@ -56,28 +56,28 @@ fn all(jobs: &[Glance]) -> Markup {
     }
 }
 
-fn deed(job: &str, path: &str, word: &str) -> Markup {
+fn action_button(job: &str, path: &str, word: &str) -> Markup {
     post_button(&format!("/v1/stream/jobs/{}/{path}", url_encode(job)), word)
 }
 
-fn one(Shown { glance, columns, results, has_more, .. }: &Shown) -> Markup {
-    let Glance { name, state, why, pace, parts } = glance;
+fn render_job(StreamJobResults { glance, columns, results, has_more, .. }: &StreamJobResults) -> Markup {
+    let StreamJobSummary { name, state, why, pace, parts } = glance;
     html! {
         h2 { (name) }
         p { a href="/stream" { "All jobs" } }
         p { (state) ", " (pace) @if let Some(why) = why { ": " (why) } }
         div.deeds {
-            @if state == "running" || state == "waiting" { (deed(name, "stop", "Stop")) }
-            @else { (deed(name, "go-on", "Go on")) (deed(name, "remove", "Remove")) }
+            @if state == "running" || state == "waiting" { (action_button(name, "stop", "Stop")) }
+            @else { (action_button(name, "go-on", "Go on")) (action_button(name, "remove", "Remove")) }
         }
         (table("Parts", &["part", "worker", "records", "late", "unread", "lag", "watermark", "position"], html! {
-            @for (number, part) in parts.iter().enumerate() { (row(number, part)) }
+            @for (number, part) in parts.iter().enumerate() { (render_part_row(number, part)) }
         }))
         h2 { "Results" }
         @if results.is_empty() { p.soft { "There is none yet." } } @else {
             (table("Results", columns, html! { @for result in results {
                 tr {
-                    @for column in columns { td { (shown(result.get(column).unwrap_or(&Value::Null))) } }
+                    @for column in columns { td { (display_value(result.get(column).unwrap_or(&Value::Null))) } }
                 }
             } }))
             @if *has_more { p.soft { "And more: " code { "flotilla stream show " (name) " --limit 1000" } } }
@@ -85,18 +85,18 @@ fn one(Shown { glance, columns, results, has_more, .. }: &Shown) -> Markup {
     }
 }
 
-fn late(records: &[Value]) -> Markup {
+fn render_late_records(records: &[Value]) -> Markup {
     html! {
         @if !records.is_empty() {
             h2 { "Late records" }
             (table("Late records", &["time", "record"], html! { @for record in records.iter().rev().take(LATE_SHOWN) {
-                tr { td { (shown(&record["time"])) } td { (shown(&record["record"])) } }
+                tr { td { (display_value(&record["time"])) } td { (display_value(&record["record"])) } }
             } }))
         }
     }
 }
 
-fn row(number: usize, part: &Part) -> Markup {
+fn render_part_row(number: usize, part: &JobPartProgress) -> Markup {
     html! {
         tr {
             td { (number) }
@@ -106,13 +106,13 @@ fn row(number: usize, part: &Part) -> Markup {
             td { (part.unread) @if let Some(why) = &part.unread_why { div.soft { (why) } } }
             td { @if let Some(lag) = part.lag { (lag) } }
             td { @if let Some(mark) = &part.watermark { (mark) } }
-            td { (place(&part.position)) }
+            td { (describe_position(&part.position)) }
         }
     }
 }
 
 /// A short description of a source position.
-fn place(position: &Value) -> String {
+fn describe_position(position: &Value) -> String {
     if let Some(next) = position["topic"]["next"].as_u64() {
         return format!("message {next}");
     }

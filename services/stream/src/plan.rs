@@ -1,13 +1,13 @@
 //! Validates a job description and compiles it into a plan. Every error names the offending field.
 
-use crate::aggregate::Aggregate;
-use crate::description::{Description, MapStep, Sink, Source, WindowWanted};
-use crate::fields::{Fields, Format, separated_by};
-use crate::machine::{Event, Room, Rules};
+use crate::aggregate::AggregateFunction;
+use crate::description::{MapStep, SinkConfig, SourceConfig, StreamJobDescription, WindowConfig};
+use crate::fields::{RecordFields, RecordFormat, csv_reader};
+use crate::machine::{CommitLimits, KeyedRecordEvent, WindowingRules};
 use crate::moment;
-use crate::run::{Entry, Read};
-use crate::steps::{Filter, Step};
-use crate::window::Window;
+use crate::run::{ParsedRecord, PipelineEntry};
+use crate::steps::{BuiltinMapStep, RecordFilter};
+use crate::window::WindowKind;
 use regex_lite::Regex;
 use std::sync::Arc;
 
@@ -25,31 +25,32 @@ pub(crate) const KEPT_MAX: usize = 10_000;
 
 /// The limits of one commit, which one more cell may exceed. A transaction takes 1,024 changes and 1.5 MiB; cells that do
 /// not fit beside the results are written first, a few hundred at a time.
-const ROOM: Room = Room { changes: 400, bytes: 256 << 10, cells: 50_000, cells_bytes: 32 << 20 };
+const COMMIT_LIMITS: CommitLimits =
+    CommitLimits { changes: 400, bytes: 256 << 10, cells: 50_000, cells_bytes: 32 << 20 };
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
-    pub(crate) source: Origin,
-    pub(crate) format: Format,
-    pub(crate) steps: Vec<Work>,
-    key: Vec<String>,
+pub(crate) struct StreamJobPlan {
+    pub(crate) source: SourcePlan,
+    pub(crate) format: RecordFormat,
+    pub(crate) steps: Vec<MapStage>,
+    key_fields: Vec<String>,
     time: Option<(String, Option<String>)>,
-    pub(crate) window: Window,
+    pub(crate) window: WindowKind,
     disorder_ms: i64,
     lateness_ms: i64,
     pub(crate) keeps_late: bool,
     pub(crate) idle_ms: Option<i64>,
     /// By their names.
-    pub(crate) results: Vec<(String, Aggregate)>,
-    pub(crate) drain: Drain,
-    tells_changes: bool,
+    pub(crate) results: Vec<(String, AggregateFunction)>,
+    pub(crate) sink: SinkPlan,
+    emits_changes: bool,
     pub(crate) parts: u32,
 }
 
 /// Where records come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum SourcePlan {
     Topic(String),
     Keys { space: String, prefix: String },
     Files(Vec<String>),
@@ -57,7 +58,7 @@ pub(crate) enum Origin {
 
 /// Where results go.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Drain {
+pub(crate) enum SinkPlan {
     Nowhere,
     Keys { space: String, prefix: String },
     Topic(String),
@@ -66,32 +67,35 @@ pub(crate) enum Drain {
 
 /// A step of the map.
 #[derive(Clone, Debug)]
-pub(crate) enum Work {
-    Step(Step),
-    Program { command: Vec<String>, format: Format },
+pub(crate) enum MapStage {
+    Step(BuiltinMapStep),
+    Program { command: Vec<String>, format: RecordFormat },
 }
 
-pub(crate) fn at<T>(field: &str, found: Result<T, String>) -> Result<T, String> {
+pub(crate) fn with_field_context<T>(field: &str, found: Result<T, String>) -> Result<T, String> {
     found.map_err(|why| format!("{field}: {why}"))
 }
 
-impl Plan {
+impl StreamJobPlan {
     /// Compiles `description`.
     ///
     /// # Errors
     /// The invalid field, and what it must be.
-    pub(crate) fn of(description: &Description) -> Result<Self, String> {
-        let Description { name, key, parts, on: _, source, map, window, aggregate, sink } = description;
-        check_name(name)?;
+    pub(crate) fn compile(description: &StreamJobDescription) -> Result<Self, String> {
+        let StreamJobDescription { name, key, parts, on: _, source, map, window, aggregate, sink } =
+            description;
+        validate_job_name(name)?;
         if !(1..=PARTS_MAX).contains(parts) {
             return Err(format!("parts: must be 1 to {PARTS_MAX}, not {parts}"));
         }
         if *parts > 1 && key.all().is_empty() {
             return Err("parts: only groups can be shared, and there is no key that makes them".to_owned());
         }
-        let (origin, format) = source.plan()?;
-        let steps =
-            map.iter().enumerate().map(|(number, step)| at(&format!("map[{}]", number + 1), step.plan()));
+        let (origin, format) = source.compile()?;
+        let steps = map
+            .iter()
+            .enumerate()
+            .map(|(number, step)| with_field_context(&format!("map[{}]", number + 1), step.compile()));
         let steps = steps.collect::<Result<Vec<_>, _>>()?;
         let results = aggregate.iter().map(|(name, text)| {
             let field = format!("aggregate.{name}");
@@ -100,9 +104,9 @@ impl Plan {
             {
                 return Err(format!("{field}: the name is taken by another part of a result"));
             }
-            let aggregate = at(&field, Aggregate::parse(text))?;
-            let is_ordered = matches!(aggregate, Aggregate::First(_) | Aggregate::Last(_));
-            if is_ordered && window.time.is_none() && !matches!(origin, Origin::Topic(_)) {
+            let aggregate = with_field_context(&field, AggregateFunction::parse(text))?;
+            let is_ordered = matches!(aggregate, AggregateFunction::First(_) | AggregateFunction::Last(_));
+            if is_ordered && window.time.is_none() && !matches!(origin, SourcePlan::Topic(_)) {
                 return Err(format!(
                     "{field}: needs window.time: only a topic's records have an order without it"
                 ));
@@ -119,12 +123,13 @@ impl Plan {
                 "aggregate: all of these may need {bytes} bytes for each group, limit is {CELL_BYTES_MAX}: make it several jobs"
             ));
         }
-        let (drain, tells_changes) = sink.plan()?;
-        if reads_itself(&origin, &drain) {
+        let (drain, tells_changes) = sink.compile()?;
+        if reads_own_output(&origin, &drain) {
             return Err("sink: the source would read the results again".to_owned());
         }
         let length = |field: &str, text: &Option<String>| match text {
-            Some(text) => at(&format!("window.{field}"), moment::length(text)).map(|ms| Some(ms as i64)),
+            Some(text) => with_field_context(&format!("window.{field}"), moment::parse_duration_ms(text))
+                .map(|ms| Some(ms as i64)),
             None => Ok(None),
         };
         let keeps_late = match window.late.as_deref() {
@@ -132,12 +137,12 @@ impl Plan {
             Some("drop") => false,
             Some(other) => return Err(format!("window.late: must be aside or drop, not {other:?}")),
         };
-        let kind = window.plan()?;
+        let kind = window.compile()?;
         Ok(Self {
             source: origin,
             format,
             steps,
-            key: key.all().to_vec(),
+            key_fields: key.all().to_vec(),
             time: window.time.clone().map(|time| (time, window.format.clone())),
             window: kind,
             disorder_ms: length("disorder", &window.disorder)?.unwrap_or(0),
@@ -145,60 +150,78 @@ impl Plan {
             keeps_late,
             idle_ms: length("idle", &window.idle)?,
             results,
-            drain,
+            sink: drain,
             // Running totals are never complete while more input may come.
-            tells_changes: tells_changes || kind == Window::None,
+            emits_changes: tells_changes || kind == WindowKind::None,
             parts: *parts,
         })
     }
 
     /// The rules for a stream or a batch. A batch emits nothing before its end and retains all results.
-    pub(crate) fn rules(&self, is_batch: bool) -> Rules {
-        let Self { window, lateness_ms, tells_changes, .. } = *self;
+    pub(crate) fn rules(&self, is_batch: bool) -> WindowingRules {
+        let Self { window, lateness_ms, emits_changes: tells_changes, .. } = *self;
         // The watermark of a batch stands still until its end.
         let disorder_ms = if is_batch { i64::MAX / 4 } else { self.disorder_ms };
         let kept_max = if is_batch { usize::MAX } else { KEPT_MAX };
         let tells_changes = tells_changes && !is_batch;
         let cell_bytes_max = CELL_BYTES_MAX;
-        Rules { window, disorder_ms, lateness_ms, tells_changes, kept_max, cell_bytes_max, room: ROOM }
+        WindowingRules {
+            window,
+            disorder_ms,
+            lateness_ms,
+            emits_changes: tells_changes,
+            kept_max,
+            cell_bytes_max,
+            commit_limits: COMMIT_LIMITS,
+        }
     }
 
     /// Converts a record to an entry; a record of another part's group contributes at most its time. `order` replaces a
     /// missing timestamp.
-    pub(crate) fn entry(&self, fields: Fields, split: u32, order: i64, part: u32) -> Option<Entry> {
-        match self.read(fields, split, order) {
-            Ok(read) if self.parts == 1 || part_of(&read.event.group, self.parts) == part => {
-                Some(Entry::Event(Box::new(read)))
+    pub(crate) fn record_to_entry(
+        &self,
+        fields: RecordFields,
+        split: u32,
+        order: i64,
+        part: u32,
+    ) -> Option<PipelineEntry> {
+        match self.evaluate_record(fields, split, order) {
+            Ok(read) if self.parts == 1 || partition_for_group(&read.event.group, self.parts) == part => {
+                Some(PipelineEntry::Event(Box::new(read)))
             }
             // Timestamps of all parts count, so that every part has the same watermark.
-            Ok(read) => self.has_time().then_some(Entry::Elsewhere(split, read.event.time)),
+            Ok(read) => self.has_time().then_some(PipelineEntry::OtherPart(split, read.event.time)),
             // Only the first part counts the error.
-            Err(why) => (part == 0).then_some(Entry::Unread(why)),
+            Err(why) => (part == 0).then_some(PipelineEntry::Unreadable(why)),
         }
     }
 
-    fn read(&self, fields: Fields, split: u32, order: i64) -> Result<Read, String> {
-        let group = fields.group(&self.key)?;
+    fn evaluate_record(&self, fields: RecordFields, split: u32, order: i64) -> Result<ParsedRecord, String> {
+        let group = fields.group_key(&self.key_fields)?;
         let time = match &self.time {
             None => order,
             Some((field, format)) => {
                 let value = fields.find(field).ok_or_else(|| format!("record has no {field}, its time"))?;
-                at(field, moment::read(value, format.as_deref()))?
+                with_field_context(field, moment::parse_timestamp(value, format.as_deref()))?
             }
         };
-        let partials = self.results.iter().map(|(_, aggregate)| aggregate.single(&fields, time));
+        let partials = self.results.iter().map(|(_, aggregate)| aggregate.partial_from_record(&fields, time));
         let partials = partials.collect::<Result<Vec<_>, _>>()?;
         let needed = self.results.iter().filter_map(|(_, aggregate)| aggregate.field());
         let mut absent: Vec<String> =
             needed.filter(|field| fields.find(field).is_none()).map(str::to_owned).collect();
         absent.sort_unstable();
         absent.dedup();
-        Ok(Read { event: Event { split, time, group: Arc::from(group), partials }, fields, absent })
+        Ok(ParsedRecord {
+            event: KeyedRecordEvent { split, time, group: Arc::from(group), partials },
+            fields,
+            absent,
+        })
     }
 
     /// The fields of the group key.
-    pub(crate) fn key(&self) -> &[String] {
-        &self.key
+    pub(crate) fn key_fields(&self) -> &[String] {
+        &self.key_fields
     }
 
     /// Whether records have times, and not only an order.
@@ -207,35 +230,35 @@ impl Plan {
     }
 }
 
-impl Description {
+impl StreamJobDescription {
     /// Validates the description.
     ///
     /// # Errors
     /// The invalid field, and what it must be.
     pub fn check(&self) -> Result<(), String> {
-        Plan::of(self).map(drop)
+        StreamJobPlan::compile(self).map(drop)
     }
 }
 
 /// Whether the job would read its own results.
-fn reads_itself(origin: &Origin, drain: &Drain) -> bool {
+fn reads_own_output(origin: &SourcePlan, drain: &SinkPlan) -> bool {
     match (origin, drain) {
-        (Origin::Topic(source), Drain::Topic(sink)) => source == sink,
-        (Origin::Keys { space, prefix }, Drain::Keys { space: other, prefix: written }) => {
+        (SourcePlan::Topic(source), SinkPlan::Topic(sink)) => source == sink,
+        (SourcePlan::Keys { space, prefix }, SinkPlan::Keys { space: other, prefix: written }) => {
             space == other && (written.starts_with(prefix) || prefix.starts_with(written))
         }
-        (Origin::Files(files), Drain::File(file)) => files.contains(file),
+        (SourcePlan::Files(files), SinkPlan::File(file)) => files.contains(file),
         _ => false,
     }
 }
 
 /// The part that owns a group. This must never change, because the group's state is stored there.
-pub(crate) fn part_of(group: &str, parts: u32) -> u32 {
+pub(crate) fn partition_for_group(group: &str, parts: u32) -> u32 {
     crc32fast::hash(group.as_bytes()) % parts
 }
 
 /// Rejects a name that is unsafe in a path or a key.
-pub(crate) fn check_name(name: &str) -> Result<(), String> {
+pub(crate) fn validate_job_name(name: &str) -> Result<(), String> {
     let is_good =
         |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "-_.".contains(letter);
     match (1..=64).contains(&name.len()) && name.chars().all(is_good) && !name.starts_with('.') {
@@ -244,30 +267,30 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
     }
 }
 
-fn plain_format(format: Option<&str>) -> Result<Format, String> {
+fn parse_plain_format(format: Option<&str>) -> Result<RecordFormat, String> {
     match format {
-        None | Some("json") => Ok(Format::Json),
-        Some("text") => Ok(Format::Text),
+        None | Some("json") => Ok(RecordFormat::Json),
+        Some("text") => Ok(RecordFormat::Text),
         Some(other) => Err(format!("must be json or text, not {other:?}")),
     }
 }
 
-impl Source {
-    fn plan(&self) -> Result<(Origin, Format), String> {
+impl SourceConfig {
+    fn compile(&self) -> Result<(SourcePlan, RecordFormat), String> {
         let Self { topic, keys, space, files, format, fields, separator, pattern } = self;
         if space.is_some() && keys.is_none() {
             return Err("source.space: requires source.keys".to_owned());
         }
         let origin = match (topic, keys, files.all()) {
-            (Some(topic), None, []) => Origin::Topic(topic_name("source.topic", topic)?),
+            (Some(topic), None, []) => SourcePlan::Topic(validate_topic_name("source.topic", topic)?),
             (None, Some(prefix), []) => {
-                Origin::Keys { space: space_name(space.as_deref()), prefix: prefix.clone() }
+                SourcePlan::Keys { space: space_or_default(space.as_deref()), prefix: prefix.clone() }
             }
-            (None, None, files @ [_, ..]) => Origin::Files(files.to_vec()),
+            (None, None, files @ [_, ..]) => SourcePlan::Files(files.to_vec()),
             _ => return Err("source: must have one of topic, keys and files".to_owned()),
         };
         let format = match (format.as_deref(), fields.as_slice(), pattern) {
-            (format, [], None) => at("source.format", plain_format(format))?,
+            (format, [], None) => with_field_context("source.format", parse_plain_format(format))?,
             (None, names, None) => {
                 let separator = separator.as_deref().unwrap_or(",").as_bytes();
                 let [separator] = separator else {
@@ -275,14 +298,14 @@ impl Source {
                         "source.separator: must be one ASCII character, as \",\" or \"\\t\"".to_owned()
                     );
                 };
-                Format::Separated(separated_by(*separator), names.to_vec())
+                RecordFormat::Separated(csv_reader(*separator), names.to_vec())
             }
             (None, [], Some(pattern)) => {
                 let pattern = Regex::new(pattern).map_err(|error| format!("source.pattern: {error}"))?;
                 if pattern.capture_names().flatten().next().is_none() {
                     return Err("source.pattern: must have a named group, as (?<user>\\S+)".to_owned());
                 }
-                Format::Pattern(pattern)
+                RecordFormat::Pattern(pattern)
             }
             _ => return Err("source: may have one of format, fields and pattern".to_owned()),
         };
@@ -294,7 +317,7 @@ impl Source {
 }
 
 impl MapStep {
-    fn plan(&self) -> Result<Work, String> {
+    fn compile(&self) -> Result<MapStage, String> {
         let Self { filter, fields, split, by, to, program, files, format } = self;
         if split.is_none() && (by.is_some() || to.is_some()) {
             return Err("by and to go with split".to_owned());
@@ -303,38 +326,39 @@ impl MapStep {
             return Err("files and format go with program".to_owned());
         }
         match (filter, fields.is_empty(), split, program.as_slice()) {
-            (Some(filter), true, None, []) => {
-                Ok(Work::Step(Step::Filter(at("filter", Filter::parse(filter))?)))
-            }
+            (Some(filter), true, None, []) => Ok(MapStage::Step(BuiltinMapStep::Filter(with_field_context(
+                "filter",
+                RecordFilter::parse(filter),
+            )?))),
             (None, false, None, []) => {
                 let fields = fields.iter().map(|(name, from)| (name.clone(), from.clone())).collect();
-                Ok(Work::Step(Step::Fields(fields)))
+                Ok(MapStage::Step(BuiltinMapStep::Fields(fields)))
             }
             (None, true, Some(field), []) => {
                 if by.as_ref().is_some_and(String::is_empty) {
                     return Err("by: must be a text that stands between the parts".to_owned());
                 }
                 let to = to.as_ref().unwrap_or(field).clone();
-                Ok(Work::Step(Step::Split { field: field.clone(), by: by.clone(), to }))
+                Ok(MapStage::Step(BuiltinMapStep::Split { field: field.clone(), by: by.clone(), to }))
             }
             (None, true, None, command @ [_, ..]) => {
-                let format = at("format", plain_format(format.as_deref()))?;
-                Ok(Work::Program { command: command.to_vec(), format })
+                let format = with_field_context("format", parse_plain_format(format.as_deref()))?;
+                Ok(MapStage::Program { command: command.to_vec(), format })
             }
             _ => Err("must have one of filter, fields, split and program".to_owned()),
         }
     }
 }
 
-impl WindowWanted {
-    fn plan(&self) -> Result<Window, String> {
+impl WindowConfig {
+    fn compile(&self) -> Result<WindowKind, String> {
         let length = |field: &str, text: &str| {
-            let ms = at(&format!("window.{field}"), moment::length(text))? as i64;
+            let ms = with_field_context(&format!("window.{field}"), moment::parse_duration_ms(text))? as i64;
             if ms > 0 { Ok(ms) } else { Err(format!("window.{field}: must be above 0")) }
         };
         let window = match (&self.size, &self.every, &self.gap) {
-            (None, None, None) => Window::None,
-            (None, None, Some(gap)) => Window::Session { gap: length("gap", gap)? },
+            (None, None, None) => WindowKind::None,
+            (None, None, Some(gap)) => WindowKind::Session { gap: length("gap", gap)? },
             (Some(size), every, None) => {
                 let size = length("size", size)?;
                 let every = every.as_ref().map_or(Ok(size), |every| length("every", every))?;
@@ -343,12 +367,12 @@ impl WindowWanted {
                         "window.every: must be at most window.size, and at least a {WINDOWS_MAX}th of it"
                     ));
                 }
-                Window::Every { size, every }
+                WindowKind::Every { size, every }
             }
             (None, Some(_), None) => return Err("window.every: goes with window.size".to_owned()),
             _ => return Err("window: has size for windows of a length, or gap for sessions".to_owned()),
         };
-        let is_timeless = window == Window::None;
+        let is_timeless = window == WindowKind::None;
         if self.time.is_none() && !is_timeless {
             return Err("window.time: must name the field that says when something happened".to_owned());
         }
@@ -369,8 +393,8 @@ impl WindowWanted {
     }
 }
 
-impl Sink {
-    fn plan(&self) -> Result<(Drain, bool), String> {
+impl SinkConfig {
+    fn compile(&self) -> Result<(SinkPlan, bool), String> {
         let Self { keys, space, topic, file, when } = self;
         if space.is_some() && keys.is_none() {
             return Err("sink.space: requires sink.keys".to_owned());
@@ -380,15 +404,15 @@ impl Sink {
             return Err(format!("sink.space: must not be a space that only admins write to: {space}"));
         }
         let drain = match (keys, topic, file) {
-            (None, None, None) => Drain::Nowhere,
+            (None, None, None) => SinkPlan::Nowhere,
             (Some(prefix), None, None) if !prefix.is_empty() => {
-                Drain::Keys { space: space_name(space.as_deref()), prefix: prefix.clone() }
+                SinkPlan::Keys { space: space_or_default(space.as_deref()), prefix: prefix.clone() }
             }
             (Some(_), None, None) => {
                 return Err("sink.keys: must be a key prefix, such as sales/".to_owned());
             }
-            (None, Some(topic), None) => Drain::Topic(topic_name("sink.topic", topic)?),
-            (None, None, Some(file)) => Drain::File(file.clone()),
+            (None, Some(topic), None) => SinkPlan::Topic(validate_topic_name("sink.topic", topic)?),
+            (None, None, Some(file)) => SinkPlan::File(file.clone()),
             _ => return Err("sink: may have one of keys, topic and file".to_owned()),
         };
         match when.as_deref() {
@@ -399,12 +423,12 @@ impl Sink {
     }
 }
 
-fn space_name(space: Option<&str>) -> String {
+fn space_or_default(space: Option<&str>) -> String {
     space.unwrap_or("default").to_owned()
 }
 
 /// Rejects patterns: they match several topics, which have no common offsets.
-fn topic_name(field: &str, topic: &str) -> Result<String, String> {
+fn validate_topic_name(field: &str, topic: &str) -> Result<String, String> {
     let is_bad = topic.is_empty() || topic.split('.').any(|word| ["", "*", ">"].contains(&word));
     if is_bad { Err(format!("{field}: must be one topic, not {topic:?}")) } else { Ok(topic.to_owned()) }
 }
@@ -445,14 +469,14 @@ keys = "sales/"
 
     fn wrong(from: &str, to: &str) -> String {
         assert!(GOOD.contains(from), "{from}");
-        let description = Description::parse(&GOOD.replace(from, to));
+        let description = StreamJobDescription::parse(&GOOD.replace(from, to));
         description.and_then(|description| description.check()).expect_err(to)
     }
 
     /// An invalid description is rejected with the name of the invalid field.
     #[test]
     fn faults_are_named() {
-        Description::parse(GOOD).unwrap().check().unwrap();
+        StreamJobDescription::parse(GOOD).unwrap().check().unwrap();
         for (from, to, field) in [
             ("\"sales\"", "\"Sales!\"", "name: "),
             ("parts = 2", "parts = 65", "parts: "),
@@ -490,14 +514,18 @@ keys = "sales/"
     /// Each group belongs to one part, and its records' timestamps count in all parts.
     #[test]
     fn groups_fall_to_parts() {
-        let plan = Plan::of(&Description::parse(GOOD).unwrap()).unwrap();
+        let plan = StreamJobPlan::compile(&StreamJobDescription::parse(GOOD).unwrap()).unwrap();
         let record = serde_json::json!({"shop": 1, "customer": "ada", "at": 5, "amount": 7});
-        let entries = [0, 1].map(|part| plan.entry(Fields::of(record.clone()), 0, 0, part));
-        let events = entries.iter().filter(|entry| matches!(entry, Some(Entry::Event(_)))).count();
+        let entries =
+            [0, 1].map(|part| plan.record_to_entry(RecordFields::from_json(record.clone()), 0, 0, part));
+        let events = entries.iter().filter(|entry| matches!(entry, Some(PipelineEntry::Event(_)))).count();
         let elsewhere =
-            entries.iter().filter(|entry| matches!(entry, Some(Entry::Elsewhere(0, 5_000)))).count();
+            entries.iter().filter(|entry| matches!(entry, Some(PipelineEntry::OtherPart(0, 5_000)))).count();
         assert_eq!((events, elsewhere), (1, 1));
-        let unread = [0, 1].map(|part| plan.entry(Fields::default(), 0, 0, part));
-        assert!(matches!(&unread, [Some(Entry::Unread(why)), None] if why.contains("shop")), "{unread:?}");
+        let unread = [0, 1].map(|part| plan.record_to_entry(RecordFields::default(), 0, 0, part));
+        assert!(
+            matches!(&unread, [Some(PipelineEntry::Unreadable(why)), None] if why.contains("shop")),
+            "{unread:?}"
+        );
     }
 }

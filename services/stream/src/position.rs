@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 /// The position of the next record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Position {
-    Topic(TopicAt),
-    Keys(KeysAt),
-    Files(FilesAt),
+pub(crate) enum SourcePosition {
+    Topic(TopicPosition),
+    Keys(KeySourcePosition),
+    Files(FileSourcePosition),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TopicAt {
+pub(crate) struct TopicPosition {
     /// The next offset.
     pub(crate) next: u64,
     /// The last offset of a batch; `None` for a stream.
@@ -22,16 +22,16 @@ pub(crate) struct TopicAt {
 
 /// The position in a key source: for each shard, the revision up to which changes were processed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct KeysAt {
+pub(crate) struct KeySourcePosition {
     pub(crate) seen: BTreeMap<u32, u64>,
     /// The watch's resume token; `None` if all keys must be listed first.
     pub(crate) token: Option<String>,
-    pub(crate) listing: Option<Listing>,
+    pub(crate) listing: Option<KeyListingProgress>,
 }
 
 /// A listing in progress. Changes made meanwhile are read from the watch afterwards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Listing {
+pub(crate) struct KeyListingProgress {
     /// The listing skips revisions later than these.
     pub(crate) until: BTreeMap<u32, u64>,
     /// The last key processed, in base64.
@@ -41,15 +41,15 @@ pub(crate) struct Listing {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FilesAt {
+pub(crate) struct FileSourcePosition {
     /// By each file's stable number.
-    pub(crate) files: BTreeMap<u32, FileAt>,
+    pub(crate) files: BTreeMap<u32, FileReadPosition>,
     /// Whether files that appear later are ignored.
     pub(crate) is_closed: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FileAt {
+pub(crate) struct FileReadPosition {
     pub(crate) path: String,
     /// Distinguishes it from another file with the same path.
     pub(crate) inode: u64,
@@ -64,7 +64,7 @@ pub(crate) struct FileAt {
 /// A position update that a source emits between records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Mark {
+pub(crate) enum PositionUpdate {
     Number(u64),
     /// A key that was listed.
     Listed {
@@ -78,7 +78,7 @@ pub(crate) enum Mark {
     /// All changes up to this token were processed.
     Token(String),
     /// All keys must be listed, because changes may have been missed.
-    Listing(Listing),
+    Listing(KeyListingProgress),
     /// All keys have been listed.
     AllListed,
     /// A line of a file ends here.
@@ -89,7 +89,7 @@ pub(crate) enum Mark {
     /// A file was found, or is read again from its start.
     File {
         file: u32,
-        at: FileAt,
+        at: FileReadPosition,
     },
     /// A file has disappeared.
     Gone {
@@ -97,35 +97,40 @@ pub(crate) enum Mark {
     },
 }
 
-impl Position {
+impl SourcePosition {
     /// Advances the position past `mark`.
     ///
     /// # Panics
     /// If the mark belongs to another kind of source.
-    pub(crate) fn pass(&mut self, mark: &Mark) {
+    pub(crate) fn advance(&mut self, mark: &PositionUpdate) {
         match (self, mark) {
-            (Self::Topic(at), Mark::Number(number)) => at.next = number + 1,
-            (Self::Keys(at), Mark::Changed { shard, revision }) => {
+            (Self::Topic(at), PositionUpdate::Number(number)) => at.next = number + 1,
+            (Self::Keys(at), PositionUpdate::Changed { shard, revision }) => {
                 let seen = at.seen.entry(*shard).or_default();
                 *seen = (*seen).max(*revision);
             }
-            (Self::Keys(at), Mark::Token(token)) => at.token = Some(token.clone()),
-            (Self::Keys(at), Mark::Listing(listing)) => at.listing = Some(listing.clone()),
-            (Self::Keys(KeysAt { listing: Some(listing), .. }), Mark::Listed { key }) => {
+            (Self::Keys(at), PositionUpdate::Token(token)) => at.token = Some(token.clone()),
+            (Self::Keys(at), PositionUpdate::Listing(listing)) => at.listing = Some(listing.clone()),
+            (
+                Self::Keys(KeySourcePosition { listing: Some(listing), .. }),
+                PositionUpdate::Listed { key },
+            ) => {
                 listing.after = Some(key.clone());
             }
-            (Self::Keys(at), Mark::AllListed) => {
-                if let Some(Listing { until, token, .. }) = at.listing.take() {
+            (Self::Keys(at), PositionUpdate::AllListed) => {
+                if let Some(KeyListingProgress { until, token, .. }) = at.listing.take() {
                     (at.seen, at.token) = (until, Some(token));
                 }
             }
-            (Self::Files(at), Mark::Line { file, next }) => {
+            (Self::Files(at), PositionUpdate::Line { file, next }) => {
                 if let Some(file) = at.files.get_mut(file) {
                     file.next = *next;
                 }
             }
-            (Self::Files(at), Mark::File { file, at: found }) => drop(at.files.insert(*file, found.clone())),
-            (Self::Files(at), Mark::Gone { file }) => drop(at.files.remove(file)),
+            (Self::Files(at), PositionUpdate::File { file, at: found }) => {
+                drop(at.files.insert(*file, found.clone()))
+            }
+            (Self::Files(at), PositionUpdate::Gone { file }) => drop(at.files.remove(file)),
             (position, mark) => panic!("position update does not match the source: {position:?}, {mark:?}"),
         }
     }

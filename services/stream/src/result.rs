@@ -1,56 +1,70 @@
 //! Formats results as JSON objects and sink keys.
 
-use crate::aggregate::Partial;
+use crate::aggregate::PartialAggregate;
 use crate::moment;
-use crate::plan::Plan;
-use crate::window::{Span, Window};
+use crate::plan::StreamJobPlan;
+use crate::window::{WindowBounds, WindowKind};
 use percent_encoding::percent_encode_byte;
 use serde_json::{Map, Value};
 
 /// The values of a group key.
-pub(crate) fn values(group: &str) -> Vec<String> {
+pub(crate) fn group_values(group: &str) -> Vec<String> {
     serde_json::from_str(group).unwrap_or_default()
 }
 
 /// The fields of a group and its window: `{"customer": "ada", "from": "…", "until": "…"}`.
-pub(crate) fn head(plan: &Plan, group: &str, (from, until): Span) -> Map<String, Value> {
-    let values = values(group).into_iter().map(Value::from);
-    let mut fields: Map<String, Value> = plan.key().iter().cloned().zip(values).collect();
-    if plan.window != Window::None {
-        fields.insert("from".to_owned(), moment::shown(from).into());
-        fields.insert("until".to_owned(), moment::shown(until).into());
+pub(crate) fn group_and_window_fields(
+    plan: &StreamJobPlan,
+    group: &str,
+    (from, until): WindowBounds,
+) -> Map<String, Value> {
+    let values = group_values(group).into_iter().map(Value::from);
+    let mut fields: Map<String, Value> = plan.key_fields().iter().cloned().zip(values).collect();
+    if plan.window != WindowKind::None {
+        fields.insert("from".to_owned(), moment::format_timestamp(from).into());
+        fields.insert("until".to_owned(), moment::format_timestamp(until).into());
     }
     fields
 }
 
 /// The fields of a result in display order.
-pub(crate) fn columns(plan: &Plan) -> Vec<String> {
-    let window = if plan.window == Window::None { &[][..] } else { &["from", "until"] };
+pub(crate) fn result_columns(plan: &StreamJobPlan) -> Vec<String> {
+    let window = if plan.window == WindowKind::None { &[][..] } else { &["from", "until"] };
     let results = plan.results.iter().map(|(name, _)| name.clone());
-    plan.key().iter().cloned().chain(window.iter().map(|name| (*name).to_owned())).chain(results).collect()
+    plan.key_fields()
+        .iter()
+        .cloned()
+        .chain(window.iter().map(|name| (*name).to_owned()))
+        .chain(results)
+        .collect()
 }
 
 /// A complete result as a JSON object.
-pub(crate) fn result(plan: &Plan, group: &str, span: Span, partials: &[Partial]) -> Map<String, Value> {
-    let mut fields = head(plan, group, span);
+pub(crate) fn result_to_json(
+    plan: &StreamJobPlan,
+    group: &str,
+    span: WindowBounds,
+    partials: &[PartialAggregate],
+) -> Map<String, Value> {
+    let mut fields = group_and_window_fields(plan, group, span);
     for ((name, aggregate), partial) in plan.results.iter().zip(partials) {
-        fields.insert(name.clone(), aggregate.result(partial));
+        fields.insert(name.clone(), aggregate.final_value(partial));
     }
     fields
 }
 
 /// The suffix of a result's key: the group's values and the window's start.
-pub(crate) fn key(plan: &Plan, group: &str, from: i64) -> String {
-    let values = values(group);
-    let mut parts: Vec<String> = values.iter().map(|value| part(value)).collect();
-    if plan.window != Window::None {
-        parts.push(moment::shown(from));
+pub(crate) fn result_key_suffix(plan: &StreamJobPlan, group: &str, from: i64) -> String {
+    let values = group_values(group);
+    let mut parts: Vec<String> = values.iter().map(|value| escape_key_segment(value)).collect();
+    if plan.window != WindowKind::None {
+        parts.push(moment::format_timestamp(from));
     }
     if parts.is_empty() { "all".to_owned() } else { parts.join("/") }
 }
 
 /// Escapes a value as a key segment: percent-encodes `/`, `%` and control characters.
-fn part(value: &str) -> String {
+fn escape_key_segment(value: &str) -> String {
     let mut part = String::with_capacity(value.len());
     for letter in value.chars() {
         if letter.is_control() || matches!(letter, '/' | '%') {
@@ -69,7 +83,7 @@ mod tests {
     /// Result keys keep group names readable, and distinct groups have distinct keys.
     #[test]
     fn keys_read_as_names_do() {
-        assert_eq!(part("größe 東京 🚢"), "größe 東京 🚢");
-        assert_eq!(part("a/b%2F\n\u{85}"), "a%2Fb%252F%0A%C2%85");
+        assert_eq!(escape_key_segment("größe 東京 🚢"), "größe 東京 🚢");
+        assert_eq!(escape_key_segment("a/b%2F\n\u{85}"), "a%2Fb%252F%0A%C2%85");
     }
 }

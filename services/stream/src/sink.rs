@@ -6,10 +6,10 @@
 //! newer output. So a writer locks the file and then verifies its claim. The next attempt waits for that lock, and finds the
 //! results in the outbox.
 
-use crate::names::Place;
-use crate::plan::{Drain, Plan};
-use crate::run::Head;
-use crate::store::{Store, overtaken};
+use crate::names::LayerKeys;
+use crate::plan::{SinkPlan, StreamJobPlan};
+use crate::run::StreamCheckpoint;
+use crate::store::{CheckpointStore, commit_conflict_error};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use service_work::{Trouble, Turn};
 use std::fs::TryLockError;
@@ -20,21 +20,21 @@ use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 use tokio::time::sleep;
 
 /// The interval between attempts to lock the file.
-const LOCK_PAUSE: Duration = Duration::from_millis(50);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The maximum number of concurrent publishes. No two results of one commit share a group and window.
-const SIDE_BY_SIDE: usize = 16;
+const CONCURRENT_PUBLISHES_MAX: usize = 16;
 
 /// The file of one part of a job.
-fn path_of(plan: &Plan, file: &str, part: u32) -> String {
+fn sink_file_path(plan: &StreamJobPlan, file: &str, part: u32) -> String {
     if plan.parts == 1 { file.to_owned() } else { format!("{file}.{part}") }
 }
 
 /// The sink file's current length; results are appended after it.
-pub(crate) async fn file_bytes(plan: &Plan, part: u32) -> Result<u64, Trouble> {
-    let Drain::File(file) = &plan.drain else { return Ok(0) };
-    let path = path_of(plan, file, part);
-    let measured = async { locked(&path, false).await?.metadata().await };
+pub(crate) async fn sink_file_length(plan: &StreamJobPlan, part: u32) -> Result<u64, Trouble> {
+    let SinkPlan::File(file) = &plan.sink else { return Ok(0) };
+    let path = sink_file_path(plan, file, part);
+    let measured = async { open_locked(&path, false).await?.metadata().await };
     match measured.await {
         Ok(about) => Ok(about.len()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
@@ -58,13 +58,13 @@ fn sink_error(path: &str) -> impl Fn(std::io::Error) -> Trouble {
 
 /// Opens a file, creating it if `makes` is set, and waits for its lock. The lock lasts until the file is dropped and its
 /// pending operations have finished.
-async fn locked(path: &str, makes: bool) -> std::io::Result<File> {
+async fn open_locked(path: &str, makes: bool) -> std::io::Result<File> {
     let file =
         OpenOptions::new().write(true).create(makes).truncate(false).open(path).await?.into_std().await;
     loop {
         match file.try_lock() {
             Ok(()) => break,
-            Err(TryLockError::WouldBlock) => sleep(LOCK_PAUSE).await,
+            Err(TryLockError::WouldBlock) => sleep(LOCK_RETRY_INTERVAL).await,
             Err(TryLockError::Error(error)) => {
                 tracing::debug!(path, %error, "the file system has no locks: a late attempt may still write there");
                 break;
@@ -75,46 +75,46 @@ async fn locked(path: &str, makes: bool) -> std::io::Result<File> {
 }
 
 /// Delivers the results in the outbox.
-pub(crate) async fn carry(
+pub(crate) async fn flush_outbox(
     turn: &Turn,
-    plan: &Plan,
-    store: &mut Store<'_>,
-    head: &mut Head,
+    plan: &StreamJobPlan,
+    store: &mut CheckpointStore<'_>,
+    head: &mut StreamCheckpoint,
 ) -> Result<(), Trouble> {
-    let results = store.outbox(head).await?;
+    let results = store.read_outbox(head).await?;
     if results.is_empty() {
         return Ok(());
     }
-    match &plan.drain {
-        Drain::Topic(topic) => {
-            let place = (&store.place, head.life);
+    match &plan.sink {
+        SinkPlan::Topic(topic) => {
+            let place = (&store.keys, head.life);
             let published =
-                results.iter().map(|(number, result)| publish(turn, topic, place, *number, result));
+                results.iter().map(|(number, result)| publish_result(turn, topic, place, *number, result));
             // Collected first: a future that held the closure would not be `Send`.
             let published: Vec<_> = published.collect();
-            stream::iter(published).buffer_unordered(SIDE_BY_SIDE).try_collect::<()>().await?;
+            stream::iter(published).buffer_unordered(CONCURRENT_PUBLISHES_MAX).try_collect::<()>().await?;
         }
-        Drain::File(file) => {
-            let path = path_of(plan, file, store.place.part);
+        SinkPlan::File(file) => {
+            let path = sink_file_path(plan, file, store.keys.part);
             let lines =
                 results.iter().flat_map(|(_, result)| result.iter().copied().chain([b'\n'])).collect();
             let failed = sink_error(&path);
-            let file = locked(&path, true).await.map_err(&failed)?;
+            let file = open_locked(&path, true).await.map_err(&failed)?;
             if !turn.transaction().commit().await?.held {
-                return Err(overtaken());
+                return Err(commit_conflict_error());
             }
-            head.file_bytes = write(file, head.file_bytes, lines).await.map_err(failed)?;
+            head.file_bytes = truncate_and_append(file, head.file_bytes, lines).await.map_err(failed)?;
         }
-        Drain::Nowhere | Drain::Keys { .. } => {}
+        SinkPlan::Nowhere | SinkPlan::Keys { .. } => {}
     }
-    store.arrived(head, results.len() as u64).await
+    store.acknowledge_outbox(head, results.len() as u64).await
 }
 
 /// Publishes a result idempotently.
-async fn publish(
+async fn publish_result(
     turn: &Turn,
     topic: &str,
-    (place, life): (&Place, u64),
+    (place, life): (&LayerKeys, u64),
     number: u64,
     result: &[u8],
 ) -> Result<(), Trouble> {
@@ -124,7 +124,7 @@ async fn publish(
 }
 
 /// Truncates the file to `begin` bytes, dropping an earlier attempt's output, and appends `lines`; returns the new length.
-async fn write(mut file: File, begin: u64, lines: Vec<u8>) -> std::io::Result<u64> {
+async fn truncate_and_append(mut file: File, begin: u64, lines: Vec<u8>) -> std::io::Result<u64> {
     // Leave no hole if the file was truncated externally.
     let begin = begin.min(file.metadata().await?.len());
     file.set_len(begin).await?;
@@ -145,11 +145,11 @@ mod tests {
     async fn writers_take_turns() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("results").to_str().unwrap().to_owned();
-        let late = locked(&path, true).await.unwrap();
-        assert!(timeout(3 * LOCK_PAUSE, locked(&path, true)).await.is_err());
-        assert_eq!(write(late, 0, b"one\ntwo\n".to_vec()).await.unwrap(), 8);
-        let next = locked(&path, true).await.unwrap();
-        assert_eq!(write(next, 4, b"three\n".to_vec()).await.unwrap(), 10);
+        let late = open_locked(&path, true).await.unwrap();
+        assert!(timeout(3 * LOCK_RETRY_INTERVAL, open_locked(&path, true)).await.is_err());
+        assert_eq!(truncate_and_append(late, 0, b"one\ntwo\n".to_vec()).await.unwrap(), 8);
+        let next = open_locked(&path, true).await.unwrap();
+        assert_eq!(truncate_and_append(next, 4, b"three\n".to_vec()).await.unwrap(), 10);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "one\nthree\n");
     }
 }

@@ -11,16 +11,16 @@ const EXAMPLE_CHARS_MAX: usize = 300;
 
 /// Counts by kind of reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReasonCounts(BTreeMap<String, ReasonCount>);
+pub(crate) struct SkipReasonCounts(BTreeMap<String, SkipReasonCount>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct ReasonCount {
+struct SkipReasonCount {
     count: u64,
     /// The first reason of this kind.
     example: String,
 }
 
-impl ReasonCounts {
+impl SkipReasonCounts {
     /// Counts one reason. Reasons are of one kind if they differ only in digits and after their first colon.
     pub(crate) fn add(&mut self, reason: &str) {
         self.add_many(reason, 1);
@@ -33,7 +33,7 @@ impl ReasonCounts {
         if self.0.len() < REASONS_MAX || self.0.contains_key(&kind) {
             self.0
                 .entry(kind)
-                .or_insert_with(|| ReasonCount { count: 0, example: example().collect() })
+                .or_insert_with(|| SkipReasonCount { count: 0, example: example().collect() })
                 .count += count;
         }
     }
@@ -57,7 +57,7 @@ impl ReasonCounts {
 }
 
 /// A count with its noun, as `1 record` or `2 records`.
-pub(crate) fn counted(count: u64, noun: &str) -> String {
+pub(crate) fn pluralize(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -68,7 +68,7 @@ mod tests {
     /// Reasons of one kind count together, and the number of kinds is bounded.
     #[test]
     fn reasons_are_grouped() {
-        let mut counts = ReasonCounts::default();
+        let mut counts = SkipReasonCounts::default();
         for reason in ["n is no number: a", "line has 3 fields", "n is no number: b", "line has 14 fields"] {
             counts.add(reason);
         }

@@ -4,95 +4,97 @@ mod files;
 mod keys;
 mod topic;
 
-pub(crate) use files::Files;
-pub(crate) use keys::Keys;
-pub(crate) use topic::{Topic, is_kept};
+pub(crate) use files::FileSourceReader;
+pub(crate) use keys::KeySourceReader;
+pub(crate) use topic::{TopicSourceReader, is_durable_topic};
 
-use crate::plan::Origin;
-use crate::position::{FilesAt, KeysAt, Mark, Position, TopicAt};
+use crate::plan::SourcePlan;
+use crate::position::{FileSourcePosition, KeySourcePosition, PositionUpdate, SourcePosition, TopicPosition};
 use bytes::Bytes;
 use client::Client;
 use service_work::Trouble;
 use std::time::Duration;
 
 /// The maximum number of records per read.
-pub(crate) const PORTION_RECORDS: usize = 4_096;
+pub(crate) const READ_RECORDS_MAX: usize = 4_096;
 
 /// The maximum bytes per read, which one record may exceed.
-pub(crate) const PORTION_BYTES: usize = 1 << 20;
+pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 /// An open source.
 #[derive(Debug)]
-pub(crate) enum Source {
-    Topic(Topic),
-    Keys(Keys),
-    Files(Files),
+pub(crate) enum SourceReader {
+    Topic(TopicSourceReader),
+    Keys(KeySourceReader),
+    Files(FileSourceReader),
 }
 
 /// The result of one read, all from one split.
 #[derive(Debug, Default)]
-pub(crate) struct Portion {
-    pub(crate) items: Vec<Item>,
+pub(crate) struct SourceBatch {
+    pub(crate) items: Vec<SourceItem>,
     /// Whether a batch job's input ends here.
     pub(crate) is_last: bool,
 }
 
 #[derive(Debug)]
-pub(crate) enum Item {
-    Record(Record),
+pub(crate) enum SourceItem {
+    Record(SourceRecord),
     /// A record that cannot be read, with the reason.
-    Unread(String),
-    Passed(Mark),
+    Unreadable(String),
+    Position(PositionUpdate),
     HasMore(u32, bool),
 }
 
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct SourceRecord {
     pub(crate) bytes: Bytes,
     /// The key whose value it is.
     pub(crate) key: Option<String>,
-    /// See [`Clock`](crate::clock::Clock).
+    /// See [`WatermarkTracker`](crate::clock::WatermarkTracker).
     pub(crate) split: u32,
     /// Its sequence number, for records without a timestamp.
     pub(crate) order: i64,
 }
 
-impl Portion {
+impl SourceBatch {
     /// Whether the read returned nothing new.
     pub(crate) fn is_idle(&self) -> bool {
-        self.items.iter().all(|item| matches!(item, Item::HasMore(..)))
+        self.items.iter().all(|item| matches!(item, SourceItem::HasMore(..)))
     }
 
-    fn push(&mut self, record: Record, mark: Mark) {
-        self.items.push(Item::Record(record));
-        self.items.push(Item::Passed(mark));
+    fn push(&mut self, record: SourceRecord, mark: PositionUpdate) {
+        self.items.push(SourceItem::Record(record));
+        self.items.push(SourceItem::Position(mark));
     }
 }
 
 /// A job's start position. A batch covers the input that exists now.
-pub(crate) async fn first_position(
+pub(crate) async fn initial_position(
     client: &Client,
-    origin: &Origin,
+    origin: &SourcePlan,
     is_batch: bool,
-) -> Result<Position, Trouble> {
+) -> Result<SourcePosition, Trouble> {
     Ok(match origin {
-        Origin::Topic(name) => {
-            let until = if is_batch { Some(topic::newest(client, name).await?) } else { None };
-            Position::Topic(TopicAt { next: 1, until })
+        SourcePlan::Topic(name) => {
+            let until = if is_batch { Some(topic::latest_offset(client, name).await?) } else { None };
+            SourcePosition::Topic(TopicPosition { next: 1, until })
         }
-        Origin::Keys { .. } => Position::Keys(KeysAt::default()),
-        Origin::Files(patterns) if is_batch => Position::Files(files::as_they_are(patterns).await?),
-        Origin::Files(_) => Position::Files(FilesAt::default()),
+        SourcePlan::Keys { .. } => SourcePosition::Keys(KeySourcePosition::default()),
+        SourcePlan::Files(patterns) if is_batch => {
+            SourcePosition::Files(files::bounded_file_positions(patterns).await?)
+        }
+        SourcePlan::Files(_) => SourcePosition::Files(FileSourcePosition::default()),
     })
 }
 
 /// The position at which a stream continues after a batch.
-pub(crate) fn position_after(batch: &Position) -> Position {
+pub(crate) fn position_after_batch(batch: &SourcePosition) -> SourcePosition {
     let mut position = batch.clone();
     match &mut position {
-        Position::Topic(at) => at.until = None,
-        Position::Keys(_) => {}
-        Position::Files(at) => {
+        SourcePosition::Topic(at) => at.until = None,
+        SourcePosition::Keys(_) => {}
+        SourcePosition::Files(at) => {
             at.is_closed = false;
             at.files.values_mut().for_each(|file| file.until = None);
         }
@@ -100,21 +102,30 @@ pub(crate) fn position_after(batch: &Position) -> Position {
     position
 }
 
-impl Source {
+impl SourceReader {
     /// Opens the source at a position.
-    pub(crate) fn open(client: &Client, origin: &Origin, position: &Position, is_batch: bool) -> Self {
+    pub(crate) fn open(
+        client: &Client,
+        origin: &SourcePlan,
+        position: &SourcePosition,
+        is_batch: bool,
+    ) -> Self {
         match (origin, position) {
-            (Origin::Topic(name), Position::Topic(at)) => Self::Topic(Topic::new(client, name, at)),
-            (Origin::Keys { space, prefix }, Position::Keys(at)) => {
-                Self::Keys(Keys::new(client.space(space), prefix, at, is_batch))
+            (SourcePlan::Topic(name), SourcePosition::Topic(at)) => {
+                Self::Topic(TopicSourceReader::new(client, name, at))
             }
-            (Origin::Files(patterns), Position::Files(at)) => Self::Files(Files::new(patterns, at)),
+            (SourcePlan::Keys { space, prefix }, SourcePosition::Keys(at)) => {
+                Self::Keys(KeySourceReader::new(client.space(space), prefix, at, is_batch))
+            }
+            (SourcePlan::Files(patterns), SourcePosition::Files(at)) => {
+                Self::Files(FileSourceReader::new(patterns, at))
+            }
             _ => unreachable!("a job's source never changes"),
         }
     }
 
     /// Reads the next records; empty after the timeout. Cancel-safe: no unreturned record is lost.
-    pub(crate) async fn next(&mut self, patience: Duration) -> Result<Portion, Trouble> {
+    pub(crate) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, Trouble> {
         match self {
             Self::Topic(topic) => topic.next(patience).await,
             Self::Keys(keys) => keys.next(patience).await,
@@ -123,9 +134,9 @@ impl Source {
     }
 
     /// Describes the input that a finished batch skipped.
-    pub(crate) async fn skipped(&mut self) -> Result<Vec<String>, Trouble> {
+    pub(crate) async fn describe_skipped(&mut self) -> Result<Vec<String>, Trouble> {
         match self {
-            Self::Files(files) => files.skipped().await,
+            Self::Files(files) => files.describe_skipped().await,
             Self::Topic(_) | Self::Keys(_) => Ok(Vec::new()),
         }
     }

@@ -1,19 +1,19 @@
 //! The built-in map steps, which transform a record before aggregation.
 
-use crate::amount::Amount;
-use crate::datum::Datum;
-use crate::fields::Fields;
+use crate::amount::FixedDecimal;
+use crate::datum::FieldValue;
+use crate::fields::RecordFields;
 use regex_lite::Regex;
 use serde_json::{Map, Value};
 use std::cmp::Ordering;
 
 /// The maximum number of records that a split produces.
-pub(crate) const PIECES_MAX: usize = 100_000;
+pub(crate) const SPLIT_RECORDS_MAX: usize = 100_000;
 
 /// A map step that needs no external program.
 #[derive(Clone, Debug)]
-pub(crate) enum Step {
-    Filter(Filter),
+pub(crate) enum BuiltinMapStep {
+    Filter(RecordFilter),
     /// Keeps only these fields: each new name with its source field.
     Fields(Vec<(String, String)>),
     /// One record per element of a list, or per part of a separated text.
@@ -26,21 +26,21 @@ pub(crate) enum Step {
 
 /// A condition that records must meet, as in `amount > 10`.
 #[derive(Clone, Debug)]
-pub(crate) struct Filter {
+pub(crate) struct RecordFilter {
     field: String,
-    test: Test,
+    test: FilterPredicate,
 }
 
 #[derive(Clone, Debug)]
-enum Test {
+enum FilterPredicate {
     Exists(bool),
-    Is(bool, Datum),
+    Is(bool, FieldValue),
     /// The required ordering, and whether equality also passes.
-    Beyond(Ordering, bool, Datum),
+    Compare(Ordering, bool, FieldValue),
     Matches(bool, Regex),
 }
 
-impl Filter {
+impl RecordFilter {
     /// Parses `state = paid`, `amount >= 10`, `page ~ ^/shop` or `user exists`; the negations are `!=`, `!~` and `missing`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let wrong = || {
@@ -54,37 +54,39 @@ impl Filter {
         let value = value.trim();
         let datum = || match value.is_empty() {
             true => Err(wrong()),
-            false => Ok(Amount::parse(value).map_or_else(|| Datum::Text(value.to_owned()), Datum::Number)),
+            false => Ok(FixedDecimal::parse(value)
+                .map_or_else(|| FieldValue::Text(value.to_owned()), FieldValue::Number)),
         };
         let pattern = || Regex::new(value).map_err(|error| format!("no pattern: {value}: {error}"));
         let test = match operator {
-            "exists" | "missing" if value.is_empty() => Test::Exists(operator == "exists"),
-            "=" => Test::Is(true, datum()?),
-            "!=" => Test::Is(false, datum()?),
-            "<" => Test::Beyond(Ordering::Less, false, datum()?),
-            "<=" => Test::Beyond(Ordering::Less, true, datum()?),
-            ">" => Test::Beyond(Ordering::Greater, false, datum()?),
-            ">=" => Test::Beyond(Ordering::Greater, true, datum()?),
-            "~" => Test::Matches(true, pattern()?),
-            "!~" => Test::Matches(false, pattern()?),
+            "exists" | "missing" if value.is_empty() => FilterPredicate::Exists(operator == "exists"),
+            "=" => FilterPredicate::Is(true, datum()?),
+            "!=" => FilterPredicate::Is(false, datum()?),
+            "<" => FilterPredicate::Compare(Ordering::Less, false, datum()?),
+            "<=" => FilterPredicate::Compare(Ordering::Less, true, datum()?),
+            ">" => FilterPredicate::Compare(Ordering::Greater, false, datum()?),
+            ">=" => FilterPredicate::Compare(Ordering::Greater, true, datum()?),
+            "~" => FilterPredicate::Matches(true, pattern()?),
+            "!~" => FilterPredicate::Matches(false, pattern()?),
             _ => return Err(wrong()),
         };
         Ok(Self { field: field.to_owned(), test })
     }
 
-    fn keeps(&self, fields: &Fields) -> bool {
+    fn matches(&self, fields: &RecordFields) -> bool {
         let found = fields.find(&self.field).filter(|value| !value.is_null());
         // A value that is too long to compare is not a number and equals no literal.
-        let datum = || Datum::compared(found).ok().flatten();
+        let datum = || FieldValue::from_json_comparable(found).ok().flatten();
         match &self.test {
-            Test::Exists(wanted) => found.is_some() == *wanted,
-            Test::Is(wanted, value) => (datum().as_ref() == Some(value)) == *wanted,
-            Test::Beyond(order, or_same, value) => datum().is_some_and(|datum| {
-                let is_of_kind = matches!(datum, Datum::Number(_)) == matches!(value, Datum::Number(_));
+            FilterPredicate::Exists(wanted) => found.is_some() == *wanted,
+            FilterPredicate::Is(wanted, value) => (datum().as_ref() == Some(value)) == *wanted,
+            FilterPredicate::Compare(order, or_same, value) => datum().is_some_and(|datum| {
+                let is_of_kind =
+                    matches!(datum, FieldValue::Number(_)) == matches!(value, FieldValue::Number(_));
                 let found = datum.cmp(value);
                 is_of_kind && (found == *order || *or_same && found == Ordering::Equal)
             }),
-            Test::Matches(wanted, pattern) => {
+            FilterPredicate::Matches(wanted, pattern) => {
                 let is_match = match found {
                     Some(Value::String(text)) => pattern.is_match(text),
                     Some(other) => pattern.is_match(&other.to_string()),
@@ -96,18 +98,18 @@ impl Filter {
     }
 }
 
-impl Step {
+impl BuiltinMapStep {
     /// Maps a record to zero, one or several records.
     ///
     /// # Errors
     /// If a split produces too many.
-    pub(crate) fn apply(&self, fields: Fields) -> Result<Vec<Fields>, String> {
+    pub(crate) fn apply(&self, fields: RecordFields) -> Result<Vec<RecordFields>, String> {
         match self {
-            Self::Filter(filter) => Ok(if filter.keeps(&fields) { vec![fields] } else { Vec::new() }),
+            Self::Filter(filter) => Ok(if filter.matches(&fields) { vec![fields] } else { Vec::new() }),
             Self::Fields(wanted) => {
                 let found =
                     |(name, from): &(String, String)| Some((name.clone(), fields.find(from)?.clone()));
-                Ok(vec![Fields(wanted.iter().filter_map(found).collect())])
+                Ok(vec![RecordFields(wanted.iter().filter_map(found).collect())])
             }
             Self::Split { field, by, to } => {
                 let parts = match fields.find(field).cloned().unwrap_or_default() {
@@ -119,25 +121,25 @@ impl Step {
                     },
                     other => vec![other],
                 };
-                if parts.len() > PIECES_MAX {
-                    return Err(format!("record has {} parts, limit is {PIECES_MAX}", parts.len()));
+                if parts.len() > SPLIT_RECORDS_MAX {
+                    return Err(format!("record has {} parts, limit is {SPLIT_RECORDS_MAX}", parts.len()));
                 }
                 let mut rest = fields.0;
                 rest.remove(field);
-                Ok(parts.into_iter().map(|part| joined(&rest, to, part)).collect())
+                Ok(parts.into_iter().map(|part| record_with_element(&rest, to, part)).collect())
             }
         }
     }
 }
 
 /// Combines the rest of a record with one element; an object's fields are merged in.
-fn joined(rest: &Map<String, Value>, name: &str, part: Value) -> Fields {
+fn record_with_element(rest: &Map<String, Value>, name: &str, part: Value) -> RecordFields {
     let mut fields = rest.clone();
     match part {
         Value::Object(own) => fields.extend(own),
         value => drop(fields.insert(name.to_owned(), value)),
     }
-    Fields(fields)
+    RecordFields(fields)
 }
 
 #[cfg(test)]
@@ -148,7 +150,8 @@ mod tests {
     /// Each filter operator works as documented; numeric text compares as a number.
     #[test]
     fn filters_keep_what_they_say() {
-        let order = Fields::of(json!({"state": "paid", "amount": 12, "price": "9", "page": "/shop/1"}));
+        let order =
+            RecordFields::from_json(json!({"state": "paid", "amount": 12, "price": "9", "page": "/shop/1"}));
         for (text, keeps) in [
             ("state = paid", true),
             ("state != paid", false),
@@ -164,10 +167,10 @@ mod tests {
             ("user missing", true),
             ("user != ada", true),
         ] {
-            assert_eq!(Filter::parse(text).unwrap().keeps(&order), keeps, "{text}");
+            assert_eq!(RecordFilter::parse(text).unwrap().matches(&order), keeps, "{text}");
         }
         for text in ["", "state", "state is paid", "state =", "page ~ (", "user exists now"] {
-            assert!(Filter::parse(text).is_err(), "{text}");
+            assert!(RecordFilter::parse(text).is_err(), "{text}");
         }
     }
 
@@ -175,8 +178,8 @@ mod tests {
     #[test]
     fn records_are_split() {
         let split = |field: &str, by: Option<&str>, to: &str, record: Value| {
-            let step = Step::Split { field: field.into(), by: by.map(Into::into), to: to.into() };
-            let parts = step.apply(Fields::of(record)).unwrap();
+            let step = BuiltinMapStep::Split { field: field.into(), by: by.map(Into::into), to: to.into() };
+            let parts = step.apply(RecordFields::from_json(record)).unwrap();
             Value::Array(parts.into_iter().map(|part| Value::Object(part.0)).collect())
         };
         let order = json!({"id": 7, "items": [{"sku": "a"}, {"sku": "b", "id": 8}]});
@@ -197,8 +200,12 @@ mod tests {
 
     #[test]
     fn fields_are_picked() {
-        let step = Step::Fields(vec![("city".into(), "address.city".into()), ("x".into(), "absent".into())]);
-        let picked = step.apply(Fields::of(json!({"address": {"city": "Oslo"}, "id": 7}))).unwrap();
-        assert_eq!(picked, [Fields::of(json!({"city": "Oslo"}))]);
+        let step = BuiltinMapStep::Fields(vec![
+            ("city".into(), "address.city".into()),
+            ("x".into(), "absent".into()),
+        ]);
+        let picked =
+            step.apply(RecordFields::from_json(json!({"address": {"city": "Oslo"}, "id": 7}))).unwrap();
+        assert_eq!(picked, [RecordFields::from_json(json!({"city": "Oslo"}))]);
     }
 }

@@ -2,7 +2,7 @@
 
 /// The kind of windowing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Window {
+pub(crate) enum WindowKind {
     /// No windows: running totals.
     None,
     /// Windows of `size` ms that start every `every` ms; tumbling if both are equal.
@@ -12,11 +12,11 @@ pub(crate) enum Window {
 }
 
 /// A window's start (inclusive) and end (exclusive).
-pub(crate) type Span = (i64, i64);
+pub(crate) type WindowBounds = (i64, i64);
 
-impl Window {
+impl WindowKind {
     /// The windows that contain `time`, earliest first. For sessions, the window of this record alone.
-    pub(crate) fn around(self, time: i64) -> Vec<Span> {
+    pub(crate) fn windows_containing(self, time: i64) -> Vec<WindowBounds> {
         match self {
             Self::None => vec![(0, i64::MAX)],
             Self::Session { gap } => vec![(time, time.saturating_add(gap))],
@@ -38,13 +38,17 @@ mod tests {
     fn windows_hold_their_times() {
         for (size, every) in [(10, 10), (10, 5), (10, 3), (7, 1)] {
             for time in -25..25 {
-                let expected: Vec<Span> = (-10..=10)
+                let expected: Vec<WindowBounds> = (-10..=10)
                     .map(|number| number * every)
                     .filter(|start| (*start..start + size).contains(&time))
                     .map(|start| (start, start + size))
                     .collect();
                 if (-10 * every + size..10 * every).contains(&time) {
-                    assert_eq!(Window::Every { size, every }.around(time), expected, "{size} {every} {time}");
+                    assert_eq!(
+                        WindowKind::Every { size, every }.windows_containing(time),
+                        expected,
+                        "{size} {every} {time}"
+                    );
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Waits for the end of a batch, and stops it on a signal.
 
-use crate::jobs::{Begun, Jobs};
+use crate::jobs::{StartedStreamJob, StreamJobClient};
 use service_cli::signals::ShutdownSignals;
 use service_cli::{Failure, escape};
 use service_work::command::{DelayNotice, wait_or_cancel};
@@ -11,16 +11,23 @@ use tokio::time::timeout;
 /// How often the tasks are polled without a change, because workers join and leave without an event.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn wait(jobs: &Jobs, begun: &Begun, signals: ShutdownSignals) -> Result<(), Failure> {
+pub(super) async fn wait_for_batch(
+    jobs: &StreamJobClient,
+    begun: &StartedStreamJob,
+    signals: ShutdownSignals,
+) -> Result<(), Failure> {
     let name = &begun.name;
     let stop = async { jobs.stop_tasks(begun).await.map(|()| format!("the batch of {name} was stopped")) };
     let advice = format!("the batch of {name} may continue, `flotilla stream stop {name}` stops it");
-    let why = wait_or_cancel(signals, follow(jobs, begun), stop, &advice).await?;
+    let why = wait_or_cancel(signals, follow_batch_tasks(jobs, begun), stop, &advice).await?;
     why.map_or(Ok(()), |why| Err(Failure::Failed(format!("{name} {why}"))))
 }
 
 /// Returns once the batch has ended, with the reason if it did not succeed.
-async fn follow(jobs: &Jobs, begun: &Begun) -> Result<Option<String>, client::Error> {
+async fn follow_batch_tasks(
+    jobs: &StreamJobClient,
+    begun: &StartedStreamJob,
+) -> Result<Option<String>, client::Error> {
     let mut notice = DelayNotice::default();
     loop {
         let tasks = jobs.tasks(&begun.name).await?;
@@ -28,7 +35,7 @@ async fn follow(jobs: &Jobs, begun: &Begun) -> Result<Option<String>, client::Er
         if own.len() < begun.tasks.len() {
             return Ok(Some("was removed".to_owned()));
         }
-        if let Some(why) = own.iter().find_map(|task| failure(&task.state)) {
+        if let Some(why) = own.iter().find_map(|task| failure_reason(&task.state)) {
             // Its other parts would otherwise keep the next batch from starting.
             jobs.stop_tasks(begun).await.or_else(|error| match error {
                 client::Error::NotFound => Ok(()),
@@ -39,14 +46,14 @@ async fn follow(jobs: &Jobs, begun: &Begun) -> Result<Option<String>, client::Er
         if own.iter().all(|task| task.state.is_over()) {
             return Ok(None);
         }
-        notice.update(&begun.name, jobs.delay(&own).await?.as_deref());
+        notice.update(&begun.name, jobs.delay_reason(&own).await?.as_deref());
         if let Ok(changed) = timeout(POLL_INTERVAL, jobs.changed(&begun.name, &tasks)).await {
             changed?;
         }
     }
 }
 
-fn failure(state: &State) -> Option<String> {
+fn failure_reason(state: &State) -> Option<String> {
     match state {
         State::Failed { why } => Some(format!("failed: {}", escape::line(why))),
         State::Cancelled => Some("was stopped".to_owned()),

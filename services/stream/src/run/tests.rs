@@ -1,10 +1,10 @@
 //! A stream that is interrupted by crashes gives the same results as a batch.
 
 use super::*;
-use crate::aggregate::{Aggregate, Partial};
-use crate::machine::{Room, Stage, Told};
-use crate::position::{KeysAt, TopicAt};
-use crate::window::{Span, Window};
+use crate::aggregate::{AggregateFunction, PartialAggregate};
+use crate::machine::{CommitLimits, EmittedWindowResult, WindowStage};
+use crate::position::{KeySourcePosition, TopicPosition};
+use crate::window::{WindowBounds, WindowKind};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -14,48 +14,48 @@ use std::collections::BTreeMap;
 const RESULTS: [&str; 6] = ["count", "sum n", "distinct n", "first id", "last id", "top 3 n id"];
 
 /// The final output: the end and result of each group and window.
-type Results = BTreeMap<CellKey, (i64, Vec<Partial>)>;
+type Results = BTreeMap<GroupWindowKey, (i64, Vec<PartialAggregate>)>;
 
 /// The state that survives a crash.
 #[derive(Clone, Default)]
-struct Kept {
-    head: Option<Head>,
+struct DurableTestState {
+    head: Option<StreamCheckpoint>,
     /// Two slots per cell, each with the number of the commit it was written for.
-    cells: BTreeMap<(CellKey, bool), (u64, Cell)>,
+    cells: BTreeMap<(GroupWindowKey, bool), (u64, WindowAggregateCell)>,
     results: Results,
-    revisions: BTreeMap<CellKey, u32>,
-    asides: Vec<Aside>,
+    revisions: BTreeMap<GroupWindowKey, u32>,
+    asides: Vec<LateRecord>,
 }
 
-fn rules(window: Window, disorder_ms: i64, lateness_ms: i64) -> Rules {
-    Rules {
+fn rules(window: WindowKind, disorder_ms: i64, lateness_ms: i64) -> WindowingRules {
+    WindowingRules {
         window,
         disorder_ms,
         lateness_ms,
-        tells_changes: false,
+        emits_changes: false,
         kept_max: usize::MAX,
         cell_bytes_max: 64 << 10,
-        room: Room { changes: 900, bytes: 512 << 10, cells: 100_000, cells_bytes: 64 << 20 },
+        commit_limits: CommitLimits { changes: 900, bytes: 512 << 10, cells: 100_000, cells_bytes: 64 << 20 },
     }
 }
 
-impl Kept {
+impl DurableTestState {
     /// The committed cells; staged ones are dropped.
-    fn cells(&mut self) -> BTreeMap<CellKey, Cell> {
+    fn cells(&mut self) -> BTreeMap<GroupWindowKey, WindowAggregateCell> {
         let number = self.head.as_ref().map_or(0, |head| head.number);
         self.cells.retain(|_, (of, _)| *of <= number);
-        let mut latest: BTreeMap<CellKey, (u64, Cell)> = BTreeMap::new();
+        let mut latest: BTreeMap<GroupWindowKey, (u64, WindowAggregateCell)> = BTreeMap::new();
         for ((key, place), (of, cell)) in &self.cells {
             if latest.get(key).is_none_or(|(last, _)| last < of) {
-                latest.insert(key.clone(), (*of, Cell { place: *place, ..cell.clone() }));
+                latest.insert(key.clone(), (*of, WindowAggregateCell { place: *place, ..cell.clone() }));
             }
         }
         latest.into_iter().map(|(key, (_, cell))| (key, cell)).collect()
     }
 
     /// Commits, or crashes midway if `dies` returns true; returns whether it committed.
-    fn commit(&mut self, run: &mut Run, mut dies: impl FnMut() -> bool) -> bool {
-        let Commit { changes, asides } = run.commit();
+    fn commit(&mut self, run: &mut StreamProcessor, mut dies: impl FnMut() -> bool) -> bool {
+        let PendingCommit { changes, asides } = run.take_commit();
         if !changes.is_staged && dies() {
             return false;
         }
@@ -63,13 +63,13 @@ impl Kept {
             if changes.is_staged && dies() {
                 return false;
             }
-            self.cells.insert((key, cell.place), (run.head.number, cell));
+            self.cells.insert((key, cell.place), (run.checkpoint.number, cell));
         }
-        for key in changes.gone {
+        for key in changes.deleted {
             self.cells.remove(&(key.clone(), false));
             self.cells.remove(&(key, true));
         }
-        for Told { group, span: (start, until), revision, partials, .. } in changes.told {
+        for EmittedWindowResult { group, span: (start, until), revision, partials, .. } in changes.results {
             let key = (group, start);
             let last = self.revisions.insert(key.clone(), revision);
             assert!(last.is_none_or(|last| last < revision), "a result is told once: {key:?}");
@@ -79,43 +79,48 @@ impl Kept {
             }
         }
         self.asides.extend(asides);
-        self.head = Some(run.head.clone());
+        self.head = Some(run.checkpoint.clone());
         true
     }
 }
 
-fn event(id: usize, time: i64, group: i64, n: i64) -> Read {
-    let fields = Fields::of(json!({"id": id, "n": n}));
-    let partials = RESULTS.map(|text| Aggregate::parse(text).unwrap().single(&fields, time).unwrap());
+fn event(id: usize, time: i64, group: i64, n: i64) -> ParsedRecord {
+    let fields = RecordFields::from_json(json!({"id": id, "n": n}));
+    let partials = RESULTS
+        .map(|text| AggregateFunction::parse(text).unwrap().partial_from_record(&fields, time).unwrap());
     let group = format!("[{group}]").into();
-    Read { event: Event { split: 0, time, group, partials: partials.into() }, fields, absent: Vec::new() }
+    ParsedRecord {
+        event: KeyedRecordEvent { split: 0, time, group, partials: partials.into() },
+        fields,
+        absent: Vec::new(),
+    }
 }
 
 /// Entries as a source gives them from a position on: up to three records in a message. A topic has an order, and keys have none.
 fn entries(
-    records: &[Read],
-    position: &Position,
+    records: &[ParsedRecord],
+    position: &SourcePosition,
     messages: &[usize],
     random: Option<&mut StdRng>,
-) -> VecDeque<Entry> {
+) -> VecDeque<PipelineEntry> {
     let (mut left, mut begin) = (Vec::new(), 0);
     for (number, count) in (0..).zip(messages) {
         let of_message =
-            records[begin..begin + count].iter().map(|read| Entry::Event(Box::new(read.clone())));
+            records[begin..begin + count].iter().map(|read| PipelineEntry::Event(Box::new(read.clone())));
         begin += count;
         let (is_left, mark) = match position {
-            Position::Topic(at) => (at.next <= number, Mark::Number(number)),
-            Position::Keys(at) => {
+            SourcePosition::Topic(at) => (at.next <= number, PositionUpdate::Number(number)),
+            SourcePosition::Keys(at) => {
                 let shard = number as u32;
-                (!at.seen.contains_key(&shard), Mark::Changed { shard, revision: 1 })
+                (!at.seen.contains_key(&shard), PositionUpdate::Changed { shard, revision: 1 })
             }
-            Position::Files(_) => panic!("files are not tried here"),
+            SourcePosition::Files(_) => panic!("files are not tried here"),
         };
         if is_left {
-            left.push(of_message.chain([Entry::Passed(mark)]).collect::<Vec<_>>());
+            left.push(of_message.chain([PipelineEntry::Position(mark)]).collect::<Vec<_>>());
         }
     }
-    if let (Position::Keys(_), Some(random)) = (position, random) {
+    if let (SourcePosition::Keys(_), Some(random)) = (position, random) {
         left.shuffle(random);
     }
     left.into_iter().flatten().collect()
@@ -132,30 +137,35 @@ fn messages(random: &mut StdRng, mut left: usize) -> Vec<usize> {
 }
 
 /// Processes the records, with occasional crashes that lose uncommitted state if `random` is given.
-fn run(rules: &Rules, records: &[Read], messages: &[usize], random: Option<&mut StdRng>) -> Kept {
-    run_from(Position::Topic(TopicAt::default()), rules, records, messages, random)
+fn run(
+    rules: &WindowingRules,
+    records: &[ParsedRecord],
+    messages: &[usize],
+    random: Option<&mut StdRng>,
+) -> DurableTestState {
+    run_from(SourcePosition::Topic(TopicPosition::default()), rules, records, messages, random)
 }
 
 fn run_from(
-    first: Position,
-    rules: &Rules,
-    records: &[Read],
+    first: SourcePosition,
+    rules: &WindowingRules,
+    records: &[ParsedRecord],
     messages: &[usize],
     mut random: Option<&mut StdRng>,
-) -> Kept {
-    let mut kept = Kept::default();
+) -> DurableTestState {
+    let mut kept = DurableTestState::default();
     'alive: loop {
         let mut rules = rules.clone();
-        let head = kept.head.clone().unwrap_or_else(|| Head::new(first.clone()));
+        let head = kept.head.clone().unwrap_or_else(|| StreamCheckpoint::new(first.clone()));
         let mut left = entries(records, &head.position, messages, random.as_deref_mut());
         if let Some(random) = &mut random {
             let (cells, cells_bytes) = (random.random_range(1..60), random.random_range(500..50_000));
             let (changes, bytes) = (random.random_range(1..20), random.random_range(500..50_000));
-            rules.room = Room { changes, bytes, cells, cells_bytes };
+            rules.commit_limits = CommitLimits { changes, bytes, cells, cells_bytes };
         }
-        let mut run = Run::new(rules, true, head, kept.cells());
-        if run.head.has_ended {
-            run.end();
+        let mut run = StreamProcessor::new(rules, true, head, kept.cells());
+        if run.checkpoint.has_ended {
+            run.end_input();
         }
         loop {
             // A source batch ends at a position update.
@@ -164,16 +174,16 @@ fn run_from(
             while passed < most
                 && let Some(entry) = left.pop_front()
             {
-                passed += usize::from(matches!(entry, Entry::Passed(_)));
+                passed += usize::from(matches!(entry, PipelineEntry::Position(_)));
                 some.push_back(entry);
             }
             let mut happens = |chance: f64| random.as_mut().is_some_and(|random| random.random_bool(chance));
-            while run.take(&mut some).unwrap() {
+            while run.apply_entries(&mut some).unwrap() {
                 if !kept.commit(&mut run, || happens(0.02)) {
                     continue 'alive;
                 }
             }
-            let is_over = left.is_empty() && run.head.has_ended;
+            let is_over = left.is_empty() && run.checkpoint.has_ended;
             if (is_over || happens(0.3)) && !kept.commit(&mut run, || happens(0.02)) {
                 continue 'alive;
             }
@@ -181,29 +191,29 @@ fn run_from(
                 return kept;
             }
             if left.is_empty() {
-                run.end();
+                run.end_input();
             }
         }
     }
 }
 
-fn batch(window: Window, records: &[Read]) -> Results {
+fn batch(window: WindowKind, records: &[ParsedRecord]) -> Results {
     // Nothing is late where the watermark stands still.
     let kept = run(&rules(window, i64::MAX / 4, 0), records, &vec![1; records.len()], None);
     assert_eq!(kept.asides, []);
-    assert!(kept.cells.values().all(|(_, cell)| cell.stage == Stage::Over));
+    assert!(kept.cells.values().all(|(_, cell)| cell.stage == WindowStage::Over));
     kept.results
 }
 
-const WINDOWS: [Window; 5] = [
-    Window::None,
-    Window::Every { size: 10, every: 10 },
-    Window::Every { size: 12, every: 5 },
-    Window::Session { gap: 4 },
-    Window::Session { gap: 15 },
+const WINDOWS: [WindowKind; 5] = [
+    WindowKind::None,
+    WindowKind::Every { size: 10, every: 10 },
+    WindowKind::Every { size: 12, every: 5 },
+    WindowKind::Session { gap: 4 },
+    WindowKind::Session { gap: 15 },
 ];
 
-fn records(random: &mut StdRng) -> Vec<Read> {
+fn records(random: &mut StdRng) -> Vec<ParsedRecord> {
     let count = random.random_range(1..150);
     (0..count)
         .map(|id| {
@@ -241,7 +251,8 @@ fn order_may_change_with_each_crash() {
         let records = records(random);
         let window = WINDOWS[seed as usize % WINDOWS.len()];
         let messages = messages(random, records.len());
-        let (keys, rules) = (Position::Keys(KeysAt::default()), rules(window, i64::MAX / 4, 0));
+        let (keys, rules) =
+            (SourcePosition::Keys(KeySourcePosition::default()), rules(window, i64::MAX / 4, 0));
         let kept = run_from(keys, &rules, &records, &messages, Some(random));
         assert_eq!(kept.results, batch(window, &records), "seed {seed}, {window:?}");
     }
@@ -259,19 +270,22 @@ fn late_records_are_accounted_for() {
         let (disorder, lateness) = (random.random_range(0..90), random.random_range(0..90));
         let messages = messages(random, records.len());
         let mut kept = run(&rules(window, disorder, lateness), &records, &messages, Some(random));
-        let mut sums: BTreeMap<CellKey, Cell> = kept.cells();
-        for Aside { windows, record, .. } in &kept.asides {
+        let mut sums: BTreeMap<GroupWindowKey, WindowAggregateCell> = kept.cells();
+        for LateRecord { windows, record, .. } in &kept.asides {
             let id = serde_json::from_str::<serde_json::Value>(record).unwrap()["id"].clone();
             let event = &records.iter().find(|read| read.fields.find("id") == Some(&id)).unwrap().event;
-            let missing: Vec<Span> =
-                window.around(event.time).into_iter().filter(|(start, _)| windows.contains(start)).collect();
+            let missing: Vec<WindowBounds> = window
+                .windows_containing(event.time)
+                .into_iter()
+                .filter(|(start, _)| windows.contains(start))
+                .collect();
             assert_eq!(missing.len(), windows.len());
             late += windows.len();
             for (start, until) in missing {
                 match sums.get_mut(&(event.group.clone(), start)) {
                     Some(cell) => cell.merge(&event.partials),
                     None => {
-                        let cell = Cell::new(until, event.partials.clone());
+                        let cell = WindowAggregateCell::new(until, event.partials.clone());
                         sums.insert((event.group.clone(), start), cell);
                     }
                 }
@@ -285,21 +299,21 @@ fn late_records_are_accounted_for() {
 
 /// Early results of an open window never exceed its contents, and the last one equals the batch's.
 #[test]
-fn changes_are_told() {
+fn open_windows_emit_their_changes() {
     for seed in 0..50 {
         let random = &mut StdRng::seed_from_u64(seed);
         let records = records(random);
-        let rules = Rules { tells_changes: true, ..rules(Window::None, 0, 0) };
+        let rules = WindowingRules { emits_changes: true, ..rules(WindowKind::None, 0, 0) };
         let messages = messages(random, records.len());
-        assert_eq!(run(&rules, &records, &messages, Some(random)).results, batch(Window::None, &records));
+        assert_eq!(run(&rules, &records, &messages, Some(random)).results, batch(WindowKind::None, &records));
     }
 }
 
 /// Only the most recent final results are retained.
 #[test]
-fn old_results_go() {
-    let records: Vec<Read> = (0..100).map(|id| event(id, id as i64 * 10, 0, 1)).collect();
-    let rules = Rules { kept_max: 7, ..rules(WINDOWS[1], 0, 0) };
+fn old_results_are_deleted() {
+    let records: Vec<ParsedRecord> = (0..100).map(|id| event(id, id as i64 * 10, 0, 1)).collect();
+    let rules = WindowingRules { kept_max: 7, ..rules(WINDOWS[1], 0, 0) };
     let mut kept = run(&rules, &records, &[1; 100], Some(&mut StdRng::seed_from_u64(1)));
     let starts: Vec<i64> = kept.cells().keys().map(|(_, start)| *start).collect();
     assert_eq!(starts, (93..100).map(|number| number * 10).collect::<Vec<i64>>());

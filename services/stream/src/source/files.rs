@@ -5,11 +5,11 @@
 
 mod listing;
 
-use super::{Item, PORTION_BYTES, Portion, Record};
-use crate::position::{FileAt, FilesAt, Mark};
-use crate::skipped::{ReasonCounts, counted};
+use super::{READ_BYTES_MAX, SourceBatch, SourceItem, SourceRecord};
+use crate::position::{FileReadPosition, FileSourcePosition, PositionUpdate};
+use crate::skipped::{SkipReasonCounts, pluralize};
 use bytes::Bytes;
-use listing::{MatchedFile, file_error, look};
+use listing::{MatchedFile, file_error, list_matching_files};
 use service_work::{TextEncoding, Trouble};
 use std::collections::BTreeMap;
 use std::io::SeekFrom;
@@ -31,7 +31,7 @@ const COMPRESSIONS: [(&[u8], &str); 5] = [
 const LINE_BYTES_MAX: usize = 1 << 20;
 
 /// How often files are checked for growth and new files.
-const PACE: Duration = Duration::from_millis(200);
+const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a file is still read after its name has disappeared.
 const LINGER: Duration = Duration::from_secs(5);
@@ -41,18 +41,18 @@ const FIRST_BYTES: u64 = 256;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Files {
+pub(crate) struct FileSourceReader {
     patterns: Vec<String>,
-    files: BTreeMap<u32, Growing>,
+    files: BTreeMap<u32, TailedFile>,
     is_closed: bool,
     /// The file read last; the others are read first next time.
     last: u32,
-    looked: Option<Instant>,
+    last_scan: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Growing {
-    at: FileAt,
+struct TailedFile {
+    at: FileReadPosition,
     /// Its length at the last scan.
     bytes: u64,
     open: Option<File>,
@@ -60,9 +60,9 @@ struct Growing {
     /// Its compression format. Compressed files are skipped.
     compression: Option<&'static str>,
     /// The bytes of an unterminated line.
-    begun: Vec<u8>,
+    partial_line: Vec<u8>,
     /// How many bytes of an overlong line were discarded.
-    left_out: u64,
+    discarded_bytes: u64,
     /// Whether it was reported as drained, so that it does not hold the watermark back.
     is_read: bool,
     /// Since when no pattern has matched it.
@@ -77,51 +77,52 @@ async fn fingerprint(path: &str, bytes: u64) -> Result<u32, Trouble> {
     Ok(crc32fast::hash(&first))
 }
 
-async fn begun(found: &MatchedFile) -> Result<FileAt, Trouble> {
+async fn initial_file_position(found: &MatchedFile) -> Result<FileReadPosition, Trouble> {
     let first = found.bytes.min(FIRST_BYTES);
     let first = (first, fingerprint(&found.path, first).await?);
-    Ok(FileAt { path: found.path.clone(), inode: found.inode, first, next: 0, until: None })
+    Ok(FileReadPosition { path: found.path.clone(), inode: found.inode, first, next: 0, until: None })
 }
 
 /// A batch's start position: the matching files, bounded by their current lengths.
-pub(super) async fn as_they_are(patterns: &[String]) -> Result<FilesAt, Trouble> {
-    let (mut files, mut skipped) = (BTreeMap::new(), ReasonCounts::default());
-    let all = look(patterns, &mut skipped).await?;
+pub(super) async fn bounded_file_positions(patterns: &[String]) -> Result<FileSourcePosition, Trouble> {
+    let (mut files, mut skipped) = (BTreeMap::new(), SkipReasonCounts::default());
+    let all = list_matching_files(patterns, &mut skipped).await?;
     if all.is_empty() {
         let reasons: Vec<&str> = skipped.iter().map(|(_, reason)| reason).collect();
         return Err(Trouble::Never(format!("the batch has no file to read: {}", reasons.join("; "))));
     }
     for (number, found) in (0..).zip(all) {
         // A stream waits for a file to become readable; a batch must end.
-        let at =
-            begun(&found).await.map_err(|(Trouble::Again(why) | Trouble::Never(why))| Trouble::Never(why))?;
-        files.insert(number, FileAt { until: Some(found.bytes), ..at });
+        let at = initial_file_position(&found)
+            .await
+            .map_err(|(Trouble::Again(why) | Trouble::Never(why))| Trouble::Never(why))?;
+        files.insert(number, FileReadPosition { until: Some(found.bytes), ..at });
     }
-    Ok(FilesAt { files, is_closed: true })
+    Ok(FileSourcePosition { files, is_closed: true })
 }
 
-impl Files {
-    pub(super) fn new(patterns: &[String], at: &FilesAt) -> Self {
-        let files = at.files.iter().map(|(number, at)| (*number, Growing::new(at.clone())));
+impl FileSourceReader {
+    pub(super) fn new(patterns: &[String], at: &FileSourcePosition) -> Self {
+        let files = at.files.iter().map(|(number, at)| (*number, TailedFile::new(at.clone())));
         let (patterns, is_closed) = (patterns.to_vec(), at.is_closed);
-        Self { patterns, files: files.collect(), is_closed, last: 0, looked: None }
+        Self { patterns, files: files.collect(), is_closed, last: 0, last_scan: None }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<Portion, Trouble> {
+    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, Trouble> {
         let until = Instant::now() + patience;
         loop {
-            let mut portion = Portion::default();
-            if self.looked.is_none_or(|looked| looked.elapsed() >= PACE) {
-                self.look(&mut portion).await?;
-                self.looked = Some(Instant::now());
+            let mut portion = SourceBatch::default();
+            if self.last_scan.is_none_or(|looked| looked.elapsed() >= SCAN_INTERVAL) {
+                self.rescan(&mut portion).await?;
+                self.last_scan = Some(Instant::now());
             }
-            let waits = |(_, file): &(&u32, &mut Growing)| file.has_more();
+            let waits = |(_, file): &(&u32, &mut TailedFile)| file.has_more();
             let last = self.last;
             let next =
                 self.files.iter_mut().filter(waits).min_by_key(|(number, _)| (**number <= last, **number));
             if let Some((number, file)) = next {
                 self.last = *number;
-                file.read(*number, &mut portion).await?;
+                file.read_chunk(*number, &mut portion).await?;
                 // The middle of a long line yields no items.
                 if portion.items.is_empty() {
                     continue;
@@ -132,13 +133,13 @@ impl Files {
             if portion.is_last || !portion.items.is_empty() || Instant::now() >= until {
                 return Ok(portion);
             }
-            sleep(PACE.min(until - Instant::now())).await;
+            sleep(SCAN_INTERVAL.min(until - Instant::now())).await;
         }
     }
 
     /// Rescans for files that have grown, appeared or disappeared.
-    async fn look(&mut self, portion: &mut Portion) -> Result<(), Trouble> {
-        let mut found = look(&self.patterns, &mut ReasonCounts::default()).await?;
+    async fn rescan(&mut self, portion: &mut SourceBatch) -> Result<(), Trouble> {
+        let mut found = list_matching_files(&self.patterns, &mut SkipReasonCounts::default()).await?;
         let mut gone = Vec::new();
         for (number, file) in &mut self.files {
             let mut same = None;
@@ -146,7 +147,7 @@ impl Files {
                 let (bytes, first) = file.at.first;
                 let is_same = found.inode == file.at.inode
                     && found.bytes >= file.at.next.max(bytes)
-                    && fingerprint_of(file, found, bytes).await? == first;
+                    && cached_fingerprint(file, found, bytes).await? == first;
                 if is_same {
                     same = Some(place);
                     break;
@@ -159,13 +160,13 @@ impl Files {
                     file.gone = None;
                 }
                 // The batch has read all it needs from this file.
-                None if file.at.until.is_some_and(|until| file.read_to() >= until) => {
+                None if file.at.until.is_some_and(|until| file.read_offset() >= until) => {
                     if !file.is_read {
                         file.is_read = true;
-                        portion.items.push(Item::HasMore(*number, false));
+                        portion.items.push(SourceItem::HasMore(*number, false));
                     }
                 }
-                None if file.lingers(&found).await? => {}
+                None if file.keep_after_rotation(&found).await? => {}
                 None if self.is_closed => {
                     let why = format!("file has changed or gone since the batch began: {}", file.at.path);
                     return Err(Trouble::Never(why));
@@ -175,14 +176,14 @@ impl Files {
         }
         for number in gone {
             self.files.remove(&number);
-            portion.items.push(Item::HasMore(number, false));
-            portion.items.push(Item::Passed(Mark::Gone { file: number }));
+            portion.items.push(SourceItem::HasMore(number, false));
+            portion.items.push(SourceItem::Position(PositionUpdate::Gone { file: number }));
         }
         // Announce all files before reading any, so that no record is late because another file was read first.
         for (number, file) in &mut self.files {
-            if file.read_to() < file.end() && (file.is_read || self.looked.is_none()) {
+            if file.read_offset() < file.end_offset() && (file.is_read || self.last_scan.is_none()) {
                 file.is_read = false;
-                portion.items.push(Item::HasMore(*number, true));
+                portion.items.push(SourceItem::HasMore(*number, true));
             }
         }
         if self.is_closed {
@@ -191,28 +192,28 @@ impl Files {
         found.sort_by(|left, right| left.path.cmp(&right.path));
         for found in found.into_iter().filter(|found| found.bytes > 0) {
             let number = self.files.last_key_value().map_or(0, |(last, _)| last + 1);
-            let at = begun(&found).await?;
-            portion.items.push(Item::Passed(Mark::File { file: number, at: at.clone() }));
-            portion.items.push(Item::HasMore(number, true));
-            self.files.insert(number, Growing { bytes: found.bytes, ..Growing::new(at) });
+            let at = initial_file_position(&found).await?;
+            portion.items.push(SourceItem::Position(PositionUpdate::File { file: number, at: at.clone() }));
+            portion.items.push(SourceItem::HasMore(number, true));
+            self.files.insert(number, TailedFile { bytes: found.bytes, ..TailedFile::new(at) });
         }
         Ok(())
     }
 
     /// Describes the files that the patterns skip, and unterminated last lines.
-    pub(super) async fn skipped(&self) -> Result<Vec<String>, Trouble> {
-        let (mut files, mut lines) = (ReasonCounts::default(), ReasonCounts::default());
-        look(&self.patterns, &mut files).await?;
-        for file in self.files.values().filter(|file| file.has_open_line()) {
+    pub(super) async fn describe_skipped(&self) -> Result<Vec<String>, Trouble> {
+        let (mut files, mut lines) = (SkipReasonCounts::default(), SkipReasonCounts::default());
+        list_matching_files(&self.patterns, &mut files).await?;
+        for file in self.files.values().filter(|file| file.has_partial_line()) {
             lines.add(&format!(
                 "the last line has no line end (LF), and counts once it has one: {}",
                 file.at.path
             ));
         }
-        let describe = |counts: &ReasonCounts, noun: &str| -> Vec<String> {
+        let describe = |counts: &SkipReasonCounts, noun: &str| -> Vec<String> {
             counts
                 .iter()
-                .map(|(count, reason)| format!("skipped {}: {reason}", counted(count, noun)))
+                .map(|(count, reason)| format!("skipped {}: {reason}", pluralize(count, noun)))
                 .collect()
         };
         Ok([describe(&lines, "record"), describe(&files, "file")].concat())
@@ -220,20 +221,20 @@ impl Files {
 
     /// How many bytes were not read yet.
     pub(super) fn lag(&self) -> u64 {
-        self.files.values().map(|file| file.end().saturating_sub(file.at.next)).sum()
+        self.files.values().map(|file| file.end_offset().saturating_sub(file.at.next)).sum()
     }
 }
 
 /// The file's fingerprint, from the cache if it is open and has not shrunk or moved.
-async fn fingerprint_of(file: &Growing, found: &MatchedFile, bytes: u64) -> Result<u32, Trouble> {
+async fn cached_fingerprint(file: &TailedFile, found: &MatchedFile, bytes: u64) -> Result<u32, Trouble> {
     match file.bytes > 0 && found.bytes >= file.bytes && found.path == file.at.path && file.open.is_some() {
         true => Ok(file.at.first.1),
         false => fingerprint(&found.path, bytes).await,
     }
 }
 
-impl Growing {
-    fn new(at: FileAt) -> Self {
+impl TailedFile {
+    fn new(at: FileReadPosition) -> Self {
         let (encoding, begun) = (TextEncoding::Bytes, Vec::new());
         Self {
             at,
@@ -241,30 +242,31 @@ impl Growing {
             open: None,
             encoding,
             compression: None,
-            begun,
-            left_out: 0,
+            partial_line: begun,
+            discarded_bytes: 0,
             is_read: false,
             gone: None,
         }
     }
 
     /// Whether the last read ended within a line.
-    fn has_open_line(&self) -> bool {
-        self.left_out > 0 || !self.encoding.decode(&self.begun).is_ok_and(|text| text.is_empty())
+    fn has_partial_line(&self) -> bool {
+        self.discarded_bytes > 0
+            || !self.encoding.decode(&self.partial_line).is_ok_and(|text| text.is_empty())
     }
 
-    fn end(&self) -> u64 {
+    fn end_offset(&self) -> u64 {
         self.at.until.map_or(self.bytes, |until| until.min(self.bytes))
     }
 
     /// The read offset, including an unterminated line.
-    fn read_to(&self) -> u64 {
-        self.at.next + self.left_out + self.begun.len() as u64
+    fn read_offset(&self) -> u64 {
+        self.at.next + self.discarded_bytes + self.partial_line.len() as u64
     }
 
     /// Whether to keep reading a file that is not in `found`: it may have been rotated, and its writer continues until it
     /// opens the next file.
-    async fn lingers(&mut self, found: &[MatchedFile]) -> Result<bool, Trouble> {
+    async fn keep_after_rotation(&mut self, found: &[MatchedFile]) -> Result<bool, Trouble> {
         let Some(open) = &self.open else { return Ok(false) };
         // It was truncated.
         if found.iter().any(|found| found.inode == self.at.inode) {
@@ -276,13 +278,13 @@ impl Growing {
     }
 
     fn has_more(&self) -> bool {
-        self.read_to() < self.end() || !self.is_read
+        self.read_offset() < self.end_offset() || !self.is_read
     }
 
     /// Reads up to one source batch.
-    async fn read(&mut self, number: u32, portion: &mut Portion) -> Result<(), Trouble> {
-        let from = self.read_to();
-        let wanted = self.end().saturating_sub(from).min(PORTION_BYTES as u64);
+    async fn read_chunk(&mut self, number: u32, portion: &mut SourceBatch) -> Result<(), Trouble> {
+        let from = self.read_offset();
+        let wanted = self.end_offset().saturating_sub(from).min(READ_BYTES_MAX as u64);
         // Until a line has ended, the file may have been too short to show its format.
         let is_format_known = self.open.is_some() && self.at.next > 0;
         let failed = file_error(self.at.path.clone());
@@ -307,10 +309,10 @@ impl Growing {
         if (piece.len() as u64) < wanted {
             return Err(Trouble::Again(format!("file has become shorter: {}", self.at.path)));
         }
-        self.split(number, &piece, portion);
-        if self.read_to() >= self.end() {
+        self.split_lines(number, &piece, portion);
+        if self.read_offset() >= self.end_offset() {
             self.is_read = true;
-            portion.items.push(Item::HasMore(number, false));
+            portion.items.push(SourceItem::HasMore(number, false));
         }
         Ok(())
     }
@@ -320,56 +322,67 @@ impl Growing {
         &mut self,
         number: u32,
         compression: &str,
-        portion: &mut Portion,
+        portion: &mut SourceBatch,
     ) -> Result<(), Trouble> {
         let why = format!("file is compressed by {compression}, decompress it first: {}", self.at.path);
         if self.at.until.is_some() {
             return Err(Trouble::Never(why));
         }
         if self.at.next == 0 {
-            portion.items.push(Item::Unread(why));
+            portion.items.push(SourceItem::Unreadable(why));
         }
-        (self.at.next, self.left_out, self.begun, self.is_read) = (self.end(), 0, Vec::new(), true);
-        portion.items.push(Item::Passed(Mark::Line { file: number, next: self.at.next }));
-        portion.items.push(Item::HasMore(number, false));
+        (self.at.next, self.discarded_bytes, self.partial_line, self.is_read) =
+            (self.end_offset(), 0, Vec::new(), true);
+        portion.items.push(SourceItem::Position(PositionUpdate::Line { file: number, next: self.at.next }));
+        portion.items.push(SourceItem::HasMore(number, false));
         Ok(())
     }
 
     /// Splits the bytes read into line records.
-    fn split(&mut self, number: u32, piece: &[u8], portion: &mut Portion) {
-        let mut buffer = std::mem::take(&mut self.begun);
+    fn split_lines(&mut self, number: u32, piece: &[u8], portion: &mut SourceBatch) {
+        let mut buffer = std::mem::take(&mut self.partial_line);
         buffer.extend_from_slice(piece);
         let (line_feed, mut rest) = (self.encoding.line_feed(), buffer.as_slice());
         while let Some(units) = find_unit(rest, line_feed) {
             let (line, after) = rest.split_at(units * line_feed.len());
-            portion.items.extend(self.record(number, line));
-            self.at.next += std::mem::take(&mut self.left_out) + (line.len() + line_feed.len()) as u64;
-            portion.items.push(Item::Passed(Mark::Line { file: number, next: self.at.next }));
+            portion.items.extend(self.decode_line(number, line));
+            self.at.next += std::mem::take(&mut self.discarded_bytes) + (line.len() + line_feed.len()) as u64;
+            portion
+                .items
+                .push(SourceItem::Position(PositionUpdate::Line { file: number, next: self.at.next }));
             rest = &after[line_feed.len()..];
         }
         if rest.len() > LINE_BYTES_MAX + line_feed.len() {
             let whole_units = rest.len() - rest.len() % line_feed.len();
-            self.left_out += whole_units as u64;
+            self.discarded_bytes += whole_units as u64;
             rest = &rest[whole_units..];
         }
-        self.begun = rest.to_vec();
+        self.partial_line = rest.to_vec();
     }
 
     /// The record of the next line; `None` if it is empty.
-    fn record(&self, number: u32, line: &[u8]) -> Option<Item> {
+    fn decode_line(&self, number: u32, line: &[u8]) -> Option<SourceItem> {
         let (path, begin) = (&self.at.path, self.at.next);
         let text = self.encoding.decode(line);
         let text = text.as_deref().map(|text| text.strip_suffix(b"\r").unwrap_or(text));
-        if self.left_out > 0 || text.is_ok_and(|text| text.len() > LINE_BYTES_MAX) {
-            return Some(Item::Unread(format!(
+        if self.discarded_bytes > 0 || text.is_ok_and(|text| text.len() > LINE_BYTES_MAX) {
+            return Some(SourceItem::Unreadable(format!(
                 "line is longer than {LINE_BYTES_MAX} bytes: {path} at {begin}"
             )));
         }
         let Ok(text) = text else {
-            return Some(Item::Unread(format!("line is not valid {}: {path} at {begin}", self.encoding)));
+            return Some(SourceItem::Unreadable(format!(
+                "line is not valid {}: {path} at {begin}",
+                self.encoding
+            )));
         };
         let (bytes, order) = (Bytes::copy_from_slice(text), i64::try_from(begin).unwrap_or(i64::MAX));
-        (!text.is_empty()).then_some(Item::Record(Record { bytes, key: None, split: number, order }))
+        (!text.is_empty()).then_some(SourceItem::Record(SourceRecord {
+            bytes,
+            key: None,
+            split: number,
+            order,
+        }))
     }
 }
 

@@ -1,7 +1,7 @@
 //! A source that reads a durable topic, whose messages have consecutive numbers.
 
-use super::{Item, PORTION_BYTES, PORTION_RECORDS, Portion, Record};
-use crate::position::{Mark, TopicAt};
+use super::{READ_BYTES_MAX, READ_RECORDS_MAX, SourceBatch, SourceItem, SourceRecord};
+use crate::position::{PositionUpdate, TopicPosition};
 use client::{Client, Message, Subscription};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -11,14 +11,14 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long to wait for more messages after the first; those of one page arrive together.
-const GATHERING: Duration = Duration::from_millis(2);
+const BATCH_LINGER: Duration = Duration::from_millis(2);
 
 /// The timeout for the first message of a non-empty topic.
-const PATIENCE: Duration = Duration::from_secs(20);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Topic {
+pub(crate) struct TopicSourceReader {
     name: String,
     subscription: Subscription,
     next: u64,
@@ -27,30 +27,30 @@ pub(crate) struct Topic {
 
 /// The response of `GET /v1/pubsub`.
 #[derive(Deserialize)]
-struct All {
-    kept: Vec<Kept>,
+struct TopicListResponse {
+    kept: Vec<DurableTopicInfo>,
     settings: Map<String, Value>,
 }
 
 #[derive(Deserialize)]
-struct Kept {
+struct DurableTopicInfo {
     topic: String,
     messages: u64,
 }
 
-async fn all(client: &Client) -> Result<All, Trouble> {
+async fn list_topics(client: &Client) -> Result<TopicListResponse, Trouble> {
     let answer = get_from_any_node(client, "/v1/pubsub").await;
     let answer = answer.map_err(|error| Trouble::Again(format!("cannot list topics: {error}")))?;
     serde_json::from_slice(&answer).map_err(|error| Trouble::Again(error.to_string()))
 }
 
 /// Whether a topic is durable; other topics do not store their messages.
-pub(crate) async fn is_kept(client: &Client, name: &str) -> Result<bool, Trouble> {
-    Ok(all(client).await?.settings.keys().any(|pattern| means(pattern, name)))
+pub(crate) async fn is_durable_topic(client: &Client, name: &str) -> Result<bool, Trouble> {
+    Ok(list_topics(client).await?.settings.keys().any(|pattern| topic_pattern_matches(pattern, name)))
 }
 
 /// Whether a pattern such as `orders.*` or `orders.>` matches a topic.
-fn means(pattern: &str, name: &str) -> bool {
+fn topic_pattern_matches(pattern: &str, name: &str) -> bool {
     let mut names = name.split('.');
     for word in pattern.split('.') {
         match (word, names.next()) {
@@ -63,72 +63,72 @@ fn means(pattern: &str, name: &str) -> bool {
     names.next().is_none()
 }
 
-async fn messages(client: &Client, name: &str) -> Result<u64, Trouble> {
-    let kept = all(client).await?.kept;
+async fn count_messages(client: &Client, name: &str) -> Result<u64, Trouble> {
+    let kept = list_topics(client).await?.kept;
     Ok(kept.into_iter().find(|kept| kept.topic == name).map_or(0, |kept| kept.messages))
 }
 
 /// The number of the topic's last message; 0 if it is empty.
-pub(super) async fn newest(client: &Client, name: &str) -> Result<u64, Trouble> {
-    if messages(client, name).await? == 0 {
+pub(super) async fn latest_offset(client: &Client, name: &str) -> Result<u64, Trouble> {
+    if count_messages(client, name).await? == 0 {
         return Ok(0);
     }
     let mut subscription = client.subscribe(name).from(1);
-    let Ok(first) = timeout(PATIENCE, subscription.next()).await else {
+    let Ok(first) = timeout(FIRST_MESSAGE_TIMEOUT, subscription.next()).await else {
         // Either the messages have expired meanwhile, or this worker or its node was paused.
-        return match messages(client, name).await? {
+        return match count_messages(client, name).await? {
             0 => Ok(0),
             _ => Err(Trouble::Again(format!(
-                "no message arrived in {PATIENCE:?} from a topic that has some: {name}"
+                "no message arrived in {FIRST_MESSAGE_TIMEOUT:?} from a topic that has some: {name}"
             ))),
         };
     };
-    let first = number(name, &first?)?;
+    let first = message_offset(name, &first?)?;
     // The first message may expire before the count is read, but the result never exceeds the last existing message.
-    Ok(first + messages(client, name).await?.max(1) - 1)
+    Ok(first + count_messages(client, name).await?.max(1) - 1)
 }
 
-fn number(name: &str, message: &Message) -> Result<u64, Trouble> {
+fn message_offset(name: &str, message: &Message) -> Result<u64, Trouble> {
     message.number.filter(|number| *number > 0).ok_or_else(|| {
         Trouble::Never(format!("topic is not kept, so that its messages cannot be read again: {name}"))
     })
 }
 
-impl Topic {
-    pub(super) fn new(client: &Client, name: &str, at: &TopicAt) -> Self {
-        let (TopicAt { next, until }, name) = (at.clone(), name.to_owned());
+impl TopicSourceReader {
+    pub(super) fn new(client: &Client, name: &str, at: &TopicPosition) -> Self {
+        let (TopicPosition { next, until }, name) = (at.clone(), name.to_owned());
         Self { subscription: client.subscribe(&name).from(next), name, next, until }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<Portion, Trouble> {
-        let mut portion = Portion::default();
+    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, Trouble> {
+        let mut portion = SourceBatch::default();
         let (mut bytes, mut patience) = (0, patience);
-        while portion.items.len() < 2 * PORTION_RECORDS && bytes < PORTION_BYTES {
+        while portion.items.len() < 2 * READ_RECORDS_MAX && bytes < READ_BYTES_MAX {
             if self.until.is_some_and(|until| self.next > until) {
                 portion.is_last = true;
                 break;
             }
             let Ok(message) = timeout(patience, self.subscription.next()).await else { break };
             let message = message?;
-            let number = number(&self.name, &message)?;
-            patience = GATHERING;
+            let number = message_offset(&self.name, &message)?;
+            patience = BATCH_LINGER;
             self.next = number + 1;
             if self.until.is_some_and(|until| number > until) {
                 continue;
             }
             bytes += message.payload.len();
             let order = i64::try_from(number).unwrap_or(i64::MAX);
-            let record = Record { bytes: message.payload, key: None, split: 0, order };
-            portion.push(record, Mark::Number(number));
+            let record = SourceRecord { bytes: message.payload, key: None, split: 0, order };
+            portion.push(record, PositionUpdate::Number(number));
         }
         if portion.items.is_empty() {
-            portion.items.push(Item::HasMore(0, false));
+            portion.items.push(SourceItem::HasMore(0, false));
         }
         Ok(portion)
     }
 
     pub(super) async fn lag(&mut self, client: &Client) -> Option<u64> {
-        let last = newest(client, &self.name).await.ok()?;
+        let last = latest_offset(client, &self.name).await.ok()?;
         Some((last + 1).saturating_sub(self.next))
     }
 }
@@ -150,7 +150,7 @@ mod tests {
             ("orders.>", "orders", false),
             (">", "a.b", true),
         ] {
-            assert_eq!(means(pattern, name), is_meant, "{pattern} {name}");
+            assert_eq!(topic_pattern_matches(pattern, name), is_meant, "{pattern} {name}");
         }
     }
 }

@@ -6,7 +6,7 @@ use client::Client;
 use futures_util::future::{BoxFuture, pending};
 use serde_json::{Value, json};
 use service_host::Failure;
-use service_stream::Streaming;
+use service_stream::StreamExecutor;
 use service_work::{Hand, Trouble, Turn, Worker, WorkerConfig};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -53,7 +53,7 @@ impl Hand for Executions {
 
 impl Hand for StreamTasks {
     fn kind(&self) -> &'static str {
-        Streaming.kind()
+        StreamExecutor.kind()
     }
 
     fn needs_folder(&self) -> bool {
@@ -61,7 +61,7 @@ impl Hand for StreamTasks {
     }
 
     fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
-        Streaming.work(turn)
+        StreamExecutor.work(turn)
     }
 }
 

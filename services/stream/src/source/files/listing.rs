@@ -1,6 +1,6 @@
 //! Finds the files that a source's patterns match, and counts those that it skips.
 
-use crate::skipped::ReasonCounts;
+use crate::skipped::SkipReasonCounts;
 use regex_lite::Regex;
 use service_work::Trouble;
 use std::io::{self, ErrorKind};
@@ -24,13 +24,13 @@ pub(super) fn file_error(path: impl AsRef<Path>) -> impl Fn(io::Error) -> Troubl
 }
 
 /// The files that match the patterns, sorted by path.
-pub(super) async fn look(
+pub(super) async fn list_matching_files(
     patterns: &[String],
-    skipped: &mut ReasonCounts,
+    skipped: &mut SkipReasonCounts,
 ) -> Result<Vec<MatchedFile>, Trouble> {
     let mut paths = Vec::new();
     for pattern in patterns {
-        let matches = matching(pattern, skipped).await?;
+        let matches = expand_glob(pattern, skipped).await?;
         if matches.is_empty() {
             skipped.add(&format!("no file matches: {pattern}"));
         }
@@ -66,7 +66,7 @@ fn is_absent(error: &io::Error) -> bool {
 }
 
 /// Expands a glob. `*` and `?` never match a slash.
-async fn matching(pattern: &str, skipped: &mut ReasonCounts) -> Result<Vec<PathBuf>, Trouble> {
+async fn expand_glob(pattern: &str, skipped: &mut SkipReasonCounts) -> Result<Vec<PathBuf>, Trouble> {
     let mut found = vec![PathBuf::from(if pattern.starts_with('/') { "/" } else { "" })];
     let mut has_wildcard = false;
     for part in pattern.split('/').filter(|part| !part.is_empty()) {
@@ -75,7 +75,7 @@ async fn matching(pattern: &str, skipped: &mut ReasonCounts) -> Result<Vec<PathB
             continue;
         }
         has_wildcard = true;
-        let escaped: String = part.chars().map(escaped).collect();
+        let escaped: String = part.chars().map(glob_char_to_regex).collect();
         let names = Regex::new(&format!("^{escaped}$"));
         let names =
             names.map_err(|error| Trouble::Never(format!("no pattern of files: {pattern}: {error}")))?;
@@ -113,7 +113,7 @@ async fn matching(pattern: &str, skipped: &mut ReasonCounts) -> Result<Vec<PathB
     Ok(matches)
 }
 
-fn escaped(letter: char) -> String {
+fn glob_char_to_regex(letter: char) -> String {
     match letter {
         '*' => ".*".to_owned(),
         '?' => ".".to_owned(),

@@ -12,23 +12,25 @@ fn add(path: &Path, text: impl AsRef<[u8]>) {
 }
 
 /// Reads all available lines and advances `at`. The lines are sorted, because files are read in turn.
-async fn lines(patterns: &[String], at: &mut FilesAt) -> Vec<String> {
-    let mut position = crate::position::Position::Files(at.clone());
-    let (mut files, mut lines) = (Files::new(patterns, at), Vec::new());
+async fn lines(patterns: &[String], at: &mut FileSourcePosition) -> Vec<String> {
+    let mut position = crate::position::SourcePosition::Files(at.clone());
+    let (mut files, mut lines) = (FileSourceReader::new(patterns, at), Vec::new());
     loop {
         let portion = files.next(PATIENCE).await.unwrap();
         if portion.items.is_empty() {
-            let crate::position::Position::Files(passed) = position else { panic!("it is one of files") };
+            let crate::position::SourcePosition::Files(passed) = position else {
+                panic!("it is one of files")
+            };
             *at = passed;
             lines.sort();
             return lines;
         }
         for item in portion.items {
             match item {
-                Item::Record(record) => lines.push(String::from_utf8(record.bytes.to_vec()).unwrap()),
-                Item::Passed(mark) => position.pass(&mark),
-                Item::Unread(why) => lines.push(why),
-                Item::HasMore(..) => {}
+                SourceItem::Record(record) => lines.push(String::from_utf8(record.bytes.to_vec()).unwrap()),
+                SourceItem::Position(mark) => position.advance(&mark),
+                SourceItem::Unreadable(why) => lines.push(why),
+                SourceItem::HasMore(..) => {}
             }
         }
     }
@@ -40,7 +42,7 @@ async fn lines_are_read_once() {
     let folder = tempfile::tempdir().unwrap();
     let (log, old) = (folder.path().join("a.log"), folder.path().join("a.log.1"));
     let patterns = [folder.path().join("*.log*").to_str().unwrap().to_owned()];
-    let mut at = FilesAt::default();
+    let mut at = FileSourcePosition::default();
     assert!(lines(&patterns, &mut at).await.is_empty());
     add(&log, "one\ntwo\r\nthr");
     assert_eq!(lines(&patterns, &mut at).await, ["one", "two"]);
@@ -68,7 +70,7 @@ async fn long_lines_are_passed_over() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("long");
     add(&path, format!("a\n{}\nb\n", "x".repeat(3 * LINE_BYTES_MAX)));
-    let read = lines(&[path.to_str().unwrap().to_owned()], &mut FilesAt::default()).await;
+    let read = lines(&[path.to_str().unwrap().to_owned()], &mut FileSourcePosition::default()).await;
     assert_eq!((read.len(), &*read[0], &*read[1]), (3, "a", "b"));
     assert!(read[2].contains("longer than"), "{}", read[2]);
 }
@@ -80,11 +82,11 @@ async fn a_batch_has_an_end() {
     let path = folder.path().join("a");
     let patterns = [path.to_str().unwrap().to_owned()];
     add(&path, "one\ntwo\n");
-    let at = as_they_are(&patterns).await.unwrap();
+    let at = bounded_file_positions(&patterns).await.unwrap();
     add(&path, "three\n");
-    let mut files = Files::new(&patterns, &at);
+    let mut files = FileSourceReader::new(&patterns, &at);
     let portion = files.next(PATIENCE).await.unwrap();
-    assert_eq!(portion.items.iter().filter(|item| matches!(item, Item::Record(_))).count(), 2);
+    assert_eq!(portion.items.iter().filter(|item| matches!(item, SourceItem::Record(_))).count(), 2);
     assert!(files.next(PATIENCE).await.unwrap().is_last);
 }
 
@@ -97,7 +99,7 @@ async fn utf16_is_decoded() {
     for (number, text) in texts.into_iter().enumerate() {
         let path = folder.path().join(number.to_string());
         let (patterns, mut at, mut read) =
-            ([path.to_str().unwrap().to_owned()], FilesAt::default(), Vec::new());
+            ([path.to_str().unwrap().to_owned()], FileSourcePosition::default(), Vec::new());
         for byte in text.encode_utf16().flat_map(u16::to_le_bytes) {
             add(&path, [byte]);
             read.extend(lines(&patterns, &mut at).await);
@@ -113,20 +115,20 @@ async fn skipped_files_are_named() {
     let path = |name: &str| folder.path().join(name);
     let patterns = ["*.log", "gone"].map(|name| path(name).to_str().unwrap().to_owned());
     assert!(
-        matches!(as_they_are(&patterns).await, Err(Trouble::Never(why)) if why.contains("no file matches"))
+        matches!(bounded_file_positions(&patterns).await, Err(Trouble::Never(why)) if why.contains("no file matches"))
     );
     for (name, text) in [("a.log", "one\ntwo"), (".b.log", "x\n"), ("c.log", "")] {
         add(&path(name), text);
     }
-    let mut files = Files::new(&patterns, &as_they_are(&patterns).await.unwrap());
+    let mut files = FileSourceReader::new(&patterns, &bounded_file_positions(&patterns).await.unwrap());
     while !files.next(PATIENCE).await.unwrap().is_last {}
-    let notes = files.skipped().await.unwrap();
+    let notes = files.describe_skipped().await.unwrap();
     let names: Vec<&str> = notes.iter().filter_map(|note| note.rsplit('/').next()).collect();
     assert_eq!(names, ["a.log", "c.log", "gone", ".b.log"], "{notes:?}");
 
     add(&path("z.gz"), b"\x1f\x8b\x08 a\nb\n");
-    let (patterns, mut at) = ([path("z.gz").to_str().unwrap().to_owned()], FilesAt::default());
-    let mut files = Files::new(&patterns, &as_they_are(&patterns).await.unwrap());
+    let (patterns, mut at) = ([path("z.gz").to_str().unwrap().to_owned()], FileSourcePosition::default());
+    let mut files = FileSourceReader::new(&patterns, &bounded_file_positions(&patterns).await.unwrap());
     assert!(matches!(files.next(PATIENCE).await, Err(Trouble::Never(why)) if why.contains("gzip")));
     assert!(matches!(&lines(&patterns, &mut at).await[..], [why] if why.contains("gzip")));
     add(&path("z.gz"), "c\n");
