@@ -10,41 +10,41 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};
 
 /// The chunk size, in bytes.
-pub(crate) const PIECE_BYTES: usize = 512 << 10;
+pub(crate) const CHUNK_BYTES: usize = 512 << 10;
 
 /// The size of a node's chunk cache, in bytes.
-const KEPT_BYTES_MAX: usize = 256 << 20;
+const CACHE_BYTES_MAX: usize = 256 << 20;
 
 /// The most chunk writes in flight.
-const PIECES_AT_ONCE: usize = 8;
+const CHUNKS_IN_FLIGHT_MAX: usize = 8;
 
 /// The key prefix of all chunks.
 pub(crate) const BLOBS: &str = "blobs/";
 
 /// The content hash, in hexadecimal.
-pub(crate) fn sum(hasher: Sha256) -> String {
+pub(crate) fn hex_digest(hasher: Sha256) -> String {
     to_hex(&hasher.finalize())
 }
 
 /// A chunk's key.
-pub(crate) fn key(hash: &str, piece: u64) -> String {
+pub(crate) fn chunk_key(hash: &str, piece: u64) -> String {
     format!("{BLOBS}{hash}/{piece:08}")
 }
 
 /// Writes the chunks of `bytes` under `hash`.
-pub(crate) async fn store(client: &Client, hash: &str, bytes: &[u8]) -> Result<(), Error> {
-    let pieces = (0..).zip(bytes.chunks(PIECE_BYTES).chain(bytes.is_empty().then_some(&[][..])));
+pub(crate) async fn store_blob(client: &Client, hash: &str, bytes: &[u8]) -> Result<(), Error> {
+    let pieces = (0..).zip(bytes.chunks(CHUNK_BYTES).chain(bytes.is_empty().then_some(&[][..])));
     let put = |(piece, bytes)| {
-        let (client, key, bytes) = (client.clone(), key(hash, piece), Bytes::copy_from_slice(bytes));
+        let (client, key, bytes) = (client.clone(), chunk_key(hash, piece), Bytes::copy_from_slice(bytes));
         async move { client.put(key, bytes).await }
     };
     let putting: Vec<_> = pieces.map(put).collect();
-    stream::iter(putting).buffer_unordered(PIECES_AT_ONCE).try_collect::<Vec<_>>().await.map(drop)
+    stream::iter(putting).buffer_unordered(CHUNKS_IN_FLIGHT_MAX).try_collect::<Vec<_>>().await.map(drop)
 }
 
 /// An LRU cache of chunks.
 #[derive(Debug, Default)]
-struct Kept {
+struct ChunkCache {
     /// By hash and chunk number, each with its last recorded use.
     pieces: HashMap<String, BTreeMap<u64, (Bytes, u64)>>,
     order: BTreeMap<u64, (String, u64)>,
@@ -56,7 +56,7 @@ struct Kept {
 /// hit.
 const NOTED_TURNS: u64 = 1_000;
 
-impl Kept {
+impl ChunkCache {
     fn get(&mut self, hash: &str, piece: u64) -> Option<Bytes> {
         self.turn += 1;
         let (bytes, noted) = self.pieces.get_mut(hash)?.get_mut(&piece)?;
@@ -91,22 +91,22 @@ impl Kept {
 
 /// Reads chunks through the cache.
 #[derive(Debug)]
-pub(crate) struct Blobs {
+pub(crate) struct BlobStore {
     client: Client,
-    kept: Mutex<Kept>,
+    cache: Mutex<ChunkCache>,
 }
 
-impl Blobs {
+impl BlobStore {
     pub(crate) fn new(client: Client) -> Self {
-        Self { client, kept: Mutex::default() }
+        Self { client, cache: Mutex::default() }
     }
 
     /// Reads a chunk; `None` if it does not exist.
-    pub(crate) async fn piece(&self, hash: &str, piece: u64) -> Result<Option<Bytes>, Error> {
-        if let Some(bytes) = self.kept.lock().get(hash, piece) {
+    pub(crate) async fn read_chunk(&self, hash: &str, piece: u64) -> Result<Option<Bytes>, Error> {
+        if let Some(bytes) = self.cache.lock().get(hash, piece) {
             return Ok(Some(bytes));
         }
-        let key = key(hash, piece);
+        let key = chunk_key(hash, piece);
         let near = self.client.with_consistency(Consistency::Stale { lag_ms_max: None }).get(&key).await?;
         let found = match near {
             Some(found) => Some(found),
@@ -114,18 +114,18 @@ impl Blobs {
             None => self.client.get(&key).await?,
         };
         let Some(found) = found else { return Ok(None) };
-        let mut kept = self.kept.lock();
-        kept.add(hash, piece, found.bytes.clone(), KEPT_BYTES_MAX);
+        let mut kept = self.cache.lock();
+        kept.add(hash, piece, found.bytes.clone(), CACHE_BYTES_MAX);
         Ok(Some(found.bytes))
     }
 
     /// Reads a whole blob.
-    pub(crate) async fn whole(&self, hash: &str) -> Result<Option<Vec<u8>>, Error> {
+    pub(crate) async fn read_blob(&self, hash: &str) -> Result<Option<Vec<u8>>, Error> {
         let mut whole = Vec::new();
         for piece in 0.. {
-            let Some(bytes) = self.piece(hash, piece).await? else { break };
+            let Some(bytes) = self.read_chunk(hash, piece).await? else { break };
             whole.extend_from_slice(&bytes);
-            if bytes.len() < PIECE_BYTES {
+            if bytes.len() < CHUNK_BYTES {
                 return Ok(Some(whole));
             }
         }
@@ -140,7 +140,7 @@ mod tests {
     /// The cache evicts the least recently used chunk at its limit.
     #[test]
     fn the_oldest_goes() {
-        let mut kept = Kept::default();
+        let mut kept = ChunkCache::default();
         for piece in 0..4 {
             kept.add("h", piece, Bytes::from(vec![0; 10]), 30);
             (0..=NOTED_TURNS).for_each(|_| drop(kept.get("h", 0)));
@@ -153,8 +153,8 @@ mod tests {
 
     #[test]
     fn sums_are_as_others_write_them() {
-        let hash = sum(Sha256::new_with_prefix(b"abc"));
+        let hash = hex_digest(Sha256::new_with_prefix(b"abc"));
         assert_eq!(hash, "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
-        assert_eq!(key("a", 7), "blobs/a/00000007");
+        assert_eq!(chunk_key("a", 7), "blobs/a/00000007");
     }
 }

@@ -1,12 +1,12 @@
 //! Conditional and range requests (RFC 9110, sections 13 and 14).
 
-use crate::site::File;
+use crate::site::SiteFile;
 use service_http1::Request;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The result of evaluating a request's conditions and range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum ConditionOutcome {
     Whole,
     /// A byte range.
     Part {
@@ -21,62 +21,66 @@ pub(crate) enum Answer {
     PreconditionFailed,
 }
 
-fn text<'b>(request: &Request<'_, 'b>, name: &str) -> Option<&'b str> {
+fn header_text<'b>(request: &Request<'_, 'b>, name: &str) -> Option<&'b str> {
     std::str::from_utf8(request.header(name)?).ok()
 }
 
 /// A date in seconds since 1970.
-fn seconds(date: &str) -> Option<u64> {
+fn parse_http_date(date: &str) -> Option<u64> {
     let time = httpdate::parse_http_date(date).ok()?;
     Some(time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs())
 }
 
 /// An ETag without its weak prefix.
-fn opaque(tag: &str) -> &str {
+fn strip_weak_prefix(tag: &str) -> &str {
     tag.trim().trim_start_matches("W/")
 }
 
 /// The ETag of a file's gzip representation.
-pub(crate) fn compressed(etag: &str) -> String {
+pub(crate) fn to_gzip_etag(etag: &str) -> String {
     format!("{}-gzip\"", etag.trim_end_matches('"'))
 }
 
-impl Answer {
+impl ConditionOutcome {
     /// Evaluates the request's conditions and range against the file.
-    pub(crate) fn to(request: &Request<'_, '_>, file: &File) -> Self {
+    pub(crate) fn evaluate(request: &Request<'_, '_>, file: &SiteFile) -> Self {
         let is_same = |tag: &str| {
-            let tag = opaque(tag);
-            tag == file.etag || (file.gzip.is_some() && tag == compressed(&file.etag))
+            let tag = strip_weak_prefix(tag);
+            tag == file.etag || (file.gzip.is_some() && tag == to_gzip_etag(&file.etag))
         };
         // A date between the two may be that of an earlier version, published from a machine with another clock.
         let is_current = |known: u64| known == file.modified || known >= file.current_since;
-        let is_required = match text(request, "if-match") {
+        let is_required = match header_text(request, "if-match") {
             Some(tags) => {
                 tags.trim() == "*" || tags.split(',').any(|tag| !tag.trim().starts_with("W/") && is_same(tag))
             }
-            None => text(request, "if-unmodified-since").and_then(seconds).is_none_or(is_current),
+            None => {
+                header_text(request, "if-unmodified-since").and_then(parse_http_date).is_none_or(is_current)
+            }
         };
         if !is_required {
             return Self::PreconditionFailed;
         }
-        let is_known = match text(request, "if-none-match") {
+        let is_known = match header_text(request, "if-none-match") {
             Some(tags) => tags.trim() == "*" || tags.split(',').any(is_same),
-            None => text(request, "if-modified-since").and_then(seconds).is_some_and(is_current),
+            None => {
+                header_text(request, "if-modified-since").and_then(parse_http_date).is_some_and(is_current)
+            }
         };
         if is_known {
             return Self::Unchanged;
         }
-        let Some(range) = text(request, "range") else { return Self::Whole };
+        let Some(range) = header_text(request, "range") else { return Self::Whole };
         // A range of a different version would not fit the client's copy.
-        let fits = text(request, "if-range").is_none_or(|known| match known.starts_with('"') {
+        let fits = header_text(request, "if-range").is_none_or(|known| match known.starts_with('"') {
             true => known == file.etag,
-            false => seconds(known) == Some(file.modified),
+            false => parse_http_date(known) == Some(file.modified),
         });
-        if fits { Self::part(range, file.bytes) } else { Self::Whole }
+        if fits { Self::from_range(range, file.bytes) } else { Self::Whole }
     }
 
     /// Parses `range`. Multiple or invalid ranges select the whole file.
-    fn part(range: &str, bytes: u64) -> Self {
+    fn from_range(range: &str, bytes: u64) -> Self {
         let Some((first, last)) = range.strip_prefix("bytes=").and_then(|range| range.split_once('-')) else {
             return Self::Whole;
         };
@@ -97,13 +101,13 @@ impl Answer {
 }
 
 /// Whether the browser takes gzip, by its `accept-encoding`.
-pub(crate) fn takes_gzip(request: &Request<'_, '_>) -> bool {
+pub(crate) fn accepts_gzip(request: &Request<'_, '_>) -> bool {
     let weight = |coding: &str| {
         let weight =
             coding.split(';').skip(1).find_map(|part| part.trim().strip_prefix("q=")?.parse::<f32>().ok());
         weight.unwrap_or(1.0) > 0.0
     };
-    let codings = text(request, "accept-encoding").unwrap_or_default().split(',');
+    let codings = header_text(request, "accept-encoding").unwrap_or_default().split(',');
     let mut ours = codings.filter(|coding| {
         let name = coding.split(';').next().unwrap_or_default().trim();
         name.eq_ignore_ascii_case("gzip") || name.eq_ignore_ascii_case("x-gzip") || name == "*"
@@ -114,13 +118,13 @@ pub(crate) fn takes_gzip(request: &Request<'_, '_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::site::Content;
+    use crate::site::ContentLocation;
     use proptest::prelude::*;
     use service_http1::header_slots;
 
-    fn ask<T>(headers: &str, look: impl Fn(&Request<'_, '_>, &File) -> T) -> T {
-        let stored = || Content::Stored("x".into());
-        let file = File::new("/a.txt", (stored(), 100), Some((stored(), 10)), ("abc", 1_000_000_000));
+    fn ask<T>(headers: &str, look: impl Fn(&Request<'_, '_>, &SiteFile) -> T) -> T {
+        let stored = || ContentLocation::Stored("x".into());
+        let file = SiteFile::new("/a.txt", (stored(), 100), Some((stored(), 10)), ("abc", 1_000_000_000));
         let head = format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n\r\n");
         let mut room = header_slots();
         let (request, _) = Request::read(head.as_bytes(), &mut room).unwrap().unwrap();
@@ -129,36 +133,39 @@ mod tests {
 
     #[test]
     fn parts_and_conditions() {
-        let part = |from, bytes| Answer::Part { from, bytes };
+        let part = |from, bytes| ConditionOutcome::Part { from, bytes };
         for (headers, wanted) in [
-            ("X: y", Answer::Whole),
+            ("X: y", ConditionOutcome::Whole),
             ("Range: bytes=0-9", part(0, 10)),
             ("Range: bytes=90-", part(90, 10)),
             ("Range: bytes=90-1000", part(90, 10)),
             ("Range: bytes=-10", part(90, 10)),
             ("Range: bytes=-1000", part(0, 100)),
-            ("Range: bytes=100-", Answer::OutOfRange),
-            ("Range: bytes=-0", Answer::OutOfRange),
-            ("Range: bytes=9-1", Answer::Whole),
-            ("Range: bytes=0-1,5-6", Answer::Whole),
-            ("Range: lines=0-1", Answer::Whole),
-            ("Range: bytes=+1-2", Answer::Whole),
-            ("If-None-Match: \"x\", W/\"abc\"", Answer::Unchanged),
-            ("If-None-Match: \"abc-gzip\"", Answer::Unchanged),
-            ("If-None-Match: *", Answer::Unchanged),
-            ("If-None-Match: \"x\"\r\nIf-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT", Answer::Whole),
-            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT", Answer::Unchanged),
-            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:39 GMT", Answer::Whole),
-            ("If-Match: \"x\", \"abc\"", Answer::Whole),
-            ("If-Match: W/\"abc\"", Answer::PreconditionFailed),
-            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:40 GMT", Answer::Whole),
-            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:39 GMT", Answer::PreconditionFailed),
-            ("If-Modified-Since: nonsense", Answer::Whole),
+            ("Range: bytes=100-", ConditionOutcome::OutOfRange),
+            ("Range: bytes=-0", ConditionOutcome::OutOfRange),
+            ("Range: bytes=9-1", ConditionOutcome::Whole),
+            ("Range: bytes=0-1,5-6", ConditionOutcome::Whole),
+            ("Range: lines=0-1", ConditionOutcome::Whole),
+            ("Range: bytes=+1-2", ConditionOutcome::Whole),
+            ("If-None-Match: \"x\", W/\"abc\"", ConditionOutcome::Unchanged),
+            ("If-None-Match: \"abc-gzip\"", ConditionOutcome::Unchanged),
+            ("If-None-Match: *", ConditionOutcome::Unchanged),
+            (
+                "If-None-Match: \"x\"\r\nIf-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT",
+                ConditionOutcome::Whole,
+            ),
+            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:40 GMT", ConditionOutcome::Unchanged),
+            ("If-Modified-Since: Sun, 09 Sep 2001 01:46:39 GMT", ConditionOutcome::Whole),
+            ("If-Match: \"x\", \"abc\"", ConditionOutcome::Whole),
+            ("If-Match: W/\"abc\"", ConditionOutcome::PreconditionFailed),
+            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:40 GMT", ConditionOutcome::Whole),
+            ("If-Unmodified-Since: Sun, 09 Sep 2001 01:46:39 GMT", ConditionOutcome::PreconditionFailed),
+            ("If-Modified-Since: nonsense", ConditionOutcome::Whole),
             ("Range: bytes=0-9\r\nIf-Range: \"abc\"", part(0, 10)),
-            ("Range: bytes=0-9\r\nIf-Range: \"x\"", Answer::Whole),
+            ("Range: bytes=0-9\r\nIf-Range: \"x\"", ConditionOutcome::Whole),
             ("Range: bytes=0-9\r\nIf-Range: Sun, 09 Sep 2001 01:46:40 GMT", part(0, 10)),
         ] {
-            assert_eq!(ask(headers, Answer::to), wanted, "{headers}");
+            assert_eq!(ask(headers, ConditionOutcome::evaluate), wanted, "{headers}");
         }
         for (headers, takes) in [
             ("Accept-Encoding: br, GZIP", true),
@@ -167,7 +174,7 @@ mod tests {
             ("Accept-Encoding: br", false),
             ("X: y", false),
         ] {
-            assert_eq!(ask(headers, |request, _| takes_gzip(request)), takes, "{headers}");
+            assert_eq!(ask(headers, |request, _| accepts_gzip(request)), takes, "{headers}");
         }
     }
 
@@ -175,7 +182,7 @@ mod tests {
         /// A part is always within the file, and never empty.
         #[test]
         fn any_range(range in "bytes=[0-9]{0,20}-[0-9]{0,20}", bytes in 0..1000_u64) {
-            if let Answer::Part { from, bytes: count } = Answer::part(&range, bytes) {
+            if let ConditionOutcome::Part { from, bytes: count } = ConditionOutcome::from_range(&range, bytes) {
                 prop_assert!(count > 0 && from + count <= bytes);
             }
         }

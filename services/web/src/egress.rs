@@ -33,9 +33,9 @@ static NOT_PUBLIC: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
 ///
 /// It is written as addresses, `address:port` pairs and CIDR ranges, separated by commas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ProxyAllow(Vec<(IpNet, Option<u16>)>);
+pub(crate) struct ProxyAllowlist(Vec<(IpNet, Option<u16>)>);
 
-impl ProxyAllow {
+impl ProxyAllowlist {
     pub(crate) fn loopback() -> Self {
         "127.0.0.0/8,::1".parse().expect("these are a range and an address")
     }
@@ -48,7 +48,7 @@ impl ProxyAllow {
     }
 }
 
-impl FromStr for ProxyAllow {
+impl FromStr for ProxyAllowlist {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -72,16 +72,16 @@ const FORBIDDEN: HttpRejection = HttpRejection {
 };
 
 /// Resolves origins and filters their addresses.
-pub(crate) struct Egress {
-    allow: ProxyAllow,
+pub(crate) struct EgressPolicy {
+    allow: ProxyAllowlist,
     /// `None` without a cluster.
     client: Option<Client>,
     /// The addresses of the cluster's nodes, and when they were last asked for.
     members: Mutex<Option<(BTreeSet<IpAddr>, Instant)>>,
 }
 
-impl Egress {
-    pub(crate) fn new(allow: ProxyAllow, client: Option<Client>) -> Self {
+impl EgressPolicy {
+    pub(crate) fn new(allow: ProxyAllowlist, client: Option<Client>) -> Self {
         Self { allow, client, members: Mutex::default() }
     }
 
@@ -91,7 +91,7 @@ impl Egress {
     /// If there is none.
     pub(crate) async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, HttpRejection> {
         let resolved =
-            lookup_host((host, port)).await.map_err(|error| unresolved(format!("{host}: {error}")));
+            lookup_host((host, port)).await.map_err(|error| resolution_error(format!("{host}: {error}")));
         let resolved: Vec<SocketAddr> = resolved?.collect();
         let needs_members = resolved.iter().any(|address| is_public(destination(*address)));
         let members = if needs_members { self.members().await? } else { BTreeSet::new() };
@@ -120,7 +120,7 @@ impl Egress {
 
 async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, HttpRejection> {
     let mut members = BTreeSet::new();
-    for node in client.cluster().await.map_err(unresolved)?.nodes {
+    for node in client.cluster().await.map_err(resolution_error)?.nodes {
         match lookup_host(&node.http).await {
             Ok(addresses) => members.extend(addresses.map(destination)),
             // The name of a node that is down may be gone, and then leads no rule there either.
@@ -130,13 +130,13 @@ async fn member_addresses(client: &Client) -> Result<BTreeSet<IpAddr>, HttpRejec
     Ok(members)
 }
 
-fn unresolved(error: impl fmt::Display) -> HttpRejection {
+fn resolution_error(error: impl fmt::Display) -> HttpRejection {
     tracing::debug!(%error, "cannot resolve the origin of a proxy rule");
     HttpRejection { status: 502, why: "the origin's name cannot be resolved" }
 }
 
 /// `is_own` says whether a public address belongs to this machine or another node.
-fn is_permitted(address: SocketAddr, allow: &ProxyAllow, is_own: impl Fn(IpAddr) -> bool) -> bool {
+fn is_permitted(address: SocketAddr, allow: &ProxyAllowlist, is_own: impl Fn(IpAddr) -> bool) -> bool {
     let ip = destination(address);
     allow.contains(address) || (is_public(ip) && !is_own(ip))
 }
@@ -198,6 +198,6 @@ mod tests {
         ] {
             assert_eq!(permits(allow, address, true), expected, "{address}");
         }
-        assert!("localhost".parse::<ProxyAllow>().unwrap_err().contains("\"localhost\""));
+        assert!("localhost".parse::<ProxyAllowlist>().unwrap_err().contains("\"localhost\""));
     }
 }

@@ -1,10 +1,10 @@
 //! Serves a site directly from a local folder.
 
-use crate::routing::{Resolution, resolve};
+use crate::routing::{ResolvedRequest, resolve};
 use crate::rule_file::is_rule_file;
-use crate::rules::Rules;
-use crate::site::{Content, File};
-use crate::visitor::Visitor;
+use crate::rules::SiteRules;
+use crate::site::{ContentLocation, SiteFile};
+use crate::visitor::SiteRequest;
 use crate::walk::{is_backup, is_public};
 use crate::warnings::Warnings;
 use std::fs::{self, Metadata};
@@ -14,19 +14,19 @@ use std::time::UNIX_EPOCH;
 
 /// A local folder and its rules.
 #[derive(Debug)]
-pub(crate) struct Folder {
+pub(crate) struct FolderSite {
     /// The canonical path.
     root: PathBuf,
-    rules: Rules,
+    rules: SiteRules,
 }
 
 /// When a file was changed last, in seconds since 1970.
-pub(crate) fn modified(metadata: &Metadata) -> u64 {
+pub(crate) fn mtime_seconds(metadata: &Metadata) -> u64 {
     let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     modified.map_or(0, |since| since.as_secs())
 }
 
-impl Folder {
+impl FolderSite {
     /// The site in the folder `root`.
     ///
     /// # Errors
@@ -36,15 +36,15 @@ impl Folder {
         if !root.is_dir() {
             return Err(format!("{} is not a folder", root.display()));
         }
-        Ok(Self { rules: Rules::read(&root, warnings)?, root })
+        Ok(Self { rules: SiteRules::read(&root, warnings)?, root })
     }
 
     /// Resolves a request. Reads the disk.
-    pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolution {
+    pub(crate) fn find(&self, visitor: &SiteRequest<'_>) -> ResolvedRequest {
         resolve(&self.rules, visitor, &|path| self.file(path).map(Arc::new))
     }
 
-    fn file(&self, path: &str) -> Option<File> {
+    fn file(&self, path: &str) -> Option<SiteFile> {
         let parts = || path.split('/').filter(|part| !part.is_empty());
         let is_left_out = is_backup(parts().next_back()?) || is_rule_file(&path[1..]);
         if path.ends_with('/') || is_left_out || !parts().all(is_public) {
@@ -56,10 +56,10 @@ impl Folder {
         if !place.starts_with(&self.root) {
             return None;
         }
-        let (bytes, modified) = (metadata.len(), modified(&metadata));
+        let (bytes, modified) = (metadata.len(), mtime_seconds(&metadata));
         let nanoseconds = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos();
         let etag = format!("{nanoseconds:x}-{bytes:x}");
-        Some(File::new(path, (Content::Disk(place), bytes), None, (&etag, modified)))
+        Some(SiteFile::new(path, (ContentLocation::Disk(place), bytes), None, (&etag, modified)))
     }
 }
 
@@ -88,11 +88,11 @@ mod tests {
         symlink(place.path().join("secret"), root.join("out")).unwrap();
         symlink(root.join("index.html"), root.join("in")).unwrap();
         symlink(place.path(), root.join("up")).unwrap();
-        let folder = Folder::open(&root, &mut Warnings::default()).unwrap();
+        let folder = FolderSite::open(&root, &mut Warnings::default()).unwrap();
         let find = |path: &str| {
             let (head, mut room) = (format!("GET {path} HTTP/1.0\r\n\r\n"), header_slots());
             let (request, _) = Request::read(head.as_bytes(), &mut room).unwrap().unwrap();
-            folder.find(&Visitor::new(&request, false).unwrap()).found
+            folder.find(&SiteRequest::new(&request, false).unwrap()).found
         };
         for there in ["/", "/in"] {
             assert!(
@@ -103,8 +103,8 @@ mod tests {
         for hidden in
             ["/out", "/up/secret", "/.git/config", "/_headers", "//_headers", "/index.html/", "/index.html~"]
         {
-            assert_eq!(find(hidden), ResponseSource::Nothing(404), "{hidden}");
+            assert_eq!(find(hidden), ResponseSource::StatusOnly(404), "{hidden}");
         }
-        assert!(Folder::open(&root.join("index.html"), &mut Warnings::default()).is_err());
+        assert!(FolderSite::open(&root.join("index.html"), &mut Warnings::default()).is_err());
     }
 }

@@ -2,7 +2,7 @@
 //! the origin, so a flotilla token never leaves here.
 
 use crate::request_path::decode_parameter;
-use crate::visitor::{Vary, Visitor};
+use crate::visitor::{SiteRequest, VaryHeaders};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
@@ -37,7 +37,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(300);
 /// # Errors
 /// If the request is in a loop, or asks for a tunnel.
 pub(crate) fn origin_request(
-    visitor: &Visitor<'_>,
+    visitor: &SiteRequest<'_>,
     peer: IpAddr,
     url: &Url,
 ) -> Result<ProxyRequest, HttpRejection> {
@@ -82,7 +82,7 @@ pub(crate) fn origin_request(
 /// Writes an origin's response to the browser, without trailers. An origin may not sign the browser in to the console.
 pub(crate) struct OriginResponder<'a, W> {
     pub(crate) browser: Http1Responder<W>,
-    pub(crate) vary: &'a Vary,
+    pub(crate) vary: &'a VaryHeaders,
 }
 
 impl<W: AsyncWrite + Unpin + Send> BodySink for OriginResponder<'_, W> {

@@ -1,8 +1,8 @@
 //! Deletes unreferenced chunks, on one node at a time. A lock makes collection and publishing mutually exclusive.
 
-use crate::blobs::{BLOBS, Blobs};
-use crate::publish::{PUBLISHING, sums};
-use crate::sites::{SITES, read};
+use crate::blobs::{BLOBS, BlobStore};
+use crate::publish::{PUBLISHING, site_hashes};
+use crate::sites::{SITES, decode_site_record};
 use crate::versions::VERSIONS;
 use client::{Client, Range};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -14,25 +14,25 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// The collection interval.
-const PACE: Duration = Duration::from_secs(3_600);
+const COLLECT_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// This key exists for [`PACE`] of cluster time after a collection. A timer would start over with each pause or takeover of the task.
+/// This key exists for [`COLLECT_INTERVAL`] of cluster time after a collection. A timer would start over with each pause or takeover of the task.
 const COLLECTED: &str = "garbage/collected";
 
 /// How often the task checks whether a collection is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Chunks deleted per transaction.
-const AT_ONCE: usize = 100;
+const DELETE_BATCH_KEYS: usize = 100;
 
 #[derive(Deserialize)]
-struct Page {
-    keys: Vec<Listed>,
+struct KeyListPage {
+    keys: Vec<ListedKey>,
     cursor: Option<String>,
 }
 
 #[derive(Deserialize)]
-struct Listed {
+struct ListedKey {
     key: String,
 }
 
@@ -43,18 +43,18 @@ pub(crate) async fn collect(host: Host) -> Result<(), Failure> {
         if host.space().get(COLLECTED).await?.is_some() {
             continue;
         }
-        let removed = once(&host).await?;
-        host.space().transaction().put_for(COLLECTED, "", PACE).commit().await?;
+        let removed = collect_once(&host).await?;
+        host.space().transaction().put_for(COLLECTED, "", COLLECT_INTERVAL).commit().await?;
         if removed > 0 {
             tracing::info!(removed, "deleted unreferenced file chunks");
         }
     }
 }
 
-async fn once(host: &Host) -> Result<usize, Failure> {
+async fn collect_once(host: &Host) -> Result<usize, Failure> {
     let client = host.space();
     let held = RwLock::new(&client, PUBLISHING).write().await?;
-    let needed = needed(&client).await?;
+    let needed = referenced_hashes(&client).await?;
     let own = host.listed().await?.ok_or("this node is not in the cluster's node list")?;
     let (mut cursor, mut removed) = (None::<String>, 0);
     loop {
@@ -65,14 +65,14 @@ async fn once(host: &Host) -> Result<usize, Failure> {
             host.name(),
             from.unwrap_or_default()
         );
-        let page: Page = serde_json::from_slice(&host.look(&own.http, &path).await?)?;
+        let page: KeyListPage = serde_json::from_slice(&host.look(&own.http, &path).await?)?;
         let is_needed = |key: &str| {
             let hash = key.strip_prefix(BLOBS).and_then(|rest| rest.split('/').next());
             hash.is_none_or(|hash| needed.contains(hash))
         };
         let garbage: Vec<String> =
             page.keys.into_iter().map(|listed| listed.key).filter(|key| !is_needed(key)).collect();
-        for keys in garbage.chunks(AT_ONCE) {
+        for keys in garbage.chunks(DELETE_BATCH_KEYS) {
             // If this node was cut off, a publisher may hold the lock by now.
             let removal = client.transaction().while_alive(held.lease());
             keys.iter().fold(removal, |removal, key| removal.delete(key)).commit().await?;
@@ -87,15 +87,15 @@ async fn once(host: &Host) -> Result<usize, Failure> {
 }
 
 /// The hashes that current sites and retained versions reference.
-async fn needed(client: &Client) -> Result<HashSet<String>, Failure> {
-    let (blobs, mut needed) = (Blobs::new(client.clone()), HashSet::new());
+async fn referenced_hashes(client: &Client) -> Result<HashSet<String>, Failure> {
+    let (blobs, mut needed) = (BlobStore::new(client.clone()), HashSet::new());
     for prefix in [SITES, VERSIONS] {
         for record in client.scan(Range::prefix(prefix)).collect(usize::MAX).await? {
-            let Some((_, published)) = read(&record) else { continue };
+            let Some((_, published)) = decode_site_record(&record) else { continue };
             if needed.contains(&published.manifest) {
                 continue;
             }
-            let sums = sums(&blobs, &published).await?;
+            let sums = site_hashes(&blobs, &published).await?;
             // Delete nothing if a manifest is unreadable.
             needed.extend(sums.ok_or("a site's list of files cannot be read")?);
         }

@@ -1,12 +1,12 @@
 //! `_headers`: a path or URL, and below it `Name: value` or `! Name`, one a line. Every block that matches applies, from the top.
 
 use crate::legacy::{LegacyHeaders, is_legacy_source};
-use crate::pattern::{Pattern, split_http_url};
+use crate::pattern::{UrlPattern, split_http_url};
 use crate::pattern_index::PatternIndex;
 use crate::request_path::encode_path;
 use crate::rule_file::{HEADERS, RULES_MAX, check_line, lines, words};
 use crate::target::Template;
-use crate::visitor::Visitor;
+use crate::visitor::SiteRequest;
 use crate::warnings::Warnings;
 use axum::http::HeaderName;
 use service_http1::{HEAD_BYTES_MAX, is_hop_by_hop};
@@ -16,7 +16,7 @@ const BASIC_AUTH: &str = "basic-auth";
 
 /// A site's header rules, in the order of their lines.
 #[derive(Debug, Default)]
-pub(crate) struct Headers {
+pub(crate) struct HeaderRules {
     blocks: Vec<HeaderRule>,
     index: PatternIndex,
     /// Sites of older releases match the file alone, and send a repeated header in several lines.
@@ -26,7 +26,7 @@ pub(crate) struct Headers {
 #[derive(Debug)]
 struct HeaderRule {
     source_text: String,
-    source: Pattern,
+    source: UrlPattern,
     /// Names are in lowercase.
     detached: Vec<String>,
     /// Each name with its value as written and as parsed.
@@ -37,7 +37,7 @@ struct HeaderRule {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CustomHeaders(Vec<(String, Option<String>)>);
 
-impl Headers {
+impl HeaderRules {
     /// Reads the file's text, and skips the lines that it cannot apply.
     pub(crate) fn parse(text: &str, warnings: &mut Warnings) -> Self {
         let lines: Vec<(usize, &str)> = lines(text).collect();
@@ -115,19 +115,25 @@ impl Headers {
     ///
     /// A block applies if it matches the request's path, the file's path or the file's address. An error page does not get the
     /// headers of the request's path, or a missing asset would be cached as long as the asset.
-    pub(crate) fn resolve(&self, visitor: &Visitor<'_>, file: &str, status: u16) -> Option<CustomHeaders> {
+    pub(crate) fn resolve(
+        &self,
+        visitor: &SiteRequest<'_>,
+        file: &str,
+        status: u16,
+    ) -> Option<CustomHeaders> {
         let (mut headers, mut bytes) = (CustomHeaders::default(), 0);
         if self.blocks.is_empty() {
             return Some(headers);
         }
         let (host, requested) = (&*visitor.host, &visitor.path);
         let by_request = !self.is_legacy && status < 400;
-        for position in self.index.candidates(&[&requested.decoded, file, address(file)]) {
+        for position in self.index.candidates(&[&requested.decoded, file, pretty_path(file)]) {
             let HeaderRule { source, detached, attached, .. } = &self.blocks[position];
             let of_request = || source.captures(host, &requested.decoded, |range| requested.encoded(range));
             let of_file = |path: &str| source.captures(host, path, |range| encode_path(&path[range]));
             let captures = by_request.then(of_request).flatten();
-            let Some(captures) = captures.or_else(|| of_file(file)).or_else(|| of_file(address(file))) else {
+            let Some(captures) = captures.or_else(|| of_file(file)).or_else(|| of_file(pretty_path(file)))
+            else {
                 continue;
             };
             let values = attached.iter().map(|(name, _, template)| (name, Some(template.render(&captures))));
@@ -154,7 +160,7 @@ impl HeaderRule {
             return Err("headers cannot depend on a query or a fragment".to_owned());
         }
         let uses: String = fields.iter().filter_map(|(_, line)| Some(line.split_once(':')?.1)).collect();
-        let source = Pattern::parse(source_text, &uses)?;
+        let source = UrlPattern::parse(source_text, &uses)?;
         Ok(Self { source_text: source_text.to_owned(), source, detached: Vec::new(), attached: Vec::new() })
     }
 
@@ -164,7 +170,7 @@ impl HeaderRule {
             check_line(value)?;
             attached.push((header_name(name)?, value.clone(), Template::parse(value, &[])?));
         }
-        let source = Pattern::parse_legacy(&stored.on)?;
+        let source = UrlPattern::parse_legacy(&stored.on)?;
         Ok(Self { source_text: stored.on.clone(), source, detached: Vec::new(), attached })
     }
 
@@ -238,7 +244,7 @@ fn check_is_custom(name: &str) -> Result<(), String> {
 }
 
 /// Where a file is shown: a folder's index at the folder, another page without its ending.
-fn address(file: &str) -> &str {
+fn pretty_path(file: &str) -> &str {
     match file.strip_suffix("index.html") {
         Some(folder) if folder.ends_with('/') => folder,
         _ => file.strip_suffix(".html").unwrap_or(file),

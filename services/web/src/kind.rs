@@ -22,7 +22,7 @@ const CORRECTIONS: [(&str, &str); 15] = [
 ];
 
 /// The `Content-Type` of a file.
-pub(crate) fn kind_of(path: &str) -> String {
+pub(crate) fn content_type_of(path: &str) -> String {
     let name = path.rsplit('/').next().unwrap_or_default();
     let end = name.rsplit_once('.').map_or("", |(_, end)| end);
     let corrected = CORRECTIONS.iter().find(|(known, _)| known.eq_ignore_ascii_case(end));
@@ -57,8 +57,8 @@ mod tests {
             ("/a.atom", "application/atom+xml"),
             ("/a.glb", "model/gltf-binary"),
         ] {
-            assert_eq!(kind_of(path), kind);
+            assert_eq!(content_type_of(path), kind);
         }
-        assert!(is_compressible(&kind_of("a.svg")) && !is_compressible(&kind_of("a.png")));
+        assert!(is_compressible(&content_type_of("a.svg")) && !is_compressible(&content_type_of("a.png")));
     }
 }

@@ -41,40 +41,44 @@ mod warnings;
 
 use axum::Json;
 use axum::extract::State;
-use egress::{Egress, ProxyAllow};
+use egress::{EgressPolicy, ProxyAllowlist};
 use proxy::Proxy;
 use publish::Publisher;
-use serve::{Peer, Source, Visit};
+use serve::{Peer, SiteSource, WebConnection};
 use service_host::{
     Command, Connection, CustomSetting, Failure, Host, Listener, Page, Parts, Problem, Right, Routes,
     Service, Settings, Task, with_state,
 };
-use sites::Sites;
+use sites::SiteCache;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use tokio::io::AsyncReadExt;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::WebService as Web;
+
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
-    Web
+    WebService
 }
 
 /// The service.
 #[derive(Clone, Copy, Debug)]
-pub struct Web;
+pub struct WebService;
 
 /// The service's name, and the space that stores sites.
 pub const SPACE: &str = "web";
 
-const PROXY_ALLOW: CustomSetting = CustomSetting::new::<ProxyAllow>(
+const PROXY_ALLOW: CustomSetting = CustomSetting::new::<ProxyAllowlist>(
     "proxy_allow",
     "",
     "Addresses, address:port pairs and CIDR ranges that the proxy rules of sites may reach beside public addresses, as
      \"127.0.0.1:3000, 10.1.0.0/16\". Every token that may publish a site reaches all of them.",
 );
 
-impl Service for Web {
+impl Service for WebService {
     fn name(&self) -> &'static str {
         SPACE
     }
@@ -88,7 +92,7 @@ impl Service for Web {
     }
 
     fn command(&self) -> Option<Command> {
-        let command = Command::new(page::ABOUT, page::tell);
+        let command = Command::new(page::ABOUT, page::run_command);
         let command = command.option(
             "host",
             "NAME",
@@ -103,33 +107,39 @@ impl Service for Web {
 
     fn parts(&self, host: &Host) -> Parts {
         let proxy =
-            Arc::new(Proxy::new(Egress::new(host.setting(&PROXY_ALLOW), Some(host.client().clone()))));
-        let sites = Arc::new(Sites::new(host.space()));
+            Arc::new(Proxy::new(EgressPolicy::new(host.setting(&PROXY_ALLOW), Some(host.client().clone()))));
+        let sites = Arc::new(SiteCache::new(host.space()));
         let answered = Arc::new(AtomicU64::new(0));
         let loading = sites.clone();
         let follow = with_state(&sites, async |sites, host| Err(sites.follow(&host.space()).await.into()));
-        let keep = with_state(&sites, async |sites, _| sites.keep().await);
-        let (source, counted) = (Source::Cluster(sites.clone()), answered.clone());
+        let keep = with_state(&sites, async |sites, _| sites.reload_on_change().await);
+        let (source, counted) = (SiteSource::Cluster(sites.clone()), answered.clone());
         let door = Listener::tcp("http", Right::Read, move |_, connection| {
-            visit(source.clone(), proxy.clone(), counted.clone(), connection)
+            serve_connection(source.clone(), proxy.clone(), counted.clone(), connection)
         });
         Parts::new()
-            .routes(Routes::new().route("GET /", Right::Read, list, "listSites", "List the published sites"))
+            .routes(Routes::new().route(
+                "GET /",
+                Right::Read,
+                list_sites,
+                "listSites",
+                "List the published sites",
+            ))
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("sites", keep))
             .task(Task::on_one_node("garbage", garbage::collect))
             .door(door.for_the_public())
             .ready_when(move || loading.is_loaded())
-            .page(Page::new("Web", move |_, _| page::page(sites.clone(), answered.clone())))
+            .page(Page::new("Web", move |_, _| page::render_page(sites.clone(), answered.clone())))
     }
 }
 
-async fn list(State(host): State<Host>) -> Result<Json<Vec<publish::Shown>>, Problem> {
+async fn list_sites(State(host): State<Host>) -> Result<Json<Vec<publish::SiteSummary>>, Problem> {
     Ok(Json(Publisher::new(host.space()).sites().await?))
 }
 
-async fn visit(
-    source: Source,
+async fn serve_connection(
+    source: SiteSource,
     proxy: Arc<Proxy>,
     answered: Arc<AtomicU64>,
     mut connection: Connection,
@@ -140,7 +150,7 @@ async fn visit(
         let count = connection.read(&mut first).await?;
         connection.put_back(&first[..count]);
         let peer = Peer { address: connection.peer().ip(), is_encrypted: connection.is_secure() };
-        Visit::new(&source, &proxy, &answered, connection, peer).run().await
+        WebConnection::new(&source, &proxy, &answered, connection, peer).run().await
     };
     match served.await {
         // Browsers disconnect once they have what they need.

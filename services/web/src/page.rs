@@ -1,11 +1,11 @@
 //! The console page and the `flotilla web` command.
 
-use crate::egress::{Egress, ProxyAllow};
-use crate::folder::Folder;
+use crate::egress::{EgressPolicy, ProxyAllowlist};
+use crate::folder::FolderSite;
 use crate::proxy::Proxy;
-use crate::publish::{Publisher, Shown};
-use crate::serve::{Peer, Source, Visit};
-use crate::sites::{ANY, Published, Sites};
+use crate::publish::{Publisher, SiteSummary};
+use crate::serve::{Peer, SiteSource, WebConnection};
+use crate::sites::{ANY, SiteCache, SiteRecord};
 use crate::warnings::Warnings;
 use client::Client;
 use futures_util::future::BoxFuture;
@@ -28,10 +28,10 @@ const LISTEN: &str = "127.0.0.1:8000";
 
 /// The connection limit and connection lifetime when serving a folder.
 const CONNECTIONS_MAX: usize = 1_024;
-const VISIT_TIME: Duration = Duration::from_secs(3_600);
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(3_600);
 
 /// `flotilla web`, `flotilla web publish ./site --host example.test`, and so on.
-pub(crate) async fn tell(client: Client, words: Vec<String>) -> Result<String, Failure> {
+pub(crate) async fn run_command(client: Client, words: Vec<String>) -> Result<String, Failure> {
     let (hosts, words): (Vec<&str>, Vec<&str>) =
         words.iter().map(String::as_str).partition(|word| word.starts_with("--host="));
     let mut hosts: Vec<String> = hosts.iter().map(|host| host["--host=".len()..].to_owned()).collect();
@@ -41,7 +41,7 @@ pub(crate) async fn tell(client: Client, words: Vec<String>) -> Result<String, F
     let publisher = Publisher::new(client.space(crate::SPACE));
     match *words {
         [] => {
-            let line = |Shown { host, version, files, bytes }| {
+            let line = |SiteSummary { host, version, files, bytes }| {
                 format!("{host}  version {version}  {files} files  {bytes} bytes\n")
             };
             Ok(publisher.sites().await?.into_iter().map(line).collect())
@@ -50,11 +50,11 @@ pub(crate) async fn tell(client: Client, words: Vec<String>) -> Result<String, F
             ensure_service_space(&client, crate::SPACE).await?;
             publisher.publish(Path::new(folder), &hosts).await
         }
-        ["back"] => publisher.back(&hosts[0], None).await,
-        ["back", host] => publisher.back(host, None).await,
+        ["back"] => publisher.roll_back(&hosts[0], None).await,
+        ["back", host] => publisher.roll_back(host, None).await,
         ["back", host, version] => {
             let version = version.parse().map_err(|_| format!("a version is a number, not {version}"))?;
-            publisher.back(host, Some(version)).await
+            publisher.roll_back(host, Some(version)).await
         }
         ["remove", host] => publisher.remove(host).await,
         _ => {
@@ -76,7 +76,7 @@ pub(crate) fn serve_folder(
     };
     Some(Box::pin(async move {
         let mut warnings = Warnings::default();
-        let source = Source::Folder(Arc::new(Folder::open(Path::new(&folder), &mut warnings)?));
+        let source = SiteSource::Folder(Arc::new(FolderSite::open(Path::new(&folder), &mut warnings)?));
         warnings.to_string().lines().for_each(|warning| tell(warning));
         let listener = TcpListener::bind(&listen)
             .await
@@ -84,8 +84,8 @@ pub(crate) fn serve_folder(
         tell(&format!("{folder} is at http://{}/", listener.local_addr()?));
         // On loopback only this machine's users can ask, and they reach its other ports anyway.
         let is_local = listener.local_addr()?.ip().is_loopback();
-        let allow = if is_local { ProxyAllow::loopback() } else { ProxyAllow::default() };
-        let proxy = Arc::new(Proxy::new(Egress::new(allow, None)));
+        let allow = if is_local { ProxyAllowlist::loopback() } else { ProxyAllowlist::default() };
+        let proxy = Arc::new(Proxy::new(EgressPolicy::new(allow, None)));
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
             let place = places.clone().acquire_owned().await?;
@@ -99,7 +99,12 @@ pub(crate) fn serve_folder(
             tokio::spawn(async move {
                 let answered = AtomicU64::new(0);
                 // Browsers keep connections that they do not need.
-                match timeout(VISIT_TIME, Visit::new(&source, &proxy, &answered, stream, peer).run()).await {
+                match timeout(
+                    CONNECTION_LIFETIME,
+                    WebConnection::new(&source, &proxy, &answered, stream, peer).run(),
+                )
+                .await
+                {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => tracing::debug!(%error, "client disconnected"),
                     Err(_) => tracing::debug!("connection reached its maximum lifetime"),
@@ -111,14 +116,14 @@ pub(crate) fn serve_folder(
 }
 
 /// `/web` in the console.
-pub(crate) async fn page(sites: Arc<Sites>, answered: Arc<AtomicU64>) -> Result<Markup, Failure> {
+pub(crate) async fn render_page(sites: Arc<SiteCache>, answered: Arc<AtomicU64>) -> Result<Markup, Failure> {
     let hosts = sites.hosts();
     Ok(html! {
         @if hosts.is_empty() {
             p.soft { "No site is published. " code { "flotilla web publish ./site" } " publishes one." }
         } @else {
             (table("Published sites", &["host", "version", "files", "bytes"], html! {
-                @for (host, (version, Published { files, bytes, .. })) in &hosts {
+                @for (host, (version, SiteRecord { files, bytes, .. })) in &hosts {
                     tr { td { (host) } td { (version) } td { (files) } td { (bytes) } }
                 }
             }))

@@ -10,12 +10,12 @@ pub(crate) const WILDCARDS_MAX: usize = 32;
 
 /// A parsed source pattern.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pattern {
+pub(crate) struct UrlPattern {
     /// `None` matches every host.
-    host: Option<Vec<Token>>,
+    host: Option<Vec<PatternToken>>,
     /// Whether the source starts with `http://`.
     pub(crate) is_plain_http: bool,
-    path: Vec<Token>,
+    path: Vec<PatternToken>,
     /// Whether a request's trailing slash takes part in the match.
     keeps_slash: bool,
     /// One for each wildcard, those of the host first. `*` stands for a splat.
@@ -23,7 +23,7 @@ pub(crate) struct Pattern {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Token {
+enum PatternToken {
     Literal(String),
     /// At least one character of one path segment or host label.
     Placeholder,
@@ -41,7 +41,7 @@ pub(crate) fn split_http_url(url: &str) -> Option<(bool, &str, &str)> {
     (is_plain || scheme.eq_ignore_ascii_case("https")).then_some((is_plain, authority, rest))
 }
 
-impl Pattern {
+impl UrlPattern {
     /// Reads a source without query and fragment. `uses` is the text that may refer to its placeholders.
     ///
     /// # Errors
@@ -55,7 +55,7 @@ impl Pattern {
                 let mut host =
                     pattern.tokenize(service_http1::strip_port(authority).trim_end_matches('.'), uses)?;
                 for token in &mut host {
-                    if let Token::Literal(text) = token {
+                    if let PatternToken::Literal(text) = token {
                         text.make_ascii_lowercase();
                     }
                 }
@@ -74,7 +74,7 @@ impl Pattern {
         if folder.is_some() {
             pattern.push_subtree();
         }
-        pattern.checked()
+        pattern.check_wildcard_limit()
     }
 
     /// Reads a source of the first stored format: a placeholder is a whole segment, a final `*` a subtree, and nothing is decoded.
@@ -87,7 +87,7 @@ impl Pattern {
             push_literal(&mut pattern.path, "/");
             match segment.strip_prefix(':') {
                 Some(name) => {
-                    pattern.path.push(Token::Placeholder);
+                    pattern.path.push(PatternToken::Placeholder);
                     pattern.wildcards.push(name.to_owned());
                 }
                 None => push_literal(&mut pattern.path, segment),
@@ -96,7 +96,7 @@ impl Pattern {
         if pattern.keeps_slash {
             pattern.push_subtree();
         }
-        pattern.checked()
+        pattern.check_wildcard_limit()
     }
 
     /// The names by which a target refers to captures, each with its capture's position. The last `*` is `splat`; of several,
@@ -124,9 +124,9 @@ impl Pattern {
         encode: impl Fn(Range<usize>) -> String,
     ) -> Option<Vec<String>> {
         let path = if self.keeps_slash { path } else { path.trim_end_matches('/') };
-        let in_path = Matcher::run(&self.path, path, b'/')?;
+        let in_path = WildcardMatcher::run(&self.path, path, b'/')?;
         let in_host =
-            self.host.as_ref().map_or(Some(Vec::new()), |tokens| Matcher::run(tokens, host, b'.'))?;
+            self.host.as_ref().map_or(Some(Vec::new()), |tokens| WildcardMatcher::run(tokens, host, b'.'))?;
         let in_host = in_host.into_iter().map(|range| host[range].to_owned());
         Some(in_host.chain(in_path.into_iter().map(encode)).collect())
     }
@@ -134,29 +134,29 @@ impl Pattern {
     /// The texts that every matching path contains. None is empty.
     pub(crate) fn literals(&self) -> impl Iterator<Item = &str> {
         self.path.iter().filter_map(|token| match token {
-            Token::Literal(text) => Some(text.as_str()),
+            PatternToken::Literal(text) => Some(text.as_str()),
             _ => None,
         })
     }
 
     fn push_subtree(&mut self) {
-        self.path.push(Token::Subtree);
+        self.path.push(PatternToken::Subtree);
         self.wildcards.push("*".to_owned());
     }
 
-    fn checked(self) -> Result<Self, String> {
+    fn check_wildcard_limit(self) -> Result<Self, String> {
         match self.wildcards.len() > WILDCARDS_MAX {
             true => Err(format!("the source has more than {WILDCARDS_MAX} wildcards")),
             false => Ok(self),
         }
     }
 
-    fn tokenize(&mut self, text: &str, uses: &str) -> Result<Vec<Token>, String> {
+    fn tokenize(&mut self, text: &str, uses: &str) -> Result<Vec<PatternToken>, String> {
         let (mut tokens, mut literal_start) = (Vec::new(), 0);
         for (at, mark) in text.match_indices(['*', ':']) {
             let (token, name, end) = match (mark, placeholder_name(&text[..at], &text[at + 1..], uses)) {
-                ("*", _) => (Token::Splat, "*", at + 1),
-                (_, Some(name)) => (Token::Placeholder, name, at + 1 + name.len()),
+                ("*", _) => (PatternToken::Splat, "*", at + 1),
+                (_, Some(name)) => (PatternToken::Placeholder, name, at + 1 + name.len()),
                 (_, None) => continue,
             };
             push_encoded(&mut tokens, &text[literal_start..at])?;
@@ -189,7 +189,7 @@ fn placeholder_name<'a>(before: &str, after: &'a str, uses: &str) -> Option<&'a 
     }
 }
 
-fn push_encoded(tokens: &mut Vec<Token>, encoded: &str) -> Result<(), String> {
+fn push_encoded(tokens: &mut Vec<PatternToken>, encoded: &str) -> Result<(), String> {
     let decoded = percent_decode_str(encoded).decode_utf8();
     let mut decoded = decoded.map_err(|_| format!("{encoded} is not percent-encoded UTF-8"))?.into_owned();
     while decoded.contains("//") {
@@ -199,16 +199,16 @@ fn push_encoded(tokens: &mut Vec<Token>, encoded: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn push_literal(tokens: &mut Vec<Token>, text: &str) {
+fn push_literal(tokens: &mut Vec<PatternToken>, text: &str) {
     match tokens.last_mut() {
-        Some(Token::Literal(last)) => last.push_str(text),
+        Some(PatternToken::Literal(last)) => last.push_str(text),
         _ if text.is_empty() => {}
-        _ => tokens.push(Token::Literal(text.to_owned())),
+        _ => tokens.push(PatternToken::Literal(text.to_owned())),
     }
 }
 
 /// A greedy search for the ends of all wildcards.
-struct Matcher<'a> {
+struct WildcardMatcher<'a> {
     text: &'a str,
     separator: u8,
     /// For each wildcard, the lowest end that has failed. The search reaches a wildcard at ever lower offsets, so it never needs
@@ -218,11 +218,11 @@ struct Matcher<'a> {
     ranges: Vec<Range<usize>>,
 }
 
-impl<'a> Matcher<'a> {
-    fn run(tokens: &[Token], text: &'a str, separator: u8) -> Option<Vec<Range<usize>>> {
+impl<'a> WildcardMatcher<'a> {
+    fn run(tokens: &[PatternToken], text: &'a str, separator: u8) -> Option<Vec<Range<usize>>> {
         let is_possible = tokens.iter().enumerate().all(|(position, token)| match token {
-            Token::Literal(literal) if position == 0 => text.starts_with(literal),
-            Token::Literal(literal) => text.contains(literal),
+            PatternToken::Literal(literal) if position == 0 => text.starts_with(literal),
+            PatternToken::Literal(literal) => text.contains(literal),
             _ => true,
         });
         if !is_possible {
@@ -233,20 +233,20 @@ impl<'a> Matcher<'a> {
         matcher.matches(tokens, 0, 0).then(|| matcher.ranges.into_iter().rev().collect())
     }
 
-    fn matches(&mut self, tokens: &[Token], at: usize, wildcard: usize) -> bool {
+    fn matches(&mut self, tokens: &[PatternToken], at: usize, wildcard: usize) -> bool {
         let (text, rest) = (self.text, &self.text[at..]);
         let Some((token, tokens)) = tokens.split_first() else { return rest.is_empty() };
         let ends = match token {
-            Token::Literal(literal) => {
+            PatternToken::Literal(literal) => {
                 return rest.starts_with(literal) && self.matches(tokens, at + literal.len(), wildcard);
             }
-            Token::Subtree if rest.is_empty() || rest.starts_with('/') => {
+            PatternToken::Subtree if rest.is_empty() || rest.starts_with('/') => {
                 self.ranges.push(text.len().min(at + 1)..text.len());
                 return true;
             }
-            Token::Subtree => return false,
-            Token::Splat => at..self.failed_from[wildcard],
-            Token::Placeholder => {
+            PatternToken::Subtree => return false,
+            PatternToken::Splat => at..self.failed_from[wildcard],
+            PatternToken::Placeholder => {
                 let untried = rest.bytes().take(self.failed_from[wildcard].saturating_sub(at + 1));
                 at + 1..at + 1 + untried.take_while(|byte| *byte != self.separator).count()
             }
@@ -265,7 +265,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn captures(source: &str, path: &str) -> Option<Vec<String>> {
-        let pattern = Pattern::parse(source, "").expect("a valid source");
+        let pattern = UrlPattern::parse(source, "").expect("a valid source");
         pattern.captures("a.example.test", path, |range| path[range].to_owned())
     }
 
@@ -308,12 +308,12 @@ mod tests {
         assert_eq!(captures(&format!("/{}b", "*:x%61".repeat(15)), &path), None);
     }
 
-    fn backtracking(tokens: &[Token], text: &str) -> Option<Vec<String>> {
+    fn backtracking(tokens: &[PatternToken], text: &str) -> Option<Vec<String>> {
         let Some((token, tokens)) = tokens.split_first() else { return text.is_empty().then(Vec::new) };
         let ends = match token {
-            Token::Literal(literal) => return backtracking(tokens, text.strip_prefix(literal)?),
-            Token::Placeholder => 1..=text.find('/').unwrap_or(text.len()),
-            Token::Splat | Token::Subtree => 0..=text.len(),
+            PatternToken::Literal(literal) => return backtracking(tokens, text.strip_prefix(literal)?),
+            PatternToken::Placeholder => 1..=text.find('/').unwrap_or(text.len()),
+            PatternToken::Splat | PatternToken::Subtree => 0..=text.len(),
         };
         let attempt = |end| Some([vec![text.get(..end)?.to_owned()], backtracking(tokens, &text[end..])?]);
         ends.rev().find_map(attempt).map(|parts| parts.concat())
@@ -324,7 +324,7 @@ mod tests {
         #[test]
         fn same_as_backtracking(source in "/(\\*|:x|-|ü|/-){0,5}", path in "/(-|ü|/-){0,7}") {
             let (source, path) = (source + "-", path + "-");
-            let pattern = Pattern::parse(&source, "").unwrap();
+            let pattern = UrlPattern::parse(&source, "").unwrap();
             prop_assert_eq!(captures(&source, &path), backtracking(&pattern.path, &path));
         }
     }

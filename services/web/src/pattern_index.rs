@@ -3,7 +3,7 @@
 //! A path matches a pattern only if it contains all of the pattern's literal text. The index files each pattern under the literal
 //! that the fewest others share, and searches for all of these at once.
 
-use crate::pattern::Pattern;
+use crate::pattern::UrlPattern;
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub(crate) struct PatternIndex {
 }
 
 impl PatternIndex {
-    pub(crate) fn new<'a>(patterns: impl Iterator<Item = &'a Pattern> + Clone) -> Self {
+    pub(crate) fn new<'a>(patterns: impl Iterator<Item = &'a UrlPattern> + Clone) -> Self {
         let mut counts = BTreeMap::<&[u8], usize>::new();
         for key in patterns.clone().flat_map(keys) {
             *counts.entry(key).or_default() += 1;
@@ -57,7 +57,7 @@ impl PatternIndex {
     }
 }
 
-fn keys(pattern: &Pattern) -> impl Iterator<Item = &[u8]> {
+fn keys(pattern: &UrlPattern) -> impl Iterator<Item = &[u8]> {
     pattern.literals().map(|literal| &literal.as_bytes()[literal.len().saturating_sub(KEY_BYTES_MAX)..])
 }
 
@@ -71,7 +71,8 @@ mod tests {
     fn the_index_narrows_the_search() {
         let sources = (0..2_000).flat_map(|n| [format!("/docs/{n}/*"), format!("/*/x/*-{n}.html")]);
         let sources = sources.chain(["/*".to_owned(), format!("/{}", "ü".repeat(50))]);
-        let patterns: Vec<Pattern> = sources.map(|source| Pattern::parse(&source, "").unwrap()).collect();
+        let patterns: Vec<UrlPattern> =
+            sources.map(|source| UrlPattern::parse(&source, "").unwrap()).collect();
         let index = PatternIndex::new(patterns.iter());
         assert_eq!(index.candidates(&["/docs/1999/x/a-1234.html"]), [2, 38, 398, 2_469, 3_998, 4_000]);
         assert_eq!(index.candidates(&["/a/x/b.html", &format!("/{}", "ü".repeat(50))]), [4_000, 4_001]);
@@ -84,7 +85,7 @@ mod tests {
             sources in prop::collection::vec("/(\\*|:x|-|ü|/){0,4}", 0..8),
             path in "/(-|ü|-/){0,5}",
         ) {
-            let patterns: Vec<Pattern> = sources.iter().map(|source| Pattern::parse(source, "").unwrap()).collect();
+            let patterns: Vec<UrlPattern> = sources.iter().map(|source| UrlPattern::parse(source, "").unwrap()).collect();
             let candidates = PatternIndex::new(patterns.iter()).candidates(&[&path]);
             for (position, pattern) in patterns.iter().enumerate() {
                 let matches = pattern.captures("", &path, |_| String::new()).is_some();

@@ -1,12 +1,12 @@
 //! Proxies a request to another origin, for a rule with status 200 and an absolute target.
 //!
-//! [`service_http1::proxy`] streams both bodies. Every request has a connection of its own, to an address that [`Egress`] has
+//! [`service_http1::proxy`] streams both bodies. Every request has a connection of its own, to an address that [`EgressPolicy`] has
 //! just checked. A request is never sent twice, and the origin's redirects go to the browser.
 
-use crate::egress::Egress;
+use crate::egress::EgressPolicy;
 use crate::forwarding::{OriginResponder, origin_request};
-use crate::response::write_refusal;
-use crate::visitor::{Vary, Visitor};
+use crate::response::write_rejection;
+use crate::visitor::{SiteRequest, VaryHeaders};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use reqwest::Url;
@@ -44,7 +44,7 @@ const BROKEN_BODY: HttpRejection =
 
 /// A node's reverse proxy for site rules.
 pub(crate) struct Proxy {
-    egress: Egress,
+    egress: EgressPolicy,
     requests: Semaphore,
     tls: TlsConnector,
 }
@@ -54,7 +54,7 @@ pub(crate) struct OriginRequest {
     url: Url,
     forwarded: ProxyRequest,
     browser: ClientCapabilities,
-    vary: Vary,
+    vary: VaryHeaders,
 }
 
 /// A connection to an origin, with or without TLS.
@@ -66,10 +66,10 @@ impl OriginRequest {
     /// # Errors
     /// If the request cannot be passed on.
     pub(crate) fn new(
-        visitor: &Visitor<'_>,
+        visitor: &SiteRequest<'_>,
         peer: IpAddr,
         url: &str,
-        vary: Vary,
+        vary: VaryHeaders,
     ) -> Result<Self, HttpRejection> {
         let url =
             Url::parse(url).map_err(|_| HttpRejection { status: 400, why: "the proxied URL is invalid" })?;
@@ -83,7 +83,7 @@ impl OriginRequest {
 }
 
 impl Proxy {
-    pub(crate) fn new(egress: Egress) -> Self {
+    pub(crate) fn new(egress: EgressPolicy) -> Self {
         Self {
             egress,
             requests: Semaphore::new(REQUESTS_MAX),
@@ -109,7 +109,7 @@ impl Proxy {
         };
         // The connection ends, because a part of the body may be unread.
         let mut out = Vec::new();
-        write_refusal(refusal, !request.forwarded.is_head, &mut out);
+        write_rejection(refusal, !request.forwarded.is_head, &mut out);
         writer.write_all(&out).await?;
         writer.flush().await.map(|()| false)
     }

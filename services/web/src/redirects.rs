@@ -3,12 +3,12 @@
 //! Where Netlify and Cloudflare Pages differ (the default status, shadowing, trailing slashes), Netlify decides.
 
 use crate::legacy::{LegacyRedirect, is_legacy_source, legacy_status};
-use crate::pattern::{Pattern, WILDCARDS_MAX, split_http_url};
+use crate::pattern::{UrlPattern, WILDCARDS_MAX, split_http_url};
 use crate::pattern_index::PatternIndex;
 use crate::request_path::{RequestPath, decode_parameter, encode_component, escape_url};
 use crate::rule_file::{REDIRECTS, RULES_MAX, check_line, lines, words};
-use crate::target::{ExpandedTarget, Target};
-use crate::visitor::{RedirectCondition, Vary, Visitor};
+use crate::target::{ExpandedTarget, RedirectTarget};
+use crate::visitor::{RedirectCondition, SiteRequest, VaryHeaders};
 use crate::warnings::Warnings;
 
 /// A site's redirects, in the order of their lines.
@@ -27,11 +27,11 @@ pub(crate) struct Redirect {
     line: String,
     /// `None` if older releases cannot apply the rule.
     legacy: Option<LegacyRedirect>,
-    source: Pattern,
+    source: UrlPattern,
     /// Decoded names, each with the value that it must have; `None` captures the value.
     parameters: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     conditions: Vec<RedirectCondition>,
-    target: Target,
+    target: RedirectTarget,
     pub(crate) status: u16,
     /// Whether it also applies where a file exists.
     pub(crate) is_forced: bool,
@@ -39,11 +39,11 @@ pub(crate) struct Redirect {
 
 /// What the rules say about a request.
 #[derive(Debug, Default)]
-pub(crate) struct Lookup<'a> {
+pub(crate) struct RedirectLookup<'a> {
     /// The first rule that applies. It has no destination if the request's text does not fit into its target.
     pub(crate) rule: Option<(&'a Redirect, Option<ExpandedTarget>)>,
     /// What the conditions on the way have read.
-    pub(crate) vary: Vary,
+    pub(crate) vary: VaryHeaders,
     /// Whether a forced rule applies to this URL for some visitors.
     pub(crate) may_be_forced: bool,
     /// Whether a rule redirects to exactly this URL, and was passed over so that it does not loop.
@@ -99,8 +99,8 @@ impl Redirects {
     }
 
     /// Finds the first rule that applies to `path`.
-    pub(crate) fn lookup(&self, visitor: &Visitor<'_>, path: &RequestPath<'_>) -> Lookup<'_> {
-        let (mut lookup, mut parameters) = (Lookup::default(), None);
+    pub(crate) fn lookup(&self, visitor: &SiteRequest<'_>, path: &RequestPath<'_>) -> RedirectLookup<'_> {
+        let (mut lookup, mut parameters) = (RedirectLookup::default(), None);
         for position in self.index.candidates(&[&path.decoded]) {
             let rule = &self.rules[position];
             let captures = rule.source.captures(&visitor.host, &path.decoded, |range| path.encoded(range));
@@ -137,7 +137,8 @@ impl Redirect {
 
     fn parse(words: &[&str]) -> Result<Self, String> {
         let (source, rest) = words.split_first().ok_or("the line has no rule")?;
-        let count = rest.iter().take_while(|word| word.contains('=') && !Target::is_target(word)).count();
+        let count =
+            rest.iter().take_while(|word| word.contains('=') && !RedirectTarget::is_target(word)).count();
         let (parameters, rest) = rest.split_at(count);
         let (target, rest) = split_target(source, rest)?;
         let (status, is_forced, conditions) = split_status(rest)?;
@@ -149,7 +150,7 @@ impl Redirect {
         }
         let url = source.split_once('#').map_or(*source, |(url, _)| url);
         let (url, query) = url.split_once('?').unwrap_or((url, ""));
-        let pattern = Pattern::parse(url, &target)?;
+        let pattern = UrlPattern::parse(url, &target)?;
         conditions.extend(pattern.is_plain_http.then_some(RedirectCondition::PlainHttp));
         let pairs = query.split('&').filter(|pair| !pair.is_empty()).chain(parameters.iter().copied());
         let mut rule = Self::new(pattern, pairs, &target, status, is_forced)?;
@@ -165,11 +166,11 @@ impl Redirect {
     }
 
     fn from_legacy(stored: &LegacyRedirect) -> Result<Self, String> {
-        if legacy_status(stored.status) != stored.status || !Target::is_target(&stored.to) {
+        if legacy_status(stored.status) != stored.status || !RedirectTarget::is_target(&stored.to) {
             return Err("its status or target is invalid".to_owned());
         }
         Self::new(
-            Pattern::parse_legacy(&stored.from)?,
+            UrlPattern::parse_legacy(&stored.from)?,
             [].into_iter(),
             &stored.to,
             stored.status,
@@ -178,7 +179,7 @@ impl Redirect {
     }
 
     fn new<'a>(
-        source: Pattern,
+        source: UrlPattern,
         pairs: impl Iterator<Item = &'a str>,
         target_text: &str,
         status: u16,
@@ -196,7 +197,7 @@ impl Redirect {
         if parameters.len() > WILDCARDS_MAX {
             return Err(format!("the rule has more than {WILDCARDS_MAX} query parameters"));
         }
-        let target = Target::parse(target_text, &names)?;
+        let target = RedirectTarget::parse(target_text, &names)?;
         let is_proxy = status == 200 && split_http_url(target_text).is_some();
         if !(target.is_local() || is_proxy || status / 100 == 3) {
             return Err(format!(
@@ -227,7 +228,7 @@ fn split_target<'a>(source: &str, words: &'a [&'a str]) -> Result<(String, &'a [
     // Netlify's short form `/folder/* 200` shows each file under its own path.
     let folder = source.strip_suffix("/*").filter(|folder| !folder.contains("://"));
     match (words, folder) {
-        ([target, rest @ ..], _) if Target::is_target(target) => Ok(((*target).to_owned(), rest)),
+        ([target, rest @ ..], _) if RedirectTarget::is_target(target) => Ok(((*target).to_owned(), rest)),
         (["200" | "200!", ..], Some(folder)) => Ok((format!("{folder}/:splat"), words)),
         _ => {
             Err("the source must be followed by a target that starts with /, http:// or https://".to_owned())
@@ -254,7 +255,7 @@ fn is_restriction(word: &str) -> bool {
     word.ends_with('!') || word.to_ascii_lowercase().starts_with("role=")
 }
 
-fn is_same_url(destination: &ExpandedTarget, visitor: &Visitor<'_>) -> bool {
+fn is_same_url(destination: &ExpandedTarget, visitor: &SiteRequest<'_>) -> bool {
     let is_same_origin = destination.origin.is_empty()
         || destination.origin.split_once("//").is_some_and(|(scheme, authority)| {
             let is_same_scheme =

@@ -1,10 +1,10 @@
 //! Writes the heads of responses.
 
-use crate::conditions::{Answer, compressed, takes_gzip};
+use crate::conditions::{ConditionOutcome, accepts_gzip, to_gzip_etag};
 use crate::headers::CustomHeaders;
-use crate::routing::{Resolution, ResponseSource};
-use crate::site::{Content, File};
-use crate::visitor::Vary;
+use crate::routing::{ResolvedRequest, ResponseSource};
+use crate::site::{ContentLocation, SiteFile};
+use crate::visitor::VaryHeaders;
 use service_http1::{HeadWriter, HttpRejection, Request, reason_phrase};
 
 /// Unless the site says otherwise, browsers ask each time whether a file has changed.
@@ -12,14 +12,14 @@ const CACHE_CONTROL: &str = "public, max-age=0, must-revalidate";
 
 /// The byte range of a file that follows a response head.
 #[derive(Clone, Debug)]
-pub(crate) struct Part {
-    pub(crate) content: Content,
+pub(crate) struct FileRange {
+    pub(crate) content: ContentLocation,
     pub(crate) from: u64,
     pub(crate) bytes: u64,
 }
 
 /// Writes a whole response that ends the connection. `has_body` is false for a `HEAD`.
-pub(crate) fn write_refusal(refusal: HttpRejection, has_body: bool, out: &mut Vec<u8>) {
+pub(crate) fn write_rejection(refusal: HttpRejection, has_body: bool, out: &mut Vec<u8>) {
     let mut head = HeadWriter::response(refusal.status, reason_phrase(refusal.status), out);
     if refusal.status == 405 {
         head.header("allow", "GET, HEAD");
@@ -38,7 +38,7 @@ fn end_with_text(mut head: HeadWriter<'_>, text: &str, has_body: bool) {
     }
 }
 
-fn write_vary(head: &mut HeadWriter<'_>, vary: &Vary) {
+fn write_vary(head: &mut HeadWriter<'_>, vary: &VaryHeaders) {
     if !vary.0.is_empty() {
         head.header("vary", vary.0.join(", "));
     }
@@ -47,11 +47,11 @@ fn write_vary(head: &mut HeadWriter<'_>, vary: &Vary) {
 /// Writes the head for anything but a proxied request, and returns the part of a file that follows it.
 pub(crate) fn write_head(
     request: &Request<'_, '_>,
-    resolved: &Resolution,
+    resolved: &ResolvedRequest,
     date: &str,
     keeps_alive: bool,
     out: &mut Vec<u8>,
-) -> Option<Part> {
+) -> Option<FileRange> {
     let has_body = request.method != "HEAD";
     let start = move |status| {
         // Moves the borrow into the head.
@@ -65,8 +65,8 @@ pub(crate) fn write_head(
         ResponseSource::File(file, status, custom) => {
             return write_file(request, (file, *status, custom), &resolved.vary, start).filter(|_| has_body);
         }
-        ResponseSource::Elsewhere(location, status) => (*status, Some(location), ""),
-        ResponseSource::Nothing(status) => (*status, None, "nothing is here"),
+        ResponseSource::Redirect(location, status) => (*status, Some(location), ""),
+        ResponseSource::StatusOnly(status) => (*status, None, "nothing is here"),
         ResponseSource::Refused(refusal) => (refusal.status, None, refusal.why),
         ResponseSource::Proxy(_) => unreachable!("the proxy writes its own heads"),
     };
@@ -85,25 +85,26 @@ pub(crate) fn write_head(
 
 fn write_file<'a>(
     request: &Request<'_, '_>,
-    (file, status, custom): (&File, u16, &CustomHeaders),
-    vary: &Vary,
+    (file, status, custom): (&SiteFile, u16, &CustomHeaders),
+    vary: &VaryHeaders,
     start: impl FnOnce(u16) -> HeadWriter<'a>,
-) -> Option<Part> {
-    let answer = if status == 200 { Answer::to(request, file) } else { Answer::Whole };
-    let gzip = file
-        .gzip
-        .as_ref()
-        .filter(|_| matches!(answer, Answer::Whole | Answer::Unchanged) && takes_gzip(request));
-    let part = |content: &Content, from, bytes| Some(Part { content: content.clone(), from, bytes });
+) -> Option<FileRange> {
+    let answer =
+        if status == 200 { ConditionOutcome::evaluate(request, file) } else { ConditionOutcome::Whole };
+    let gzip = file.gzip.as_ref().filter(|_| {
+        matches!(answer, ConditionOutcome::Whole | ConditionOutcome::Unchanged) && accepts_gzip(request)
+    });
+    let part =
+        |content: &ContentLocation, from, bytes| Some(FileRange { content: content.clone(), from, bytes });
     let (status, part) = match (answer, gzip) {
-        (Answer::Whole, Some((gzip, bytes))) => (status, part(gzip, 0, *bytes)),
-        (Answer::Whole, None) => (status, part(&file.content, 0, file.bytes)),
-        (Answer::Part { from, bytes }, _) => (206, part(&file.content, from, bytes)),
-        (Answer::Unchanged, _) => (304, None),
-        (Answer::PreconditionFailed, _) => (412, None),
-        (Answer::OutOfRange, _) => (416, None),
+        (ConditionOutcome::Whole, Some((gzip, bytes))) => (status, part(gzip, 0, *bytes)),
+        (ConditionOutcome::Whole, None) => (status, part(&file.content, 0, file.bytes)),
+        (ConditionOutcome::Part { from, bytes }, _) => (206, part(&file.content, from, bytes)),
+        (ConditionOutcome::Unchanged, _) => (304, None),
+        (ConditionOutcome::PreconditionFailed, _) => (412, None),
+        (ConditionOutcome::OutOfRange, _) => (416, None),
     };
-    let (mut head, gzip_etag) = (start(status), gzip.map(|_| compressed(&file.etag)));
+    let (mut head, gzip_etag) = (start(status), gzip.map(|_| to_gzip_etag(&file.etag)));
     let defaults = [
         ("etag", gzip_etag.as_deref().unwrap_or(&file.etag)),
         ("content-type", &file.content_type),
@@ -126,13 +127,13 @@ fn write_file<'a>(
         head.header("content-encoding", "gzip");
     }
     match answer {
-        Answer::Part { from, bytes } => {
+        ConditionOutcome::Part { from, bytes } => {
             head.header("content-range", format!("bytes {from}-{}/{}", from + bytes - 1, file.bytes));
         }
-        Answer::OutOfRange => head.header("content-range", format!("bytes */{}", file.bytes)),
+        ConditionOutcome::OutOfRange => head.header("content-range", format!("bytes */{}", file.bytes)),
         _ => {}
     }
-    if answer != Answer::Unchanged {
+    if answer != ConditionOutcome::Unchanged {
         head.header("content-length", part.as_ref().map_or(0, |part| part.bytes).to_string());
     }
     head.end();

@@ -3,10 +3,10 @@
 use crate::headers::CustomHeaders;
 use crate::redirects::Redirect;
 use crate::request_path::{RequestPath, escape_url};
-use crate::rules::Rules;
-use crate::site::File;
+use crate::rules::SiteRules;
+use crate::site::SiteFile;
 use crate::target::ExpandedTarget;
-use crate::visitor::{Vary, Visitor};
+use crate::visitor::{SiteRequest, VaryHeaders};
 use service_http1::HttpRejection;
 use std::sync::Arc;
 
@@ -16,65 +16,69 @@ const LEGACY_CHAIN_MAX: usize = 2;
 
 /// What answers a request, and which of its headers that depends on.
 #[derive(Debug)]
-pub(crate) struct Resolution {
+pub(crate) struct ResolvedRequest {
     pub(crate) found: ResponseSource,
-    pub(crate) vary: Vary,
+    pub(crate) vary: VaryHeaders,
 }
 
 /// What answers a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ResponseSource {
     /// A file, with the status and the site's headers.
-    File(Arc<File>, u16, CustomHeaders),
+    File(Arc<SiteFile>, u16, CustomHeaders),
     /// An encoded `ParameterLocation`, with the status.
-    Elsewhere(String, u16),
+    Redirect(String, u16),
     /// The encoded URL at another origin.
     Proxy(String),
     /// A status for which the site has no page.
-    Nothing(u16),
+    StatusOnly(u16),
     Refused(HttpRejection),
 }
 
-impl From<ResponseSource> for Resolution {
+impl From<ResponseSource> for ResolvedRequest {
     fn from(found: ResponseSource) -> Self {
-        Self { found, vary: Vary::default() }
+        Self { found, vary: VaryHeaders::default() }
     }
 }
 
 /// Resolves a request in a site with `rules`, whose files `file` finds by their decoded paths.
 pub(crate) fn resolve(
-    rules: &Rules,
-    visitor: &Visitor<'_>,
-    file: &dyn Fn(&str) -> Option<Arc<File>>,
-) -> Resolution {
+    rules: &SiteRules,
+    visitor: &SiteRequest<'_>,
+    file: &dyn Fn(&str) -> Option<Arc<SiteFile>>,
+) -> ResolvedRequest {
     let (router, path) = (Router { rules, visitor, file }, &visitor.path);
-    let page = router.page(&path.decoded);
+    let page = router.find_page(&path.decoded);
     if !rules.redirects.has_forced
         && let Some(page) = page
     {
-        return router.show(page, 200).into();
+        return router.file_response(page, 200).into();
     }
     let lookup = rules.redirects.lookup(visitor, path);
     // The first rule counts, and unless it is forced a file shadows it.
     if !lookup.rule.as_ref().is_some_and(|(rule, _)| rule.is_forced)
-        && let Some(found) =
-            page.map(|page| router.show(page, 200)).or_else(|| router.folder(lookup.is_canonical))
+        && let Some(found) = page
+            .map(|page| router.file_response(page, 200))
+            .or_else(|| router.redirect_to_folder(lookup.is_canonical))
     {
-        return Resolution { found, vary: if lookup.may_be_forced { lookup.vary } else { Vary::default() } };
+        return ResolvedRequest {
+            found,
+            vary: if lookup.may_be_forced { lookup.vary } else { VaryHeaders::default() },
+        };
     }
     let chain_max = if rules.is_legacy { LEGACY_CHAIN_MAX } else { 0 };
-    Resolution { found: router.apply(lookup.rule, 200, chain_max), vary: lookup.vary }
+    ResolvedRequest { found: router.apply_rule(lookup.rule, 200, chain_max), vary: lookup.vary }
 }
 
 struct Router<'a> {
-    rules: &'a Rules,
-    visitor: &'a Visitor<'a>,
-    file: &'a dyn Fn(&str) -> Option<Arc<File>>,
+    rules: &'a SiteRules,
+    visitor: &'a SiteRequest<'a>,
+    file: &'a dyn Fn(&str) -> Option<Arc<SiteFile>>,
 }
 
 impl Router<'_> {
     /// The file itself, the folder's index, or the page without its ending.
-    fn page(&self, path: &str) -> Option<Arc<File>> {
+    fn find_page(&self, path: &str) -> Option<Arc<SiteFile>> {
         match path.ends_with('/') {
             true => (self.file)(&format!("{path}index.html")),
             false => (self.file)(path).or_else(|| (self.file)(&format!("{path}.html"))),
@@ -82,24 +86,24 @@ impl Router<'_> {
     }
 
     /// The index of a folder that is named without its slash.
-    fn index(&self, path: &str) -> Option<Arc<File>> {
+    fn find_index(&self, path: &str) -> Option<Arc<SiteFile>> {
         if path.ends_with('/') { None } else { (self.file)(&format!("{path}/index.html")) }
     }
 
     /// Redirects to the folder with its slash, unless a rule would redirect back from there.
-    fn folder(&self, is_canonical: bool) -> Option<ResponseSource> {
+    fn redirect_to_folder(&self, is_canonical: bool) -> Option<ResponseSource> {
         let path = &self.visitor.path;
-        let index = self.index(&path.decoded)?;
+        let index = self.find_index(&path.decoded)?;
         if is_canonical {
-            return Some(self.show(index, 200));
+            return Some(self.file_response(index, 200));
         }
         let (folder, mark) =
             (path.encoded(1..path.decoded.len()), if path.query.is_empty() { "" } else { "?" });
-        Some(ResponseSource::Elsewhere(format!("/{folder}/{mark}{}", escape_url(path.query)), 301))
+        Some(ResponseSource::Redirect(format!("/{folder}/{mark}{}", escape_url(path.query)), 301))
     }
 
     /// `status` is that of the rules before this one in a chain.
-    fn apply(
+    fn apply_rule(
         &self,
         rule: Option<(&Redirect, Option<ExpandedTarget>)>,
         status: u16,
@@ -114,17 +118,17 @@ impl Router<'_> {
         };
         let url = destination.to_string();
         if rule.is_redirect() {
-            return ResponseSource::Elsewhere(url, rule.status);
+            return ResponseSource::Redirect(url, rule.status);
         }
         if !destination.origin.is_empty() {
             return ResponseSource::Proxy(url);
         }
         let status = if rule.status == 200 { status } else { rule.status };
         let Some(path) = RequestPath::parse(&url) else { return self.error_page(404) };
-        match self.page(&path.decoded).or_else(|| self.index(&path.decoded)) {
-            Some(file) => self.show(file, status),
+        match self.find_page(&path.decoded).or_else(|| self.find_index(&path.decoded)) {
+            Some(file) => self.file_response(file, status),
             None if chain_max > 0 => {
-                self.apply(self.rules.redirects.lookup(self.visitor, &path).rule, status, chain_max - 1)
+                self.apply_rule(self.rules.redirects.lookup(self.visitor, &path).rule, status, chain_max - 1)
             }
             None if status >= 400 && !self.rules.is_legacy => self.error_page(status),
             None => self.error_page(404),
@@ -132,10 +136,11 @@ impl Router<'_> {
     }
 
     fn error_page(&self, status: u16) -> ResponseSource {
-        (self.file)("/404.html").map_or(ResponseSource::Nothing(status), |page| self.show(page, status))
+        (self.file)("/404.html")
+            .map_or(ResponseSource::StatusOnly(status), |page| self.file_response(page, status))
     }
 
-    fn show(&self, file: Arc<File>, status: u16) -> ResponseSource {
+    fn file_response(&self, file: Arc<SiteFile>, status: u16) -> ResponseSource {
         match self.rules.headers.resolve(self.visitor, &file.path, status) {
             Some(headers) => ResponseSource::File(file, status, headers),
             None => ResponseSource::Refused(HttpRejection {

@@ -1,6 +1,6 @@
 //! A site's `_redirects` and `_headers` together: read from a folder, stored in a manifest, and read from there by every node.
 
-use crate::headers::Headers;
+use crate::headers::HeaderRules;
 use crate::legacy::{LegacyHeaders, LegacyRedirect};
 use crate::redirects::Redirects;
 use crate::rule_file::{self, HEADERS, REDIRECTS};
@@ -10,9 +10,9 @@ use std::path::Path;
 
 /// A site's redirect and header rules.
 #[derive(Debug, Default)]
-pub(crate) struct Rules {
+pub(crate) struct SiteRules {
     pub(crate) redirects: Redirects,
-    pub(crate) headers: Headers,
+    pub(crate) headers: HeaderRules,
     /// Whether an older release published the site.
     pub(crate) is_legacy: bool,
 }
@@ -35,7 +35,7 @@ pub(crate) struct RuleFiles {
     headers: String,
 }
 
-impl Rules {
+impl SiteRules {
     /// The rules of the site in the folder `root`.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl Rules {
             Some(files) => Self::parse(files, warnings),
             None => Self {
                 redirects: Redirects::from_legacy(&stored.redirects, warnings),
-                headers: Headers::from_legacy(&stored.headers, warnings),
+                headers: HeaderRules::from_legacy(&stored.headers, warnings),
                 is_legacy: true,
             },
         }
@@ -71,6 +71,6 @@ impl Rules {
 
     fn parse(files: &RuleFiles, warnings: &mut Warnings) -> Self {
         let redirects = Redirects::parse(&files.redirects, warnings);
-        Self { redirects, headers: Headers::parse(&files.headers, warnings), is_legacy: false }
+        Self { redirects, headers: HeaderRules::parse(&files.headers, warnings), is_legacy: false }
     }
 }

@@ -1,13 +1,13 @@
 //! Serves the requests of one HTTP connection.
 
-use crate::blobs::PIECE_BYTES;
-use crate::folder::Folder;
+use crate::blobs::CHUNK_BYTES;
+use crate::folder::FolderSite;
 use crate::proxy::{OriginRequest, Proxy};
-use crate::response::{Part, write_head, write_refusal};
-use crate::routing::{Resolution, ResponseSource};
-use crate::site::Content;
-use crate::sites::Sites;
-use crate::visitor::Visitor;
+use crate::response::{FileRange, write_head, write_rejection};
+use crate::routing::{ResolvedRequest, ResponseSource};
+use crate::site::ContentLocation;
+use crate::sites::SiteCache;
+use crate::visitor::SiteRequest;
 use bytes::{Buf, Bytes};
 use service_http1::{BufferedStream, Framing, HttpRejection, Request, header_slots};
 use std::io::{self, SeekFrom};
@@ -29,9 +29,9 @@ const DISK_BYTES: usize = 64 << 10;
 
 /// Where sites come from.
 #[derive(Clone, Debug)]
-pub(crate) enum Source {
-    Cluster(Arc<Sites>),
-    Folder(Arc<Folder>),
+pub(crate) enum SiteSource {
+    Cluster(Arc<SiteCache>),
+    Folder(Arc<FolderSite>),
 }
 
 /// The other end of a connection.
@@ -42,23 +42,23 @@ pub(crate) struct Peer {
 }
 
 /// What the connection does next.
-enum Step {
+enum ConnectionAction {
     /// The head is in the buffer; a part of a file may follow, and then another request.
-    Answer(Option<Part>, bool),
+    Respond(Option<FileRange>, bool),
     /// The request with this head must be resolved in the folder first.
-    Look(Arc<Folder>, Vec<u8>),
+    ResolveInFolder(Arc<FolderSite>, Vec<u8>),
     /// Another origin answers. The request's body is still to be read.
     Proxy(Box<OriginRequest>),
-    More,
+    ReadMore,
 }
 
 /// The `Date` header, formatted once a second.
-struct Clock {
+struct DateHeaderCache {
     text: String,
     at: Option<Instant>,
 }
 
-impl Clock {
+impl DateHeaderCache {
     #[expect(
         clippy::disallowed_methods,
         reason = "browsers compare the date with their own; nothing here depends on it"
@@ -74,26 +74,26 @@ impl Clock {
 }
 
 /// One client connection.
-pub(crate) struct Visit<'a, S> {
-    source: &'a Source,
+pub(crate) struct WebConnection<'a, S> {
+    source: &'a SiteSource,
     proxy: &'a Proxy,
     answered: &'a AtomicU64,
     peer: Peer,
     reader: BufferedStream<ReadHalf<S>>,
     writer: WriteHalf<S>,
     out: Vec<u8>,
-    clock: Clock,
+    clock: DateHeaderCache,
 }
 
-impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
+impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
     pub(crate) fn new(
-        source: &'a Source,
+        source: &'a SiteSource,
         proxy: &'a Proxy,
         answered: &'a AtomicU64,
         stream: S,
         peer: Peer,
     ) -> Self {
-        let clock = Clock { text: String::new(), at: None };
+        let clock = DateHeaderCache { text: String::new(), at: None };
         let (reader, writer) = split(stream);
         Self {
             source,
@@ -111,19 +111,19 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
     pub(crate) async fn run(mut self) -> io::Result<()> {
         let (mut resolved, mut since) = (None, None);
         loop {
-            let goes_on = match self.step(resolved.take()) {
-                Step::More if self.reader.read_head(&mut since).await? => continue,
-                Step::More => return Ok(()),
-                Step::Look(folder, head) => {
-                    resolved = Some(look(folder, head, self.peer).await?);
+            let goes_on = match self.next_action(resolved.take()) {
+                ConnectionAction::ReadMore if self.reader.read_head(&mut since).await? => continue,
+                ConnectionAction::ReadMore => return Ok(()),
+                ConnectionAction::ResolveInFolder(folder, head) => {
+                    resolved = Some(resolve_in_folder(folder, head, self.peer).await?);
                     continue;
                 }
-                Step::Answer(part, goes_on) => {
+                ConnectionAction::Respond(part, goes_on) => {
                     self.answered.fetch_add(1, Relaxed);
                     self.send(part).await?;
                     goes_on
                 }
-                Step::Proxy(request) => {
+                ConnectionAction::Proxy(request) => {
                     self.answered.fetch_add(1, Relaxed);
                     // Boxed, or its state would enlarge the task of every connection.
                     Box::pin(self.proxy.forward(&request, &mut self.reader, &mut self.writer)).await?
@@ -138,39 +138,44 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
 
     /// Parses buffered input and, for a complete request, writes the response head. `resolved` is the folder's result for
     /// it.
-    fn step(&mut self, resolved: Option<Resolution>) -> Step {
+    fn next_action(&mut self, resolved: Option<ResolvedRequest>) -> ConnectionAction {
         self.out.clear();
         let mut room = header_slots();
         let (request, end) = match Request::read(self.reader.arrived(), &mut room) {
             Ok(Some(read)) => read,
-            Ok(None) => return Step::More,
-            Err(refusal) => return refuse(&mut self.out, refusal),
+            Ok(None) => return ConnectionAction::ReadMore,
+            Err(refusal) => return reject_request(&mut self.out, refusal),
         };
-        let visitor = match Visitor::new(&request, self.peer.is_encrypted) {
+        let visitor = match SiteRequest::new(&request, self.peer.is_encrypted) {
             Ok(visitor) => visitor,
-            Err(refusal) => return refuse(&mut self.out, check_is_read(&request).err().unwrap_or(refusal)),
+            Err(refusal) => {
+                return reject_request(&mut self.out, check_is_read(&request).err().unwrap_or(refusal));
+            }
         };
         let resolved = match (resolved, self.source) {
             (Some(resolved), _) => resolved,
-            (None, Source::Cluster(sites)) => sites.find(&visitor),
-            (None, Source::Folder(folder)) => {
-                return Step::Look(folder.clone(), self.reader.arrived()[..end].to_vec());
+            (None, SiteSource::Cluster(sites)) => sites.find(&visitor),
+            (None, SiteSource::Folder(folder)) => {
+                return ConnectionAction::ResolveInFolder(
+                    folder.clone(),
+                    self.reader.arrived()[..end].to_vec(),
+                );
             }
         };
         let step = match (&resolved.found, check_is_read(&request)) {
             (ResponseSource::Proxy(url), _) => {
                 match OriginRequest::new(&visitor, self.peer.address, url, resolved.vary) {
-                    Ok(request) => Step::Proxy(Box::new(request)),
-                    Err(refusal) => refuse(&mut self.out, refusal),
+                    Ok(request) => ConnectionAction::Proxy(Box::new(request)),
+                    Err(refusal) => reject_request(&mut self.out, refusal),
                 }
             }
-            (ResponseSource::File(..) | ResponseSource::Nothing(_), Err(refusal)) => {
-                refuse(&mut self.out, refusal)
+            (ResponseSource::File(..) | ResponseSource::StatusOnly(_), Err(refusal)) => {
+                reject_request(&mut self.out, refusal)
             }
             _ => {
                 // An unread body is indistinguishable from the next request.
                 let goes_on = request.keeps_alive && request.framing == Framing::Empty;
-                Step::Answer(
+                ConnectionAction::Respond(
                     write_head(&request, &resolved, self.clock.date(), goes_on, &mut self.out),
                     goes_on,
                 )
@@ -180,13 +185,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
         step
     }
 
-    async fn send(&mut self, part: Option<Part>) -> io::Result<()> {
-        let Some(Part { content, mut from, mut bytes }) = part.filter(|part| part.bytes > 0) else {
+    async fn send(&mut self, part: Option<FileRange>) -> io::Result<()> {
+        let Some(FileRange { content, mut from, mut bytes }) = part.filter(|part| part.bytes > 0) else {
             return self.writer.write_all(&self.out).await;
         };
         let (hash, sites) = match (&content, self.source) {
-            (Content::Stored(hash), Source::Cluster(sites)) => (hash, sites),
-            (Content::Disk(place), _) => {
+            (ContentLocation::Stored(hash), SiteSource::Cluster(sites)) => (hash, sites),
+            (ContentLocation::Disk(place), _) => {
                 let mut file = tokio::fs::File::open(place).await?;
                 file.seek(SeekFrom::Start(from)).await?;
                 let mut file = file.take(bytes);
@@ -204,11 +209,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
                 }
                 return Ok(());
             }
-            (Content::Stored(_), Source::Folder(_)) => unreachable!("a folder's files are on a disk"),
+            (ContentLocation::Stored(_), SiteSource::Folder(_)) => {
+                unreachable!("a folder's files are on a disk")
+            }
         };
         while bytes > 0 {
-            let (piece, within) = (from / PIECE_BYTES as u64, usize::try_from(from % PIECE_BYTES as u64));
-            let found = sites.blobs.piece(hash, piece).await.map_err(io::Error::other)?;
+            let (piece, within) = (from / CHUNK_BYTES as u64, usize::try_from(from % CHUNK_BYTES as u64));
+            let found = sites.blobs.read_chunk(hash, piece).await.map_err(io::Error::other)?;
             let mut found = found.ok_or_else(|| io::Error::other("a part of a published file is missing"))?;
             found.advance(within.unwrap_or_default().min(found.len()));
             found.truncate(usize::try_from(bytes).unwrap_or(usize::MAX));
@@ -237,12 +244,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> Visit<'a, S> {
 
 /// Resolves the request with this head in a folder. The blocking thread parses the head again, since a request borrows its
 /// buffer.
-async fn look(folder: Arc<Folder>, head: Vec<u8>, peer: Peer) -> io::Result<Resolution> {
+async fn resolve_in_folder(
+    folder: Arc<FolderSite>,
+    head: Vec<u8>,
+    peer: Peer,
+) -> io::Result<ResolvedRequest> {
     let find = move || {
         let mut room = header_slots();
         let read = Request::read(&head, &mut room).map_err(io::Error::other)?;
         let (request, _) = read.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let visitor = Visitor::new(&request, peer.is_encrypted).map_err(io::Error::other)?;
+        let visitor = SiteRequest::new(&request, peer.is_encrypted).map_err(io::Error::other)?;
         Ok(folder.find(&visitor))
     };
     spawn_blocking(find).await?
@@ -258,7 +269,7 @@ fn check_is_read(request: &Request<'_, '_>) -> Result<(), HttpRejection> {
 }
 
 /// Rejects a request and closes the connection, since the next request's start is unknown.
-fn refuse(out: &mut Vec<u8>, refusal: HttpRejection) -> Step {
-    write_refusal(refusal, true, out);
-    Step::Answer(None, false)
+fn reject_request(out: &mut Vec<u8>, refusal: HttpRejection) -> ConnectionAction {
+    write_rejection(refusal, true, out);
+    ConnectionAction::Respond(None, false)
 }

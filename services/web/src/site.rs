@@ -1,6 +1,6 @@
 //! A site's files: as a manifest stores them, and as a node serves them.
 
-use crate::kind::kind_of;
+use crate::kind::content_type_of;
 use crate::rules::StoredRules;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ const DATE_MAX: u64 = 253_402_300_799;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     /// By their paths from the site's root, which begin with a slash.
-    pub(crate) files: BTreeMap<String, Entry>,
+    pub(crate) files: BTreeMap<String, ManifestEntry>,
     #[serde(flatten)]
     pub(crate) rules: StoredRules,
 }
@@ -29,7 +29,7 @@ impl Manifest {
 
 /// A file, as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub(crate) struct ManifestEntry {
     /// The content's SHA-256, in hexadecimal.
     pub(crate) hash: String,
     pub(crate) bytes: u64,
@@ -37,19 +37,19 @@ pub(crate) struct Entry {
     pub(crate) modified: u64,
     /// The same, compressed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) gzip: Option<Compressed>,
+    pub(crate) gzip: Option<CompressedBlob>,
 }
 
 /// A file that was compressed when it was published.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Compressed {
+pub(crate) struct CompressedBlob {
     pub(crate) hash: String,
     pub(crate) bytes: u64,
 }
 
 /// Where a file's bytes are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Content {
+pub(crate) enum ContentLocation {
     /// In the cluster, by hash.
     Stored(String),
     Disk(PathBuf),
@@ -57,10 +57,10 @@ pub(crate) enum Content {
 
 /// A file that can be served.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct File {
-    pub(crate) content: Content,
+pub(crate) struct SiteFile {
+    pub(crate) content: ContentLocation,
     pub(crate) bytes: u64,
-    pub(crate) gzip: Option<(Content, u64)>,
+    pub(crate) gzip: Option<(ContentLocation, u64)>,
     /// In quotes.
     pub(crate) etag: String,
     /// In seconds since 1970.
@@ -74,11 +74,11 @@ pub(crate) struct File {
     pub(crate) content_type: String,
 }
 
-impl File {
+impl SiteFile {
     pub(crate) fn new(
         path: &str,
-        (content, bytes): (Content, u64),
-        gzip: Option<(Content, u64)>,
+        (content, bytes): (ContentLocation, u64),
+        gzip: Option<(ContentLocation, u64)>,
         (etag, modified): (&str, u64),
     ) -> Self {
         let modified = modified.min(DATE_MAX);
@@ -91,7 +91,7 @@ impl File {
             current_since: modified,
             last_modified: httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(modified)),
             path: path.to_owned(),
-            content_type: kind_of(path),
+            content_type: content_type_of(path),
         }
     }
 }
@@ -103,7 +103,7 @@ mod tests {
     /// A date beyond what HTTP can express does not keep a site from being served.
     #[test]
     fn any_date_is_served() {
-        let file = File::new("/a", (Content::Stored("x".into()), 1), None, ("x", u64::MAX));
+        let file = SiteFile::new("/a", (ContentLocation::Stored("x".into()), 1), None, ("x", u64::MAX));
         assert!(file.last_modified.starts_with("Fri, 31 Dec 9999"));
     }
 }

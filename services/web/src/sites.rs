@@ -1,10 +1,10 @@
 //! The sites that are published, as a node serves them.
 
-use crate::blobs::Blobs;
-use crate::routing::{Resolution, ResponseSource, resolve};
-use crate::rules::Rules;
-use crate::site::{Content, File, Manifest};
-use crate::visitor::Visitor;
+use crate::blobs::BlobStore;
+use crate::routing::{ResolvedRequest, ResponseSource, resolve};
+use crate::rules::SiteRules;
+use crate::site::{ContentLocation, Manifest, SiteFile};
+use crate::visitor::SiteRequest;
 use crate::warnings::Warnings;
 use client::{Client, Error, Record};
 use parking_lot::RwLock;
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// What a host's key holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Published {
+pub(crate) struct SiteRecord {
     /// The manifest's hash.
     pub(crate) manifest: String,
     pub(crate) files: u64,
@@ -45,27 +45,31 @@ pub(crate) struct Published {
 /// A site that is ready to be served.
 #[derive(Debug)]
 struct Site {
-    published: Published,
-    files: HashMap<String, Arc<File>>,
-    rules: Rules,
+    published: SiteRecord,
+    files: HashMap<String, Arc<SiteFile>>,
+    rules: SiteRules,
 }
 
 /// A node's cache of published sites.
 #[derive(Debug)]
-pub(crate) struct Sites {
-    pub(crate) blobs: Blobs,
-    published: Mirror<(u64, Published)>,
+pub(crate) struct SiteCache {
+    pub(crate) blobs: BlobStore,
+    published: Mirror<(u64, SiteRecord)>,
     sites: RwLock<Arc<HashMap<String, Arc<Site>>>>,
 }
 
 /// Decodes a host's record and its version.
-pub(crate) fn read(record: &Record) -> Option<(u64, Published)> {
+pub(crate) fn decode_site_record(record: &Record) -> Option<(u64, SiteRecord)> {
     Some((record.version.0, serde_json::from_slice(&record.value).ok()?))
 }
 
-impl Sites {
+impl SiteCache {
     pub(crate) fn new(client: Client) -> Self {
-        Self { blobs: Blobs::new(client), published: Mirror::new(read), sites: RwLock::default() }
+        Self {
+            blobs: BlobStore::new(client),
+            published: Mirror::new(decode_site_record),
+            sites: RwLock::default(),
+        }
     }
 
     pub(crate) async fn follow(&self, client: &Client) -> Error {
@@ -79,7 +83,7 @@ impl Sites {
     }
 
     /// The hosts with their versions.
-    pub(crate) fn hosts(&self) -> BTreeMap<String, (u64, Published)> {
+    pub(crate) fn hosts(&self) -> BTreeMap<String, (u64, SiteRecord)> {
         let mut hosts = BTreeMap::new();
         self.published.each(SITES, |key, site| {
             hosts.insert(String::from_utf8_lossy(&key[SITES.len()..]).into_owned(), site.value.clone());
@@ -88,7 +92,7 @@ impl Sites {
     }
 
     /// Loads each published site and switches to it atomically.
-    pub(crate) async fn keep(&self) -> Result<(), Failure> {
+    pub(crate) async fn reload_on_change(&self) -> Result<(), Failure> {
         let mut changes = self.published.changes();
         loop {
             changes.borrow_and_update();
@@ -98,7 +102,7 @@ impl Sites {
                 let known = before.values().find(|site| site.published == published);
                 let site = match known {
                     Some(site) => Some(site.clone()),
-                    None => self.open(&published).await?.map(Arc::new),
+                    None => self.load_site(&published).await?.map(Arc::new),
                 };
                 if known.is_none() {
                     tracing::info!(host, version, is_there = site.is_some(), "a site was published");
@@ -117,19 +121,19 @@ impl Sites {
         }
     }
 
-    async fn open(&self, published: &Published) -> Result<Option<Site>, Failure> {
-        let Some(manifest) = self.blobs.whole(&published.manifest).await? else { return Ok(None) };
+    async fn load_site(&self, published: &SiteRecord) -> Result<Option<Site>, Failure> {
+        let Some(manifest) = self.blobs.read_blob(&published.manifest).await? else { return Ok(None) };
         let Manifest { files, rules } = serde_json::from_slice(&manifest)?;
         let mut warnings = Warnings::default();
-        let rules = Rules::from_stored(&rules, &mut warnings);
+        let rules = SiteRules::from_stored(&rules, &mut warnings);
         if !warnings.is_empty() {
             tracing::warn!(warnings = ?warnings.to_string(), "this node cannot apply some rules of a site");
         }
-        let file = |(path, entry): (String, crate::site::Entry)| {
-            let gzip = entry.gzip.map(|gzip| (Content::Stored(gzip.hash), gzip.bytes));
+        let file = |(path, entry): (String, crate::site::ManifestEntry)| {
+            let gzip = entry.gzip.map(|gzip| (ContentLocation::Stored(gzip.hash), gzip.bytes));
             let tag = entry.hash.get(..32).unwrap_or(&entry.hash).to_owned();
-            let content = (Content::Stored(entry.hash), entry.bytes);
-            let mut file = File::new(&path, content, gzip, (&tag, entry.modified));
+            let content = (ContentLocation::Stored(entry.hash), entry.bytes);
+            let mut file = SiteFile::new(&path, content, gzip, (&tag, entry.modified));
             if !published.has_rising_dates {
                 file.current_since = published.shown_since.unwrap_or(u64::MAX);
             }
@@ -140,12 +144,12 @@ impl Sites {
     }
 
     /// Resolves a request.
-    pub(crate) fn find(&self, visitor: &Visitor<'_>) -> Resolution {
+    pub(crate) fn find(&self, visitor: &SiteRequest<'_>) -> ResolvedRequest {
         let sites = self.sites.read().clone();
         let named = sites.get(strip_port(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
         match named.or_else(|| sites.get(ANY)) {
             Some(site) => resolve(&site.rules, visitor, &|path| site.files.get(path).cloned()),
-            None => ResponseSource::Nothing(404).into(),
+            None => ResponseSource::StatusOnly(404).into(),
         }
     }
 }

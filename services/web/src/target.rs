@@ -9,10 +9,10 @@ use std::fmt;
 
 /// Text in which `:name` stands for a capture.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Template(Vec<Part>);
+pub(crate) struct Template(Vec<TemplatePart>);
 
 #[derive(Clone, Debug)]
-enum Part {
+enum TemplatePart {
     Text(String),
     /// By its position.
     Capture(usize),
@@ -20,7 +20,7 @@ enum Part {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub(crate) struct RedirectTarget {
     /// Scheme and authority; empty for a path of this site.
     origin: Template,
     path: Template,
@@ -50,7 +50,7 @@ impl Template {
             let longest = fitting.max_by_key(|(name, _)| name.len());
             if let Some((name, position)) = longest.filter(|_| at >= text_start) {
                 template.push_text(&text[text_start..at]);
-                template.0.push(Part::Capture(*position));
+                template.0.push(TemplatePart::Capture(*position));
                 text_start = at + 1 + name.len();
             }
         }
@@ -62,7 +62,7 @@ impl Template {
     }
 
     pub(crate) fn capture_count(&self) -> usize {
-        self.0.iter().filter(|part| matches!(part, Part::Capture(_))).count()
+        self.0.iter().filter(|part| matches!(part, TemplatePart::Capture(_))).count()
     }
 
     pub(crate) fn render(&self, captures: &[String]) -> String {
@@ -71,14 +71,14 @@ impl Template {
 
     fn push_text(&mut self, text: &str) {
         if !text.is_empty() {
-            self.0.push(Part::Text(text.to_owned()));
+            self.0.push(TemplatePart::Text(text.to_owned()));
         }
     }
 
     fn pieces<'a>(&'a self, captures: &'a [String]) -> impl Iterator<Item = &'a str> {
         self.0.iter().map(|part| match part {
-            Part::Text(text) => text.as_str(),
-            Part::Capture(position) => &captures[*position],
+            TemplatePart::Text(text) => text.as_str(),
+            TemplatePart::Capture(position) => &captures[*position],
         })
     }
 
@@ -100,12 +100,13 @@ impl Template {
     /// `None` if a capture is more than a part of one label.
     fn render_origin(&self, captures: &[String]) -> Option<String> {
         let is_label = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        let is_safe = |part: &Part| !matches!(part, Part::Capture(at) if !is_label(&captures[*at]));
+        let is_safe =
+            |part: &TemplatePart| !matches!(part, TemplatePart::Capture(at) if !is_label(&captures[*at]));
         self.0.iter().all(is_safe).then(|| self.render(captures))
     }
 }
 
-impl Target {
+impl RedirectTarget {
     /// Whether a word of a rule is a path or a URL.
     pub(crate) fn is_target(word: &str) -> bool {
         word.starts_with('/') || scheme_length(word).is_some()
@@ -157,15 +158,16 @@ impl Target {
 
     fn check_authority(&mut self) -> Result<(), &'static str> {
         // In `https://example.com:splat` the capture is the path.
-        if let [Part::Text(host), Part::Capture(_)] = self.origin.0.as_slice()
+        if let [TemplatePart::Text(host), TemplatePart::Capture(_)] = self.origin.0.as_slice()
             && host.ends_with(char::is_alphanumeric)
         {
             let capture = self.origin.0.pop();
-            self.path.0.splice(..0, [Part::Text("/".to_owned())].into_iter().chain(capture));
+            self.path.0.splice(..0, [TemplatePart::Text("/".to_owned())].into_iter().chain(capture));
         }
         let has_captures = self.origin.capture_count() > 0;
         let is_domain = |text: &str| text.trim_end_matches('.').matches('.').count() >= 2;
-        if has_captures && !matches!(self.origin.0.last(), Some(Part::Text(text)) if is_domain(text)) {
+        if has_captures && !matches!(self.origin.0.last(), Some(TemplatePart::Text(text)) if is_domain(text))
+        {
             return Err("lets the visitor choose the domain; a placeholder may only name a subdomain");
         }
         let sample = self.origin.render(&vec!["x".to_owned(); 2 * WILDCARDS_MAX]);
@@ -174,7 +176,7 @@ impl Target {
         match url {
             Ok(_) if escape_url(&sample) == sample => Ok(()),
             Ok(url) if !has_captures && !sample.is_ascii() => {
-                self.origin = Template(vec![Part::Text(url.origin().ascii_serialization())]);
+                self.origin = Template(vec![TemplatePart::Text(url.origin().ascii_serialization())]);
                 Ok(())
             }
             _ => Err("has no valid host"),

@@ -7,9 +7,9 @@ mod rule_files;
 
 use crate::response::write_head;
 use crate::routing::{ResponseSource, resolve};
-use crate::rules::{Rules, StoredRules};
-use crate::site::{Content, File};
-use crate::visitor::Visitor;
+use crate::rules::{SiteRules, StoredRules};
+use crate::site::{ContentLocation, SiteFile};
+use crate::visitor::SiteRequest;
 use crate::warnings::Warnings;
 use service_http1::{Request, header_slots};
 use std::fs;
@@ -30,7 +30,7 @@ const FILES: [&str; 9] = [
 /// [`FILES`] with rules.
 struct TestSite {
     stored: StoredRules,
-    rules: Rules,
+    rules: SiteRules,
     warnings: String,
 }
 
@@ -41,7 +41,7 @@ impl TestSite {
         for (name, bytes) in files {
             fs::write(folder.path().join(name), bytes).expect("written");
         }
-        let stored = Rules::read(folder.path(), &mut warnings).expect("readable").to_stored();
+        let stored = SiteRules::read(folder.path(), &mut warnings).expect("readable").to_stored();
         let site = Self::stored(&serde_json::to_string(&stored).expect("JSON"));
         assert_eq!(site.warnings, "", "a node applies all that the publisher accepted");
         Self { warnings: warnings.to_string(), ..site }
@@ -49,7 +49,7 @@ impl TestSite {
 
     fn stored(json: &str) -> Self {
         let (stored, mut warnings) = (serde_json::from_str(json).expect("stored rules"), Warnings::default());
-        Self { rules: Rules::from_stored(&stored, &mut warnings), stored, warnings: warnings.to_string() }
+        Self { rules: SiteRules::from_stored(&stored, &mut warnings), stored, warnings: warnings.to_string() }
     }
 
     fn with(name: &str, text: &str) -> Self {
@@ -59,21 +59,21 @@ impl TestSite {
     }
 
     /// The outcome in short, and the response's head. `request` is a target, and perhaps header lines below it.
-    fn ask(&self, request: &str) -> (String, String) {
+    fn request(&self, request: &str) -> (String, String) {
         let (target, headers) = request.split_once('\n').unwrap_or((request, "Host: site.test"));
         let (head, mut room) = (format!("GET {target} HTTP/1.0\n{headers}\n\n"), header_slots());
         let (request, _) = Request::read(head.as_bytes(), &mut room).expect("HTTP").expect("a whole head");
-        let Ok(visitor) = Visitor::new(&request, false) else { return ("400".to_owned(), String::new()) };
+        let Ok(visitor) = SiteRequest::new(&request, false) else { return ("400".to_owned(), String::new()) };
         let file = |path: &str| {
-            let content = (Content::Stored("x".to_owned()), 1);
-            FILES.contains(&path).then(|| Arc::new(File::new(path, content, None, ("x", 0))))
+            let content = (ContentLocation::Stored("x".to_owned()), 1);
+            FILES.contains(&path).then(|| Arc::new(SiteFile::new(path, content, None, ("x", 0))))
         };
         let (resolved, mut out) = (resolve(&self.rules, &visitor, &file), Vec::new());
         let outcome = match &resolved.found {
             ResponseSource::Proxy(url) => return (format!("proxy {url}"), String::new()),
             ResponseSource::File(file, status, _) => format!("{status} {}", file.path),
-            ResponseSource::Elsewhere(location, status) => format!("{status} {location}"),
-            ResponseSource::Nothing(status) => status.to_string(),
+            ResponseSource::Redirect(location, status) => format!("{status} {location}"),
+            ResponseSource::StatusOnly(status) => status.to_string(),
             ResponseSource::Refused(refusal) => refusal.status.to_string(),
         };
         write_head(&request, &resolved, "today", true, &mut out);
@@ -83,13 +83,13 @@ impl TestSite {
     #[track_caller]
     fn check(&self, cases: &[(&str, &str)]) {
         for (request, expected) in cases {
-            assert_eq!(self.ask(request).0, *expected, "{request}");
+            assert_eq!(self.request(request).0, *expected, "{request}");
         }
     }
 
     /// The values of a header, a line each.
     fn header(&self, request: &str, name: &str) -> String {
-        let head = self.ask(request).1;
+        let head = self.request(request).1;
         let values = head.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
         values.collect::<Vec<_>>().join("\n")
     }

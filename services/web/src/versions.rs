@@ -4,9 +4,9 @@
 //! host's first version keeps the files' own dates, and after that a file is dated by the version in which it changed. Going back
 //! is a change like any other.
 
-use crate::blobs::{Blobs, store, sum};
+use crate::blobs::{BlobStore, hex_digest, store_blob};
 use crate::site::Manifest;
-use crate::sites::{ANY, Published, SITES, read};
+use crate::sites::{ANY, SITES, SiteRecord, decode_site_record};
 use client::{Client, Error, LeaseId, Range, Record, Value};
 use service_host::Failure;
 use sha2::{Digest, Sha256};
@@ -24,31 +24,31 @@ const VERSIONS_KEPT: u64 = 5;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The hosts' version histories. The caller holds the lock that blocks garbage collection.
-pub(crate) struct Versions<'a> {
+pub(crate) struct SiteVersions<'a> {
     client: &'a Client,
-    blobs: Blobs,
+    blobs: BlobStore,
 }
 
-/// The version that a host shows after [`Versions::show`].
+/// The version that a host shows after [`SiteVersions::publish`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ShownVersion {
+pub(crate) struct PublishedVersion {
     pub(crate) number: u64,
     /// False if the host showed this content already.
     pub(crate) is_new: bool,
 }
 
-impl<'a> Versions<'a> {
+impl<'a> SiteVersions<'a> {
     pub(crate) fn new(client: &'a Client) -> Self {
-        Self { client, blobs: Blobs::new(client.clone()) }
+        Self { client, blobs: BlobStore::new(client.clone()) }
     }
 
     /// Atomically publishes `manifest` for `hosts`. Returns their versions in the same order.
-    pub(crate) async fn show(
+    pub(crate) async fn publish(
         &self,
         hosts: &BTreeSet<String>,
         manifest: &Manifest,
         lease: LeaseId,
-    ) -> Result<Vec<ShownVersion>, Failure> {
+    ) -> Result<Vec<PublishedVersion>, Failure> {
         let mut stored = HashSet::new();
         loop {
             let (mut write, mut versions) = (self.client.transaction().while_alive(lease), Vec::new());
@@ -58,16 +58,17 @@ impl<'a> Versions<'a> {
                 let found = self.client.get(&key).await?;
                 let before = found.as_ref().map_or(0, |found| found.version.0);
                 write = write.when(&key, Value::unchanged(found.as_ref()));
-                let next = self.next(host, found.as_ref(), manifest, &mut now, &mut stored).await?;
-                versions.push(ShownVersion {
+                let next =
+                    self.prepare_next_version(host, found.as_ref(), manifest, &mut now, &mut stored).await?;
+                versions.push(PublishedVersion {
                     number: before + u64::from(next.is_some()),
                     is_new: next.is_some(),
                 });
                 let Some(next) = next else { continue };
                 let (version, value) = (before + 1, serde_json::to_vec(&next)?);
-                write = write.put(&key, &value).put(numbered(host, version), &value);
+                write = write.put(&key, &value).put(version_key(host, version), &value);
                 if let Some(old) = version.checked_sub(VERSIONS_KEPT).filter(|old| *old > 0) {
-                    write = write.delete(numbered(host, old));
+                    write = write.delete(version_key(host, old));
                 }
             }
             if versions.iter().all(|version| !version.is_new) {
@@ -83,14 +84,19 @@ impl<'a> Versions<'a> {
     }
 
     /// The number and manifest of `version`, or else of the latest version that differs from the one shown.
-    pub(crate) async fn earlier(&self, host: &str, version: Option<u64>) -> Result<(u64, Manifest), Failure> {
-        let (current, shown) = self.shown(host).await?.ok_or_else(|| format!("{host} has no site"))?;
+    pub(crate) async fn find_rollback_target(
+        &self,
+        host: &str,
+        version: Option<u64>,
+    ) -> Result<(u64, Manifest), Failure> {
+        let (current, shown) =
+            self.current_version(host).await?.ok_or_else(|| format!("{host} has no site"))?;
         let shown = self.manifest(&shown).await?;
-        for (number, published) in self.kept(host).await?.into_iter().rev() {
+        for (number, published) in self.retained_versions(host).await?.into_iter().rev() {
             if version.map_or(number < current, |version| number == version)
                 && let Some(manifest) = self.manifest(&published).await?
                 && (version.is_some()
-                    || !shown.as_ref().is_some_and(|shown| looks_the_same(shown, &manifest)))
+                    || !shown.as_ref().is_some_and(|shown| has_same_content(shown, &manifest)))
             {
                 return Ok((number, manifest));
             }
@@ -103,15 +109,15 @@ impl<'a> Versions<'a> {
 
     /// The record that replaces `current`, with its manifest stored; `None` if the host shows this content already. `stored`
     /// has the sums of the manifests that were stored before.
-    async fn next(
+    async fn prepare_next_version(
         &self,
         host: &str,
         current: Option<&Value>,
         manifest: &Manifest,
         now: &mut u64,
         stored: &mut HashSet<String>,
-    ) -> Result<Option<Published>, Failure> {
-        let current = current.and_then(|current| serde_json::from_slice::<Published>(&current.bytes).ok());
+    ) -> Result<Option<SiteRecord>, Failure> {
+        let current = current.and_then(|current| serde_json::from_slice::<SiteRecord>(&current.bytes).ok());
         let replaced = match &current {
             Some(current) => self.manifest(current).await?,
             None => None,
@@ -123,10 +129,10 @@ impl<'a> Versions<'a> {
             Some(current) => vec![current.clone()],
             // Caches may hold a site that was removed, or the site for all hosts.
             None => self
-                .kept(host)
+                .retained_versions(host)
                 .await?
                 .into_iter()
-                .chain(self.shown(ANY).await?)
+                .chain(self.current_version(ANY).await?)
                 .map(|(_, site)| site)
                 .collect(),
         };
@@ -142,14 +148,14 @@ impl<'a> Versions<'a> {
             manifest.files.values_mut().for_each(|entry| entry.modified = entry.modified.min(since));
         } else {
             let has_rising_dates = current.is_some_and(|current| current.has_rising_dates);
-            redate(&mut manifest, replaced.as_ref().filter(|_| has_rising_dates), since);
+            update_file_dates(&mut manifest, replaced.as_ref().filter(|_| has_rising_dates), since);
         }
         let bytes = serde_json::to_vec(&manifest)?;
-        let hash = sum(Sha256::new_with_prefix(&bytes));
+        let hash = hex_digest(Sha256::new_with_prefix(&bytes));
         if stored.insert(hash.clone()) {
-            store(self.client, &hash, &bytes).await?;
+            store_blob(self.client, &hash, &bytes).await?;
         }
-        Ok(Some(Published {
+        Ok(Some(SiteRecord {
             manifest: hash,
             files: manifest.files.len() as u64,
             bytes: manifest.files.values().map(|entry| entry.bytes).sum(),
@@ -163,35 +169,35 @@ impl<'a> Versions<'a> {
         Ok(self.client.time().await?.wall_ms() / 1_000)
     }
 
-    async fn shown(&self, host: &str) -> Result<Option<(u64, Published)>, Error> {
+    async fn current_version(&self, host: &str) -> Result<Option<(u64, SiteRecord)>, Error> {
         let key = format!("{SITES}{host}");
         let found = self.client.get(&key).await?;
         Ok(found.and_then(|Value { bytes, version, revision }| {
-            read(&Record { key: key.into(), value: bytes, version, revision })
+            decode_site_record(&Record { key: key.into(), value: bytes, version, revision })
         }))
     }
 
     /// The versions that are kept of a host, the oldest first.
-    async fn kept(&self, host: &str) -> Result<Vec<(u64, Published)>, Error> {
+    async fn retained_versions(&self, host: &str) -> Result<Vec<(u64, SiteRecord)>, Error> {
         let kept = self.client.scan(Range::prefix(format!("{VERSIONS}{host}/"))).collect(usize::MAX).await?;
         let number =
             |record: &Record| std::str::from_utf8(&record.key).ok()?.rsplit('/').next()?.parse().ok();
-        Ok(kept.iter().filter_map(|record| Some((number(record)?, read(record)?.1))).collect())
+        Ok(kept.iter().filter_map(|record| Some((number(record)?, decode_site_record(record)?.1))).collect())
     }
 
     /// `None` if it is missing, which must not keep a host from getting a new site.
-    async fn manifest(&self, published: &Published) -> Result<Option<Manifest>, Failure> {
-        let bytes = self.blobs.whole(&published.manifest).await?;
+    async fn manifest(&self, published: &SiteRecord) -> Result<Option<Manifest>, Failure> {
+        let bytes = self.blobs.read_blob(&published.manifest).await?;
         Ok(bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
     }
 }
 
-fn numbered(host: &str, version: u64) -> String {
+fn version_key(host: &str, version: u64) -> String {
     format!("{VERSIONS}{host}/{version:010}")
 }
 
 /// Whether two versions come from the same folder but for its dates, also if an older release published one of them.
-fn looks_the_same(one: &Manifest, other: &Manifest) -> bool {
+fn has_same_content(one: &Manifest, other: &Manifest) -> bool {
     let (ours, theirs) = (&one.rules, &other.rules);
     let has_same_rules = match (&ours.rule_files, &theirs.rule_files) {
         (Some(ours), Some(theirs)) => ours == theirs,
@@ -204,7 +210,7 @@ fn looks_the_same(one: &Manifest, other: &Manifest) -> bool {
 /// Dates every file `since`, except those that are the same in `replaced`.
 ///
 /// A changed rule or a removed file can make a URL show another file that is unchanged and old, so then all files are new.
-fn redate(manifest: &mut Manifest, replaced: Option<&Manifest>, since: u64) {
+fn update_file_dates(manifest: &mut Manifest, replaced: Option<&Manifest>, since: u64) {
     let replaced = replaced.filter(|replaced| {
         replaced.rules == manifest.rules
             && replaced.files.keys().all(|path| manifest.files.contains_key(path))
@@ -240,7 +246,7 @@ mod tests {
             (manifest(&[("/a", "1", 10), ("/b", "2", 20)], "/b"), vec![50, 50]),
             (manifest(&[("/a", "1", 10)], "/a"), vec![50]),
         ] {
-            redate(&mut next, Some(&replaced), 50);
+            update_file_dates(&mut next, Some(&replaced), 50);
             assert_eq!(next.files.values().map(|entry| entry.modified).collect::<Vec<_>>(), expected);
         }
     }
@@ -249,8 +255,8 @@ mod tests {
     #[test]
     fn dates_are_no_content() {
         let shown = manifest(&[("/a", "1", 10)], "/a");
-        assert!(looks_the_same(&shown, &manifest(&[("/a", "1", 20)], "/a")));
-        assert!(!looks_the_same(&shown, &manifest(&[("/a", "2", 10)], "/a")));
-        assert!(!looks_the_same(&shown, &manifest(&[("/a", "1", 10)], "/b")));
+        assert!(has_same_content(&shown, &manifest(&[("/a", "1", 20)], "/a")));
+        assert!(!has_same_content(&shown, &manifest(&[("/a", "2", 10)], "/a")));
+        assert!(!has_same_content(&shown, &manifest(&[("/a", "1", 10)], "/b")));
     }
 }

@@ -1,4 +1,4 @@
-//! The request properties that rules can test, and the `Vary` header that lists them for caches.
+//! The request properties that rules can test, and the `VaryHeaders` header that lists them for caches.
 //!
 //! The server has no GeoIP database. All of this comes from the request, so a condition is never access control.
 
@@ -14,7 +14,7 @@ const COUNTRY_HEADERS: [&str; 4] =
     ["cf-ipcountry", "cloudfront-viewer-country", "x-country", "x-country-code"];
 
 /// A request as rules see it.
-pub(crate) struct Visitor<'a> {
+pub(crate) struct SiteRequest<'a> {
     pub(crate) request: &'a Request<'a, 'a>,
     pub(crate) path: RequestPath<'a>,
     /// In lowercase, without port and final dot.
@@ -34,9 +34,9 @@ pub(crate) enum RedirectCondition {
 
 /// The request headers that a response depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Vary(pub(crate) Vec<&'static str>);
+pub(crate) struct VaryHeaders(pub(crate) Vec<&'static str>);
 
-impl<'a> Visitor<'a> {
+impl<'a> SiteRequest<'a> {
     /// `is_encrypted` describes the connection.
     ///
     /// # Errors
@@ -108,7 +108,7 @@ impl RedirectCondition {
         }
     }
 
-    pub(crate) fn holds(&self, visitor: &Visitor<'_>) -> bool {
+    pub(crate) fn holds(&self, visitor: &SiteRequest<'_>) -> bool {
         match self {
             Self::Country(codes) => {
                 visitor.country().is_some_and(|own| codes.iter().any(|code| code.eq_ignore_ascii_case(own)))
@@ -129,7 +129,7 @@ fn is_in_range(language: &str, range: &str) -> bool {
     })
 }
 
-impl Vary {
+impl VaryHeaders {
     /// Adds the headers that `condition` reads.
     pub(crate) fn add(&mut self, condition: &RedirectCondition) {
         let names: &[&[&'static str]] = match condition {

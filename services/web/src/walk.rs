@@ -30,7 +30,10 @@ pub(crate) fn is_backup(name: &str) -> bool {
 ///
 /// # Errors
 /// If the folder cannot be read, is too large, or has a link that leads out of it.
-pub(crate) fn files(root: &Path, warnings: &mut Warnings) -> Result<BTreeMap<String, PathBuf>, Failure> {
+pub(crate) fn list_site_files(
+    root: &Path,
+    warnings: &mut Warnings,
+) -> Result<BTreeMap<String, PathBuf>, Failure> {
     let root = root.canonicalize().map_err(|error| format!("cannot open {}: {error}", root.display()))?;
     // Each folder comes with the folders on the way to it, itself last: links can lead round in circles.
     let (mut found, mut folders) = (BTreeMap::new(), vec![(String::new(), vec![root.clone()])]);
@@ -112,12 +115,12 @@ mod tests {
         assert!(Command::new("mkfifo").arg(root.join("pipe")).status().unwrap().success());
         let _socket = UnixListener::bind(root.join("socket")).unwrap();
         let mut warnings = Warnings::default();
-        let found: Vec<String> = files(root, &mut warnings).unwrap().into_keys().collect();
+        let found: Vec<String> = list_site_files(root, &mut warnings).unwrap().into_keys().collect();
         assert_eq!(found, ["/.well-known/y", "/a/_headers", "/a/b/c~d.js", "/latest/c~d.js"]);
         for name in backups.iter().chain(&["pipe", "socket"]) {
             assert!(warnings.to_string().contains(&format!("/{name}: skipped")), "{name}: {warnings}");
         }
         symlink("/", root.join("out")).unwrap();
-        assert!(files(root, &mut warnings).unwrap_err().to_string().contains("/out"));
+        assert!(list_site_files(root, &mut warnings).unwrap_err().to_string().contains("/out"));
     }
 }

@@ -1,9 +1,9 @@
 //! Proxy rules, against an origin on loopback whose every byte the test writes.
 
-use crate::egress::Egress;
-use crate::folder::Folder;
+use crate::egress::EgressPolicy;
+use crate::folder::FolderSite;
 use crate::proxy::Proxy;
-use crate::serve::{Peer, Source, Visit};
+use crate::serve::{Peer, SiteSource, WebConnection};
 use crate::warnings::Warnings;
 use futures_util::FutureExt;
 use std::net::Ipv4Addr;
@@ -19,15 +19,16 @@ async fn connect(host: &str, is_allowed: bool) -> (DuplexStream, TcpListener) {
         (origin.local_addr().expect("an address"), tempfile::tempdir().expect("a folder"));
     let rules = format!("/api/* http://{host}:{}/v1/:splat 200\n/moved /api 307", address.port());
     std::fs::write(folder.path().join("_redirects"), rules).expect("written");
-    let source =
-        Source::Folder(Arc::new(Folder::open(folder.path(), &mut Warnings::default()).expect("a site")));
+    let source = SiteSource::Folder(Arc::new(
+        FolderSite::open(folder.path(), &mut Warnings::default()).expect("a site"),
+    ));
     let allow = if is_allowed { address.to_string() } else { String::new() };
-    let proxy = Proxy::new(Egress::new(allow.parse().expect("a setting"), None));
+    let proxy = Proxy::new(EgressPolicy::new(allow.parse().expect("a setting"), None));
     let (browser, server) = duplex(64 << 10);
     tokio::spawn(async move {
         let (peer, _folder) =
             (Peer { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_encrypted: false }, folder);
-        Visit::new(&source, &proxy, &AtomicU64::new(0), server, peer).run().await
+        WebConnection::new(&source, &proxy, &AtomicU64::new(0), server, peer).run().await
     });
     (browser, origin)
 }

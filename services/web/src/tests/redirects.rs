@@ -141,7 +141,7 @@ fn query_parameters_match_exactly() {
     ]);
 }
 
-/// Country, language and cookie choose the rule, and `Vary` names them whether or not the rule applied.
+/// Country, language and cookie choose the rule, and `VaryHeaders` names them whether or not the rule applied.
 #[test]
 fn conditions_choose_and_vary() {
     let rules = "/ /il 302! country=IL Language=he\n/ /anz 302! Country=au,nz\n/ /de/ 200! Language=de,fr-CH\n/* /beta 302 Cookie=a,Beta";
@@ -170,7 +170,7 @@ proptest! {
     fn any_path_stays_here(path in "(/|%2[fF5e]|%5C|%0A|%|\\.|a|ü|:splat|\\?|#|@){0,12}") {
         static SITE: std::sync::LazyLock<TestSite> =
             std::sync::LazyLock::new(|| site("/:a/* /:splat/:a\n/a* /:splat?:splat\n/* /:splat/"));
-        let outcome = SITE.ask(&format!("/{path}")).0;
+        let outcome = SITE.request(&format!("/{path}")).0;
         if let Some(location) = outcome.strip_prefix("301 ") {
             prop_assert!(location.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\'), "{location}");
             prop_assert!(location.starts_with('/') && !location.starts_with("//"), "{location}");

@@ -1,7 +1,7 @@
 //! Rule files with mistakes, as editors save them, and as other releases store them.
 
 use super::TestSite;
-use crate::headers::Headers;
+use crate::headers::HeaderRules;
 use crate::redirects::Redirects;
 use crate::warnings::Warnings;
 use proptest::prelude::*;
@@ -122,11 +122,11 @@ proptest! {
     ) {
         let warnings = &mut Warnings::default();
         let redirects = Redirects::parse(&text, warnings).to_text();
-        let headers = Headers::parse(&text, warnings).to_text();
+        let headers = HeaderRules::parse(&text, warnings).to_text();
         let files = json!({"redirects": redirects, "headers": headers});
         let site = TestSite::stored(&json!({"redirects": [], "headers": [], "rule_files": files}).to_string());
         prop_assert_eq!(&site.warnings, "");
         prop_assert_eq!((site.rules.redirects.to_text(), site.rules.headers.to_text()), (redirects, headers));
-        prop_assert_ne!(site.ask(&format!("/{path}")).0, "");
+        prop_assert_ne!(site.request(&format!("/{path}")).0, "");
     }
 }

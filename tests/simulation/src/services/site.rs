@@ -10,7 +10,7 @@ pub(super) const PAGE: &str = "<p>simulated</p>";
 pub(super) async fn publish(client: Client) -> Result<(), Failure> {
     let folder = tempfile::tempdir()?;
     std::fs::write(folder.path().join("index.html"), PAGE)?;
-    let command = service_web::Web.command().ok_or("the web server has no command")?;
+    let command = service_web::WebService.command().ok_or("the web server has no command")?;
     let words = vec!["publish".to_owned(), folder.path().display().to_string()];
     command.run(client, words).await.map(drop)
 }
