@@ -5,7 +5,7 @@ mod commands;
 
 use client::{Client, Error};
 use serde_json::{Value, json};
-use service_work::{Fence, Order, Orders, State};
+use service_work::{TaskSpec, TaskState, WorkClient, WriteFence};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use tempfile::TempDir;
@@ -298,14 +298,15 @@ async fn a_workers_pause_is_no_timeout() {
 async fn old_decisions_have_no_effect() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let client = Client::connect(cluster.seeds()).await.expect("connected");
-    let (orders, order) = (Orders::new(&client), |name| [Order::new("job", name, "program", json!({}))]);
+    let (orders, order) =
+        (WorkClient::new(&client), |name| [TaskSpec::new("job", name, "program", json!({}))]);
     let states = async || {
         let tasks = orders.look("job").await.expect("listed");
         tasks.into_iter().map(|task| task.state).collect::<Vec<_>>()
     };
     client.put("record", "1").await.expect("written");
     let read = client.get("record").await.expect("read").expect("it is there");
-    let fenced = orders.fenced(Fence::new("default", "record".to_owned(), &read));
+    let fenced = orders.fenced(WriteFence::new("default", "record".to_owned(), &read));
     fenced.hand_in(&order("first")).await.expect("the fence holds");
     client.put("record", "2").await.expect("written");
     for result in
@@ -313,14 +314,14 @@ async fn old_decisions_have_no_effect() {
     {
         assert!(matches!(result, Err(Error::VersionMismatch { .. })), "{result:?}");
     }
-    assert_eq!(states().await, [State::Waiting]);
+    assert_eq!(states().await, [TaskState::Waiting]);
 
     orders.cancel("job", None).await.expect("cancelled");
     let mut seen = orders.one("job", "first").await.expect("read").expect("it is there");
     let current = seen.clone();
-    seen.state = State::Failed { why: "the worker was lost".to_owned() };
-    orders.again_if_unchanged(&seen).await.expect("answered");
-    assert_eq!(states().await, [State::Cancelled]);
-    orders.again_if_unchanged(&current).await.expect("answered");
-    assert_eq!(states().await, [State::Waiting]);
+    seen.state = TaskState::Failed { why: "the worker was lost".to_owned() };
+    orders.retry_if_unchanged(&seen).await.expect("answered");
+    assert_eq!(states().await, [TaskState::Cancelled]);
+    orders.retry_if_unchanged(&current).await.expect("answered");
+    assert_eq!(states().await, [TaskState::Waiting]);
 }

@@ -22,7 +22,7 @@ use service_cli::output::write_text;
 use service_cli::signals::ShutdownSignals;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, Nodes};
-use service_work::Orders;
+use service_work::WorkClient;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -217,7 +217,7 @@ impl RunArgs {
                 *wanted = format!("job:{}", find_job(&MapReduceClient::new(client), name).await?.id);
             }
         }
-        let files = files.send(&Orders::new(client)).await?;
+        let files = files.send(&WorkClient::new(client)).await?;
         Ok(Job {
             name: self.name.unwrap_or_default(),
             combine,

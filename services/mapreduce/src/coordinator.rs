@@ -13,7 +13,7 @@ use crate::store::{JobStore, TaskOutputKind, WORK_PREFIX, work_name};
 use client::Error;
 use service_host::{Failure, Host};
 use service_recipes::SingletonTask;
-use service_work::{Fence, JobWatch, Known, Order, Orders};
+use service_work::{JobWatch, TaskInfo, TaskSpec, WorkClient, WriteFence};
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -48,7 +48,7 @@ const JOBS_KEPT_MAX: usize = 200;
 #[derive(Clone)]
 struct Coordinator {
     store: JobStore,
-    orders: Orders,
+    orders: WorkClient,
     /// One watch for the tasks of all jobs.
     tasks: JobWatch,
 }
@@ -62,7 +62,7 @@ pub(crate) async fn coordinate(host: Host) -> Result<(), Failure> {
     }
     let coordinator = Coordinator {
         store: JobStore::for_host(&host),
-        orders: Orders::new(host.client()),
+        orders: WorkClient::new(host.client()),
         tasks: JobWatch::default(),
     };
     let duty = SingletonTask::new(&jobs, COORDINATOR_KEY, host.node().to_string());
@@ -154,7 +154,7 @@ impl Coordinator {
     async fn execute_actions(
         &self,
         id: &str,
-        (record, fence): (&JobRecord, Fence),
+        (record, fence): (&JobRecord, WriteFence),
         steps: Vec<CoordinatorAction>,
         counters: &Counters,
     ) -> Result<(), Error> {
@@ -203,7 +203,7 @@ impl Coordinator {
     }
 
     /// Cancels a finished job's remaining tasks and removes its temporary data.
-    async fn clean_up(&self, id: &str, record: &JobRecord, fence: Fence) -> Result<(), Error> {
+    async fn clean_up(&self, id: &str, record: &JobRecord, fence: WriteFence) -> Result<(), Error> {
         let Some(end) = record.end.as_ref().filter(|end| !end.is_tidy) else { return Ok(()) };
         let (work, fenced) = (work_name(id), self.orders.fenced(fence.clone()));
         let orders = self.orders.look(&work).await?;
@@ -237,7 +237,7 @@ impl Coordinator {
     }
 
     /// Waits until all tasks satisfy `is_so`, for at most `CLEANUP_TIMEOUT`.
-    async fn wait_for_tasks(&self, work: &str, is_so: impl Fn(&Known) -> bool) -> Result<(), Error> {
+    async fn wait_for_tasks(&self, work: &str, is_so: impl Fn(&TaskInfo) -> bool) -> Result<(), Error> {
         let become_so = async {
             let mut subscription = self.tasks.subscribe(work);
             while !self.orders.look(work).await?.iter().all(&is_so) {
@@ -276,16 +276,16 @@ fn jobs_to_prune(jobs: &[(String, JobRecord)]) -> Vec<&(String, JobRecord)> {
     tidy
 }
 
-fn build_task_spec(id: &str, record: &JobRecord, name: String, what: TaskParams) -> Order {
+fn build_task_spec(id: &str, record: &JobRecord, name: String, what: TaskParams) -> TaskSpec {
     // The reduce executor also merges and renames files.
     let kind = if matches!(what.step, JobPhase::Plan | JobPhase::Map) { "map" } else { "reduce" };
     let runs_programs = matches!(what.step, JobPhase::Map | JobPhase::Reduce);
     let what = serde_json::to_value(what).expect("names and numbers are always JSON");
-    Order {
+    TaskSpec {
         files: if runs_programs { record.job.files.clone() } else { Vec::new() },
         attempts_max: ATTEMPTS_MAX,
         time_max_ms: record.job.attempt_ms_max,
-        ..Order::new(work_name(id), name, kind, what)
+        ..TaskSpec::new(work_name(id), name, kind, what)
     }
 }
 

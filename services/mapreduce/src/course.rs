@@ -10,7 +10,7 @@
 
 use crate::record::{JobPhase, JobPlan, JobState, PhaseTaskResult, TaskParams};
 use serde_json::Value;
-use service_work::{Known, State as Task};
+use service_work::{TaskInfo, TaskState as Task};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of executions of a task. A lost worker costs an attempt; lost runs cost an execution.
@@ -30,7 +30,7 @@ pub(crate) struct TaskView<'a> {
 }
 
 impl<'a> TaskView<'a> {
-    pub(crate) fn from_tasks(known: &'a [Known]) -> Vec<Self> {
+    pub(crate) fn from_tasks(known: &'a [TaskInfo]) -> Vec<Self> {
         known
             .iter()
             .map(|known| Self {

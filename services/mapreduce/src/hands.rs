@@ -15,7 +15,7 @@ use crate::record::{Counters, JobPhase, JobRecord, PhaseTaskResult, TIMED_OUT, T
 use crate::store::{JobStore, parse_job_id};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use service_work::{Cause, Hand, Stream, Trouble, Turn};
+use service_work::{AttemptContext, AttemptError, OutputStream, StopCause, TaskExecutor};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The executors with which a worker runs MapReduce tasks. Workers on other machines fetch its map output at `listen`, such
 /// as `10.0.0.7:0`; on a single machine, [`LOOPBACK`](service_work::LOOPBACK) is enough.
-pub fn executors(listen: &str) -> Vec<Arc<dyn Hand>> {
+pub fn executors(listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
     let depot = Arc::new(RunStore::new(listen.to_owned()));
     vec![
         Arc::new(MapReduceExecutor { kind: "map", run_store: depot.clone() }),
@@ -40,19 +40,19 @@ struct MapReduceExecutor {
     run_store: Arc<RunStore>,
 }
 
-impl Hand for MapReduceExecutor {
+impl TaskExecutor for MapReduceExecutor {
     fn kind(&self) -> &'static str {
         self.kind
     }
 
-    fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
+    fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
         Box::pin(run_attempt(self.run_store.clone(), turn))
     }
 }
 
 /// One attempt at a task of a job.
 struct MapReduceAttempt {
-    context: Turn,
+    context: AttemptContext,
     run_store: Arc<RunStore>,
     store: JobStore,
     id: String,
@@ -78,19 +78,19 @@ impl From<std::io::Error> for AttemptFailure {
     }
 }
 
-async fn run_attempt(depot: Arc<RunStore>, turn: Turn) -> Result<Value, Trouble> {
+async fn run_attempt(depot: Arc<RunStore>, turn: AttemptContext) -> Result<Value, AttemptError> {
     let began = Instant::now();
     let what = serde_json::from_value(turn.order().what.clone());
     let what: TaskParams =
-        what.map_err(|error| Trouble::Never(format!("invalid MapReduce task: {error}")))?;
+        what.map_err(|error| AttemptError::Never(format!("invalid MapReduce task: {error}")))?;
     let id = parse_job_id(&turn.order().job)
-        .ok_or_else(|| Trouble::Never("this job is another service's".to_owned()))?;
+        .ok_or_else(|| AttemptError::Never("this job is another service's".to_owned()))?;
     let store = JobStore::new(turn.client());
     let mut record =
-        store.get_job(&id).await?.ok_or_else(|| Trouble::Never("the job was deleted".to_owned()))?;
+        store.get_job(&id).await?.ok_or_else(|| AttemptError::Never("the job was deleted".to_owned()))?;
     let mut keys = None;
     if let Some(job) = record.job.without_key_fields() {
-        keys = Some(Box::new(KeyFormat::new(&job.variables).map_err(Trouble::Never)?));
+        keys = Some(Box::new(KeyFormat::new(&job.variables).map_err(AttemptError::Never)?));
         record.job = job;
     }
     let attempt = MapReduceAttempt {
@@ -136,24 +136,24 @@ impl MapReduceAttempt {
     }
 
     /// Decides whether to retry. A task may fail as often as the job allows; lost workers do not count.
-    async fn classify_error(&self, error: Error) -> Trouble {
+    async fn classify_error(&self, error: Error) -> AttemptError {
         let why = match (&error, self.context.cause(), self.record.job.attempt_ms_max) {
-            (Error::Cancelled, Some(Cause::Late), Some(limit_ms)) => {
+            (Error::Cancelled, Some(StopCause::Late), Some(limit_ms)) => {
                 format!("{TIMED_OUT}: took longer than {limit_ms} ms")
             }
             _ => error.to_string(),
         };
         self.context.say(&why);
         match error {
-            Error::Cancelled if self.context.cause() != Some(Cause::Late) => Trouble::Again(why),
-            Error::Permanent(_) => Trouble::Never(why),
+            Error::Cancelled if self.context.cause() != Some(StopCause::Late) => AttemptError::Again(why),
+            Error::Permanent(_) => AttemptError::Never(why),
             Error::Cancelled | Error::Retryable(_) => {
                 // Failures are counted over all executions of a task.
                 let name = &self.context.order().name;
                 let task = name.rsplit_once('/').map_or(&**name, |(task, _)| task);
                 match self.store.record_failure(&self.id, task).await {
-                    Ok(times) if times >= self.record.job.failures_max.into() => Trouble::Never(why),
-                    _ => Trouble::Again(why),
+                    Ok(times) if times >= self.record.job.failures_max.into() => AttemptError::Never(why),
+                    _ => AttemptError::Again(why),
                 }
             }
         }
@@ -165,7 +165,7 @@ impl MapReduceAttempt {
         work: impl FnOnce(&TaskReporter, &CancelToken) -> Result<T, Error> + Send + 'static,
     ) -> Result<(T, Counters), AttemptFailure> {
         let turn = self.context.clone();
-        let report = Arc::new(TaskReporter::new(move |bytes| turn.write(Stream::Stdout, bytes)));
+        let report = Arc::new(TaskReporter::new(move |bytes| turn.write(OutputStream::Stdout, bytes)));
         let end = CancelGuard(CancelToken::default());
         let mut working = {
             let (report, stop) = (report.clone(), end.0.clone());

@@ -3,7 +3,7 @@
 use crate::raw::path;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_work::Sent;
+use service_work::UploadedFile;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ pub struct Job {
     pub folder: PathBuf,
     /// Files to place in the programs' working directory.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub files: Vec<Sent>,
+    pub files: Vec<UploadedFile>,
     /// Variables of the programs' environment.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<String, String>,

@@ -10,7 +10,7 @@ use client::{Client, ClusterTime, Error};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_recipes::bad_request;
-use service_work::{Known, Line, Orders, Output, State as Task};
+use service_work::{AttemptOutput, LogLine, TaskInfo, TaskState as Task, WorkClient};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct MapReduceClient {
     store: JobStore,
-    orders: Orders,
+    orders: WorkClient,
 }
 
 /// A job's current status.
@@ -69,7 +69,7 @@ pub struct PhaseProgress {
 impl MapReduceClient {
     /// A client for the cluster's jobs, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
-        Self { store: JobStore::new(client), orders: Orders::new(client) }
+        Self { store: JobStore::new(client), orders: WorkClient::new(client) }
     }
 
     /// Submits a job and waits, without a timeout, until it ends. Submitting the same `id` twice creates one job; without an
@@ -142,7 +142,7 @@ impl MapReduceClient {
         &self,
         id: &str,
         record: JobRecord,
-        tasks: &[Known],
+        tasks: &[TaskInfo],
     ) -> Result<JobStatus, Error> {
         let mut seen = build_job_status(id, record, Some((tasks, self.store.time().await?)));
         if seen.state == JobState::Running {
@@ -152,10 +152,10 @@ impl MapReduceClient {
     }
 
     /// What a job waits for, unless one of its tasks runs.
-    async fn wait_reason(&self, tasks: &[Known]) -> Result<Option<String>, Error> {
+    async fn wait_reason(&self, tasks: &[TaskInfo]) -> Result<Option<String>, Error> {
         let is_running = tasks.iter().any(|task| matches!(task.state, Task::Running { .. }));
         match tasks.iter().find(|task| task.state == Task::Waiting) {
-            Some(task) if !is_running => Ok(Some(self.orders.roster().await?.status(task))),
+            Some(task) if !is_running => Ok(Some(self.orders.roster().await?.describe_task(task))),
             _ => Ok(tasks.is_empty().then(|| "waiting for the coordinator".to_owned())),
         }
     }
@@ -217,7 +217,7 @@ impl MapReduceClient {
     ///
     /// # Errors
     /// As any read.
-    pub async fn tasks(&self, id: &str) -> Result<Vec<Known>, Error> {
+    pub async fn tasks(&self, id: &str) -> Result<Vec<TaskInfo>, Error> {
         check_id(id)?;
         self.orders.look(&work_name(id)).await
     }
@@ -226,7 +226,7 @@ impl MapReduceClient {
     ///
     /// # Errors
     /// As any read.
-    pub async fn log(&self, id: &str, task: &str, attempt: u32, after: u64) -> Result<Vec<Line>, Error> {
+    pub async fn log(&self, id: &str, task: &str, attempt: u32, after: u64) -> Result<Vec<LogLine>, Error> {
         check_id(id)?;
         self.orders.log(&work_name(id), task, attempt, after).await
     }
@@ -235,7 +235,7 @@ impl MapReduceClient {
     ///
     /// # Errors
     /// As any read.
-    pub async fn output(&self, task: &Known, attempt: u32) -> Result<Output, Error> {
+    pub async fn output(&self, task: &TaskInfo, attempt: u32) -> Result<AttemptOutput, Error> {
         self.orders.output(task, attempt).await
     }
 }
@@ -253,7 +253,7 @@ impl JobStatus {
     }
 }
 
-pub(crate) fn skipped_files(tasks: &[Known]) -> SkippedFiles {
+pub(crate) fn skipped_files(tasks: &[TaskInfo]) -> SkippedFiles {
     plan_result(&TaskView::from_tasks(tasks)).unwrap_or_default().skipped
 }
 
@@ -304,7 +304,7 @@ impl Job {
 }
 
 /// Builds a job's status from its record and, if given, its tasks at some time.
-fn build_job_status(id: &str, record: JobRecord, tasks: Option<(&[Known], ClusterTime)>) -> JobStatus {
+fn build_job_status(id: &str, record: JobRecord, tasks: Option<(&[TaskInfo], ClusterTime)>) -> JobStatus {
     let (orders, time) = tasks.unzip();
     let plan = orders.and_then(|orders| find_plan(&TaskView::from_tasks(orders)));
     let share = |step, all| phase_progress(orders.unwrap_or_default(), step, all, record.state());
@@ -325,7 +325,7 @@ fn build_job_status(id: &str, record: JobRecord, tasks: Option<(&[Known], Cluste
     JobStatus { id: id.to_owned(), job, state, why, since_ms, until_ms, counters, maps, reduces, left_ms }
 }
 
-fn phase_progress(orders: &[Known], step: JobPhase, all: u32, state: JobState) -> PhaseProgress {
+fn phase_progress(orders: &[TaskInfo], step: JobPhase, all: u32, state: JobState) -> PhaseProgress {
     // For each task, the progress of its furthest execution.
     let mut parts = vec![0.0_f64; all as usize];
     for known in orders {

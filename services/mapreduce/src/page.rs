@@ -7,7 +7,7 @@ use maud::html;
 use service_host::html::{table, url_encode};
 use service_host::{Failure, Host, Markup, PageRequest};
 use service_work::html::{attempt_links, job_url, live_view, post_button, progress_bar, task_table};
-use service_work::{Known, State as Task, output_section};
+use service_work::{TaskInfo, TaskState as Task, render_output};
 
 /// The page shows only the latest jobs.
 const JOBS_SHOWN: usize = 30;
@@ -24,7 +24,7 @@ pub(crate) async fn render_page(host: Host, request: PageRequest) -> Result<Mark
             let attempt = attempt.or(known.map(|known| known.attempt)).unwrap_or_default();
             match known {
                 Some(known) => {
-                    render_task(id, known, attempt, output_section(&jobs.output(known, attempt).await?))
+                    render_task(id, known, attempt, render_output(&jobs.output(known, attempt).await?))
                 }
                 None => html! { p.soft { "There is no such task." } },
             }
@@ -62,7 +62,7 @@ fn render_phase_progress(name: &str, share: Option<PhaseProgress>) -> Markup {
     }
 }
 
-fn render_job(id: &str, seen: Option<&JobStatus>, tasks: &[Known]) -> Markup {
+fn render_job(id: &str, seen: Option<&JobStatus>, tasks: &[TaskInfo]) -> Markup {
     let Some(seen) = seen else { return html! { p.soft { "There is no such job." } } };
     let (path, word) =
         if seen.state == JobState::Running { ("cancel", "Cancel") } else { ("again", "Run again") };
@@ -90,7 +90,7 @@ fn render_job(id: &str, seen: Option<&JobStatus>, tasks: &[Known]) -> Markup {
 }
 
 /// A short description of a task's state.
-fn task_detail(task: &Known) -> String {
+fn task_detail(task: &TaskInfo) -> String {
     match &task.state {
         Task::Running { worker, .. } => {
             let part = task.progress["part"].as_f64().unwrap_or_default();
@@ -102,7 +102,7 @@ fn task_detail(task: &Known) -> String {
     }
 }
 
-fn render_task(id: &str, known: &Known, attempt: u32, log: Markup) -> Markup {
+fn render_task(id: &str, known: &TaskInfo, attempt: u32, log: Markup) -> Markup {
     html! {
         h2 { (known.order.name) }
         p { a href=(job_url(SPACE, id, None)) { "All tasks of job " (id) } }

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Host, JsonBody, Problem, Routes};
-use service_work::{Known, Line};
+use service_work::{LogLine, TaskInfo};
 
 #[derive(Serialize, JsonSchema)]
 struct JobList {
@@ -70,7 +70,10 @@ async fn get_job(State(host): State<Host>, Path(id): Path<String>) -> Result<Jso
     seen.map(Json).ok_or_else(|| Problem::not_found(format!("there is no job {id}")))
 }
 
-async fn list_tasks(State(host): State<Host>, Path(id): Path<String>) -> Result<Json<Vec<Known>>, Problem> {
+async fn list_tasks(
+    State(host): State<Host>,
+    Path(id): Path<String>,
+) -> Result<Json<Vec<TaskInfo>>, Problem> {
     Ok(Json(MapReduceClient::new(host.client()).tasks(&id).await?))
 }
 
@@ -78,7 +81,7 @@ async fn get_log(
     State(host): State<Host>,
     Path(id): Path<String>,
     Query(LogQuery { task, attempt, after }): Query<LogQuery>,
-) -> Result<Json<Vec<Line>>, Problem> {
+) -> Result<Json<Vec<LogLine>>, Problem> {
     let jobs = MapReduceClient::new(host.client());
     let attempt = match attempt {
         Some(attempt) => attempt,

@@ -3,7 +3,7 @@
 use crate::{SPACE, command, coordinator, executors, page, routes};
 use service_cli::{CliCommand, Group};
 use service_host::{Host, Page, Parts, Service, Task};
-use service_work::HandFactory;
+use service_work::ExecutorFactory;
 use std::any::Any;
 
 /// Creates the service for the binary's catalog.
@@ -38,7 +38,7 @@ impl Service for MapReduceService {
     }
 
     fn extension(&self) -> Option<Box<dyn Any>> {
-        Some(Box::<HandFactory>::new(hands::executors))
+        Some(Box::<ExecutorFactory>::new(hands::executors))
     }
 
     fn parts(&self, _host: &Host) -> Parts {

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, ensure_service_space};
 use service_recipes::{or_empty, scan_prefix, to_json};
-use service_work::Fence;
+use service_work::WriteFence;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -138,10 +138,10 @@ impl JobStore {
     }
 
     /// A job, with a fence that holds until its record changes.
-    pub(crate) async fn get_fenced_job(&self, id: &str) -> Result<Option<(JobRecord, Fence)>, Error> {
+    pub(crate) async fn get_fenced_job(&self, id: &str) -> Result<Option<(JobRecord, WriteFence)>, Error> {
         let found = or_empty(self.space.get(job_key(id)).await)?;
         found
-            .map(|found| Ok((decode_value(&found.bytes)?, Fence::new(SPACE, job_key(id), &found))))
+            .map(|found| Ok((decode_value(&found.bytes)?, WriteFence::new(SPACE, job_key(id), &found))))
             .transpose()
     }
 
@@ -320,7 +320,7 @@ impl JobStore {
     }
 
     /// Deletes a job's temporary keys.
-    pub(crate) async fn delete_temporary_keys(&self, id: &str, fence: &Fence) -> Result<(), Error> {
+    pub(crate) async fn delete_temporary_keys(&self, id: &str, fence: &WriteFence) -> Result<(), Error> {
         for kind in ["plans", "maps", "outputs", "failures"] {
             let mut pages = self.space.scan(Range::prefix(job_key_prefix(kind, id)));
             while let Some(page) = pages.next_page().await? {
@@ -333,13 +333,13 @@ impl JobStore {
     }
 
     /// Deletes a job.
-    pub(crate) async fn delete_job(&self, id: &str, fence: &Fence) -> Result<(), Error> {
+    pub(crate) async fn delete_job(&self, id: &str, fence: &WriteFence) -> Result<(), Error> {
         self.delete_temporary_keys(id, fence).await?;
         self.delete_keys(vec![job_key(id).into_bytes()], fence).await
     }
 
     /// Deletes keys; fails with [`Error::VersionMismatch`] if the fence does not hold.
-    async fn delete_keys(&self, keys: Vec<Vec<u8>>, fence: &Fence) -> Result<(), Error> {
+    async fn delete_keys(&self, keys: Vec<Vec<u8>>, fence: &WriteFence) -> Result<(), Error> {
         let deletion =
             keys.into_iter().fold(fence.transaction(&self.space, SPACE), client::Transaction::delete);
         match deletion.commit().await?.held {

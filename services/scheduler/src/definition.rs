@@ -16,7 +16,7 @@ use client::{ClusterTime, Code, Error, Value};
 use service_host::ensure_service_space;
 use service_mapreduce::MapReduceClient;
 use service_recipes::{bad_request, from_json, to_json};
-use service_work::{Orders, Sent};
+use service_work::{UploadedFile, WorkClient};
 
 /// The maximum length of a chain of schedules.
 const CHAIN_MAX: usize = 16;
@@ -79,10 +79,10 @@ impl SchedulerClient {
                 changed = changed.when(key, Value::unchanged(Some(value))).put(key, &value.bytes);
             }
             let before_files = found.as_ref().map_or(&[][..], |found| found.schedule.target.files());
-            let is_replaced = |file: &&Sent| files.iter().all(|other| other.digest != file.digest);
-            let replaced: Vec<&Sent> = before_files.iter().filter(is_replaced).collect();
+            let is_replaced = |file: &&UploadedFile| files.iter().all(|other| other.digest != file.digest);
+            let replaced: Vec<&UploadedFile> = before_files.iter().filter(is_replaced).collect();
             let changed = changed.put(schedule_key(name), to_json(schedule));
-            if did_commit(Orders::let_go_of(changed, &holder, &replaced).commit().await).await? {
+            if did_commit(WorkClient::let_go_of(changed, &holder, &replaced).commit().await).await? {
                 return Ok(if found.is_some() { ApplyOutcome::Changed } else { ApplyOutcome::Created });
             }
         }

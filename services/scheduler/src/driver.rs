@@ -22,7 +22,9 @@ use client::{Client, Code, Error, Record, Revision, Value};
 use futures_util::future::{select_all, try_join_all};
 use service_host::{Failure, Host};
 use service_recipes::{Mirror, from_json, stable_hash, to_json};
-use service_work::{Hand, JobWatch, Known, Order, State, Worker, WorkerConfig, is_permanent};
+use service_work::{
+    JobWatch, TaskExecutor, TaskInfo, TaskSpec, TaskState, Worker, WorkerConfig, is_permanent,
+};
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -118,7 +120,7 @@ pub(crate) async fn run_builtin_worker(host: Host, shared: Arc<SchedulerNodeStat
     shared.is_in_use.subscribe().wait_for(|is_in_use| *is_in_use).await?;
     let config =
         WorkerConfig { name: format!("{}-schedule", host.node()), slots: SLOTS, folder: PathBuf::new() };
-    let hands: Vec<Arc<dyn Hand>> = vec![
+    let hands: Vec<Arc<dyn TaskExecutor>> = vec![
         Arc::new(HttpRequestExecutor::new()?),
         Arc::new(PublishExecutor),
         Arc::new(MapReduceJobExecutor),
@@ -316,7 +318,7 @@ impl ScheduleDriver {
         &self,
         name: &str,
         runs: &[PendingRun],
-    ) -> Result<HashMap<String, Option<Known>>, Error> {
+    ) -> Result<HashMap<String, Option<TaskInfo>>, Error> {
         let runs = runs.iter().filter(|run| !run.is_waiting);
         let tasks = runs.map(async |run| {
             let task = self.schedules.orders.one(&run_job_name(name, &run.id), TASK).await?;
@@ -331,7 +333,7 @@ impl ScheduleDriver {
         &self,
         name: &str,
         found: &StoredSchedule,
-        tasks: &mut HashMap<String, Option<Known>>,
+        tasks: &mut HashMap<String, Option<TaskInfo>>,
         now_ms: u64,
     ) -> Result<Option<HashMap<String, String>>, Error> {
         let mut rejected = HashMap::new();
@@ -388,7 +390,7 @@ impl ScheduleDriver {
         &self,
         name: &str,
         found: &StoredSchedule,
-        order: &Order,
+        order: &TaskSpec,
     ) -> Result<bool, Error> {
         let (key, expect) = (state_key(name), Value::unchanged(Some(&found.state_value)));
         self.schedules.orders.hand_in_while(order, (crate::SPACE, &key, expect)).await
@@ -425,9 +427,9 @@ impl ScheduleDriver {
                 let Some(notice) = &found.schedule.on_failure else { return Ok(true) };
                 let told = to_json(&serde_json::json!({ "schedule": name, "run": ended }));
                 let (kind, what) = notice.with_default_body(told).task_params();
-                let order = Order {
+                let order = TaskSpec {
                     attempts_max: NOTICE_ATTEMPTS_MAX,
-                    ..Order::new(run_job_name(name, &ended.id), "notice", kind, what)
+                    ..TaskSpec::new(run_job_name(name, &ended.id), "notice", kind, what)
                 };
                 match self.submit_if_unchanged(name, found, &order).await {
                     // Retrying would block the schedule forever.
@@ -509,21 +511,21 @@ impl ScheduleDriver {
 }
 
 /// A task's result; `None` until it has ended and its worker has stopped it.
-fn task_result(task: &Known) -> Option<RunResult> {
+fn task_result(task: &TaskInfo) -> Option<RunResult> {
     let code = |value: &serde_json::Value| value.get("code").and_then(serde_json::Value::as_i64);
     let (is_done, code, why) = match &task.state {
-        State::Waiting | State::Running { .. } => return None,
-        State::Cancelled if task.is_ending => return None,
-        State::Done { result } => {
+        TaskState::Waiting | TaskState::Running { .. } => return None,
+        TaskState::Cancelled if task.is_ending => return None,
+        TaskState::Done { result } => {
             (true, code(result), result["note"].as_str().unwrap_or_default().to_owned())
         }
-        State::Failed { why } => (false, code(&task.progress), why.clone()),
-        State::Cancelled => (false, None, String::new()),
+        TaskState::Failed { why } => (false, code(&task.progress), why.clone()),
+        TaskState::Cancelled => (false, None, String::new()),
     };
     Some(RunResult { is_done, code, attempts: task.attempt, why })
 }
 
-fn build_task_spec(schedule: &Schedule, job: String) -> Order {
+fn build_task_spec(schedule: &Schedule, job: String) -> TaskSpec {
     let (kind, what) = schedule.target.task_params();
     let (files, on) = match &schedule.target {
         RunTarget::Program(ProgramTarget { files, on, .. }) => (files.clone(), on.clone()),
@@ -532,5 +534,5 @@ fn build_task_spec(schedule: &Schedule, job: String) -> Order {
     let (tries, time_max_ms) = (schedule.retries + 1, schedule.time_max_ms);
     // The node that waits for a MapReduce job may be lost while the job continues.
     let attempts_max = if kind == MapReduceJobExecutor.kind() { tries + WAITERS_MAX } else { tries };
-    Order { files, on, attempts_max, time_max_ms, ..Order::new(job, TASK, kind, what) }
+    TaskSpec { files, on, attempts_max, time_max_ms, ..TaskSpec::new(job, TASK, kind, what) }
 }

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use service_host::{Failure, root_cause};
 use service_mapreduce::{Job, JobStatus, MapReduceClient, PhaseProgress};
 use service_recipes::stable_hash;
-use service_work::{Cause, Hand, Orders, Stream, Trouble, Turn, time_limit};
+use service_work::{
+    AttemptContext, AttemptError, OutputStream, StopCause, TaskExecutor, WorkClient, time_limit,
+};
 use std::time::Duration;
 
 /// The request timeout if the schedule sets none.
@@ -40,11 +42,11 @@ impl HttpRequestExecutor {
     }
 }
 
-fn parse_task_params<T: serde::de::DeserializeOwned>(turn: &Turn) -> Result<T, Trouble> {
-    serde_json::from_value(turn.order().what.clone()).map_err(|error| Trouble::Never(error.to_string()))
+fn parse_task_params<T: serde::de::DeserializeOwned>(turn: &AttemptContext) -> Result<T, AttemptError> {
+    serde_json::from_value(turn.order().what.clone()).map_err(|error| AttemptError::Never(error.to_string()))
 }
 
-impl Hand for HttpRequestExecutor {
+impl TaskExecutor for HttpRequestExecutor {
     fn kind(&self) -> &'static str {
         "request"
     }
@@ -53,7 +55,7 @@ impl Hand for HttpRequestExecutor {
         false
     }
 
-    fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
+    fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
         let http = self.0.clone();
         Box::pin(async move {
             let request: HttpTarget = parse_task_params(&turn)?;
@@ -61,19 +63,23 @@ impl Hand for HttpRequestExecutor {
             tokio::select! {
                 biased;
                 answered = send_request(&http, &request, &turn) => answered,
-                () = time_limit(patience) => Err(Trouble::Again(format!("timed out: no answer in {patience:?}"))),
-                () = turn.over() => Err(Trouble::Again("the attempt was stopped".to_owned())),
+                () = time_limit(patience) => Err(AttemptError::Again(format!("timed out: no answer in {patience:?}"))),
+                () = turn.over() => Err(AttemptError::Again("the attempt was stopped".to_owned())),
             }
         })
     }
 }
 
-async fn send_request(http: &reqwest::Client, request: &HttpTarget, turn: &Turn) -> Result<Value, Trouble> {
+async fn send_request(
+    http: &reqwest::Client,
+    request: &HttpTarget,
+    turn: &AttemptContext,
+) -> Result<Value, AttemptError> {
     let HttpTarget { url, method, headers, body } = request;
     let usual = if body.is_some() { "POST" } else { "GET" };
     let method = method.as_deref().unwrap_or(usual);
     let parsed = Method::from_bytes(method.as_bytes())
-        .map_err(|_| Trouble::Never(format!("invalid HTTP method: {method}")))?;
+        .map_err(|_| AttemptError::Never(format!("invalid HTTP method: {method}")))?;
     let mut asked = http.request(parsed, url);
     for (name, value) in headers {
         asked = asked.header(name, value);
@@ -81,7 +87,8 @@ async fn send_request(http: &reqwest::Client, request: &HttpTarget, turn: &Turn)
     if let Some(body) = body {
         asked = asked.body(body.clone());
     }
-    let failed = |error: reqwest::Error| Trouble::Again(format!("{method} {url}: {}", root_cause(&error)));
+    let failed =
+        |error: reqwest::Error| AttemptError::Again(format!("{method} {url}: {}", root_cause(&error)));
     let mut answer = asked.send().await.map_err(failed)?;
     let status = answer.status();
     let mut told = Vec::new();
@@ -91,20 +98,20 @@ async fn send_request(http: &reqwest::Client, request: &HttpTarget, turn: &Turn)
         told.extend_from_slice(&piece);
     }
     turn.say(&format!("{method} {url}: {status}"));
-    turn.write(Stream::Stdout, &told[..told.len().min(RESPONSE_BYTES_MAX)]);
+    turn.write(OutputStream::Stdout, &told[..told.len().min(RESPONSE_BYTES_MAX)]);
     if told.len() > RESPONSE_BYTES_MAX {
         let notice =
             format!("\noutput truncated: only the first {RESPONSE_BYTES_MAX} bytes of the answer are kept\n");
-        turn.write(Stream::Stderr, notice.as_bytes());
+        turn.write(OutputStream::Stderr, notice.as_bytes());
     }
     turn.progress(json!({ "code": status.as_u16() }));
     match status.is_success() {
         true => Ok(json!({ "code": status.as_u16() })),
-        false => Err(Trouble::Again(format!("answered {status}"))),
+        false => Err(AttemptError::Again(format!("answered {status}"))),
     }
 }
 
-impl Hand for PublishExecutor {
+impl TaskExecutor for PublishExecutor {
     fn kind(&self) -> &'static str {
         "message"
     }
@@ -113,7 +120,7 @@ impl Hand for PublishExecutor {
         false
     }
 
-    fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
+    fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
         Box::pin(async move {
             let MessageTarget { topic, payload } = parse_task_params(&turn)?;
             let order = turn.order();
@@ -126,7 +133,7 @@ impl Hand for PublishExecutor {
     }
 }
 
-impl Hand for MapReduceJobExecutor {
+impl TaskExecutor for MapReduceJobExecutor {
     fn kind(&self) -> &'static str {
         "mapreduce"
     }
@@ -135,7 +142,7 @@ impl Hand for MapReduceJobExecutor {
         false
     }
 
-    fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
+    fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
         Box::pin(async move {
             let jobs = MapReduceClient::new(turn.client());
             let (id, failed) = submit_or_resume_job(&jobs, &turn).await?;
@@ -151,9 +158,9 @@ impl Hand for MapReduceJobExecutor {
                         // Wait while time remains, so that the next run does not overlap with the cancelled job.
                         jobs.wait(&id, |_| {}).await?;
                     }
-                    return Err(match turn.order().time_max_ms.filter(|_| turn.cause() == Some(Cause::Late)) {
+                    return Err(match turn.order().time_max_ms.filter(|_| turn.cause() == Some(StopCause::Late)) {
                         Some(limit_ms) => job_failure(&turn, failed, format!("took longer than {limit_ms} ms")),
-                        None => Trouble::Again("the attempt was stopped".to_owned()),
+                        None => AttemptError::Again("the attempt was stopped".to_owned()),
                     });
                 }
             };
@@ -177,28 +184,31 @@ pub(crate) fn mapreduce_job_id(run: &str, attempt: u32) -> String {
 }
 
 /// Whether the schedule's retries allow another job after `failed` of them.
-fn has_retries_left(turn: &Turn, failed: u32) -> bool {
+fn has_retries_left(turn: &AttemptContext, failed: u32) -> bool {
     failed + WAITERS_MAX < turn.order().attempts_max
 }
 
 /// The error of an attempt whose job has failed, after `failed` earlier ones.
-fn job_failure(turn: &Turn, failed: u32, why: String) -> Trouble {
-    if has_retries_left(turn, failed + 1) { Trouble::Again(why) } else { Trouble::Never(why) }
+fn job_failure(turn: &AttemptContext, failed: u32, why: String) -> AttemptError {
+    if has_retries_left(turn, failed + 1) { AttemptError::Again(why) } else { AttemptError::Never(why) }
 }
 
 /// Whether another attempt will take over waiting for the job.
-async fn will_be_resumed(turn: &Turn) -> Result<bool, Trouble> {
-    if turn.cause() == Some(Cause::Late) {
+async fn will_be_resumed(turn: &AttemptContext) -> Result<bool, AttemptError> {
+    if turn.cause() == Some(StopCause::Late) {
         return Ok(false);
     }
     let order = turn.order();
-    let task = Orders::new(turn.client()).one(&order.job, &order.name).await?;
+    let task = WorkClient::new(turn.client()).one(&order.job, &order.name).await?;
     Ok(task.is_some_and(|task| !task.state.is_over()))
 }
 
 /// Submits a run's job, unless an earlier attempt's job is running or done: that attempt may have been lost. Returns the
 /// job's id and the number of failed jobs.
-async fn submit_or_resume_job(jobs: &MapReduceClient, turn: &Turn) -> Result<(String, u32), Trouble> {
+async fn submit_or_resume_job(
+    jobs: &MapReduceClient,
+    turn: &AttemptContext,
+) -> Result<(String, u32), AttemptError> {
     let run = &turn.order().job;
     let id = |attempt: u32| mapreduce_job_id(run, attempt);
     let mut failed = 0;
@@ -213,8 +223,8 @@ async fn submit_or_resume_job(jobs: &MapReduceClient, turn: &Turn) -> Result<(St
     }
     // An attempt that timed out may have been dropped before it could report that it was the last.
     if !has_retries_left(turn, failed) {
-        let task = Orders::new(turn.client()).one(run, &turn.order().name).await?;
-        return Err(Trouble::Never(
+        let task = WorkClient::new(turn.client()).one(run, &turn.order().name).await?;
+        return Err(AttemptError::Never(
             task.and_then(|task| task.why).unwrap_or_else(|| "its job failed".to_owned()),
         ));
     }

@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Host, JsonBody, Problem, ResponseDoc, Routes};
-use service_work::{Line, Stream, output_response};
+use service_work::{LogLine, OutputStream, output_response};
 
 /// The maximum size of a schedule, in bytes.
 const BODY_BYTES_MAX: usize = 128 << 10;
@@ -48,7 +48,7 @@ struct RemoveQuery {
 #[serde(deny_unknown_fields)]
 struct OutputQuery {
     /// Only this stream; by default both.
-    stream: Option<Stream>,
+    stream: Option<OutputStream>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -175,7 +175,7 @@ impl RunPath {
 async fn get_run_log(
     State(host): State<Host>,
     Path(path): Path<RunPath>,
-) -> Result<Json<Vec<Line>>, Problem> {
+) -> Result<Json<Vec<LogLine>>, Problem> {
     Ok(Json(path.checked_client(&host).await?.log(&path.name, &path.run).await?))
 }
 

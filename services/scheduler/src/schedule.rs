@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use service_recipes::bad_request;
-use service_work::Sent;
+use service_work::UploadedFile;
 use std::collections::BTreeMap;
 
 /// The maximum length of a schedule's name, in bytes.
@@ -94,7 +94,7 @@ pub struct ProgramTarget {
     pub env: BTreeMap<String, String>,
     /// Files to place in its folder. The cluster keeps them while the schedule refers to them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub files: Vec<Sent>,
+    pub files: Vec<UploadedFile>,
     /// The one worker that may run it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on: Option<String>,
@@ -176,7 +176,7 @@ impl RunTarget {
     }
 
     /// The target's uploaded files.
-    pub(crate) fn files(&self) -> &[Sent] {
+    pub(crate) fn files(&self) -> &[UploadedFile] {
         match self {
             Self::Program(ProgramTarget { files, .. }) => files,
             Self::MapReduce(job) => &job.files,

@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use service_mapreduce::MapReduceClient;
 use service_recipes::{from_json, or_empty};
-use service_work::{Known as Task, Output, Roster, State as TaskState};
+use service_work::{AttemptOutput, TaskInfo as Task, TaskState, WorkerRoster};
 use std::collections::{HashMap, HashSet};
 
 /// The most schedules, and the most runs of each, whose tasks are read at once.
@@ -151,7 +151,7 @@ impl SchedulerClient {
     }
 
     /// The output of a run's last attempt.
-    pub(crate) async fn output(&self, name: &str, id: &str) -> Result<Option<Output>, Error> {
+    pub(crate) async fn output(&self, name: &str, id: &str) -> Result<Option<AttemptOutput>, Error> {
         let Some(task) = self.task(name, id).await? else { return Ok(None) };
         self.orders.output(&task, task.attempt).await.map(Some)
     }
@@ -161,7 +161,7 @@ impl SchedulerClient {
         known: ScheduleInfo,
         last: Option<EndedRun>,
         is_orphan: bool,
-        roster: &Roster,
+        roster: &WorkerRoster,
     ) -> Result<ScheduleStatus, Error> {
         let warning = match &known.schedule.when {
             ScheduleTrigger::After { after } if is_orphan => Some(format!("never due: there is no schedule {after}")),
@@ -199,13 +199,18 @@ impl SchedulerClient {
         &self,
         name: &str,
         state: &ScheduleState,
-        roster: &Roster,
+        roster: &WorkerRoster,
     ) -> Result<Vec<ActiveRun>, Error> {
         let runs: Vec<_> = state.runs.iter().map(|run| self.active_run(name, run, roster)).collect();
         stream::iter(runs).buffered(CONCURRENT_READS_MAX).try_collect().await
     }
 
-    async fn active_run(&self, name: &str, run: &PendingRun, roster: &Roster) -> Result<ActiveRun, Error> {
+    async fn active_run(
+        &self,
+        name: &str,
+        run: &PendingRun,
+        roster: &WorkerRoster,
+    ) -> Result<ActiveRun, Error> {
         let (phase, status) = match run.ending {
             _ if run.is_waiting => (RunPhase::Queued, "waits for an earlier run to end".to_owned()),
             Some(StopReason::Cancelled) => (RunPhase::Ending, "stopping: cancelled".to_owned()),
@@ -219,26 +224,26 @@ impl SchedulerClient {
         Ok(ActiveRun { id: run.id.clone(), phase, status })
     }
 
-    async fn task_status(&self, task: &Task, roster: &Roster) -> Result<(RunPhase, String), Error> {
+    async fn task_status(&self, task: &Task, roster: &WorkerRoster) -> Result<(RunPhase, String), Error> {
         Ok(match task.state {
-            TaskState::Waiting => (RunPhase::Waiting, roster.status(task)),
+            TaskState::Waiting => (RunPhase::Waiting, roster.describe_task(task)),
             TaskState::Running { .. } if task.order.kind == "mapreduce" => {
                 self.job_status(task, roster).await?
             }
-            TaskState::Running { .. } => (RunPhase::Running, roster.status(task)),
+            TaskState::Running { .. } => (RunPhase::Running, roster.describe_task(task)),
             // The outcome shows only once the history has it, so that a script that waits for it finds it there.
             _ => (RunPhase::Ending, "ending".to_owned()),
         })
     }
 
     /// The task of a MapReduce run only waits for the job, so the job's own tasks show whether anything runs.
-    async fn job_status(&self, waiter: &Task, roster: &Roster) -> Result<(RunPhase, String), Error> {
+    async fn job_status(&self, waiter: &Task, roster: &WorkerRoster) -> Result<(RunPhase, String), Error> {
         for attempt in (1..=waiter.attempt).rev() {
             let id = mapreduce_job_id(&waiter.order.job, attempt);
             let tasks = MapReduceClient::new(&self.root).tasks(&id).await?;
             let is_running = tasks.iter().any(|task| matches!(task.state, TaskState::Running { .. }));
             match tasks.iter().find(|task| task.state == TaskState::Waiting) {
-                Some(task) if !is_running => return Ok((RunPhase::Waiting, roster.status(task))),
+                Some(task) if !is_running => return Ok((RunPhase::Waiting, roster.describe_task(task))),
                 _ if !tasks.is_empty() => {
                     return Ok((RunPhase::Running, format!("running as MapReduce job {id}")));
                 }

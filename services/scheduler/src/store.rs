@@ -21,7 +21,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_recipes::{bad_request, from_json, scan_prefix, to_json};
-use service_work::{Fence, Line, Orders};
+use service_work::{LogLine, WorkClient, WriteFence};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -85,7 +85,7 @@ pub(crate) fn parse_key_name(key: &[u8], prefix: &str) -> Option<String> {
 pub struct SchedulerClient {
     pub(crate) root: Client,
     pub(crate) space: Client,
-    pub(crate) orders: Orders,
+    pub(crate) orders: WorkClient,
 }
 
 /// A schedule with its current state.
@@ -143,8 +143,8 @@ impl StoredSchedule {
     }
 
     /// A fence that holds while the schedule's state is unchanged.
-    pub(crate) fn fence(&self, name: &str) -> Fence {
-        Fence::new(SPACE, state_key(name), &self.state_value)
+    pub(crate) fn fence(&self, name: &str) -> WriteFence {
+        WriteFence::new(SPACE, state_key(name), &self.state_value)
     }
 }
 
@@ -170,7 +170,7 @@ pub(crate) fn replace_state_if_unchanged(
 impl SchedulerClient {
     /// A client for the cluster's schedules, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
-        Self { root: client.clone(), space: client.space(SPACE), orders: Orders::new(client) }
+        Self { root: client.clone(), space: client.space(SPACE), orders: WorkClient::new(client) }
     }
 
     /// The cluster's agreed wall time, in ms since 1970. Schedules use it instead of the caller's clock.
@@ -272,7 +272,7 @@ impl SchedulerClient {
     ///
     /// # Errors
     /// As any read.
-    pub async fn log(&self, name: &str, id: &str) -> Result<Vec<Line>, Error> {
+    pub async fn log(&self, name: &str, id: &str) -> Result<Vec<LogLine>, Error> {
         match self.task(name, id).await? {
             Some(task) => self.orders.log(&run_job_name(name, id), TASK, task.attempt, 0).await,
             None => Ok(Vec::new()),
@@ -300,7 +300,12 @@ impl SchedulerClient {
 
     /// Adds a run of that name, unless there is or was one. A run that follows another schedule's has that schedule's fence as its
     /// `cause`: it is not added to a paused schedule, and fails with [`Error::VersionMismatch`] once the fence does not hold.
-    pub(crate) async fn add_run(&self, name: &str, id: &str, cause: Option<&Fence>) -> Result<(), Error> {
+    pub(crate) async fn add_run(
+        &self,
+        name: &str,
+        id: &str,
+        cause: Option<&WriteFence>,
+    ) -> Result<(), Error> {
         loop {
             let found = self.load_schedule(name).await?.ok_or(Error::NotFound)?;
             if found.state.is_paused && cause.is_some() {
@@ -360,7 +365,7 @@ impl SchedulerClient {
         name: &str,
         found: &StoredSchedule,
         (decided, timeline): (&ScheduleDecision, &WallClockHistory),
-        fence: Option<&Fence>,
+        fence: Option<&WriteFence>,
     ) -> Result<bool, Error> {
         let fenced =
             fence.map_or_else(|| self.space.transaction(), |fence| fence.transaction(&self.space, SPACE));

@@ -17,7 +17,7 @@ use service_cli::signals::ShutdownSignals;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, Nodes, escape};
 use service_work::command::report_skipped;
-use service_work::{Orders, Sent, TextEncoding};
+use service_work::{TextEncoding, UploadedFile, WorkClient};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -149,7 +149,7 @@ async fn send_files(
     jobs: &StreamJobClient,
     description: &StreamJobDescription,
     file: &Path,
-) -> Result<Vec<Sent>, Failure> {
+) -> Result<Vec<UploadedFile>, Failure> {
     jobs.send(description, parent_folder(file)).await.map_err(|error| Failure::Failed(error.to_string()))
 }
 
@@ -162,7 +162,9 @@ async fn start_stream(client: &Client, file: &Path, pace: ProcessingMode) -> Res
     ))?;
     // In a new cluster, workers register once the first task is there.
     jobs.has_worker(NOTICE_TIME).await?;
-    if let Some(reason) = Orders::new(client).roster().await?.obstacle(KIND, description.on.as_deref()) {
+    if let Some(reason) =
+        WorkClient::new(client).roster().await?.blocking_reason(KIND, description.on.as_deref())
+    {
         print_note(&format!("{name}: {reason}"));
     }
     Ok(())

@@ -14,7 +14,7 @@ use client::Client;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use service_work::{Hand, Stream, Trouble, Turn};
+use service_work::{AttemptContext, AttemptError, OutputStream, TaskExecutor};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -56,19 +56,19 @@ pub(crate) struct StreamTaskSpec {
     pub(crate) every_ms: Option<u64>,
 }
 
-impl Hand for StreamExecutor {
+impl TaskExecutor for StreamExecutor {
     fn kind(&self) -> &'static str {
         crate::KIND
     }
 
-    fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
+    fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
         Box::pin(async move {
             let what: StreamTaskSpec = serde_json::from_value(turn.order().what.clone())
-                .map_err(|error| Trouble::Never(format!("invalid stream task payload: {error}")))?;
-            let plan = StreamJobPlan::compile(&what.description).map_err(Trouble::Never)?;
+                .map_err(|error| AttemptError::Never(format!("invalid stream task payload: {error}")))?;
+            let plan = StreamJobPlan::compile(&what.description).map_err(AttemptError::Never)?;
             tokio::select! {
                 // Cancelling is safe: uncommitted input is read again.
-                () = turn.over() => Err(Trouble::Again("the attempt was ended".to_owned())),
+                () = turn.over() => Err(AttemptError::Again("the attempt was ended".to_owned())),
                 result = run_with_retries(&turn, &what, &plan) => result,
             }
         })
@@ -77,21 +77,21 @@ impl Hand for StreamExecutor {
 
 /// Runs the part, resuming from the last commit after each failure.
 async fn run_with_retries(
-    turn: &Turn,
+    turn: &AttemptContext,
     what: &StreamTaskSpec,
     plan: &StreamJobPlan,
-) -> Result<Value, Trouble> {
+) -> Result<Value, AttemptError> {
     let mut setbacks = 0;
     loop {
         let why = match process_from_checkpoint(turn, what, plan, &mut setbacks).await {
-            Err(Trouble::Again(why)) => why,
+            Err(AttemptError::Again(why)) => why,
             ended => return ended,
         };
         turn.say(&format!("goes on from the last commit: {why}"));
         turn.progress(json!({ "retrying": why }));
         setbacks += 1;
         if what.batch.is_some() && setbacks >= FAILURES_MAX {
-            return Err(Trouble::Again(why));
+            return Err(AttemptError::Again(why));
         }
         sleep((BACKOFF_MIN * 2_u32.saturating_pow(setbacks.min(16))).min(BACKOFF_MAX)).await;
     }
@@ -99,7 +99,7 @@ async fn run_with_retries(
 
 /// The state of a running attempt.
 struct StreamAttempt<'r> {
-    turn: &'r Turn,
+    turn: &'r AttemptContext,
     plan: &'r StreamJobPlan,
     store: CheckpointStore<'r>,
     run: StreamProcessor,
@@ -110,11 +110,11 @@ struct StreamAttempt<'r> {
 }
 
 async fn process_from_checkpoint(
-    turn: &Turn,
+    turn: &AttemptContext,
     what: &StreamTaskSpec,
     plan: &StreamJobPlan,
     setbacks: &mut u32,
-) -> Result<Value, Trouble> {
+) -> Result<Value, AttemptError> {
     let (client, is_batch) = (turn.client(), what.batch.is_some());
     let job = (&*what.description.name, what.part, what.batch);
     let (mut store, head) = CheckpointStore::open(turn, plan, job).await?;
@@ -138,7 +138,7 @@ async fn process_from_checkpoint(
     if reading.run.checkpoint.has_ended {
         return reading.finish_batch().await;
     }
-    let say = |bytes: &[u8]| turn.write(Stream::Stdout, bytes);
+    let say = |bytes: &[u8]| turn.write(OutputStream::Stdout, bytes);
     let workshop =
         MapProgramContext { folder: turn.folder(), environment: turn.environment(), log_stderr: &say };
     let every = what.every_ms.map(Duration::from_millis);
@@ -151,8 +151,8 @@ async fn process_from_checkpoint(
         let silence = idle.idle_duration(started, patience);
         let (is_last, is_idle) = (portion.is_last, portion.is_idle());
         let mut entries = match map_source_batch(plan, what.part, portion, workshop).await {
-            Err(Trouble::Again(why)) if is_batch && *reading.failures >= PROGRAM_RETRIES_MAX => {
-                return Err(Trouble::Never(why));
+            Err(AttemptError::Again(why)) if is_batch && *reading.failures >= PROGRAM_RETRIES_MAX => {
+                return Err(AttemptError::Never(why));
             }
             entries => entries?,
         };
@@ -197,7 +197,7 @@ async fn initial_checkpoint(
     plan: &StreamJobPlan,
     what: &StreamTaskSpec,
     base: u64,
-) -> Result<StreamCheckpoint, Trouble> {
+) -> Result<StreamCheckpoint, AttemptError> {
     let is_batch = what.batch.is_some();
     let position = if is_batch || base == 0 {
         initial_position(client, &plan.source, is_batch).await?
@@ -208,7 +208,7 @@ async fn initial_checkpoint(
             layer: ResultLayer::Batch(base),
         };
         let head = read_checkpoint(&client.space(crate::SPACE), &place).await?;
-        let head = head.ok_or_else(|| Trouble::Again("the batch before has gone".to_owned()))?;
+        let head = head.ok_or_else(|| AttemptError::Again("the batch before has gone".to_owned()))?;
         position_after_batch(&head.position)
     };
     let file_bytes = sink::sink_file_length(plan, what.part).await?;
@@ -220,10 +220,10 @@ impl StreamAttempt<'_> {
     async fn process_entries(
         &mut self,
         entries: &mut VecDeque<crate::run::PipelineEntry>,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), AttemptError> {
         let too_many = |_| {
             let most = crate::machine::CELLS_MAX;
-            Trouble::Never(format!(
+            AttemptError::Never(format!(
                 "more than {most} groups are open: a wider key or shorter windows make fewer"
             ))
         };
@@ -238,7 +238,7 @@ impl StreamAttempt<'_> {
         &mut self,
         source: &mut SourceReader,
         silence: Duration,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), AttemptError> {
         let silence_ms = i64::try_from(silence.as_millis()).unwrap_or(i64::MAX);
         // The check costs requests, and without an open window no result waits for it.
         let is_due = self.run.open_cells() > 0
@@ -254,7 +254,7 @@ impl StreamAttempt<'_> {
         Ok(())
     }
 
-    async fn commit(&mut self) -> Result<(), Trouble> {
+    async fn commit(&mut self) -> Result<(), AttemptError> {
         let commit = self.run.take_commit();
         self.store.write_commit(commit, &mut self.run.checkpoint).await?;
         self.flush_to_sink().await?;
@@ -262,12 +262,12 @@ impl StreamAttempt<'_> {
         Ok(())
     }
 
-    async fn flush_to_sink(&mut self) -> Result<(), Trouble> {
+    async fn flush_to_sink(&mut self) -> Result<(), AttemptError> {
         sink::flush_outbox(self.turn, self.plan, &mut self.store, &mut self.run.checkpoint).await
     }
 
     /// Finishes a batch: emits all results and makes them replace those of the previous batch.
-    async fn finish_batch(mut self) -> Result<Value, Trouble> {
+    async fn finish_batch(mut self) -> Result<Value, AttemptError> {
         self.run.end_input();
         self.process_entries(&mut VecDeque::new()).await?;
         self.commit().await?;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 use service_host::{Failure, ensure_service_space};
 use service_recipes::{or_empty, scan_prefix, to_json};
-use service_work::{Known, Order, Orders, Sent, State, Trouble, shebang_problem};
+use service_work::{AttemptError, TaskInfo, TaskSpec, TaskState, UploadedFile, WorkClient, shebang_problem};
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub enum ProcessingMode {
 pub struct StreamJobClient {
     root: Client,
     space: Client,
-    orders: Orders,
+    orders: WorkClient,
 }
 
 /// The stored record of a job.
@@ -168,7 +168,7 @@ fn invalid_request(why: impl Into<String>) -> StreamJobError {
 impl StreamJobClient {
     /// Creates a job client for `client`'s cluster.
     pub fn new(client: &Client) -> Self {
-        Self { root: client.clone(), space: client.space(SPACE), orders: Orders::new(client) }
+        Self { root: client.clone(), space: client.space(SPACE), orders: WorkClient::new(client) }
     }
 
     /// Whether a worker for stream jobs exists or registers within this time.
@@ -201,7 +201,7 @@ impl StreamJobClient {
         &self,
         description: &StreamJobDescription,
         folder: &Path,
-    ) -> Result<Vec<Sent>, Failure> {
+    ) -> Result<Vec<UploadedFile>, Failure> {
         let mut all = BTreeMap::new();
         for step in &description.map {
             let own =
@@ -230,7 +230,7 @@ impl StreamJobClient {
         &self,
         description: &StreamJobDescription,
         pace: ProcessingMode,
-        files: &[Sent],
+        files: &[UploadedFile],
     ) -> Result<StartedStreamJob, StreamJobError> {
         let plan = StreamJobPlan::compile(description).map_err(StreamJobError::Wrong)?;
         let name = &description.name;
@@ -254,14 +254,19 @@ impl StreamJobClient {
                 batch: (pace == ProcessingMode::Batch).then_some(batch),
                 every_ms,
             };
-            Order {
+            TaskSpec {
                 files: files.to_vec(),
                 attempts_max: ATTEMPTS_MAX,
                 on: description.on.clone(),
-                ..Order::new(names::task_job_name(name), format!("{kind}-{batch}.{part}"), KIND, json!(what))
+                ..TaskSpec::new(
+                    names::task_job_name(name),
+                    format!("{kind}-{batch}.{part}"),
+                    KIND,
+                    json!(what),
+                )
             }
         });
-        let orders: Vec<Order> = orders.collect();
+        let orders: Vec<TaskSpec> = orders.collect();
         self.orders.hand_in(&orders).await?;
         Ok(StartedStreamJob {
             name: name.clone(),
@@ -292,7 +297,7 @@ impl StreamJobClient {
             Ok(false) => Err(invalid_request(format!(
                 "source.topic: {topic} is not kept, so its messages are not stored; PUT /v1/pubsub/settings/{topic} makes it durable"
             ))),
-            Err(Trouble::Again(last) | Trouble::Never(last)) => {
+            Err(AttemptError::Again(last) | AttemptError::Never(last)) => {
                 Err(StreamJobError::Failed(Error::Unavailable { attempts: 1, last }))
             }
         }
@@ -326,7 +331,7 @@ impl StreamJobClient {
                 }
                 let tasks = self.tasks(name).await?;
                 let mut running = tasks.iter().filter(|task| !task.state.is_over());
-                let is_batch = |task: &Known| task.order.name.starts_with("batch");
+                let is_batch = |task: &TaskInfo| task.order.name.starts_with("batch");
                 // A file sink allows one writer at a time; with other sinks a batch may run beside its stream.
                 let is_alone = matches!(plan.sink, SinkPlan::File(_));
                 if running.any(|task| is_alone || is_batch(task) == (pace == ProcessingMode::Batch)) {
@@ -348,7 +353,7 @@ impl StreamJobClient {
     /// or their failure reason.
     async fn delete_old_tasks(&self, name: &str) -> Result<(), Error> {
         let tasks = self.tasks(name).await?;
-        let number = |task: &Known| parse_task_name(task).map(|(_, number)| number);
+        let number = |task: &TaskInfo| parse_task_name(task).map(|(_, number)| number);
         let last = tasks.iter().filter_map(number).max();
         for task in tasks.iter().filter(|task| task.state.is_over() && number(task) < last) {
             self.orders.forget_one(&names::task_job_name(name), &task.order.name).await?;
@@ -360,7 +365,7 @@ impl StreamJobClient {
     ///
     /// # Errors
     /// As any read.
-    pub async fn tasks(&self, name: &str) -> Result<Vec<Known>, Error> {
+    pub async fn tasks(&self, name: &str) -> Result<Vec<TaskInfo>, Error> {
         self.orders.look(&names::task_job_name(name)).await
     }
 
@@ -368,7 +373,7 @@ impl StreamJobClient {
     ///
     /// # Errors
     /// If the cluster rejects the request.
-    pub async fn changed(&self, name: &str, seen: &[Known]) -> Result<Vec<Known>, Error> {
+    pub async fn changed(&self, name: &str, seen: &[TaskInfo]) -> Result<Vec<TaskInfo>, Error> {
         self.orders.changed(&names::task_job_name(name), seen).await
     }
 
@@ -429,9 +434,9 @@ impl StreamJobClient {
     ///
     /// # Errors
     /// As any read.
-    pub async fn delay_reason(&self, tasks: &[&Known]) -> Result<Option<String>, Error> {
-        if let Some(task) = tasks.iter().find(|task| task.state == State::Waiting) {
-            return Ok(Some(self.orders.roster().await?.status(task)));
+    pub async fn delay_reason(&self, tasks: &[&TaskInfo]) -> Result<Option<String>, Error> {
+        if let Some(task) = tasks.iter().find(|task| task.state == TaskState::Waiting) {
+            return Ok(Some(self.orders.roster().await?.describe_task(task)));
         }
         let mut running = tasks.iter().filter(|task| !task.state.is_over());
         Ok(running.find_map(|task| task.progress["retrying"].as_str()).map(|why| format!("retrying: {why}")))
@@ -555,9 +560,10 @@ impl StreamJobClient {
         self.get_job_record(name).await?;
         let tasks = self.tasks(name).await?;
         let (_, last) = current_start(&tasks);
-        let ended =
-            last.into_iter().filter(|task| matches!(task.state, State::Failed { .. } | State::Cancelled));
-        let ended: Vec<&Known> = ended.collect();
+        let ended = last
+            .into_iter()
+            .filter(|task| matches!(task.state, TaskState::Failed { .. } | TaskState::Cancelled));
+        let ended: Vec<&TaskInfo> = ended.collect();
         if ended.is_empty() {
             return Err(invalid_request(format!("{name} was not stopped and has not failed")));
         }
@@ -575,7 +581,7 @@ impl StreamJobClient {
                     self.tasks(&description.name).await?.iter().filter(|task| has_exhausted_attempts(task))
                 {
                     // Since it was read, another node may have reopened it, and a user stopped or removed it.
-                    match self.orders.again_if_unchanged(task).await {
+                    match self.orders.retry_if_unchanged(task).await {
                         Ok(()) | Err(Error::NotFound) => {}
                         Err(error) => return Err(error.into()),
                     }
@@ -606,13 +612,13 @@ impl StreamJobClient {
 
 /// Parses a task's name into whether it is a batch and its start number: `stream-7.0` is the first part of the seventh
 /// start.
-fn parse_task_name(task: &Known) -> Option<(bool, u64)> {
+fn parse_task_name(task: &TaskInfo) -> Option<(bool, u64)> {
     let (kind, rest) = task.order.name.split_once('-')?;
     Some((kind == "batch", rest.split('.').next()?.parse().ok()?))
 }
 
 /// The start that determines a job's state, and its tasks: an active stream, else an active batch, else the last start.
-fn current_start(tasks: &[Known]) -> (Option<(bool, u64)>, Vec<&Known>) {
+fn current_start(tasks: &[TaskInfo]) -> (Option<(bool, u64)>, Vec<&TaskInfo>) {
     let begun = tasks.iter().filter_map(|task| Some((parse_task_name(task)?, !task.state.is_over())));
     let last = begun.max_by_key(|((is_batch, number), goes_on)| (*goes_on, *goes_on && !is_batch, *number));
     let last = last.map(|(begun, _)| begun);
@@ -620,16 +626,16 @@ fn current_start(tasks: &[Known]) -> (Option<(bool, u64)>, Vec<&Known>) {
 }
 
 /// Whether a stream's task failed because it used up its attempts.
-fn has_exhausted_attempts(task: &Known) -> bool {
+fn has_exhausted_attempts(task: &TaskInfo) -> bool {
     let is_stream = parse_task_name(task).is_some_and(|(is_batch, _)| !is_batch);
     let is_last = task.attempt > 0 && task.attempt.is_multiple_of(ATTEMPTS_MAX);
-    is_stream && is_last && matches!(task.state, State::Failed { .. })
+    is_stream && is_last && matches!(task.state, TaskState::Failed { .. })
 }
 
 /// The combined state of all parts, and the reason if one has failed.
-fn combined_state(tasks: &[&Known]) -> (String, Option<String>) {
+fn combined_state(tasks: &[&TaskInfo]) -> (String, Option<String>) {
     let why = tasks.iter().find_map(|task| match &task.state {
-        State::Failed { why } => Some(why.clone()),
+        TaskState::Failed { why } => Some(why.clone()),
         _ => None,
     });
     let is = |word: &str| tasks.iter().any(|task| task.state.word() == word);
@@ -644,12 +650,12 @@ fn combined_state(tasks: &[&Known]) -> (String, Option<String>) {
 }
 
 impl JobPartProgress {
-    fn from_checkpoint_and_task(head: Option<StreamCheckpoint>, task: Option<&Known>) -> Self {
+    fn from_checkpoint_and_task(head: Option<StreamCheckpoint>, task: Option<&TaskInfo>) -> Self {
         let mut part = Self::default();
         if let Some(task) = task {
             part.attempt = task.attempt;
             part.lag = task.progress["lag"].as_u64();
-            if let State::Running { worker, .. } = &task.state {
+            if let TaskState::Running { worker, .. } = &task.state {
                 part.worker = Some(worker.clone());
             }
         }

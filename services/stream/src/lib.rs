@@ -81,7 +81,7 @@ pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, Group};
 use service_host::{Host, Page, Parts, Service, Task};
-use service_work::HandFactory;
+use service_work::ExecutorFactory;
 use std::any::Any;
 use std::sync::Arc;
 
@@ -133,7 +133,7 @@ impl Service for StreamService {
     }
 
     fn extension(&self) -> Option<Box<dyn Any>> {
-        Some(Box::<HandFactory>::new(|_| vec![Arc::new(StreamExecutor)]))
+        Some(Box::<ExecutorFactory>::new(|_| vec![Arc::new(StreamExecutor)]))
     }
 
     fn parts(&self, _host: &Host) -> Parts {

@@ -7,7 +7,7 @@ use crate::source::{SourceBatch, SourceItem, SourceRecord};
 use crate::steps::BuiltinMapStep;
 use futures_util::future::try_join3;
 use serde_json::Value;
-use service_work::{Environment, Trouble};
+use service_work::{AttemptError, ProgramEnvironment};
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -28,7 +28,7 @@ const STDERR_CHUNK_BYTES: usize = 8 << 10;
 #[derive(Clone, Copy)]
 pub(crate) struct MapProgramContext<'w> {
     pub(crate) folder: &'w Path,
-    pub(crate) environment: &'w Environment,
+    pub(crate) environment: &'w ProgramEnvironment,
     pub(crate) log_stderr: &'w (dyn Fn(&[u8]) + Send + Sync),
 }
 
@@ -38,14 +38,14 @@ pub(crate) async fn map_source_batch(
     part: u32,
     mut portion: SourceBatch,
     workshop: MapProgramContext<'_>,
-) -> Result<VecDeque<PipelineEntry>, Trouble> {
+) -> Result<VecDeque<PipelineEntry>, AttemptError> {
     // A line's order is its offset, and a source batch comes from one file.
     let first_line = portion.items.iter().enumerate().find_map(|(place, item)| match item {
         SourceItem::Record(record) if record.order == 0 => Some((place, &record.bytes)),
         _ => None,
     });
     if let (SourcePlan::Files(_), Some((place, line))) = (&plan.source, first_line)
-        && plan.format.is_header(line).map_err(Trouble::Never)?
+        && plan.format.is_header(line).map_err(AttemptError::Never)?
     {
         portion.items.remove(place);
     }
@@ -118,7 +118,7 @@ async fn map_with_programs(
     part: u32,
     portion: SourceBatch,
     workshop: MapProgramContext<'_>,
-) -> Result<VecDeque<PipelineEntry>, Trouble> {
+) -> Result<VecDeque<PipelineEntry>, AttemptError> {
     let (mut records, mut entries, mut behind) = (Vec::new(), VecDeque::new(), Vec::new());
     let (mut split, mut order) = (0, 0);
     for item in portion.items {
@@ -170,7 +170,7 @@ async fn run_map_program(
     format: &RecordFormat,
     records: &[RecordFields],
     workshop: MapProgramContext<'_>,
-) -> Result<Vec<Vec<u8>>, Trouble> {
+) -> Result<Vec<Vec<u8>>, AttemptError> {
     let name = &command[0];
     let path = if name.contains('/') { workshop.folder.join(name) } else { Path::new(name).to_owned() };
     let mut program = Command::new(path);
@@ -186,14 +186,14 @@ async fn run_map_program(
         .map_err(|error| {
             let why = format!("cannot start {name}: {error}");
             match error.kind() {
-                ErrorKind::NotFound | ErrorKind::PermissionDenied => Trouble::Never(why),
-                _ => Trouble::Again(why),
+                ErrorKind::NotFound | ErrorKind::PermissionDenied => AttemptError::Never(why),
+                _ => AttemptError::Again(why),
             }
         })?;
     let (Some(mut stdin), Some(stdout), Some(mut stderr)) =
         (child.stdin.take(), child.stdout.take(), child.stderr.take())
     else {
-        return Err(Trouble::Again(format!("cannot talk to {name}")));
+        return Err(AttemptError::Again(format!("cannot talk to {name}")));
     };
     let mut text = Vec::new();
     records.iter().for_each(|record| write_record_line(format, record, &mut text));
@@ -210,7 +210,7 @@ async fn run_map_program(
             let mut line = Vec::new();
             if stdout.read_until(b'\n', &mut line).await? == 0 {
                 return match stdout.get_ref().limit() {
-                    0 => Err(Trouble::Never(format!(
+                    0 => Err(AttemptError::Never(format!(
                         "{name} wrote more than {WRITTEN_BYTES_MAX} bytes for one portion"
                     ))),
                     _ => Ok(lines),
@@ -226,7 +226,7 @@ async fn run_map_program(
         let mut piece = vec![0; STDERR_CHUNK_BYTES];
         loop {
             match stderr.read(&mut piece).await? {
-                0 => return Ok::<_, Trouble>(()),
+                0 => return Ok::<_, AttemptError>(()),
                 count => (workshop.log_stderr)(&piece[..count]),
             }
         }
@@ -235,7 +235,7 @@ async fn run_map_program(
     let status = child.wait().await?;
     match status.success() {
         true => Ok(lines),
-        false => Err(Trouble::Again(format!("{name} failed: {status}"))),
+        false => Err(AttemptError::Again(format!("{name} failed: {status}"))),
     }
 }
 

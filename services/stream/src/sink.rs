@@ -11,7 +11,7 @@ use crate::plan::{SinkPlan, StreamJobPlan};
 use crate::run::StreamCheckpoint;
 use crate::store::{CheckpointStore, commit_conflict_error};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use service_work::{Trouble, Turn};
+use service_work::{AttemptContext, AttemptError};
 use std::fs::TryLockError;
 use std::io::{ErrorKind, SeekFrom};
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn sink_file_path(plan: &StreamJobPlan, file: &str, part: u32) -> String {
 }
 
 /// The sink file's current length; results are appended after it.
-pub(crate) async fn sink_file_length(plan: &StreamJobPlan, part: u32) -> Result<u64, Trouble> {
+pub(crate) async fn sink_file_length(plan: &StreamJobPlan, part: u32) -> Result<u64, AttemptError> {
     let SinkPlan::File(file) = &plan.sink else { return Ok(0) };
     let path = sink_file_path(plan, file, part);
     let measured = async { open_locked(&path, false).await?.metadata().await };
@@ -43,15 +43,15 @@ pub(crate) async fn sink_file_length(plan: &StreamJobPlan, part: u32) -> Result<
 }
 
 /// A full disk is retryable; an invalid path is not.
-fn sink_error(path: &str) -> impl Fn(std::io::Error) -> Trouble {
+fn sink_error(path: &str) -> impl Fn(std::io::Error) -> AttemptError {
     move |error| {
         let why = format!("cannot write {path}: {error}");
         match error.kind() {
             ErrorKind::NotFound
             | ErrorKind::PermissionDenied
             | ErrorKind::IsADirectory
-            | ErrorKind::NotADirectory => Trouble::Never(why),
-            _ => Trouble::Again(why),
+            | ErrorKind::NotADirectory => AttemptError::Never(why),
+            _ => AttemptError::Again(why),
         }
     }
 }
@@ -76,11 +76,11 @@ async fn open_locked(path: &str, makes: bool) -> std::io::Result<File> {
 
 /// Delivers the results in the outbox.
 pub(crate) async fn flush_outbox(
-    turn: &Turn,
+    turn: &AttemptContext,
     plan: &StreamJobPlan,
     store: &mut CheckpointStore<'_>,
     head: &mut StreamCheckpoint,
-) -> Result<(), Trouble> {
+) -> Result<(), AttemptError> {
     let results = store.read_outbox(head).await?;
     if results.is_empty() {
         return Ok(());
@@ -112,12 +112,12 @@ pub(crate) async fn flush_outbox(
 
 /// Publishes a result idempotently.
 async fn publish_result(
-    turn: &Turn,
+    turn: &AttemptContext,
     topic: &str,
     (place, life): (&LayerKeys, u64),
     number: u64,
     result: &[u8],
-) -> Result<(), Trouble> {
+) -> Result<(), AttemptError> {
     let stamp = format!("{}/{life:x}/{}/{}/{number}", place.job, place.part, place.layer);
     turn.client().publish(topic, result, Some(&stamp)).await?;
     Ok(())

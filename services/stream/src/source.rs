@@ -12,7 +12,7 @@ use crate::plan::SourcePlan;
 use crate::position::{FileSourcePosition, KeySourcePosition, PositionUpdate, SourcePosition, TopicPosition};
 use bytes::Bytes;
 use client::Client;
-use service_work::Trouble;
+use service_work::AttemptError;
 use std::time::Duration;
 
 /// The maximum number of records per read.
@@ -74,7 +74,7 @@ pub(crate) async fn initial_position(
     client: &Client,
     origin: &SourcePlan,
     is_batch: bool,
-) -> Result<SourcePosition, Trouble> {
+) -> Result<SourcePosition, AttemptError> {
     Ok(match origin {
         SourcePlan::Topic(name) => {
             let until = if is_batch { Some(topic::latest_offset(client, name).await?) } else { None };
@@ -125,7 +125,7 @@ impl SourceReader {
     }
 
     /// Reads the next records; empty after the timeout. Cancel-safe: no unreturned record is lost.
-    pub(crate) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, Trouble> {
+    pub(crate) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, AttemptError> {
         match self {
             Self::Topic(topic) => topic.next(patience).await,
             Self::Keys(keys) => keys.next(patience).await,
@@ -134,7 +134,7 @@ impl SourceReader {
     }
 
     /// Describes the input that a finished batch skipped.
-    pub(crate) async fn describe_skipped(&mut self) -> Result<Vec<String>, Trouble> {
+    pub(crate) async fn describe_skipped(&mut self) -> Result<Vec<String>, AttemptError> {
         match self {
             Self::Files(files) => files.describe_skipped().await,
             Self::Topic(_) | Self::Keys(_) => Ok(Vec::new()),

@@ -12,7 +12,7 @@ use client::{Client, Error, Operation, Range, Reply, Transaction, Value, Version
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Map, Value as Json};
 use service_recipes::to_json;
-use service_work::{Trouble, Turn};
+use service_work::{AttemptContext, AttemptError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum cells and bytes per staged write; one cell may exceed the bytes.
@@ -33,7 +33,7 @@ pub(crate) const LATE_RECORDS_MAX: u64 = 1_000;
 
 /// See the module.
 pub(crate) struct CheckpointStore<'t> {
-    attempt: &'t Turn,
+    attempt: &'t AttemptContext,
     pub(crate) space: Client,
     plan: &'t StreamJobPlan,
     pub(crate) keys: LayerKeys,
@@ -44,17 +44,19 @@ pub(crate) struct CheckpointStore<'t> {
 }
 
 /// The error for a commit whose conditions failed.
-pub(crate) fn commit_conflict_error() -> Trouble {
-    Trouble::Again("another attempt has committed, or a batch has ended, since this one began".to_owned())
+pub(crate) fn commit_conflict_error() -> AttemptError {
+    AttemptError::Again(
+        "another attempt has committed, or a batch has ended, since this one began".to_owned(),
+    )
 }
 
 impl<'t> CheckpointStore<'t> {
     /// Opens a layer and reads its last checkpoint, if any.
     pub(crate) async fn open(
-        turn: &'t Turn,
+        turn: &'t AttemptContext,
         plan: &'t StreamJobPlan,
         (job, part, batch): (&str, u32, Option<u64>),
-    ) -> Result<(Self, Option<StreamCheckpoint>), Trouble> {
+    ) -> Result<(Self, Option<StreamCheckpoint>), AttemptError> {
         let space = turn.client().space(crate::SPACE);
         let found = space.get(names::base_batch_key(job, part)).await?;
         let base = found.as_ref().and_then(|found| std::str::from_utf8(&found.bytes).ok()?.parse().ok());
@@ -64,7 +66,7 @@ impl<'t> CheckpointStore<'t> {
         let found = space.get(place.checkpoint_key()).await?;
         let head = found.as_ref().map(|found| serde_json::from_slice(&found.bytes)).transpose();
         let head = head.map_err(|error| {
-            Trouble::Never(format!("invalid stored checkpoint:{}: {error}", place.checkpoint_key()))
+            AttemptError::Never(format!("invalid stored checkpoint:{}: {error}", place.checkpoint_key()))
         })?;
         let version = found.map_or(Version(0), |found| found.version);
         Ok((Self { attempt: turn, space, plan, keys: place, version, base_batch: base }, head))
@@ -74,7 +76,7 @@ impl<'t> CheckpointStore<'t> {
     pub(crate) async fn fence_and_load(
         &mut self,
         head: &StreamCheckpoint,
-    ) -> Result<BTreeMap<GroupWindowKey, WindowAggregateCell>, Trouble> {
+    ) -> Result<BTreeMap<GroupWindowKey, WindowAggregateCell>, AttemptError> {
         // Increases the checkpoint's version, on which every write is conditional.
         self.commit_with_checkpoint(self.begin_txn(), head).await?;
         self.load_cells(head).await
@@ -110,7 +112,7 @@ impl<'t> CheckpointStore<'t> {
     async fn load_cells(
         &mut self,
         head: &StreamCheckpoint,
-    ) -> Result<BTreeMap<GroupWindowKey, WindowAggregateCell>, Trouble> {
+    ) -> Result<BTreeMap<GroupWindowKey, WindowAggregateCell>, AttemptError> {
         let prefix = self.keys.cells_prefix();
         let records = self.space.scan(Range::prefix(&prefix)).collect(usize::MAX).await?;
         let is_later = |value: &[u8]| {
@@ -129,7 +131,7 @@ impl<'t> CheckpointStore<'t> {
         &mut self,
         commit: PendingCommit,
         head: &mut StreamCheckpoint,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), AttemptError> {
         let PendingCommit { changes, asides } = commit;
         let told = self.merge_with_base(&changes).await?;
         let WindowStateChanges { cells, deleted: gone, is_staged, .. } = changes;
@@ -156,7 +158,7 @@ impl<'t> CheckpointStore<'t> {
         &mut self,
         transaction: Transaction,
         head: &StreamCheckpoint,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), AttemptError> {
         commit_or_conflict(transaction.space(crate::SPACE).put(self.keys.checkpoint_key(), to_json(head)))
             .await?;
         self.version.0 += 1;
@@ -178,7 +180,7 @@ impl<'t> CheckpointStore<'t> {
         &self,
         cells: &[(GroupWindowKey, WindowAggregateCell)],
         number: u64,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), AttemptError> {
         let mut writes = Vec::new();
         let (mut write, mut count, mut bytes) = (self.begin_txn(), 0, 0);
         for (key, cell) in cells {
@@ -215,7 +217,7 @@ impl<'t> CheckpointStore<'t> {
     async fn merge_with_base(
         &self,
         changes: &WindowStateChanges,
-    ) -> Result<Vec<EmittedWindowResult>, Trouble> {
+    ) -> Result<Vec<EmittedWindowResult>, AttemptError> {
         let is_based = matches!(self.keys.layer, ResultLayer::Since(1..));
         if !is_based || changes.results.is_empty() || self.plan.sink == SinkPlan::Nowhere {
             return Ok(changes.results.clone());
@@ -236,7 +238,7 @@ impl<'t> CheckpointStore<'t> {
         &self,
         below: &LayerKeys,
         mut due: Vec<EmittedWindowResult>,
-    ) -> Result<Vec<EmittedWindowResult>, Trouble> {
+    ) -> Result<Vec<EmittedWindowResult>, AttemptError> {
         let places = |told: &EmittedWindowResult| {
             [false, true]
                 .map(|place| Operation::get(below.cell_key(&(told.group.clone(), told.span.0), place)))
@@ -246,8 +248,9 @@ impl<'t> CheckpointStore<'t> {
             let mut latest: Option<view::VersionedCell> = None;
             for reply in found.by_ref().take(2) {
                 if let Reply::Value(Some(value)) = reply? {
-                    let row: view::VersionedCell = serde_json::from_slice(&value.bytes)
-                        .map_err(|error| Trouble::Never(format!("invalid stored batch result: {error}")))?;
+                    let row: view::VersionedCell = serde_json::from_slice(&value.bytes).map_err(|error| {
+                        AttemptError::Never(format!("invalid stored batch result: {error}"))
+                    })?;
                     latest = latest.into_iter().chain([row]).max_by_key(|(number, _)| *number);
                 }
             }
@@ -264,7 +267,7 @@ impl<'t> CheckpointStore<'t> {
         below: &LayerKeys,
         group: &str,
         changes: &WindowStateChanges,
-    ) -> Result<Vec<EmittedWindowResult>, Trouble> {
+    ) -> Result<Vec<EmittedWindowResult>, AttemptError> {
         let before = view::read_layer_cells(&self.space, below, group).await?;
         let mut since = view::read_layer_cells(&self.space, &self.keys, group).await?;
         changes.deleted.iter().for_each(|key| drop(since.remove(key)));
@@ -345,7 +348,10 @@ impl<'t> CheckpointStore<'t> {
     }
 
     /// Reads the outbox, in order.
-    pub(crate) async fn read_outbox(&self, head: &StreamCheckpoint) -> Result<Vec<(u64, Vec<u8>)>, Trouble> {
+    pub(crate) async fn read_outbox(
+        &self,
+        head: &StreamCheckpoint,
+    ) -> Result<Vec<(u64, Vec<u8>)>, AttemptError> {
         let (first, next) = head.outbox;
         if first == next {
             return Ok(Vec::new());
@@ -359,7 +365,7 @@ impl<'t> CheckpointStore<'t> {
         &mut self,
         head: &mut StreamCheckpoint,
         count: u64,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), AttemptError> {
         let (first, _) = head.outbox;
         head.outbox.0 += count;
         let transaction = (first..head.outbox.0)
@@ -368,7 +374,7 @@ impl<'t> CheckpointStore<'t> {
     }
 
     /// Makes this batch the base, replacing the previous batch and the layer on top of it.
-    pub(crate) async fn promote_to_base(&self) -> Result<(), Trouble> {
+    pub(crate) async fn promote_to_base(&self) -> Result<(), AttemptError> {
         let ResultLayer::Batch(number) = self.keys.layer else { return Ok(()) };
         let LayerKeys { job, part, .. } = &self.keys;
         if self.base_batch.0 < number {
@@ -397,7 +403,7 @@ impl<'t> CheckpointStore<'t> {
     }
 
     /// Removes all keys with a prefix while the attempt holds its task: a job that is removed and begun again uses the same keys.
-    async fn remove_while_claimed(&self, prefix: &str) -> Result<(), Trouble> {
+    async fn remove_while_claimed(&self, prefix: &str) -> Result<(), AttemptError> {
         let mut pages =
             self.space.scan(Range { page_records: DELETE_BATCH_KEYS as u32, ..Range::prefix(prefix) });
         while let Some(page) = pages.next_page().await? {
@@ -410,7 +416,7 @@ impl<'t> CheckpointStore<'t> {
     }
 }
 
-async fn commit_or_conflict(transaction: Transaction) -> Result<(), Trouble> {
+async fn commit_or_conflict(transaction: Transaction) -> Result<(), AttemptError> {
     if transaction.commit().await?.held { Ok(()) } else { Err(commit_conflict_error()) }
 }
 

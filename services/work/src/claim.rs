@@ -3,10 +3,10 @@
 
 use crate::clock::WorkerClock;
 use crate::journal::LogWrite;
-use crate::names::{Part, Place};
-use crate::order::{State, WORKER_LOST};
-use crate::queue::Free;
-use crate::record::{Begun, End, Holder, Open, Record};
+use crate::names::{TaskId, TaskKeyKind};
+use crate::order::{TaskState, WORKER_LOST};
+use crate::queue::ClaimCandidate;
+use crate::record::{AttemptStart, ClaimHolder, QueuedTask, TaskOutcome, TaskRecord};
 use client::{Client, Error, LeaseId, Operation, Reply, Transaction, Value, WritePrecondition};
 use serde_json::Value as Json;
 use service_recipes::{from_json, to_json};
@@ -19,30 +19,30 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// This worker's claim on a task.
 #[derive(Clone, Debug)]
-pub(crate) struct Claim {
-    pub(crate) place: Place,
+pub(crate) struct TaskClaim {
+    pub(crate) task_id: TaskId,
     pub(crate) attempt: u32,
     /// How many attempts may follow this one.
-    pub(crate) left: u32,
-    pub(crate) record: Record,
+    pub(crate) attempts_left: u32,
+    pub(crate) record: TaskRecord,
     pub(crate) key: String,
     pub(crate) expect: WritePrecondition,
     pub(crate) clock: Arc<WorkerClock>,
     /// The value of the claim's key.
-    own: String,
+    value: String,
 }
 
 /// How an attempt ended.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Ending {
-    Over(State),
+pub(crate) enum AttemptOutcome {
+    Finished(TaskState),
     /// It may be retried after a delay.
-    Again(String, Duration),
+    Retry(String, Duration),
 }
 
 /// Commits `transaction`, retrying until the outcome is known, and returns whether its conditions held the last time. It
 /// must be idempotent, or its conditions must fail once it has taken effect.
-async fn settled(transaction: impl Fn() -> Transaction) -> Result<bool, Error> {
+async fn commit_until_known(transaction: impl Fn() -> Transaction) -> Result<bool, Error> {
     loop {
         match transaction().commit().await {
             Ok(transacted) => return Ok(transacted.held),
@@ -53,35 +53,38 @@ async fn settled(transaction: impl Fn() -> Transaction) -> Result<bool, Error> {
 }
 
 /// Claims a task with a lease, if it is still free.
-pub(crate) async fn take(
+pub(crate) async fn claim_task(
     client: &Client,
-    free: &Free,
+    free: &ClaimCandidate,
     worker: &str,
     lease: LeaseId,
     clock: Arc<WorkerClock>,
-) -> Result<Option<Claim>, Error> {
-    let Free { place, open, expect } = free;
+) -> Result<Option<TaskClaim>, Error> {
+    let ClaimCandidate { task_id: place, open, expect } = free;
     let time = clock.now();
     if open.left == 0 {
-        return bury(client, free, time.wall_ms()).await.map(|()| None);
+        return fail_lost_task(client, free, time.wall_ms()).await.map(|()| None);
     }
     let (attempt, left) = (open.attempt + 1, open.left - 1);
     let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
-    let begun = Begun { attempt, worker: worker.to_owned(), since_ms, cluster_ms };
-    let (next, key) = (Open { attempt, left, ..open.clone() }, place.part(Part::Running));
+    let begun = AttemptStart { attempt, worker: worker.to_owned(), since_ms, cluster_ms };
+    let (next, key) = (QueuedTask { attempt, left, ..open.clone() }, place.state_key(TaskKeyKind::Running));
     // The random value distinguishes this claim from a concurrent one by another worker.
-    let own = to_json(&Holder { worker: worker.to_owned(), lease: lease.0, draw: rand::random() });
-    settled(|| {
-        let free =
-            client.transaction().when(place.open(), *expect).when(place.taken(), WritePrecondition::Absent);
-        free.when(place.part(Part::Record), WritePrecondition::Present)
-            .put(place.open(), to_json(&next))
-            .put(place.part(Part::Begun), to_json(&begun))
-            .put_leased(place.taken(), "", lease)
+    let own = to_json(&ClaimHolder { worker: worker.to_owned(), lease: lease.0, draw: rand::random() });
+    commit_until_known(|| {
+        let free = client
+            .transaction()
+            .when(place.open_key(), *expect)
+            .when(place.taken_key(), WritePrecondition::Absent);
+        free.when(place.state_key(TaskKeyKind::Record), WritePrecondition::Present)
+            .put(place.open_key(), to_json(&next))
+            .put(place.state_key(TaskKeyKind::Begun), to_json(&begun))
+            .put_leased(place.taken_key(), "", lease)
             .put_leased(&key, &own, lease)
     })
     .await?;
-    let found = client.batch([Operation::get(&key), Operation::get(place.part(Part::Record))]).await;
+    let found =
+        client.batch([Operation::get(&key), Operation::get(place.state_key(TaskKeyKind::Record))]).await;
     let mut found = found.into_iter().map(|found| match found {
         Ok(Reply::Value(value)) => Ok(value),
         Ok(_) => Ok(None),
@@ -89,83 +92,108 @@ pub(crate) async fn take(
     });
     let (running, record) = (found.next().transpose()?.flatten(), found.next().transpose()?.flatten());
     let running = running.filter(|running| running.bytes == own.as_bytes());
-    let record =
-        record.and_then(|record| from_json::<Record>(&record.bytes)).filter(|record| record.end.is_none());
+    let record = record
+        .and_then(|record| from_json::<TaskRecord>(&record.bytes))
+        .filter(|record| record.end.is_none());
     Ok(running.zip(record).map(|(running, record)| {
         let expect = Value::unchanged(Some(&running));
-        Claim { place: place.clone(), attempt, left, record, key, expect, clock, own }
+        TaskClaim {
+            task_id: place.clone(),
+            attempt,
+            attempts_left: left,
+            record,
+            key,
+            expect,
+            clock,
+            value: own,
+        }
     }))
 }
 
 /// Marks a task as failed whose last attempt was lost with its worker.
-pub(crate) async fn bury(
+pub(crate) async fn fail_lost_task(
     client: &Client,
-    Free { place, open, expect }: &Free,
+    ClaimCandidate { task_id: place, open, expect }: &ClaimCandidate,
     at_ms: u64,
 ) -> Result<(), Error> {
-    let key = place.part(Part::Record);
+    let key = place.state_key(TaskKeyKind::Record);
     let found = client.get(&key).await?;
-    let Some(record) = found.as_ref().and_then(|found| from_json::<Record>(&found.bytes)) else {
+    let Some(record) = found.as_ref().and_then(|found| from_json::<TaskRecord>(&found.bytes)) else {
         return Ok(());
     };
     let why = WORKER_LOST.to_owned();
-    let state = State::Failed { why: why.clone() };
-    let record = Record { end: Some(End { at_ms, state }), why: Some(why), attempt: open.attempt, ..record };
-    let transaction = || {
-        let free =
-            client.transaction().when(place.open(), *expect).when(place.taken(), WritePrecondition::Absent);
-        finish(free.when(&key, Value::unchanged(found.as_ref())), place, &record)
+    let state = TaskState::Failed { why: why.clone() };
+    let record = TaskRecord {
+        end: Some(TaskOutcome { at_ms, state }),
+        why: Some(why),
+        attempt: open.attempt,
+        ..record
     };
-    settled(transaction).await.map(drop)
+    let transaction = || {
+        let free = client
+            .transaction()
+            .when(place.open_key(), *expect)
+            .when(place.taken_key(), WritePrecondition::Absent);
+        write_final_record(free.when(&key, Value::unchanged(found.as_ref())), place, &record)
+    };
+    commit_until_known(transaction).await.map(drop)
 }
 
 /// Writes a task's final record, and deletes its temporary keys.
-pub(crate) fn finish(transaction: Transaction, place: &Place, record: &Record) -> Transaction {
-    let written = transaction.put(place.part(Part::Record), to_json(record));
-    let gone = [Part::Begun, Part::Progress, Part::Running].map(|part| place.part(part));
-    gone.iter().fold(written.delete(place.open()).delete(place.taken()), Transaction::delete)
+pub(crate) fn write_final_record(
+    transaction: Transaction,
+    place: &TaskId,
+    record: &TaskRecord,
+) -> Transaction {
+    let written = transaction.put(place.state_key(TaskKeyKind::Record), to_json(record));
+    let gone =
+        [TaskKeyKind::Begun, TaskKeyKind::Progress, TaskKeyKind::Running].map(|part| place.state_key(part));
+    gone.iter().fold(written.delete(place.open_key()).delete(place.taken_key()), Transaction::delete)
 }
 
 /// Writes a task's cancellation; `running` is the claim as it was read. Rewriting the claim fences off the attempt's writes.
 /// The claim remains until its worker has stopped the work, and keeps other workers from starting until then.
-pub(crate) fn call_off(
+pub(crate) fn write_cancellation(
     transaction: Transaction,
-    place: &Place,
-    record: &Record,
+    place: &TaskId,
+    record: &TaskRecord,
     running: Option<&Value>,
 ) -> Transaction {
     let Some((running, holder)) =
-        running.and_then(|running| Some((running, from_json::<Holder>(&running.bytes)?)))
+        running.and_then(|running| Some((running, from_json::<ClaimHolder>(&running.bytes)?)))
     else {
-        return finish(transaction, place, record);
+        return write_final_record(transaction, place, record);
     };
-    let written = transaction.put(place.part(Part::Record), to_json(record)).delete(place.open());
-    let gone = [Part::Begun, Part::Progress].map(|part| place.part(part));
+    let written =
+        transaction.put(place.state_key(TaskKeyKind::Record), to_json(record)).delete(place.open_key());
+    let gone = [TaskKeyKind::Begun, TaskKeyKind::Progress].map(|part| place.state_key(part));
     let written = gone.iter().fold(written, Transaction::delete);
-    written.put_leased(place.part(Part::Running), &running.bytes, LeaseId(holder.lease))
+    written.put_leased(place.state_key(TaskKeyKind::Running), &running.bytes, LeaseId(holder.lease))
 }
 
-impl Claim {
+impl TaskClaim {
     /// Releases the claim after the attempt has stopped, unless another worker holds it.
-    pub(crate) async fn leave(&self, client: &Client) -> Result<(), Error> {
+    pub(crate) async fn release(&self, client: &Client) -> Result<(), Error> {
         loop {
             let found = client.get(&self.key).await?;
-            let Some(found) = found.filter(|found| found.bytes == self.own.as_bytes()) else { return Ok(()) };
+            let Some(found) = found.filter(|found| found.bytes == self.value.as_bytes()) else {
+                return Ok(());
+            };
             let own = client.transaction().when(&self.key, Value::unchanged(Some(&found)));
-            if settled(|| own.clone().delete(&self.key).delete(self.place.taken())).await? {
+            if commit_until_known(|| own.clone().delete(&self.key).delete(self.task_id.taken_key())).await? {
                 return Ok(());
             }
         }
     }
 
     /// Whether the task is still this worker's.
-    pub(crate) async fn holds(&self, client: &Client) -> Result<bool, Error> {
+    pub(crate) async fn is_held(&self, client: &Client) -> Result<bool, Error> {
         let found = client.get(&self.key).await?;
         Ok(found.is_some_and(|found| Value::unchanged(Some(&found)) == self.expect))
     }
 
     /// Writes the attempt's progress and output. Output is stored even if the claim is lost, because it may explain why.
-    pub(crate) async fn tell(
+    pub(crate) async fn write_progress(
         &self,
         client: &Client,
         progress: Option<&Json>,
@@ -173,63 +201,71 @@ impl Claim {
     ) -> Result<(), Error> {
         let write = |mut transaction: Transaction| {
             if let Some(piece) = piece {
-                transaction = piece.add_to(transaction, &self.place, self.attempt);
+                transaction = piece.add_to(transaction, &self.task_id, self.attempt);
             }
             transaction
         };
         let mut held = write(client.transaction().when(&self.key, self.expect));
         if let Some(progress) = progress {
-            held = held.put(self.place.part(Part::Progress), to_json(progress));
+            held = held.put(self.task_id.state_key(TaskKeyKind::Progress), to_json(progress));
         }
         // Writing output twice is harmless: the same chunk goes under the same number.
-        if !settled(|| held.clone()).await? && piece.is_some() {
-            let known = client.transaction().when(self.place.part(Part::Record), WritePrecondition::Present);
-            settled(|| write(known.clone())).await?;
+        if !commit_until_known(|| held.clone()).await? && piece.is_some() {
+            let known = client
+                .transaction()
+                .when(self.task_id.state_key(TaskKeyKind::Record), WritePrecondition::Present);
+            commit_until_known(|| write(known.clone())).await?;
         }
         Ok(())
     }
 
     /// Records the attempt's outcome if the claim still holds, and the rest of its log in any case. If the cluster rejects
     /// the result, for example as too large, the task fails with that reason.
-    pub(crate) async fn end(
+    pub(crate) async fn finish(
         &self,
         client: &Client,
-        ending: &Ending,
+        ending: &AttemptOutcome,
         progress: &Json,
         piece: Option<&LogWrite>,
     ) -> Result<(), Error> {
-        match self.end_as(client, ending, progress, piece).await {
+        match self.write_outcome(client, ending, progress, piece).await {
             Err(Error::Rejected { message, .. }) => {
                 let why = format!("the cluster does not take what came of it: {message}");
-                self.end_as(client, &Ending::Over(State::Failed { why }), &Json::Null, None).await?;
-                self.tell(client, None, piece).await
+                self.write_outcome(
+                    client,
+                    &AttemptOutcome::Finished(TaskState::Failed { why }),
+                    &Json::Null,
+                    None,
+                )
+                .await?;
+                self.write_progress(client, None, piece).await
             }
             ended => ended,
         }
     }
 
-    async fn end_as(
+    async fn write_outcome(
         &self,
         client: &Client,
-        ending: &Ending,
+        ending: &AttemptOutcome,
         progress: &Json,
         piece: Option<&LogWrite>,
     ) -> Result<(), Error> {
-        let Self { place, attempt, .. } = self;
-        let mut record = Record { attempt: *attempt, progress: progress.clone(), ..self.record.clone() };
-        let over = |state| Some(End { at_ms: self.clock.now().wall_ms(), state });
+        let Self { task_id: place, attempt, .. } = self;
+        let mut record = TaskRecord { attempt: *attempt, progress: progress.clone(), ..self.record.clone() };
+        let over = |state| Some(TaskOutcome { at_ms: self.clock.now().wall_ms(), state });
         let mut pause = None;
         match ending {
-            Ending::Again(why, after) => {
+            AttemptOutcome::Retry(why, after) => {
                 record.why = Some(why.clone());
-                if self.left > 0 {
+                if self.attempts_left > 0 {
                     pause = Some(*after);
                 } else {
-                    record.end = over(State::Failed { why: why.clone() });
+                    record.end = over(TaskState::Failed { why: why.clone() });
                 }
             }
-            Ending::Over(state) => {
-                if let State::Failed { why } = state {
+            AttemptOutcome::Finished(state) => {
+                if let TaskState::Failed { why } = state {
                     record.why = Some(why.clone());
                 }
                 record.end = over(state.clone());
@@ -239,20 +275,20 @@ impl Claim {
             let held = client.transaction().when(&self.key, self.expect);
             let held = piece.map_or(held.clone(), |piece| piece.add_to(held, place, *attempt));
             match pause {
-                None => finish(held, place, &record),
+                None => write_final_record(held, place, &record),
                 Some(Duration::ZERO) => held
-                    .put(place.part(Part::Record), to_json(&record))
+                    .put(place.state_key(TaskKeyKind::Record), to_json(&record))
                     .delete(&self.key)
-                    .delete(place.taken()),
+                    .delete(place.taken_key()),
                 // The key expires by cluster time, which frees the task.
                 Some(pause) => held
-                    .put(place.part(Part::Record), to_json(&record))
+                    .put(place.state_key(TaskKeyKind::Record), to_json(&record))
                     .delete(&self.key)
-                    .put_for(place.taken(), "", pause),
+                    .put_for(place.taken_key(), "", pause),
             }
         };
-        if !settled(transaction).await? {
-            self.tell(client, None, piece).await?;
+        if !commit_until_known(transaction).await? {
+            self.write_progress(client, None, piece).await?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ mod worker;
 pub use printer::print_log;
 pub use wait::{DelayNotice, report_skipped, wait_or_cancel};
 
-use crate::hand::Hand;
+use crate::hand::TaskExecutor;
 use bytes::Bytes;
 use service_cli::{CliCommand, Failure, Group};
 use std::os::unix::fs::PermissionsExt;
@@ -18,7 +18,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The commands. A worker runs the executors that `hands` creates for its `--lend` address.
-pub(crate) fn all(hands: impl FnOnce(&str) -> Vec<Arc<dyn Hand>> + 'static) -> Vec<CliCommand> {
+pub(crate) fn cli_commands(
+    hands: impl FnOnce(&str) -> Vec<Arc<dyn TaskExecutor>> + 'static,
+) -> Vec<CliCommand> {
     let worker = async |args| worker::run(args, hands).await;
     vec![
         CliCommand::new("worker", Group::Jobs, "Run the cluster's tasks on this machine", worker),

@@ -8,23 +8,23 @@ use std::ffi::OsString;
 use std::process::Command;
 
 /// The variables that hold the access token or the name of its file.
-const TOKEN: [&str; 2] = ["FLOTILLA_TOKEN", "FLOTILLA_TOKEN_FILE"];
+const TOKEN_VARIABLES: [&str; 2] = ["FLOTILLA_TOKEN", "FLOTILLA_TOKEN_FILE"];
 
 /// The environment variables that a worker gives to programs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Environment {
+pub struct ProgramEnvironment {
     /// Overrides of the worker's own variables; `None` removes a variable.
     variables: BTreeMap<OsString, Option<OsString>>,
 }
 
-impl Default for Environment {
+impl Default for ProgramEnvironment {
     /// Without the worker's token.
     fn default() -> Self {
-        Self { variables: TOKEN.map(|name| (name.into(), None)).into() }
+        Self { variables: TOKEN_VARIABLES.map(|name| (name.into(), None)).into() }
     }
 }
 
-impl Environment {
+impl ProgramEnvironment {
     /// Sets the variable `name` to `value`.
     pub fn set(&mut self, name: impl Into<OsString>, value: impl Into<OsString>) {
         self.variables.insert(name.into(), Some(value.into()));
@@ -53,15 +53,15 @@ mod tests {
     /// Programs get a token only if the operator passes one on.
     #[test]
     fn tokens_are_shared_on_purpose() {
-        let differs = |environment: &Environment| {
+        let differs = |environment: &ProgramEnvironment| {
             let mut program = Command::new("true");
             environment.surround(&mut program);
             let differs =
                 program.get_envs().map(|(name, value)| (name.to_owned(), value.map(OsString::from)));
             differs.collect::<Vec<_>>()
         };
-        let [token, file] = TOKEN.map(OsString::from);
-        let mut environment = Environment::default();
+        let [token, file] = TOKEN_VARIABLES.map(OsString::from);
+        let mut environment = ProgramEnvironment::default();
         assert_eq!(differs(&environment), [(token.clone(), None), (file.clone(), None)]);
         environment.set("FLOTILLA_TOKEN_FILE", "backup-token");
         assert_eq!(differs(&environment), [(token.clone(), None), (file, Some("backup-token".into()))]);

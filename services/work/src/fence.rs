@@ -5,13 +5,13 @@ use client::{Client, Error, Transaction, Value, Version, WritePrecondition};
 
 /// A condition that a key is unchanged since it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fence {
+pub struct WriteFence {
     space: String,
     key: String,
     expect: WritePrecondition,
 }
 
-impl Fence {
+impl WriteFence {
     /// Holds while `key` in `space` is still the `value` that was read.
     pub fn new(space: &str, key: String, value: &Value) -> Self {
         Self { space: space.to_owned(), key, expect: Value::unchanged(Some(value)) }

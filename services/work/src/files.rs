@@ -10,7 +10,7 @@
 //! new ones.
 
 use crate::names;
-use crate::order::{Order, Sent};
+use crate::order::{TaskSpec, UploadedFile};
 use bytes::Bytes;
 use client::{Client, ClusterTime, Error, Operation, Range, Reply, Value, WritePrecondition, Written};
 use serde::{Deserialize, Serialize};
@@ -22,19 +22,19 @@ use std::collections::BTreeSet;
 pub(crate) const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// The chunk size, unless the cluster's value limit is lower.
-const PIECE_BYTES: usize = 512 << 10;
+const CHUNK_BYTES: usize = 512 << 10;
 
 /// The number of chunks in flight at once.
-const PIECES_AT_ONCE: usize = 4;
+const CHUNKS_IN_FLIGHT: usize = 4;
 
 /// The grace period of a file that no job needs yet: its uploader is about to submit a task.
-const PATIENCE_MS: u64 = 600_000;
+const GRACE_PERIOD_MS: u64 = 600_000;
 
-pub(crate) const SENT: &str = "sent/";
+pub(crate) const METADATA_PREFIX: &str = "sent/";
 
 /// A file's metadata, stored under `sent/`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Head {
+struct UploadMetadata {
     bytes: u64,
     pieces: usize,
     /// When the file was last sent or needed, in agreed wall time: workers of older releases compare it with their clocks.
@@ -46,59 +46,63 @@ struct Head {
     life: Option<u64>,
 }
 
-impl Head {
+impl UploadMetadata {
     fn new(bytes: u64, pieces: usize, life: Option<u64>, time: ClusterTime) -> Self {
         Self { bytes, pieces, sent_ms: time.wall_ms(), cluster_ms: Some(time.latest_ms()), life }
     }
 
     /// Whether the file has stayed long enough for its sender to submit a job that needs it.
     fn is_past_grace_period(&self, time: ClusterTime) -> bool {
-        time.has_passed(self.cluster_ms.unwrap_or(self.sent_ms).saturating_add(PATIENCE_MS))
+        time.has_passed(self.cluster_ms.unwrap_or(self.sent_ms).saturating_add(GRACE_PERIOD_MS))
     }
 }
 
-fn head_key(digest: &str) -> String {
-    format!("{SENT}{{{digest}}}")
+fn metadata_key(digest: &str) -> String {
+    format!("{METADATA_PREFIX}{{{digest}}}")
 }
 
-fn piece_key(digest: &str, life: u64, piece: usize) -> String {
+fn chunk_key(digest: &str, life: u64, piece: usize) -> String {
     format!("files/{digest}/{life}/{piece:05}")
 }
 
-fn uses(digest: &str) -> String {
+fn references_prefix(digest: &str) -> String {
     format!("uses/{{{digest}}}/")
 }
 
 /// The key that marks a file as needed while the key `of` exists.
-pub(crate) fn use_key(digest: &str, of: &str) -> String {
-    format!("{}{of}", uses(digest))
+pub(crate) fn reference_key(digest: &str, of: &str) -> String {
+    format!("{}{of}", references_prefix(digest))
 }
 
-fn digest_of(bytes: &[u8]) -> String {
+fn sha256_hex(bytes: &[u8]) -> String {
     to_hex(&Sha256::digest(bytes))
 }
 
 /// Uploads a file, unless the cluster already has it.
-pub(crate) async fn send(
+pub(crate) async fn upload_file(
     client: &Client,
     name: &str,
     bytes: &Bytes,
     is_executable: bool,
-) -> Result<Sent, Error> {
+) -> Result<UploadedFile, Error> {
     if bytes.len() > FILE_BYTES_MAX {
         return Err(bad_request(format!("file is longer than {FILE_BYTES_MAX} bytes: {}", bytes.len())));
     }
-    let digest = digest_of(bytes);
-    let sent =
-        Sent { name: name.to_owned(), digest: digest.clone(), bytes: bytes.len() as u64, is_executable };
+    let digest = sha256_hex(bytes);
+    let sent = UploadedFile {
+        name: name.to_owned(),
+        digest: digest.clone(),
+        bytes: bytes.len() as u64,
+        is_executable,
+    };
     sent.check()?;
-    let key = head_key(&digest);
-    let length = client.cluster().await?.limits.value_bytes_max.clamp(1, PIECE_BYTES);
+    let key = metadata_key(&digest);
+    let length = client.cluster().await?.limits.value_bytes_max.clamp(1, CHUNK_BYTES);
     let pieces: Vec<Bytes> =
         (0..bytes.len()).step_by(length).map(|at| bytes.slice(at..bytes.len().min(at + length))).collect();
     loop {
         let found = client.get(&key).await?;
-        let head = found.as_ref().and_then(|found| from_json::<Head>(&found.bytes));
+        let head = found.as_ref().and_then(|found| from_json::<UploadMetadata>(&found.bytes));
         // Concurrent uploads of the same file write the same chunks; the first to finish marks it complete.
         let (begun, expect, life) = match (found, head) {
             (Some(found), Some(head)) if head.life.is_none() && head.pieces == pieces.len() => {
@@ -106,7 +110,7 @@ pub(crate) async fn send(
             }
             (found, head) => {
                 let life = head.and_then(|head| head.life);
-                let begun = Head::new(sent.bytes, pieces.len(), life, client.fresh_time().await?);
+                let begun = UploadMetadata::new(sent.bytes, pieces.len(), life, client.fresh_time().await?);
                 match client.put_if(&key, to_json(&begun), Value::unchanged(found.as_ref())).await {
                     Ok(_) if life.is_some() => return Ok(sent),
                     Ok(Written { version, revision, .. }) => {
@@ -117,8 +121,8 @@ pub(crate) async fn send(
                 }
             }
         };
-        for (at, some) in pieces.chunks(PIECES_AT_ONCE).enumerate() {
-            let key = |place| piece_key(&digest, life, at * PIECES_AT_ONCE + place);
+        for (at, some) in pieces.chunks(CHUNKS_IN_FLIGHT).enumerate() {
+            let key = |place| chunk_key(&digest, life, at * CHUNKS_IN_FLIGHT + place);
             let puts = some
                 .iter()
                 .enumerate()
@@ -127,7 +131,7 @@ pub(crate) async fn send(
                 written?;
             }
         }
-        let whole = Head { life: Some(life), ..begun };
+        let whole = UploadMetadata { life: Some(life), ..begun };
         match client.put_if(&key, to_json(&whole), expect).await {
             Ok(_) => return Ok(sent),
             Err(Error::VersionMismatch { .. } | Error::Indeterminate { .. }) => {}
@@ -137,28 +141,29 @@ pub(crate) async fn send(
 }
 
 /// Retains the tasks' files while their job exists.
-pub(crate) async fn need(client: &Client, orders: &[Order]) -> Result<(), Error> {
+pub(crate) async fn retain_task_files(client: &Client, orders: &[TaskSpec]) -> Result<(), Error> {
     let needed: BTreeSet<(&str, String)> = orders
         .iter()
-        .flat_map(|order| order.files.iter().map(|file| (&*file.digest, names::job(&order.job))))
+        .flat_map(|order| order.files.iter().map(|file| (&*file.digest, names::job_key(&order.job))))
         .collect();
     for (digest, of) in needed {
-        stay(client, digest, &of).await?;
+        retain_file(client, digest, &of).await?;
     }
     Ok(())
 }
 
 /// Retains a file while the key `of` exists.
-pub(crate) async fn stay(client: &Client, digest: &str, of: &str) -> Result<(), Error> {
-    let (key, own) = (head_key(digest), use_key(digest, of));
+pub(crate) async fn retain_file(client: &Client, digest: &str, of: &str) -> Result<(), Error> {
+    let (key, own) = (metadata_key(digest), reference_key(digest, of));
     loop {
         let found = client.get(&key).await?;
-        let head = found.as_ref().and_then(|found| from_json::<Head>(&found.bytes));
+        let head = found.as_ref().and_then(|found| from_json::<UploadMetadata>(&found.bytes));
         let Some(head) = head.filter(|head| head.life.is_some()) else {
             return Err(bad_request(format!("file was not sent, or is gone since: {digest}")));
         };
         // Rewrite the metadata, so that a concurrent removal fails its condition.
-        let head = to_json(&Head::new(head.bytes, head.pieces, head.life, client.fresh_time().await?));
+        let head =
+            to_json(&UploadMetadata::new(head.bytes, head.pieces, head.life, client.fresh_time().await?));
         let unchanged = client.transaction().when(&key, Value::unchanged(found.as_ref()));
         match unchanged.put(&key, head).put(&own, "").commit().await {
             Ok(transacted) if transacted.held => return Ok(()),
@@ -169,17 +174,18 @@ pub(crate) async fn stay(client: &Client, digest: &str, of: &str) -> Result<(), 
 }
 
 /// Downloads a file; `None` if it no longer exists.
-pub(crate) async fn fetch(client: &Client, digest: &str) -> Result<Option<Vec<u8>>, Error> {
-    let found = client.get(head_key(digest)).await?;
-    let head = found.and_then(|found| from_json::<Head>(&found.bytes));
-    let Some((Head { bytes, pieces, .. }, life)) = head.and_then(|head| head.life.map(|life| (head, life)))
+pub(crate) async fn download_file(client: &Client, digest: &str) -> Result<Option<Vec<u8>>, Error> {
+    let found = client.get(metadata_key(digest)).await?;
+    let head = found.and_then(|found| from_json::<UploadMetadata>(&found.bytes));
+    let Some((UploadMetadata { bytes, pieces, .. }, life)) =
+        head.and_then(|head| head.life.map(|life| (head, life)))
     else {
         return Ok(None);
     };
     let mut whole = Vec::with_capacity(usize::try_from(bytes).unwrap_or_default().min(FILE_BYTES_MAX));
-    for at in (0..pieces).step_by(PIECES_AT_ONCE) {
-        let keys = at..pieces.min(at + PIECES_AT_ONCE);
-        let gets = keys.map(|piece| Operation::get(piece_key(digest, life, piece)));
+    for at in (0..pieces).step_by(CHUNKS_IN_FLIGHT) {
+        let keys = at..pieces.min(at + CHUNKS_IN_FLIGHT);
+        let gets = keys.map(|piece| Operation::get(chunk_key(digest, life, piece)));
         for piece in client.batch(gets).await {
             match piece? {
                 Reply::Value(Some(piece)) => whole.extend_from_slice(&piece.bytes),
@@ -187,20 +193,23 @@ pub(crate) async fn fetch(client: &Client, digest: &str) -> Result<Option<Vec<u8
             }
         }
     }
-    Ok(Some(whole).filter(|whole| digest_of(whole) == digest))
+    Ok(Some(whole).filter(|whole| sha256_hex(whole) == digest))
 }
 
 /// Removes the files that no job needs.
-pub(crate) async fn sweep(client: &Client) -> Result<(), Error> {
-    let heads = client.scan(Range::prefix(SENT)).collect(usize::MAX).await?;
+pub(crate) async fn remove_unused_files(client: &Client) -> Result<(), Error> {
+    let heads = client.scan(Range::prefix(METADATA_PREFIX)).collect(usize::MAX).await?;
     if heads.is_empty() {
         return Ok(());
     }
     let time = client.time().await?;
     for found in heads {
         let key = String::from_utf8_lossy(&found.key).into_owned();
-        let digest = key.strip_prefix(SENT).and_then(|rest| rest.strip_prefix('{')?.strip_suffix('}'));
-        let (Some(digest), Some(head)) = (digest, from_json::<Head>(&found.value)) else { continue };
+        let digest =
+            key.strip_prefix(METADATA_PREFIX).and_then(|rest| rest.strip_prefix('{')?.strip_suffix('}'));
+        let (Some(digest), Some(head)) = (digest, from_json::<UploadMetadata>(&found.value)) else {
+            continue;
+        };
         if !head.is_past_grace_period(time) || is_needed(client, digest).await? {
             continue;
         }
@@ -213,7 +222,7 @@ pub(crate) async fn sweep(client: &Client) -> Result<(), Error> {
         }
         let life = head.life.unwrap_or(found.revision.0);
         for piece in 0..head.pieces {
-            match client.delete(piece_key(digest, life, piece)).await {
+            match client.delete(chunk_key(digest, life, piece)).await {
                 Ok(_) | Err(Error::NotFound) => {}
                 Err(error) => return Err(error),
             }
@@ -225,7 +234,7 @@ pub(crate) async fn sweep(client: &Client) -> Result<(), Error> {
 
 /// Whether an existing job or holder references the file. Deletes stale references.
 async fn is_needed(client: &Client, digest: &str) -> Result<bool, Error> {
-    let uses = uses(digest);
+    let uses = references_prefix(digest);
     let mut is_needed = false;
     for used in client.scan(Range::prefix(&uses)).collect(usize::MAX).await? {
         if client.get(used.key.get(uses.len()..).unwrap_or_default()).await?.is_some() {
@@ -249,8 +258,8 @@ mod tests {
 
     /// A file's digest is its standard SHA-256.
     #[test]
-    fn digests_are_those_of_others() {
-        assert_eq!(digest_of(b"abc"), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
+    fn digests_are_sha256() {
+        assert_eq!(sha256_hex(b"abc"), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
     }
 
     /// A file that no job needs yet stays for its grace period in cluster time, however wall time steps.
@@ -262,9 +271,9 @@ mod tests {
             ClusterTime::new(cluster_ms, cluster_ms, offset_ms)
         };
         for (sent_offset_ms, swept_offset_ms) in [(-DAY_MS, 0), (0, DAY_MS), (DAY_MS, 0)] {
-            let head = Head::new(1, 1, Some(1), at(0, sent_offset_ms));
-            assert!(!head.is_past_grace_period(at(PATIENCE_MS - 1, swept_offset_ms)));
-            assert!(head.is_past_grace_period(at(PATIENCE_MS + 1, swept_offset_ms)));
+            let head = UploadMetadata::new(1, 1, Some(1), at(0, sent_offset_ms));
+            assert!(!head.is_past_grace_period(at(GRACE_PERIOD_MS - 1, swept_offset_ms)));
+            assert!(head.is_past_grace_period(at(GRACE_PERIOD_MS + 1, swept_offset_ms)));
         }
     }
 }

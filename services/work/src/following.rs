@@ -3,9 +3,9 @@
 //! Waiters read a cache that one background task per job updates, so that thousands of tasks are not read again on every
 //! change. The cache lags by the watch's latency, so it is used only once it has caught up with what the waiter has seen.
 
-use crate::names::{self, Part};
-use crate::order::Known;
-use crate::record::{Begun, Record};
+use crate::names::{self, TaskKeyKind};
+use crate::order::TaskInfo;
+use crate::record::{AttemptStart, TaskRecord};
 use client::{Change, ChangeKind, Client, Code, Error, Record as Found, WatchTarget};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -19,75 +19,75 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 /// The delay after a failure, and between checks for a space that does not exist yet.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// How long a job stays cached without waiters: a waiter usually comes back for the next change.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// Changes arrive in bursts. They are batched for this long per task of the job, because every reply lists all tasks.
-const GATHERING_TIME: Duration = Duration::from_micros(20);
+const DEBOUNCE_PER_TASK: Duration = Duration::from_micros(20);
 
 /// How long the cache may lag behind what a waiter has seen before a scan is used instead.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// The tasks of one job.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Tasks {
-    tasks: BTreeMap<String, Parts>,
+pub(crate) struct JobTaskSet {
+    tasks: BTreeMap<String, CachedTaskKeys>,
     /// The view includes all changes up to this revision of the job's shard.
     revision: u64,
 }
 
 /// A task's keys, each with its revision.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Parts {
-    record: Option<(u64, Record)>,
-    begun: Option<(u64, Begun)>,
+struct CachedTaskKeys {
+    record: Option<(u64, TaskRecord)>,
+    begun: Option<(u64, AttemptStart)>,
     progress: Option<(u64, Value)>,
     running: Option<u64>,
 }
 
-impl Parts {
-    fn revision(&self, part: Part) -> Option<u64> {
+impl CachedTaskKeys {
+    fn revision(&self, part: TaskKeyKind) -> Option<u64> {
         match part {
-            Part::Record => self.record.as_ref().map(|(revision, _)| *revision),
-            Part::Begun => self.begun.as_ref().map(|(revision, _)| *revision),
-            Part::Progress => self.progress.as_ref().map(|(revision, _)| *revision),
-            Part::Running => self.running,
+            TaskKeyKind::Record => self.record.as_ref().map(|(revision, _)| *revision),
+            TaskKeyKind::Begun => self.begun.as_ref().map(|(revision, _)| *revision),
+            TaskKeyKind::Progress => self.progress.as_ref().map(|(revision, _)| *revision),
+            TaskKeyKind::Running => self.running,
         }
     }
 
-    fn put(&mut self, part: Part, revision: u64, value: &[u8]) {
+    fn put(&mut self, part: TaskKeyKind, revision: u64, value: &[u8]) {
         match part {
-            Part::Record => self.record = from_json(value).map(|record| (revision, record)),
-            Part::Begun => self.begun = from_json(value).map(|begun| (revision, begun)),
-            Part::Progress => self.progress = from_json(value).map(|progress| (revision, progress)),
-            Part::Running => self.running = Some(revision),
+            TaskKeyKind::Record => self.record = from_json(value).map(|record| (revision, record)),
+            TaskKeyKind::Begun => self.begun = from_json(value).map(|begun| (revision, begun)),
+            TaskKeyKind::Progress => self.progress = from_json(value).map(|progress| (revision, progress)),
+            TaskKeyKind::Running => self.running = Some(revision),
         }
     }
 
-    fn delete(&mut self, part: Part) {
+    fn delete(&mut self, part: TaskKeyKind) {
         match part {
-            Part::Record => self.record = None,
-            Part::Begun => self.begun = None,
-            Part::Progress => self.progress = None,
-            Part::Running => self.running = None,
+            TaskKeyKind::Record => self.record = None,
+            TaskKeyKind::Begun => self.begun = None,
+            TaskKeyKind::Progress => self.progress = None,
+            TaskKeyKind::Running => self.running = None,
         }
     }
 
-    fn known(&self) -> Option<Known> {
+    fn to_status(&self) -> Option<TaskInfo> {
         let (_, record) = self.record.clone()?;
         let begun = self.begun.clone().map(|(_, begun)| begun);
         let progress = self.progress.clone().map(|(_, progress)| progress);
-        let parts = [Part::Record, Part::Begun, Part::Progress, Part::Running];
+        let parts = [TaskKeyKind::Record, TaskKeyKind::Begun, TaskKeyKind::Progress, TaskKeyKind::Running];
         let revision = parts.into_iter().filter_map(|part| self.revision(part)).max().unwrap_or_default();
-        Some(Known { revision, ..record.known(begun, progress, self.running.is_some()) })
+        Some(TaskInfo { revision, ..record.into_info(begun, progress, self.running.is_some()) })
     }
 }
 
-impl Tasks {
-    /// Builds the view from a scan of [`names::states`].
-    pub(crate) fn listed(job: &str, found: &[Found]) -> Self {
+impl JobTaskSet {
+    /// Builds the view from a scan of [`names::states_prefix`].
+    pub(crate) fn from_scan(job: &str, found: &[Found]) -> Self {
         let mut tasks = Self::default();
         for Found { key, value, revision, .. } in found {
             tasks.put(job, key, revision.0, value);
@@ -97,15 +97,15 @@ impl Tasks {
 
     fn put(&mut self, job: &str, key: &[u8], revision: u64, value: &[u8]) {
         self.revision = self.revision.max(revision);
-        if let Some((part, name)) = part_of(job, key) {
+        if let Some((part, name)) = parse_task_key(job, key) {
             self.tasks.entry(name).or_default().put(part, revision, value);
         }
     }
 
     /// Applies changes, except those that the scan already included.
-    fn learn(&mut self, job: &str, changes: &[Change]) {
+    fn apply_changes(&mut self, job: &str, changes: &[Change]) {
         for Change { kind, key, revision, value, .. } in changes {
-            let Some((part, name)) = part_of(job, key) else { continue };
+            let Some((part, name)) = parse_task_key(job, key) else { continue };
             let known = self.tasks.get(&name).and_then(|parts| parts.revision(part));
             if known.is_some_and(|known| known >= revision.0) {
                 continue;
@@ -118,7 +118,7 @@ impl Tasks {
                     self.revision = self.revision.max(revision.0);
                     if let Some(parts) = self.tasks.get_mut(&name) {
                         parts.delete(part);
-                        if *parts == Parts::default() {
+                        if *parts == CachedTaskKeys::default() {
                             self.tasks.remove(&name);
                         }
                     }
@@ -128,53 +128,53 @@ impl Tasks {
     }
 
     /// All tasks, sorted by name.
-    pub(crate) fn known(&self) -> Vec<Known> {
-        self.tasks.values().filter_map(Parts::known).collect()
+    pub(crate) fn statuses(&self) -> Vec<TaskInfo> {
+        self.tasks.values().filter_map(CachedTaskKeys::to_status).collect()
     }
 }
 
-fn part_of(job: &str, key: &[u8]) -> Option<(Part, String)> {
-    names::part_of(key.strip_prefix(names::states(job).as_bytes())?)
+fn parse_task_key(job: &str, key: &[u8]) -> Option<(TaskKeyKind, String)> {
+    names::parse_state_suffix(key.strip_prefix(names::states_prefix(job).as_bytes())?)
 }
 
 /// Reads a job's tasks.
-pub(crate) async fn list(client: &Client, job: &str) -> Result<Tasks, Error> {
-    Ok(Tasks::listed(job, &scan_prefix(client, &names::states(job)).await?))
+pub(crate) async fn scan_tasks(client: &Client, job: &str) -> Result<JobTaskSet, Error> {
+    Ok(JobTaskSet::from_scan(job, &scan_prefix(client, &names::states_prefix(job)).await?))
 }
 
 /// A job's cached tasks: `None` at first, and an error once the watch has failed permanently.
-type Heard = Result<Option<Tasks>, Error>;
+type CacheState = Result<Option<JobTaskSet>, Error>;
 
 /// The caches of the jobs that have waiters. Clones share them; dropping the last clone stops all watches.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Following(Arc<Mutex<BTreeMap<String, Followed>>>);
+pub(crate) struct JobCaches(Arc<Mutex<BTreeMap<String, JobCacheHandle>>>);
 
 #[derive(Debug)]
-struct Followed {
-    tell: Weak<watch::Sender<Heard>>,
+struct JobCacheHandle {
+    sender: Weak<watch::Sender<CacheState>>,
     task: AbortHandle,
 }
 
-impl Drop for Followed {
+impl Drop for JobCacheHandle {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Following {
+impl JobCaches {
     /// Returns a job's tasks once they differ from `seen`.
-    pub(crate) async fn changed(
+    pub(crate) async fn wait_for_change(
         &self,
         client: &Client,
         job: &str,
-        seen: &[Known],
-    ) -> Result<Vec<Known>, Error> {
+        seen: &[TaskInfo],
+    ) -> Result<Vec<TaskInfo>, Error> {
         let floor = seen.iter().map(|task| task.revision).max().unwrap_or_default();
-        let mut heard = self.follow(client, job);
+        let mut heard = self.subscribe(client, job);
         loop {
             let known = match &*heard.borrow_and_update() {
                 Err(error) => return Err(error.clone()),
-                Ok(Some(tasks)) if tasks.revision >= floor => Some(tasks.known()),
+                Ok(Some(tasks)) if tasks.revision >= floor => Some(tasks.statuses()),
                 Ok(_) => None,
             };
             let (patience, count) = known.as_ref().map_or((LAG_MAX, 0), |known| (Duration::MAX, known.len()));
@@ -182,12 +182,12 @@ impl Following {
                 return Ok(known);
             }
             match timeout(patience, heard.changed()).await {
-                Ok(Ok(())) => sleep(GATHERING_TIME * u32::try_from(count).unwrap_or(u32::MAX)).await,
+                Ok(Ok(())) => sleep(DEBOUNCE_PER_TASK * u32::try_from(count).unwrap_or(u32::MAX)).await,
                 // The watch stopped for lack of waiters; restart it.
-                Ok(Err(_)) => heard = self.follow(client, job),
+                Ok(Err(_)) => heard = self.subscribe(client, job),
                 // The tasks may have been deleted, in which case the cache never reaches their revision.
                 Err(_) => {
-                    let known = list(client, job).await?.known();
+                    let known = scan_tasks(client, job).await?.statuses();
                     if known != seen {
                         return Ok(known);
                     }
@@ -196,10 +196,10 @@ impl Following {
         }
     }
 
-    fn follow(&self, client: &Client, job: &str) -> watch::Receiver<Heard> {
+    fn subscribe(&self, client: &Client, job: &str) -> watch::Receiver<CacheState> {
         let mut jobs = self.0.lock();
-        jobs.retain(|_, followed| followed.tell.strong_count() > 0);
-        if let Some(tell) = jobs.get(job).and_then(|followed| followed.tell.upgrade()) {
+        jobs.retain(|_, followed| followed.sender.strong_count() > 0);
+        if let Some(tell) = jobs.get(job).and_then(|followed| followed.sender.upgrade()) {
             return tell.subscribe();
         }
         let (tell, heard) = watch::channel(Ok(None));
@@ -207,17 +207,17 @@ impl Following {
         let weak = Arc::downgrade(&tell);
         let task = tokio::spawn(async move {
             tokio::select! {
-                error = follow(&client, &name, &tell) => drop(tell.send_replace(Err(error))),
-                () = unheard(&tell) => {}
+                error = maintain_cache(&client, &name, &tell) => drop(tell.send_replace(Err(error))),
+                () = wait_until_idle(&tell) => {}
             }
         });
-        jobs.insert(job.to_owned(), Followed { tell: weak, task: task.abort_handle() });
+        jobs.insert(job.to_owned(), JobCacheHandle { sender: weak, task: task.abort_handle() });
         heard
     }
 }
 
 /// Resolves once the cache has had no receivers for a while.
-async fn unheard(tell: &watch::Sender<Heard>) {
+async fn wait_until_idle(tell: &watch::Sender<CacheState>) {
     let mut looks = 0;
     while looks < 2 {
         sleep(LINGER / 2).await;
@@ -226,14 +226,14 @@ async fn unheard(tell: &watch::Sender<Heard>) {
 }
 
 /// Keeps the cache current until a permanent error occurs.
-async fn follow(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Error {
+async fn maintain_cache(client: &Client, job: &str, tell: &watch::Sender<CacheState>) -> Error {
     loop {
-        let Err(error) = follow_once(client, job, tell).await;
+        let Err(error) = watch_job(client, job, tell).await;
         match error {
             Error::Rejected { code: Code::UnknownSpace, .. } => {
                 tell.send_if_modified(|heard| {
-                    let is_news = *heard != Ok(Some(Tasks::default()));
-                    *heard = Ok(Some(Tasks::default()));
+                    let is_news = *heard != Ok(Some(JobTaskSet::default()));
+                    *heard = Ok(Some(JobTaskSet::default()));
                     is_news
                 });
             }
@@ -242,24 +242,28 @@ async fn follow(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Erro
             }
             error => return error,
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-async fn follow_once(client: &Client, job: &str, tell: &watch::Sender<Heard>) -> Result<Infallible, Error> {
-    let mut watch = client.watch(WatchTarget::prefix(names::states(job)).with_values()).await?;
+async fn watch_job(
+    client: &Client,
+    job: &str,
+    tell: &watch::Sender<CacheState>,
+) -> Result<Infallible, Error> {
+    let mut watch = client.watch(WatchTarget::prefix(names::states_prefix(job)).with_values()).await?;
     let mut is_listed = false;
     loop {
         if !is_listed {
             // The watch reports all changes since it was opened.
-            let tasks = list(client, job).await?;
+            let tasks = scan_tasks(client, job).await?;
             drop(tell.send_replace(Ok(Some(tasks))));
         }
         let told = watch.next().await?;
         is_listed = !told.compacted;
         tell.send_modify(|heard| {
             if let Ok(Some(tasks)) = heard {
-                tasks.learn(job, &told.changes);
+                tasks.apply_changes(job, &told.changes);
             }
         });
     }
@@ -268,9 +272,9 @@ async fn follow_once(client: &Client, job: &str, tell: &watch::Sender<Heard>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::Place;
-    use crate::order::{Order, State};
-    use crate::record::End;
+    use crate::names::TaskId;
+    use crate::order::{TaskSpec, TaskState};
+    use crate::record::TaskOutcome;
     use client::{ClusterTime, Revision, ShardId, Version};
     use serde_json::json;
     use service_recipes::to_json;
@@ -289,35 +293,35 @@ mod tests {
 
     /// A task's state never regresses as its keys change, and changes that a scan included are ignored.
     #[test]
-    fn a_life_is_told() {
-        let place = Place::new("a", "b");
-        let record = Record::new(Order::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
+    fn task_states_never_regress() {
+        let place = TaskId::new("a", "b");
+        let record = TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
         let found = Found {
-            key: place.part(Part::Record).into(),
+            key: place.state_key(TaskKeyKind::Record).into(),
             value: to_json(&record).into(),
             version: Version(1),
             revision: Revision(3),
         };
-        let mut tasks = Tasks::listed("a", &[found]);
-        assert_eq!((tasks.known()[0].state.word(), tasks.revision), ("waiting", 3));
-        let begun = to_json(&Begun { attempt: 1, worker: "w".into(), since_ms: 7, cluster_ms: None });
-        let end = End { at_ms: 9, state: State::Done { result: json!(2) } };
-        let over = to_json(&Record { end: Some(end), attempt: 1, ..record });
+        let mut tasks = JobTaskSet::from_scan("a", &[found]);
+        assert_eq!((tasks.statuses()[0].state.word(), tasks.revision), ("waiting", 3));
+        let begun = to_json(&AttemptStart { attempt: 1, worker: "w".into(), since_ms: 7, cluster_ms: None });
+        let end = TaskOutcome { at_ms: 9, state: TaskState::Done { result: json!(2) } };
+        let over = to_json(&TaskRecord { end: Some(end), attempt: 1, ..record });
         let mut words = Vec::new();
         for change in [
-            change(place.part(Part::Record), 2, Some("{}".into())),
-            change(place.part(Part::Begun), 4, Some(begun)),
-            change(place.part(Part::Running), 5, Some(String::new())),
-            change(place.part(Part::Record), 6, Some(over)),
-            change(place.part(Part::Running), 7, None),
-            change(place.part(Part::Begun), 8, None),
+            change(place.state_key(TaskKeyKind::Record), 2, Some("{}".into())),
+            change(place.state_key(TaskKeyKind::Begun), 4, Some(begun)),
+            change(place.state_key(TaskKeyKind::Running), 5, Some(String::new())),
+            change(place.state_key(TaskKeyKind::Record), 6, Some(over)),
+            change(place.state_key(TaskKeyKind::Running), 7, None),
+            change(place.state_key(TaskKeyKind::Begun), 8, None),
         ] {
-            tasks.learn("a", &[change]);
-            words.push(tasks.known()[0].state.word());
+            tasks.apply_changes("a", &[change]);
+            words.push(tasks.statuses()[0].state.word());
         }
         assert_eq!(words, ["waiting", "waiting", "running", "done", "done", "done"]);
-        assert_eq!((tasks.known()[0].revision, tasks.revision), (6, 8));
-        tasks.learn("a", &[change(place.part(Part::Record), 9, None)]);
-        assert_eq!((tasks.known().len(), tasks.tasks.len()), (0, 0));
+        assert_eq!((tasks.statuses()[0].revision, tasks.revision), (6, 8));
+        tasks.apply_changes("a", &[change(place.state_key(TaskKeyKind::Record), 9, None)]);
+        assert_eq!((tasks.statuses().len(), tasks.tasks.len()), (0, 0));
     }
 }

@@ -1,6 +1,6 @@
 //! The interface by which workers execute tasks.
 
-use crate::turn::Turn;
+use crate::turn::AttemptContext;
 use client::{Code, Error};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
@@ -11,10 +11,10 @@ pub const LOOPBACK: &str = "127.0.0.1:0";
 
 /// The [extension](service_host::Service::extension) by which a service adds kinds of tasks to every worker. It creates the
 /// executors of one worker, which other workers reach at the given address.
-pub type HandFactory = fn(&str) -> Vec<Arc<dyn Hand>>;
+pub type ExecutorFactory = fn(&str) -> Vec<Arc<dyn TaskExecutor>>;
 
 /// Executes tasks of one kind.
-pub trait Hand: Send + Sync + 'static {
+pub trait TaskExecutor: Send + Sync + 'static {
     /// The kind, as named in task specifications.
     fn kind(&self) -> &'static str;
 
@@ -24,14 +24,14 @@ pub trait Hand: Send + Sync + 'static {
         true
     }
 
-    /// Runs one attempt and returns the task's result. After [`Turn::over`] resolves, the future has a short grace period to
+    /// Runs one attempt and returns the task's result. After [`AttemptContext::over`] resolves, the future has a short grace period to
     /// stop its work, and is then dropped.
-    fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>>;
+    fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>>;
 }
 
 /// Why an attempt failed, and whether a retry may help.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum AttemptError {
     /// A retry may succeed.
     Again(String),
     /// It would fail again.
@@ -55,13 +55,13 @@ pub fn is_permanent(error: &Error) -> bool {
     )
 }
 
-impl From<Error> for Trouble {
+impl From<Error> for AttemptError {
     fn from(error: Error) -> Self {
         if is_permanent(&error) { Self::Never(error.to_string()) } else { Self::Again(error.to_string()) }
     }
 }
 
-impl From<std::io::Error> for Trouble {
+impl From<std::io::Error> for AttemptError {
     fn from(error: std::io::Error) -> Self {
         Self::Again(error.to_string())
     }
@@ -74,8 +74,8 @@ mod tests {
     /// A permanent rejection fails the task at once; a transient one does not.
     #[test]
     fn permanent_rejections_are_not_retried() {
-        let trouble = |code| Trouble::from(Error::Rejected { code, message: "the reason".to_owned() });
-        assert!(matches!(trouble(Code::Forbidden), Trouble::Never(why) if why.contains("the reason")));
-        assert!(matches!(trouble(Code::InsufficientStorage), Trouble::Again(_)));
+        let trouble = |code| AttemptError::from(Error::Rejected { code, message: "the reason".to_owned() });
+        assert!(matches!(trouble(Code::Forbidden), AttemptError::Never(why) if why.contains("the reason")));
+        assert!(matches!(trouble(Code::InsufficientStorage), AttemptError::Again(_)));
     }
 }

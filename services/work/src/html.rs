@@ -1,6 +1,6 @@
 //! Markup that the console pages of all services with jobs share.
 
-use crate::order::{Known, State};
+use crate::order::{TaskInfo, TaskState};
 use maud::{Markup, html};
 use service_host::html::{table, url_encode};
 
@@ -37,13 +37,18 @@ pub fn job_url(service: &str, job: &str, task: Option<&str>) -> String {
 }
 
 /// The tasks of a job, failed and running ones first. `note` fills the last column.
-pub fn task_table(service: &str, job: &str, tasks: &[Known], note: impl Fn(&Known) -> String) -> Markup {
-    let mut sorted: Vec<&Known> = tasks.iter().collect();
+pub fn task_table(
+    service: &str,
+    job: &str,
+    tasks: &[TaskInfo],
+    note: impl Fn(&TaskInfo) -> String,
+) -> Markup {
+    let mut sorted: Vec<&TaskInfo> = tasks.iter().collect();
     sorted.sort_by_key(|task| match task.state {
-        State::Failed { .. } => 0,
-        State::Running { .. } => 1,
-        State::Waiting => 2,
-        State::Cancelled | State::Done { .. } => 3,
+        TaskState::Failed { .. } => 0,
+        TaskState::Running { .. } => 1,
+        TaskState::Waiting => 2,
+        TaskState::Cancelled | TaskState::Done { .. } => 3,
     });
     html! {
         (table("Tasks", &["task", "state", "attempt", ""], html! { @for task in sorted.iter().take(TASKS_SHOWN) {
@@ -59,7 +64,7 @@ pub fn task_table(service: &str, job: &str, tasks: &[Known], note: impl Fn(&Know
 }
 
 /// Links to the logs of a task that has had several attempts.
-pub fn attempt_links(service: &str, job: &str, task: &Known) -> Markup {
+pub fn attempt_links(service: &str, job: &str, task: &TaskInfo) -> Markup {
     let url = job_url(service, job, Some(&task.order.name));
     html! {
         @if task.attempt > 1 {

@@ -2,7 +2,7 @@
 //! open one for each. Subscribers learn only that their job may have changed, and read it themselves.
 
 use crate::SPACE;
-use crate::names::{self, Part};
+use crate::names::{self, TaskKeyKind};
 use client::{Changes, Client, Code, Error, WatchTarget};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -39,7 +39,7 @@ impl JobWatch {
     pub async fn follow(&self, client: &Client, prefix: &str) -> Error {
         let space = client.space(SPACE);
         loop {
-            let Err(error) = self.follow_once(&space, prefix).await;
+            let Err(error) = self.watch_until_error(&space, prefix).await;
             match error {
                 Error::Rejected { code: Code::UnknownSpace, .. } => {}
                 error if error.retryable() => tracing::debug!(prefix, %error, "cannot watch jobs; retrying"),
@@ -49,8 +49,8 @@ impl JobWatch {
         }
     }
 
-    async fn follow_once(&self, space: &Client, prefix: &str) -> Result<Infallible, Error> {
-        let mut watch = space.watch(WatchTarget::prefix(names::states_of_jobs(prefix))).await?;
+    async fn watch_until_error(&self, space: &Client, prefix: &str) -> Result<Infallible, Error> {
+        let mut watch = space.watch(WatchTarget::prefix(names::jobs_states_prefix(prefix))).await?;
         // Any job may have changed while no watch was open.
         self.notify(&Changes { changes: Vec::new(), compacted: true });
         loop {
@@ -63,8 +63,8 @@ impl JobWatch {
         if *compacted {
             jobs.values().for_each(|subscribers| subscribers.send_replace(()));
         }
-        for (job, part) in changes.iter().filter_map(|change| names::job_and_part(&change.key)) {
-            if let Some(subscribers) = jobs.get(job).filter(|_| part != Part::Progress) {
+        for (job, part) in changes.iter().filter_map(|change| names::parse_state_key(&change.key)) {
+            if let Some(subscribers) = jobs.get(job).filter(|_| part != TaskKeyKind::Progress) {
                 subscribers.send_replace(());
             }
         }
@@ -92,12 +92,12 @@ impl Drop for JobSubscription {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::Place;
+    use crate::names::TaskId;
     use client::{Change, ChangeKind, Revision, ShardId};
     use futures_util::FutureExt;
 
-    fn change_of(job: &str, part: Part) -> Changes {
-        let key = Place::new(job, "run").part(part).into();
+    fn change_of(job: &str, part: TaskKeyKind) -> Changes {
+        let key = TaskId::new(job, "run").state_key(part).into();
         let (kind, shard, revision) = (ChangeKind::Put, ShardId(1), Revision(1));
         let change = Change { kind, key, shard, revision, version: None, value: None };
         Changes { changes: vec![change], compacted: false }
@@ -112,9 +112,9 @@ mod tests {
             watch.notify(&changes);
             subscriptions.each_mut().map(|subscription| subscription.changed().now_or_never().is_some())
         };
-        assert_eq!(woken_by(change_of("s/a", Part::Record)), [true, true, false]);
-        assert_eq!(woken_by(change_of("s/b", Part::Running)), [false, false, true]);
-        assert_eq!(woken_by(change_of("s/a", Part::Progress)), [false; 3]);
+        assert_eq!(woken_by(change_of("s/a", TaskKeyKind::Record)), [true, true, false]);
+        assert_eq!(woken_by(change_of("s/b", TaskKeyKind::Running)), [false, false, true]);
+        assert_eq!(woken_by(change_of("s/a", TaskKeyKind::Progress)), [false; 3]);
         assert_eq!(woken_by(Changes { changes: Vec::new(), compacted: true }), [true; 3]);
         drop(subscriptions);
         assert!(watch.0.lock().is_empty());

@@ -4,8 +4,8 @@
 //! theirs.
 
 use crate::files;
-use crate::hand::Trouble;
-use crate::order::Sent;
+use crate::hand::AttemptError;
+use crate::order::UploadedFile;
 use client::Client;
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions, TryLockError};
@@ -25,55 +25,59 @@ const PREFIX: &str = ".flotilla-worker-";
 const LOCK: &str = "flotilla.lock";
 
 /// The size limit of the file cache, in bytes.
-const SHELF_BYTES_MAX: u64 = 1 << 30;
+const CACHE_BYTES_MAX: u64 = 1 << 30;
 
 /// A worker's folder, which is removed on drop.
 #[derive(Debug)]
-pub(crate) struct Workshop {
+pub(crate) struct WorkerDir {
     folder: TempDir,
-    shelf: Arc<Shelf>,
+    file_cache: Arc<FileCache>,
     _lock: File,
 }
 
 /// An attempt's folder, which is removed on drop.
 #[derive(Debug)]
-pub(crate) struct Room(TempDir);
+pub(crate) struct AttemptDir(TempDir);
 
 /// A cache of downloaded files, by digest.
 #[derive(Debug)]
-pub(crate) struct Shelf {
+pub(crate) struct FileCache {
     folder: PathBuf,
     /// Their lengths.
-    known: Mutex<BTreeMap<String, u64>>,
+    sizes: Mutex<BTreeMap<String, u64>>,
 }
 
-impl Workshop {
+impl WorkerDir {
     /// Creates a worker's folder in `among`.
     pub(crate) fn open(among: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(among)?;
         // Serialise workers' starts, so that a folder that has no lock yet is not mistaken for an abandoned one.
         let door = File::create(among.join(format!("{PREFIX}door")))?;
         door.lock()?;
-        sweep(among);
+        remove_abandoned_dirs(among);
         let folder = Builder::new().prefix(PREFIX).tempdir_in(among)?;
         let lock = File::create(folder.path().join(LOCK))?;
         lock.lock()?;
         let files = folder.path().join("files");
         std::fs::create_dir(&files)?;
-        Ok(Self { folder, shelf: Arc::new(Shelf { folder: files, known: Mutex::default() }), _lock: lock })
+        Ok(Self {
+            folder,
+            file_cache: Arc::new(FileCache { folder: files, sizes: Mutex::default() }),
+            _lock: lock,
+        })
     }
 
-    pub(crate) fn room(&self) -> io::Result<Room> {
-        Builder::new().prefix("attempt-").tempdir_in(self.folder.path()).map(Room)
+    pub(crate) fn create_attempt_dir(&self) -> io::Result<AttemptDir> {
+        Builder::new().prefix("attempt-").tempdir_in(self.folder.path()).map(AttemptDir)
     }
 
-    pub(crate) fn shelf(&self) -> Arc<Shelf> {
-        self.shelf.clone()
+    pub(crate) fn file_cache(&self) -> Arc<FileCache> {
+        self.file_cache.clone()
     }
 }
 
 /// Removes the folders of dead workers.
-fn sweep(among: &Path) {
+fn remove_abandoned_dirs(among: &Path) {
     let Ok(found) = std::fs::read_dir(among) else { return };
     for folder in found.filter_map(Result::ok).map(|entry| entry.path()) {
         let is_workers = folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
@@ -89,13 +93,13 @@ fn sweep(among: &Path) {
     }
 }
 
-impl Room {
+impl AttemptDir {
     pub(crate) fn path(&self) -> &Path {
         self.0.path()
     }
 
     /// Removes the folder with its contents.
-    pub(crate) async fn clear(self) {
+    pub(crate) async fn remove(self) {
         let path = self.0.path().to_owned();
         match spawn_blocking(move || self.0.close()).await {
             Ok(Ok(())) => {}
@@ -104,21 +108,27 @@ impl Room {
     }
 }
 
-impl Shelf {
+impl FileCache {
     /// Copies a file into an attempt's folder; a copy, because programs may modify their files.
-    pub(crate) async fn lay(&self, client: &Client, file: &Sent, into: &Path) -> Result<(), Trouble> {
-        let Sent { name, digest, is_executable, .. } = file;
-        file.check().map_err(|error| Trouble::Never(error.to_string()))?;
+    pub(crate) async fn copy_into(
+        &self,
+        client: &Client,
+        file: &UploadedFile,
+        into: &Path,
+    ) -> Result<(), AttemptError> {
+        let UploadedFile { name, digest, is_executable, .. } = file;
+        file.check().map_err(|error| AttemptError::Never(error.to_string()))?;
         let to = into.join(name);
         if let Some(folder) = to.parent() {
             fs::create_dir_all(folder).await?;
         }
-        let mut known = self.known.lock().await;
+        let mut known = self.sizes.lock().await;
         let kept = self.folder.join(digest);
         if !known.contains_key(digest) {
-            let gone = || Trouble::Never(format!("the cluster does not keep this file any more: {name}"));
-            let bytes = files::fetch(client, digest).await?.ok_or_else(gone)?;
-            while known.values().sum::<u64>() + bytes.len() as u64 > SHELF_BYTES_MAX {
+            let gone =
+                || AttemptError::Never(format!("the cluster does not keep this file any more: {name}"));
+            let bytes = files::download_file(client, digest).await?.ok_or_else(gone)?;
+            while known.values().sum::<u64>() + bytes.len() as u64 > CACHE_BYTES_MAX {
                 let Some((other, _)) = known.pop_first() else { break };
                 fs::remove_file(self.folder.join(other)).await?;
             }
@@ -137,17 +147,17 @@ mod tests {
 
     /// A worker's folder is removed on exit, or by the next worker after a crash; live workers' folders stay.
     #[test]
-    fn folders_of_the_dead_go() {
+    fn abandoned_folders_are_removed() {
         let among = tempfile::tempdir().unwrap();
-        let (one, killed) = (Workshop::open(among.path()).unwrap(), Workshop::open(among.path()).unwrap());
+        let (one, killed) = (WorkerDir::open(among.path()).unwrap(), WorkerDir::open(among.path()).unwrap());
         let left = killed.folder.path().to_owned();
-        let Workshop { folder, _lock, .. } = killed;
-        let (_, room) = (folder.keep(), one.room().unwrap());
+        let WorkerDir { folder, _lock, .. } = killed;
+        let (_, room) = (folder.keep(), one.create_attempt_dir().unwrap());
         std::fs::write(room.path().join("a"), "b").unwrap();
-        Workshop::open(among.path()).unwrap();
+        WorkerDir::open(among.path()).unwrap();
         assert!(left.exists() && room.path().exists(), "its lock is still held");
         drop(_lock);
-        let two = Workshop::open(among.path()).unwrap();
+        let two = WorkerDir::open(among.path()).unwrap();
         assert!(!left.exists() && room.path().exists());
         drop((room, one, two));
         let names = std::fs::read_dir(among.path()).unwrap().map(|entry| entry.unwrap().file_name());

@@ -5,7 +5,7 @@
 //! partitioned, or wake from a pause and assume that they still hold a task.
 //!
 //! # Vocabulary
-//! A **task** is an [`Order`] and its state; a **job** is all tasks that were submitted under one name. A **worker** is a
+//! A **task** is an [`TaskSpec`] and its state; a **job** is all tasks that were submitted under one name. A **worker** is a
 //! process with **executors**, one for each kind of task that it runs, and **slots**, one for each concurrent task. An
 //! **attempt** is one execution of a task; its **claim** is a key attached to the worker's lease.
 //!
@@ -16,7 +16,7 @@
 //!                  └────────────────────────────────────────────┴──────────────────────────────┘ until attempts are used up
 //! ```
 //! Every arrow is one transaction in the job's shard. A worker's writes for a task are conditional on its claim, so none
-//! takes effect once the claim is gone. [`Turn::transaction`] applies the same condition to an attempt's other writes.
+//! takes effect once the claim is gone. [`AttemptContext::transaction`] applies the same condition to an attempt's other writes.
 //!
 //! # Example
 //! ```no_run
@@ -74,25 +74,34 @@ mod workdir;
 mod worker;
 
 pub use encoding::{InvalidText, TextEncoding};
-pub use environment::Environment;
-pub use fence::Fence;
+pub use environment::ProgramEnvironment;
+pub use fence::WriteFence;
 pub use full_disk::name_full_directory;
-pub use hand::{Hand, HandFactory, LOOPBACK, Trouble, is_permanent};
+pub use hand::{AttemptError, ExecutorFactory, LOOPBACK, TaskExecutor, is_permanent};
 pub use job_watch::{JobSubscription, JobWatch};
-pub use order::{Known, Order, Sent, State};
-pub use orders::{Job, Orders, Present};
-pub use output::{Line, Output, OutputPosition, Truncation};
-pub use page::output_section;
-pub use piece::Stream;
-pub use program::Program;
-pub use roster::{Roster, WaitReason, WorkerStatus};
+pub use order::{TaskInfo, TaskSpec, TaskState, UploadedFile};
+pub use orders::{JobSummary, RegisteredWorker, WorkClient};
+pub use output::{AttemptOutput, LogLine, OutputPosition, OutputTruncation};
+pub use page::render_output;
+pub use piece::OutputStream;
+pub use program::ProgramExecutor;
+pub use roster::{WaitReason, WorkerRoster, WorkerStatus};
 pub use routes::output_response;
-pub use service::{Work, service};
+pub use service::{WorkService, service};
 pub use shebang::shebang_problem;
 pub use time_limit::time_limit;
-pub use turn::{Cause, Turn};
+pub use turn::{AttemptContext, StopCause};
 pub use workdir::WORKDIR_VARIABLE;
 pub use worker::{Worker, WorkerConfig};
+
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{
+    AttemptContext as Turn, AttemptError as Trouble, JobSummary as Job, LogLine as Line,
+    ProgramEnvironment as Environment, ProgramExecutor as Program, RegisteredWorker as Present,
+    StopCause as Cause, TaskExecutor as Hand, TaskInfo as Known, TaskSpec as Order, TaskState as State,
+    UploadedFile as Sent, WorkClient as Orders, WorkService as Work,
+};
 
 /// The space that stores tasks, which is also the service's name.
 pub const SPACE: &str = "work";

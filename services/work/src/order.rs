@@ -17,7 +17,7 @@ const ORDER_BYTES_MAX: usize = 256 << 10;
 const ATTEMPTS_MAX: u32 = 1_000;
 
 /// The default number of attempts.
-const ATTEMPTS: u32 = 3;
+const ATTEMPTS_DEFAULT: u32 = 3;
 
 /// The failure reason of an attempt whose worker's lease expired.
 pub(crate) const WORKER_LOST: &str = "the worker was lost";
@@ -28,21 +28,22 @@ pub(crate) const TIMED_OUT: &str = "timed out: ";
 /// The specification of a task, identified by its job and its name. Submitting it twice creates one task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Order {
+#[schemars(rename = "Order")]
+pub struct TaskSpec {
     /// The job: any text without braces and control characters.
     #[serde(default)]
     pub job: String,
     /// The task's name within the job, with the same rules.
     pub name: String,
-    /// The kind of [`Hand`](crate::Hand) that runs it.
+    /// The kind of [`TaskExecutor`](crate::TaskExecutor) that runs it.
     pub kind: String,
     /// The parameters for that executor.
     pub what: Value,
     /// Files to place in the attempt's folder before it starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub files: Vec<Sent>,
+    pub files: Vec<UploadedFile>,
     /// The maximum number of attempts, including those whose worker was lost.
-    #[serde(default = "attempts")]
+    #[serde(default = "default_attempts")]
     pub attempts_max: u32,
     /// The timeout of one attempt, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -52,15 +53,15 @@ pub struct Order {
     pub on: Option<String>,
 }
 
-fn attempts() -> u32 {
-    ATTEMPTS
+fn default_attempts() -> u32 {
+    ATTEMPTS_DEFAULT
 }
 
 /// A file that the cluster keeps as long as a job needs it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "File")]
-pub struct Sent {
+pub struct UploadedFile {
     /// Its path in the attempt's folder.
     pub name: String,
     /// The SHA-256 of its bytes, in hexadecimal.
@@ -75,12 +76,12 @@ pub struct Sent {
 /// A task with its current state.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "Task")]
-pub struct Known {
+pub struct TaskInfo {
     /// Its specification.
-    pub order: Order,
+    pub order: TaskSpec,
     /// Its state.
     #[serde(flatten)]
-    pub state: State,
+    pub state: TaskState,
     /// Whether the task was cancelled and its worker is still stopping it. No other worker starts it until then.
     pub is_ending: bool,
     /// The number of the last started attempt; 0 before the first.
@@ -104,7 +105,7 @@ pub struct Known {
     pub(crate) is_abandoned: bool,
 }
 
-impl Known {
+impl TaskInfo {
     /// When the running attempt started, in cluster time; `None` unless the task runs. Use it to measure how long the attempt takes:
     /// the other times here are wall time, which can step.
     pub fn attempt_started_ms(&self) -> Option<u64> {
@@ -114,14 +115,14 @@ impl Known {
     /// Why the latest attempt failed; `None` while it runs, and if it succeeded or was cancelled.
     pub fn last_failure(&self) -> Option<&str> {
         match &self.state {
-            State::Failed { why } => Some(why),
-            State::Waiting if self.is_abandoned => Some(WORKER_LOST),
-            State::Waiting => self.why.as_deref(),
-            State::Running { .. } | State::Done { .. } | State::Cancelled => None,
+            TaskState::Failed { why } => Some(why),
+            TaskState::Waiting if self.is_abandoned => Some(WORKER_LOST),
+            TaskState::Waiting => self.why.as_deref(),
+            TaskState::Running { .. } | TaskState::Done { .. } | TaskState::Cancelled => None,
         }
     }
 
-    /// Whether the latest attempt exceeded [`Order::time_max_ms`].
+    /// Whether the latest attempt exceeded [`TaskSpec::time_max_ms`].
     pub fn is_timed_out(&self) -> bool {
         // Workers of older releases write the second form.
         self.last_failure()
@@ -132,7 +133,8 @@ impl Known {
 /// The state of a task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "lowercase")]
-pub enum State {
+#[schemars(rename = "State")]
+pub enum TaskState {
     /// No worker has claimed it.
     Waiting,
     /// A worker is running it.
@@ -158,7 +160,7 @@ pub enum State {
     Cancelled,
 }
 
-impl State {
+impl TaskState {
     /// Whether the state is final.
     pub fn is_over(&self) -> bool {
         matches!(self, Self::Done { .. } | Self::Failed { .. } | Self::Cancelled)
@@ -176,7 +178,7 @@ impl State {
     }
 }
 
-impl Order {
+impl TaskSpec {
     /// A task without files, a timeout or a specific worker.
     pub fn new(
         job: impl Into<String>,
@@ -190,7 +192,7 @@ impl Order {
             kind: kind.into(),
             what,
             files: Vec::new(),
-            attempts_max: ATTEMPTS,
+            attempts_max: ATTEMPTS_DEFAULT,
             time_max_ms: None,
             on: None,
         }
@@ -210,7 +212,7 @@ impl Order {
         if self.time_max_ms == Some(0) {
             return Err(bad_request("time_max_ms must be above 0".to_owned()));
         }
-        self.files.iter().try_for_each(Sent::check)?;
+        self.files.iter().try_for_each(UploadedFile::check)?;
         let bytes = serde_json::to_vec(self).map_or(usize::MAX, |text| text.len());
         if bytes > ORDER_BYTES_MAX {
             return Err(bad_request(format!("order is longer than {ORDER_BYTES_MAX} bytes: {bytes}")));
@@ -219,7 +221,7 @@ impl Order {
     }
 }
 
-impl Sent {
+impl UploadedFile {
     /// Rejects a name that escapes the attempt's folder, and an invalid digest.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let is_plain = |part: Component<'_>| matches!(part, Component::Normal(_));
@@ -250,24 +252,24 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn sent(name: &str) -> Sent {
-        Sent { name: name.to_owned(), digest: "0".repeat(64), bytes: 0, is_executable: false }
+    fn sent(name: &str) -> UploadedFile {
+        UploadedFile { name: name.to_owned(), digest: "0".repeat(64), bytes: 0, is_executable: false }
     }
 
     /// A task is rejected if its names are invalid, or a file would be outside the attempt's folder.
     #[test]
-    fn bad_orders_are_refused() {
-        let good = Order::new("words", "map/1", "program", json!({}));
+    fn invalid_specs_are_rejected() {
+        let good = TaskSpec::new("words", "map/1", "program", json!({}));
         good.check().unwrap();
         for bad in [
-            Order { job: String::new(), ..good.clone() },
-            Order { job: "a}b".into(), ..good.clone() },
-            Order { name: "a\nb".into(), ..good.clone() },
-            Order { name: "a".repeat(257), ..good.clone() },
-            Order { attempts_max: 0, ..good.clone() },
-            Order { time_max_ms: Some(0), ..good.clone() },
-            Order { what: json!("a".repeat(ORDER_BYTES_MAX)), ..good.clone() },
-            Order { files: vec![Sent { digest: "A".repeat(64), ..sent("a") }], ..good.clone() },
+            TaskSpec { job: String::new(), ..good.clone() },
+            TaskSpec { job: "a}b".into(), ..good.clone() },
+            TaskSpec { name: "a\nb".into(), ..good.clone() },
+            TaskSpec { name: "a".repeat(257), ..good.clone() },
+            TaskSpec { attempts_max: 0, ..good.clone() },
+            TaskSpec { time_max_ms: Some(0), ..good.clone() },
+            TaskSpec { what: json!("a".repeat(ORDER_BYTES_MAX)), ..good.clone() },
+            TaskSpec { files: vec![UploadedFile { digest: "A".repeat(64), ..sent("a") }], ..good.clone() },
         ] {
             assert!(bad.check().is_err(), "{bad:?}");
         }
@@ -279,12 +281,13 @@ mod tests {
 
     /// A task submitted over HTTP needs only a name, a kind and its parameters.
     #[test]
-    fn orders_are_read() {
-        let order: Order =
+    fn minimal_specs_are_parsed() {
+        let order: TaskSpec =
             serde_json::from_value(json!({"name": "a", "kind": "program", "what": 1})).unwrap();
-        assert_eq!((order.attempts_max, order.files.len(), order.on), (ATTEMPTS, 0, None));
+        assert_eq!((order.attempts_max, order.files.len(), order.on), (ATTEMPTS_DEFAULT, 0, None));
         assert!(
-            serde_json::from_value::<Order>(json!({"name": "a", "kind": "b", "what": 1, "who": 2})).is_err()
+            serde_json::from_value::<TaskSpec>(json!({"name": "a", "kind": "b", "what": 1, "who": 2}))
+                .is_err()
         );
     }
 }

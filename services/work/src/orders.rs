@@ -1,16 +1,16 @@
 //! The client that submits, reads and cancels tasks.
 
 use crate::SPACE;
-use crate::claim::{bury, call_off};
-use crate::fence::Fence;
+use crate::claim::{fail_lost_task, write_cancellation};
+use crate::fence::WriteFence;
 use crate::files;
-use crate::following::{Following, Tasks, list};
-use crate::names::{self, JOBS, Part, Place, WORKERS};
-use crate::order::{Known, Order, Sent, State, WORKER_LOST, check_name};
-use crate::output::{self, AttemptState, Line, Output, OutputPosition};
-use crate::queue::Free;
-use crate::record::{Begun, End, Open, Record};
-use crate::roster::{Roster, WorkerStatus};
+use crate::following::{JobCaches, JobTaskSet, scan_tasks};
+use crate::names::{self, JOBS, TaskId, TaskKeyKind, WORKERS};
+use crate::order::{TaskInfo, TaskSpec, TaskState, UploadedFile, WORKER_LOST, check_name};
+use crate::output::{self, AttemptOutput, AttemptState, LogLine, OutputPosition};
+use crate::queue::ClaimCandidate;
+use crate::record::{AttemptStart, QueuedTask, TaskOutcome, TaskRecord};
+use crate::roster::{WorkerRoster, WorkerStatus};
 use bytes::Bytes;
 use client::{
     Client, Code, Error, Operation, Range, Reply, Transacted, Transaction, Value, WritePrecondition,
@@ -25,30 +25,31 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// The limits of one transaction, in tasks and in bytes.
-const TASKS_AT_ONCE: usize = 200;
-const BYTES_AT_ONCE: usize = 512 << 10;
+const BATCH_TASKS_MAX: usize = 200;
+const BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// The number of keys deleted per transaction.
-const KEYS_AT_ONCE: usize = 500;
+const DELETE_KEYS_MAX: usize = 500;
 
 /// The number of tasks cancelled concurrently.
-const SIDE_BY_SIDE: usize = 16;
+const CONCURRENCY: usize = 16;
 
 /// The delay after a transaction whose outcome is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A client for the task queue. Clones are cheap and equivalent.
 #[derive(Clone, Debug)]
-pub struct Orders {
+pub struct WorkClient {
     root: Client,
     space: Client,
-    following: Following,
-    fence: Option<Fence>,
+    caches: JobCaches,
+    fence: Option<WriteFence>,
 }
 
 /// A job's name and submission time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-pub struct Job {
+#[schemars(rename = "Job")]
+pub struct JobSummary {
     /// Its name.
     pub name: String,
     /// When its first task was submitted, in ms since 1970.
@@ -57,7 +58,7 @@ pub struct Job {
 
 /// A registered worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Present {
+pub struct RegisteredWorker {
     /// Its name.
     pub name: String,
     /// How many tasks it runs concurrently.
@@ -66,21 +67,16 @@ pub struct Present {
     pub kinds: BTreeSet<String>,
 }
 
-impl Orders {
+impl WorkClient {
     /// A client for the cluster's tasks, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
-        Self {
-            root: client.clone(),
-            space: client.space(SPACE),
-            following: Following::default(),
-            fence: None,
-        }
+        Self { root: client.clone(), space: client.space(SPACE), caches: JobCaches::default(), fence: None }
     }
 
     /// A handle that submits, cancels, reopens and forgets tasks only while `fence` holds. Once it does not, these calls fail with
     /// [`Error::VersionMismatch`]: read again, and decide again.
     #[must_use]
-    pub fn fenced(&self, fence: Fence) -> Self {
+    pub fn fenced(&self, fence: WriteFence) -> Self {
         Self { fence: Some(fence), ..self.clone() }
     }
 
@@ -114,44 +110,44 @@ impl Orders {
     /// # Errors
     /// [`Error::Rejected`] if a task is invalid or names a file that was not uploaded; after other errors some may have been
     /// submitted, so retry.
-    pub async fn hand_in(&self, orders: &[Order]) -> Result<(), Error> {
-        orders.iter().try_for_each(Order::check)?;
-        match self.hand_in_once(orders).await {
+    pub async fn hand_in(&self, orders: &[TaskSpec]) -> Result<(), Error> {
+        orders.iter().try_for_each(TaskSpec::check)?;
+        match self.submit_once(orders).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
                 ensure_service_space(&self.root, SPACE).await?;
-                self.hand_in_once(orders).await
+                self.submit_once(orders).await
             }
             handed_in => handed_in,
         }
     }
 
-    async fn hand_in_once(&self, orders: &[Order]) -> Result<(), Error> {
+    async fn submit_once(&self, orders: &[TaskSpec]) -> Result<(), Error> {
         if orders.is_empty() {
             return Ok(());
         }
         let time = self.root.time().await?;
         // Create the job's key first, so that its files do not look unreferenced.
         for job in orders.iter().map(|order| &*order.job).collect::<BTreeSet<_>>() {
-            let absent = self.transaction().when(names::job(job), WritePrecondition::Absent);
-            self.commit_idempotent(absent.put(names::job(job), time.wall_ms().to_string())).await?;
+            let absent = self.transaction().when(names::job_key(job), WritePrecondition::Absent);
+            self.commit_idempotent(absent.put(names::job_key(job), time.wall_ms().to_string())).await?;
         }
-        files::need(&self.space, orders).await?;
+        files::retain_task_files(&self.space, orders).await?;
         let mut some = Vec::new();
         let (mut bytes, mut job) = (0, "");
         for order in orders {
-            let record = Record::new(order.clone(), time);
+            let record = TaskRecord::new(order.clone(), time);
             let (place, record, open) =
-                (Place::new(&order.job, &order.name), to_json(&record), to_json(&record.open()));
+                (TaskId::new(&order.job, &order.name), to_json(&record), to_json(&record.queue_entry()));
             let length = record.len() + open.len();
             // One transaction per job keeps each commit in a single shard.
-            if order.job != job || some.len() == TASKS_AT_ONCE || bytes + length > BYTES_AT_ONCE {
-                self.add(std::mem::take(&mut some)).await?;
+            if order.job != job || some.len() == BATCH_TASKS_MAX || bytes + length > BATCH_BYTES_MAX {
+                self.create_tasks(std::mem::take(&mut some)).await?;
                 (bytes, job) = (0, &order.job);
             }
             bytes += length;
             some.push((place, record, open));
         }
-        self.add(some).await
+        self.create_tasks(some).await
     }
 
     /// Submits one task if `expect` holds for a key in some space. Returns whether the task exists afterwards, even from an
@@ -161,15 +157,16 @@ impl Orders {
     /// As [`hand_in`](Self::hand_in).
     pub async fn hand_in_while(
         &self,
-        order: &Order,
+        order: &TaskSpec,
         (space, key, expect): (&str, &str, WritePrecondition),
     ) -> Result<bool, Error> {
         order.check()?;
         if !order.files.is_empty() {
-            files::need(&self.space, std::slice::from_ref(order)).await?;
+            files::retain_task_files(&self.space, std::slice::from_ref(order)).await?;
         }
-        let (place, time) = (Place::new(&order.job, &order.name), self.root.time().await?);
-        let (record, key_of_record) = (Record::new(order.clone(), time), place.part(Part::Record));
+        let (place, time) = (TaskId::new(&order.job, &order.name), self.root.time().await?);
+        let (record, key_of_record) =
+            (TaskRecord::new(order.clone(), time), place.state_key(TaskKeyKind::Record));
         loop {
             let held = self
                 .transaction()
@@ -178,9 +175,9 @@ impl Orders {
                 .when(key, expect);
             let held = held
                 .space(SPACE)
-                .put(names::job(&order.job), record.since_ms.to_string())
+                .put(names::job_key(&order.job), record.since_ms.to_string())
                 .put(&key_of_record, to_json(&record))
-                .put(place.open(), to_json(&record.open()));
+                .put(place.open_key(), to_json(&record.queue_entry()));
             match self.commit(held.otherwise().get(&key_of_record)).await {
                 Ok(done) => return Ok(done.held || done.results.iter().any(Option::is_some)),
                 Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
@@ -193,19 +190,19 @@ impl Orders {
     }
 
     /// Creates the tasks that do not exist yet.
-    async fn add(&self, mut tasks: Vec<(Place, String, String)>) -> Result<(), Error> {
+    async fn create_tasks(&self, mut tasks: Vec<(TaskId, String, String)>) -> Result<(), Error> {
         // A duplicate would change one key twice.
         let mut seen = BTreeSet::new();
         tasks.retain(|(place, ..)| seen.insert(place.clone()));
         while !tasks.is_empty() {
             let mut all = self.transaction();
             for (place, record, open) in &tasks {
-                let key = place.part(Part::Record);
-                all = all.when(&key, WritePrecondition::Absent).put(&key, record).put(place.open(), open);
+                let key = place.state_key(TaskKeyKind::Record);
+                all = all.when(&key, WritePrecondition::Absent).put(&key, record).put(place.open_key(), open);
             }
             all = all.otherwise();
             for (place, ..) in &tasks {
-                all = all.get(place.part(Part::Record));
+                all = all.get(place.state_key(TaskKeyKind::Record));
             }
             match self.commit(all).await {
                 Ok(added) if added.held => return Ok(()),
@@ -224,44 +221,47 @@ impl Orders {
     ///
     /// # Errors
     /// As any read.
-    pub async fn look(&self, job: &str) -> Result<Vec<Known>, Error> {
+    pub async fn look(&self, job: &str) -> Result<Vec<TaskInfo>, Error> {
         check_name("job", job)?;
-        Ok(list(&self.space, job).await?.known())
+        Ok(scan_tasks(&self.space, job).await?.statuses())
     }
 
     /// One task of a job.
     ///
     /// # Errors
     /// As any read.
-    pub async fn one(&self, job: &str, name: &str) -> Result<Option<Known>, Error> {
+    pub async fn one(&self, job: &str, name: &str) -> Result<Option<TaskInfo>, Error> {
         check_name("job", job)?;
-        let place = Place::new(job, name);
-        let parts = [Part::Begun, Part::Progress, Part::Running, Part::Record].map(|part| place.part(part));
-        let found = parts.iter().zip(self.values(&parts).await?).filter_map(|(key, value)| {
+        let place = TaskId::new(job, name);
+        let parts = [TaskKeyKind::Begun, TaskKeyKind::Progress, TaskKeyKind::Running, TaskKeyKind::Record]
+            .map(|part| place.state_key(part));
+        let found = parts.iter().zip(self.get_values(&parts).await?).filter_map(|(key, value)| {
             let Value { bytes: value, version, revision } = value?;
             Some(client::Record { key: Bytes::copy_from_slice(key.as_bytes()), value, version, revision })
         });
-        Ok(Tasks::listed(job, &found.collect::<Vec<_>>()).known().pop())
+        Ok(JobTaskSet::from_scan(job, &found.collect::<Vec<_>>()).statuses().pop())
     }
 
     /// Waits, without a timeout, until the tasks differ from `seen`, and returns all of them.
     ///
     /// # Errors
     /// If the cluster rejects the watch.
-    pub async fn changed(&self, job: &str, seen: &[Known]) -> Result<Vec<Known>, Error> {
+    pub async fn changed(&self, job: &str, seen: &[TaskInfo]) -> Result<Vec<TaskInfo>, Error> {
         check_name("job", job)?;
-        self.following.changed(&self.space, job, seen).await
+        self.caches.wait_for_change(&self.space, job, seen).await
     }
 
     /// Cancels a task, or all tasks of a job if `name` is `None`. Finished tasks are unchanged. Running attempts stop soon
-    /// after: see [`Known::is_ending`].
+    /// after: see [`TaskInfo::is_ending`].
     ///
     /// # Errors
     /// If some tasks may not have been cancelled; retry.
     pub async fn cancel(&self, job: &str, name: Option<&str>) -> Result<(), Error> {
-        let places = self.places(job, name).await?.into_iter().map(Ok);
+        let places = self.task_ids(job, name).await?.into_iter().map(Ok);
         let at_ms = self.root.time().await?.wall_ms();
-        stream::iter(places).try_for_each_concurrent(SIDE_BY_SIDE, |place| self.call_off(place, at_ms)).await
+        stream::iter(places)
+            .try_for_each_concurrent(CONCURRENCY, |place| self.cancel_task(place, at_ms))
+            .await
     }
 
     /// Retries a job's failed and cancelled tasks, or the named task however it ended. No task starts before its last
@@ -270,21 +270,21 @@ impl Orders {
     /// # Errors
     /// If some tasks may not have been reopened; retry.
     pub async fn again(&self, job: &str, name: Option<&str>) -> Result<(), Error> {
-        let places = self.places(job, name).await?.into_iter().map(Ok);
-        let reopen = |place| self.reopen(place, name.is_some());
-        stream::iter(places).try_for_each_concurrent(SIDE_BY_SIDE, reopen).await
+        let places = self.task_ids(job, name).await?.into_iter().map(Ok);
+        let reopen = |place| self.reopen_task(place, name.is_some());
+        stream::iter(places).try_for_each_concurrent(CONCURRENCY, reopen).await
     }
 
     /// Reopens a task that is over, unless it has been reopened since it was `seen`.
     ///
     /// # Errors
     /// [`Error::NotFound`] if the task was forgotten; after any other error, call again.
-    pub async fn again_if_unchanged(&self, seen: &Known) -> Result<(), Error> {
-        self.change(&Place::new(&seen.order.job, &seen.order.name), |record| {
-            let End { at_ms, state } = record.end.as_ref()?;
+    pub async fn retry_if_unchanged(&self, seen: &TaskInfo) -> Result<(), Error> {
+        self.update_record(&TaskId::new(&seen.order.job, &seen.order.name), |record| {
+            let TaskOutcome { at_ms, state } = record.end.as_ref()?;
             let is_unchanged =
                 (record.attempt, state, Some(*at_ms)) == (seen.attempt, &seen.state, seen.until_ms);
-            is_unchanged.then(|| Record { end: None, ..record.clone() })
+            is_unchanged.then(|| TaskRecord { end: None, ..record.clone() })
         })
         .await
     }
@@ -294,46 +294,46 @@ impl Orders {
     ///
     /// # Errors
     /// As any write; call again.
-    pub async fn fail_if_lost(&self, task: &Known) -> Result<(), Error> {
+    pub async fn fail_if_lost(&self, task: &TaskInfo) -> Result<(), Error> {
         if !task.is_abandoned {
             return Ok(());
         }
-        let place = Place::new(&task.order.job, &task.order.name);
-        let found = self.space.get(place.open()).await?;
-        let open = found.as_ref().and_then(|found| from_json::<Open>(&found.bytes));
+        let place = TaskId::new(&task.order.job, &task.order.name);
+        let found = self.space.get(place.open_key()).await?;
+        let open = found.as_ref().and_then(|found| from_json::<QueuedTask>(&found.bytes));
         let Some(open) = open.filter(|open| open.left == 0) else { return Ok(()) };
-        let free = Free { place, open, expect: Value::unchanged(found.as_ref()) };
-        bury(&self.space, &free, self.root.time().await?.wall_ms()).await
+        let free = ClaimCandidate { task_id: place, open, expect: Value::unchanged(found.as_ref()) };
+        fail_lost_task(&self.space, &free, self.root.time().await?.wall_ms()).await
     }
 
     /// The ids of a job's tasks, or of the named one.
-    async fn places(&self, job: &str, name: Option<&str>) -> Result<Vec<Place>, Error> {
+    async fn task_ids(&self, job: &str, name: Option<&str>) -> Result<Vec<TaskId>, Error> {
         check_name("job", job)?;
         match name {
-            Some(name) => Ok(vec![Place::new(job, name)]),
-            None => Ok(self.look(job).await?.iter().map(|task| Place::new(job, &task.order.name)).collect()),
+            Some(name) => Ok(vec![TaskId::new(job, name)]),
+            None => Ok(self.look(job).await?.iter().map(|task| TaskId::new(job, &task.order.name)).collect()),
         }
     }
 
-    async fn call_off(&self, place: Place, at_ms: u64) -> Result<(), Error> {
-        self.change(&place, |record| {
-            let end = Some(End { at_ms, state: State::Cancelled });
-            record.end.is_none().then(|| Record { end, ..record.clone() })
+    async fn cancel_task(&self, place: TaskId, at_ms: u64) -> Result<(), Error> {
+        self.update_record(&place, |record| {
+            let end = Some(TaskOutcome { at_ms, state: TaskState::Cancelled });
+            record.end.is_none().then(|| TaskRecord { end, ..record.clone() })
         })
         .await
     }
 
-    async fn reopen(&self, place: Place, is_named: bool) -> Result<(), Error> {
-        self.change(&place, |record| {
-            let End { state, .. } = record.end.as_ref()?;
-            let is_wanted = is_named || !matches!(state, State::Done { .. });
-            is_wanted.then(|| Record { end: None, ..record.clone() })
+    async fn reopen_task(&self, place: TaskId, is_named: bool) -> Result<(), Error> {
+        self.update_record(&place, |record| {
+            let TaskOutcome { state, .. } = record.end.as_ref()?;
+            let is_wanted = is_named || !matches!(state, TaskState::Done { .. });
+            is_wanted.then(|| TaskRecord { end: None, ..record.clone() })
         })
         .await
     }
 
     /// Reads several keys; all are `None` if the space does not exist yet.
-    async fn values<const COUNT: usize>(
+    async fn get_values<const COUNT: usize>(
         &self,
         keys: &[String; COUNT],
     ) -> Result<[Option<Value>; COUNT], Error> {
@@ -349,28 +349,33 @@ impl Orders {
     }
 
     /// Updates a task's record with `change`, and its queue keys to match.
-    async fn change(
+    async fn update_record(
         &self,
-        place: &Place,
-        change: impl Fn(&Record) -> Option<Record> + Send,
+        place: &TaskId,
+        change: impl Fn(&TaskRecord) -> Option<TaskRecord> + Send,
     ) -> Result<(), Error> {
-        let keys = [Part::Record, Part::Begun, Part::Running].map(|part| place.part(part));
+        let keys =
+            [TaskKeyKind::Record, TaskKeyKind::Begun, TaskKeyKind::Running].map(|part| place.state_key(part));
         let [key, _, running_key] = &keys;
         loop {
-            let [found, begun, running] = self.values(&keys).await?;
-            let record =
-                found.as_ref().and_then(|found| from_json::<Record>(&found.bytes)).ok_or(Error::NotFound)?;
+            let [found, begun, running] = self.get_values(&keys).await?;
+            let record = found
+                .as_ref()
+                .and_then(|found| from_json::<TaskRecord>(&found.bytes))
+                .ok_or(Error::NotFound)?;
             // Until the task ends, only the `begun` key has the last attempt's number.
-            let attempt = begun.and_then(|begun| from_json::<Begun>(&begun.bytes));
+            let attempt = begun.and_then(|begun| from_json::<AttemptStart>(&begun.bytes));
             let attempt = attempt.map_or(0, |begun| begun.attempt).max(record.attempt);
-            let Some(next) = change(&Record { attempt, ..record }) else { return Ok(()) };
+            let Some(next) = change(&TaskRecord { attempt, ..record }) else { return Ok(()) };
             let unchanged = self
                 .transaction()
                 .when(key, Value::unchanged(found.as_ref()))
                 .when(running_key, Value::unchanged(running.as_ref()));
             let transaction = match next.end {
-                Some(_) => call_off(unchanged, place, &next, running.as_ref()),
-                None => unchanged.put(key, to_json(&next)).put(place.open(), to_json(&next.open())),
+                Some(_) => write_cancellation(unchanged, place, &next, running.as_ref()),
+                None => {
+                    unchanged.put(key, to_json(&next)).put(place.open_key(), to_json(&next.queue_entry()))
+                }
             };
             match self.commit(transaction).await {
                 Ok(changed) if changed.held => return Ok(()),
@@ -390,11 +395,11 @@ impl Orders {
     /// If some data may remain; retry.
     pub async fn forget(&self, job: &str) -> Result<(), Error> {
         check_name("job", job)?;
-        for prefix in names::all(job) {
-            self.remove(&prefix).await?;
+        for prefix in names::job_prefixes(job) {
+            self.delete_prefix(&prefix).await?;
         }
         // Delete the job's key last, so that an interrupted deletion can be repeated.
-        or_empty(self.commit(self.transaction().delete(names::job(job))).await.map(drop))
+        or_empty(self.commit(self.transaction().delete(names::job_key(job))).await.map(drop))
     }
 
     /// Deletes one task of a job with its logs, if the task has ended.
@@ -403,22 +408,22 @@ impl Orders {
     /// If some data may remain; retry.
     pub async fn forget_one(&self, job: &str, name: &str) -> Result<(), Error> {
         check_name("job", job)?;
-        let place = Place::new(job, name);
-        let keys = [Part::Record, Part::Running].map(|part| place.part(part));
-        let [found, running] = self.values(&keys).await?;
-        let record = found.as_ref().and_then(|found| from_json::<Record>(&found.bytes));
+        let place = TaskId::new(job, name);
+        let keys = [TaskKeyKind::Record, TaskKeyKind::Running].map(|part| place.state_key(part));
+        let [found, running] = self.get_values(&keys).await?;
+        let record = found.as_ref().and_then(|found| from_json::<TaskRecord>(&found.bytes));
         if running.is_some() || record.is_none_or(|record| record.end.is_none()) {
             return Ok(());
         }
-        self.remove(&place.logs()).await?;
+        self.delete_prefix(&place.logs_prefix()).await?;
         // Delete the record last, so that an interrupted deletion can be repeated. The other keys went when the task ended.
         let unchanged = self.transaction().when(&keys[0], Value::unchanged(found.as_ref()));
         self.commit_idempotent(unchanged.delete(&keys[0])).await
     }
 
-    async fn remove(&self, prefix: &str) -> Result<(), Error> {
+    async fn delete_prefix(&self, prefix: &str) -> Result<(), Error> {
         let mut pages = self.space.scan(Range {
-            page_records: u32::try_from(KEYS_AT_ONCE).unwrap_or(u32::MAX),
+            page_records: u32::try_from(DELETE_KEYS_MAX).unwrap_or(u32::MAX),
             ..Range::prefix(prefix)
         });
         while let Some(page) = or_empty(pages.next_page().await)? {
@@ -434,45 +439,46 @@ impl Orders {
     ///
     /// # Errors
     /// As any read.
-    pub async fn log(&self, job: &str, name: &str, attempt: u32, after: u64) -> Result<Vec<Line>, Error> {
+    pub async fn log(&self, job: &str, name: &str, attempt: u32, after: u64) -> Result<Vec<LogLine>, Error> {
         let Some(task) = self.one(job, name).await? else { return Ok(Vec::new()) };
         let pieces =
-            output::fetch(&self.space, &Place::new(job, name), attempt, OutputPosition::default()).await?;
-        Ok(output::lines(&pieces, after, attempt_state(&task, attempt)))
+            output::fetch_chunks(&self.space, &TaskId::new(job, name), attempt, OutputPosition::default())
+                .await?;
+        Ok(output::decode_lines(&pieces, after, attempt_state(&task, attempt)))
     }
 
     /// The exact output of an attempt at `task`, and what is missing from it.
     ///
     /// # Errors
     /// As any read.
-    pub async fn output(&self, task: &Known, attempt: u32) -> Result<Output, Error> {
+    pub async fn output(&self, task: &TaskInfo, attempt: u32) -> Result<AttemptOutput, Error> {
         self.output_from(task, attempt, OutputPosition::default()).await
     }
 
-    /// Like `output`, from an earlier [`Output::next`] on. No more follows once `task` shows that the attempt has ended.
+    /// Like `output`, from an earlier [`AttemptOutput::next`] on. No more follows once `task` shows that the attempt has ended.
     ///
     /// # Errors
     /// As any read.
     pub async fn output_from(
         &self,
-        task: &Known,
+        task: &TaskInfo,
         attempt: u32,
         from: OutputPosition,
-    ) -> Result<Output, Error> {
-        let place = Place::new(&task.order.job, &task.order.name);
-        let pieces = output::fetch(&self.space, &place, attempt, from).await?;
-        Ok(Output::decode(&pieces, from, attempt_state(task, attempt)))
+    ) -> Result<AttemptOutput, Error> {
+        let place = TaskId::new(&task.order.job, &task.order.name);
+        let pieces = output::fetch_chunks(&self.space, &place, attempt, from).await?;
+        Ok(AttemptOutput::decode(&pieces, from, attempt_state(task, attempt)))
     }
 
     /// Uploads a file for tasks that are submitted within ten minutes. Identical content is stored once.
     ///
     /// # Errors
     /// [`Error::Rejected`] if the file is too large, or its name escapes the folder.
-    pub async fn send(&self, name: &str, bytes: Bytes, is_executable: bool) -> Result<Sent, Error> {
-        match files::send(&self.space, name, &bytes, is_executable).await {
+    pub async fn send(&self, name: &str, bytes: Bytes, is_executable: bool) -> Result<UploadedFile, Error> {
+        match files::upload_file(&self.space, name, &bytes, is_executable).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
                 ensure_service_space(&self.root, SPACE).await?;
-                files::send(&self.space, name, &bytes, is_executable).await
+                files::upload_file(&self.space, name, &bytes, is_executable).await
             }
             sent => sent,
         }
@@ -482,23 +488,23 @@ impl Orders {
     ///
     /// # Errors
     /// [`Error::Rejected`] if a file was not uploaded, or has been removed.
-    pub async fn hold(&self, name: &str, files: &[Sent]) -> Result<(), Error> {
+    pub async fn hold(&self, name: &str, files: &[UploadedFile]) -> Result<(), Error> {
         check_name("holder", name)?;
-        let holder = names::holder(name);
+        let holder = names::holder_key(name);
         self.space.put(&holder, "").await?;
         for file in files {
-            files::stay(&self.space, &file.digest, &holder).await?;
+            files::retain_file(&self.space, &file.digest, &holder).await?;
         }
         Ok(())
     }
 
     /// Adds the release of some files held under that name to `transaction`. A concurrent holder must detect this through
     /// the transaction's other writes. Keys added afterwards are in the space of tasks.
-    pub fn let_go_of(transaction: Transaction, name: &str, files: &[&Sent]) -> Transaction {
-        let holder = names::holder(name);
+    pub fn let_go_of(transaction: Transaction, name: &str, files: &[&UploadedFile]) -> Transaction {
+        let holder = names::holder_key(name);
         // A duplicate would change one key twice.
         let digests: BTreeSet<&str> = files.iter().map(|file| &*file.digest).collect();
-        let uses = digests.into_iter().map(|digest| files::use_key(digest, &holder));
+        let uses = digests.into_iter().map(|digest| files::reference_key(digest, &holder));
         uses.fold(transaction.space(SPACE), Transaction::delete)
     }
 
@@ -507,7 +513,7 @@ impl Orders {
     /// # Errors
     /// If they may still be held.
     pub async fn let_go(&self, name: &str) -> Result<(), Error> {
-        match self.space.delete(names::holder(name)).await {
+        match self.space.delete(names::holder_key(name)).await {
             Ok(_) | Err(Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -517,19 +523,20 @@ impl Orders {
     ///
     /// # Errors
     /// As any read.
-    pub async fn jobs(&self) -> Result<Vec<Job>, Error> {
+    pub async fn jobs(&self) -> Result<Vec<JobSummary>, Error> {
         let job = |found: client::Record| {
             let since_ms = str::from_utf8(&found.value).ok()?.parse().ok()?;
-            Some(Job { name: names::job_of(&found.key)?, since_ms })
+            Some(JobSummary { name: names::parse_job_key(&found.key)?, since_ms })
         };
-        let mut jobs: Vec<Job> = scan_prefix(&self.space, JOBS).await?.into_iter().filter_map(job).collect();
+        let mut jobs: Vec<JobSummary> =
+            scan_prefix(&self.space, JOBS).await?.into_iter().filter_map(job).collect();
         jobs.sort_by_key(|job| std::cmp::Reverse(job.since_ms));
         Ok(jobs)
     }
 
     /// Whether [`jobs`](Self::jobs) lists this job, which it may do without any tasks.
     pub(crate) async fn has_job(&self, job: &str) -> Result<bool, Error> {
-        let [found] = self.values(&[names::job(job)]).await?;
+        let [found] = self.get_values(&[names::job_key(job)]).await?;
         Ok(found.is_some())
     }
 
@@ -537,8 +544,8 @@ impl Orders {
     ///
     /// # Errors
     /// As any read.
-    pub async fn workers(&self) -> Result<Vec<Present>, Error> {
-        let present = |WorkerStatus { name, slots, kinds, .. }| Present { name, slots, kinds };
+    pub async fn workers(&self) -> Result<Vec<RegisteredWorker>, Error> {
+        let present = |WorkerStatus { name, slots, kinds, .. }| RegisteredWorker { name, slots, kinds };
         Ok(self.roster().await?.workers().iter().cloned().map(present).collect())
     }
 
@@ -546,13 +553,13 @@ impl Orders {
     ///
     /// # Errors
     /// As any read.
-    pub async fn roster(&self) -> Result<Roster, Error> {
-        Ok(Roster::listed(&scan_prefix(&self.space, WORKERS).await?))
+    pub async fn roster(&self) -> Result<WorkerRoster, Error> {
+        Ok(WorkerRoster::from_records(&scan_prefix(&self.space, WORKERS).await?))
     }
 }
 
-fn attempt_state(task: &Known, attempt: u32) -> AttemptState {
-    let is_running = matches!(task.state, State::Running { .. }) || task.is_ending;
+fn attempt_state(task: &TaskInfo, attempt: u32) -> AttemptState {
+    let is_running = matches!(task.state, TaskState::Running { .. }) || task.is_ending;
     if attempt > task.attempt || (attempt == task.attempt && is_running) {
         AttemptState::Active
     } else if attempt == task.attempt && task.last_failure() == Some(WORKER_LOST) {

@@ -1,12 +1,12 @@
-//! Reads an attempt's stored [chunks](crate::piece) back: as exact bytes with an account of what is missing, or as lines of
+//! Reads an attempt's stored [chunks](crate::chunk_suffix) back: as exact bytes with an account of what is missing, or as lines of
 //! text.
 
 #[cfg(test)]
 mod tests;
 
 use crate::journal::OUTPUT_BYTES_MAX;
-use crate::names::{self, Place};
-use crate::piece::{self, OutputSize, Stream};
+use crate::names::{self, TaskId};
+use crate::piece::{self, OutputSize, OutputStream};
 use bytes::Bytes;
 use client::{Client, Error, Range};
 use schemars::JsonSchema;
@@ -18,7 +18,7 @@ use std::mem::take;
 /// A line of an attempt's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "LogLine")]
-pub struct Line {
+pub struct LogLine {
     /// Its number, from 1. A gap in the numbers means that the output was truncated.
     pub number: u64,
     /// When it was printed, in ms since 1970.
@@ -30,11 +30,11 @@ pub struct Line {
 /// What an attempt has printed, byte for byte.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Output {
+pub struct AttemptOutput {
     /// The bytes, in the order in which the worker read them.
-    pub chunks: Vec<(Stream, Vec<u8>)>,
+    pub chunks: Vec<(OutputStream, Vec<u8>)>,
     /// The parts that the cluster no longer keeps.
-    pub truncations: Vec<Truncation>,
+    pub truncations: Vec<OutputTruncation>,
     /// Whether the attempt is over and its worker did not store the end of the output.
     pub is_end_missing: bool,
     /// Where the next read continues.
@@ -64,7 +64,7 @@ enum EndMarker {
 /// A part of the output that the cluster does not keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Truncation {
+pub enum OutputTruncation {
     /// Bytes of both streams together.
     Bytes {
         /// How many precede the missing ones.
@@ -81,7 +81,7 @@ pub enum Truncation {
     },
 }
 
-impl fmt::Display for Truncation {
+impl fmt::Display for OutputTruncation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (unit, offset, count) = match *self {
             Self::Bytes { offset, count } => ("bytes", offset, count),
@@ -95,9 +95,9 @@ impl fmt::Display for Truncation {
     }
 }
 
-impl Output {
+impl AttemptOutput {
     /// The bytes of one stream, or of both.
-    pub fn bytes(&self, stream: Option<Stream>) -> Vec<u8> {
+    pub fn bytes(&self, stream: Option<OutputStream>) -> Vec<u8> {
         let wanted = self.chunks.iter().filter(|(own, _)| stream.is_none_or(|stream| stream == *own));
         wanted.map(|(_, bytes)| bytes.as_slice()).collect::<Vec<_>>().concat()
     }
@@ -129,19 +129,22 @@ impl Output {
             next.end = EndMarker::Seen;
             return;
         }
-        let (preceding, entries_before) = (piece::preceding(value), first_entry.saturating_sub(1));
+        let (preceding, entries_before) =
+            (piece::preceding_output_size(value), first_entry.saturating_sub(1));
         if entries_before > next.entries {
             self.truncations.push(match preceding {
                 Some(OutputSize { bytes, .. }) => {
-                    Truncation::Bytes { offset: next.bytes, count: bytes.saturating_sub(next.bytes) }
+                    OutputTruncation::Bytes { offset: next.bytes, count: bytes.saturating_sub(next.bytes) }
                 }
-                None => Truncation::Lines { offset: next.entries, count: entries_before - next.entries },
+                None => {
+                    OutputTruncation::Lines { offset: next.entries, count: entries_before - next.entries }
+                }
             });
             next.entries = entries_before;
         }
         let mut totals = preceding.unwrap_or_default();
         let already_read = usize::try_from(next.entries - entries_before).unwrap_or(usize::MAX);
-        for entry in piece::entries(value).skip(already_read) {
+        for entry in piece::decode_entries(value).skip(already_read) {
             if self.chunks.last().is_none_or(|(stream, _)| *stream != entry.stream) {
                 self.chunks.push((entry.stream, Vec::new()));
             }
@@ -169,14 +172,15 @@ pub(crate) enum AttemptState {
 }
 
 /// The stored chunks that may hold output from `from` on, each with the number of its first entry.
-pub(crate) async fn fetch(
+pub(crate) async fn fetch_chunks(
     client: &Client,
-    place: &Place,
+    place: &TaskId,
     attempt: u32,
     from: OutputPosition,
 ) -> Result<Vec<(u64, Bytes)>, Error> {
-    let log = place.log(attempt);
-    let range = Range { start: format!("{log}{}", names::piece(from.piece)).into(), ..Range::prefix(&log) };
+    let log = place.log_prefix(attempt);
+    let range =
+        Range { start: format!("{log}{}", names::chunk_suffix(from.piece)).into(), ..Range::prefix(&log) };
     let numbered = |piece: client::Record| {
         Some((str::from_utf8(piece.key.get(log.len()..)?).ok()?.parse().ok()?, piece.value))
     };
@@ -186,12 +190,12 @@ pub(crate) async fn fetch(
 
 /// The lines in `pieces` whose number is above `after`, in the order in which they ended. A line without a line feed counts once the
 /// attempt is over.
-pub(crate) fn lines(pieces: &[(u64, Bytes)], after: u64, attempt: AttemptState) -> Vec<Line> {
+pub(crate) fn decode_lines(pieces: &[(u64, Bytes)], after: u64, attempt: AttemptState) -> Vec<LogLine> {
     let mut lines = Vec::new();
     let mut emit = |number: u64, at_ms, bytes: &[u8]| {
         if number > after {
             let text = String::from_utf8_lossy(bytes.strip_suffix(b"\r").unwrap_or(bytes)).into_owned();
-            lines.push(Line { number, at_ms, text });
+            lines.push(LogLine { number, at_ms, text });
         }
     };
     let (mut entries, mut number, mut at_ms) = (0, 0, 0);
@@ -199,12 +203,12 @@ pub(crate) fn lines(pieces: &[(u64, Bytes)], after: u64, attempt: AttemptState) 
     for (first_entry, value) in pieces.iter().filter(|(_, value)| !value.is_empty()) {
         let entries_before = first_entry.saturating_sub(1);
         if entries_before > entries {
-            number = piece::preceding(value).map_or(entries_before, |preceding| preceding.lines);
+            number = piece::preceding_output_size(value).map_or(entries_before, |preceding| preceding.lines);
             (entries, unfinished) = (entries_before, Default::default());
         }
         // Chunks of version 1 may overlap.
         for entry in
-            piece::entries(value).skip(usize::try_from(entries - entries_before).unwrap_or(usize::MAX))
+            piece::decode_entries(value).skip(usize::try_from(entries - entries_before).unwrap_or(usize::MAX))
         {
             (entries, at_ms) = (entries.saturating_add(1), entry.at_ms);
             let line = &mut unfinished[entry.stream as usize];

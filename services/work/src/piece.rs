@@ -21,7 +21,8 @@ pub(crate) const ENTRY_OVERHEAD_BYTES_MAX: usize = 80;
 /// Where a program wrote its output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Stream {
+#[schemars(rename = "Stream")]
+pub enum OutputStream {
     /// Standard output.
     Stdout,
     /// Standard error.
@@ -40,7 +41,7 @@ pub(crate) struct OutputSize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OutputFragment<'a> {
     pub(crate) at_ms: u64,
-    pub(crate) stream: Stream,
+    pub(crate) stream: OutputStream,
     /// Never contains a line feed.
     pub(crate) bytes: &'a [u8],
     /// Whether a line feed follows.
@@ -56,19 +57,19 @@ impl OutputSize {
 
 /// Encodes one chunk.
 #[derive(Debug, Default)]
-pub(crate) struct Encoder {
+pub(crate) struct ChunkEncoder {
     pub(crate) value: Vec<u8>,
     at_ms: Option<u64>,
 }
 
-impl Encoder {
+impl ChunkEncoder {
     /// Appends an entry; `before` is all output that precedes it.
     pub(crate) fn push(&mut self, entry: &OutputFragment<'_>, before: OutputSize) {
         let previous_ms = self.at_ms.replace(entry.at_ms);
         if previous_ms != Some(entry.at_ms) {
             self.value.extend_from_slice(entry.at_ms.to_string().as_bytes());
         }
-        if entry.stream == Stream::Stderr {
+        if entry.stream == OutputStream::Stderr {
             self.value.push(b'e');
         }
         if !entry.ends_line {
@@ -84,21 +85,21 @@ impl Encoder {
 }
 
 /// How much output precedes a chunk; `None` for version 1.
-pub(crate) fn preceding(piece: &[u8]) -> Option<OutputSize> {
+pub(crate) fn preceding_output_size(piece: &[u8]) -> Option<OutputSize> {
     let (header, _) = split_at_first(piece, b' ');
     let mut numbers = str::from_utf8(header).ok()?.split(';').skip(2).map(|number| number.parse().ok());
     Some(OutputSize { bytes: numbers.next()??, lines: numbers.next()?? })
 }
 
 /// The entries of a chunk of either version. Decoding never fails.
-pub(crate) fn entries(piece: &[u8]) -> impl Iterator<Item = OutputFragment<'_>> {
+pub(crate) fn decode_entries(piece: &[u8]) -> impl Iterator<Item = OutputFragment<'_>> {
     let mut at_ms = 0;
     piece.split_inclusive(|byte| *byte == b'\n').map(move |entry| {
         let (header, bytes) = split_at_first(entry.strip_suffix(b"\n").unwrap_or(entry), b' ');
         let (header, _) = split_at_first(header, b';');
         let (time, flags) = header.split_at(header.iter().take_while(|byte| byte.is_ascii_digit()).count());
         at_ms = str::from_utf8(time).ok().and_then(|time| time.parse().ok()).unwrap_or(at_ms);
-        let stream = if flags.contains(&b'e') { Stream::Stderr } else { Stream::Stdout };
+        let stream = if flags.contains(&b'e') { OutputStream::Stderr } else { OutputStream::Stdout };
         OutputFragment { at_ms, stream, bytes, ends_line: !flags.contains(&b'c') }
     })
 }
@@ -118,26 +119,27 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let written = [
-            OutputFragment { at_ms: 7, stream: Stream::Stdout, bytes: b"a; b\r", ends_line: true },
-            OutputFragment { at_ms: 7, stream: Stream::Stdout, bytes: b"", ends_line: true },
-            OutputFragment { at_ms: 8, stream: Stream::Stderr, bytes: b"\xff", ends_line: false },
+            OutputFragment { at_ms: 7, stream: OutputStream::Stdout, bytes: b"a; b\r", ends_line: true },
+            OutputFragment { at_ms: 7, stream: OutputStream::Stdout, bytes: b"", ends_line: true },
+            OutputFragment { at_ms: 8, stream: OutputStream::Stderr, bytes: b"\xff", ends_line: false },
         ];
-        let (mut encoder, before) = (Encoder::default(), OutputSize { bytes: 40, lines: 3 });
+        let (mut encoder, before) = (ChunkEncoder::default(), OutputSize { bytes: 40, lines: 3 });
         written.iter().for_each(|entry| encoder.push(entry, before));
         assert_eq!(encoder.value, b"7;2;40;3 a; b\r\n \n8ec \xff\n");
-        assert_eq!(entries(&encoder.value).collect::<Vec<_>>(), written);
-        assert_eq!(preceding(&encoder.value), Some(before));
+        assert_eq!(decode_entries(&encoder.value).collect::<Vec<_>>(), written);
+        assert_eq!(preceding_output_size(&encoder.value), Some(before));
         let text = String::from_utf8_lossy(&encoder.value);
         let texts: Vec<_> = text.lines().map(|line| line.split_once(' ').unwrap().1).collect();
         assert_eq!(texts, ["a; b", "", "\u{fffd}"]);
-        assert_eq!(preceding(b"7 a;2;3;4\n"), None);
+        assert_eq!(preceding_output_size(b"7 a;2;3;4\n"), None);
     }
 
     /// The longest header fits the space that writers reserve for it.
     #[test]
     fn overhead_is_bounded() {
-        let entry = OutputFragment { at_ms: u64::MAX, stream: Stream::Stderr, bytes: b"", ends_line: false };
-        let mut encoder = Encoder::default();
+        let entry =
+            OutputFragment { at_ms: u64::MAX, stream: OutputStream::Stderr, bytes: b"", ends_line: false };
+        let mut encoder = ChunkEncoder::default();
         encoder.push(&entry, OutputSize { bytes: u64::MAX, lines: u64::MAX });
         assert!(encoder.value.len() <= ENTRY_OVERHEAD_BYTES_MAX);
     }

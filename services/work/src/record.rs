@@ -1,14 +1,14 @@
 //! The JSON values of a task's keys, and the status that follows from them.
 
-use crate::order::{Known, Order, State};
+use crate::order::{TaskInfo, TaskSpec, TaskState};
 use client::ClusterTime;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// A task's specification and outcome. It is written on submission, when an attempt fails, and when the task ends.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Record {
-    pub(crate) order: Order,
+pub(crate) struct TaskRecord {
+    pub(crate) order: TaskSpec,
     /// When the task was submitted, in agreed wall time.
     pub(crate) since_ms: u64,
     /// The same in cluster time; older releases do not write it.
@@ -23,20 +23,20 @@ pub(crate) struct Record {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) why: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) end: Option<End>,
+    pub(crate) end: Option<TaskOutcome>,
 }
 
 /// How and when a task ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct End {
+pub(crate) struct TaskOutcome {
     pub(crate) at_ms: u64,
     #[serde(flatten)]
-    pub(crate) state: State,
+    pub(crate) state: TaskState,
 }
 
 /// A started attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Begun {
+pub(crate) struct AttemptStart {
     pub(crate) attempt: u32,
     pub(crate) worker: String,
     /// When the attempt started, in agreed wall time.
@@ -48,7 +48,7 @@ pub(crate) struct Begun {
 
 /// The value of a claim: the worker that holds the task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Holder {
+pub(crate) struct ClaimHolder {
     pub(crate) worker: String,
     /// The id of the lease that the claim is attached to.
     pub(crate) lease: u64,
@@ -58,7 +58,7 @@ pub(crate) struct Holder {
 
 /// What workers know of a task before they claim it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Open {
+pub(crate) struct QueuedTask {
     pub(crate) kind: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) on: Option<String>,
@@ -71,16 +71,16 @@ pub(crate) struct Open {
     pub(crate) since_ms: u64,
 }
 
-impl Record {
-    pub(crate) fn new(order: Order, time: ClusterTime) -> Self {
+impl TaskRecord {
+    pub(crate) fn new(order: TaskSpec, time: ClusterTime) -> Self {
         let (since_ms, cluster_ms) = (time.wall_ms(), Some(time.latest_ms()));
         Self { order, since_ms, cluster_ms, attempt: 0, progress: Value::Null, why: None, end: None }
     }
 
     /// The task's queue entry, with `attempt` as its last attempt and its full budget of attempts left.
-    pub(crate) fn open(&self) -> Open {
-        let Order { kind, on, attempts_max, .. } = &self.order;
-        Open {
+    pub(crate) fn queue_entry(&self) -> QueuedTask {
+        let TaskSpec { kind, on, attempts_max, .. } = &self.order;
+        QueuedTask {
             kind: kind.clone(),
             on: on.clone(),
             attempt: self.attempt,
@@ -90,20 +90,25 @@ impl Record {
     }
 
     /// Combines the task's keys into its status.
-    pub(crate) fn known(self, begun: Option<Begun>, progress: Option<Value>, is_running: bool) -> Known {
+    pub(crate) fn into_info(
+        self,
+        begun: Option<AttemptStart>,
+        progress: Option<Value>,
+        is_running: bool,
+    ) -> TaskInfo {
         let attempt = begun.as_ref().map_or(0, |begun| begun.attempt).max(self.attempt);
         let (state, until_ms, attempt_started_ms) = match (self.end, begun) {
-            (Some(End { at_ms, state }), _) => (state, Some(at_ms), None),
-            (None, Some(Begun { worker, since_ms, cluster_ms, .. })) if is_running => {
-                (State::Running { worker, since_ms }, None, cluster_ms.or(Some(since_ms)))
+            (Some(TaskOutcome { at_ms, state }), _) => (state, Some(at_ms), None),
+            (None, Some(AttemptStart { worker, since_ms, cluster_ms, .. })) if is_running => {
+                (TaskState::Running { worker, since_ms }, None, cluster_ms.or(Some(since_ms)))
             }
-            (None, _) => (State::Waiting, None, None),
+            (None, _) => (TaskState::Waiting, None, None),
         };
-        let is_ending = is_running && state == State::Cancelled;
-        let is_abandoned = state == State::Waiting && attempt > self.attempt;
+        let is_ending = is_running && state == TaskState::Cancelled;
+        let is_abandoned = state == TaskState::Waiting && attempt > self.attempt;
         let progress = progress.unwrap_or(self.progress);
         let Self { order, since_ms, why, .. } = self;
-        Known {
+        TaskInfo {
             order,
             state,
             is_ending,
@@ -128,22 +133,23 @@ mod tests {
 
     /// A task is running while it has a claim and has not ended, and its attempt number never decreases.
     #[test]
-    fn what_keys_come_to() {
-        let record = Record::new(Order::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
-        let begun = Begun { attempt: 2, worker: "w".into(), since_ms: 7, cluster_ms: None };
-        let running = State::Running { worker: "w".into(), since_ms: 7 };
-        assert_eq!(record.clone().known(None, None, false).state, State::Waiting);
-        let known = record.clone().known(Some(begun.clone()), Some(json!(0.5)), true);
+    fn status_follows_from_keys() {
+        let record = TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
+        let begun = AttemptStart { attempt: 2, worker: "w".into(), since_ms: 7, cluster_ms: None };
+        let running = TaskState::Running { worker: "w".into(), since_ms: 7 };
+        assert_eq!(record.clone().into_info(None, None, false).state, TaskState::Waiting);
+        let known = record.clone().into_info(Some(begun.clone()), Some(json!(0.5)), true);
         assert_eq!((known.state, known.attempt, known.progress), (running, 2, json!(0.5)));
-        let lost = record.clone().known(Some(begun.clone()), None, false);
-        assert_eq!((lost.state, lost.attempt), (State::Waiting, 2));
-        let end = Some(End { at_ms: 9, state: State::Done { result: json!({"code": 0}) } });
-        let over = Record { end, attempt: 2, ..record };
-        assert_eq!(from_json::<Record>(to_json(&over).as_bytes()), Some(over.clone()));
-        let known = over.clone().known(Some(begun), None, true);
+        let lost = record.clone().into_info(Some(begun.clone()), None, false);
+        assert_eq!((lost.state, lost.attempt), (TaskState::Waiting, 2));
+        let end = Some(TaskOutcome { at_ms: 9, state: TaskState::Done { result: json!({"code": 0}) } });
+        let over = TaskRecord { end, attempt: 2, ..record };
+        assert_eq!(from_json::<TaskRecord>(to_json(&over).as_bytes()), Some(over.clone()));
+        let known = over.clone().into_info(Some(begun), None, true);
         assert_eq!((known.state.word(), known.until_ms, known.is_ending), ("done", Some(9), false));
-        let called_off = Record { end: Some(End { at_ms: 9, state: State::Cancelled }), ..over };
-        let known = [true, false].map(|is_running| called_off.clone().known(None, None, is_running));
+        let called_off =
+            TaskRecord { end: Some(TaskOutcome { at_ms: 9, state: TaskState::Cancelled }), ..over };
+        let known = [true, false].map(|is_running| called_off.clone().into_info(None, None, is_running));
         assert_eq!(
             known.map(|known| (known.state.word(), known.is_ending)),
             [("cancelled", true), ("cancelled", false)]
@@ -154,16 +160,17 @@ mod tests {
     /// the first, which then serves for both.
     #[test]
     fn order_and_durations_use_cluster_time() {
-        let record = Record::new(Order::new("a", "b", "program", json!(1)), ClusterTime::new(5, 5, 1_000));
-        let begun = Begun { attempt: 1, worker: "w".into(), since_ms: 1_007, cluster_ms: Some(7) };
-        assert_eq!(record.open().since_ms, 5);
-        let known = record.clone().known(Some(begun), None, true);
+        let record =
+            TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::new(5, 5, 1_000));
+        let begun = AttemptStart { attempt: 1, worker: "w".into(), since_ms: 1_007, cluster_ms: Some(7) };
+        assert_eq!(record.queue_entry().since_ms, 5);
+        let known = record.clone().into_info(Some(begun), None, true);
         assert_eq!((known.since_ms, known.attempt_started_ms()), (1_005, Some(7)));
 
-        let record: Record =
+        let record: TaskRecord =
             from_json(json!({"order": record.order, "since_ms": 3}).to_string().as_bytes()).unwrap();
         let begun = from_json(br#"{"attempt":1,"worker":"w","since_ms":4}"#);
-        assert_eq!(record.open().since_ms, 3);
-        assert_eq!(record.known(begun, None, true).attempt_started_ms(), Some(4));
+        assert_eq!(record.queue_entry().since_ms, 3);
+        assert_eq!(record.into_info(begun, None, true).attempt_started_ms(), Some(4));
     }
 }

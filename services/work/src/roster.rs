@@ -3,7 +3,7 @@
 //! A worker publishes its load every 2 s and stays registered for up to 6 s after it has died, so a reason can be that old.
 
 use crate::names::WORKERS;
-use crate::order::{Known, State};
+use crate::order::{TaskInfo, TaskState};
 use schemars::JsonSchema;
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
@@ -40,7 +40,7 @@ pub struct WorkerStatus {
 
 /// The registered workers at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Roster {
+pub struct WorkerRoster {
     workers: Vec<WorkerStatus>,
 }
 
@@ -68,9 +68,9 @@ pub enum WaitReason {
     Retry,
 }
 
-impl Roster {
+impl WorkerRoster {
     /// The workers among the records below [`WORKERS`].
-    pub(crate) fn listed(records: &[client::Record]) -> Self {
+    pub(crate) fn from_records(records: &[client::Record]) -> Self {
         let worker = |record: &client::Record| {
             let WorkerRecord { slots, kinds, running, .. } = from_json(&record.value)?;
             let name = String::from_utf8_lossy(record.key.get(WORKERS.len()..)?).into_owned();
@@ -85,7 +85,7 @@ impl Roster {
     }
 
     /// What would keep a task of this kind from starting now, on the worker `on` or on any; `None` if a worker seems free for it.
-    pub fn obstacle(&self, kind: &str, on: Option<&str>) -> Option<WaitReason> {
+    pub fn blocking_reason(&self, kind: &str, on: Option<&str>) -> Option<WaitReason> {
         let allowed = || self.workers.iter().filter(|worker| on.is_none_or(|name| name == worker.name));
         let able = || allowed().filter(|worker| worker.kinds.contains(kind));
         if allowed().next().is_none() {
@@ -101,22 +101,22 @@ impl Roster {
     }
 
     /// Why a task waits; `None` unless it does.
-    pub fn wait_reason(&self, task: &Known) -> Option<WaitReason> {
+    pub fn wait_reason(&self, task: &TaskInfo) -> Option<WaitReason> {
         let otherwise = if task.attempt == 0 { WaitReason::Unclaimed } else { WaitReason::Retry };
-        let reason = || self.obstacle(&task.order.kind, task.order.on.as_deref()).unwrap_or(otherwise);
-        (task.state == State::Waiting).then(reason)
+        let reason = || self.blocking_reason(&task.order.kind, task.order.on.as_deref()).unwrap_or(otherwise);
+        (task.state == TaskState::Waiting).then(reason)
     }
 
     /// A task's state with its reason, such as `running on w1` or `failed: ended with code 3`.
-    pub fn status(&self, task: &Known) -> String {
+    pub fn describe_task(&self, task: &TaskInfo) -> String {
         match (&task.state, self.wait_reason(task)) {
             (_, Some(reason)) => match task.last_failure() {
                 Some(why) => format!("{reason} (attempt {}: {why})", task.attempt),
                 None => reason.to_string(),
             },
-            (State::Running { worker, .. }, _) => format!("running on {worker}"),
-            (State::Failed { why }, _) if task.is_timed_out() => why.clone(),
-            (State::Failed { why }, _) => format!("failed: {why}"),
+            (TaskState::Running { worker, .. }, _) => format!("running on {worker}"),
+            (TaskState::Failed { why }, _) if task.is_timed_out() => why.clone(),
+            (TaskState::Failed { why }, _) => format!("failed: {why}"),
             (state, _) => state.word().to_owned(),
         }
     }
@@ -159,25 +159,25 @@ impl Serialize for WaitReason {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::order::Order;
-    use crate::record::{Begun, Record};
+    use crate::order::TaskSpec;
+    use crate::record::{AttemptStart, TaskRecord};
     use client::{ClusterTime, Revision, Version};
     use serde_json::json;
 
-    fn roster(badges: &[(&str, &'static str)]) -> Roster {
+    fn roster(badges: &[(&str, &'static str)]) -> WorkerRoster {
         let record = |(name, badge): &(&str, &'static str)| client::Record {
             key: format!("{WORKERS}{name}").into(),
             value: (*badge).into(),
             version: Version(1),
             revision: Revision(1),
         };
-        Roster::listed(&badges.iter().map(record).collect::<Vec<_>>())
+        WorkerRoster::from_records(&badges.iter().map(record).collect::<Vec<_>>())
     }
 
     /// The reason considers only the workers that may run the task, and a worker that publishes no load is not called busy.
     #[test]
     fn obstacles() {
-        assert_eq!(roster(&[]).obstacle("program", None), Some(WaitReason::NoWorker));
+        assert_eq!(roster(&[]).blocking_reason("program", None), Some(WaitReason::NoWorker));
         let roster = roster(&[
             ("full", r#"{"slots":1,"kinds":["program","map"],"running":1}"#),
             ("old", r#"{"slots":1,"kinds":["map"]}"#),
@@ -189,7 +189,7 @@ mod tests {
             ("map", Some("gpu"), Some(WaitReason::NoSuchWorker { name: "gpu".into() })),
             ("program", Some("old"), Some(WaitReason::NoWorkerForKind { kind: "program".into() })),
         ] {
-            assert_eq!(roster.obstacle(kind, on), expected, "{kind} on {on:?}");
+            assert_eq!(roster.blocking_reason(kind, on), expected, "{kind} on {on:?}");
         }
     }
 
@@ -197,17 +197,20 @@ mod tests {
     #[test]
     fn the_last_attempt_is_named() {
         let roster = roster(&[("w", r#"{"slots":1,"kinds":["program"],"running":0}"#)]);
-        let record = Record::new(Order::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
-        let record = Record { attempt: 1, why: Some("took longer than 5 ms".into()), ..record };
+        let record = TaskRecord::new(TaskSpec::new("a", "b", "program", json!(1)), ClusterTime::exactly(5));
+        let record = TaskRecord { attempt: 1, why: Some("took longer than 5 ms".into()), ..record };
         let task = |attempt| {
-            let begun = Begun { attempt, worker: "w".into(), since_ms: 7, cluster_ms: None };
-            record.clone().known(Some(begun), None, false)
+            let begun = AttemptStart { attempt, worker: "w".into(), since_ms: 7, cluster_ms: None };
+            record.clone().into_info(Some(begun), None, false)
         };
         assert_eq!(
-            roster.status(&task(1)),
+            roster.describe_task(&task(1)),
             "waiting for the next attempt (attempt 1: took longer than 5 ms)"
         );
-        assert_eq!(roster.status(&task(2)), "waiting for the next attempt (attempt 2: the worker was lost)");
+        assert_eq!(
+            roster.describe_task(&task(2)),
+            "waiting for the next attempt (attempt 2: the worker was lost)"
+        );
         assert!(task(1).is_timed_out() && !task(2).is_timed_out());
     }
 }

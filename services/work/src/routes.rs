@@ -1,11 +1,11 @@
 //! Tasks over HTTP: `/v1/work/jobs/{job}/tasks/{task}`.
 
 use crate::files::FILE_BYTES_MAX;
-use crate::order::{Known, Order, Sent};
-use crate::orders::{Job, Orders};
-use crate::output::{Line, Output, Truncation};
-use crate::piece::Stream;
-use crate::roster::{Roster, WaitReason, WorkerStatus};
+use crate::order::{TaskInfo, TaskSpec, UploadedFile};
+use crate::orders::{JobSummary, WorkClient};
+use crate::output::{AttemptOutput, LogLine, OutputTruncation};
+use crate::piece::OutputStream;
+use crate::roster::{WaitReason, WorkerRoster, WorkerStatus};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
@@ -23,8 +23,9 @@ const ORDERS_BYTES_MAX: usize = 8 << 20;
 const SCRIPT: &str = include_str!("../assets/live.js");
 
 #[derive(Serialize, JsonSchema)]
-struct Overview {
-    jobs: Vec<Job>,
+#[schemars(rename = "Overview")]
+struct WorkOverview {
+    jobs: Vec<JobSummary>,
     workers: Vec<WorkerStatus>,
 }
 
@@ -32,7 +33,7 @@ struct Overview {
 #[derive(Serialize, JsonSchema)]
 struct TaskStatus {
     #[serde(flatten)]
-    task: Known,
+    task: TaskInfo,
     status: String,
     /// Why no worker has claimed it: a `reason` for programs and a `message` for people.
     #[schemars(with = "Option<BTreeMap<String, String>>")]
@@ -41,9 +42,9 @@ struct TaskStatus {
 }
 
 impl TaskStatus {
-    fn new(task: Known, roster: &Roster) -> Self {
+    fn new(task: TaskInfo, roster: &WorkerRoster) -> Self {
         Self {
-            status: roster.status(&task),
+            status: roster.describe_task(&task),
             waiting: roster.wait_reason(&task),
             is_timed_out: task.is_timed_out(),
             task,
@@ -57,7 +58,7 @@ struct OutputQuery {
     /// The attempt's number; by default the last.
     attempt: Option<u32>,
     /// Only this stream; by default both.
-    stream: Option<Stream>,
+    stream: Option<OutputStream>,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -87,33 +88,45 @@ struct TaskSelector {
 
 pub(crate) fn routes() -> Routes {
     Routes::new()
-        .route("GET /", Read, overview, "getOverview", "List the jobs and the workers")
-        .route("GET /live.js", Read, script, "getScript", "The script that refreshes the console's job pages")
+        .route("GET /", Read, get_overview, "getOverview", "List the jobs and the workers")
+        .route(
+            "GET /live.js",
+            Read,
+            get_script,
+            "getScript",
+            "The script that refreshes the console's job pages",
+        )
         .returns(BodyContent::text("text/javascript"))
-        .route("GET /workers/{worker}", Read, worker, "getWorker", "Show a worker")
-        .route("POST /files/{*name}", Write, upload, "uploadFile", "Upload a file for tasks")
+        .route("GET /workers/{worker}", Read, get_worker, "getWorker", "Show a worker")
+        .route("POST /files/{*name}", Write, upload_file, "uploadFile", "Upload a file for tasks")
         .body_bytes_max(FILE_BYTES_MAX)
-        .route("GET /jobs/{job}", Read, tasks, "listTasks", "List a job's tasks")
-        .route("POST /jobs/{job}", Write, submit, "submitTasks", "Add tasks to a job")
+        .route("GET /jobs/{job}", Read, list_tasks, "listTasks", "List a job's tasks")
+        .route("POST /jobs/{job}", Write, submit_tasks, "submitTasks", "Add tasks to a job")
         .body_bytes_max(ORDERS_BYTES_MAX)
-        .route("DELETE /jobs/{job}", Write, forget, "deleteJob", "Delete a job and its logs")
-        .route("POST /jobs/{job}/cancel", Write, cancel, "cancelJob", "Cancel all tasks of a job")
-        .route("POST /jobs/{job}/again", Write, retry, "retryJob", "Run a job's failed tasks again")
-        .route("POST /jobs/{job}/forget", Write, forget, "forgetJob", "Delete a job, for HTML forms")
-        .route("GET /jobs/{job}/tasks/{task}", Read, task, "getTask", "Show a task")
-        .route("GET /jobs/{job}/tasks/{task}/log", Read, log, "getLog", "Read an attempt's log")
-        .route("GET /jobs/{job}/tasks/{task}/output", Read, output, "getOutput", "Download the exact output")
-        .route("POST /jobs/{job}/tasks/{task}/cancel", Write, cancel, "cancelTask", "Cancel a task")
-        .route("POST /jobs/{job}/tasks/{task}/again", Write, retry, "retryTask", "Run a task again")
+        .route("DELETE /jobs/{job}", Write, delete_job, "deleteJob", "Delete a job and its logs")
+        .route("POST /jobs/{job}/cancel", Write, cancel_tasks, "cancelJob", "Cancel all tasks of a job")
+        .route("POST /jobs/{job}/again", Write, retry_tasks, "retryJob", "Run a job's failed tasks again")
+        .route("POST /jobs/{job}/forget", Write, delete_job, "forgetJob", "Delete a job, for HTML forms")
+        .route("GET /jobs/{job}/tasks/{task}", Read, get_task, "getTask", "Show a task")
+        .route("GET /jobs/{job}/tasks/{task}/log", Read, get_log, "getLog", "Read an attempt's log")
+        .route(
+            "GET /jobs/{job}/tasks/{task}/output",
+            Read,
+            get_output,
+            "getOutput",
+            "Download the exact output",
+        )
+        .route("POST /jobs/{job}/tasks/{task}/cancel", Write, cancel_tasks, "cancelTask", "Cancel a task")
+        .route("POST /jobs/{job}/tasks/{task}/again", Write, retry_tasks, "retryTask", "Run a task again")
 }
 
 /// A response with the exact bytes of one stream, or of both. Its headers report what is missing.
-pub fn output_response(output: &Output, stream: Option<Stream>) -> Response {
+pub fn output_response(output: &AttemptOutput, stream: Option<OutputStream>) -> Response {
     let (mut bytes, mut lines) = (0_u64, 0_u64);
     for truncation in &output.truncations {
         match truncation {
-            Truncation::Bytes { count, .. } => bytes = bytes.saturating_add(*count),
-            Truncation::Lines { count, .. } => lines = lines.saturating_add(*count),
+            OutputTruncation::Bytes { count, .. } => bytes = bytes.saturating_add(*count),
+            OutputTruncation::Lines { count, .. } => lines = lines.saturating_add(*count),
         }
     }
     let missing = [
@@ -125,25 +138,31 @@ pub fn output_response(output: &Output, stream: Option<Stream>) -> Response {
     ([(CONTENT_TYPE, "application/octet-stream")], missing, output.bytes(stream)).into_response()
 }
 
-async fn script() -> Response {
+async fn get_script() -> Response {
     ([(CONTENT_TYPE, "text/javascript; charset=utf-8"), (CACHE_CONTROL, "no-cache")], SCRIPT).into_response()
 }
 
 /// Also creates the service's space, if it is missing.
-async fn overview(State(host): State<Host>) -> Result<Json<Overview>, Problem> {
+async fn get_overview(State(host): State<Host>) -> Result<Json<WorkOverview>, Problem> {
     host.space().get("jobs/").await?;
-    let orders = Orders::new(host.client());
-    Ok(Json(Overview { jobs: orders.jobs().await?, workers: orders.roster().await?.workers().to_vec() }))
+    let orders = WorkClient::new(host.client());
+    Ok(Json(WorkOverview { jobs: orders.jobs().await?, workers: orders.roster().await?.workers().to_vec() }))
 }
 
-async fn worker(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<WorkerStatus>, Problem> {
-    let roster = Orders::new(host.client()).roster().await?;
+async fn get_worker(
+    State(host): State<Host>,
+    Path(name): Path<String>,
+) -> Result<Json<WorkerStatus>, Problem> {
+    let roster = WorkClient::new(host.client()).roster().await?;
     let found = roster.workers().iter().find(|worker| worker.name == name).cloned();
     found.map(Json).ok_or_else(|| Problem::not_found(format!("there is no worker {name}")))
 }
 
-async fn tasks(State(host): State<Host>, Path(job): Path<String>) -> Result<Json<Vec<TaskStatus>>, Problem> {
-    let orders = Orders::new(host.client());
+async fn list_tasks(
+    State(host): State<Host>,
+    Path(job): Path<String>,
+) -> Result<Json<Vec<TaskStatus>>, Problem> {
+    let orders = WorkClient::new(host.client());
     let (tasks, roster) = (orders.look(&job).await?, orders.roster().await?);
     if tasks.is_empty() && !orders.has_job(&job).await? {
         return Err(Problem::not_found(format!("there is no job {job}")));
@@ -151,64 +170,67 @@ async fn tasks(State(host): State<Host>, Path(job): Path<String>) -> Result<Json
     Ok(Json(tasks.into_iter().map(|task| TaskStatus::new(task, &roster)).collect()))
 }
 
-async fn submit(
+async fn submit_tasks(
     State(host): State<Host>,
     Path(job): Path<String>,
-    JsonBody(mut orders): JsonBody<Vec<Order>>,
+    JsonBody(mut orders): JsonBody<Vec<TaskSpec>>,
 ) -> Result<NoContent, Problem> {
     for order in &mut orders {
         order.job.clone_from(&job);
     }
-    Orders::new(host.client()).hand_in(&orders).await?;
+    WorkClient::new(host.client()).hand_in(&orders).await?;
     Ok(NoContent)
 }
 
-async fn forget(State(host): State<Host>, Path(job): Path<String>) -> Result<NoContent, Problem> {
-    Orders::new(host.client()).forget(&job).await?;
+async fn delete_job(State(host): State<Host>, Path(job): Path<String>) -> Result<NoContent, Problem> {
+    WorkClient::new(host.client()).forget(&job).await?;
     Ok(NoContent)
 }
 
-async fn cancel(State(host): State<Host>, Path(path): Path<TaskSelector>) -> Result<NoContent, Problem> {
-    Orders::new(host.client()).cancel(&path.job, path.task.as_deref()).await?;
+async fn cancel_tasks(
+    State(host): State<Host>,
+    Path(path): Path<TaskSelector>,
+) -> Result<NoContent, Problem> {
+    WorkClient::new(host.client()).cancel(&path.job, path.task.as_deref()).await?;
     Ok(NoContent)
 }
 
-async fn retry(State(host): State<Host>, Path(path): Path<TaskSelector>) -> Result<NoContent, Problem> {
-    Orders::new(host.client()).again(&path.job, path.task.as_deref()).await?;
+async fn retry_tasks(State(host): State<Host>, Path(path): Path<TaskSelector>) -> Result<NoContent, Problem> {
+    WorkClient::new(host.client()).again(&path.job, path.task.as_deref()).await?;
     Ok(NoContent)
 }
 
-async fn task(
+async fn get_task(
     State(host): State<Host>,
     Path((job, task)): Path<(String, String)>,
 ) -> Result<Json<TaskStatus>, Problem> {
-    let orders = Orders::new(host.client());
-    Ok(Json(TaskStatus::new(existing(&orders, &job, &task).await?, &orders.roster().await?)))
+    let orders = WorkClient::new(host.client());
+    Ok(Json(TaskStatus::new(require_task(&orders, &job, &task).await?, &orders.roster().await?)))
 }
 
-async fn existing(orders: &Orders, job: &str, task: &str) -> Result<Known, Problem> {
+async fn require_task(orders: &WorkClient, job: &str, task: &str) -> Result<TaskInfo, Problem> {
     orders
         .one(job, task)
         .await?
         .ok_or_else(|| Problem::not_found(format!("there is no task {task} of {job}")))
 }
 
-async fn output(
+async fn get_output(
     State(host): State<Host>,
     Path((job, task)): Path<(String, String)>,
     Query(OutputQuery { attempt, stream }): Query<OutputQuery>,
 ) -> Result<Response, Problem> {
-    let orders = Orders::new(host.client());
-    let task = existing(&orders, &job, &task).await?;
+    let orders = WorkClient::new(host.client());
+    let task = require_task(&orders, &job, &task).await?;
     Ok(output_response(&orders.output(&task, attempt.unwrap_or(task.attempt)).await?, stream))
 }
 
-async fn log(
+async fn get_log(
     State(host): State<Host>,
     Path((job, task)): Path<(String, String)>,
     Query(LogQuery { attempt, after }): Query<LogQuery>,
-) -> Result<Json<Vec<Line>>, Problem> {
-    let orders = Orders::new(host.client());
+) -> Result<Json<Vec<LogLine>>, Problem> {
+    let orders = WorkClient::new(host.client());
     let attempt = match attempt {
         Some(attempt) => attempt,
         None => orders.one(&job, &task).await?.map_or(0, |known| known.attempt),
@@ -216,11 +238,11 @@ async fn log(
     Ok(Json(orders.log(&job, &task, attempt, after).await?))
 }
 
-async fn upload(
+async fn upload_file(
     State(host): State<Host>,
     Path(name): Path<String>,
     Query(FileQuery { executable }): Query<FileQuery>,
     body: Bytes,
-) -> Result<Json<Sent>, Problem> {
-    Ok(Json(Orders::new(host.client()).send(&name, body, executable).await?))
+) -> Result<Json<UploadedFile>, Problem> {
+    Ok(Json(WorkClient::new(host.client()).send(&name, body, executable).await?))
 }

@@ -1,8 +1,8 @@
 //! The service on every node: routes, the console's page, a command, and in `flotilla dev` a worker.
 
-use crate::environment::Environment;
-use crate::hand::{Hand, HandFactory, LOOPBACK};
-use crate::program::Program;
+use crate::environment::ProgramEnvironment;
+use crate::hand::{ExecutorFactory, LOOPBACK, TaskExecutor};
+use crate::program::ProgramExecutor;
 use crate::worker::{Worker, WorkerConfig};
 use crate::{SPACE, command, page, routes};
 use service_cli::CliCommand;
@@ -14,30 +14,30 @@ const SLOTS: usize = 2;
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
-    Work::new(|| vec![Arc::new(Program)])
+    WorkService::new(|| vec![Arc::new(ProgramExecutor)])
 }
 
 /// The work service.
 #[derive(Clone, Copy, Debug)]
-pub struct Work {
-    hands: fn() -> Vec<Arc<dyn Hand>>,
+pub struct WorkService {
+    hands: fn() -> Vec<Arc<dyn TaskExecutor>>,
     services: fn() -> Vec<Box<dyn Service>>,
 }
 
-impl Work {
-    /// Its workers have these executors, and those that linked services add through a [`HandFactory`].
-    pub fn new(hands: fn() -> Vec<Arc<dyn Hand>>) -> Self {
+impl WorkService {
+    /// Its workers have these executors, and those that linked services add through a [`ExecutorFactory`].
+    pub fn new(hands: fn() -> Vec<Arc<dyn TaskExecutor>>) -> Self {
         Self { hands, services: Vec::new }
     }
 
-    fn hands(self, listen: &str) -> Vec<Arc<dyn Hand>> {
+    fn hands(self, listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
         let extensions = (self.services)().into_iter().filter_map(|service| service.extension());
-        let factories = extensions.filter_map(|extension| extension.downcast::<HandFactory>().ok());
+        let factories = extensions.filter_map(|extension| extension.downcast::<ExecutorFactory>().ok());
         (self.hands)().into_iter().chain(factories.flat_map(|factory| factory(listen))).collect()
     }
 }
 
-impl Service for Work {
+impl Service for WorkService {
     fn name(&self) -> &'static str {
         SPACE
     }
@@ -52,7 +52,7 @@ impl Service for Work {
 
     fn commands(&self) -> Vec<CliCommand> {
         let this = *self;
-        command::all(move |listen| this.hands(listen))
+        command::cli_commands(move |listen| this.hands(listen))
     }
 
     fn link(&mut self, services: fn() -> Vec<Box<dyn Service>>) {
@@ -60,7 +60,7 @@ impl Service for Work {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let parts = Parts::new().routes(routes::routes()).page(Page::new("Work", page::page));
+        let parts = Parts::new().routes(routes::routes()).page(Page::new("Work", page::render_page));
         // Users' programs run only on machines that were started for that purpose.
         if host.playground().is_none() {
             return parts;
@@ -68,16 +68,17 @@ impl Service for Work {
         let this = *self;
         // A restart would kill the worker's programs. Its leases decide whether it keeps its tasks after a pause.
         parts.task(
-            Task::on_every_node("worker", move |host| work(host, this.hands(LOOPBACK))).surviving_pauses(),
+            Task::on_every_node("worker", move |host| run_dev_worker(host, this.hands(LOOPBACK)))
+                .surviving_pauses(),
         )
     }
 }
 
-async fn work(host: Host, hands: Vec<Arc<dyn Hand>>) -> Result<(), Failure> {
+async fn run_dev_worker(host: Host, hands: Vec<Arc<dyn TaskExecutor>>) -> Result<(), Failure> {
     let folder = tempfile::Builder::new().prefix("flotilla-work-").tempdir()?;
     let config =
         WorkerConfig { name: host.node().to_string(), slots: SLOTS, folder: folder.path().to_owned() };
-    let mut environment = Environment::default();
+    let mut environment = ProgramEnvironment::default();
     if let Some(playground) = host.playground() {
         let nodes: Vec<String> = playground.nodes().into_iter().map(|node| node.http).collect();
         environment.set("FLOTILLA_NODES", nodes.join(","));

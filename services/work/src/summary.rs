@@ -1,20 +1,20 @@
 //! One-line descriptions of jobs, tasks and workers, shared by the command line and the console.
 
-use crate::order::{Known, State};
-use crate::orders::Job;
-use crate::roster::{Roster, WaitReason, WorkerStatus};
+use crate::order::{TaskInfo, TaskState};
+use crate::orders::JobSummary;
+use crate::roster::{WaitReason, WorkerRoster, WorkerStatus};
 use serde_json::Value;
 
 /// The states of tasks, in the order in which a summary counts them.
 const STATES: [&str; 5] = ["running", "waiting", "done", "failed", "cancelled"];
 
 /// Whether a job belongs to another service, such as `schedule/…`, and is shown there.
-pub(crate) fn is_served(job: &Job) -> bool {
+pub(crate) fn is_service_job(job: &JobSummary) -> bool {
     job.name.contains('/')
 }
 
 /// How many of a job's tasks are in each state, and what keeps waiting ones from starting.
-pub(crate) fn of_job(tasks: &[Known], roster: &Roster) -> String {
+pub(crate) fn summarize_job(tasks: &[TaskInfo], roster: &WorkerRoster) -> String {
     if tasks.is_empty() {
         return "no tasks".to_owned();
     }
@@ -44,23 +44,23 @@ pub(crate) fn of_job(tasks: &[Known], roster: &Roster) -> String {
 }
 
 /// A task's details, without the name of its state.
-pub(crate) fn of_task(task: &Known, roster: &Roster) -> String {
+pub(crate) fn summarize_task(task: &TaskInfo, roster: &WorkerRoster) -> String {
     let text = |value: &Value| match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
         other => other.to_string(),
     };
     match &task.state {
-        State::Waiting => roster.status(task),
-        State::Running { worker, .. } => format!("{worker} {}", text(&task.progress)),
-        State::Done { result } => text(result),
-        State::Failed { why } => why.clone(),
-        State::Cancelled => String::new(),
+        TaskState::Waiting => roster.describe_task(task),
+        TaskState::Running { worker, .. } => format!("{worker} {}", text(&task.progress)),
+        TaskState::Done { result } => text(result),
+        TaskState::Failed { why } => why.clone(),
+        TaskState::Cancelled => String::new(),
     }
 }
 
 /// A worker's load and the kinds of tasks that it runs.
-pub(crate) fn of_worker(WorkerStatus { slots, kinds, running, .. }: &WorkerStatus) -> String {
+pub(crate) fn summarize_worker(WorkerStatus { slots, kinds, running, .. }: &WorkerStatus) -> String {
     let kinds = kinds.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
     match running {
         Some(running) => format!("{running} of {slots} slots in use: {kinds}"),

@@ -10,12 +10,12 @@ use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The lease's TTL: how long an unreachable worker keeps its tasks.
-pub(crate) const LEASE_TIME: Duration = Duration::from_secs(6);
+pub(crate) const LEASE_TTL: Duration = Duration::from_secs(6);
 
 /// Divisors of the TTL: a lease is renewed after the first fraction, and the worker abandons its tasks when the second is
 /// left. The rest, 3 s, is the longest pause that a worker always survives with its tasks.
-const RENEWAL: u32 = 4;
-const WARNING: u32 = 4;
+const RENEWAL_DIVISOR: u32 = 4;
+const MARGIN_DIVISOR: u32 = 4;
 
 /// How long an idle lease is kept for the next task.
 const LINGER: Duration = Duration::from_secs(10);
@@ -25,23 +25,23 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A lease that is renewed until it is dropped or lost.
 #[derive(Debug)]
-pub(crate) struct Tenure {
-    lease: LeaseId,
+pub(crate) struct JobLease {
+    lease_id: LeaseId,
     /// When the worker abandons its tasks unless the lease is renewed; `None` once it has.
     deadline: watch::Receiver<Option<Instant>>,
     /// Dropping this revokes the lease.
     _end: oneshot::Sender<()>,
 }
 
-impl Tenure {
-    async fn begin(client: &Client, near: &str) -> Result<Self, Error> {
-        let lease = client.lease_near(near, LEASE_TIME).await?;
-        let (id, (tell, deadline)) = (lease.id(), watch::channel(Some(deadline_of(&lease))));
+impl JobLease {
+    async fn grant(client: &Client, near: &str) -> Result<Self, Error> {
+        let lease = client.lease_near(near, LEASE_TTL).await?;
+        let (id, (tell, deadline)) = (lease.id(), watch::channel(Some(renewal_deadline(&lease))));
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             let mut lease = lease;
             tokio::select! {
-                () = keep(&mut lease, &tell) => {
+                () = renew_until_lost(&mut lease, &tell) => {
                     tell.send_replace(None);
                 }
                 // Resolves when the sender is dropped.
@@ -51,11 +51,11 @@ impl Tenure {
                 tracing::debug!(lease = %id, %error, "cannot revoke an unused lease; it will expire");
             }
         });
-        Ok(Self { lease: id, deadline, _end: end })
+        Ok(Self { lease_id: id, deadline, _end: end })
     }
 
-    pub(crate) fn lease(&self) -> LeaseId {
-        self.lease
+    pub(crate) fn lease_id(&self) -> LeaseId {
+        self.lease_id
     }
 
     /// Reads the clock, so it is right directly after a pause, before the task that renews the lease has run.
@@ -64,21 +64,21 @@ impl Tenure {
     }
 
     /// Resolves when the lease has expired, or is about to.
-    pub(crate) async fn lost(&self) {
+    pub(crate) async fn wait_until_lost(&self) {
         // An error means that the renewal task has ended.
         drop(self.deadline.clone().wait_for(Option::is_none).await);
     }
 }
 
-fn deadline_of(lease: &Lease) -> Instant {
-    lease.until() - lease.ttl() / WARNING
+fn renewal_deadline(lease: &Lease) -> Instant {
+    lease.until() - lease.ttl() / MARGIN_DIVISOR
 }
 
 /// Renews a lease; returns once it has expired or is about to.
-async fn keep(lease: &mut Lease, deadline: &watch::Sender<Option<Instant>>) {
+async fn renew_until_lost(lease: &mut Lease, deadline: &watch::Sender<Option<Instant>>) {
     loop {
-        let (ttl, until, give_up_at) = (lease.ttl(), lease.until(), deadline_of(lease));
-        sleep_until(until - ttl + ttl / RENEWAL).await;
+        let (ttl, until, give_up_at) = (lease.ttl(), lease.until(), renewal_deadline(lease));
+        sleep_until(until - ttl + ttl / RENEWAL_DIVISOR).await;
         let renewed = async {
             loop {
                 match lease.keep_alive().await {
@@ -99,21 +99,21 @@ async fn keep(lease: &mut Lease, deadline: &watch::Sender<Option<Instant>>) {
         if !is_kept || Instant::now() >= lease.until() {
             return;
         }
-        deadline.send_replace(Some(deadline_of(lease)));
+        deadline.send_replace(Some(renewal_deadline(lease)));
     }
 }
 
-fn is_needed(tenure: &Arc<Tenure>, used: Instant, now: Instant) -> bool {
+fn is_needed(tenure: &Arc<JobLease>, used: Instant, now: Instant) -> bool {
     !tenure.is_lost() && (Arc::strong_count(tenure) > 1 || used + LINGER > now)
 }
 
 /// The worker's leases by job, each with the time of its last use.
 #[derive(Debug, Default)]
-pub(crate) struct Tenures(Mutex<HashMap<String, (Arc<Tenure>, Instant)>>);
+pub(crate) struct JobLeases(Mutex<HashMap<String, (Arc<JobLease>, Instant)>>);
 
-impl Tenures {
+impl JobLeases {
     /// Periodically releases idle leases, even if no further task arrives.
-    pub(crate) async fn let_go(&self) -> Infallible {
+    pub(crate) async fn release_idle(&self) -> Infallible {
         loop {
             sleep(LINGER).await;
             let now = Instant::now();
@@ -122,7 +122,12 @@ impl Tenures {
     }
 
     /// The lease for a job's tasks. It is renewed at least while the returned handle exists, unless it is lost.
-    pub(crate) async fn of(&self, client: &Client, job: &str, near: &str) -> Result<Arc<Tenure>, Error> {
+    pub(crate) async fn get_or_grant(
+        &self,
+        client: &Client,
+        job: &str,
+        near: &str,
+    ) -> Result<Arc<JobLease>, Error> {
         let mut jobs = self.0.lock().await;
         let now = Instant::now();
         jobs.retain(|_, (tenure, used)| is_needed(tenure, *used, now));
@@ -130,7 +135,7 @@ impl Tenures {
             *used = now;
             return Ok(tenure.clone());
         }
-        let tenure = Arc::new(Tenure::begin(client, near).await?);
+        let tenure = Arc::new(JobLease::grant(client, near).await?);
         jobs.insert(job.to_owned(), (tenure.clone(), now));
         Ok(tenure)
     }
@@ -143,10 +148,10 @@ mod tests {
     /// A worker that wakes after its lease's deadline knows that it has lost its tasks, although no other task has run yet.
     #[tokio::test(start_paused = true)]
     async fn a_pause_past_the_deadline_loses_the_lease() {
-        let (_renewals, deadline) = watch::channel(Some(Instant::now() + LEASE_TIME));
-        let tenure = Tenure { lease: LeaseId(1), deadline, _end: oneshot::channel().0 };
+        let (_renewals, deadline) = watch::channel(Some(Instant::now() + LEASE_TTL));
+        let tenure = JobLease { lease_id: LeaseId(1), deadline, _end: oneshot::channel().0 };
         assert!(!tenure.is_lost());
-        tokio::time::advance(LEASE_TIME).await;
+        tokio::time::advance(LEASE_TTL).await;
         assert!(tenure.is_lost());
     }
 }

@@ -1,11 +1,11 @@
 //! The executor's view of a running attempt.
 
 use crate::SPACE;
-use crate::claim::Claim;
-use crate::environment::Environment;
-use crate::journal::{Journal, LogWrite};
-use crate::order::Order;
-use crate::piece::Stream;
+use crate::claim::TaskClaim;
+use crate::environment::ProgramEnvironment;
+use crate::journal::{AttemptLogBuffer, LogWrite};
+use crate::order::TaskSpec;
+use crate::piece::OutputStream;
 use client::{Client, Transaction, WritePrecondition};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -16,22 +16,22 @@ use tokio::sync::watch;
 /// The context of a running attempt. If the worker loses its claim, the attempt is dropped or signalled through
 /// [over](Self::over), and its writes no longer take effect. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct Turn(Arc<Inner>);
+pub struct AttemptContext(Arc<AttemptContextInner>);
 
 #[derive(Debug)]
-struct Inner {
-    claim: Claim,
+struct AttemptContextInner {
+    claim: TaskClaim,
     worker: String,
-    environment: Arc<Environment>,
+    environment: Arc<ProgramEnvironment>,
     client: Client,
     folder: PathBuf,
-    told: Mutex<Told>,
-    over: watch::Receiver<Option<Cause>>,
+    report: Mutex<AttemptReport>,
+    over: watch::Receiver<Option<StopCause>>,
 }
 
 /// Why an attempt is stopped before its executor has finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum StopCause {
     /// The claim is lost: the task was cancelled, or another worker has it.
     Lost,
     /// It exceeded its timeout.
@@ -42,28 +42,28 @@ pub enum Cause {
 
 /// The attempt's buffered output and progress.
 #[derive(Debug)]
-struct Told {
-    journal: Journal,
+struct AttemptReport {
+    journal: AttemptLogBuffer,
     progress: Value,
     /// The last progress that the cluster has stored.
-    known: Value,
+    stored_progress: Value,
 }
 
-impl Turn {
+impl AttemptContext {
     pub(crate) fn new(
-        claim: Claim,
-        (worker, environment): (String, Arc<Environment>),
+        claim: TaskClaim,
+        (worker, environment): (String, Arc<ProgramEnvironment>),
         client: Client,
         folder: PathBuf,
-        over: watch::Receiver<Option<Cause>>,
-        journal: Journal,
+        over: watch::Receiver<Option<StopCause>>,
+        journal: AttemptLogBuffer,
     ) -> Self {
-        let told = Mutex::new(Told { journal, progress: Value::Null, known: Value::Null });
-        Self(Arc::new(Inner { claim, worker, environment, client, folder, told, over }))
+        let told = Mutex::new(AttemptReport { journal, progress: Value::Null, stored_progress: Value::Null });
+        Self(Arc::new(AttemptContextInner { claim, worker, environment, client, folder, report: told, over }))
     }
 
     /// The task's specification.
-    pub fn order(&self) -> &Order {
+    pub fn order(&self) -> &TaskSpec {
         &self.0.claim.record.order
     }
 
@@ -77,8 +77,8 @@ impl Turn {
         &self.0.worker
     }
 
-    /// The environment for the attempt's programs: apply it to each with [`surround`](Environment::surround).
-    pub fn environment(&self) -> &Environment {
+    /// The environment for the attempt's programs: apply it to each with [`surround`](ProgramEnvironment::surround).
+    pub fn environment(&self) -> &ProgramEnvironment {
         &self.0.environment
     }
 
@@ -94,17 +94,17 @@ impl Turn {
 
     /// Adds a line to the attempt's output, as [`write`](Self::write) to stdout does.
     pub fn say(&self, line: &str) {
-        self.write(Stream::Stdout, format!("{line}\n").as_bytes());
+        self.write(OutputStream::Stdout, format!("{line}\n").as_bytes());
     }
 
     /// Adds bytes to the attempt's output. The cluster keeps the last 2 MiB exactly, and readers learn how much precedes them.
-    pub fn write(&self, stream: Stream, bytes: &[u8]) {
-        self.0.told.lock().journal.write(self.0.claim.clock.now().wall_ms(), stream, bytes);
+    pub fn write(&self, stream: OutputStream, bytes: &[u8]) {
+        self.0.report.lock().journal.write(self.0.claim.clock.now().wall_ms(), stream, bytes);
     }
 
     /// Reports the attempt's progress as any JSON value. It is published at most once a second.
     pub fn progress(&self, now: Value) {
-        self.0.told.lock().progress = now;
+        self.0.report.lock().progress = now;
     }
 
     /// Resolves when the attempt must stop: the task was cancelled, claimed by another worker or timed out, or the worker is
@@ -115,7 +115,7 @@ impl Turn {
     }
 
     /// Why it is [over](Self::over), once it is.
-    pub fn cause(&self) -> Option<Cause> {
+    pub fn cause(&self) -> Option<StopCause> {
         *self.0.over.borrow()
     }
 
@@ -132,38 +132,38 @@ impl Turn {
         self.client().transaction().space(SPACE).when(key, expect).space("default")
     }
 
-    pub(crate) fn claim(&self) -> &Claim {
+    pub(crate) fn claim(&self) -> &TaskClaim {
         &self.0.claim
     }
 
     /// Prepares the output since the last checkpoint for storing. Returns the progress if it has changed since it was
     /// [confirmed](Self::confirm_progress).
     pub(crate) fn checkpoint(&self) -> Option<Value> {
-        let mut told = self.0.told.lock();
+        let mut told = self.0.report.lock();
         told.journal.checkpoint();
-        (told.progress != told.known).then(|| told.progress.clone())
+        (told.progress != told.stored_progress).then(|| told.progress.clone())
     }
 
     /// Prepares all remaining output for storing.
     pub(crate) fn close_output(&self) {
-        self.0.told.lock().journal.close();
+        self.0.report.lock().journal.close();
     }
 
     /// The next write of output that the cluster has not confirmed, and whether others follow it.
     pub(crate) fn next_write(&self) -> (Option<LogWrite>, bool) {
-        let told = self.0.told.lock();
+        let told = self.0.report.lock();
         (told.journal.outbox().front().cloned(), told.journal.outbox().len() > 1)
     }
 
     pub(crate) fn confirm_write(&self) {
-        self.0.told.lock().journal.confirm();
+        self.0.report.lock().journal.confirm_write();
     }
 
     pub(crate) fn confirm_progress(&self, progress: Value) {
-        self.0.told.lock().known = progress;
+        self.0.report.lock().stored_progress = progress;
     }
 
     pub(crate) fn last_progress(&self) -> Value {
-        self.0.told.lock().progress.clone()
+        self.0.report.lock().progress.clone()
     }
 }

@@ -3,8 +3,8 @@
 //! It is passed as a variable because workers of older releases reject unknown fields; they run the program in the attempt's
 //! folder.
 
-use crate::order::Sent;
-use crate::turn::Turn;
+use crate::order::UploadedFile;
+use crate::turn::AttemptContext;
 use std::path::Path;
 
 /// The variable of a program that names the absolute directory in which it starts, if the worker has that directory.
@@ -15,7 +15,11 @@ pub const WORKDIR_VARIABLE: &str = "FLOTILLA_WORKDIR";
 ///
 /// # Errors
 /// A note for the user on why the program runs in the attempt's folder.
-pub(crate) async fn prepare(directory: &str, command: &mut [String], turn: &Turn) -> Result<(), String> {
+pub(crate) async fn prepare_workdir(
+    directory: &str,
+    command: &mut [String],
+    turn: &AttemptContext,
+) -> Result<(), String> {
     let note = |problem: String| format!("ran in a temporary folder, as worker {} {problem}", turn.worker());
     let path = Path::new(directory);
     // The dot fails unless this is a directory that the worker may enter.
@@ -25,7 +29,7 @@ pub(crate) async fn prepare(directory: &str, command: &mut [String], turn: &Turn
     let mut local_program = None;
     for file in &turn.order().files {
         let is_program = command.first().and_then(|program| program.strip_prefix("./")) == Some(&file.name);
-        match (has_copy(path, file, turn).await, is_program) {
+        match (has_identical_copy(path, file, turn).await, is_program) {
             (true, true) => local_program = Some(path.join(&file.name).to_string_lossy().into_owned()),
             (false, false) => return Err(note(format!("has no identical {} in {directory}", file.name))),
             _ => {}
@@ -38,7 +42,7 @@ pub(crate) async fn prepare(directory: &str, command: &mut [String], turn: &Turn
 }
 
 /// Whether `directory` has a readable file with the name and the bytes of one that was sent.
-async fn has_copy(directory: &Path, file: &Sent, turn: &Turn) -> bool {
+async fn has_identical_copy(directory: &Path, file: &UploadedFile, turn: &AttemptContext) -> bool {
     let local = directory.join(&file.name);
     if !tokio::fs::metadata(&local).await.is_ok_and(|found| found.is_file() && found.len() == file.bytes) {
         return false;

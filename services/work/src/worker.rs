@@ -1,15 +1,15 @@
 //! A worker: watches the queue, and runs as many attempts as it has slots.
 
 use crate::SPACE;
-use crate::attempt::{Bench, attempt};
-use crate::environment::Environment;
+use crate::attempt::{WorkerContext, run_attempt};
+use crate::environment::ProgramEnvironment;
 use crate::files;
-use crate::hand::Hand;
-use crate::laying::Workshop;
-use crate::names::{Place, WORKERS};
-use crate::queue::{Free, Queue};
+use crate::hand::TaskExecutor;
+use crate::laying::WorkerDir;
+use crate::names::{TaskId, WORKERS};
+use crate::queue::{ClaimCandidate, TaskQueue};
 use crate::roster::WorkerRecord;
-use crate::tenure::{LEASE_TIME, Tenures};
+use crate::tenure::{JobLeases, LEASE_TTL};
 use client::{Client, Code, Error, Value, WritePrecondition};
 use service_host::Failure;
 use service_recipes::{from_json, to_json};
@@ -25,16 +25,16 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The delay after a failed request.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// How long attempts have to stop at shutdown.
-const STOP_TIME: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a task is not tried again after an attempt to claim it, unless its key changes.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RECLAIM_DELAY: Duration = Duration::from_secs(5);
 
 /// How often to remove files that no job needs.
-const SWEEP_PACE: Duration = Duration::from_secs(300);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A worker's settings.
 #[derive(Clone, Debug)]
@@ -53,12 +53,12 @@ impl WorkerConfig {
     /// # Errors
     /// If the folder cannot be created.
     pub fn check(&self) -> Result<(), Failure> {
-        workshop(&self.folder).map(drop)
+        open_worker_dir(&self.folder).map(drop)
     }
 }
 
-fn workshop(folder: &Path) -> Result<Workshop, Failure> {
-    let opened = Workshop::open(folder);
+fn open_worker_dir(folder: &Path) -> Result<WorkerDir, Failure> {
+    let opened = WorkerDir::open(folder);
     opened.map_err(|error| format!("cannot make a folder in {}: {error}", folder.display()).into())
 }
 
@@ -66,15 +66,15 @@ fn workshop(folder: &Path) -> Result<Workshop, Failure> {
 pub struct Worker {
     client: Client,
     config: WorkerConfig,
-    hands: Vec<Arc<dyn Hand>>,
+    hands: Vec<Arc<dyn TaskExecutor>>,
     drain: Duration,
-    environment: Environment,
+    environment: ProgramEnvironment,
 }
 
 impl Worker {
     /// A worker with these executors. Of two for the same kind, the later one is used.
-    pub fn new(client: &Client, config: WorkerConfig, hands: Vec<Arc<dyn Hand>>) -> Self {
-        let (drain, environment) = (Duration::ZERO, Environment::default());
+    pub fn new(client: &Client, config: WorkerConfig, hands: Vec<Arc<dyn TaskExecutor>>) -> Self {
+        let (drain, environment) = (Duration::ZERO, ProgramEnvironment::default());
         Self { client: client.clone(), config, hands, drain, environment }
     }
 
@@ -87,7 +87,7 @@ impl Worker {
 
     /// Sets the programs' environment. The default is the worker's own, without its token.
     #[must_use]
-    pub fn environment(self, environment: Environment) -> Self {
+    pub fn environment(self, environment: ProgramEnvironment) -> Self {
         Self { environment, ..self }
     }
 
@@ -98,41 +98,42 @@ impl Worker {
     pub async fn run(self, stopping: impl Future<Output = ()>) -> Result<(), Failure> {
         let Self { client, config: WorkerConfig { name, slots, folder }, hands, drain, environment } = self;
         let needs_folder = hands.iter().any(|hand| hand.needs_folder());
-        let workshop = needs_folder.then(|| workshop(&folder)).transpose()?;
-        let bench = Arc::new(Bench {
+        let workshop = needs_folder.then(|| open_worker_dir(&folder)).transpose()?;
+        let bench = Arc::new(WorkerContext {
             space: client.space(SPACE),
             client,
             name,
-            hands: hands.into_iter().map(|hand| (hand.kind(), hand)).collect(),
-            queue: Queue::new(),
-            tenures: Tenures::default(),
+            executors: hands.into_iter().map(|hand| (hand.kind(), hand)).collect(),
+            queue: TaskQueue::new(),
+            leases: JobLeases::default(),
             running: AtomicUsize::new(0),
             value_bytes_max: OnceCell::new(),
             clock: OnceCell::new(),
-            workshop,
+            work_dir: workshop,
             environment: Arc::new(environment),
             stop: watch::Sender::new(false),
         });
-        let mut attempts = Attempts { bench: bench.clone(), running: JoinSet::new(), tried: HashMap::new() };
+        let mut attempts =
+            AttemptPool { context: bench.clone(), running: JoinSet::new(), tried: HashMap::new() };
         let mut stopping = pin!(stopping);
         let refused = tokio::select! {
             error = bench.queue.follow(&bench.space) => Some(error),
-            error = be_known(&bench, slots) => Some(error),
-            never = attempts.go_on(slots) => match never {},
-            never = sweep(&bench.space) => match never {},
-            never = bench.tenures.let_go() => match never {},
+            error = stay_registered(&bench, slots) => Some(error),
+            never = attempts.fill_slots(slots) => match never {},
+            never = sweep_files_periodically(&bench.space) => match never {},
+            never = bench.leases.release_idle() => match never {},
             () = &mut stopping => None,
         };
         if refused.is_none() && !drain.is_zero() && !attempts.running.is_empty() {
             tracing::info!(attempts = attempts.running.len(), "worker waits for its attempts");
             tokio::select! {
-                () = attempts.end() => {}
+                () = attempts.join_all() => {}
                 _ = bench.queue.follow(&bench.space) => {}
                 () = sleep(drain) => {}
             }
         }
         bench.stop.send_replace(true);
-        if timeout(STOP_TIME, attempts.end()).await.is_err() {
+        if timeout(STOP_TIMEOUT, attempts.join_all()).await.is_err() {
             tracing::warn!(attempts = attempts.running.len(), "attempts did not end in time");
         }
         refused.map_or(Ok(()), |error| Err(error.into()))
@@ -140,10 +141,10 @@ impl Worker {
 }
 
 /// Periodically removes files that no job needs. Other workers may safely do the same.
-async fn sweep(space: &Client) -> Infallible {
+async fn sweep_files_periodically(space: &Client) -> Infallible {
     loop {
-        sleep(SWEEP_PACE).await;
-        match files::sweep(space).await {
+        sleep(SWEEP_INTERVAL).await;
+        match files::remove_unused_files(space).await {
             Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {}
             Err(error) => tracing::debug!(%error, "cannot remove unused files"),
         }
@@ -151,25 +152,25 @@ async fn sweep(space: &Client) -> Infallible {
 }
 
 /// Keeps the worker registered while it runs.
-async fn be_known(bench: &Bench, slots: usize) -> Error {
+async fn stay_registered(bench: &WorkerContext, slots: usize) -> Error {
     let key = format!("{WORKERS}{}", bench.name);
     loop {
-        match say_so(bench, &key, slots).await {
+        match register_worker(bench, &key, slots).await {
             // No task has ever been submitted.
             Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace | Code::LeaseEnded, .. }) => {}
             Err(error) if error.retryable() || error.outcome() == client::FailureOutcome::Unknown => {}
             Err(error) => return error,
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-async fn say_so(bench: &Bench, key: &str, slots: usize) -> Result<(), Error> {
+async fn register_worker(bench: &WorkerContext, key: &str, slots: usize) -> Result<(), Error> {
     let space = &bench.space;
-    let kinds: BTreeSet<String> = bench.hands.keys().map(|kind| (*kind).to_owned()).collect();
+    let kinds: BTreeSet<String> = bench.executors.keys().map(|kind| (*kind).to_owned()).collect();
     // Check that the space exists before granting a lease.
     space.get(key).await?;
-    let mut lease = space.lease_near(key, LEASE_TIME).await?;
+    let mut lease = space.lease_near(key, LEASE_TTL).await?;
     while lease.keep_alive().await.is_ok() {
         let running = Some(bench.running.load(Ordering::Relaxed));
         let badge = WorkerRecord { slots, kinds: kinds.clone(), running, lease: Some(lease.id().0) };
@@ -186,98 +187,98 @@ async fn say_so(bench: &Bench, key: &str, slots: usize) -> Result<(), Error> {
                 written => drop(written?),
             }
         }
-        sleep(LEASE_TIME / 3).await;
+        sleep(LEASE_TTL / 3).await;
     }
     Ok(())
 }
 
 /// The attempts in flight.
-struct Attempts {
-    bench: Arc<Bench>,
-    running: JoinSet<Place>,
-    tried: HashMap<Place, Tried>,
+struct AttemptPool {
+    context: Arc<WorkerContext>,
+    running: JoinSet<TaskId>,
+    tried: HashMap<TaskId, RecentClaim>,
 }
 
 /// A task that this worker has tried to claim, with its key's version at that time.
-struct Tried {
+struct RecentClaim {
     expect: WritePrecondition,
     /// The task is not tried again before this, unless its key changes; `None` while the attempt is in flight.
     until: Option<Instant>,
 }
 
-impl Attempts {
+impl AttemptPool {
     /// Starts attempts whenever slots are free.
-    async fn go_on(&mut self, slots: usize) -> Infallible {
-        let mut changes = self.bench.queue.changes();
+    async fn fill_slots(&mut self, slots: usize) -> Infallible {
+        let mut changes = self.context.queue.changes();
         let mut free = VecDeque::new();
         loop {
             if free.is_empty() && self.running.len() < slots {
                 changes.borrow_and_update();
-                free = self.free();
+                free = self.claim_candidates();
             }
             while self.running.len() < slots
                 && let Some(next) = free.pop_front()
             {
-                self.begin(next);
+                self.start_attempt(next);
             }
-            self.bench.running.store(self.running.len(), Ordering::Relaxed);
+            self.context.running.store(self.running.len(), Ordering::Relaxed);
             let is_full = self.running.len() >= slots;
             tokio::select! {
                 ended = self.running.join_next(), if !self.running.is_empty() => {
-                    self.ended(ended.and_then(Result::ok));
+                    self.on_attempt_end(ended.and_then(Result::ok));
                 }
                 // This cannot fail: the worker owns the queue.
                 _ = changes.changed(), if !is_full => free.clear(),
-                () = sleep(PATIENCE), if !is_full => free.clear(),
+                () = sleep(RECLAIM_DELAY), if !is_full => free.clear(),
             }
         }
     }
 
     /// The tasks to try now.
-    fn free(&mut self) -> VecDeque<Free> {
+    fn claim_candidates(&mut self) -> VecDeque<ClaimCandidate> {
         let now = Instant::now();
         self.tried.retain(|_, tried| tried.until.is_none_or(|until| until > now));
-        let kinds = self.bench.hands.keys().copied().collect();
-        let mut free = self.bench.queue.free(&self.bench.name, &kinds);
+        let kinds = self.context.executors.keys().copied().collect();
+        let mut free = self.context.queue.claim_candidates(&self.context.name, &kinds);
         free.retain(|free| {
             self.tried
-                .get(&free.place)
+                .get(&free.task_id)
                 .is_none_or(|tried| tried.until.is_some() && tried.expect != free.expect)
         });
         free
     }
 
-    fn begin(&mut self, free: Free) {
+    fn start_attempt(&mut self, free: ClaimCandidate) {
         // Another worker may have claimed it since the list was made.
-        if !self.bench.queue.is_free(&free) {
+        if !self.context.queue.is_unclaimed(&free) {
             return;
         }
-        self.tried.insert(free.place.clone(), Tried { expect: free.expect, until: None });
-        let bench = self.bench.clone();
+        self.tried.insert(free.task_id.clone(), RecentClaim { expect: free.expect, until: None });
+        let bench = self.context.clone();
         self.running.spawn(async move {
-            let Place { job, name: task } = &free.place;
-            match attempt(&bench, &free).await {
+            let TaskId { job, name: task } = &free.task_id;
+            match run_attempt(&bench, &free).await {
                 Ok(()) => {}
                 Err(Error::Rejected { code, message }) if code != Code::LeaseEnded => {
                     tracing::warn!(job, task, error = message, "the cluster rejected a write for a task");
                 }
                 Err(error) => tracing::debug!(job, task, %error, "an attempt failed; another worker will retry the task"),
             }
-            free.place
+            free.task_id
         });
     }
 
-    fn ended(&mut self, place: Option<Place>) {
+    fn on_attempt_end(&mut self, place: Option<TaskId>) {
         match place.and_then(|place| self.tried.get_mut(&place)) {
             // The mirror may not yet show this worker's own writes.
-            Some(tried) => tried.until = Some(Instant::now() + PATIENCE),
+            Some(tried) => tried.until = Some(Instant::now() + RECLAIM_DELAY),
             // A panicked attempt does not return its task's id.
             None => self.tried.clear(),
         }
     }
 
     /// Waits until all attempts have ended.
-    async fn end(&mut self) {
+    async fn join_all(&mut self) {
         while self.running.join_next().await.is_some() {}
     }
 }

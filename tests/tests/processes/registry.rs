@@ -6,7 +6,7 @@ use service_registry::{
     Check, CheckResult, CheckSubject, HealthStatus, Instance, Registration, Registry, SPACE,
     is_owner_conflict,
 };
-use service_work::{Orders, Worker, WorkerConfig};
+use service_work::{WorkClient, Worker, WorkerConfig};
 use std::process::Stdio;
 use std::time::Duration;
 use tests::{Cluster, PATIENCE, Ports, Shape, binary, eventually, http};
@@ -314,8 +314,9 @@ async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &
 async fn a_worker_outlives_its_namesake(cluster: &Cluster, client: &Client) {
     eventually("the space exists", || cluster.nodes()[0].get_json("/v1/work")).await;
     let config = WorkerConfig { name: "twin".to_owned(), slots: 1, folder: std::env::temp_dir() };
-    let is_listed =
-        || eventually("the worker is listed", || async { Orders::new(client).workers().await.ok()?.pop() });
+    let is_listed = || {
+        eventually("the worker is listed", || async { WorkClient::new(client).workers().await.ok()?.pop() })
+    };
     let scenario = async {
         is_listed().await;
         // As when the key was on the lease of another worker with this name.

@@ -108,7 +108,7 @@ fn format_counters(all: &BTreeMap<String, u64>) -> String {
 /// Prints the log of the task that failed the job, which callers show to their users.
 async fn print_failed_task_log(jobs: &MapReduceClient, ended: &JobStatus) -> Result<(), Failure> {
     let tasks = jobs.tasks(&ended.id).await?;
-    let failed = tasks.iter().find(|task| matches!(task.state, service_work::State::Failed { .. }));
+    let failed = tasks.iter().find(|task| matches!(task.state, service_work::TaskState::Failed { .. }));
     let Some(task) = failed else { return Ok(()) };
     let output = jobs.output(task, task.attempt).await?;
     write_stderr(&String::from_utf8_lossy(&output.bytes(None)))?;

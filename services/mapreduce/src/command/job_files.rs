@@ -4,7 +4,7 @@ use service_cli::Failure;
 use service_cli::escape::shell_quote;
 use service_cli::program::is_on_path;
 use service_work::command::read_file;
-use service_work::{Orders, Sent, shebang_problem};
+use service_work::{UploadedFile, WorkClient, shebang_problem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -181,7 +181,7 @@ impl JobFiles {
     }
 
     /// Uploads the files.
-    pub async fn send(self, orders: &Orders) -> Result<Vec<Sent>, Failure> {
+    pub async fn send(self, orders: &WorkClient) -> Result<Vec<UploadedFile>, Failure> {
         let mut sent = Vec::new();
         for (name, path) in &self.files {
             let (bytes, is_executable) = read_file(path).await?;

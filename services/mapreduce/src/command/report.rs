@@ -5,7 +5,7 @@ use client::{Client, Code, Error};
 use service_cli::output::write_bytes;
 use service_cli::terminal::{format_columns, human_time, print_note, print_text, text_lines};
 use service_cli::{Failure, escape};
-use service_work::{Orders, State as Task};
+use service_work::{TaskState as Task, WorkClient};
 
 /// The job with this id, or with the name that `mapreduce list`, `work`, `hadoop jar` or a program's environment gives it.
 pub(super) async fn find_job(jobs: &MapReduceClient, name: &str) -> Result<JobStatus, Failure> {
@@ -58,12 +58,12 @@ pub(super) async fn print_job(client: &Client, seen: &JobStatus) -> Result<(), F
     }
     lines.extend(seen.left_ms.map(|left_ms| format!("time left: about {}", human_time(left_ms))));
     lines.extend(seen.counters.iter().map(|(name, amount)| format!("{amount:>16}  {name}")));
-    let (mut rows, roster) = (Vec::new(), Orders::new(client).roster().await?);
+    let (mut rows, roster) = (Vec::new(), WorkClient::new(client).roster().await?);
     for task in jobs.tasks(id).await? {
         let about = match &task.state {
             Task::Running { worker, .. } => worker.clone(),
             Task::Failed { why } => why.clone(),
-            Task::Waiting => roster.status(&task),
+            Task::Waiting => roster.describe_task(&task),
             _ => task.why.clone().unwrap_or_default(),
         };
         rows.push(vec![

@@ -7,7 +7,7 @@ use service_cli::output::write_text;
 use service_cli::signals::ShutdownSignals;
 use service_cli::{Failure, escape};
 use service_host::ensure_service_space;
-use service_work::Orders;
+use service_work::WorkClient;
 use service_work::command::{self, DelayNotice, wait_or_cancel};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -18,7 +18,7 @@ const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Fails if no worker can run the job. Waits briefly, because a worker that has just started takes a moment to register.
 pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
-    let orders = Orders::new(client);
+    let orders = WorkClient::new(client);
     ensure_service_space(client, service_work::SPACE).await?;
     let (until, mut notice) = (Instant::now() + WORKER_TIMEOUT, DelayNotice::default());
     loop {

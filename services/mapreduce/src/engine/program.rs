@@ -4,7 +4,7 @@ use super::error::Error;
 use super::report::TaskReporter;
 use super::stop::CancelToken;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
-use service_work::Environment;
+use service_work::ProgramEnvironment;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ pub(crate) struct UserProgram {
     pub(crate) command: String,
     /// The working directory.
     pub(crate) folder: PathBuf,
-    pub(crate) environment: Environment,
+    pub(crate) environment: ProgramEnvironment,
 }
 
 /// A program's stdin. Writes are discarded once the program closes it, as in a shell pipeline.

@@ -15,7 +15,7 @@ use super::stop::CancelToken;
 use crate::job::{Map, Reduce};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use service_work::Environment;
+use service_work::ProgramEnvironment;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
@@ -54,7 +54,7 @@ impl LocalJob<'_> {
         let (report, stop) = (TaskReporter::new(|_| {}), CancelToken::default());
         let path = folder.path().join("text");
         std::fs::write(&path, text).unwrap();
-        let mut environment = Environment::default();
+        let mut environment = ProgramEnvironment::default();
         environment.set("LC_ALL", "C");
         let program = UserProgram { command: String::new(), folder: folder.path().to_owned(), environment };
         let mut pieces = vec![Vec::new(); self.partitions as usize];
@@ -236,7 +236,7 @@ fn bad_lines_count_for_the_task() {
     };
     let parts = [("first", "one\nbad\ntwo\n"), ("second", "bad\nthree\n")].map(part);
     let picky = "while read -r line; do echo reporter:counter:lines,read,1 >&2; [ $line != bad ] || exit 1; echo $line; done";
-    let environment = Environment::default();
+    let environment = ProgramEnvironment::default();
     let program = UserProgram { command: String::new(), folder: folder.path().to_owned(), environment };
     let run = |skips_max| {
         let (report, stop) = (TaskReporter::new(|_| {}), CancelToken::default());

@@ -13,7 +13,7 @@ use client::Client;
 use service_cli::Failure;
 use service_cli::arguments::{millis, parse_time};
 use service_cli::terminal::print_note;
-use service_work::Orders;
+use service_work::WorkClient;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ impl AddArgs {
         let schedule = self.options.apply_to(Schedule {
             overlap: self.overlap,
             missed: self.missed,
-            ..Schedule::new(self.build_trigger(), self.build_target(&Orders::new(client)).await?)
+            ..Schedule::new(self.build_trigger(), self.build_target(&WorkClient::new(client)).await?)
         });
         match schedules.apply(name, &schedule).await? {
             ApplyOutcome::Unchanged => print_note(&format!("the schedule {name} exists and is unchanged")),
@@ -105,7 +105,7 @@ impl AddArgs {
         }
     }
 
-    async fn build_target(&self, orders: &Orders) -> Result<RunTarget, Failure> {
+    async fn build_target(&self, orders: &WorkClient) -> Result<RunTarget, Failure> {
         if let Some(url) = &self.url {
             return Ok(RunTarget::Request(HttpTarget {
                 url: url.clone(),

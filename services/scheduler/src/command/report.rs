@@ -12,7 +12,7 @@ use service_cli::Failure;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{format_columns_within, print_note, print_text, text_lines};
 use service_work::command::print_log;
-use service_work::{Orders, WaitReason};
+use service_work::{WaitReason, WorkClient};
 
 /// A column is padded to at most this many characters; a longer cell moves the rest of its own line.
 const COLUMN_CHARS_MAX: usize = 40;
@@ -118,7 +118,7 @@ pub(super) async fn print_run_log(client: &Client, name: &str, id: Option<&str>)
     let schedules = SchedulerClient::new(client);
     let run = schedules.run_status(name, id).await?;
     if let Some(task) = schedules.task(name, run.id()).await?.filter(|task| task.attempt > 0) {
-        print_log(&Orders::new(client), &task, task.attempt).await.map_err(Failure::failed)?;
+        print_log(&WorkClient::new(client), &task, task.attempt).await.map_err(Failure::failed)?;
     }
     match &run {
         RunStatus::Active(run) => print_note(&format!("run {}: {}", run.id, run.status)),
@@ -152,7 +152,7 @@ pub(super) async fn warn_if_no_worker(client: &Client, target: &RunTarget) -> Re
         RunTarget::MapReduce(_) => ("map", None),
         RunTarget::Request(_) | RunTarget::Message(_) => return Ok(()),
     };
-    match Orders::new(client).roster().await?.obstacle(kind, on) {
+    match WorkClient::new(client).roster().await?.blocking_reason(kind, on) {
         None | Some(WaitReason::Busy) => {}
         Some(reason) => print_note(&format!("warning: a run would be {reason}")),
     }

@@ -8,7 +8,7 @@ use service_cli::program::is_on_path;
 use service_cli::terminal::print_note;
 use service_mapreduce::{Job, JobFiles, Map, Reduce};
 use service_work::command::read_file;
-use service_work::{Orders, Sent, WORKDIR_VARIABLE, shebang_problem};
+use service_work::{UploadedFile, WORKDIR_VARIABLE, WorkClient, shebang_problem};
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
@@ -17,7 +17,7 @@ const OPERATORS: [&str; 8] = ["|", "||", "&&", ">", ">>", "<", "2>", "2>&1"];
 
 /// Builds the program that `words` mean in `directory`, and uploads its files.
 pub(super) async fn build_program(
-    orders: &Orders,
+    orders: &WorkClient,
     words: &[String],
     files: &[PathBuf],
     directory: &Path,
@@ -93,7 +93,7 @@ fn file_name(file: &Path) -> Result<String, Failure> {
     Ok(name.to_string_lossy().into_owned())
 }
 
-async fn upload_file(orders: &Orders, file: &Path, name: &str) -> Result<Sent, Failure> {
+async fn upload_file(orders: &WorkClient, file: &Path, name: &str) -> Result<UploadedFile, Failure> {
     let (bytes, is_executable) = read_file(file).await?;
     if let Some(problem) = shebang_problem(name, &bytes) {
         print_note(&format!("warning: {problem}"));
@@ -104,7 +104,7 @@ async fn upload_file(orders: &Orders, file: &Path, name: &str) -> Result<Sent, F
 /// The job that `file` describes, as `mapreduce run` would submit it in `directory`: relative paths start there, and the
 /// files that its commands name are uploaded.
 pub(super) async fn load_mapreduce_job(
-    orders: &Orders,
+    orders: &WorkClient,
     file: &Path,
     directory: &Path,
 ) -> Result<Job, Failure> {

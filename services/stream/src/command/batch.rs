@@ -4,7 +4,7 @@ use crate::jobs::{StartedStreamJob, StreamJobClient};
 use service_cli::signals::ShutdownSignals;
 use service_cli::{Failure, escape};
 use service_work::command::{DelayNotice, wait_or_cancel};
-use service_work::{Known, State};
+use service_work::{TaskInfo, TaskState};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -31,7 +31,8 @@ async fn follow_batch_tasks(
     let mut notice = DelayNotice::default();
     loop {
         let tasks = jobs.tasks(&begun.name).await?;
-        let own: Vec<&Known> = tasks.iter().filter(|task| begun.tasks.contains(&task.order.name)).collect();
+        let own: Vec<&TaskInfo> =
+            tasks.iter().filter(|task| begun.tasks.contains(&task.order.name)).collect();
         if own.len() < begun.tasks.len() {
             return Ok(Some("was removed".to_owned()));
         }
@@ -53,10 +54,10 @@ async fn follow_batch_tasks(
     }
 }
 
-fn failure_reason(state: &State) -> Option<String> {
+fn failure_reason(state: &TaskState) -> Option<String> {
     match state {
-        State::Failed { why } => Some(format!("failed: {}", escape::line(why))),
-        State::Cancelled => Some("was stopped".to_owned()),
-        State::Waiting | State::Running { .. } | State::Done { .. } => None,
+        TaskState::Failed { why } => Some(format!("failed: {}", escape::line(why))),
+        TaskState::Cancelled => Some("was stopped".to_owned()),
+        TaskState::Waiting | TaskState::Running { .. } | TaskState::Done { .. } => None,
     }
 }

@@ -10,7 +10,7 @@ use crate::position::{FileReadPosition, FileSourcePosition, PositionUpdate};
 use crate::skipped::{SkipReasonCounts, pluralize};
 use bytes::Bytes;
 use listing::{MatchedFile, file_error, list_matching_files};
-use service_work::{TextEncoding, Trouble};
+use service_work::{AttemptError, TextEncoding};
 use std::collections::BTreeMap;
 use std::io::SeekFrom;
 use std::time::Duration;
@@ -70,32 +70,32 @@ struct TailedFile {
 }
 
 /// A checksum of a file's first bytes.
-async fn fingerprint(path: &str, bytes: u64) -> Result<u32, Trouble> {
+async fn fingerprint(path: &str, bytes: u64) -> Result<u32, AttemptError> {
     let mut first = Vec::new();
     let file = File::open(path).await.map_err(file_error(path))?;
     file.take(bytes).read_to_end(&mut first).await.map_err(file_error(path))?;
     Ok(crc32fast::hash(&first))
 }
 
-async fn initial_file_position(found: &MatchedFile) -> Result<FileReadPosition, Trouble> {
+async fn initial_file_position(found: &MatchedFile) -> Result<FileReadPosition, AttemptError> {
     let first = found.bytes.min(FIRST_BYTES);
     let first = (first, fingerprint(&found.path, first).await?);
     Ok(FileReadPosition { path: found.path.clone(), inode: found.inode, first, next: 0, until: None })
 }
 
 /// A batch's start position: the matching files, bounded by their current lengths.
-pub(super) async fn bounded_file_positions(patterns: &[String]) -> Result<FileSourcePosition, Trouble> {
+pub(super) async fn bounded_file_positions(patterns: &[String]) -> Result<FileSourcePosition, AttemptError> {
     let (mut files, mut skipped) = (BTreeMap::new(), SkipReasonCounts::default());
     let all = list_matching_files(patterns, &mut skipped).await?;
     if all.is_empty() {
         let reasons: Vec<&str> = skipped.iter().map(|(_, reason)| reason).collect();
-        return Err(Trouble::Never(format!("the batch has no file to read: {}", reasons.join("; "))));
+        return Err(AttemptError::Never(format!("the batch has no file to read: {}", reasons.join("; "))));
     }
     for (number, found) in (0..).zip(all) {
         // A stream waits for a file to become readable; a batch must end.
         let at = initial_file_position(&found)
             .await
-            .map_err(|(Trouble::Again(why) | Trouble::Never(why))| Trouble::Never(why))?;
+            .map_err(|(AttemptError::Again(why) | AttemptError::Never(why))| AttemptError::Never(why))?;
         files.insert(number, FileReadPosition { until: Some(found.bytes), ..at });
     }
     Ok(FileSourcePosition { files, is_closed: true })
@@ -108,7 +108,7 @@ impl FileSourceReader {
         Self { patterns, files: files.collect(), is_closed, last: 0, last_scan: None }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, Trouble> {
+    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, AttemptError> {
         let until = Instant::now() + patience;
         loop {
             let mut portion = SourceBatch::default();
@@ -138,7 +138,7 @@ impl FileSourceReader {
     }
 
     /// Rescans for files that have grown, appeared or disappeared.
-    async fn rescan(&mut self, portion: &mut SourceBatch) -> Result<(), Trouble> {
+    async fn rescan(&mut self, portion: &mut SourceBatch) -> Result<(), AttemptError> {
         let mut found = list_matching_files(&self.patterns, &mut SkipReasonCounts::default()).await?;
         let mut gone = Vec::new();
         for (number, file) in &mut self.files {
@@ -169,7 +169,7 @@ impl FileSourceReader {
                 None if file.keep_after_rotation(&found).await? => {}
                 None if self.is_closed => {
                     let why = format!("file has changed or gone since the batch began: {}", file.at.path);
-                    return Err(Trouble::Never(why));
+                    return Err(AttemptError::Never(why));
                 }
                 None => gone.push(*number),
             }
@@ -201,7 +201,7 @@ impl FileSourceReader {
     }
 
     /// Describes the files that the patterns skip, and unterminated last lines.
-    pub(super) async fn describe_skipped(&self) -> Result<Vec<String>, Trouble> {
+    pub(super) async fn describe_skipped(&self) -> Result<Vec<String>, AttemptError> {
         let (mut files, mut lines) = (SkipReasonCounts::default(), SkipReasonCounts::default());
         list_matching_files(&self.patterns, &mut files).await?;
         for file in self.files.values().filter(|file| file.has_partial_line()) {
@@ -226,7 +226,7 @@ impl FileSourceReader {
 }
 
 /// The file's fingerprint, from the cache if it is open and has not shrunk or moved.
-async fn cached_fingerprint(file: &TailedFile, found: &MatchedFile, bytes: u64) -> Result<u32, Trouble> {
+async fn cached_fingerprint(file: &TailedFile, found: &MatchedFile, bytes: u64) -> Result<u32, AttemptError> {
     match file.bytes > 0 && found.bytes >= file.bytes && found.path == file.at.path && file.open.is_some() {
         true => Ok(file.at.first.1),
         false => fingerprint(&found.path, bytes).await,
@@ -266,7 +266,7 @@ impl TailedFile {
 
     /// Whether to keep reading a file that is not in `found`: it may have been rotated, and its writer continues until it
     /// opens the next file.
-    async fn keep_after_rotation(&mut self, found: &[MatchedFile]) -> Result<bool, Trouble> {
+    async fn keep_after_rotation(&mut self, found: &[MatchedFile]) -> Result<bool, AttemptError> {
         let Some(open) = &self.open else { return Ok(false) };
         // It was truncated.
         if found.iter().any(|found| found.inode == self.at.inode) {
@@ -282,7 +282,7 @@ impl TailedFile {
     }
 
     /// Reads up to one source batch.
-    async fn read_chunk(&mut self, number: u32, portion: &mut SourceBatch) -> Result<(), Trouble> {
+    async fn read_chunk(&mut self, number: u32, portion: &mut SourceBatch) -> Result<(), AttemptError> {
         let from = self.read_offset();
         let wanted = self.end_offset().saturating_sub(from).min(READ_BYTES_MAX as u64);
         // Until a line has ended, the file may have been too short to show its format.
@@ -307,7 +307,7 @@ impl TailedFile {
         let mut piece = Vec::new();
         file.take(wanted).read_to_end(&mut piece).await.map_err(&failed)?;
         if (piece.len() as u64) < wanted {
-            return Err(Trouble::Again(format!("file has become shorter: {}", self.at.path)));
+            return Err(AttemptError::Again(format!("file has become shorter: {}", self.at.path)));
         }
         self.split_lines(number, &piece, portion);
         if self.read_offset() >= self.end_offset() {
@@ -323,10 +323,10 @@ impl TailedFile {
         number: u32,
         compression: &str,
         portion: &mut SourceBatch,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), AttemptError> {
         let why = format!("file is compressed by {compression}, decompress it first: {}", self.at.path);
         if self.at.until.is_some() {
-            return Err(Trouble::Never(why));
+            return Err(AttemptError::Never(why));
         }
         if self.at.next == 0 {
             portion.items.push(SourceItem::Unreadable(why));

@@ -15,7 +15,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::{Change, ChangeKind, Client, Error, Range, Watch, WatchTarget};
-use service_work::Trouble;
+use service_work::AttemptError;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -59,7 +59,7 @@ impl KeySourceReader {
         Self { client, prefix: prefix.to_owned(), seen: at.seen.clone(), stage, is_batch }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, Trouble> {
+    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, AttemptError> {
         match &mut self.stage {
             KeySourcePhase::Begin => {
                 let listing = self.start_listing().await?;
@@ -116,10 +116,14 @@ impl KeySourceReader {
         Ok(KeyListingProgress { until, after: None, token })
     }
 
-    async fn read_listing_page(&mut self, mut listing: KeyListingProgress) -> Result<SourceBatch, Trouble> {
+    async fn read_listing_page(
+        &mut self,
+        mut listing: KeyListingProgress,
+    ) -> Result<SourceBatch, AttemptError> {
         let after = listing.after.as_ref().map(|key| STANDARD.decode(key));
-        let after =
-            after.transpose().map_err(|error| Trouble::Never(format!("invalid stored position: {error}")))?;
+        let after = after
+            .transpose()
+            .map_err(|error| AttemptError::Never(format!("invalid stored position: {error}")))?;
         let range = Range {
             after: after.map(Bytes::from),
             page_records: READ_RECORDS_MAX as u32,

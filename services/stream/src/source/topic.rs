@@ -6,7 +6,7 @@ use client::{Client, Message, Subscription};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use service_recipes::get_from_any_node;
-use service_work::Trouble;
+use service_work::AttemptError;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -38,14 +38,14 @@ struct DurableTopicInfo {
     messages: u64,
 }
 
-async fn list_topics(client: &Client) -> Result<TopicListResponse, Trouble> {
+async fn list_topics(client: &Client) -> Result<TopicListResponse, AttemptError> {
     let answer = get_from_any_node(client, "/v1/pubsub").await;
-    let answer = answer.map_err(|error| Trouble::Again(format!("cannot list topics: {error}")))?;
-    serde_json::from_slice(&answer).map_err(|error| Trouble::Again(error.to_string()))
+    let answer = answer.map_err(|error| AttemptError::Again(format!("cannot list topics: {error}")))?;
+    serde_json::from_slice(&answer).map_err(|error| AttemptError::Again(error.to_string()))
 }
 
 /// Whether a topic is durable; other topics do not store their messages.
-pub(crate) async fn is_durable_topic(client: &Client, name: &str) -> Result<bool, Trouble> {
+pub(crate) async fn is_durable_topic(client: &Client, name: &str) -> Result<bool, AttemptError> {
     Ok(list_topics(client).await?.settings.keys().any(|pattern| topic_pattern_matches(pattern, name)))
 }
 
@@ -63,13 +63,13 @@ fn topic_pattern_matches(pattern: &str, name: &str) -> bool {
     names.next().is_none()
 }
 
-async fn count_messages(client: &Client, name: &str) -> Result<u64, Trouble> {
+async fn count_messages(client: &Client, name: &str) -> Result<u64, AttemptError> {
     let kept = list_topics(client).await?.kept;
     Ok(kept.into_iter().find(|kept| kept.topic == name).map_or(0, |kept| kept.messages))
 }
 
 /// The number of the topic's last message; 0 if it is empty.
-pub(super) async fn latest_offset(client: &Client, name: &str) -> Result<u64, Trouble> {
+pub(super) async fn latest_offset(client: &Client, name: &str) -> Result<u64, AttemptError> {
     if count_messages(client, name).await? == 0 {
         return Ok(0);
     }
@@ -78,7 +78,7 @@ pub(super) async fn latest_offset(client: &Client, name: &str) -> Result<u64, Tr
         // Either the messages have expired meanwhile, or this worker or its node was paused.
         return match count_messages(client, name).await? {
             0 => Ok(0),
-            _ => Err(Trouble::Again(format!(
+            _ => Err(AttemptError::Again(format!(
                 "no message arrived in {FIRST_MESSAGE_TIMEOUT:?} from a topic that has some: {name}"
             ))),
         };
@@ -88,9 +88,9 @@ pub(super) async fn latest_offset(client: &Client, name: &str) -> Result<u64, Tr
     Ok(first + count_messages(client, name).await?.max(1) - 1)
 }
 
-fn message_offset(name: &str, message: &Message) -> Result<u64, Trouble> {
+fn message_offset(name: &str, message: &Message) -> Result<u64, AttemptError> {
     message.number.filter(|number| *number > 0).ok_or_else(|| {
-        Trouble::Never(format!("topic is not kept, so that its messages cannot be read again: {name}"))
+        AttemptError::Never(format!("topic is not kept, so that its messages cannot be read again: {name}"))
     })
 }
 
@@ -100,7 +100,7 @@ impl TopicSourceReader {
         Self { subscription: client.subscribe(&name).from(next), name, next, until }
     }
 
-    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, Trouble> {
+    pub(super) async fn next(&mut self, patience: Duration) -> Result<SourceBatch, AttemptError> {
         let mut portion = SourceBatch::default();
         let (mut bytes, mut patience) = (0, patience);
         while portion.items.len() < 2 * READ_RECORDS_MAX && bytes < READ_BYTES_MAX {

@@ -2,8 +2,8 @@
 //! loss of nodes, and prints no byte twice.
 
 use super::printer::OutputPrinter;
-use crate::order::{Known, Order, State};
-use crate::orders::Orders;
+use crate::order::{TaskInfo, TaskSpec, TaskState};
+use crate::orders::WorkClient;
 use crate::output::OutputPosition;
 use crate::roster::WaitReason;
 use client::{Error, FailureOutcome};
@@ -23,8 +23,8 @@ const UNCLAIMED_NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// Polls a task and prints its new output.
 pub(super) struct OutputFollower<'a> {
-    orders: &'a Orders,
-    order: &'a Order,
+    work: &'a WorkClient,
+    order: &'a TaskSpec,
     /// Whether this process submitted the task. It then may write, and needs the result even without a reader of the output.
     is_owner: bool,
     attempt: u32,
@@ -47,7 +47,7 @@ impl From<Error> for PollError {
 }
 
 /// How to follow or stop a program that this process no longer follows.
-pub(super) fn advice(order: &Order) -> String {
+pub(super) fn detach_advice(order: &TaskSpec) -> String {
     let task = format!("{} {}", escape::shell_quote(&order.job), escape::shell_quote(&order.name));
     format!(
         "the program may continue: follow it with `flotilla work log --follow {task}`, stop it with `flotilla work cancel {task}`"
@@ -56,14 +56,14 @@ pub(super) fn advice(order: &Order) -> String {
 
 impl<'a> OutputFollower<'a> {
     /// Follows a task that this process submits.
-    pub(super) fn owner(orders: &'a Orders, order: &'a Order) -> Self {
-        Self { is_owner: true, ..Self::observer(orders, order, 1) }
+    pub(super) fn for_owner(orders: &'a WorkClient, order: &'a TaskSpec) -> Self {
+        Self { is_owner: true, ..Self::for_observer(orders, order, 1) }
     }
 
     /// Follows any task from `attempt` on, and only reads.
-    pub(super) fn observer(orders: &'a Orders, order: &'a Order, attempt: u32) -> Self {
+    pub(super) fn for_observer(orders: &'a WorkClient, order: &'a TaskSpec, attempt: u32) -> Self {
         Self {
-            orders,
+            work: orders,
             order,
             is_owner: false,
             attempt: attempt.max(1),
@@ -75,13 +75,13 @@ impl<'a> OutputFollower<'a> {
     }
 
     /// Returns the task once it is over and all its output is printed.
-    pub(super) async fn follow(mut self) -> Result<Known, Failure> {
+    pub(super) async fn follow(mut self) -> Result<TaskInfo, Failure> {
         let (mut interval, mut is_connected) = (POLL_INTERVAL_MIN, true);
         let why = loop {
             match self.poll().await {
                 Ok(Some(task)) => {
                     // A message about the failure follows.
-                    if !matches!(task.state, State::Done { .. }) {
+                    if !matches!(task.state, TaskState::Done { .. }) {
                         self.printer.end_line();
                     }
                     self.printer.finish();
@@ -101,8 +101,8 @@ impl<'a> OutputFollower<'a> {
                 Err(PollError::Cluster(Error::NotFound)) => {
                     break format!("job {} was forgotten", self.order.job);
                 }
-                Err(PollError::Cluster(error)) => break format!("{error}; {}", advice(self.order)),
-                Err(PollError::Output(failure)) => break format!("{failure}; {}", advice(self.order)),
+                Err(PollError::Cluster(error)) => break format!("{error}; {}", detach_advice(self.order)),
+                Err(PollError::Output(failure)) => break format!("{failure}; {}", detach_advice(self.order)),
             }
             sleep(interval).await;
             interval = POLL_INTERVAL_MAX.min(interval * 2);
@@ -112,15 +112,15 @@ impl<'a> OutputFollower<'a> {
     }
 
     /// Prints what is new. The task is read before its output: a worker stores all output before it ends an attempt.
-    async fn poll(&mut self) -> Result<Option<Known>, PollError> {
-        let task = self.orders.one(&self.order.job, &self.order.name).await?.ok_or(Error::NotFound)?;
+    async fn poll(&mut self) -> Result<Option<TaskInfo>, PollError> {
+        let task = self.work.one(&self.order.job, &self.order.name).await?.ok_or(Error::NotFound)?;
         let is_over = task.state.is_over() && !task.is_ending;
-        if task.state != State::Waiting && self.waiting_since.take().is_some() {
+        if task.state != TaskState::Waiting && self.waiting_since.take().is_some() {
             self.announce_start(&task);
         }
         while self.attempt <= task.attempt {
             let is_superseded = self.attempt < task.attempt;
-            let mut output = self.orders.output_from(&task, self.attempt, self.position).await?;
+            let mut output = self.work.output_from(&task, self.attempt, self.position).await?;
             // Reported once, when the follower moves past this attempt.
             output.is_end_missing &= is_superseded || is_over;
             self.position = output.next;
@@ -131,7 +131,7 @@ impl<'a> OutputFollower<'a> {
             (self.attempt, self.position) = (self.attempt + 1, OutputPosition::default());
             self.printer.notify(&format!("the output of attempt {} follows", self.attempt));
         }
-        if task.state == State::Waiting {
+        if task.state == TaskState::Waiting {
             self.explain_wait(&task).await?;
         } else if self.is_owner && self.printer.is_stdout_closed && !is_over {
             self.announce("stdout is closed; waiting for the program to end, or for Ctrl-C".to_owned());
@@ -139,23 +139,23 @@ impl<'a> OutputFollower<'a> {
         Ok(is_over.then_some(task))
     }
 
-    async fn explain_wait(&mut self, task: &Known) -> Result<(), Error> {
+    async fn explain_wait(&mut self, task: &TaskInfo) -> Result<(), Error> {
         if self.is_owner {
-            self.orders.fail_if_lost(task).await?;
+            self.work.fail_if_lost(task).await?;
         }
         let waited = self.waiting_since.get_or_insert_with(Instant::now).elapsed();
         if waited >= WAIT_NOTICE_DELAY {
-            let roster = self.orders.roster().await?;
+            let roster = self.work.roster().await?;
             if waited >= UNCLAIMED_NOTICE_DELAY || roster.wait_reason(task) != Some(WaitReason::Unclaimed) {
-                self.announce(roster.status(task));
+                self.announce(roster.describe_task(task));
             }
         }
         Ok(())
     }
 
     /// Ends an announced wait.
-    fn announce_start(&mut self, task: &Known) {
-        if let (Some(_), State::Running { worker, .. }) = (self.announced.take(), &task.state) {
+    fn announce_start(&mut self, task: &TaskInfo) {
+        if let (Some(_), TaskState::Running { worker, .. }) = (self.announced.take(), &task.state) {
             self.printer.notify(&format!("running on {worker}"));
         }
     }

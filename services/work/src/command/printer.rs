@@ -1,9 +1,9 @@
 //! Prints a remote program's output to this process's stdout and stderr, and keeps flotilla's own notices on lines of their own.
 
-use crate::order::Known;
-use crate::orders::Orders;
-use crate::output::Output;
-use crate::piece::Stream;
+use crate::order::TaskInfo;
+use crate::orders::WorkClient;
+use crate::output::AttemptOutput;
+use crate::piece::OutputStream;
 use service_cli::terminal::{print_note, print_stderr};
 use service_cli::{Failure, output};
 use std::io::{self, IsTerminal};
@@ -20,7 +20,7 @@ pub(super) struct OutputPrinter {
 
 impl OutputPrinter {
     /// Prints the bytes, then what is missing from them. A slow reader blocks another thread, so that signals are still handled.
-    pub(super) async fn print(&mut self, output: Output) -> Result<(), Failure> {
+    pub(super) async fn print(&mut self, output: AttemptOutput) -> Result<(), Failure> {
         let (mut printer, notices) = (*self, output.notices());
         if !output.chunks.is_empty() {
             let write = move || {
@@ -39,7 +39,7 @@ impl OutputPrinter {
 
     pub(super) fn notify(&mut self, notice: &str) {
         self.end_line();
-        notify(notice);
+        print_notice(notice);
     }
 
     /// Ends the program's last line on stderr, before a message that follows it there.
@@ -56,17 +56,17 @@ impl OutputPrinter {
         }
     }
 
-    fn write(&mut self, stream: Stream, bytes: &[u8]) -> io::Result<()> {
-        if stream == Stream::Stderr || io::stdout().is_terminal() {
+    fn write(&mut self, stream: OutputStream, bytes: &[u8]) -> io::Result<()> {
+        if stream == OutputStream::Stderr || io::stdout().is_terminal() {
             self.is_line_open = !bytes.ends_with(b"\n");
         }
         let written = match stream {
-            Stream::Stdout => output::write_bytes(bytes),
-            Stream::Stderr => output::write_stderr_bytes(bytes),
+            OutputStream::Stdout => output::write_bytes(bytes),
+            OutputStream::Stderr => output::write_stderr_bytes(bytes),
         };
         match written {
             Err(error) if output::is_closed_pipe(&error) => {
-                self.is_stdout_closed |= stream == Stream::Stdout;
+                self.is_stdout_closed |= stream == OutputStream::Stdout;
                 Ok(())
             }
             written => written,
@@ -75,7 +75,7 @@ impl OutputPrinter {
 }
 
 /// Prints an attempt's stdout and stderr to the matching streams, and reports missing output on stderr.
-pub async fn print_log(orders: &Orders, task: &Known, attempt: u32) -> Result<(), Failure> {
+pub async fn print_log(orders: &WorkClient, task: &TaskInfo, attempt: u32) -> Result<(), Failure> {
     let mut printer = OutputPrinter::default();
     printer.print(orders.output(task, attempt).await?).await?;
     printer.finish();
@@ -83,6 +83,6 @@ pub async fn print_log(orders: &Orders, task: &Known, attempt: u32) -> Result<()
 }
 
 /// Prints one of flotilla's own lines on stderr.
-pub(super) fn notify(notice: &str) {
+pub(super) fn print_notice(notice: &str) {
     print_note(&format!("flotilla: {notice}"));
 }

@@ -1,7 +1,7 @@
 //! The actions of `flotilla work` that list, cancel, retry and forget jobs and tasks.
 
-use crate::order::{Known, Order, State};
-use crate::orders::Orders;
+use crate::order::{TaskInfo, TaskSpec, TaskState};
+use crate::orders::WorkClient;
 use crate::roster::WorkerStatus;
 use crate::summary;
 use service_cli::escape;
@@ -11,13 +11,17 @@ const USAGE: &str = "expected nothing, JOB [TASK], WORKER, workers, run JOB -- C
                      or forget JOB";
 
 /// The task with this name, or the only one whose name starts with it; without a name, the job's latest task.
-pub(super) async fn find_task(orders: &Orders, job: &str, name: Option<&str>) -> Result<Known, Failure> {
+pub(super) async fn find_task(
+    orders: &WorkClient,
+    job: &str,
+    name: Option<&str>,
+) -> Result<TaskInfo, Failure> {
     if let Some(name) = name
         && let Some(task) = orders.one(job, name).await?
     {
         return Ok(task);
     }
-    let mut tasks = tasks_of(orders, job).await?.ok_or_else(|| no_job(job))?;
+    let mut tasks = find_job_tasks(orders, job).await?.ok_or_else(|| job_not_found(job))?;
     let Some(name) = name else {
         return Ok(tasks
             .into_iter()
@@ -26,20 +30,20 @@ pub(super) async fn find_task(orders: &Orders, job: &str, name: Option<&str>) ->
     };
     tasks.retain(|task| task.order.name.starts_with(name));
     match tasks.len() {
-        0 => Err(no_task(job, name)),
+        0 => Err(task_not_found(job, name)),
         1 => Ok(tasks.remove(0)),
         count => Err(format!("{count} tasks of job {job} have names that start with {name}").into()),
     }
 }
 
 /// Executes the words of a command line, and returns the text to print.
-pub(super) async fn execute(orders: &Orders, words: &[&str]) -> Result<String, Failure> {
+pub(super) async fn execute(orders: &WorkClient, words: &[&str]) -> Result<String, Failure> {
     match *words {
         [] => list_jobs(orders, false).await,
         ["--all"] => list_jobs(orders, true).await,
         [action @ ("cancel" | "again"), job, ref task @ ..] if task.len() <= 1 => {
             let task = task.first().copied();
-            require(orders, job, task).await?;
+            require_exists(orders, job, task).await?;
             if action == "cancel" {
                 orders.cancel(job, task).await?
             } else {
@@ -48,7 +52,7 @@ pub(super) async fn execute(orders: &Orders, words: &[&str]) -> Result<String, F
             Ok(String::new())
         }
         ["forget", job] => Ok(orders.forget(job).await.map(|()| String::new())?),
-        ["show", name] | [name] => show(orders, name).await,
+        ["show", name] | [name] => show_job_or_worker(orders, name).await,
         ["run", _] => Err("run needs a command: run JOB -- COMMAND".into()),
         ["show", job, task] | [job, task] => {
             show_task(orders, &find_task(orders, job, Some(task)).await?).await
@@ -57,58 +61,62 @@ pub(super) async fn execute(orders: &Orders, words: &[&str]) -> Result<String, F
     }
 }
 
-fn no_job(job: &str) -> Failure {
+fn job_not_found(job: &str) -> Failure {
     format!("there is no job {job}; `flotilla work --all` lists the jobs").into()
 }
 
-fn no_task(job: &str, task: &str) -> Failure {
+fn task_not_found(job: &str, task: &str) -> Failure {
     format!("there is no task {task} in job {job}").into()
 }
 
 /// A job's tasks; `None` if there is no such job.
-async fn tasks_of(orders: &Orders, job: &str) -> Result<Option<Vec<Known>>, Failure> {
+async fn find_job_tasks(orders: &WorkClient, job: &str) -> Result<Option<Vec<TaskInfo>>, Failure> {
     let tasks = orders.look(job).await?;
     Ok((!tasks.is_empty() || orders.has_job(job).await?).then_some(tasks))
 }
 
 /// Fails unless the job exists, and the task under exactly this name.
-async fn require(orders: &Orders, job: &str, task: Option<&str>) -> Result<(), Failure> {
+async fn require_exists(orders: &WorkClient, job: &str, task: Option<&str>) -> Result<(), Failure> {
     match task {
-        Some(task) => orders.one(job, task).await?.map(drop).ok_or_else(|| no_task(job, task)),
-        None => tasks_of(orders, job).await?.map(drop).ok_or_else(|| no_job(job)),
+        Some(task) => orders.one(job, task).await?.map(drop).ok_or_else(|| task_not_found(job, task)),
+        None => find_job_tasks(orders, job).await?.map(drop).ok_or_else(|| job_not_found(job)),
     }
 }
 
 /// Escapes text so that a result or reason cannot forge another line.
-fn one_line(text: &str) -> String {
+fn escape_line(text: &str) -> String {
     escape::line(text.trim_end()) + "\n"
 }
 
-async fn list_jobs(orders: &Orders, with_services: bool) -> Result<String, Failure> {
+async fn list_jobs(orders: &WorkClient, with_services: bool) -> Result<String, Failure> {
     let (roster, mut text) = (orders.roster().await?, String::new());
     let mut jobs = orders.jobs().await?;
-    jobs.retain(|job| with_services || !summary::is_served(job));
+    jobs.retain(|job| with_services || !summary::is_service_job(job));
     for job in jobs {
-        text +=
-            &one_line(&format!("{}  {}", job.name, summary::of_job(&orders.look(&job.name).await?, &roster)));
+        text += &escape_line(&format!(
+            "{}  {}",
+            job.name,
+            summary::summarize_job(&orders.look(&job.name).await?, &roster)
+        ));
     }
     Ok(text)
 }
 
 /// The tasks of the job with this name; failing that, the worker with this name, or all for `workers`.
-async fn show(orders: &Orders, name: &str) -> Result<String, Failure> {
+async fn show_job_or_worker(orders: &WorkClient, name: &str) -> Result<String, Failure> {
     let roster = orders.roster().await?;
-    let worker_line =
-        |worker: &WorkerStatus| one_line(&format!("{}  {}", worker.name, summary::of_worker(worker)));
-    let task_line = |task: &Known| {
-        let (name, detail) = (&task.order.name, summary::of_task(task, &roster));
+    let worker_line = |worker: &WorkerStatus| {
+        escape_line(&format!("{}  {}", worker.name, summary::summarize_worker(worker)))
+    };
+    let task_line = |task: &TaskInfo| {
+        let (name, detail) = (&task.order.name, summary::summarize_task(task, &roster));
         match &task.state {
-            State::Waiting => one_line(&format!("{name}  {detail}")),
-            state => one_line(&format!("{name}  {}  {detail}", state.word())),
+            TaskState::Waiting => escape_line(&format!("{name}  {detail}")),
+            state => escape_line(&format!("{name}  {}  {detail}", state.word())),
         }
     };
     let worker = roster.workers().iter().find(|worker| worker.name == name);
-    match (tasks_of(orders, name).await, worker) {
+    match (find_job_tasks(orders, name).await, worker) {
         (Ok(Some(tasks)), _) => Ok(tasks.iter().map(task_line).collect()),
         (Ok(None), _) if name == "workers" => Ok(roster.workers().iter().map(worker_line).collect()),
         // A worker's name need not be a valid job name.
@@ -120,21 +128,21 @@ async fn show(orders: &Orders, name: &str) -> Result<String, Failure> {
     }
 }
 
-async fn show_task(orders: &Orders, task: &Known) -> Result<String, Failure> {
-    let Order { job, name, kind, what, attempts_max, .. } = &task.order;
+async fn show_task(orders: &WorkClient, task: &TaskInfo) -> Result<String, Failure> {
+    let TaskSpec { job, name, kind, what, attempts_max, .. } = &task.order;
     let mut fields = vec![
         ("job", job.clone()),
         ("task", name.clone()),
-        ("status", orders.roster().await?.status(task)),
+        ("status", orders.roster().await?.describe_task(task)),
         ("attempt", format!("{} (limit {attempts_max})", task.attempt)),
         ("kind", kind.clone()),
         ("what", what.to_string()),
     ];
     fields.extend(task.order.on.clone().map(|worker| ("on", worker)));
     match &task.state {
-        State::Done { result } => fields.push(("result", result.to_string())),
+        TaskState::Done { result } => fields.push(("result", result.to_string())),
         _ if task.progress.is_null() => {}
         _ => fields.push(("progress", task.progress.to_string())),
     }
-    Ok(fields.iter().map(|(label, value)| one_line(&format!("{label:<9}{value}"))).collect())
+    Ok(fields.iter().map(|(label, value)| escape_line(&format!("{label:<9}{value}"))).collect())
 }

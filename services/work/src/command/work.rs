@@ -1,12 +1,12 @@
 //! `flotilla work`: runs programs on workers and prints their exact output.
 
 use super::follow::{self, OutputFollower};
-use super::printer::{notify, print_log};
+use super::printer::{print_log, print_notice};
 use super::{read_file, tasks};
 use crate::SPACE;
-use crate::order::{Known, Order, State};
-use crate::orders::Orders;
-use crate::roster::Roster;
+use crate::order::{TaskInfo, TaskSpec, TaskState};
+use crate::orders::WorkClient;
+use crate::roster::WorkerRoster;
 use clap::Args;
 use client::{Client, Error};
 use serde_json::json;
@@ -82,11 +82,11 @@ pub(super) async fn run(args: WorkArgs) -> Result<(), Failure> {
             args.run_program(&client, job, command).await
         }
         ["log", job, ref task @ ..] if task.len() <= 1 => {
-            args.log(&Orders::new(&client), job, task.first().copied()).await
+            args.print_task_log(&WorkClient::new(&client), job, task.first().copied()).await
         }
         _ => {
             let words = if args.all { &["--all"] } else { &words[..] };
-            print_text(&tasks::execute(&Orders::new(&client), words).await.map_err(Failure::failed)?)
+            print_text(&tasks::execute(&WorkClient::new(&client), words).await.map_err(Failure::failed)?)
         }
     }
 }
@@ -111,14 +111,14 @@ impl WorkArgs {
 
     /// Builds a task for one attempt at `command`, under the next number in its job. Uploads the files, but does not submit
     /// the task.
-    async fn order(
+    async fn build_task_spec(
         &self,
         client: &Client,
         job: &str,
         command: &[&str],
-    ) -> Result<Order, service_host::Failure> {
+    ) -> Result<TaskSpec, service_host::Failure> {
         ensure_service_space(client, SPACE).await?;
-        let (orders, mut files) = (Orders::new(client), Vec::new());
+        let (orders, mut files) = (WorkClient::new(client), Vec::new());
         for file in &self.files {
             let (bytes, _) = read_file(file).await?;
             let name = file.file_name().ok_or("a file needs a name")?.to_string_lossy();
@@ -126,8 +126,8 @@ impl WorkArgs {
         }
         // The random suffix separates concurrent submissions with the same number.
         let name = format!("{:04}-{:04x}", orders.look(job).await?.len() + 1, rand::random::<u16>());
-        let order = Order::new(job, name, "program", json!({ "command": command }));
-        Ok(Order {
+        let order = TaskSpec::new(job, name, "program", json!({ "command": command }));
+        Ok(TaskSpec {
             files,
             attempts_max: 1,
             on: self.on.clone(),
@@ -137,20 +137,27 @@ impl WorkArgs {
     }
 
     async fn run_program(&self, client: &Client, job: &str, command: &[&str]) -> Result<(), Failure> {
-        let (orders, order) =
-            (Orders::new(client), self.order(client, job, command).await.map_err(Failure::failed)?);
+        let (orders, order) = (
+            WorkClient::new(client),
+            self.build_task_spec(client, job, command).await.map_err(Failure::failed)?,
+        );
         if !self.detach {
             return run_attached(&orders, &order).await;
         }
-        let obstacle = orders.roster().await?.obstacle(&order.kind, order.on.as_deref());
+        let obstacle = orders.roster().await?.blocking_reason(&order.kind, order.on.as_deref());
         orders.hand_in(std::slice::from_ref(&order)).await.map_err(Failure::failed)?;
         if let Some(reason) = obstacle {
-            notify(&reason.to_string());
+            print_notice(&reason.to_string());
         }
         print_data(&format!("{}\n", order.name))
     }
 
-    async fn log(&self, orders: &Orders, job: &str, name: Option<&str>) -> Result<(), Failure> {
+    async fn print_task_log(
+        &self,
+        orders: &WorkClient,
+        job: &str,
+        name: Option<&str>,
+    ) -> Result<(), Failure> {
         let mut task = tasks::find_task(orders, job, name).await.map_err(Failure::failed)?;
         let attempt = self.attempt.unwrap_or(task.attempt);
         if attempt > task.attempt {
@@ -160,22 +167,27 @@ impl WorkArgs {
             )));
         }
         if self.follow {
-            task = OutputFollower::observer(orders, &task.order, attempt).follow().await?;
+            task = OutputFollower::for_observer(orders, &task.order, attempt).follow().await?;
         } else {
             print_log(orders, &task, attempt).await.map_err(Failure::failed)?;
         }
-        if task.state == State::Waiting || (self.follow && !matches!(task.state, State::Done { .. })) {
-            notify(&format!("task {}: {}", task.order.name, orders.roster().await?.status(&task)));
+        if task.state == TaskState::Waiting || (self.follow && !matches!(task.state, TaskState::Done { .. }))
+        {
+            print_notice(&format!(
+                "task {}: {}",
+                task.order.name,
+                orders.roster().await?.describe_task(&task)
+            ));
         }
         Ok(())
     }
 }
 
 /// Submits the task and follows it. A signal cancels the task; a second one ends the wait for that.
-async fn run_attached(orders: &Orders, order: &Order) -> Result<(), Failure> {
+async fn run_attached(orders: &WorkClient, order: &TaskSpec) -> Result<(), Failure> {
     let mut signals = ShutdownSignals::catch()?;
     let mut submitted = pin!(orders.hand_in(std::slice::from_ref(order)));
-    let mut followed = pin!(OutputFollower::owner(orders, order).follow());
+    let mut followed = pin!(OutputFollower::for_owner(orders, order).follow());
     let (signal, is_submitted) = tokio::select! {
         signal = signals.recv() => (signal, false),
         result = &mut submitted => {
@@ -184,7 +196,7 @@ async fn run_attached(orders: &Orders, order: &Order) -> Result<(), Failure> {
                 // A terminal that closes also makes writes fail.
                 biased;
                 signal = signals.recv() => (signal, true),
-                task = &mut followed => return outcome(&task?),
+                task = &mut followed => return task_exit_result(&task?),
             }
         }
     };
@@ -199,28 +211,32 @@ async fn run_attached(orders: &Orders, order: &Order) -> Result<(), Failure> {
         result = stopped => result.map_err(|error| error.to_string()),
         second = signals.recv_force_quit() => Err(format!("{second} ended the wait")),
     };
-    Err(interrupted(signal, order, result))
+    Err(interruption_failure(signal, order, result))
 }
 
-fn outcome(task: &Known) -> Result<(), Failure> {
+fn task_exit_result(task: &TaskInfo) -> Result<(), Failure> {
     let status = match task.state {
-        State::Done { .. } => return Ok(()),
-        State::Cancelled => "was cancelled".to_owned(),
-        _ => Roster::default().status(task),
+        TaskState::Done { .. } => return Ok(()),
+        TaskState::Cancelled => "was cancelled".to_owned(),
+        _ => WorkerRoster::default().describe_task(task),
     };
     Err(Failure::failed(format!("the program {status} (job {}, task {})", task.order.job, task.order.name)))
 }
 
 /// The error of an interrupted `run`. `stopped` is the task if its end was seen, or the reason why it may not be cancelled.
-fn interrupted(signal: Signal, order: &Order, stopped: Result<Option<Known>, String>) -> Failure {
+fn interruption_failure(
+    signal: Signal,
+    order: &TaskSpec,
+    stopped: Result<Option<TaskInfo>, String>,
+) -> Failure {
     let message = match stopped {
-        Ok(Some(task)) if task.state != State::Cancelled => {
-            format!("the program had already ended: {}", Roster::default().status(&task))
+        Ok(Some(task)) if task.state != TaskState::Cancelled => {
+            format!("the program had already ended: {}", WorkerRoster::default().describe_task(&task))
         }
         Ok(Some(task)) if task.attempt == 0 => "cancelled the program before it started".to_owned(),
         Ok(Some(_)) => "stopped the program".to_owned(),
         Ok(None) => "cancelled the program; its worker stops it".to_owned(),
-        Err(why) => format!("{why}; {}", follow::advice(order)),
+        Err(why) => format!("{why}; {}", follow::detach_advice(order)),
     };
     Failure::Interrupted(signal, escape::line(format!("{signal}: {message}")))
 }

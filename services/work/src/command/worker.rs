@@ -1,8 +1,8 @@
 //! `flotilla worker`: runs the cluster's tasks on this machine.
 
 use crate::SPACE;
-use crate::environment::Environment;
-use crate::hand::{Hand, LOOPBACK};
+use crate::environment::ProgramEnvironment;
+use crate::hand::{LOOPBACK, TaskExecutor};
 use crate::worker::{Worker, WorkerConfig};
 use clap::Args;
 use client::{Client, Code, Error};
@@ -61,9 +61,9 @@ pub(super) struct WorkerArgs {
 }
 
 impl WorkerArgs {
-    async fn work(
+    async fn run_worker(
         self,
-        hands: Vec<Arc<dyn Hand>>,
+        hands: Vec<Arc<dyn TaskExecutor>>,
         stopping: impl Future<Output = ()>,
     ) -> Result<(), Failure> {
         let mut stopping = pin!(stopping);
@@ -92,8 +92,8 @@ fn program_environment(
     nodes: Option<&str>,
     ca_file: Option<&Path>,
     variables: &[(String, Option<String>)],
-) -> std::io::Result<Environment> {
-    let mut environment = Environment::default();
+) -> std::io::Result<ProgramEnvironment> {
+    let mut environment = ProgramEnvironment::default();
     for (name, _) in variables.iter().filter(|(_, value)| value.is_none()) {
         environment.share(name);
     }
@@ -154,13 +154,13 @@ fn parse_variable(text: &str) -> Result<(String, Option<String>), String> {
 
 pub(super) async fn run(
     args: WorkerArgs,
-    hands: impl FnOnce(&str) -> Vec<Arc<dyn Hand>>,
+    hands: impl FnOnce(&str) -> Vec<Arc<dyn TaskExecutor>>,
 ) -> Result<ExitCode, Failure> {
     let mut signals = ShutdownSignals::catch().map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))?;
     // Dropping the sender stops the worker.
     let (stop, stopping) = tokio::sync::oneshot::channel::<()>();
     let hands = hands(&args.lend);
-    let mut work = pin!(args.work(hands, async { drop(stopping.await) }));
+    let mut work = pin!(args.run_worker(hands, async { drop(stopping.await) }));
     let signal = tokio::select! {
         ended = &mut work => return ended.map(|()| ExitCode::SUCCESS),
         signal = signals.recv() => signal,
@@ -186,7 +186,7 @@ mod tests {
             let variables: Vec<_> = variables.iter().map(|text| parse_variable(text).unwrap()).collect();
             program_environment(Some("db1:7101"), Some(Path::new("ca.pem")), &variables).unwrap()
         };
-        let mut expected = Environment::default();
+        let mut expected = ProgramEnvironment::default();
         expected.set("FLOTILLA_NODES", "db1:7101");
         expected.set("FLOTILLA_CA_FILE", path("ca.pem"));
         assert_eq!(actual(&["FLOTILLA_CA_FILE"]), expected);

@@ -1,19 +1,19 @@
 use super::*;
-use crate::journal::Journal;
+use crate::journal::AttemptLogBuffer;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 
 /// A log buffer, and the chunks that a cluster holds of it.
 struct StoredLog {
-    journal: Journal,
+    journal: AttemptLogBuffer,
     value_bytes_max: usize,
     pieces: BTreeMap<u64, Bytes>,
 }
 
 impl StoredLog {
     fn new(value_bytes_max: usize) -> Self {
-        Self { journal: Journal::new(value_bytes_max), value_bytes_max, pieces: BTreeMap::new() }
+        Self { journal: AttemptLogBuffer::new(value_bytes_max), value_bytes_max, pieces: BTreeMap::new() }
     }
 
     /// Applies the first write of the outbox, and confirms it unless the reply is lost. Returns whether there was one.
@@ -23,7 +23,7 @@ impl StoredLog {
         self.pieces.extend(write.puts);
         self.pieces.retain(|first_entry, _| !write.deletes.contains(first_entry));
         if !is_reply_lost {
-            self.journal.confirm();
+            self.journal.confirm_write();
         }
         true
     }
@@ -42,12 +42,12 @@ impl StoredLog {
         self.pieces.range(from.piece..).map(|(first_entry, value)| (*first_entry, value.clone())).collect()
     }
 
-    fn read(&self, from: OutputPosition, attempt: AttemptState) -> Output {
-        Output::decode(&self.fetch(from), from, attempt)
+    fn read(&self, from: OutputPosition, attempt: AttemptState) -> AttemptOutput {
+        AttemptOutput::decode(&self.fetch(from), from, attempt)
     }
 
     fn lines(&self, after: u64, attempt: AttemptState) -> Vec<(u64, String)> {
-        let lines = lines(&self.fetch(OutputPosition::default()), after, attempt);
+        let lines = decode_lines(&self.fetch(OutputPosition::default()), after, attempt);
         lines.into_iter().map(|line| (line.number, line.text)).collect()
     }
 }
@@ -59,15 +59,15 @@ fn any_bytes_come_back() {
     for seed in 0..60 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut log = StoredLog::new([400, 4_000, 1 << 20][random.random_range(0..3)]);
-        let (mut written, mut followed) = ([Vec::new(), Vec::new()], Output::default());
-        let follow = |log: &StoredLog, followed: &mut Output| {
+        let (mut written, mut followed) = ([Vec::new(), Vec::new()], AttemptOutput::default());
+        let follow = |log: &StoredLog, followed: &mut AttemptOutput| {
             let output = log.read(followed.next, AttemptState::Active);
             assert_eq!(output.notices(), [""; 0], "seed {seed}");
             followed.chunks.extend(output.chunks);
             followed.next = output.next;
         };
         for at_ms in 0..40 {
-            let stream = if random.random() { Stream::Stdout } else { Stream::Stderr };
+            let stream = if random.random() { OutputStream::Stdout } else { OutputStream::Stderr };
             let alphabet = b"\n\n\r ;ec12\0\xff\xc3";
             let bytes: Vec<u8> = match random.random_range(0..30) {
                 0 => vec![b'x'; 20_000],
@@ -82,13 +82,13 @@ fn any_bytes_come_back() {
                 _ => {}
             }
             let garbage = [(random.random(), Bytes::from(bytes))];
-            Output::decode(&garbage, followed.next, AttemptState::Ended);
-            lines(&garbage, 0, AttemptState::Ended);
+            AttemptOutput::decode(&garbage, followed.next, AttemptState::Ended);
+            decode_lines(&garbage, 0, AttemptState::Ended);
         }
         log.close();
         follow(&log, &mut followed);
         for output in [followed, log.read(OutputPosition::default(), AttemptState::Ended)] {
-            let read = [Stream::Stdout, Stream::Stderr].map(|stream| output.bytes(Some(stream)));
+            let read = [OutputStream::Stdout, OutputStream::Stderr].map(|stream| output.bytes(Some(stream)));
             assert!(read == written && output.notices().is_empty(), "seed {seed}");
         }
     }
@@ -101,19 +101,19 @@ fn truncation_is_counted() {
     let line = [&[b'x'; 127][..], b"\n"].concat();
     let limit = line.repeat(usize::try_from(OUTPUT_BYTES_MAX).unwrap() / line.len());
     let mut log = StoredLog::new(1 << 20);
-    log.journal.write(1, Stream::Stdout, &limit);
+    log.journal.write(1, OutputStream::Stdout, &limit);
     log.checkpoint();
     let first = log.read(OutputPosition::default(), AttemptState::Active);
     assert!(first.bytes(None) == limit && first.notices().is_empty());
 
-    log.journal.write(2, Stream::Stdout, &[&limit[..], &limit, b"end"].concat());
+    log.journal.write(2, OutputStream::Stdout, &[&limit[..], &limit, b"end"].concat());
     log.close();
     let total = 3 * OUTPUT_BYTES_MAX + 3;
     for (from, offset) in [(OutputPosition::default(), 0), (first.next, OUTPUT_BYTES_MAX)] {
         let output = log.read(from, AttemptState::Ended);
         let kept = output.bytes(None).len() as u64;
         assert!((OUTPUT_BYTES_MAX..OUTPUT_BYTES_MAX * 5 / 4).contains(&kept), "{kept}");
-        assert_eq!(output.truncations, [Truncation::Bytes { offset, count: total - kept - offset }]);
+        assert_eq!(output.truncations, [OutputTruncation::Bytes { offset, count: total - kept - offset }]);
     }
     assert_eq!(log.lines(0, AttemptState::Ended).pop(), Some((total / 128 + 1, "end".to_owned())));
 }
@@ -123,9 +123,9 @@ fn truncation_is_counted() {
 #[test]
 fn unfinished_lines() {
     let (mut log, long) = (StoredLog::new(1 << 20), "ü".repeat(20_000));
-    log.journal.write(1, Stream::Stdout, long.as_bytes());
-    log.journal.write(1, Stream::Stderr, b"warning\r\n");
-    log.journal.write(2, Stream::Stdout, b"\nworking...");
+    log.journal.write(1, OutputStream::Stdout, long.as_bytes());
+    log.journal.write(1, OutputStream::Stderr, b"warning\r\n");
+    log.journal.write(2, OutputStream::Stdout, b"\nworking...");
     log.checkpoint();
     log.checkpoint();
     let running = log.read(OutputPosition::default(), AttemptState::Active);
@@ -143,8 +143,8 @@ fn version_1_is_readable() {
     let mut log = StoredLog::new(1 << 20);
     log.pieces.insert(4, Bytes::from_static(b"7 four\n"));
     let first = log.read(OutputPosition::default(), AttemptState::Ended);
-    assert_eq!(first.bytes(Some(Stream::Stdout)), b"four\n");
-    assert_eq!(first.truncations, [Truncation::Lines { offset: 0, count: 3 }]);
+    assert_eq!(first.bytes(Some(OutputStream::Stdout)), b"four\n");
+    assert_eq!(first.truncations, [OutputTruncation::Lines { offset: 0, count: 3 }]);
     assert!(!first.is_end_missing);
     log.pieces.insert(4, Bytes::from_static(b"7 four\n8 five e\n"));
     log.pieces.insert(5, Bytes::from_static(b"8 five e\n9 \n"));

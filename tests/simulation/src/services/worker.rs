@@ -7,7 +7,7 @@ use futures_util::future::{BoxFuture, pending};
 use serde_json::{Value, json};
 use service_host::Failure;
 use service_stream::StreamExecutor;
-use service_work::{Hand, Trouble, Turn, Worker, WorkerConfig};
+use service_work::{AttemptContext, AttemptError, TaskExecutor, Worker, WorkerConfig};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl Executions {
     }
 }
 
-impl Hand for Executions {
+impl TaskExecutor for Executions {
     fn kind(&self) -> &'static str {
         KIND
     }
@@ -42,7 +42,7 @@ impl Hand for Executions {
         false
     }
 
-    fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
+    fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
         lock(&self.0).push(turn.order().what.as_str().unwrap_or_default().to_owned());
         Box::pin(async {
             sleep(TASK_DURATION).await;
@@ -51,7 +51,7 @@ impl Hand for Executions {
     }
 }
 
-impl Hand for StreamTasks {
+impl TaskExecutor for StreamTasks {
     fn kind(&self) -> &'static str {
         StreamExecutor.kind()
     }
@@ -60,7 +60,7 @@ impl Hand for StreamTasks {
         false
     }
 
-    fn work(&self, turn: Turn) -> BoxFuture<'static, Result<Value, Trouble>> {
+    fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
         StreamExecutor.work(turn)
     }
 }

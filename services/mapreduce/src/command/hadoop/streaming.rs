@@ -8,7 +8,7 @@ use crate::command::job_files::{JobFiles, current_folder};
 use crate::job::{Job, Map, Reduce};
 use client::Client;
 use service_cli::Failure;
-use service_work::Orders;
+use service_work::WorkClient;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -156,7 +156,7 @@ impl StreamingOptions {
             // Hadoop's default is one reducer, which a job that sorts relies on.
             reducers: reducers.or(self.settings.has_comparator().then_some(1)).filter(|count| *count > 0),
             split_bytes: self.settings.split_bytes(job.split_bytes),
-            files: files.send(&Orders::new(client)).await?,
+            files: files.send(&WorkClient::new(client)).await?,
             variables,
             folder,
             ..job

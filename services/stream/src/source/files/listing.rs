@@ -2,7 +2,7 @@
 
 use crate::skipped::SkipReasonCounts;
 use regex_lite::Regex;
-use service_work::Trouble;
+use service_work::AttemptError;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -19,15 +19,15 @@ pub(super) struct MatchedFile {
 }
 
 /// An error about a file, with its name.
-pub(super) fn file_error(path: impl AsRef<Path>) -> impl Fn(io::Error) -> Trouble {
-    move |error| Trouble::Again(format!("cannot read {}: {error}", path.as_ref().display()))
+pub(super) fn file_error(path: impl AsRef<Path>) -> impl Fn(io::Error) -> AttemptError {
+    move |error| AttemptError::Again(format!("cannot read {}: {error}", path.as_ref().display()))
 }
 
 /// The files that match the patterns, sorted by path.
 pub(super) async fn list_matching_files(
     patterns: &[String],
     skipped: &mut SkipReasonCounts,
-) -> Result<Vec<MatchedFile>, Trouble> {
+) -> Result<Vec<MatchedFile>, AttemptError> {
     let mut paths = Vec::new();
     for pattern in patterns {
         let matches = expand_glob(pattern, skipped).await?;
@@ -39,7 +39,7 @@ pub(super) async fn list_matching_files(
     paths.sort();
     paths.dedup();
     if paths.len() > FILES_MAX {
-        return Err(Trouble::Never(format!("source has {} files, limit is {FILES_MAX}", paths.len())));
+        return Err(AttemptError::Never(format!("source has {} files, limit is {FILES_MAX}", paths.len())));
     }
     let mut found = Vec::new();
     for path in paths {
@@ -55,7 +55,7 @@ pub(super) async fn list_matching_files(
             Ok(about) if about.is_dir() => skip("a folder, not a file"),
             Ok(_) => skip("not a regular file"),
             Err(error) if is_absent(&error) => skip("not found"),
-            Err(error) => return Err(Trouble::Again(format!("{}: {error}", path.display()))),
+            Err(error) => return Err(AttemptError::Again(format!("{}: {error}", path.display()))),
         }
     }
     Ok(found)
@@ -66,7 +66,7 @@ fn is_absent(error: &io::Error) -> bool {
 }
 
 /// Expands a glob. `*` and `?` never match a slash.
-async fn expand_glob(pattern: &str, skipped: &mut SkipReasonCounts) -> Result<Vec<PathBuf>, Trouble> {
+async fn expand_glob(pattern: &str, skipped: &mut SkipReasonCounts) -> Result<Vec<PathBuf>, AttemptError> {
     let mut found = vec![PathBuf::from(if pattern.starts_with('/') { "/" } else { "" })];
     let mut has_wildcard = false;
     for part in pattern.split('/').filter(|part| !part.is_empty()) {
@@ -78,7 +78,7 @@ async fn expand_glob(pattern: &str, skipped: &mut SkipReasonCounts) -> Result<Ve
         let escaped: String = part.chars().map(glob_char_to_regex).collect();
         let names = Regex::new(&format!("^{escaped}$"));
         let names =
-            names.map_err(|error| Trouble::Never(format!("no pattern of files: {pattern}: {error}")))?;
+            names.map_err(|error| AttemptError::Never(format!("no pattern of files: {pattern}: {error}")))?;
         let mut below = Vec::new();
         for path in found {
             let mut entries = match fs::read_dir(&path).await {

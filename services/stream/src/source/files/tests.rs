@@ -115,7 +115,7 @@ async fn skipped_files_are_named() {
     let path = |name: &str| folder.path().join(name);
     let patterns = ["*.log", "gone"].map(|name| path(name).to_str().unwrap().to_owned());
     assert!(
-        matches!(bounded_file_positions(&patterns).await, Err(Trouble::Never(why)) if why.contains("no file matches"))
+        matches!(bounded_file_positions(&patterns).await, Err(AttemptError::Never(why)) if why.contains("no file matches"))
     );
     for (name, text) in [("a.log", "one\ntwo"), (".b.log", "x\n"), ("c.log", "")] {
         add(&path(name), text);
@@ -129,7 +129,7 @@ async fn skipped_files_are_named() {
     add(&path("z.gz"), b"\x1f\x8b\x08 a\nb\n");
     let (patterns, mut at) = ([path("z.gz").to_str().unwrap().to_owned()], FileSourcePosition::default());
     let mut files = FileSourceReader::new(&patterns, &bounded_file_positions(&patterns).await.unwrap());
-    assert!(matches!(files.next(PATIENCE).await, Err(Trouble::Never(why)) if why.contains("gzip")));
+    assert!(matches!(files.next(PATIENCE).await, Err(AttemptError::Never(why)) if why.contains("gzip")));
     assert!(matches!(&lines(&patterns, &mut at).await[..], [why] if why.contains("gzip")));
     add(&path("z.gz"), "c\n");
     assert!(lines(&patterns, &mut at).await.is_empty());
