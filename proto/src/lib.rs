@@ -33,10 +33,10 @@ pub mod request;
 mod settings;
 mod shard;
 mod space;
-mod standing;
 mod token;
 pub mod trace;
 mod transaction;
+mod transaction_status;
 
 pub use access::{Access, Caller, Right, permit};
 pub use address::{bare_address, split_address};
@@ -74,13 +74,13 @@ pub use space::{
     DEFAULT_SPACE, KnownSpaces, SPACE_NAME_BYTES_MAX, SPACES_MAX, Space, SpaceChange, SpaceLimits,
     SpaceStatus, Spaces, is_space_name,
 };
-pub use standing::{ShardTransactionStatus, TransactionMessage};
 pub use token::{ParseWriteTokenError, WriteToken};
 pub use transaction::{
     Condition, ConditionCheck, KeyMutation, KeyPrecondition, QualifiedKeyRef, SequenceAdvance,
     ShardTransactionPart, TransactionAction, TransactionId, TransactionReadValue, TransactionReply,
     TransactionRequest, TransactionStep,
 };
+pub use transaction_status::{ShardTransactionStatus, TransactionMessage};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]

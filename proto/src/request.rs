@@ -10,13 +10,13 @@
 
 mod cluster;
 pub mod item;
-mod need;
+mod permission;
 mod transaction;
 mod watch;
 
 pub use cluster::{Cluster, Group, Node};
 pub use item::{BatchResults, EncodedBatchReply, IdempotencyKey, LeaseView, OperationBatch};
-pub use need::{KeyAccess, LeaseAccess, RequiredPermission};
+pub use permission::{KeyAccess, LeaseAccess, RequiredPermission};
 pub use transaction::{
     KeyAction, KeyCondition, KeyReadResult, NumberClaim, QualifiedKey, ScannedRange, Transaction,
     TransactionDependencies, TransactionResult,
