@@ -2,10 +2,10 @@
 //! copy, or has dropped the replica that cast the votes.
 
 mod cell;
-pub(crate) mod continuity;
+pub(crate) mod disk_reset;
 mod disk_rollback;
 pub(crate) mod formation;
 mod position;
-pub(crate) mod renewal;
 pub(crate) mod replica_generation;
+pub(crate) mod rollback_check;
 pub(crate) mod witness;

@@ -4,10 +4,10 @@
 mod batching;
 mod commands;
 pub(crate) mod compaction;
-mod copy_pace;
 pub(crate) mod proposer;
 pub(crate) mod read_index;
 pub(crate) mod replicated_time;
+mod snapshot_rate_limit;
 pub(crate) mod staleness;
 pub(crate) mod state_machine;
 pub(crate) mod ticker;

@@ -10,7 +10,7 @@
 //! Calls here block, except in [`SimulatedDisk`]. They belong on the threads that [`Disk::drive`] and
 //! [`Disk::offload`] provide, never on a worker of the runtime.
 
-mod mark;
+mod durable_mark;
 mod simulated;
 mod sled;
 

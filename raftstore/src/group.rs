@@ -1,9 +1,9 @@
 //! One Raft group as the rest of flotilla sees it: proposals, reads, status and membership changes. Each has a file here;
 //! [`peer`] handles requests from the group's other replicas.
 
+mod activation;
 mod admission;
 mod bootstrap;
-mod establishment;
 mod hosted;
 mod leader_log;
 mod leadership;
@@ -15,8 +15,8 @@ mod status;
 pub(crate) use admission::GroupAdmission;
 pub use status::{GroupStatus, RaftRole};
 
-use crate::amnesia::continuity::RollbackChecker;
 use crate::amnesia::formation::BootstrapRecord;
+use crate::amnesia::rollback_check::RollbackChecker;
 use crate::capacity::flow_control::FlowControl;
 use crate::consensus::proposer::{ProposalTimings, Proposer};
 use crate::consensus::read_index::ReadIndexer;
@@ -65,7 +65,7 @@ pub(crate) struct GroupReplica {
     pub(crate) replica: ReplicaId,
     pub(crate) join_mode: JoinMode,
     /// Whether peers can reach this replica. It is silent until other nodes have confirmed the disk (see
-    /// [`crate::amnesia::continuity`]); an initial member also until it has persisted the initial membership, because after
+    /// [`crate::amnesia::rollback_check`]); an initial member also until it has persisted the initial membership, because after
     /// a crash it would not remember its earlier replies.
     pub(crate) established: AtomicBool,
     pub(crate) continuity: Arc<RollbackChecker>,

@@ -5,14 +5,14 @@
 
 mod dispatcher;
 mod formation;
-mod opening;
+mod replica_lifecycle;
 
-use crate::amnesia::continuity::RollbackChecker;
 use crate::amnesia::formation::BootstrapRecord;
 use crate::amnesia::replica_generation::ReplicaGenerations;
+use crate::amnesia::rollback_check::RollbackChecker;
 use crate::amnesia::witness::PeerDiskWitness;
-use crate::capacity::intake::WriteAdmission;
-use crate::capacity::refusing_nodes;
+use crate::capacity::admission::WriteAdmission;
+use crate::capacity::peer_shortages;
 use crate::capacity::reserve::DiskHeadroom;
 use crate::config::{RaftConfig, StorageConfig};
 use crate::disk::Disk;
@@ -138,7 +138,7 @@ impl Host {
         self.storage.set_data_size_source(move |group| listed.upgrade()?.by_group(group)?.data_bytes());
         let intake = self.intake().clone();
         let (node, transport) = (self.config.node, self.transport.clone());
-        tokio::spawn(refusing_nodes::report_shortages(
+        tokio::spawn(peer_shortages::report_shortages(
             node,
             replicas,
             transport,

@@ -129,9 +129,9 @@ mod storage;
 mod transport;
 mod types;
 
+pub use amnesia::disk_reset::reset_disk;
 pub use amnesia::formation::has_formed;
-pub use amnesia::renewal::reset_disk;
-pub use capacity::intake::{ResourceShortage, WriteAdmission};
+pub use capacity::admission::{ResourceShortage, WriteAdmission};
 pub use capacity::reserve::{AdmissionPermit, DiskHeadroom};
 pub use config::{RaftConfig, StorageConfig};
 pub use consensus::proposer::ProposalTimings;

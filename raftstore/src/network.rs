@@ -3,8 +3,8 @@
 //! Owns only the two traits and the names of their implementations. [`crate::transport`] defines what they carry (frames,
 //! lanes, calls). TLS will wrap the streams that an implementation returns, transparently to the layers above.
 
-mod names;
 mod pipe;
+mod resolver;
 mod simulated;
 mod tcp;
 

@@ -5,12 +5,12 @@
 //! Timers are tokio's alone, so a paused or simulated tokio clock moves every timeout here with it. Random
 //! numbers (election timeouts, jitter) come from [`random`], which [`seed`] makes repeatable for a thread.
 
-pub(crate) mod grid;
-mod moment;
+mod frozen_clock;
 mod supervisor;
+pub(crate) mod timer_grid;
 mod watch;
 
-pub(crate) use self::moment::{RaftInstant, with_frozen_clock};
+pub(crate) use self::frozen_clock::{RaftInstant, with_frozen_clock};
 pub(crate) use self::supervisor::PanicSupervisor;
 
 use self::watch::OrderedWatch;
@@ -32,7 +32,7 @@ thread_local! {
 /// Makes [`random`] repeatable on this thread from now on. A simulation runs on one thread.
 pub fn seed(seed: u64) {
     SEEDED.with_borrow_mut(|rng| *rng = Some(StdRng::seed_from_u64(seed)));
-    grid::reset_origin();
+    timer_grid::reset_origin();
 }
 
 /// The crate's only source of randomness: the operating system's, unless this thread was [`seed`]ed.
@@ -155,7 +155,7 @@ impl AsyncRuntime for RaftRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        tokio::time::sleep_until(deadline.0 + grid::alignment_delay(deadline - Self::Instant::now()))
+        tokio::time::sleep_until(deadline.0 + timer_grid::alignment_delay(deadline - Self::Instant::now()))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(

@@ -18,16 +18,17 @@
 //!
 //! Not here yet: TLS, which the [`Network`] will wrap around its streams.
 
-mod addresses;
+mod address_book;
 mod append;
 mod batch;
 mod call;
 mod config;
 mod dial;
-mod frame;
 #[cfg(feature = "mutations")]
-mod granted;
+mod forged_acks;
+mod frame;
 mod handshake;
+mod handshake_error;
 mod inbound;
 mod lane;
 mod lane_kind;
@@ -37,7 +38,7 @@ mod outbox;
 mod peer;
 mod queue;
 mod raft_client;
-mod reach;
+mod reachability;
 mod receive;
 mod receive_append;
 mod receive_snapshot;
@@ -47,18 +48,17 @@ mod snapshot;
 mod stats;
 #[cfg(test)]
 mod tests;
-mod unwelcome;
 mod window;
 
 pub(crate) use append::LogFloor;
 pub use call::CallError;
 pub use config::TransportConfig;
+pub use handshake_error::{HandshakeError, HandshakeRejection};
 pub use inbound::CallRejection;
 pub(crate) use inbound::{InboundHandler, RaftMessageHandler, ReplicaStopped, SnapshotSink};
 pub(crate) use server::TransportServer;
 pub(crate) use snapshot::{SnapshotChunkReader, SnapshotChunkSource};
 pub use stats::{LaneStats, RaftRpcCounts, TransportStats};
-pub use unwelcome::{HandshakeError, HandshakeRejection};
 
 use crate::locks::lock;
 use crate::network::Network;
@@ -71,7 +71,7 @@ use peer::Peer;
 use proto::{GroupId, NodeId};
 pub(crate) use raft_client::LeaderLease;
 use raft_client::{RaftClientFactory, RaftPeerClient};
-use reach::ReachabilityTracker;
+use reachability::ReachabilityTracker;
 use std::collections::BTreeMap;
 use std::io;
 use std::marker::PhantomData;

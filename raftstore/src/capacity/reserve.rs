@@ -19,7 +19,7 @@ mod plan;
 
 pub use budget::AdmissionPermit;
 
-use crate::capacity::intake::{ResourceShortage, WriteAdmission};
+use crate::capacity::admission::{ResourceShortage, WriteAdmission};
 use crate::config::StorageConfig;
 use crate::disk::{Disk, DiskError, DiskSpace, run_blocking_io};
 use crate::error::StorageError;

@@ -7,8 +7,8 @@
 use crate::capacity::flow_control::FlowControl;
 use crate::codec::ENTRY_OVERHEAD;
 use crate::consensus::commands;
-use crate::consensus::copy_pace::SnapshotRateLimiter;
 use crate::consensus::replicated_time::ReplicatedTime;
+use crate::consensus::snapshot_rate_limit::SnapshotRateLimiter;
 use crate::error::StorageError;
 use crate::locks::{read, write};
 use crate::machine::{ApplyContext, Machine, SnapshotCopyId};

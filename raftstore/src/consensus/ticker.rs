@@ -5,12 +5,12 @@
 //! since it last heard from its leader. So openraft's own ticks are disabled while nothing can be due: this module triggers
 //! a leader's heartbeats, and enables a follower's ticks once an election may be due.
 //!
-//! The heartbeats of all groups in a process are aligned on the [`grid`], so that those to one peer are sent together. Must
+//! The heartbeats of all groups in a process are aligned on the [`timer_grid`], so that those to one peer are sent together. Must
 //! never leave ticks disabled on a replica that it stops watching: nothing else would start its election.
 
 use crate::config::RaftConfig;
 use crate::consensus::state_machine::Raft;
-use crate::runtime::{RaftRuntime, grid};
+use crate::runtime::{RaftRuntime, timer_grid};
 use crate::transport::LeaderLease;
 use openraft::ServerState;
 use openraft::async_runtime::{AsyncRuntime, Instant, WatchReceiver};
@@ -72,7 +72,7 @@ impl RaftTicker {
     /// Disables a leader's ticks; returns the time until its next heartbeat.
     fn pause_ticks_as_leader(&self) -> Duration {
         self.raft.runtime_config().tick(false);
-        grid::time_to_next_line(self.heartbeat_interval)
+        timer_grid::time_to_next_line(self.heartbeat_interval)
     }
 
     /// Whether the lease that a quorum last granted this leader has expired. No other leader is elected before the minimum
@@ -98,7 +98,7 @@ impl RaftTicker {
         });
         self.raft.runtime_config().tick(quiet.is_zero());
         let pause = if quiet.is_zero() { self.heartbeat_interval } else { quiet };
-        Some(pause + grid::alignment_delay(pause))
+        Some(pause + timer_grid::alignment_delay(pause))
     }
 }
 

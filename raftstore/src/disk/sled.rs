@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! <root>/lock            held locked while the directory is open
-//! <root>/mark            see [`super::mark`]
+//! <root>/mark            see [`super::durable_mark`]
 //! <root>/ballast         holds nothing, see [`ballast`]
 //! <root>/cells/<name>    replaced by rename
 //! <root>/tables/<name>/  a sled database; with the file `made` once it was whole and durable, and, while it is
-//!                        synced often, the files `journal` and `journal.2`: see [`newest`]
+//!                        synced often, the files `journal` and `journal.2`: see [`journal_pair`]
 //! <root>/tables/removed.<name>/  on its way out; removed for good at the next start
 //! ```
 //!
@@ -30,9 +30,9 @@
 //!   Opening waits for that lock first.
 
 mod ballast;
-mod folder;
+mod data_dir;
 mod journal;
-mod newest;
+mod journal_pair;
 mod registry;
 mod syncer;
 mod table;
@@ -40,7 +40,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use super::mark::{SLOT_BYTES, SLOT_OFFSETS, decode_slot, encode_slot};
+use super::durable_mark::{SLOT_BYTES, SLOT_OFFSETS, decode_slot, encode_slot};
 use super::{Disk, DiskError, DiskSpace, SyncFrequency, Table};
 use crate::locks::lock;
 use ballast::BallastFile;
@@ -133,7 +133,7 @@ impl SledDisk {
 
     fn open_with(path: &Path, syncer: Arc<dyn FileSyncer>) -> Result<Self, DiskError> {
         for made in [path.to_path_buf(), path.join("tables"), path.join("cells")] {
-            folder::create_private_dir(&*syncer, &made)?;
+            data_dir::create_private_dir(&*syncer, &made)?;
         }
         let lock = open_file(&path.join("lock"))?;
         lock.try_lock().map_err(|error| match error {
@@ -144,7 +144,7 @@ impl SledDisk {
             sync_folder(&*syncer, parent)?;
         }
         sync_folder(&*syncer, path)?;
-        folder::restrict_permissions(path);
+        data_dir::restrict_permissions(path);
         let ballast = BallastFile::new(path);
         let (held, lacking) = (ballast.bytes()?, OPENING_BYTES.saturating_sub(filesystem_space(path)?.free));
         if held > 0 && lacking > 0 {

@@ -13,7 +13,7 @@
 //! still votes and receives its leader's heartbeats.
 
 use super::{Group, RaftRole};
-use crate::capacity::refusing_nodes::PeerShortages;
+use crate::capacity::peer_shortages::PeerShortages;
 use crate::capacity::reserve::{AdmissionPermit, DiskReserve, ReserveDrawGuard};
 use crate::error::ProposeError;
 use crate::locks::lock;

@@ -1,9 +1,9 @@
 //! Routes what other nodes send: frames to the replica they are addressed to, requests to their service.
 
-use crate::amnesia::continuity;
 use crate::amnesia::formation::BootstrapRecord;
+use crate::amnesia::rollback_check;
 use crate::amnesia::witness::PeerDiskWitness;
-use crate::capacity::refusing_nodes::PeerShortages;
+use crate::capacity::peer_shortages::PeerShortages;
 use crate::group::membership;
 use crate::locks::{read, write};
 use crate::mutation::{Mutation, is_on};
@@ -85,7 +85,7 @@ impl InboundDispatcher {
         let witness = self.witness.clone();
         // Continues if the requester cancels, so that its next request finds the write done.
         let served =
-            tokio::spawn(async move { continuity::handle_position_report(&witness, from, body).await });
+            tokio::spawn(async move { rollback_check::handle_position_report(&witness, from, body).await });
         async move { served.await.unwrap_or_else(|error| Err(CallRejection::Unavailable(error.to_string()))) }
             .boxed()
     }

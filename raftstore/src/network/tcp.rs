@@ -1,6 +1,6 @@
 //! TCP through tokio, with Nagle's algorithm disabled: the transport batches writes itself.
 
-use super::names::DnsResolver;
+use super::resolver::DnsResolver;
 use super::{Listener, Network, Stream};
 use futures_util::future::BoxFuture;
 use std::io;

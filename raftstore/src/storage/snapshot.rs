@@ -11,7 +11,7 @@
 //! names are leftovers, removed when the storage is next opened; a superseded snapshot's tables are removed after its last
 //! reader.
 
-mod pieces;
+mod chunks;
 mod reader;
 mod slot;
 mod writer;

@@ -6,8 +6,8 @@
 
 use super::frame::FrameReader;
 use super::handshake::{self, HELLO_BYTES_MAX, HelloMessage};
+use super::handshake_error::HandshakeError;
 use super::local::LocalNodeContext;
-use super::unwelcome::HandshakeError;
 use crate::network::Stream;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

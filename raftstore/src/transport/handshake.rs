@@ -16,10 +16,10 @@
 //! the connection ends. `at` is the sender's advertised address, empty if it has none.
 
 use super::frame::{Frame, FrameError, FrameReader, Kind, encode};
+use super::handshake_error::{HandshakeError, HandshakeRejection};
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
 use super::message::encode_truncated_text;
-use super::unwelcome::{HandshakeError, HandshakeRejection};
 use crate::codec::{DecodeError, decode_string, expect_end, take_bytes, take_u8, take_u16, take_u64};
 use bytes::{BufMut, Bytes};
 use proto::{GroupId, NodeId};

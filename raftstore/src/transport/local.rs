@@ -1,8 +1,8 @@
 //! The local side of every connection: this node's identity, its configuration, and what it knows of the other nodes.
 
-use super::addresses::AddressBook;
+use super::address_book::AddressBook;
 use super::config::TransportConfig;
-use super::reach::ReachabilityTracker;
+use super::reachability::ReachabilityTracker;
 use super::stats::TransportCounters;
 use crate::network::Network;
 use proto::NodeId;

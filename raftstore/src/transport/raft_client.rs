@@ -175,7 +175,7 @@ impl<D: SnapshotChunkSource> NetStreamAppend<TypeConfig> for RaftPeerClient<D> {
         #[cfg(feature = "mutations")]
         if crate::mutation::assumes_ack_from(self.local.node, self.peer.id) {
             return Box::pin(async move {
-                super::granted::start_stream_with_forged_acks(appender, input, timeout)
+                super::forged_acks::start_stream_with_forged_acks(appender, input, timeout)
             });
         }
         Box::pin(async move { append::start_append_stream(appender, input, timeout) })

@@ -7,12 +7,12 @@
 
 use super::frame::FrameReader;
 use super::handshake::{self, ANY_NODE, HELLO_BYTES_MAX, HelloMessage};
+use super::handshake_error::HandshakeRejection;
 use super::inbound::InboundHandler;
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
 use super::receive::{IDLE_FACTOR, InboundConnection};
 use super::stats::add_to_counter;
-use super::unwelcome::HandshakeRejection;
 use crate::locks::lock;
 use crate::network::{Listener, Stream};
 use bytes::Bytes;

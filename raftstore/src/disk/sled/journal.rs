@@ -1,5 +1,5 @@
 //! A write-ahead journal for the values of a frequently synced table, until sled has them. Two journals alternate; see
-//! [`super::newest`].
+//! [`super::journal_pair`].
 //!
 //! A flush of sled wakes every thread of its pool, writes, and waits for the device before our own sync does. Here a
 //! sync is one write and one `fdatasync` of a file whose length and blocks never change. sled gets the values when they

@@ -1,8 +1,8 @@
 //! One table: one sled database in its directory, and journals beside it where it is synced often.
 
 use super::super::{DiskError, SyncFrequency, Table, VALUE_BYTES_MAX, take_up_to_bytes};
-use super::folder::restrict_path;
-use super::newest::JournalPair;
+use super::data_dir::restrict_path;
+use super::journal_pair::JournalPair;
 use super::registry::TableRegistry;
 use super::{CREATED_MARKER, LockedDataDir, SledDisk, io_error_for, open_file};
 use crate::locks::lock;

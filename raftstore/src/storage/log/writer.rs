@@ -13,10 +13,10 @@
 //! removed oldest first, so the remaining ones have no gap. Recovery treats a preallocated table that was never written as
 //! an empty segment. It is removed like any other, after those before it.
 
-use super::carry::relocate_live_entries;
 use super::queue::{QueuedWrite, WriteCompletion};
 use super::record::{GroupLogCheckpoint, LogOperation, RecordEncoder};
 use super::recovery::{LogWritePosition, SegmentInfo};
+use super::relocation::relocate_live_entries;
 use super::segment::segment_name;
 use super::state::{GroupStorage, trim_tail_caches};
 use crate::disk::{DiskError, SyncFrequency, Table, run_blocking_io};

@@ -1,7 +1,7 @@
 //! Reads a snapshot's chunks in order.
 
 use super::Snapshot;
-use super::pieces::ChunkUnpacker;
+use super::chunks::ChunkUnpacker;
 use crate::disk::{OpenTable, run_blocking_io};
 use crate::error::StorageError;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Writes a snapshot from its chunks.
 
-use super::pieces::ChunkPacker;
+use super::chunks::ChunkPacker;
 use super::{PIECE_BYTES_MAX, Snapshot, SnapshotStore};
 use crate::capacity::reserve::SnapshotReservation;
 use crate::disk::{OpenTable, run_blocking_io};

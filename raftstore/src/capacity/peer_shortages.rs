@@ -9,7 +9,7 @@
 //! answer     empty
 //! ```
 
-use crate::capacity::intake::WriteAdmission;
+use crate::capacity::admission::WriteAdmission;
 use crate::locks::lock;
 use crate::replicas::{HostedReplica, ReplicaRegistry};
 use crate::services;

@@ -1,7 +1,7 @@
 //! Tracks which peers are reachable: logs once when one is lost and once when it is back, however many lanes it has, and
 //! wakes the tasks that wait to retry.
 
-use super::unwelcome::HandshakeError;
+use super::handshake_error::HandshakeError;
 use crate::locks::lock;
 use proto::NodeId;
 use std::collections::{BTreeMap, BTreeSet};

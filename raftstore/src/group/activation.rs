@@ -1,4 +1,4 @@
-//! A replica becomes active once enough nodes have confirmed its disk; see [`crate::amnesia::continuity`].
+//! A replica becomes active once enough nodes have confirmed its disk; see [`crate::amnesia::rollback_check`].
 //!
 //! These are the voters named in its log. If all of them were replaced while its node was down, and are gone for good, they
 //! never reply; so it asks the other nodes for a newer membership, whose voters can confirm it too. They know as much of
