@@ -8,10 +8,10 @@
 //! Copying is cheap enough: a cluster of 256 shards takes about 20 KiB, and commands come only from operators, finished
 //! moves and membership changes.
 
-mod birth;
-mod check;
+mod bootstrap;
 mod groups;
 mod history;
+mod invariants;
 mod members;
 mod moves;
 mod nodes;

@@ -4,10 +4,10 @@
 //! Relies on the controller's state machine to reject stale commands. Must never resend a command whose outcome is unknown;
 //! the caller decides that.
 
-mod ask;
 mod builds;
-mod follow;
-mod life;
+mod heartbeat;
+mod leader_rpc;
+mod map_sync;
 #[cfg(test)]
 mod tests;
 
@@ -17,7 +17,7 @@ use crate::api::{ControllerRpcRequest, ControllerRpcResponse, ShardMovePlan};
 use crate::liveness::NodeFailureDetector;
 use crate::machine::ControllerMachine;
 use bytes::Bytes;
-use follow::FOLLOW_TIME;
+use map_sync::FOLLOW_TIME;
 use proto::{
     ClusterMap, ControllerChange, ControllerCommand, ControllerError, ControllerReply, Epoch, GroupId,
     Incarnation, Level, NodeId, NodeSpec, NodeView, ShardMap, Spaces,

@@ -4,15 +4,15 @@
 //! small, so a copy is one snapshot, sent in chunks, and restarts if the state changes before the last chunk. raftstore
 //! bounds the restarts: if writers outrun a copy, it finishes the copy under one hold of its lock.
 
-mod picture;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
 use crate::controller::Controller;
 use bytes::Bytes;
-use picture::{ActiveSnapshots, SnapshotAssembler};
 use proto::{ControllerCommand, ControllerResult};
 use raftstore::{ApplyContext, LoadError, Machine, SnapshotChunk, SnapshotCopyId};
+use snapshot::{ActiveSnapshots, SnapshotAssembler};
 
 /// Group 0.
 #[derive(Debug, Default)]

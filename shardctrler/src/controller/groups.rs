@@ -1,6 +1,6 @@
 //! Adds and removes groups, and balances shards over them.
 
-use super::birth::{check_in_range, invalid_error};
+use super::bootstrap::{check_in_range, invalid_error};
 use super::state::{CONTROLLER_GROUP_ID, ClusterState, GroupLeaderHint, GroupRecord, ShardRecord};
 use crate::bounds::{GROUP_ID_MAX, GROUP_IDS_AHEAD, GROUPS_MAX};
 use crate::placement;

@@ -1,6 +1,6 @@
 //! What groups' leaders report of their members.
 
-use super::birth::{check_in_range, invalid_error};
+use super::bootstrap::{check_in_range, invalid_error};
 use super::nodes::stale_error;
 use super::state::{
     CONTROLLER_GROUP_ID, ClusterState, GroupLeaderHint, GroupRecord, NodeRecord, Replicas, ReportedMembers,

@@ -1,6 +1,6 @@
 //! Node membership: join, removal, drain, failure, recovery and disk loss.
 
-use super::birth::{check_in_range, invalid_error};
+use super::bootstrap::{check_in_range, invalid_error};
 use super::state::{CONTROLLER_GROUP_ID, ClusterState, GroupRecord, NodeRecord};
 use crate::bounds::{FORMER_MAX, NODES_MAX};
 use crate::membership::has_quorum;

@@ -2,7 +2,7 @@
 //! state machines, which free dropped spaces.
 
 use super::Controller;
-use super::birth::invalid_error;
+use super::bootstrap::invalid_error;
 use crate::bounds::{SPACE_NAME_BYTES_MAX, SPACES_MAX};
 use proto::{ControllerError, DEFAULT_SPACE, Space, SpaceChange, SpaceId, Spaces, is_space_name};
 

@@ -1,11 +1,11 @@
 //! Tests of the controller's rules. The shared fixture checks after every command that the invariants hold and that a
 //! rejection changed nothing.
 
+mod controller_group;
 mod groups;
 mod members;
 mod moves;
 mod nodes;
-mod own;
 mod random;
 mod spaces;
 
