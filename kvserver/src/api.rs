@@ -8,10 +8,11 @@
 
 mod backup;
 mod batch;
-mod calls;
 mod cluster;
 mod controller;
 mod cursor;
+mod dispatch;
+mod error_responses;
 mod groups;
 mod headers;
 mod health;
@@ -25,9 +26,8 @@ mod metrics;
 mod moves;
 mod nodes;
 mod openapi;
+mod parameters;
 mod placement;
-mod refusals;
-mod sending;
 mod sequences;
 mod shards;
 mod spaces;
@@ -68,7 +68,7 @@ pub(crate) fn routes() -> Vec<Route> {
         metrics::routes(),
         openapi::routes(),
     ];
-    resources.into_iter().flatten().map(refusals::with_common_problems).collect()
+    resources.into_iter().flatten().map(error_responses::with_common_problems).collect()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use crate::audit::WriterIdentity;
 use crate::http::keep_alive::KeepAliveTimer;
 use crate::permission::check_service;
-use crate::refusal::check_bounds;
+use crate::rejection::check_bounds;
 use crate::service::{Service, WATCH_BEGIN_TIME, wait_for_changes};
 use crate::stages::traced;
 use futures_util::future::FutureExt;

@@ -21,31 +21,31 @@
 mod audit;
 mod author;
 mod backup;
-mod bookkeeping;
 pub mod bounds;
+mod chunk;
 mod contention;
 mod copy;
-mod derived;
 mod digest;
 mod events;
 mod exactly_once;
-mod held;
-mod idleness;
+mod idle_sessions;
 mod keys;
 mod leases;
 mod lifecycle;
 mod load;
 mod locks;
-mod mutated;
+mod mutations;
 mod outcome;
-mod piece;
 mod ranges;
+mod record_index;
 mod records;
+mod resume_point;
 mod scan;
 mod session;
 mod shard;
 mod shard_copy;
 mod spaces;
+mod system_writes;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -53,16 +53,16 @@ mod usage;
 
 pub(crate) use author::{WriteAuthor, encode_authored};
 pub use backup::{BackupRecord, KeyExpiry, backup_records};
+pub(crate) use chunk::validate_chunk as check_piece;
 pub(crate) use contention::LockKey;
 pub use copy::EXPORT_BYTES_MAX;
 pub use events::{KeyEventKind, ShardEvent};
-pub use held::CopyResumePoint;
 pub(crate) use keys::meets_condition;
 pub(crate) use leases::{attached_keys_prefix, parse_attached_key};
 pub use lifecycle::DroppedData;
-pub(crate) use piece::validate_chunk as check_piece;
 pub(crate) use ranges::KeyRange;
 pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
+pub use resume_point::CopyResumePoint;
 pub use scan::ScanRange;
 pub use shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused, ShardCopyStep};
 pub use transactions::RecoveryTask;
@@ -73,7 +73,7 @@ use bounds::{HISTORY_BYTES_MAX, SHARDS_MAX};
 use bytes::Bytes;
 use copy::{CopyTracker, MachineMetadata, ShardSection};
 use exactly_once::SessionLimits;
-use idleness::ShardIdleIndex;
+use idle_sessions::ShardIdleIndex;
 use keys::VersionedValue;
 use outcome::WriteOutcome;
 use proto::{
@@ -454,7 +454,7 @@ fn decode_command(command: &[u8]) -> Result<(Option<WriteAuthor>, Command<'_>), 
     let (author, command) = author::decode_entry(command).map_err(|error| error.to_string())?;
     match &command {
         Command::Move(MoveCommand { step: MoveStep::ImportPiece { bytes, .. }, .. }) => {
-            piece::check_version(bytes)?;
+            chunk::check_version(bytes)?;
         }
         Command::Write(write) | Command::WriteIn { write, .. } => {
             drop(decode_transaction_step(&write.operation)?)

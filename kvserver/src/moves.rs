@@ -14,14 +14,14 @@
 //! source's other replicas track the changes since the copy began (`Export`), so a new source leader can resume it. A new
 //! copy begins only if that leader was restored from a snapshot in between.
 
-mod copying;
 mod destination;
 pub mod failpoint;
+mod import;
 mod message;
 mod pipeline;
 pub mod progress;
 mod source;
-mod source_link;
+mod source_client;
 #[cfg(feature = "watch")]
 pub mod watch;
 

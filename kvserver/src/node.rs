@@ -32,14 +32,14 @@ use crate::stages::SlowLog;
 use crate::startup::cluster_shape::{self, ClusterShape};
 use crate::startup::known_peers::KnownPeers;
 use crate::startup::member_list::{self, MEMBER_LIST_SERVICE};
-use crate::startup::renewal::{self, StaleDiskMonitor};
+use crate::startup::stale_disk::{self, StaleDiskMonitor};
 use crate::startup::voter_readiness::VoterReadiness;
-use crate::startup::{formation, joining, level};
+use crate::startup::{formation, join, level};
 use crate::tokens::{TokenStore, TokenSyncTask};
 use crate::transactions::ShardClient;
 use crate::transactions::driver::TransactionRecoveryDriver;
 use crate::watching;
-use crate::watching::hub::{FILTERED_WATCH_SERVICE, WATCH_SERVICE};
+use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, WATCH_SERVICE};
 use access::{Authenticator, Token, TokenMode};
 use bytes::Bytes;
 use frontend::NodeService;
@@ -265,8 +265,8 @@ impl Node {
             transport: config.transport.clone(),
         };
         let vouched = level::implied_level(&disk).await?;
-        renewal::recheck_pending_wipe(&disk, &host_config, &network, &clock).await?;
-        let is_renewed = renewal::wipe_if_pending(&disk, config.node).await?;
+        stale_disk::recheck_pending_wipe(&disk, &host_config, &network, &clock).await?;
+        let is_renewed = stale_disk::wipe_if_pending(&disk, config.node).await?;
         let (born, known) = load_cluster_state(&config, &host_config, &disk, &network, &clock).await?;
         let recalled = RecoveredClusterState { shape: born, known, is_renewed, vouched };
         let host = Host::start(host_config, disk.clone(), network, clock).await?;
@@ -389,7 +389,7 @@ impl Node {
             tasks.spawn(formation::form_cluster(host.clone(), controller.clone(), group, members));
         }
         if let Some(join) = &config.join {
-            tasks.spawn(joining::poll_seeds(host.clone(), controller.clone(), join.clone()));
+            tasks.spawn(join::poll_seeds(host.clone(), controller.clone(), join.clone()));
         }
         let (host, controller) = (host.clone(), controller.clone());
         let moves = MoveSupervisor {
@@ -641,7 +641,7 @@ async fn load_cluster_state(
         (_, _, Some(join)) => {
             let (network, clock) = (network.clone(), clock.clone());
             let introduction =
-                joining::discover_cluster(config, join, host_config.clone(), network, clock).await?;
+                join::discover_cluster(config, join, host_config.clone(), network, clock).await?;
             Ok((introduction.shape, Some(introduction.peers)))
         }
         (Some(born), None, None) if born.groups == 0 => {
@@ -739,9 +739,9 @@ impl PeerServices for PeerRpcHandler {
                 }
                 LEADERSHIP_SERVICE => leadership.serve(from, &body, deadline).await,
                 MOVE_SERVICE => source.serve(&body).await,
-                WATCH_SERVICE => watching::hub::serve_watch_poll(&router, &body, deadline).await,
+                WATCH_SERVICE => watching::dispatcher::serve_watch_poll(&router, &body, deadline).await,
                 FILTERED_WATCH_SERVICE => {
-                    watching::hub::serve_filtered_watch_poll(&router, &body, deadline).await
+                    watching::dispatcher::serve_filtered_watch_poll(&router, &body, deadline).await
                 }
                 BACKUP_SERVICE => router.replicas.handle_backup_request(&body).await,
                 _ => Err(CallRejection::Unsupported(format!("service {service} is unknown"))),

@@ -6,10 +6,10 @@
 
 mod appends;
 mod backup;
-mod gate;
 mod local;
 mod stall;
 mod waiting_writers;
+mod write_pause;
 
 pub(crate) use backup::BACKUP_SERVICE;
 pub(crate) use local::LocalReplicas;
@@ -17,7 +17,7 @@ pub(crate) use local::LocalReplicas;
 use crate::audit::has_author;
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
 use crate::machine::{KvMachine, LockKey, decode_transaction_step, encode_authored};
-use crate::refusal::{from_propose_error, from_read_error, too_stale};
+use crate::rejection::{from_propose_error, from_read_error, too_stale};
 use crate::request::{ReadAfterWrite, RequestOptions, RoutedReplies};
 use crate::stages::{self, RequestStage};
 use appends::ValueSizeLimiter;
@@ -25,7 +25,6 @@ use backup::BackupCopies;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
-use gate::WritePauseGate;
 use proto::{
     Code, Command, Consistency, Epoch, Error, Item, LeaseCommand, Operation, OperationResult, Record, Reply,
     ShardId, ShardSet, ShardState, SpaceId, TransactionId, TransactionStep, Write,
@@ -39,6 +38,7 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use waiting_writers::{WaitingWriters, WriterId};
+use write_pause::WritePauseGate;
 
 /// The epoch of a cluster's first map.
 const INITIAL_EPOCH: Epoch = Epoch(1);

@@ -13,9 +13,9 @@
 
 mod backup;
 pub(crate) mod merge;
+pub(crate) mod retry;
 pub(crate) mod router;
 pub(crate) mod routes;
-pub(crate) mod settlement;
 pub(crate) mod shard_traffic;
 pub(crate) mod spaces;
 pub(crate) mod stamps;

@@ -3,9 +3,9 @@
 pub(crate) mod cluster_shape;
 mod disk_cell;
 pub(crate) mod formation;
-pub(crate) mod joining;
+pub(crate) mod join;
 pub(crate) mod known_peers;
 pub(crate) mod level;
 pub(crate) mod member_list;
-pub(crate) mod renewal;
+pub(crate) mod stale_disk;
 pub(crate) mod voter_readiness;

@@ -9,12 +9,12 @@
 //! Each node has its own token, new at each start, with which its services call other nodes. Its secret is never stored on
 //! disk.
 
-mod follower;
 mod leases;
 mod store;
+mod sync;
 
-pub(crate) use follower::TokenSyncTask;
 pub(crate) use leases::LeaseOwnerKeys;
 pub(crate) use store::{IssuedToken, StoredAuditEntry, TokenStore};
 pub(crate) use store::{NAME_USED, NO_SUCH_TOKEN};
 pub use store::{fresh_token, is_node_token};
+pub(crate) use sync::TokenSyncTask;

@@ -14,10 +14,10 @@
 //!   [`filter`](mod@filter): the union of their keys, which limits what replicas send.
 //! - [`hub`](mod@hub): polls replicas for changes; [`watcher`](mod@watcher): one watch.
 
-pub(crate) mod audience;
+pub(crate) mod dispatcher;
 pub(crate) mod filter;
-pub(crate) mod hub;
-pub(crate) mod news;
+pub(crate) mod poll;
+pub(crate) mod registry;
 pub(crate) mod selection;
 pub(crate) mod token;
 pub(crate) mod watcher;

@@ -1,7 +1,7 @@
 //! `POST /v1/backup`: the requests that `flotilla backup` sends to replicas.
 
 use crate::api::batch::{BINARY_TYPE, is_binary};
-use crate::api::refusals::{GROUP_ERRORS, MAP_CONFLICT};
+use crate::api::error_responses::{GROUP_ERRORS, MAP_CONFLICT};
 use crate::http::context::RequestContext;
 use crate::http::problem;
 use crate::http::response::Response;

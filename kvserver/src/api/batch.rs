@@ -3,11 +3,11 @@
 //! A batch with any invalid operation is rejected before execution, with that operation's index. Errors during execution
 //! appear in each operation's own result.
 
-use crate::api::calls::{self, CONSISTENCY, IDEMPOTENCY_KEY_PARAMETER, MAX_LAG, TIMEOUT, TOKEN, TOKENS};
+use crate::api::dispatch::items_outcome;
+use crate::api::error_responses::GROUP_ERRORS;
 use crate::api::headers;
 use crate::api::keys::{check_key, check_new_key, written_status};
-use crate::api::refusals::GROUP_ERRORS;
-use crate::api::sending::items_outcome;
+use crate::api::parameters::{self, CONSISTENCY, IDEMPOTENCY_KEY_PARAMETER, MAX_LAG, TIMEOUT, TOKEN, TOKENS};
 use crate::http::config::{Config, binary_bytes_max, json_bytes_max};
 use crate::http::context::RequestContext;
 use crate::http::json::{self, JsonObject};
@@ -15,8 +15,8 @@ use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
 use crate::http::state::{GRACE, ServerState};
 use crate::http::target::QueryParams;
+use crate::json_integer::whole_or_null;
 use crate::service::{Answer, EncodedBatchReply, Operation, Reply};
-use crate::whole::whole_or_null;
 use bytes::Bytes;
 use http_routes::Permission::Anything;
 use http_routes::{BodyContent, Problem, ResponseDoc, RouteDoc};
@@ -65,7 +65,7 @@ const EPOCH: HeaderName = HeaderName::from_static("flotilla-epoch");
 const FORWARDED: HeaderName = HeaderName::from_static("flotilla-forwarded");
 
 async fn handle_batch(context: RequestContext<'_>) -> Result<Response, Problem> {
-    calls::reject_unsupported_headers(&context.head.headers, &[calls::IF_LEASE_HEADER])?;
+    parameters::reject_unsupported_headers(&context.head.headers, &[parameters::IF_LEASE_HEADER])?;
     if is_binary(&context.head.headers)? {
         handle_binary_batch(context).await
     } else {
@@ -98,7 +98,7 @@ async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Pr
     let (message, _held) = context.body.read(limits).await?;
     let batch = request::Operation::Batch {
         message,
-        after: calls::parse_write_tokens(&context.head.headers, &query)?,
+        after: parameters::parse_write_tokens(&context.head.headers, &query)?,
     };
     let deadline = Instant::now() + Duration::from_millis(server.config.timeout_ms_max).saturating_sub(GRACE);
     let EncodedBatchReply { reply, epoch, forwarded } =
@@ -165,9 +165,9 @@ impl BatchOperationKind {
 
 async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.query()?);
-    let consistency = calls::parse_consistency(&query)?;
+    let consistency = parameters::parse_consistency(&query)?;
     server.deadline(&query)?;
-    let idempotency_key = calls::idempotency_key(&context.head.headers)?;
+    let idempotency_key = parameters::idempotency_key(&context.head.headers)?;
     let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
     let (text, _held) = context.body.read(limits).await?;
     let operations = parse_operations(server, &json::parse("batch", &text)?)?;
@@ -175,7 +175,7 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
         return Ok(json::json_response(&BatchResultsJson { answers: Vec::new() }));
     }
     let (deadline, after) =
-        (server.deadline(&query)?, calls::parse_write_tokens(&context.head.headers, &query)?);
+        (server.deadline(&query)?, parameters::parse_write_tokens(&context.head.headers, &query)?);
     let answer_bytes_max = server.config.answer_bytes_max;
     let items = OperationBatch {
         operations: operations.clone(),
@@ -190,7 +190,7 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
             context
                 .execute_after_writes(
                     deadline,
-                    OperationBatch { consistency: calls::stale_consistency(&query)?, ..items },
+                    OperationBatch { consistency: parameters::stale_consistency(&query)?, ..items },
                 )
                 .await?
         }
@@ -201,7 +201,7 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
         .map(|(operation, answer)| operation_result(operation, answer));
     let text = json::to_vec(&BatchResultsJson { answers: items.collect() });
     let mut response = server.counted_body(json::TYPE, text, items_outcome(&operations))?;
-    calls::add_lag_headers(&mut response, consistency, &answers);
+    parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }
 

@@ -3,9 +3,9 @@
 //! Each request makes at most one change, so it has a single outcome. A change whose reply was lost is never retried here,
 //! because the retry would be a second change. `If-Match` names the epoch that the operator based the change on.
 
-use crate::api::calls::TIMEOUT;
+use crate::api::error_responses::{CONTROLLER_ERRORS, MAP_CONFLICT};
 use crate::api::headers;
-use crate::api::refusals::{CONTROLLER_ERRORS, MAP_CONFLICT};
+use crate::api::parameters::TIMEOUT;
 use crate::http::condition;
 use crate::http::context::RequestContext;
 use crate::http::json;

@@ -4,7 +4,7 @@ use crate::api::controller::{self, ID, MapChangeRequest, change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited};
-use crate::whole::{JsonInteger, whole, whole_or_null};
+use crate::json_integer::{JsonInteger, whole, whole_or_null};
 use http_routes::Permission::Cluster;
 use http_routes::{BodyContent, Problem};
 use proto::{ControllerChange, GroupId, GroupsToAdd, Right};

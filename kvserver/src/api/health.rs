@@ -2,7 +2,7 @@
 //!
 //! `/healthz` checks nothing, and responds even if everything else is stuck.
 
-use crate::api::refusals::UNAVAILABLE;
+use crate::api::error_responses::UNAVAILABLE;
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
 use crate::http::route::{GET_AND_HEAD, Route, unlimited};

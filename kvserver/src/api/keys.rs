@@ -2,12 +2,14 @@
 //!
 //! The head is validated before the body is read, and nothing executes until the whole body has arrived.
 
-use crate::api::calls::{
+use crate::api::error_responses::{
+    GROUP_ERRORS, INSUFFICIENT_STORAGE, KEY_REUSED, NOT_FOUND, PRECONDITION_FAILED,
+};
+use crate::api::headers;
+use crate::api::parameters::{
     self, ATTACH_LEASE, CONSISTENCY, IDEMPOTENCY_KEY_PARAMETER, IF_LEASE, IF_MATCH, IF_NONE_MATCH, KEY_TTL,
     MAX_LAG, TIMEOUT, TOKEN,
 };
-use crate::api::headers;
-use crate::api::refusals::{GROUP_ERRORS, INSUFFICIENT_STORAGE, KEY_REUSED, NOT_FOUND, PRECONDITION_FAILED};
 use crate::http::condition::{KeyVersionState, PreconditionResult, Preconditions, reject_partial_write};
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
@@ -15,7 +17,7 @@ use crate::http::route::{DELETE, GET, HEAD, POST, PUT, Route, limited};
 use crate::http::state::ServerState;
 use crate::http::target::{PlusSignMode, percent_decode};
 use crate::machine::bounds::KEY_BYTES_MAX;
-use crate::refusal::check_key_length;
+use crate::rejection::check_key_length;
 use crate::service::{Answer, BatchResults, IdempotencyKey, Operation, Reply, WriteLeaseOptions};
 use bytes::Bytes;
 use http_routes::Permission::Keys;
@@ -119,12 +121,15 @@ async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, key) = (context.server, parse_path_key(&context)?);
     let query = context.query()?;
     let deadline = server.deadline(&query)?;
-    let after = calls::parse_write_tokens(&context.head.headers, &query)?;
+    let after = parameters::parse_write_tokens(&context.head.headers, &query)?;
     let condition = Preconditions::from_headers(&context.head.headers)?;
     let has_token = !after.is_empty();
-    let consistency =
-        if has_token { calls::stale_consistency(&query)? } else { calls::parse_consistency(&query)? };
-    let idempotency_key = calls::idempotency_key(&context.head.headers)?;
+    let consistency = if has_token {
+        parameters::stale_consistency(&query)?
+    } else {
+        parameters::parse_consistency(&query)?
+    };
+    let idempotency_key = parameters::idempotency_key(&context.head.headers)?;
     // No limit on the answer: the value may be older than today's limit, or have grown by appends.
     let items = OperationBatch {
         consistency,
@@ -142,9 +147,9 @@ async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
         Err(problem) => problem.response(context.id),
     };
     if has_token {
-        calls::add_consistency_headers(&mut response, consistency, &answers);
+        parameters::add_consistency_headers(&mut response, consistency, &answers);
     } else {
-        calls::add_lag_headers(&mut response, consistency, &answers);
+        parameters::add_lag_headers(&mut response, consistency, &answers);
     }
     Ok(response)
 }
@@ -185,8 +190,8 @@ async fn write_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     server.deadline(&query)?;
     reject_partial_write(&context.head.headers)?;
     let condition = Preconditions::from_headers(&context.head.headers)?;
-    let name = calls::idempotency_key(&context.head.headers)?;
-    let terms = calls::lease_terms(&context.head.headers, &query)?;
+    let name = parameters::idempotency_key(&context.head.headers)?;
+    let terms = parameters::lease_terms(&context.head.headers, &query)?;
     if terms.is_some() && name.is_some() {
         let detail = "a write with if-lease, lease or ttl takes no idempotency-key";
         return Err(Problem::with_code(
@@ -281,13 +286,17 @@ fn write_response(
             let mut response = response::empty(written_status(version));
             add_version_headers(server, &mut response, version, revision);
             response.headers_mut().insert(LENGTH, HeaderValue::from(length));
-            response.headers_mut().insert(calls::TOKEN_HEADER, calls::write_token_header(shard, revision));
+            response
+                .headers_mut()
+                .insert(parameters::TOKEN_HEADER, parameters::write_token_header(shard, revision));
             response
         }
         Ok(Reply::Deleted { revision }) if is_delete => {
             let mut response = response::empty(StatusCode::NO_CONTENT);
             response.headers_mut().insert(REVISION, HeaderValue::from(revision.0));
-            response.headers_mut().insert(calls::TOKEN_HEADER, calls::write_token_header(shard, revision));
+            response
+                .headers_mut()
+                .insert(parameters::TOKEN_HEADER, parameters::write_token_header(shard, revision));
             response
         }
         Err(error) => return Err(error.into()),

@@ -1,8 +1,8 @@
 //! `/v1/last-change/{key}`: who changed a key last, and when.
 
-use crate::api::calls::TIMEOUT;
+use crate::api::error_responses::{GROUP_ERRORS, NO_LAST_CHANGE};
 use crate::api::keys::{self, KEY};
-use crate::api::refusals::{GROUP_ERRORS, NO_LAST_CHANGE};
+use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;

@@ -1,15 +1,15 @@
 //! `/v1/cluster/groups/{id}/lead`: transfers a group's leadership.
 
 use crate::api::controller::{self, change_doc};
-use crate::api::refusals::TRANSFER_REFUSED;
+use crate::api::error_responses::TRANSFER_REFUSED;
 use crate::http::condition;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
 use crate::http::state::GRACE;
 use crate::http::{json, problem};
+use crate::json_integer::whole;
 use crate::service::{LeaderJson, TransferError};
-use crate::whole::whole;
 use http_routes::Permission::Cluster;
 use http_routes::{BodyContent, Parameter, Problem};
 use hyper::StatusCode;

@@ -1,7 +1,7 @@
 //! `/v1/leases`: grants, reads, renews and revokes leases.
 
-use crate::api::calls::{LEASE_MAX, TIMEOUT, parse_lease_id};
-use crate::api::refusals::{GROUP_ERRORS, INSUFFICIENT_STORAGE, UNKNOWN_LEASE};
+use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, UNKNOWN_LEASE};
+use crate::api::parameters::{LEASE_MAX, TIMEOUT, parse_lease_id};
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;

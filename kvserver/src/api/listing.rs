@@ -1,10 +1,10 @@
 //! `GET /v1/kv`: keys in byte order, page by page.
 
-use crate::api::calls::{self, CONSISTENCY, MAX_LAG, TIMEOUT};
 use crate::api::cursor::CursorScope;
+use crate::api::error_responses::GROUP_ERRORS;
 use crate::api::headers;
 use crate::api::keys::check_key;
-use crate::api::refusals::GROUP_ERRORS;
+use crate::api::parameters::{self, CONSISTENCY, MAX_LAG, TIMEOUT};
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
@@ -103,7 +103,7 @@ impl<'a> KeyValueJson<'a> {
 /// Answers one page.
 async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.query()?);
-    let consistency = calls::parse_consistency(&query)?;
+    let consistency = parameters::parse_consistency(&query)?;
     let keys_only = query.flag("keys-only")?;
     let limit = query.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT);
     let [prefix, start] = ["prefix", "start"].map(|name| query.bytes(name).unwrap_or_default());
@@ -120,7 +120,7 @@ async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
         bytes_max: server.config.page_bytes_max,
     };
     let (deadline, idempotency_key) =
-        (server.deadline(&query)?, calls::idempotency_key(&context.head.headers)?);
+        (server.deadline(&query)?, parameters::idempotency_key(&context.head.headers)?);
     let items = OperationBatch {
         consistency,
         idempotency_key,
@@ -137,6 +137,6 @@ async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
     let keys = records.iter().map(|record| KeyValueJson::from_record(record, keys_only)).collect();
     let text = json::to_vec(&KeyPageJson { keys, cursor });
     let mut response = server.counted_body(json::TYPE, text, FailureOutcome::None)?;
-    calls::add_lag_headers(&mut response, consistency, &answers);
+    parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }

@@ -1,9 +1,9 @@
 //! `/v1/cluster/map`: the controller's map.
 
-use crate::api::calls::TIMEOUT;
 use crate::api::controller::{await_controller, json_with_epoch, with_epoch_etag};
+use crate::api::error_responses::CONTROLLER_ERRORS;
 use crate::api::headers;
-use crate::api::refusals::CONTROLLER_ERRORS;
+use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;

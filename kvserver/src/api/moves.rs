@@ -4,7 +4,7 @@ use crate::api::controller::{self, MapChangeRequest, change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, PUT, Route, limited};
-use crate::whole::{whole_or_null, whole_or_told_null};
+use crate::json_integer::{whole_or_null, whole_or_told_null};
 use http_routes::Permission::Cluster;
 use http_routes::{BodyContent, Problem};
 use proto::{ControllerChange, Right, ShardId};

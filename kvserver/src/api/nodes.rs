@@ -5,7 +5,7 @@ use crate::api::tokens::revoke_node_token;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited};
-use crate::whole::whole;
+use crate::json_integer::whole;
 use http_routes::Permission::Cluster;
 use http_routes::{BodyContent, Problem};
 use proto::{ControllerChange, NodeId, Right};

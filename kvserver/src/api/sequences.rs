@@ -1,14 +1,14 @@
 //! `/v1/sequences/{key}` writes a value under a prefix and the next number. `/v1/sequences` raises a sequence's counter.
 
-use crate::api::calls::{self, ATTACH_LEASE, IF_LEASE, KEY_TTL, TIMEOUT};
+use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDED};
 use crate::api::keys::{KEY, check_new_key, parse_path_key};
-use crate::api::refusals::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDED};
+use crate::api::parameters::{self, ATTACH_LEASE, IF_LEASE, KEY_TTL, TIMEOUT};
 use crate::http::condition::reject_partial_write;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, POST, Route, limited};
-use crate::whole::whole;
+use crate::json_integer::whole;
 use http_routes::Permission::{Anything, Keys};
 use http_routes::{BodyContent, Parameter, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
@@ -112,11 +112,11 @@ async fn put_next(context: RequestContext<'_>) -> Result<Response, Problem> {
     let query = context.query()?;
     server.deadline(&query)?;
     reject_partial_write(&context.head.headers)?;
-    calls::reject_unsupported_headers(
+    parameters::reject_unsupported_headers(
         &context.head.headers,
-        &[calls::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH],
+        &[parameters::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH],
     )?;
-    let terms = calls::lease_terms(&context.head.headers, &query)?.unwrap_or_default();
+    let terms = parameters::lease_terms(&context.head.headers, &query)?.unwrap_or_default();
     let limits = server.body_limits(server.limits.value_bytes_max, Code::ValueTooLarge);
     let (value, _held) = context.body.read(limits).await?;
     let request = context.request(server.deadline(&query)?, Operation::PutNext { prefix, value, terms });

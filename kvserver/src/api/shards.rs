@@ -4,7 +4,7 @@ use crate::api::controller::{self, MapChangeRequest, change_doc};
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
-use crate::whole::whole;
+use crate::json_integer::whole;
 use http_routes::Permission::Cluster;
 use http_routes::{BodyContent, Problem};
 use proto::{ControllerChange, GroupId, Right, ShardId};

@@ -1,11 +1,11 @@
 //! `/v1/spaces`: lists, creates, changes and removes spaces, and adds the per-space variants of key routes.
 
-use crate::api::calls::TIMEOUT;
 use crate::api::controller::{self, MapChangeRequest, change_doc, json_with_epoch};
-use crate::api::headers;
-use crate::api::refusals::{
+use crate::api::error_responses::{
     KEY_OR_SPACE_NOT_FOUND, NOT_FOUND, TOO_MANY_REQUESTS, UNAVAILABLE, UNKNOWN_SPACE,
 };
+use crate::api::headers;
+use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, GET_AND_HEAD, POST, PUT, Route, limited};

@@ -1,16 +1,16 @@
 //! `/v1/tokens` and `/v1/audit`: access tokens and the audit log.
 
-use crate::api::calls::TIMEOUT;
 use crate::api::controller;
-use crate::api::refusals::{GROUP_ERRORS, NO_TOKEN, TOKEN_NAME_USED};
+use crate::api::error_responses::{GROUP_ERRORS, NO_TOKEN, TOKEN_NAME_USED};
+use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, POST, Route, limited};
 use crate::http::state::ServerState;
+use crate::json_integer::whole_or_null;
 use crate::service::{AuditEntryJson, AuditJson, IssuedTokenJson, NewTokenJson, TokenJson, TokensJson};
 use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, StoredAuditEntry, TokenStore};
-use crate::whole::whole_or_null;
 use access::{
     Authenticator, Caller, Grant, NODE_PREFIX, TokenMode, TokenRecord, TokenRole, is_token_name,
     redact_audit_entry,

@@ -1,16 +1,16 @@
 //! `POST /v1/txn`: atomic conditional transactions over any keys, as JSON or as `proto` messages.
 
 use crate::api::batch::{BINARY_TYPE, is_binary};
-use crate::api::calls::{self, IF_LEASE, TIMEOUT};
-use crate::api::refusals::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDED, UNKNOWN_SPACE};
+use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDED, UNKNOWN_SPACE};
+use crate::api::parameters::{self, IF_LEASE, TIMEOUT};
 use crate::http::config::{binary_bytes_max, json_bytes_max};
 use crate::http::context::RequestContext;
 use crate::http::json::{self, JsonObject};
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited};
 use crate::http::target::QueryParams;
+use crate::json_integer::{JsonInteger, whole_or_null};
 use crate::service::TRANSACTION_ACTIONS_MAX;
-use crate::whole::{JsonInteger, whole_or_null};
 use http_routes::Permission::Anything;
 use http_routes::{BodyContent, Problem, RouteDoc};
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
@@ -127,9 +127,9 @@ struct ReadResultJson<'a> {
 }
 
 async fn handle_transaction(context: RequestContext<'_>) -> Result<Response, Problem> {
-    calls::reject_unsupported_headers(
+    parameters::reject_unsupported_headers(
         &context.head.headers,
-        &[calls::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH],
+        &[parameters::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH],
     )?;
     if is_binary(&context.head.headers)? {
         handle_binary_transaction(context).await
@@ -208,7 +208,7 @@ fn transaction_operation(
     context: &RequestContext<'_>,
     mut transaction: Transaction,
 ) -> Result<Operation, Problem> {
-    transaction.leases.extend(calls::required_lease(&context.head.headers)?);
+    transaction.leases.extend(parameters::required_lease(&context.head.headers)?);
     Ok(Operation::Transaction(transaction))
 }
 
@@ -239,7 +239,7 @@ fn parse_condition(item: &ConditionJson<'_>) -> Result<(QualifiedKey, KeyConditi
 
 fn parse_action(item: &ActionJson<'_>) -> Result<KeyAction, Problem> {
     let place = parse_key_location(&item.key, item.space.as_deref(), item.b64)?;
-    let stay = calls::parse_key_lifetime(item.lease, item.ttl)?;
+    let stay = parameters::parse_key_lifetime(item.lease, item.ttl)?;
     if stay != KeyExpiry::Forever && !matches!(item.op, TransactionActionKind::Put) {
         return Err(Problem::bad_request("only put takes a lease or a ttl"));
     }

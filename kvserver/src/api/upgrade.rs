@@ -1,8 +1,8 @@
 //! `/v1/cluster/upgrade`: which builds the nodes run, and the end of an upgrade.
 
-use crate::api::calls::TIMEOUT;
 use crate::api::controller::{MapChangeRequest, change_doc};
-use crate::api::refusals::{TOO_MANY_REQUESTS, UNAVAILABLE};
+use crate::api::error_responses::{TOO_MANY_REQUESTS, UNAVAILABLE};
+use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;

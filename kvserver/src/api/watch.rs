@@ -1,7 +1,7 @@
 //! `/v1/watch`: changes of keys as they happen, as server-sent events or by long polling.
 
+use crate::api::error_responses::GROUP_ERRORS;
 use crate::api::listing::string_schema;
-use crate::api::refusals::GROUP_ERRORS;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::keep_alive::{KeepAliveTimer, LongPoll};

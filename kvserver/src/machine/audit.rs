@@ -4,12 +4,12 @@
 //! changes no key and so no record. The records are system keys of the shard, so snapshots and moves include them.
 
 use super::author::WriteAuthor;
-use super::bookkeeping::set_system_record;
 use super::bounds::DELETIONS_AUDITED_MAX;
 use super::copy::CopyTracker;
 use super::outcome::WriteOutcome;
 use super::records::{AUTHOR, last_change_key, transaction_record_key};
 use super::shard::Shard;
+use super::system_writes::set_system_record;
 use proto::request::LastChange;
 use proto::{ShardId, SpaceId, TransactionId};
 

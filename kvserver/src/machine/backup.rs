@@ -4,8 +4,8 @@
 //! [`backup_records`] extracts the records that matter outside a group.
 
 use super::KvMachine;
+use super::chunk::{self, StateRecord};
 use super::copy::{IncrementalCopy, MachineMetadata};
-use super::piece::{self, StateRecord};
 use super::records::{ALIVE, EXPIRY, ExpiryRule, LeaseTimer, SEQUENCE, parse_be_u64, parse_space_key};
 use super::shard::Shard;
 use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
@@ -117,7 +117,7 @@ impl KvMachine {
 pub fn backup_records(
     piece: &[u8],
 ) -> Result<impl Iterator<Item = Result<BackupRecord<'_>, String>>, String> {
-    let records = piece::decode_records(piece)?;
+    let records = chunk::decode_records(piece)?;
     Ok(records
         .filter_map(|record| record.and_then(|(space, record)| to_backup_record(space, record)).transpose()))
 }

@@ -20,9 +20,9 @@
 //! and events.
 
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use super::held::CopyResumePoint;
+use super::chunk::{ChunkWriter, RECORD_OVERHEAD_BYTES, SYSTEM_RECORDS_VERSION, StateRecord};
 use super::keys::VersionedValue;
-use super::piece::{ChunkWriter, RECORD_OVERHEAD_BYTES, SYSTEM_RECORDS_VERSION, StateRecord};
+use super::resume_point::CopyResumePoint;
 use super::session::ClientSession;
 use super::shard::Shard;
 use super::usage::StoreUsage;

@@ -5,8 +5,8 @@
 //! are easy to construct.
 
 use super::KvMachine;
+use super::chunk::StateRecord;
 use super::copy::key_record;
-use super::piece::StateRecord;
 use super::shard::Shard;
 use proto::{KnownSpaces, Revision, ShardId, SpaceId};
 

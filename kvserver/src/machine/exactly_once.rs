@@ -27,7 +27,7 @@ use super::bounds::{
     SESSIONS_MAX, SESSIONS_MAX_FOR_NAMED, WINDOW,
 };
 use super::copy::ShardSection;
-use super::idleness::IdleOrder;
+use super::idle_sessions::IdleOrder;
 use super::outcome::WriteOutcome;
 use super::session::{ClientSession, is_expired, is_idle};
 use super::shard::Shard;

@@ -7,7 +7,6 @@
 //! The leader triggers expiry, and the machine decides by its own time. It must never end a lease on which an in-flight
 //! transaction relies, nor delete one to which such a transaction is about to attach a key.
 
-use super::bookkeeping::set_system_record;
 use super::bounds::FREED_PER_COMMAND_MAX;
 use super::copy::CopyTracker;
 use super::locks::{LockCounts, LockTable};
@@ -17,6 +16,7 @@ use super::records::{
     encode_space_key, lease_key, lease_lock_key, parse_be_u64, parse_space_key, transaction_record_key,
 };
 use super::shard::Shard;
+use super::system_writes::set_system_record;
 use super::{KvMachine, execute_operation};
 use proto::{
     LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency, LeaseId, Operation, ShardId, SpaceId, WritePrecondition,

@@ -6,10 +6,10 @@
 
 use super::KvMachine;
 use super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
+use super::chunk::{self, StateRecord};
 use super::copy::{CopyTracker, ShardSection};
 use super::events::ShardEvent;
 use super::keys::VersionedValue;
-use super::piece::{self, StateRecord};
 use super::records;
 use super::session::{ClientSession, rebase_active_s};
 use super::shard::Shard;
@@ -23,7 +23,7 @@ impl KvMachine {
         if !self.copies.is_empty() {
             return Err("the machine is itself being copied".into());
         }
-        for record in piece::decode_records(piece)? {
+        for record in chunk::decode_records(piece)? {
             let (space, record) = record?;
             if !self.skips_record(space, &record) {
                 self.load_record(space, record)?;
@@ -86,7 +86,7 @@ impl KvMachine {
     /// this group's.
     pub(super) fn import_chunk(&mut self, id: ShardId, piece: &[u8]) -> Result<(), String> {
         let (mut there_ms, here_ms) = (None, self.time_ms);
-        for record in piece::decode_records(piece)? {
+        for record in chunk::decode_records(piece)? {
             let (space, record) = record?;
             let rebased;
             let record = match (record, there_ms) {

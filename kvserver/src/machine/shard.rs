@@ -5,11 +5,11 @@
 
 use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use super::derived::SystemRecordIndex;
 use super::events::{EventWindow, KeyEventKind};
-use super::idleness::{IdleSessions, OldestActivity};
+use super::idle_sessions::{IdleSessions, OldestActivity};
 use super::keys::{DeleteFailure, KeyMap};
 use super::outcome::WriteOutcome;
+use super::record_index::SystemRecordIndex;
 use super::session::ClientSession;
 use super::usage::StoreUsage;
 use proto::{ClientId, Operation, Record, Revision, ShardState, SpaceId, WritePrecondition};

@@ -8,7 +8,7 @@
 
 use super::KvMachine;
 use super::copy::{IncrementalCopy, MachineMetadata};
-use super::held::CopyResumePoint;
+use super::resume_point::CopyResumePoint;
 use proto::{Epoch, ShardCopyId, ShardId, ShardState, SpaceId};
 use raftstore::SnapshotChunk;
 

@@ -6,12 +6,12 @@
 //! is freed once it is served.
 
 use super::KvMachine;
-use super::bookkeeping::set_system_record;
 use super::bounds::FREED_PER_COMMAND_MAX;
 use super::copy::{CopyTracker, ShardSection};
 use super::leases::clear_key_expiry;
 use super::records::{EXPIRY, LAST_CHANGE, SEQUENCE, space_record_prefix};
 use super::shard::Shard;
+use super::system_writes::set_system_record;
 use super::usage::SpaceUsage;
 use proto::{
     Code, Error, KnownSpaces, SPACES_MAX, ShardId, ShardLifecycleError, ShardLifecycleResult, ShardState,

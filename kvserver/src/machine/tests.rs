@@ -12,8 +12,8 @@ mod spaces;
 mod transactions;
 mod writes;
 
-use super::derived::SystemRecordIndex;
-use super::idleness::IdleSessions;
+use super::idle_sessions::IdleSessions;
+use super::record_index::SystemRecordIndex;
 use super::*;
 use proto::{ClientId, Epoch, Sequence, SessionStamp, ShardLifecycleResult, Version, WritePrecondition};
 

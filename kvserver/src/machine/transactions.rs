@@ -7,7 +7,6 @@
 //! let a key change that a prepared transaction relies on, nor drop such a transaction before it learns the decision.
 
 use super::audit::{store_author, take_author};
-use super::bookkeeping::set_system_record;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::copy::CopyTracker;
 use super::keys::meets_condition;
@@ -18,6 +17,7 @@ use super::records::{
     decode_prepared_step, encode_prepared_record, parse_be_u64, sequence_key, transaction_record_key,
 };
 use super::shard::Shard;
+use super::system_writes::set_system_record;
 use super::{KvMachine, execute_operation, leases};
 use proto::{
     Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Operation, Revision,

@@ -6,7 +6,7 @@
 use super::failpoint::{Failpoint, forward_controller_failpoints, hit_failpoint};
 use super::progress::{FreezeInterval, MovePhase, MoveProgressGuard, MoveTracker};
 use super::source::{MoveSource, end_stale_exports, resolve_frozen_shards};
-use super::source_link::{MoveSourceClient, REQUEST_TIMEOUT};
+use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
 use super::{propose_step, propose_steps};
 use crate::replica::{LocalReplicas, Replica};
 use proto::{

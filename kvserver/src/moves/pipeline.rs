@@ -11,7 +11,7 @@
 
 use super::message::{CHUNK_BYTES, WINDOW_CHUNKS};
 use super::propose_step;
-use super::source_link::FetchedChunk;
+use super::source_client::FetchedChunk;
 use crate::replica::Replica;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;

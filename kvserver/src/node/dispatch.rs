@@ -3,7 +3,7 @@
 use super::frontend::{LEARN_TIME_MAX, NodeService, millis};
 use crate::encoded;
 use crate::request::{ReadAfterWrite, RequestOptions, RequestScope};
-use crate::routing::settlement::execute_with_retries;
+use crate::routing::retry::execute_with_retries;
 use crate::service::{BatchCall, ClusterView, Service, Transaction, wait_for_changes};
 use crate::transactions::coordinator::TransactionSizeClass;
 use crate::watching::selection::WatchSelection;

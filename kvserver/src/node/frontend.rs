@@ -19,7 +19,7 @@ use crate::service::{
 use crate::startup::voter_readiness::VoterReadiness;
 use crate::transactions::ShardClient;
 use crate::transactions::coordinator::TransactionCoordinator;
-use crate::watching::hub::WatchDispatcher;
+use crate::watching::dispatcher::WatchDispatcher;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{Reply, Request};
 use proto::{

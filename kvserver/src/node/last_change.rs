@@ -3,7 +3,7 @@
 use super::frontend::NodeService;
 use crate::machine::last_change_key;
 use crate::request::RequestScope;
-use crate::routing::settlement::execute_with_retries;
+use crate::routing::retry::execute_with_retries;
 use crate::service::{BatchCall, Operation, Reply};
 use access::display_key;
 use bytes::Bytes;

@@ -5,13 +5,13 @@
 //! and reads continue.
 
 mod cgroup;
-mod room;
+mod pressure;
 
 use crate::config::NodeConfig;
 use crate::http;
 use cgroup::Cgroup;
+use pressure::{MemoryHeadroom, MemoryLimit, MemoryPressureTracker};
 use raftstore::{ResourceShortage, WriteAdmission};
-use room::{MemoryHeadroom, MemoryLimit, MemoryPressureTracker};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;

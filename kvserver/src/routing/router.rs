@@ -9,8 +9,8 @@
 
 mod envelope;
 mod forward;
-mod in_space;
-mod listing;
+mod scan;
+mod space_admission;
 #[cfg(test)]
 pub(crate) mod tests;
 mod traced;
@@ -21,7 +21,7 @@ pub(crate) use traced::NodesWithoutTracing;
 use crate::audit;
 use crate::encoded::{self, EncodedReply};
 use crate::machine::{KvMachine, WriteAuthor};
-use crate::refusal::{check_size_limits, lost_reply_error, not_leader};
+use crate::rejection::{check_size_limits, lost_reply_error, not_leader};
 use crate::replica::{LocalReplicas, Replica};
 use crate::request::{ITEMS_MAX, RequestOptions, RoutedReplies};
 use crate::routing::routes::RoutingTable;

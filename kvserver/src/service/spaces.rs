@@ -1,6 +1,6 @@
 //! The JSON of `/v1/spaces`. Field names are part of the HTTP API: add fields, never rename them.
 
-use crate::whole::{whole_or_null, whole_or_told_null};
+use crate::json_integer::{whole_or_null, whole_or_told_null};
 use proto::{Access, Space, SpaceChange, SpaceLimits};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! The JSON of tokens and of the audit log.
 
-use crate::whole::whole_or_null;
+use crate::json_integer::whole_or_null;
 use access::Role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -102,7 +102,7 @@ impl DurableFlag {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::startup::{level, renewal, voter_readiness};
+    use crate::startup::{level, stale_disk, voter_readiness};
     use proto::GroupId;
     use raftstore::SimulatedDisk;
 
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn golden_cells() {
         for (flag, name, golden) in [
-            (renewal::DUE, "renewal", &b"\x01due"[..]),
+            (stale_disk::DUE, "renewal", &b"\x01due"[..]),
             (voter_readiness::WAITS, "restoration", b"\x01waits"),
             (level::IMPLIED, "levels", b"\x01implied"),
         ] {
@@ -146,10 +146,10 @@ mod tests {
     #[tokio::test]
     async fn a_disk_remembers() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        assert!(!renewal::DUE.is_set(&disk).await.unwrap());
+        assert!(!stale_disk::DUE.is_set(&disk).await.unwrap());
         for raised in [true, false] {
-            renewal::DUE.set(&disk, raised).await.unwrap();
-            assert_eq!(renewal::DUE.is_set(&disk).await.unwrap(), raised);
+            stale_disk::DUE.set(&disk, raised).await.unwrap();
+            assert_eq!(stale_disk::DUE.is_set(&disk).await.unwrap(), raised);
         }
     }
 }

@@ -5,13 +5,13 @@
 //! that shard went unanswered.
 
 use super::backoff::Backoff;
-use super::numbers::SequenceCache;
 use super::plan::{PlannedWrite, SpaceKey, TransactionPlan, planned_writes};
+use super::sequence_cache::SequenceCache;
 use super::{ShardClient, random_transaction_id, transaction_status};
 use crate::audit::WriterIdentity;
 use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
-use crate::refusal::check_size_limits;
+use crate::rejection::check_size_limits;
 use crate::routing::spaces::RefreshScope;
 use crate::service::{
     Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, BatchCall, KeyAction, KeyCondition, KeyReadResult, Operation,

@@ -1,7 +1,7 @@
 //! A bounded summary of the keys that a node's watchers want, which is sent to the polled replicas.
 //!
 //! It matches everything that any watcher wants, and possibly more: if there are too many patterns, the most similar ones
-//! merge into a shorter prefix, at worst a whole space. The [`registry`](super::audience) filters the results exactly.
+//! merge into a shorter prefix, at worst a whole space. The [`registry`](super::registry) filters the results exactly.
 
 use crate::service::WatchTarget;
 use crate::watching::selection::WatchSelection;

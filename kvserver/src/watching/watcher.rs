@@ -5,8 +5,8 @@
 
 use crate::service::{FreshnessCheck, KeyChange, Watch, WatchNotification};
 use crate::stages::IdleTimeGuard;
-use crate::watching::audience::{ChangeBatch, WatcherId, WatcherMessage};
-use crate::watching::hub::WatchDispatcher;
+use crate::watching::dispatcher::WatchDispatcher;
+use crate::watching::registry::{ChangeBatch, WatcherId, WatcherMessage};
 use crate::watching::selection::WatchSelection;
 use crate::watching::token::{ResumeTokenCodec, WatchPositions};
 use futures_util::future::BoxFuture;

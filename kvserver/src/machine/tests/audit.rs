@@ -80,7 +80,7 @@ fn copies_with_authors_have_a_version_of_their_own() {
     rig.write_by("ada", None, put(b"k", b"v"));
     rig.machine.backup_begin(proto::ShardCopyId(1)).unwrap();
     let piece = rig.machine.backup_next(proto::ShardCopyId(1), 1 << 20).unwrap();
-    assert_eq!(piece.bytes[0], super::super::piece::AUDIT_VERSION);
+    assert_eq!(piece.bytes[0], super::super::chunk::AUDIT_VERSION);
 }
 
 /// A transaction is recorded in each shard and audited space that it changes, also where another command finishes it.

@@ -1,7 +1,7 @@
 //! Copies made while the machine works.
 
 use super::super::bounds::{EVENTS_MAX, KEY_BYTES_MAX, SESSION_TTL_MS, VALUE_BYTES_MAX};
-use super::super::piece::{StateRecord, decode_records};
+use super::super::chunk::{StateRecord, decode_records};
 use super::*;
 
 fn assert_equal(copy: &KvMachine, machine: &KvMachine) {

@@ -1,7 +1,7 @@
 //! Golden bytes and validation of the copy format.
 
 use super::super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, WINDOW};
-use super::super::piece::{StateRecord, VERSION};
+use super::super::chunk::{StateRecord, VERSION};
 use super::*;
 use proto::{
     GroupId, KeyExpiry, KeyMutation, LeaseCommand, LeaseId, MoveCommand, MoveStep, ShardTransactionStatus,

@@ -1,8 +1,8 @@
 //! The shard lifecycle: which steps apply in which state, which shards are served, and what is dropped.
 
 use super::super::bounds::{KEY_BYTES_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS, SHARDS_MAX};
+use super::super::chunk::{StateRecord, VERSION};
 use super::super::copy::EXPORT_BYTES_MAX;
-use super::super::piece::{StateRecord, VERSION};
 use super::copies::records_of;
 use super::*;
 use proto::{

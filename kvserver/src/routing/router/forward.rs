@@ -2,7 +2,7 @@
 
 use super::{Router, envelope};
 use crate::encoded::{self, EncodedReply};
-use crate::refusal::{from_call_error, lost_reply_error, not_leader};
+use crate::rejection::{from_call_error, lost_reply_error, not_leader};
 use crate::replica::Replica;
 use crate::request::{ITEMS_MAX, RequestOptions, RoutedReplies};
 use crate::routing::routes::RoutingTable;

@@ -7,7 +7,7 @@ use super::*;
 use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::replica::ReplicaLimits;
 use crate::routing::shard_traffic::ShardTraffic;
-use crate::watching::hub::{FILTERED_WATCH_SERVICE, serve_filtered_watch_poll};
+use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, serve_filtered_watch_poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use proto::{

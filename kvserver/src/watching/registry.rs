@@ -10,7 +10,7 @@
 use crate::machine::KeyEventKind;
 use crate::service::{KeyChange, WatchTarget};
 use crate::watching::filter::{WatchKeyFilter, WatchKeyPattern};
-use crate::watching::news::{ReportedChange, ShardWatchCursor, WatchPollResult};
+use crate::watching::poll::{ReportedChange, ShardWatchCursor, WatchPollResult};
 use crate::watching::selection::WatchSelection;
 use crate::watching::token::WatchPositions;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::machine::KvMachine;
-use crate::watching::news::collect_changes;
-use crate::watching::news::tests::{machine, put};
+use crate::watching::poll::collect_changes;
+use crate::watching::poll::tests::{machine, put};
 use proto::{Version, shard_of};
 
 const GROUP: GroupId = GroupId(1);

@@ -10,11 +10,11 @@ use crate::request::FRAME_RESERVED_BYTES;
 use crate::routing::router::Router;
 use crate::routing::routes::RoutingTable;
 use crate::service::WatchTarget;
-use crate::watching::audience::{WatchQueries, WatcherId, WatcherMessage, WatcherRegistry};
 use crate::watching::filter::WatchKeyFilter;
-use crate::watching::news::{
+use crate::watching::poll::{
     FilteredWatchPollRequest, ShardWatchCursor, WatchPollRequest, WatchPollResult, collect_changes,
 };
+use crate::watching::registry::{WatchQueries, WatcherId, WatcherMessage, WatcherRegistry};
 use crate::watching::selection::WatchSelection;
 use bytes::Bytes;
 use proto::{Code, Error, GroupId, NodeId, Revision, ShardId, SpaceId};

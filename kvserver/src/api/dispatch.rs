@@ -2,7 +2,7 @@
 
 use crate::http::context::RequestContext;
 use crate::http::state::GRACE;
-use crate::refusal::check_bounds;
+use crate::rejection::check_bounds;
 use http_routes::Problem;
 use proto::request::{BatchResults, Operation, OperationBatch, Reply, Request, item};
 use proto::{Code, Consistency, DEFAULT_SPACE, Error, FailureOutcome};

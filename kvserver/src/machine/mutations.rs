@@ -1,7 +1,7 @@
 //! Faults for mutation tests, see [`raftstore::mutation`]. Without a mutation, this changes nothing.
 
 use super::KvMachine;
-use super::piece::StateRecord;
+use super::chunk::StateRecord;
 use super::shard::Shard;
 use proto::{Error, ShardId, ShardState, SpaceId};
 use raftstore::mutation::{Mutation, is_on};

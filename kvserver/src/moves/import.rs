@@ -10,7 +10,7 @@ use super::failpoint::Failpoint;
 use super::message::{CHUNK_BYTES, MoveReply, MoveRequest, WINDOW_CHUNKS};
 use super::pipeline::{ChunkPipeline, ChunkProposalResult, PipelineEvent};
 use super::progress::{FreezeInterval, MovePhase};
-use super::source_link::{FetchedChunk, REQUEST_TIMEOUT};
+use super::source_client::{FetchedChunk, REQUEST_TIMEOUT};
 use futures_util::future::FutureExt;
 use proto::{MoveStep, MoveView, PieceContinuation, ShardCopyId, ShardLifecycleError, ShardState};
 use std::time::Duration;
