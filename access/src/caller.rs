@@ -1,7 +1,7 @@
 //! The caller of a request, and its permissions.
 
+use crate::forbidden_message::{describe_token_limits, display_key};
 use crate::grant::{CLUSTER, Grant, Role};
-use crate::refusal::{describe_token_limits, display_key};
 use crate::token::Digest;
 use crate::token_role::TokenRole;
 use crate::{NODE_PREFIX, SPACE, is_protected_space};

@@ -17,32 +17,32 @@
 //! `kvserver` stores the records and distributes them to the nodes. Each protocol's listener extracts the token from its
 //! requests.
 
+mod audit_guard;
 mod audited_spaces;
 mod authenticator;
 mod caller;
 mod clock;
+mod forbidden_message;
 mod grant;
-mod presented;
+mod http_token;
 mod quota;
 mod record;
 mod redaction;
-mod refusal;
 mod token;
 mod token_role;
-mod witness;
 
+pub use audit_guard::{AuditGuard, UNANSWERED};
 pub use audited_spaces::AuditedSpaces;
 pub use authenticator::{AuditEvent, Authenticator, TokenMode};
 pub use caller::{AccessTarget, Caller, TokenHolder};
+pub use forbidden_message::display_key;
 pub use grant::{Grant, KeyScope, Role};
-pub use presented::{COOKIE, token_from_headers};
+pub use http_token::{COOKIE, token_from_headers};
 pub use quota::{StreamOwner, StreamPermit, StreamQuota};
 pub use record::{StoredSecret, TokenRecord, is_last_admin};
 pub use redaction::{redact_audit_entry, redact_secrets};
-pub use refusal::display_key;
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
 pub use token_role::TokenRole;
-pub use witness::{AuditGuard, UNANSWERED};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
