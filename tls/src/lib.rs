@@ -10,25 +10,25 @@
 //! byte. A cluster can therefore migrate through the steps of [`TlsMode`] without rejecting connections. Files and mode can be
 //! [reloaded](Tls::reload) at any time and apply to new connections.
 
-mod accepted;
+mod config;
+mod error_messages;
 mod files;
-mod keeper;
-mod meaning;
 mod mode;
 mod peers;
 mod plain_http;
+mod self_check;
+mod server_stream;
 #[cfg(test)]
 mod tests;
-mod trial;
 mod validity;
 mod verifier;
 
-pub use accepted::MaybeTlsStream;
+pub use config::{ListenerAudience, Tls, TlsSettings, client_config_with_ca};
+pub use error_messages::{ErrorExplainingStream, explain_tls_error};
 pub use files::{CertificateFiles, Error};
-pub use keeper::{ListenerAudience, Tls, TlsSettings, client_config_with_ca};
-pub use meaning::{ErrorExplainingStream, explain_tls_error};
 pub use mode::TlsMode;
 pub use peers::is_peer_hostname;
+pub use server_stream::MaybeTlsStream;
 pub use verifier::{plaintext_client_config, system_roots_client_config};
 
 use rustls::crypto::CryptoProvider;

@@ -3,7 +3,7 @@
 use crate::files::{CertificateFiles, Error, load_certificates, load_private_key, load_root_store};
 use crate::mode::TlsMode;
 use crate::peers::{PeerVerifier, check_peer_hostname};
-use crate::trial::{CertificateProblem, CertificateSelfCheck};
+use crate::self_check::{CertificateProblem, CertificateSelfCheck};
 use crate::validity::{ValidityPeriod, parse_validity};
 use crate::verifier::{self, ServerVerifier};
 use crate::{client_config_builder, crypto_provider};

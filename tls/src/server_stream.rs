@@ -7,7 +7,7 @@
 //! reconnect. A listener that requires TLS sends nothing before the handshake, except to direct a plain HTTP client to
 //! `https`.
 
-use crate::keeper::{ListenerAudience, Tls};
+use crate::config::{ListenerAudience, Tls};
 use crate::plain_http::PlaintextRejection;
 use rustls::ServerConfig;
 use std::io::{self, IoSlice};
