@@ -10,10 +10,10 @@
 
 use crate::directory::{NodeDirectory, RoutingTarget, TriedNodes};
 use crate::fault::{AttemptFailure, FailureCause};
-use crate::following::{WriteTracker, WriteWatermark};
 use crate::lane::{AttemptReply, CallAttempt, ClientContext, NodeSendQueue};
 use crate::operation::{Operation, OperationReply};
 use crate::principal::Principal;
+use crate::read_your_writes::{WriteTracker, WriteWatermark};
 use crate::session::{OpenWriteGuard, SessionTable};
 use crate::space::Space;
 use crate::{Error, TimeSource};

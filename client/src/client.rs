@@ -3,9 +3,9 @@
 
 use crate::call::{CallOptions, ClientCore};
 use crate::directory::NodeDirectory;
-use crate::following::WriteTracker;
 use crate::lane::ClientContext;
 use crate::operation::{Deleted, Operation, OperationReply, Reply, Value, Written, unexpected_reply};
+use crate::read_your_writes::WriteTracker;
 use crate::space::Space;
 use crate::{Cluster, Credentials, DEADLINE_MAX, Error, TimeSource};
 use futures_util::future::join_all;

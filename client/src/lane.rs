@@ -13,11 +13,11 @@ mod send;
 pub(crate) use send::AttemptTiming;
 
 use crate::fault::{AttemptFailure, FailureCause};
-use crate::following::latest_of_each_shard;
 use crate::health::{FailureDetector, NodeHealth};
 use crate::operation::{Operation, OperationReply};
 use crate::principal::Principal;
 use crate::random::ClientRng;
+use crate::read_your_writes::latest_of_each_shard;
 use crate::space::Space;
 use crate::sync::lock;
 use crate::transport::{LocalTransport, Transport};

@@ -23,7 +23,7 @@ mod claims;
 mod defaults;
 mod election;
 mod held;
-mod keeper;
+mod lease_renewer;
 mod lock;
 mod queue;
 mod rw_lock;

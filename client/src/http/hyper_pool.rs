@@ -2,7 +2,7 @@
 //! 30 crates.
 
 use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, format_error_chain, response_head};
-use crate::names::DnsCache;
+use crate::dns::DnsCache;
 use crate::transport::{Response, TransportError};
 use crate::{Config, Credentials, Error};
 use bytes::Bytes;

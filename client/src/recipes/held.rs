@@ -1,6 +1,6 @@
 //! Acquires and holds a key that is attached to a lease.
 
-use super::keeper::{LeaseRenewer, RETRY_PAUSE};
+use super::lease_renewer::{LeaseRenewer, RETRY_PAUSE};
 use super::wait_queue::WaitQueue;
 use super::wakeups::retry_on_change;
 use crate::{Client, Code, Error, Fence, LeaseId, Record, Revision, Value, WritePrecondition};

@@ -7,7 +7,7 @@
 //! when a waiter tries; mutual exclusion rests on the holder's key alone. A waiter may therefore overtake, and does so when it
 //! finds the lock free: a dead or paused predecessor does not block the queue until its lease ends.
 
-use super::keeper::RETRY_PAUSE;
+use super::lease_renewer::RETRY_PAUSE;
 use super::wakeups::{Wakeup, Wakeups, retry_on_change};
 use crate::{Client, Code, Error, LeaseId, Page, WatchTarget};
 use futures_util::future::BoxFuture;
