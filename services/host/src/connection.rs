@@ -3,7 +3,7 @@
 //! At shutdown, reads return end of file, so a handler that reads to the end stops by itself and can still write. After the
 //! handler drops the connection, the host closes it gracefully.
 
-use crate::entrance::ConnectionAuth;
+use crate::auth::ConnectionAuth;
 use crate::settings::ListenerSettings;
 use crate::sockets::StreamSocket;
 use access::Caller;

@@ -4,8 +4,8 @@ mod page;
 
 pub use page::{Page, PageRequest, ServicePage};
 
+use crate::auth::{Access, AccessPolicy, OWN_NAME};
 use crate::clock::ClusterClock;
-use crate::entrance::{Access, AccessPolicy, OWN_NAME};
 use crate::environment::Environment;
 use crate::guard::Guard;
 use crate::log_tail::LogTail;

@@ -1,10 +1,10 @@
 //! Listeners that serve another system's HTTP/1.1 API with an axum router.
 
+use crate::auth::ConnectionAuth;
 use crate::connection::Connection;
-use crate::door::{Listener, ListenerRouteDoc};
-use crate::entrance::ConnectionAuth;
 use crate::error::Failure;
 use crate::host::Host;
+use crate::listener::{Listener, ListenerRouteDoc};
 use crate::methods::method_filter;
 use crate::routes::BODY_BYTES_MAX;
 use crate::supervisor::catch_panic;

@@ -37,19 +37,20 @@
 //!   use conditional writes.
 
 mod adapter;
+mod auth;
 mod clock;
 mod command;
 mod connection;
 mod delegated_write;
 mod descriptors;
-mod door;
-mod entrance;
 mod environment;
 mod error;
 mod guard;
 mod host;
 pub mod html;
 mod http;
+mod http_client;
+mod listener;
 mod log_tail;
 mod methods;
 mod pause;
@@ -64,25 +65,25 @@ mod status;
 mod supervisor;
 mod task;
 mod unread_input;
-mod web;
 
 pub use access::{COOKIE, Caller, is_protected_space};
 pub use adapter::JsonBody;
+pub use auth::{Access, ConnectionAuth};
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, ClockSkew, NodeClock};
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connection::Connection;
 pub use descriptors::{ConnectionKind, descriptor_reserve};
-pub use door::{Datagram, Listener};
-pub use entrance::{Access, ConnectionAuth};
 pub use environment::Environment;
 pub use error::{Failure, root_cause};
 pub use guard::Guard;
 pub use host::{Host, NodeContext, Page, PageRequest, ServicePage};
 pub use http::{HttpPeer, ListenerRoutes};
+pub use http_client::external_http_client;
 pub use http_routes::{
     BodyContent, DocumentedInput, DocumentedOutput, Header, Parameter, Problem, ResponseBody, ResponseDoc,
     RouteDoc, SIGN_IN, ServiceRoute, into_router, relative_url, with_relative_urls,
 };
+pub use listener::{Datagram, Listener};
 pub use log_tail::{LogLine, LogTail};
 pub use maud::Markup;
 pub use pause::{Paused, WallClock};
@@ -95,7 +96,6 @@ pub use settings::{CustomSetting, ListenerSettings, Settings};
 pub use sockets::{DatagramSocket, Sockets, StreamListener, StreamSocket};
 pub use status::PartStatus;
 pub use task::{Task, with_state};
-pub use web::external_http_client;
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]

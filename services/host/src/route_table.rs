@@ -3,8 +3,8 @@
 //! The list is made from the routes that the node serves, so it cannot differ from them. The permission matrix in
 //! `tests/tests/processes` reads it.
 
-use crate::door::Listener;
 use crate::host::Host;
+use crate::listener::Listener;
 use axum::http::Method;
 use http_routes::ServiceRoute;
 use schemars::JsonSchema;

@@ -1,8 +1,8 @@
 //! The trait that a service implements, and the parts that it declares.
 
 use crate::command::Command;
-use crate::door::Listener;
 use crate::host::{Host, Page};
+use crate::listener::Listener;
 use crate::routes::Routes;
 use crate::settings::{CustomSetting, Settings};
 use crate::task::Task;

@@ -1,10 +1,10 @@
 //! Assembles, starts and stops the services of one node.
 
-use crate::door::Listener;
-use crate::entrance::OWN_NAME;
+use crate::auth::OWN_NAME;
 use crate::environment::Environment;
 use crate::guard::Guard;
 use crate::host::{Host, NodeContext, ServicePage, SharedNodeState};
+use crate::listener::Listener;
 use crate::route_table::RouteList;
 use crate::routes::{Routes, disabled_service_routes, rejecting_route};
 use crate::service::{LoadedCheck, Parts, Service};

@@ -1,7 +1,7 @@
 //! Listeners: TCP and UDP ports for a service's own protocol, with limits on concurrency and message size.
 
+use crate::auth::{AccessPolicy, ConnectionAuth};
 use crate::connection::{self, Connection};
-use crate::entrance::{AccessPolicy, ConnectionAuth};
 use crate::error::{Failure, PanicError};
 use crate::host::Host;
 use crate::settings::ListenerSettings;
