@@ -7,10 +7,11 @@
 mod point;
 mod row;
 
+use crate::cleanup::{BenchOutcome, OperationGate};
 use crate::cluster::LocalCluster;
+use crate::harness::HarnessArgs;
 use crate::html::HtmlReport;
 use crate::keys::{KeyDistribution, KeyGenerator, shared_key};
-use crate::leftovers::{BenchOutcome, OperationGate};
 use crate::load::{FILLERS, connect, fill_cluster};
 use crate::measure::{MeasurementPlan, measure};
 use crate::plot::Plot;
@@ -18,7 +19,6 @@ use crate::probe::HardwareBaseline;
 use crate::process::{ProcessUsage, memory_available_bytes};
 use crate::report::{OutputFormat, ReportProperty, Table, print_properties, report_property};
 use crate::servers::ServerProcesses;
-use crate::trial::HarnessArgs;
 use crate::workload::{LoadGenerator, OperationMix, Workload};
 use anyhow::{Context, Result};
 use clap::Args;

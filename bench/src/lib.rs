@@ -14,14 +14,15 @@
 //! Any failure aborts a benchmark, because failed operations would distort its results. Only `rolling` continues, since it
 //! counts failures, and returns the error at the end. A benchmark always stops the servers that it started.
 
-mod agreeing;
+mod cleanup;
 mod cluster;
-mod crowd;
+mod coordination;
 mod disk;
 mod growth;
+mod harness;
 mod html;
+mod idle_connections;
 mod keys;
-mod leftovers;
 mod load;
 mod markup;
 mod measure;
@@ -36,22 +37,21 @@ mod process;
 mod report;
 mod rolling;
 mod servers;
-mod shape;
 mod statistics;
 mod tally;
 mod timer;
-mod trial;
-mod watching;
+mod trend;
+mod watch_latency;
 mod workload;
 
-pub use agreeing::{CoordinationArgs, run as agree};
+pub use cleanup::BenchOutcome;
+pub use coordination::{CoordinationArgs, run as agree};
 pub use growth::{GrowthArgs, run as growth};
-pub use leftovers::BenchOutcome;
 pub use load::{LoadArgs, run as load};
 pub use moves::{MoveArgs, run as moves};
 pub use peers::{PeersArgs, run as peers};
 pub use rolling::{RollingArgs, run as rolling};
-pub use watching::{WatchArgs, run as watch};
+pub use watch_latency::{WatchArgs, run as watch};
 
 use anyhow::{Context, Result};
 use client::{Client, Credentials};

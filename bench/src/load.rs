@@ -3,10 +3,10 @@
 
 mod row;
 
-use crate::crowd::{IdleConnectionArgs, IdleConnections};
+use crate::cleanup::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
 use crate::html::HtmlReport;
+use crate::idle_connections::{IdleConnectionArgs, IdleConnections};
 use crate::keys::{self, KeyDistribution, KeyGenerator, RunId};
-use crate::leftovers::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
 use crate::measure::{MeasurementPlan, measure};
 use crate::metrics::LogCounters;
 use crate::open_loop::WAITING_MAX;

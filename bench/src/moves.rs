@@ -3,7 +3,7 @@
 
 mod shard;
 
-use crate::leftovers::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
+use crate::cleanup::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
 use crate::print_result;
 use anyhow::{Context, Result, bail};
 use clap::Args;

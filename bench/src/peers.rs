@@ -5,26 +5,26 @@
 //! All servers stay up: an idle one costs only heartbeats, while a suspended one would resume with elections.
 
 mod comparison;
+mod coordination;
 mod etcd;
 mod etcd_client;
 mod flotilla;
 mod http;
 mod redis;
 mod store;
-mod together;
 
+use crate::cleanup::BenchOutcome;
 use crate::cluster::LocalCluster;
 use crate::disk::DiskCounters;
+use crate::harness::HarnessArgs;
 use crate::html::HtmlReport;
 use crate::keys::{KeyDistribution, KeyGenerator};
-use crate::leftovers::BenchOutcome;
 use crate::load::{FILLERS, fill_keys};
 use crate::measure::{BenchWorker, MeasurementPlan, measure};
 use crate::probe::HardwareBaseline;
 use crate::process::ProcessUsage;
 use crate::report::{OutputFormat, ReportProperty, print_properties, report_property};
 use crate::servers::ServerProcesses;
-use crate::trial::HarnessArgs;
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use comparison::{Comparison, RoundSample, SystemCosts};
@@ -326,13 +326,14 @@ async fn measure_system(
     }
     let sample = match workload {
         ComparisonWorkload::Txn => {
-            collect_sample(together::transaction_workers(natives, in_flight), peer, disk, args).await
+            collect_sample(coordination::transaction_workers(natives, in_flight), peer, disk, args).await
         }
         ComparisonWorkload::KeepAlive => {
-            collect_sample(together::lease_renewal_workers(natives, in_flight).await?, peer, disk, args).await
+            collect_sample(coordination::lease_renewal_workers(natives, in_flight).await?, peer, disk, args)
+                .await
         }
         ComparisonWorkload::Watch => {
-            collect_sample(together::watch_workers(natives, in_flight).await?, peer, disk, args).await
+            collect_sample(coordination::watch_workers(natives, in_flight).await?, peer, disk, args).await
         }
         ComparisonWorkload::Put
         | ComparisonWorkload::Get

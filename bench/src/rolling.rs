@@ -6,35 +6,35 @@
 mod certificates;
 mod check;
 mod command;
-mod known;
+mod expected_value;
+mod failures;
 mod row;
-mod seen;
 mod stage;
-mod troubles;
+mod stage_stats;
 mod user;
 
+use crate::cleanup::BenchOutcome;
 use crate::cluster::{LocalCluster, NODES, worker_threads};
+use crate::harness::HarnessArgs;
 use crate::html::HtmlReport;
-use crate::leftovers::BenchOutcome;
 use crate::probe::HardwareBaseline;
 use crate::report::{OutputFormat, Table, print_properties, report_property};
 use crate::servers::{START_TIME, ServerProcesses};
-use crate::trial::HarnessArgs;
 use anyhow::{Context, Result};
 use certificates::Certificates;
 use clap::Args;
+use expected_value::{ExpectedValue, VALUE_BYTES};
+use failures::FailureLog;
 use futures_util::future::try_join_all;
-use known::{ExpectedValue, VALUE_BYTES};
 use row::StageResultRow;
-use seen::CurrentStage;
 use serde_json::json;
 use stage::RollingStage;
+use stage_stats::CurrentStage;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use troubles::FailureLog;
 use user::{KEYS, VerifyingClient};
 
 /// Options of the rolling change benchmark.

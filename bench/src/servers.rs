@@ -3,7 +3,7 @@
 //! Each has its own process group, so Ctrl-C reaches only this process, which then stops them. Only SIGKILL to this process
 //! orphans them.
 
-use crate::leftovers::BenchOutcome;
+use crate::cleanup::BenchOutcome;
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;

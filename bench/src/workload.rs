@@ -1,7 +1,7 @@
 //! The operations of each workload and their execution.
 
+use crate::cleanup::OperationGate;
 use crate::keys::{KeyGenerator, random_value};
-use crate::leftovers::OperationGate;
 use crate::measure::BenchWorker;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;

@@ -5,7 +5,7 @@ use crate::measure::Measurement;
 use crate::plot::{self, Plot, PlotLine};
 use crate::process::ProcessUsage;
 use crate::report::{Table, format_number};
-use crate::shape::describe_trends;
+use crate::trend::describe_trends;
 use anyhow::Result;
 use serde::Serialize;
 

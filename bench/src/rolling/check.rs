@@ -1,7 +1,7 @@
 //! Verifies every key through every node. It uses HTTP, because the client would go to the leaders.
 
-use super::known::ExpectedValue;
-use super::troubles::FailureLog;
+use super::expected_value::ExpectedValue;
+use super::failures::FailureLog;
 use crate::cluster::LocalCluster;
 use anyhow::{Context, Result};
 use futures_util::future::join_all;

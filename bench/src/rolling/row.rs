@@ -1,6 +1,6 @@
 //! The results of one stage, as a table row and a JSON object.
 
-use super::seen::StageStats;
+use super::stage_stats::StageStats;
 use crate::report::{Table, format_number};
 use serde::Serialize;
 

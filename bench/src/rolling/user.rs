@@ -1,7 +1,7 @@
 //! A client that sequentially writes and reads its own keys through all stages.
 
-use super::known::{ExpectedValue, value_for_write};
-use super::seen::CurrentStage;
+use super::expected_value::{ExpectedValue, value_for_write};
+use super::stage_stats::CurrentStage;
 use crate::cluster::LocalCluster;
 use anyhow::Result;
 use client::{Client, Config, FailureOutcome};

@@ -1,6 +1,6 @@
 //! Benchmarks coordination: transactions compared with puts, lease renewals and sequences.
 
-use crate::leftovers::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
+use crate::cleanup::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
 use crate::print_result;
 use crate::tally::LatencyStats;
 use anyhow::{Context, Result, ensure};

@@ -1,7 +1,7 @@
 //! The harness for benchmarks that start their own servers: data directory, reporting and shutdown.
 
+use crate::cleanup::BenchOutcome;
 use crate::html::HtmlReport;
-use crate::leftovers::BenchOutcome;
 use crate::report::{OutputFormat, ReportFile};
 use crate::servers::ServerProcesses;
 use anyhow::Result;

@@ -1,7 +1,7 @@
 //! Client statistics per stage. Each operation belongs to one stage: the next starts once none is in flight, which blocks
 //! clients until the slowest finishes.
 
-use super::troubles::FailureLog;
+use super::failures::FailureLog;
 use crate::tally::LatencyStats;
 use anyhow::{Context, Result};
 use std::sync::{Mutex, PoisonError};

@@ -1,6 +1,6 @@
 //! Measures watch delivery latency and the memory cost of idle watchers.
 
-use crate::leftovers::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
+use crate::cleanup::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
 use crate::print_result;
 use crate::tally::LatencyStats;
 use anyhow::{Context, Result, bail};
