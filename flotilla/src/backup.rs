@@ -1,44 +1,43 @@
 //! `flotilla backup`: a consistent point-in-time copy of a running cluster.
 
+mod assembly;
 mod base;
-mod catching_up;
+mod catch_up;
 mod clock;
-mod copying;
+mod cluster_copy;
 mod entry;
-mod folding;
+mod error;
 mod group;
 #[cfg(test)]
 mod hostile;
-mod keeping;
 mod listing;
 mod manifest;
 mod merge;
 mod order;
-mod pace;
 mod parts;
-mod setback;
+mod retention;
 mod space_list;
 mod spool;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use crate::kv::progress::progress_bar;
+use assembly::BackupTotals;
 use base::BaseBackup;
 use clap::{Args, Subcommand};
 use client::{Client, Cluster};
-use copying::{ClusterCopier, ClusterSnapshot, SnapshotMetadata};
+use cluster_copy::{ClusterCopier, ClusterSnapshot, SnapshotMetadata};
 pub(crate) use entry::{BackupEntry, BackupKeyExpiry, BackupValue, EntrySortKey};
-use folding::BackupTotals;
 pub(crate) use group::random_u64;
-use keeping::BackupFolder;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::Backup;
 use manifest::{BackupPosition, Manifest, PartialBackup};
 use merge::EntryMerger;
 pub(crate) use merge::SortedEntrySource;
-use pace::ByteThrottle;
 use parts::{PartChecksum, PartReader};
 use raftstore::{Clock, SystemClock};
+use retention::BackupFolder;
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::json;
 use service_cli::arguments::parse_bytes;
@@ -49,6 +48,7 @@ use service_cli::{Failure, Nodes};
 pub(crate) use space_list::RESTORE_SPACE;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use throttle::ByteThrottle;
 
 /// Timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -223,7 +223,7 @@ async fn create_backup(
     let mut copied = copying.run().await?;
     copied.moment.taken_ms = copied.moment.taken_ms.saturating_add_signed(clock_offset_ms);
     progress.set_message("writing");
-    let mut pace = ByteThrottle::new(args.rate.unwrap_or(pace::PER_SECOND));
+    let mut pace = ByteThrottle::new(args.rate.unwrap_or(throttle::PER_SECOND));
     let step = async |written: u64| {
         progress.tick();
         pace.throttle(written).await;
@@ -237,7 +237,7 @@ async fn create_backup(
         cluster: cluster.name,
         shards: cluster.shards,
         taken_ms,
-        taken: keeping::format_utc(taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,
+        taken: retention::format_utc(taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,
         since: base.as_ref().map(|base| base.reference_from(draft.final_path())).transpose()?,
         keys,
         bytes,
@@ -260,7 +260,7 @@ async fn write_backup(
 ) -> Result<(BackupTotals, Vec<PartChecksum>), Failure> {
     loop {
         let chain = base.as_ref().map_or(&[][..], BaseBackup::chain);
-        let failure = match folding::write_entries(copied, chain, draft.folder(), &mut step).await {
+        let failure = match assembly::write_entries(copied, chain, draft.folder(), &mut step).await {
             Ok(written) => return Ok(written),
             Err(failure) => failure,
         };

@@ -2,8 +2,8 @@
 
 mod host;
 
+use crate::atomic_file::{AtomicFile, OPEN, SECRET};
 use crate::ownership::note_required_owner;
-use crate::whole_file::{AtomicFile, OPEN, SECRET};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use raftstore::{Clock, SystemClock};

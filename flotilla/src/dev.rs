@@ -6,23 +6,23 @@
 //!                                                   └──▶ switch ──▶ the node's networks
 //! ```
 
+mod control;
+mod directory;
 mod driver;
-mod fleet;
-mod place;
 pub(crate) mod services;
 mod switch;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) use place::{DevDirectory, is_dev_directory};
+pub(crate) use directory::{DevDirectory, is_dev_directory};
 
 use crate::config::{Config, FoundingMembers, ServicesConfig, TracesConfig};
 use crate::descriptors;
-use crate::running::{self, RunningNode};
+use crate::node_lifecycle::{self, RunningNode};
 use crate::services::ServiceDependencies;
+use control::DevClusterControl;
 use driver::{DevNodeDriver, TAKEN_PORT_ADVICE};
-use fleet::DevClusterControl;
 use kvserver::NodeConfig;
 use proto::NodeId;
 use raftstore::Address;
@@ -110,7 +110,7 @@ impl DevArgs {
         let addresses: Vec<(u16, String)> = (1..=self.nodes).flat_map(of_node).collect();
         let addresses: Vec<(NodeId, &str)> =
             addresses.iter().map(|(node, address)| (NodeId((*node).into()), address.as_str())).collect();
-        running::check_addresses(&addresses, TAKEN_PORT_ADVICE)
+        node_lifecycle::check_addresses(&addresses, TAKEN_PORT_ADVICE)
     }
 
     /// Node `node`'s configuration, with its data below `data`.

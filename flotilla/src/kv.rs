@@ -2,12 +2,12 @@
 //!
 //! Defines the arguments and dispatches the commands. It prints no errors: `main` prints the returned [`Failure`].
 
+mod delete;
 mod export;
 mod format;
 mod import;
 mod lease;
 pub(crate) mod progress;
-mod removal;
 mod single;
 mod transaction;
 mod watch;
@@ -15,7 +15,7 @@ mod who;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
-pub(crate) use removal::{check_terminal, confirm};
+pub(crate) use delete::{check_terminal, confirm};
 use service_cli::arguments::parse_time;
 use service_cli::output::OutputFormat;
 use service_cli::{Failure, Nodes};
@@ -101,8 +101,8 @@ enum KvCommand {
         value: single::ValueArgs,
     },
     /// Delete a key, or all keys with a prefix
-    #[command(after_help = removal::HELP)]
-    Del(removal::DeleteArgs),
+    #[command(after_help = delete::HELP)]
+    Del(delete::DeleteArgs),
     /// List keys and values in byte order: key, tab, value
     Scan {
         /// Only keys with this prefix
@@ -176,7 +176,7 @@ pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
         KvCommand::Cas { key, version, value } => {
             single::compare_and_set(&client, output, &argument_bytes(key), version, value).await
         }
-        KvCommand::Del(args) => removal::run(&client, output, args).await,
+        KvCommand::Del(args) => delete::run(&client, output, args).await,
         KvCommand::Scan { prefix, start, limit, keys_only } => {
             let range = client::Range {
                 start: argument_bytes(start).into(),

@@ -2,6 +2,7 @@
 //! and the exit code; each command has its own module and is passed what it needs.
 
 mod admin;
+mod atomic_file;
 mod backup;
 mod bench;
 mod cert;
@@ -10,36 +11,35 @@ mod descriptors;
 mod dev;
 mod doctor;
 mod drain;
-mod exporting;
 mod group;
 mod help;
 #[cfg(test)]
 mod hostile;
 mod kv;
-mod likeness;
 mod logging;
 mod manual;
 mod node_command;
+mod node_lifecycle;
 mod ownership;
 mod peer_check;
 mod readiness;
 mod ready;
 mod reload;
 mod restore;
-mod running;
-mod secured;
 mod server;
 mod services;
 mod shard;
 mod space;
 mod status;
+mod suggestion;
 mod supervisor;
+mod synonyms;
+mod tls_network;
 mod token;
 mod top;
+mod trace_export;
+mod unready_report;
 mod upgrade;
-mod vocabulary;
-mod waiting;
-mod whole_file;
 
 use crate::supervisor::SystemdNotifier;
 use clap::FromArgMatches;
@@ -129,7 +129,7 @@ fn main() -> ExitCode {
 fn dispatch() -> Result<ExitCode, Failure> {
     let commands = all_commands();
     let mut matches =
-        vocabulary::parse_command_line(help::root_command(&commands), std::env::args_os().collect());
+        synonyms::parse_command_line(help::root_command(&commands), std::env::args_os().collect());
     let mut invocation = Invocation::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     invocation.environment = read_environment()?;
     let (name, matches) = matches.remove_subcommand().expect("clap requires a command");
@@ -162,7 +162,7 @@ fn use_colours() -> bool {
 
 fn run_dev(args: dev::DevArgs, invocation: Invocation) -> Result<ExitCode, Failure> {
     let log = start_log(&invocation, logging::DEV_FILTER)?;
-    running::restrict_umask();
+    node_lifecycle::restrict_umask();
     args.check_ports()?;
     // Dropped after the runtime, when nothing writes there any more.
     let mut place = None;
@@ -202,7 +202,7 @@ fn run_server(args: server::ServerArgs, invocation: Invocation) -> Result<ExitCo
             tracing::warn!("{flag} is for client commands, and a server ignores it: set {field}");
         }
     }
-    running::restrict_umask();
+    node_lifecycle::restrict_umask();
     let tail = log.tail();
     let reload = reload::ConfigReloader::new(origin, config.clone(), log)?;
     let supervisor = SystemdNotifier::new(std::env::var_os("NOTIFY_SOCKET"));

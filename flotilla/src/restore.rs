@@ -3,22 +3,22 @@
 //! A resumed restore may repeat some puts; a checkpoint in its own space records the progress and which command may
 //! continue. It must write nothing before all files are verified, and must not leave a restricted space unrestricted.
 
+mod checkpoint;
 mod clock;
-mod note;
-mod numbers;
-mod own;
+mod node_keys;
 mod puts;
 mod selection;
+mod sequences;
 mod spaces;
 
 use crate::admin::AdminArgs;
 use crate::backup::{self, Backup, BackupEntry, BackupValue, SortedEntrySource};
 use crate::kv::progress::progress_bar;
+use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreRun};
 use clap::Args;
 use client::{Client, WritePrecondition};
 use kvserver::service::SpaceJson;
-use note::{PreRestoreState, RestoreCheckpoint, RestoreRun};
-use own::NodeKeyFilter;
+use node_keys::NodeKeyFilter;
 use puts::RestoreWriter;
 use selection::SpaceSelection;
 use serde_json::json;
@@ -109,7 +109,7 @@ async fn finish_restore(spaces: &RestoreSpaceRules, signals: &mut ShutdownSignal
         format!(
             "everything is restored, but the space {} may still be there: where `flotilla space list` shows it, the \
              same command removes it: {why}",
-            note::SPACE
+            checkpoint::SPACE
         )
     };
     let mut ending =
@@ -153,7 +153,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<RestoreSpaceRules>) -> 
     let client = args.nodes.connect().await?;
     let own = NodeKeyFilter::new();
     let mut there = backup::fetch_spaces(&client, &args.nodes).await?;
-    let mut noted = note::read_checkpoint(&client, &there).await?;
+    let mut noted = checkpoint::read_checkpoint(&client, &there).await?;
     let mut full = None;
     if noted.is_none() {
         if !args.into_existing {
@@ -161,7 +161,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<RestoreSpaceRules>) -> 
         }
         let has_begun = begin_restore(args, (&chain, &id), &client, &there).await?;
         there = backup::fetch_spaces(&client, &args.nodes).await?;
-        noted = note::read_checkpoint(&client, &there).await?;
+        noted = checkpoint::read_checkpoint(&client, &there).await?;
         if has_begun && !args.into_existing {
             // Another restore may have finished since the first check. None can from here on.
             full = require_empty(&client, &own, &there, selection).await.err();
@@ -172,7 +172,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<RestoreSpaceRules>) -> 
     };
     let is_new = before.is_new && !args.into_existing;
     let is_wanted = |space: &&SpaceJson| match space.name.as_str() {
-        note::SPACE => false,
+        checkpoint::SPACE => false,
         // An existing cluster keeps its own tokens: the backup may hold revoked ones.
         access::SPACE => is_new,
         _ => true,
@@ -191,7 +191,7 @@ async fn restore(args: &RestoreArgs, opened: &mut Option<RestoreSpaceRules>) -> 
     if selection.is_none() {
         clock::restore_cluster_time(&chain, &client, is_new).await?;
     }
-    numbers::raise_sequences(&chain, &client, &wanted).await?;
+    sequences::raise_sequences(&chain, &client, &wanted).await?;
     // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
     let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
     let selected_keys = put_keys(&chain, &client, (&wanted, &own), expect, (&mut note, &run)).await?;
@@ -216,9 +216,10 @@ async fn begin_restore(
     let has_audit =
         before.is_new && args.space.is_empty() && there.iter().any(|space| space.name == access::SPACE);
     let audited = manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
-    numbers::raise_sequences(chain, client, &audited.collect::<Vec<_>>()).await?;
-    spaces::create_space(&AdminArgs::for_nodes(args.nodes.clone(), REQUEST_TIMEOUT), note::SPACE).await?;
-    note::create_checkpoint(client, id, &before).await
+    sequences::raise_sequences(chain, client, &audited.collect::<Vec<_>>()).await?;
+    spaces::create_space(&AdminArgs::for_nodes(args.nodes.clone(), REQUEST_TIMEOUT), checkpoint::SPACE)
+        .await?;
+    checkpoint::create_checkpoint(client, id, &before).await
 }
 
 /// Fails if the cluster, or the `selection`, holds keys. Scans each space, because the nodes' key counts omit groups that do
@@ -232,7 +233,7 @@ async fn require_empty(
     let is_asked = |space: &&SpaceJson| match selection {
         Some(selection) => selection.writes_to(&space.name),
         // A cluster has tokens from the start.
-        None => ![access::SPACE, note::SPACE].contains(&space.name.as_str()),
+        None => ![access::SPACE, checkpoint::SPACE].contains(&space.name.as_str()),
     };
     for SpaceJson { name, .. } in spaces.iter().filter(is_asked) {
         if !own.has_only_node_keys(client, name).await? {

@@ -3,14 +3,14 @@
 use crate::config::{self, Config};
 use crate::descriptors;
 use crate::dev::is_dev_directory;
+use crate::node_lifecycle;
 use crate::ownership;
 use crate::peer_check::{PeerCheck, PeerCheckContext, PeerDiagnosis};
 use crate::reload::{ConfigReloader, ConfigSources};
-use crate::running;
-use crate::secured::TlsNetwork;
 use crate::services::ServiceDependencies;
 use crate::status::survey::HttpNodeReader;
 use crate::supervisor::SystemdNotifier;
+use crate::tls_network::TlsNetwork;
 use access::{AuditedSpaces, Authenticator, NODE_PREFIX, Token, TokenMode};
 use cluster_health::NodeReader;
 use kvserver::{NodeConfig, NodeDependencies, fresh_token};
@@ -139,7 +139,7 @@ pub(crate) async fn serve(
     };
     let mut signals = ShutdownSignals::catch_except_hangup()?;
     tokio::select! {
-        () = running::wait_for_disk_space(&data, &why) => Err(Failure::Full(why)),
+        () = node_lifecycle::wait_for_disk_space(&data, &why) => Err(Failure::Full(why)),
         _ = signals.recv() => Ok(ExitCode::SUCCESS),
     }
 }
@@ -164,7 +164,7 @@ async fn serve_once(
     let nodes = [config.peer_listen.as_str(), &config.http_listen];
     let addresses = nodes.into_iter().chain(config.services.addresses().map(|(_, address)| address));
     let addresses: Vec<_> = addresses.map(|address| (id, address)).collect();
-    running::check_addresses(&addresses, TAKEN_ADDRESS_ADVICE)?;
+    node_lifecycle::check_addresses(&addresses, TAKEN_ADDRESS_ADVICE)?;
     ownership::check_data_writable(id, &config.data)
         .map_err(|error| Failure::Permanent(error.to_string()))?;
     let mut node_config: NodeConfig = (&config).into();
@@ -180,7 +180,7 @@ async fn serve_once(
     let surroundings =
         ServiceDependencies { settings, custom_settings, log, playground: None, access, tls, traces };
     let node = tokio::select! {
-        node = running::start(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
+        node = node_lifecycle::start(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,
             Err(Failure::Failed(why)) if !config.join.is_empty() => {
                 let situation = PeerCheckContext { is_running: false, uses_tls: config.tls.mode.connects_securely() };
@@ -205,7 +205,7 @@ async fn serve_once(
     tracing::info!(node = %node.node(), cluster = config.cluster, %http, peer = config.peer_listen, "node is up");
     supervisor.notify_started(&http.to_string());
     let (stop, stopped) = watch::channel(false);
-    let mut running = tokio::spawn(running::run_until_stopped(node, stopped, STOP_DEADLINE));
+    let mut running = tokio::spawn(node_lifecycle::run_until_stopped(node, stopped, STOP_DEADLINE));
     let signal = tokio::select! {
         ended = &mut running => return to_exit_result(ended),
         signal = signals.recv() => signal,

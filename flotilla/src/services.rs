@@ -4,7 +4,7 @@ mod in_process;
 
 pub(crate) use service_catalog::all;
 
-use crate::exporting::TraceDestination;
+use crate::trace_export::TraceDestination;
 use client::Credentials;
 use in_process::InProcessTransport;
 use kvserver::{NodeConfig, ServiceHooks};

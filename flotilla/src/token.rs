@@ -1,8 +1,8 @@
 //! `flotilla token …` and `flotilla audit`: access tokens and the admin audit log.
 
 use crate::admin::{self, AdminArgs, AdminCommand, AdminRequest, EXIT_CODES};
+use crate::atomic_file::{AtomicFile, SECRET};
 use crate::ownership::note_required_owner;
-use crate::whole_file::{AtomicFile, SECRET};
 use access::{Grant, KeyScope, NODE_PREFIX, TokenRole, is_token_name};
 use clap::Subcommand;
 use kvserver::fresh_token;

@@ -1,11 +1,11 @@
 //! `flotilla top`: a live view of a cluster's load. This module samples the nodes and draws the screen; `scene` computes the
 //! differences.
 
-mod scene;
+mod load_report;
 
 use crate::status::survey::ClusterStatusCollector;
 use cluster_health::NodeReader;
-use scene::{ClusterLoadReport, ClusterMetricsSample};
+use load_report::{ClusterLoadReport, ClusterMetricsSample};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignals;

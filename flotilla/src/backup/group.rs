@@ -1,8 +1,8 @@
 //! Fetches a group's copy from one replica in chunks and spools the records to disk by type.
 
-use super::catching_up::{CHUNK_BYTES, ChunkedCopy};
+use super::catch_up::{CHUNK_BYTES, ChunkedCopy};
 use super::entry::{BackupEntryKind, EntrySortKey};
-use super::setback::BackupCopyError;
+use super::error::BackupCopyError;
 use super::spool::EntrySpool;
 use bytes::Bytes;
 use client::Client;

@@ -1,7 +1,7 @@
 //! `flotilla backup list`: the dated backups of a folder, in the order in which they were taken.
 
-use super::keeping::BackupFolder;
 use super::order::RankedBackup;
+use super::retention::BackupFolder;
 use raftstore::{Clock, SystemClock};
 use serde_json::{Value, json};
 use service_cli::Failure;

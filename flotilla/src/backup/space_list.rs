@@ -3,7 +3,7 @@
 //! The controller knows their names and limits, and the groups know which may hold keys. If the two differ, a change is in
 //! progress and neither is trusted.
 
-use super::setback::BackupCopyError;
+use super::error::BackupCopyError;
 use crate::admin::{self, AdminArgs, AdminRequest};
 use client::Client;
 use kvserver::service::{SpaceJson, SpacesJson};

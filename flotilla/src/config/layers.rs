@@ -3,8 +3,8 @@
 
 use super::precedence::{self, SettingSource};
 use super::schema::{ConfigField, fields, section_of};
-use super::{Config, FoundingMembers, standard};
-use crate::likeness::closest_match;
+use super::{Config, FoundingMembers, otel_variables};
+use crate::suggestion::closest_match;
 use serde::Deserialize;
 use service_cli::Failure;
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,7 +146,7 @@ impl<'a> ConfigLoader<'a> {
         &mut self,
         variables: &'a [(String, String)],
     ) -> Result<Vec<String>, LocatedConfigError<'a>> {
-        let (traces, mut warnings) = standard::read_trace_settings(variables);
+        let (traces, mut warnings) = otel_variables::read_trace_settings(variables);
         for (name, value) in traces {
             let origin = SettingOrigin::Variable("a variable of OpenTelemetry");
             self.set(self.field(&format!("traces.{name}"), origin)?, value, origin)?;

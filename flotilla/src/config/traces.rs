@@ -1,6 +1,6 @@
 //! `[traces]`: the trace collector and sampling.
 
-use crate::exporting::TraceDestination;
+use crate::trace_export::TraceDestination;
 use reqwest::Url;
 
 /// The default path of a collector.

@@ -8,9 +8,9 @@
 //! A paused node receives nothing from peers or clients. A node that is cut off still answers clients, which shows how it
 //! behaves in a partition.
 
-use super::fleet::{DevNodeCommand, DriverChannels};
+use super::control::{DevNodeCommand, DriverChannels};
 use super::switch::{LinkState, SwitchedNetwork};
-use crate::running::{self, RunningNode};
+use crate::node_lifecycle::{self, RunningNode};
 use crate::services::ServiceDependencies;
 use kvserver::{NodeConfig, NodeDependencies};
 use raftstore::{DiskError, SledDisk, TcpNetwork};
@@ -65,7 +65,7 @@ impl DevNodeDriver {
             clients: Arc::new(self.clients.clone()),
             ..NodeDependencies::default()
         };
-        running::start(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE).await
+        node_lifecycle::start(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE).await
     }
 
     /// Waits until `node` serves, unless its data is outdated: then the others serve without it, and [`drive`](Self::drive)
@@ -112,7 +112,7 @@ impl DevNodeDriver {
     /// Runs `node` until a command or `ending` stops it, or it exits.
     async fn run(&mut self, node: RunningNode, ending: &mut watch::Receiver<bool>) -> Result<(), Failure> {
         let (stop, stopped) = watch::channel(false);
-        let mut running = pin!(running::run_until_stopped(node, stopped, STOP_DEADLINE));
+        let mut running = pin!(node_lifecycle::run_until_stopped(node, stopped, STOP_DEADLINE));
         tokio::select! {
             ended = &mut running => return ended,
             () = self.handle_commands() => {}

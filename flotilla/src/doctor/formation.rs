@@ -5,7 +5,7 @@ use super::finding::{DoctorFinding, FindingSeverity};
 use crate::config::Config;
 use crate::ownership::NEW_ID_ADVICE;
 use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerCheck, PeerCheckContext};
-use crate::secured::TlsNetwork;
+use crate::tls_network::TlsNetwork;
 use proto::{NodeId, split_address};
 use raftstore::{SledDisk, TcpNetwork};
 use std::io::ErrorKind;

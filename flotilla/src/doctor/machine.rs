@@ -4,9 +4,9 @@ use super::certificates;
 use super::finding::{DoctorFinding, FindingSeverity};
 use super::formation::OwnAddressValidity;
 use crate::config::Config;
-use crate::exporting;
 use crate::ownership;
 use crate::server::read_first_token;
+use crate::trace_export;
 use kvserver::memory_bound;
 use kvserver::service::NodeStatus;
 use proto::{NodeId, split_address};
@@ -79,7 +79,7 @@ fn check_token_file(config: &Config) -> Option<DoctorFinding> {
 async fn check_trace_collector(config: &Config) -> Option<DoctorFinding> {
     let url = config.traces.url().ok()??;
     let host = url.host_str().unwrap_or_default().to_owned();
-    Some(match exporting::probe_collector(url).await {
+    Some(match trace_export::probe_collector(url).await {
         Ok(()) => DoctorFinding::ok("traces", format!("{host} takes them")),
         Err(why) => DoctorFinding::warning(
             "traces",

@@ -1,7 +1,7 @@
 //! Normalises a user's log filter for `tracing_subscriber::EnvFilter`. That would treat an unknown word as a module and
 //! silence everything else, so such words are rejected here.
 
-use crate::likeness::closest_match;
+use crate::suggestion::closest_match;
 
 /// The spellings of each level; the first is ours, the others are those of syslog and of other programs.
 const LEVELS: [(&str, &[&str]); 6] = [

@@ -3,7 +3,7 @@
 //! The rules are recorded before they are lifted and reinstated however the restore ends; after a kill, the next restore
 //! does so. Changes that others made to a space meanwhile are left alone.
 
-use super::note::{self, PreRestoreState, RestoreRun};
+use super::checkpoint::{self, PreRestoreState, RestoreRun};
 use crate::admin::{self, AdminArgs, AdminRequest};
 use crate::backup;
 use crate::space::set_rules_command;
@@ -81,11 +81,11 @@ impl RestoreSpaceRules {
     /// # Errors
     /// If the removal is not confirmed.
     pub(super) async fn finish_restore(&self) -> Result<(), Failure> {
-        let removal = AdminRequest::delete(format!("/v1/spaces/{}", note::SPACE));
+        let removal = AdminRequest::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
         let Err(failure) = admin::fetch::<MapChangeJson>(&self.admin, removal).await else { return Ok(()) };
         // It may be gone though the answer was lost.
         match self.list_spaces().await {
-            Ok(there) if find_space(&there, note::SPACE).is_none() => Ok(()),
+            Ok(there) if find_space(&there, checkpoint::SPACE).is_none() => Ok(()),
             _ => Err(failure),
         }
     }

@@ -1,6 +1,6 @@
 //! Where an export goes: to stdout, or to a file that appears when it is complete. It replaces only a regular file.
 
-use crate::whole_file::AtomicFile;
+use crate::atomic_file::AtomicFile;
 use service_cli::Failure;
 use service_cli::output::DataWriter;
 use std::io::{self, BufWriter, ErrorKind, Write};
@@ -74,7 +74,7 @@ mod tests {
         std::fs::write(&place, "earlier").unwrap();
         let mut target = ExportTarget::file(&place).unwrap();
         target.write(b"new").unwrap();
-        let is_seen = crate::whole_file::open_unnamed_file(folder.path(), MODE).is_none();
+        let is_seen = crate::atomic_file::open_unnamed_file(folder.path(), MODE).is_none();
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1 + usize::from(is_seen));
         drop(target);
         assert_eq!(std::fs::read(&place).unwrap(), b"earlier");

@@ -1,6 +1,6 @@
 //! Turns the group copies into sorted backup entries with expiries; for an incremental backup, only the changes.
 
-use super::copying::{ClusterSnapshot, SnapshotMetadata};
+use super::cluster_copy::{ClusterSnapshot, SnapshotMetadata};
 use super::entry::{BackupEntry, BackupEntryKind, BackupKeyExpiry, BackupValue, Encodable, EntrySortKey};
 use super::group::KeyExpiryCause;
 use super::manifest::Backup;

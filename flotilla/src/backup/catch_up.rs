@@ -2,8 +2,8 @@
 //!
 //! No copy may stay idle for long: its replica would drop it, and it would have to restart.
 
-use super::pace::{self, ByteThrottle};
-use super::setback::BackupCopyError;
+use super::error::BackupCopyError;
+use super::throttle::{self, ByteThrottle};
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
 use service_cli::Failure;
@@ -65,7 +65,7 @@ struct CopyPass {
 
 impl CopyProgress {
     pub(super) fn new(rate: Option<u64>, progress: ProgressBar) -> Self {
-        let pace = ByteThrottle::new(rate.unwrap_or(pace::PER_SECOND));
+        let pace = ByteThrottle::new(rate.unwrap_or(throttle::PER_SECOND));
         Self {
             bytes: 0,
             bytes_max: 0,

@@ -7,9 +7,9 @@
 //!
 //! A hold takes as long as a few commits, whatever the cluster's size.
 
-use super::catching_up::CopyProgress;
+use super::catch_up::CopyProgress;
+use super::error::BackupCopyError;
 use super::group::{GroupCopy, GroupSnapshot, random_u64, rejection_error, send_backup_request};
-use super::setback::BackupCopyError;
 use super::space_list::{self, RESTORE_SPACE};
 use client::Client;
 use futures_util::StreamExt;

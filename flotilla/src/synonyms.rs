@@ -1,7 +1,7 @@
 //! Suggests flotilla's names for commands and flags known from other programs. clap's own suggestions go by spelling and
 //! would offer `get` for `set`. These words are not aliases: using one is still an error.
 
-use crate::likeness::closest_match;
+use crate::suggestion::closest_match;
 use clap::ArgMatches;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};

@@ -1,12 +1,12 @@
 //! A node's lifecycle under `server` and `dev`: startup errors and shutdown order. The callers decide which signals stop it.
 
 use crate::descriptors::ApiNetwork;
-use crate::exporting::TraceExportHandle;
 use crate::peer_check::PeerCheck;
 use crate::readiness::{NodeReadiness, StartupWaits};
-use crate::secured;
 use crate::services::{self, ServiceDependencies};
-use crate::waiting;
+use crate::tls_network;
+use crate::trace_export::TraceExportHandle;
+use crate::unready_report;
 use access::Authenticator;
 use futures_util::FutureExt;
 use kvserver::service::{ExtraMetricsHook, MetricKind};
@@ -141,7 +141,7 @@ pub(crate) async fn start(
     let peer_check = PeerCheck { config: config.clone(), network: parts.network.clone() };
     let measured_tls = tls.clone();
     let metrics: ExtraMetricsHook = Box::new(move |into| {
-        secured::write_certificate_metrics(&measured_tls, into);
+        tls_network::write_certificate_metrics(&measured_tls, into);
         let help = "By how much the node's clock is at least ahead of most nodes', in seconds; negative if it is behind.";
         into.single("flotilla_clock_skew_seconds", MetricKind::Gauge, help, clock_skew.ms() as f64 / 1e3);
     });
@@ -202,7 +202,7 @@ pub(crate) async fn run_until_stopped(
     let failure = tokio::select! {
         failure = node.failure() => Some(failure),
         never = start_services_when_ready(&node) => match never {},
-        never = waiting::report_unreadiness(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
+        never = unready_report::report_unreadiness(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
         // A dropped sender also means stop.
         _ = stop.wait_for(|stop| *stop) => None,
     };
