@@ -1,9 +1,9 @@
 //! One upstream server: its load, its health and its idle connections.
 
 use crate::config::Pool;
+use crate::failure_kind::FailureKind;
 use crate::http2_pool::Http2Pool;
-use crate::proxy::encode_proxy_header;
-use crate::symptom::FailureKind;
+use crate::proxy_protocol::encode_proxy_header;
 use rustix::io::Errno;
 use service_host::ConnectionKind;
 use service_http1::BufferedStream;

@@ -2,8 +2,8 @@
 
 use crate::backend::{Http1Connection, InflightGuard};
 use crate::balancer::Balancer;
-use crate::plan::RoutedRequest;
-use crate::symptom::FailureKind;
+use crate::failure_kind::FailureKind;
+use crate::routed_request::RoutedRequest;
 use crate::{http1_backend, http2_backend};
 use service_http1::proxy::{
     BodyPart, BodySource, Exchange, ExchangeError, RequestDelivery, Responder, UploadProgress,

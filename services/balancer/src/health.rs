@@ -1,7 +1,7 @@
 //! The health check of a pool with `backends`: how it is configured, and one probe of one backend.
 
 use crate::backend::Backend;
-use crate::symptom::FailureKind;
+use crate::failure_kind::FailureKind;
 use axum::http::{HeaderName, HeaderValue};
 use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;

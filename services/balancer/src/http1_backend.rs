@@ -1,7 +1,7 @@
 //! Sends a request to a backend by HTTP/1, and decides after a failure whether the backend can have started it.
 
 use crate::backend::{Backend, Http1Connection};
-use crate::plan::RoutedRequest;
+use crate::routed_request::RoutedRequest;
 use service_http1::proxy::{
     BodySource, ConnectionMode, Exchange, ExchangeError, RequestDelivery, Responder, ResponseForwarder,
 };

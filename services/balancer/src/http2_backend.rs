@@ -4,7 +4,7 @@ use crate::backend::Backend;
 use crate::http2_body::{Http2Sink, Http2Source};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
 use crate::http2_pool::Http2Connection;
-use crate::plan::RoutedRequest;
+use crate::routed_request::RoutedRequest;
 use axum::http::{Method, Request};
 use bytes::Bytes;
 use h2::Reason;

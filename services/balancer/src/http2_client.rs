@@ -3,11 +3,11 @@
 //! This uses the `h2` library directly, because hyper's server cannot send interim responses.
 
 use crate::balancer::Balancer;
-use crate::caller::ClientInfo;
+use crate::client_info::ClientInfo;
 use crate::forward::{ForwardOutcome, forward, send_rejection};
 use crate::http2_body::{Http2Sink, Http2Source};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
-use crate::plan::RoutedRequest;
+use crate::routed_request::RoutedRequest;
 use axum::http::{Method, Request, Response, request};
 use bytes::Bytes;
 use h2::server::{Builder, SendResponse};

@@ -2,7 +2,7 @@
 //!
 //! The `http` types cannot hold CR, LF or NUL, nor a space in a method, name or path, so no field can break out of its line.
 
-use crate::plan::RoutedRequest;
+use crate::routed_request::RoutedRequest;
 use axum::http::header::{CONTENT_LENGTH, COOKIE, HOST, HeaderValue, TE};
 use axum::http::{Method, Request, Response, Version, request, response};
 use service_http1::proxy::{ConnectionMode, malformed};

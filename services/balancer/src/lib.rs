@@ -14,14 +14,15 @@
 
 mod backend;
 mod balancer;
-mod caller;
-mod choose;
+mod client_info;
 mod command;
 mod config;
 mod document;
+mod failure_kind;
 mod forward;
 mod health;
 mod http1_backend;
+mod http1_client;
 mod http2_backend;
 mod http2_body;
 mod http2_client;
@@ -29,12 +30,11 @@ mod http2_head;
 mod http2_pool;
 mod limit;
 mod page;
-mod plan;
-mod proxy;
-mod relay;
+mod proxy_protocol;
+mod routed_request;
 mod routes;
+mod selection;
 mod store;
-mod symptom;
 mod table;
 mod tcp;
 mod trusts;
@@ -43,8 +43,8 @@ pub use config::{AffinityKey, BalancingAlgorithm, Config, Pool, ProxyProtocol, R
 pub use store::ConfigRevisions;
 
 use balancer::Balancer;
-use caller::ClientInfo;
-use proxy::{ProxyHeaderParse, parse_proxy_header};
+use client_info::ClientInfo;
+use proxy_protocol::{ProxyHeaderParse, parse_proxy_header};
 use service_host::{
     Connection, Failure, Host, Listener, Page, Parts, Right, Service, Settings, Task, with_state,
 };
@@ -165,7 +165,7 @@ async fn serve(balancer: Arc<Balancer>, connection: Connection) -> Result<(), Fa
                     connection.outlast();
                     return Box::pin(http2_client::serve(&balancer, connection, caller)).await;
                 }
-                return Ok(relay::serve(&balancer, connection, &caller).await?);
+                return Ok(http1_client::serve(&balancer, connection, &caller).await?);
             }
         }
         if !client.read().await? {

@@ -156,7 +156,7 @@ impl BalancerStatus {
 }
 
 fn backend_statuses(pool: &Pool) -> Vec<BackendStatus> {
-    let member = |member: &crate::choose::WeightedBackend| {
+    let member = |member: &crate::selection::WeightedBackend| {
         let backend = &member.backend;
         BackendStatus {
             backend: backend.address.clone(),

@@ -2,12 +2,12 @@
 //! keep the old one.
 
 use crate::backend::{Backend, InflightGuard};
-use crate::choose::{BackendSelector, WeightedBackend};
 use crate::config::{Pool as PoolConfig, Route as RouteConfig, parse_weight};
 use crate::document::ConfigDocument;
+use crate::failure_kind::{FailureKind, summarize_failures};
 use crate::health::HealthCheck;
 use crate::limit::RateLimiter;
-use crate::symptom::{FailureKind, summarize_failures};
+use crate::selection::{BackendSelector, WeightedBackend};
 use crate::trusts::TrustedRange;
 use service_http1::strip_port;
 use service_registry::{HealthStatus, InstanceWithHealth};

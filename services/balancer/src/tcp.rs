@@ -1,8 +1,8 @@
 //! Forwards TCP connections to backends.
 
 use crate::balancer::Balancer;
-use crate::caller::ClientInfo;
-use crate::symptom::FailureKind;
+use crate::client_info::ClientInfo;
+use crate::failure_kind::FailureKind;
 use service_host::{Connection, Failure};
 use std::io;
 use tokio::io::copy_bidirectional;

@@ -2,9 +2,9 @@
 
 use crate::backend::Http1Connection;
 use crate::balancer::Balancer;
-use crate::caller::ClientInfo;
+use crate::client_info::ClientInfo;
 use crate::forward::{ForwardOutcome, forward, send_rejection};
-use crate::plan::RoutedRequest;
+use crate::routed_request::RoutedRequest;
 use service_host::Connection;
 use service_http1::proxy::{ClientCapabilities, Http1Responder, Http1Source};
 use service_http1::{BufferedStream, Request, header_slots};

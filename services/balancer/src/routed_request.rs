@@ -1,7 +1,7 @@
 //! Routes a request, and prepares it for the backends of its pool.
 
 use crate::backend::Backend;
-use crate::caller::ClientInfo;
+use crate::client_info::ClientInfo;
 use crate::config::AffinityKey;
 use crate::table::{Route, RoutingTable};
 use service_http1::proxy::{ExchangeError, ProxyOptions, ProxyRequest, Responder, ResponseForwarder};
