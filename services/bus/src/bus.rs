@@ -1,9 +1,9 @@
 //! Tracks local and remote subscriptions, and routes published messages to them.
 
 use crate::feed::{OutboundFeed, RemoteSubscription};
-use crate::interest::TopicFilter;
 use crate::message::{ForwardedMessage, Message, encode_part};
 use crate::queue::SubscriberQueue;
+use crate::topic_filter::TopicFilter;
 use bytes::Bytes;
 use client::NodeId;
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! The outgoing stream of messages that another node subscribes to.
 
-use crate::interest::TopicFilter;
 use crate::message::encode_part;
+use crate::topic_filter::TopicFilter;
 use bytes::Bytes;
 use client::NodeId;
 use parking_lot::Mutex;

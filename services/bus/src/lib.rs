@@ -10,25 +10,25 @@
 //! share their node's [`Bus`].
 
 mod bus;
-mod ear;
 mod escape;
 mod feed;
-mod interest;
 mod link;
 mod message;
-mod parting;
 mod pattern;
 mod queue;
 mod routes;
+mod subscriber;
+mod topic_filter;
+mod websocket_close;
 
 pub use bus::Bus;
-pub use ear::Subscriber;
 pub use escape::escape_controls;
-pub use interest::{TopicFilter, is_internal_topic, is_private_topic};
 pub use message::Message;
-pub use parting::{close_for_shutdown, close_websocket};
 pub use pattern::matches;
 pub use queue::{ByteBudget, OverflowPolicy, QueueLimits, SubscriberEvent};
+pub use subscriber::Subscriber;
+pub use topic_filter::{TopicFilter, is_internal_topic, is_private_topic};
+pub use websocket_close::{close_for_shutdown, close_websocket};
 
 use service_host::{Host, Parts, Service, Task};
 

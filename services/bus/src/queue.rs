@@ -1,7 +1,7 @@
 //! A subscriber's bounded message queue and its overflow policy.
 
-use crate::interest::TopicFilter;
 use crate::message::Message;
+use crate::topic_filter::TopicFilter;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;

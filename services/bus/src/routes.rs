@@ -2,8 +2,8 @@
 
 use crate::bus::Bus;
 use crate::feed::{OutboundFeed, RemoteSubscription};
-use crate::interest::TopicFilter;
 use crate::message::PartReader;
+use crate::topic_filter::TopicFilter;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;

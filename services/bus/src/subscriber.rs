@@ -1,8 +1,8 @@
 //! A subscriber's handle to the bus.
 
 use crate::bus::Bus;
-use crate::interest::TopicFilter;
 use crate::queue::{ByteBudget, QueueLimits, SubscriberEvent, SubscriberQueue};
+use crate::topic_filter::TopicFilter;
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
