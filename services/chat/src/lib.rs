@@ -7,17 +7,17 @@
 //! A room's events are numbered without gaps. A client that reconnects, to any node, sends the last number it has and
 //! receives all later events.
 
-mod attendance;
 mod event;
 mod feed;
-mod following;
-mod lines;
+mod line_protocol;
 mod names;
 mod page;
-mod person;
 mod presence;
+mod presence_state;
 mod presence_writer;
+mod room_watcher;
 mod rooms;
+mod session;
 mod socket;
 
 use rooms::RoomStore;
@@ -84,7 +84,7 @@ impl Service for ChatService {
             .routes(routes)
             .site(Routes::new().route("GET /chat", Right::Read, page::serve_page, "getPage", "The chat page"))
             .door(Listener::tcp("lines", Right::Write, move |_, connection| {
-                lines::serve_connection(rooms.clone(), connection)
+                line_protocol::serve_connection(rooms.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))
             // Its writes are conditional, and a restart would rewrite every key on a new lease.

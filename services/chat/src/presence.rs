@@ -1,7 +1,7 @@
 //! Tracks online users in keys attached to their node's lease, so that a dead node's users expire.
 
-use crate::attendance::{NameStatus, PresenceState};
 use crate::names::ChatUser;
+use crate::presence_state::{NameStatus, PresenceState};
 use bytes::Bytes;
 use client::{Client, Error, Record};
 use parking_lot::Mutex;

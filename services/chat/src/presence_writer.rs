@@ -4,9 +4,9 @@
 //! identity, writes a membership only while the name is held, and deletes only revisions that it wrote. So it is safe after a pause
 //! of any length: if the lease has ended and another person has taken a name, it evicts this node's connections of that name.
 
-use crate::attendance::{NameStatus, PresenceState};
 use crate::names::ChatUser;
 use crate::presence::{PresenceTracker, membership_key, nickname_key};
+use crate::presence_state::{NameStatus, PresenceState};
 use client::{Client, Code, Error, Lease, LeaseId, Value, WritePrecondition};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};

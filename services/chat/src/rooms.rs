@@ -1,10 +1,10 @@
 //! Stores rooms: their messages, moderation lists and read marks.
 
-use crate::attendance::PresenceState;
 use crate::event::{RoomEvent, parse_events};
 use crate::feed::RoomFeed;
 use crate::names::{ChatUser, may_enter, validate_name};
 use crate::presence::{PresenceTracker, nickname_key};
+use crate::presence_state::PresenceState;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use service_bus::Bus;

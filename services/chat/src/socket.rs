@@ -1,7 +1,7 @@
 //! `GET /v1/chat/socket`: a WebSocket with one JSON object per command or event.
 
-use crate::person::{ChatNotification, ChatSession};
 use crate::rooms::{NewChatMessage, RoomStore};
+use crate::session::{ChatNotification, ChatSession};
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{Extension, State};
 use axum::response::Response;

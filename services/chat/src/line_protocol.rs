@@ -1,8 +1,8 @@
 //! The listener for `nc` and `telnet`: each line is a message, or a command if it begins with a slash.
 
 use crate::event::RoomEvent;
-use crate::person::{ChatNotification, ChatSession};
 use crate::rooms::{NewChatMessage, RoomStore};
+use crate::session::{ChatNotification, ChatSession};
 use service_bus::escape_controls;
 use service_host::{Connection, Failure, Problem};
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! A connected user's session: its rooms and its notifications.
 
-use crate::attendance::PresenceState;
 use crate::event::RoomEvent;
 use crate::feed::RoomFeed;
 use crate::names::{ChatUser, derive_identity, validate_name};
+use crate::presence_state::PresenceState;
 use crate::rooms::{NewChatMessage, RoomStore};
 use bytes::Bytes;
 use service_bus::{Message, QueueLimits, Subscriber, SubscriberEvent, TopicFilter};
