@@ -2,7 +2,7 @@
 //!
 //! Charts advance once a second, not every frame, because the browser may share its CPUs with a local cluster.
 
-use crate::figures;
+use crate::format;
 use crate::history::{TrafficPoint, WINDOW_MS};
 use maud::{Markup, html};
 
@@ -26,8 +26,8 @@ pub(crate) fn request_rate_chart<'a>(
     let lines =
         build_polylines(points.clone().map(|point| (point.at_ms, Some(point.per_second / top))), now_ms);
     let now = points.last().map_or(0.0, |point| point.per_second);
-    let figure = figures::format_count(now.round() as u64);
-    let scale = [top, top / 2.0, 0.0].map(|value| figures::format_count(value as u64));
+    let figure = format::format_count(now.round() as u64);
+    let scale = [top, top / 2.0, 0.0].map(|value| format::format_count(value as u64));
     let drawing = html! {
         path.area d=(lines.iter().map(|line| line.svg_area_path()).collect::<String>()) {}
         path.line d=(lines.iter().map(|line| line.svg_path()).collect::<String>()) {}
@@ -37,7 +37,7 @@ pub(crate) fn request_rate_chart<'a>(
         "Requests a second",
         &figures,
         &scale,
-        &format!("{figure} now, {} at most", figures::format_count(peak as u64)),
+        &format!("{figure} now, {} at most", format::format_count(peak as u64)),
         &drawing,
     )
 }
@@ -54,7 +54,7 @@ pub(crate) fn latency_chart<'a>(
     };
     let last = points.clone().rev().find_map(|point| Some((point.p50_us?, point.p99_us?)));
     let words =
-        last.map_or(["–".into(), "–".into()], |(half, most)| [half, most].map(figures::format_latency));
+        last.map_or(["–".into(), "–".into()], |(half, most)| [half, most].map(format::format_latency));
     let scale = ["10 s", "1 s", "100 ms", "10 ms", "1 ms", "0.1 ms"].map(str::to_owned);
     let figures = html! {
         span.figure { span.key-line {} b { (words[0]) } span.soft { " for half" } }

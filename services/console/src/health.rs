@@ -1,8 +1,8 @@
 //! A two-sentence health summary: the problem and its consequence. Outages come first, then risks of an outage, then work in
 //! progress.
 
-use crate::figures;
-use crate::fleet::{ClusterView, GroupView};
+use crate::cluster_view::{ClusterView, GroupView};
+use crate::format;
 use cluster_health::ResourceShortage;
 use proto::GroupId;
 
@@ -98,7 +98,7 @@ fn check_resource_shortages(fleet: &ClusterView) -> Option<HealthSummary> {
             rest: "All groups serve.".into(),
             meaning: format!(
                 "{} are left. Without more room it will refuse new data.",
-                figures::format_bytes(room.room_bytes)
+                format::format_bytes(room.room_bytes)
             ),
         },
     })
@@ -107,7 +107,7 @@ fn check_resource_shortages(fleet: &ClusterView) -> Option<HealthSummary> {
 fn healthy_summary(fleet: &ClusterView) -> HealthSummary {
     let moving = match fleet.map.moves.len() as u64 {
         0 => String::new(),
-        moving => format!(" {} on the move.", figures::pluralize(moving, "shard")),
+        moving => format!(" {} on the move.", format::pluralize(moving, "shard")),
     };
     HealthSummary {
         trouble: None,
@@ -117,16 +117,16 @@ fn healthy_summary(fleet: &ClusterView) -> HealthSummary {
 }
 
 fn format_cluster_totals(fleet: &ClusterView) -> String {
-    let nodes = figures::pluralize(fleet.nodes.len() as u64, "node");
-    let groups = figures::pluralize(fleet.data_groups().count() as u64, "group");
-    format!("{nodes}, {groups}, {}.", figures::pluralize(fleet.key_count(), "key"))
+    let nodes = format::pluralize(fleet.nodes.len() as u64, "node");
+    let groups = format::pluralize(fleet.data_groups().count() as u64, "group");
+    format!("{nodes}, {groups}, {}.", format::pluralize(fleet.key_count(), "key"))
 }
 
 /// `Group 7`, `Groups 1, 2 and 5`, `12 groups`.
 fn format_id_list(what: &str, ids: impl ExactSizeIterator<Item = u64>) -> String {
     let mut ids: Vec<String> = match ids.len() {
         0..=NAMED_MAX => ids.map(|id| id.to_string()).collect(),
-        many => return figures::pluralize(many as u64, &what.to_lowercase()),
+        many => return format::pluralize(many as u64, &what.to_lowercase()),
     };
     let last = ids.pop().unwrap_or_default();
     if ids.is_empty() { format!("{what} {last}") } else { format!("{what}s {} and {last}", ids.join(", ")) }
@@ -135,7 +135,7 @@ fn format_id_list(what: &str, ids: impl ExactSizeIterator<Item = u64>) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::tests::{fleet, replica};
+    use crate::cluster_view::tests::{fleet, replica};
     use cluster_health::status::Role;
 
     fn told(fleet: &ClusterView) -> (Option<String>, String) {

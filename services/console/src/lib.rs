@@ -28,26 +28,26 @@
 
 mod assets;
 mod chart;
-mod desk;
-mod fields;
-mod figures;
-mod fleet;
-mod frame;
+mod cluster_poller;
+mod cluster_view;
+mod context;
+mod form;
+mod format;
 mod health;
 mod history;
+mod layout;
 mod live;
-mod logbook;
-mod lookout;
-mod moments;
+mod log_collector;
 mod notation;
+mod on_demand;
 mod pages;
+mod recent_events;
+mod routes;
 mod sign_in;
-mod site;
-mod watched;
-mod writer;
+mod write_probe;
 
-use crate::desk::ConsoleContext;
-use crate::writer::WriteProbe;
+use crate::context::ConsoleContext;
+use crate::write_probe::WriteProbe;
 use service_host::{Host, NodeState, Parts, PlaygroundNode, Service, Task};
 use std::sync::{Arc, LazyLock};
 
@@ -78,7 +78,7 @@ impl Service for Console {
 
     fn parts(&self, host: &Host) -> Parts {
         let desk = ConsoleContext::new(host, self.line.clone());
-        let parts = Parts::new().routes(site::api_routes(&desk)).site(site::page_routes(&desk));
+        let parts = Parts::new().routes(routes::api_routes(&desk)).site(routes::page_routes(&desk));
         let Some(playground) = host.playground() else { return parts };
         let line = self.line.clone();
         parts.task(Task::on_every_node("writer", move |host| {

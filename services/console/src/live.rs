@@ -1,11 +1,11 @@
 //! The event stream of an open page: its view after each change and heartbeats otherwise, so that the page can detect a dead
 //! node.
 
-use crate::desk::{ConsoleContext, LiveView};
-use crate::fields::FormFields;
-use crate::frame;
-use crate::logbook::MergedLogLine;
-use crate::lookout::ClusterViewSnapshot;
+use crate::cluster_poller::ClusterViewSnapshot;
+use crate::context::{ConsoleContext, LiveView};
+use crate::form::FormFields;
+use crate::layout;
+use crate::log_collector::MergedLogLine;
 use axum::Extension;
 use axum::http::Uri;
 use axum::response::Sse;
@@ -66,7 +66,7 @@ impl PageEventStream {
     }
 
     fn queue_events(&mut self, scene: &ClusterViewSnapshot) {
-        let nodes = frame::nodes_json(&frame::failover_nodes(&scene.fleet));
+        let nodes = layout::nodes_json(&layout::failover_nodes(&scene.fleet));
         if nodes != self.nodes {
             self.events.push_back(Event::default().event("nodes").data(&nodes));
             self.nodes = nodes;

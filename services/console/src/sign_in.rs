@@ -2,7 +2,7 @@
 //! TLS.
 
 use crate::assets;
-use crate::fields::FormFields;
+use crate::form::FormFields;
 use access::COOKIE;
 use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, ORIGIN, SET_COOKIE};

@@ -1,9 +1,9 @@
 //! The page of one key: its value and an edit form. A conflicting edit is rejected, and the page shows the current value
 //! beside the user's input.
 
-use crate::fields::{FormFields, link, link_in_space};
-use crate::figures;
-use crate::fleet::ClusterView;
+use crate::cluster_view::ClusterView;
+use crate::form::{FormFields, link, link_in_space};
+use crate::format;
 use crate::notation::{self, ByteNotation};
 use crate::pages::keys::NOTATIONS;
 use axum::http::StatusCode;
@@ -264,8 +264,8 @@ impl KeyEditorPage<'_> {
             dl.facts {
                 @match self.holds {
                     CurrentValue::Value(value) => {
-                        div { dt { "version" } dd { (figures::format_count(value.version.0)) } }
-                        div { dt { "size" } dd { (figures::format_bytes(value.bytes.len() as u64)) } }
+                        div { dt { "version" } dd { (format::format_count(value.version.0)) } }
+                        div { dt { "size" } dd { (format::format_bytes(value.bytes.len() as u64)) } }
                     }
                     CurrentValue::Nothing => { div { dt { "version" } dd { "none: the key does not exist" } } }
                     CurrentValue::Unknown => {}
@@ -351,7 +351,7 @@ impl KeyEditorPage<'_> {
             section {
                 h2 { "The value begins" }
                 pre.bytes { (ByteNotation::detect(content).encode(&content[..SHOWN_BYTES])) " …" }
-                p.soft.below { "Values of more than " (figures::format_bytes(EDITED_BYTES_MAX as u64)) " are not edited here." }
+                p.soft.below { "Values of more than " (format::format_bytes(EDITED_BYTES_MAX as u64)) " are not edited here." }
                 p.next { a.button href=(self.link("/keys/value", &[])) download { "Download" } }
             }
         }

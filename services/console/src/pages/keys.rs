@@ -1,7 +1,7 @@
 //! The list of keys, page by page.
 
-use crate::fields::{FormFields, link_in_space};
-use crate::figures;
+use crate::form::{FormFields, link_in_space};
+use crate::format;
 use crate::notation::{self, ByteNotation};
 use client::{Client, Page, Range};
 use maud::{Markup, html};
@@ -65,8 +65,8 @@ fn render_key_table(listed: &Page, space: &str) -> Markup {
                         tr {
                             td { a href=(link_in_space(space, "/keys/key", &[("key", &record.key)])) { (notation::render_preview(&record.key, KEY_LETTERS)) } }
                             td.cut { (notation::render_preview(&record.value, VALUE_LETTERS)) }
-                            td.number { (figures::format_bytes(record.value.len() as u64)) }
-                            td.number { (figures::format_count(record.version.0)) }
+                            td.number { (format::format_bytes(record.value.len() as u64)) }
+                            td.number { (format::format_count(record.version.0)) }
                         }
                     }
                 }

@@ -1,7 +1,7 @@
 //! The nodes' last log lines, the newest first.
 
-use crate::fields::{FormFields, link};
-use crate::logbook::MergedLogLine;
+use crate::form::{FormFields, link};
+use crate::log_collector::MergedLogLine;
 use maud::{Markup, html};
 use tracing::Level;
 

@@ -1,10 +1,10 @@
 //! The overview page: health, group leaders and traffic.
 
-use crate::fleet::{ClusterView, GroupView, NodeView, ReplicaDisplayRole};
+use crate::cluster_poller::ClusterViewSnapshot;
+use crate::cluster_view::{ClusterView, GroupView, NodeView, ReplicaDisplayRole};
 use crate::health::HealthSummary;
-use crate::lookout::ClusterViewSnapshot;
-use crate::writer::{self, WINDOW_MS, WriteTimeline};
-use crate::{chart, figures};
+use crate::write_probe::{self, WINDOW_MS, WriteTimeline};
+use crate::{chart, format};
 use cluster_health::ResourceShortage;
 use maud::{Markup, html};
 use proto::{GroupId, NodeId, shard_of};
@@ -52,7 +52,7 @@ pub(crate) fn render_overview(scene: &ClusterViewSnapshot, own: NodeId) -> Marku
                 ol {
                     @for moment in scene.events.latest() {
                         li {
-                            span.when { (figures::format_duration(Duration::from_millis(scene.at_ms - moment.at_ms))) " ago" }
+                            span.when { (format::format_duration(Duration::from_millis(scene.at_ms - moment.at_ms))) " ago" }
                             (moment.text)
                         }
                     }
@@ -65,7 +65,7 @@ pub(crate) fn render_overview(scene: &ClusterViewSnapshot, own: NodeId) -> Marku
 /// The write probe's timeline, whose gaps are periods without a successful write.
 fn render_write_timeline(fleet: &ClusterView, strokes: &WriteTimeline) -> Markup {
     let shard = (fleet.map.shard_map.shards > 0)
-        .then(|| shard_of(writer::KEY.as_bytes(), fleet.map.shard_map.shards));
+        .then(|| shard_of(write_probe::KEY.as_bytes(), fleet.map.shard_map.shards));
     let group = shard.and_then(|shard| fleet.group(GroupId(fleet.map.shard_map.group_of(shard.0)?)));
     let percent = |at_ms: u64| format!("{:.2}%", at_ms as f64 * 100.0 / WINDOW_MS as f64);
     let longest = strokes.gaps().map(|(from, to)| to - from).max();
@@ -94,7 +94,7 @@ fn render_write_timeline(fleet: &ClusterView, strokes: &WriteTimeline) -> Markup
                     @if named.contains(&(from, to)) {
                         line.edge x1=(percent(from)) x2=(percent(from)) y1="24" y2="44" {}
                         line.edge x1=(percent(to)) x2=(percent(to)) y1="24" y2="44" {}
-                        text.gap.(side) x=(percent(at)) y="16" { (figures::format_latency((to - from) * 1000)) }
+                        text.gap.(side) x=(percent(at)) y="16" { (format::format_latency((to - from) * 1000)) }
                     }
                 }
             }
@@ -121,8 +121,8 @@ fn labelled_gaps(strokes: &WriteTimeline) -> Vec<(u64, u64)> {
 fn format_write_summary(strokes: &WriteTimeline, longest: Option<u64>) -> String {
     let once = if strokes.is_exact && strokes.writes > 1 { ", each carried out once" } else { "" };
     let gap =
-        longest.map(|ms| format!(", longest gap {}", figures::format_latency(ms * 1000))).unwrap_or_default();
-    format!("{}{once}{gap}", figures::pluralize(strokes.writes as u64, "write"))
+        longest.map(|ms| format!(", longest gap {}", format::format_latency(ms * 1000))).unwrap_or_default();
+    format!("{}{once}{gap}", format::pluralize(strokes.writes as u64, "write"))
 }
 
 /// A table with a column per node: its load, then a row per group with the group's replicas.
@@ -133,20 +133,20 @@ fn render_cluster_table(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
     };
     let rate = |node: &NodeView| {
         let answering = node.report.as_ref().and_then(|_| scene.history.rate(node.id.0, scene.at_ms));
-        answering.map(|rate| figures::format_count(rate.round() as u64))
+        answering.map(|rate| format::format_count(rate.round() as u64))
     };
     let leads = |node: &NodeView| {
         node.report.as_ref()?;
-        Some(figures::format_count(
+        Some(format::format_count(
             fleet.data_groups().filter(|group| group.leader == Some(node.id)).count() as u64
         ))
     };
     let is_long = fleet.groups.len() > GROUPS_MAX;
     let mut rows = vec![
         ("requests a second", told(&rate)),
-        ("memory", told(&|node| Some(figures::format_bytes(node.report.as_ref()?.memory_rss_bytes)))),
-        ("disk", told(&|node| Some(figures::format_bytes(node.report.as_ref()?.disk_bytes)))),
-        ("disk left", told(&|node| Some(figures::format_bytes(node.report.as_ref()?.disk_room?.room_bytes)))),
+        ("memory", told(&|node| Some(format::format_bytes(node.report.as_ref()?.memory_rss_bytes)))),
+        ("disk", told(&|node| Some(format::format_bytes(node.report.as_ref()?.disk_bytes)))),
+        ("disk left", told(&|node| Some(format::format_bytes(node.report.as_ref()?.disk_room?.room_bytes)))),
     ];
     if is_long {
         // With few groups the leaders are easy to count.
@@ -210,7 +210,7 @@ fn render_node_buttons(node: &NodeView) -> Markup {
 fn render_group_row(fleet: &ClusterView, group: &GroupView) -> Markup {
     let holds = match group.id {
         GroupId::CONTROLLER => "the map".into(),
-        _ => figures::pluralize(group.keys, "key"),
+        _ => format::pluralize(group.keys, "key"),
     };
     html! {
         tr {
@@ -231,7 +231,7 @@ fn render_replica_badge(group: GroupId, replica: ReplicaDisplayRole) -> Markup {
         ReplicaDisplayRole::Follower { behind } | ReplicaDisplayRole::Learner { behind }
             if behind >= BEHIND_MIN =>
         {
-            ("", format!("{} behind", figures::format_count(behind)))
+            ("", format!("{} behind", format::format_count(behind)))
         }
         ReplicaDisplayRole::Follower { .. } => ("", "follower".into()),
         ReplicaDisplayRole::Learner { .. } => ("learner", "learner".into()),

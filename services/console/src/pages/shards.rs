@@ -1,8 +1,8 @@
 //! The shard map page: one square per shard, placed with the group that serves it, so that moves are visible.
 
-use crate::figures;
-use crate::fleet::{ClusterView, GroupView};
-use crate::lookout::ClusterViewSnapshot;
+use crate::cluster_poller::ClusterViewSnapshot;
+use crate::cluster_view::{ClusterView, GroupView};
+use crate::format;
 use cluster_health::map::MoveJson;
 use cluster_health::status::MoveStatus;
 use maud::{Markup, html};
@@ -18,7 +18,7 @@ pub(crate) fn render_shard_map(scene: &ClusterViewSnapshot, sought: Option<Shard
         section.opening {
             h1 { (format_headline(fleet)) }
             p.below {
-                "A key’s hash says in which of the " (figures::format_count(fleet.map.shard_map.shards.into())) " shards it lives, and the map says "
+                "A key’s hash says in which of the " (format::format_count(fleet.map.shard_map.shards.into())) " shards it lives, and the map says "
                 "which group serves that shard. It is served while it moves, too."
             }
         }
@@ -36,19 +36,19 @@ fn format_headline(fleet: &ClusterView) -> String {
     let moving = map.moves.len() as u64;
     match (moving, misplaced.saturating_sub(moving)) {
         (0, 0) => {
-            let groups = figures::pluralize(fleet.data_groups().count() as u64, "group");
-            format!("{} in {groups}.", figures::pluralize(map.shard_map.shards.into(), "shard"))
+            let groups = format::pluralize(fleet.data_groups().count() as u64, "group");
+            format!("{} in {groups}.", format::pluralize(map.shard_map.shards.into(), "shard"))
         }
         (0, left) if map.settings.moves_paused => {
-            format!("{} to move once moves go on.", figures::pluralize(left, "shard"))
+            format!("{} to move once moves go on.", format::pluralize(left, "shard"))
         }
-        (0, left) => format!("{} to move.", figures::pluralize(left, "shard")),
-        (moving, 0) => format!("{} on the move.", figures::pluralize(moving, "shard")),
+        (0, left) => format!("{} to move.", format::pluralize(left, "shard")),
+        (moving, 0) => format!("{} on the move.", format::pluralize(moving, "shard")),
         (moving, left) => {
             format!(
                 "{} on the move, {} to follow.",
-                figures::pluralize(moving, "shard"),
-                figures::format_count(left)
+                format::pluralize(moving, "shard"),
+                format::format_count(left)
             )
         }
     }
@@ -70,7 +70,7 @@ fn render_group_shards(fleet: &ClusterView, group: &GroupView, sought: Option<Sh
         div {
             h2 { "group " (group.id.0) }
             p.small.soft {
-                (figures::pluralize(own.len() as u64, "shard"))
+                (format::pluralize(own.len() as u64, "shard"))
                 @match group.leader {
                     Some(leader) => { ", led by node " (leader.0) }
                     None => { ", without a leader" }
@@ -125,7 +125,7 @@ fn render_move_progress(report: Option<&MoveStatus>) -> Markup {
     let share = *copied_bytes as f64 * 100.0 / total_bytes.max(1) as f64;
     let told = match total_bytes {
         0 => "–".into(),
-        _ => format!("{} of {}", figures::format_bytes(*copied_bytes), figures::format_bytes(total_bytes)),
+        _ => format!("{} of {}", format::format_bytes(*copied_bytes), format::format_bytes(total_bytes)),
     };
     html! {
         td { (phase) }
@@ -145,7 +145,7 @@ fn render_failed_moves(fleet: &ClusterView) -> Markup {
                 thead { tr { th { "shard" } th { "failed" } th { "why" } } }
                 tbody {
                     @for setback in &fleet.map.setbacks {
-                        tr { td { (setback.shard) } td { (figures::pluralize(setback.count.into(), "time")) } td { (setback.why) } }
+                        tr { td { (setback.shard) } td { (format::pluralize(setback.count.into(), "time")) } td { (setback.why) } }
                     }
                 }
             }

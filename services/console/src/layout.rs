@@ -4,7 +4,7 @@
 //! contact other nodes only to check that they are reachable.
 
 use crate::assets;
-use crate::fleet::ClusterView;
+use crate::cluster_view::ClusterView;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
@@ -144,7 +144,7 @@ fn logo_svg() -> PreEscaped<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::tests::fleet;
+    use crate::cluster_view::tests::fleet;
 
     /// Names of clusters and titles are text, and only plain addresses come into the policy.
     #[test]

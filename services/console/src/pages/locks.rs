@@ -1,8 +1,8 @@
 //! The page that lists locks, elections, leases and watches.
 
-use crate::fields::link;
-use crate::figures;
-use crate::fleet::ClusterView;
+use crate::cluster_view::ClusterView;
+use crate::form::link;
+use crate::format;
 use client::{Client, Error};
 use maud::{Markup, html};
 use service_recipes::{Claim, claims};
@@ -13,7 +13,7 @@ use std::time::Duration;
 const CLAIMS_MAX: usize = 100;
 
 fn format_ms(ms: u64) -> String {
-    figures::format_duration(Duration::from_millis(ms))
+    format::format_duration(Duration::from_millis(ms))
 }
 
 /// The page's content.
@@ -116,7 +116,7 @@ fn render_watches(fleet: &ClusterView) -> Markup {
                                     @else if watch.key.is_empty() { "all" }
                                     @else { (watch.key) "…" }
                                 }
-                                td.number { (figures::format_count(watch.watchers)) }
+                                td.number { (format::format_count(watch.watchers)) }
                             }
                         }
                     }

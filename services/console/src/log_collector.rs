@@ -1,6 +1,6 @@
 //! Merges the recent log lines of all nodes. Each node keeps its own, and is polled while the log page is open.
 
-use crate::watched::{PollResultSender, Poller};
+use crate::on_demand::{PollResultSender, Poller};
 use futures_util::future::join_all;
 use proto::NodeId;
 use schemars::JsonSchema;

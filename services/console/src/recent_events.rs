@@ -1,7 +1,7 @@
 //! Events observed while a page was open: leader changes, unreachable nodes and shard moves.
 
-use crate::figures;
-use crate::fleet::ClusterView;
+use crate::cluster_view::ClusterView;
+use crate::format;
 use proto::{GroupId, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -85,7 +85,7 @@ impl RecentClusterEvents {
         }
         let arrived = self.shards.iter().filter_map(|(group, count)| {
             let new = count.saturating_sub(before.get(group).copied().unwrap_or_default());
-            (new > 0).then(|| format!("Group {} took over {}.", group.0, figures::pluralize(new, "shard")))
+            (new > 0).then(|| format!("Group {} took over {}.", group.0, format::pluralize(new, "shard")))
         });
         arrived.collect()
     }
@@ -94,7 +94,7 @@ impl RecentClusterEvents {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::tests::{fleet, replica};
+    use crate::cluster_view::tests::{fleet, replica};
     use cluster_health::status::Role;
 
     /// An election is reported once, with its winner; the initial state produces no events.

@@ -1,13 +1,13 @@
 //! The console's routes and the permissions they require.
 
 use crate::assets;
-use crate::desk::{ConsoleContext, LiveView};
-use crate::fields::FormFields;
-use crate::frame::PageLayout;
+use crate::context::{ConsoleContext, LiveView};
+use crate::form::FormFields;
+use crate::layout::PageLayout;
 use crate::live;
-use crate::logbook;
+use crate::log_collector;
 use crate::pages::key::{self, KeyPageResponse};
-use crate::pages::{held, keys, log};
+use crate::pages::{keys, locks, log};
 use crate::sign_in;
 use axum::extract::{Path, Query};
 use axum::http::header::{ACCEPT, CONTENT_DISPOSITION, CONTENT_TYPE};
@@ -94,8 +94,9 @@ struct LogQuery {
 /// The routes that other nodes' consoles call, below `/v1/console`.
 pub(crate) fn api_routes(desk: &ConsoleContext) -> Routes {
     let log = desk.host.log();
-    let lines =
-        async move |Query(LogQuery { after }): Query<LogQuery>| Json(logbook::log_lines_after(&log, after));
+    let lines = async move |Query(LogQuery { after }): Query<LogQuery>| {
+        Json(log_collector::log_lines_after(&log, after))
+    };
     Routes::new().route("GET /log", Read, lines, "listLogLines", "Read this node's latest log lines")
 }
 
@@ -126,7 +127,7 @@ async fn show_live_page(desk: Extension<ConsoleContext>, title: &'static str, ur
 
 async fn show_held(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
     let (scene, fields) = (desk.snapshot().await, query_fields(&uri));
-    let page = held::render_page(desk.host.client(), &scene.fleet).await;
+    let page = locks::render_page(desk.host.client(), &scene.fleet).await;
     desk.page_layout(&scene, "Held", &uri.to_string(), &fields).render_response(
         StatusCode::OK,
         &page,

@@ -1,12 +1,12 @@
 //! State shared by all console pages of a node: the cluster snapshot, the log and the page layout.
 
-use crate::fields::{FormFields, link};
-use crate::frame::{self, PageLayout};
-use crate::logbook::{LogCollector, MergedLogLine};
-use crate::lookout::{ClusterPoller, ClusterViewSnapshot, HostNodeReader};
+use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot, HostNodeReader};
+use crate::form::{FormFields, link};
+use crate::layout::{self, PageLayout};
+use crate::log_collector::{LogCollector, MergedLogLine};
+use crate::on_demand::OnDemandPoller;
 use crate::pages::{log, overview, shards};
-use crate::watched::OnDemandPoller;
-use crate::writer::WriteProbe;
+use crate::write_probe::WriteProbe;
 use client::Client;
 use cluster_health::NodeReader;
 use maud::{Markup, html};
@@ -123,7 +123,7 @@ impl ConsoleContext {
             live: link("/console/live", &[("at", address.as_bytes())]),
             node: self.host.node(),
             cluster: scene.fleet.cluster.clone(),
-            nodes: frame::failover_nodes(&scene.fleet),
+            nodes: layout::failover_nodes(&scene.fleet),
             services: self.host.pages().iter().map(|page| (page.service(), page.title())).collect(),
             instead_of: fields.number("instead-of").filter(|node| *node != self.host.node().0),
         }
@@ -132,7 +132,7 @@ impl ConsoleContext {
     /// The URL of another node's overview, for a browser without JavaScript whose node is about to stop.
     pub(crate) async fn failover_url(&self) -> Option<String> {
         let own = self.host.node();
-        let nodes = frame::failover_nodes(&self.snapshot().await.fleet);
+        let nodes = layout::failover_nodes(&self.snapshot().await.fleet);
         let (_, address) = nodes.iter().find(|(node, _)| *node != own)?;
         Some(format!("//{address}/?instead-of={}", own.0))
     }

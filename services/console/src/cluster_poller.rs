@@ -3,11 +3,11 @@
 //! At most one request per node and endpoint is in flight, so a hung node neither delays the others nor accumulates
 //! requests.
 
-use crate::fleet::ClusterView;
+use crate::cluster_view::ClusterView;
 use crate::history::TrafficHistory;
-use crate::moments::RecentClusterEvents;
-use crate::watched::{PollResultSender, Poller};
-use crate::writer::{WriteProbe, WriteTimeline};
+use crate::on_demand::{PollResultSender, Poller};
+use crate::recent_events::RecentClusterEvents;
+use crate::write_probe::{WriteProbe, WriteTimeline};
 use cluster_health::map::MapJson;
 use cluster_health::status::NodeStatus;
 use cluster_health::{Histogram, NodeReader};
