@@ -1,10 +1,10 @@
 //! `/v1/agent`: the agent itself, and the aggregated health of its services. Every node answers for the same agent.
 
 use crate::agent_lookup::{find_service, visible_instances};
-use crate::answer::ConsulApiError;
-use crate::asked::ConsulQueryParams;
 use crate::caller::CallerMachine;
 use crate::health::filter_rows;
+use crate::query::ConsulQueryParams;
+use crate::response::ConsulApiError;
 use crate::rows::{
     DATACENTER, NODE, agent_service_row, consul_node_name, instance_check_rows, is_maintenance,
     machine_check_rows, node_row,

@@ -1,13 +1,13 @@
 //! `/v1/agent/check` and maintenance. A check without a service belongs to the caller's machine.
 
 use crate::agent_lookup::{cached_check, find_check, find_service, node_checks_of, visible_instances};
-use crate::answer::ConsulApiError;
-use crate::asked::ConsulQueryParams;
 use crate::caller::{CALLER, CallerMachine, is_agent_entry};
 use crate::check_definition::{parse_agent_check, parse_status};
-use crate::fields::JsonBodyFields;
+use crate::check_owner::CheckOwner;
 use crate::health::{filter_rows, parse_bool_param};
-use crate::place::CheckOwner;
+use crate::json_fields::JsonBodyFields;
+use crate::query::ConsulQueryParams;
+use crate::response::ConsulApiError;
 use crate::rows::{
     NODE, NODE_MAINTENANCE, SERF_CHECK_ID, STATIC_TTL_MS, check_row, index_rows_by, instance_check_rows,
 };

@@ -5,7 +5,7 @@
 //! another machine.
 
 use crate::caller::{CallerMachine, is_agent_entry};
-use crate::place::CheckOwner;
+use crate::check_owner::CheckOwner;
 use crate::rows::{NODE, consul_node_name, consul_service_id, is_maintenance, qualified_instance_name};
 use crate::state::{ConsulApiState, RegistryQueryScope};
 use client::Error;

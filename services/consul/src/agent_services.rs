@@ -2,13 +2,13 @@
 
 use crate::agent_checks::{remove_duplicate_checks, set_maintenance};
 use crate::agent_lookup::{SHARED, cached_services, find_service, visible_instances};
-use crate::answer::ConsulApiError;
-use crate::asked::{ConsulQueryParams, compute_index};
 use crate::caller::{CALLER, CallerMachine, is_agent_entry};
 use crate::check_definition::{parse_service_checks, take_checks};
-use crate::fields::JsonBodyFields;
+use crate::check_owner::CheckOwner;
 use crate::health::{filter_rows, parse_bool_param};
-use crate::place::CheckOwner;
+use crate::json_fields::JsonBodyFields;
+use crate::query::{ConsulQueryParams, compute_index};
+use crate::response::ConsulApiError;
 use crate::rows::{
     AT_NODE, ID, MAINTENANCE, NODE, agent_service_row, has_node_and_id, index_rows_by,
     qualified_instance_name,

@@ -3,7 +3,7 @@
 //! In Consul each machine has its own agent, and IDs, node checks and maintenance are local to it. Here all machines share one
 //! agent, so the source address of a request takes that role.
 
-use crate::answer::ConsulApiError;
+use crate::response::ConsulApiError;
 use crate::rows::NODE;
 use crate::state::ConsulApiState;
 use axum::extract::FromRequestParts;

@@ -1,12 +1,12 @@
 //! The reads of `/v1/catalog`: nodes and the services on them.
 
-use crate::answer::{ConsulApiError, IndexedResponse};
-use crate::asked::ConsulQueryParams;
 use crate::caller::CallerMachine;
 use crate::health::{
     empty_mesh_list, filter_rows, is_for_peer, matches_node_meta, matches_query, near_node,
     query_service_instances,
 };
+use crate::query::ConsulQueryParams;
+use crate::response::{ConsulApiError, IndexedResponse};
 use crate::rows::{
     DATACENTER, agent_service_row, catalog_service_row, consul_node_name, find_node_name, index_rows_by,
     node_names, node_row,

@@ -1,12 +1,12 @@
 //! `/v1/catalog/register` and `deregister`: nodes, services and checks that have no agent.
 
 use crate::agent_services::name_in_use;
-use crate::answer::ConsulApiError;
 use crate::caller::CallerMachine;
 use crate::check_definition::{parse_catalog_check, take_checks};
+use crate::check_owner::CheckOwner;
 use crate::common_params::take_tenancy;
-use crate::fields::{JsonBodyFields, is_empty};
-use crate::place::CheckOwner;
+use crate::json_fields::{JsonBodyFields, is_empty};
+use crate::response::ConsulApiError;
 use crate::rows::{
     AT_NODE, DATACENTER, ID, NODE, consul_node_name, consul_service_id, find_node_name, has_node_and_id,
     is_agent_node, qualified_instance_name,

@@ -1,8 +1,8 @@
 //! A check as the agent's and the catalog's requests describe it.
 
-use crate::answer::ConsulApiError;
 use crate::common_params::take_tenancy;
-use crate::fields::{JsonBodyFields, duration_to_ms, format_go_duration, is_empty};
+use crate::json_fields::{JsonBodyFields, duration_to_ms, format_go_duration, is_empty};
+use crate::response::ConsulApiError;
 use crate::rows::STATIC_TTL_MS;
 use serde_json::{Map, Value, json};
 use service_registry::{Check, CheckOptions, CheckResult, CheckSpec, HealthStatus};

@@ -1,8 +1,8 @@
 //! The parameters and headers that Consul reads on every route. A layer checks them before the handler runs.
 
-use crate::answer::ConsulApiError;
-use crate::asked::ConsulQueryParams;
-use crate::fields::JsonBodyFields;
+use crate::json_fields::JsonBodyFields;
+use crate::query::ConsulQueryParams;
+use crate::response::ConsulApiError;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};

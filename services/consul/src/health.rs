@@ -1,8 +1,8 @@
 //! `/v1/health`: the health of service instances and nodes.
 
-use crate::answer::{ConsulApiError, IndexedResponse};
-use crate::asked::ConsulQueryParams;
 use crate::caller::CallerMachine;
+use crate::query::ConsulQueryParams;
+use crate::response::{ConsulApiError, IndexedResponse};
 use crate::rows::{
     NODE, agent_service_row, consul_node_name, find_node_name, instance_check_rows, machine_check_rows,
     node_check_rows, node_names, node_row,

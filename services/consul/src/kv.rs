@@ -1,10 +1,10 @@
 //! `/v1/kv`: keys with flags, conditions and locks.
 
-use crate::answer::{ConsulApiError, index_headers};
-use crate::asked::ConsulQueryParams;
-use crate::entry::{ConsulKvEntry, REMOVALS, get_entry, list_entries, storage_key};
-use crate::fields::duration_to_ms;
+use crate::json_fields::duration_to_ms;
+use crate::kv_entry::{ConsulKvEntry, REMOVALS, get_entry, list_entries, storage_key};
 use crate::kv_ops::{KvOperation, KvVerb, OpError, execute};
+use crate::query::ConsulQueryParams;
+use crate::response::{ConsulApiError, index_headers};
 use crate::state::ConsulApiState;
 use crate::waiters::KeyMatchScope;
 use axum::Json;
@@ -170,7 +170,9 @@ async fn put_key(
         (None, Some(session), None) => (KvVerb::Lock, session),
         (None, None, Some(session)) => (KvVerb::Unlock, session),
         _ => {
-            return Err(ConsulApiError::bad_request("Conflicting flags: use one of cas, acquire and release"));
+            return Err(ConsulApiError::bad_request(
+                "Conflicting flags: use one of cas, acquire and release",
+            ));
         }
     };
     let (flags, index) = (asked.number_or_zero("flags")?, cas.unwrap_or_default());

@@ -1,8 +1,8 @@
 //! A Consul transaction's view of the keys: its reads from the cluster, overlaid with its own writes.
 
-use crate::answer::ConsulApiError;
-use crate::entry::{ConsulKvEntry, KvMetadata, REMOVALS, get_entry, list_entries, storage_key};
+use crate::kv_entry::{ConsulKvEntry, KvMetadata, REMOVALS, get_entry, list_entries, storage_key};
 use crate::locks::{delay_key, held_key, is_delay_over};
+use crate::response::ConsulApiError;
 use crate::session_record::{ReleasePolicy, get_session, session_key};
 use axum::http::StatusCode;
 use bytes::Bytes;

@@ -3,10 +3,10 @@
 //! The operations run in order against a [`TxnDraft`], which reads what they need. Its commit is conditional on all of these reads;
 //! if one has changed, the operations run again.
 
-use crate::answer::ConsulApiError;
-use crate::entry::{ConsulKvEntry, KvMetadata, is_committed};
 use crate::kv_draft::TxnDraft;
+use crate::kv_entry::{ConsulKvEntry, KvMetadata, is_committed};
 use crate::locks::EndedSession;
+use crate::response::ConsulApiError;
 use crate::retry_queues::RetryQueues;
 use bytes::Bytes;
 use client::Client;

@@ -12,22 +12,22 @@ mod agent;
 mod agent_checks;
 mod agent_lookup;
 mod agent_services;
-mod answer;
-mod asked;
 mod caller;
 mod catalog;
 mod catalog_writes;
 mod check_definition;
+mod check_owner;
 mod common_params;
-mod entry;
-mod fields;
 mod filter;
 mod health;
+mod json_fields;
 mod kv;
 mod kv_draft;
+mod kv_entry;
 mod kv_ops;
 mod locks;
-mod place;
+mod query;
+mod response;
 mod retry_queues;
 mod rows;
 mod service_definition;
@@ -99,7 +99,7 @@ impl Service for Consul {
 }
 
 fn routes(state: ConsulApiState) -> ListenerRoutes<()> {
-    let unknown = any(async |uri: Uri| answer::ConsulApiError::unknown_path(uri.path()));
+    let unknown = any(async |uri: Uri| response::ConsulApiError::unknown_path(uri.path()));
     agent::routes()
         .merge(agent_checks::routes())
         .merge(agent_services::routes())

@@ -3,8 +3,8 @@
 //! Each locked key names its session and is listed under the session's id. The sweeper releases them all once the session has
 //! ended; a request that needs one of them earlier releases it by itself.
 
-use crate::answer::ConsulApiError;
-use crate::entry::{ConsulKvEntry, KvMetadata, add_delete, get_entry, is_committed, storage_key};
+use crate::kv_entry::{ConsulKvEntry, KvMetadata, add_delete, get_entry, is_committed, storage_key};
+use crate::response::ConsulApiError;
 use crate::session_record::{ReleasePolicy, get_session};
 use client::{Client, Range};
 use std::collections::BTreeSet;

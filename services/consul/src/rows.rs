@@ -1,6 +1,6 @@
 //! Renders the registry's instances and checks as Consul's JSON objects.
 
-use crate::fields::format_go_duration;
+use crate::json_fields::format_go_duration;
 use serde_json::{Map, Value, json};
 use service_registry::{
     Check, CheckWithResult, HealthStatus, Instance, InstanceWithHealth, RegisteredMachine, Registration,

@@ -1,8 +1,8 @@
 //! A service as the agent's and the catalog's requests describe it.
 
-use crate::answer::ConsulApiError;
 use crate::common_params::take_tenancy;
-use crate::fields::{JsonBodyFields, is_empty};
+use crate::json_fields::{JsonBodyFields, is_empty};
+use crate::response::ConsulApiError;
 use crate::rows::TAGS;
 use serde_json::{Map, Value, json};
 use service_registry::{Registration, without_brackets};

@@ -1,6 +1,6 @@
 //! A session as it is stored: one key, on a lease if the session has a TTL.
 
-use crate::answer::ConsulApiError;
+use crate::response::ConsulApiError;
 use crate::session_checks::SessionCheck;
 use client::{Client, Range, Record};
 use serde::{Deserialize, Serialize};

@@ -3,9 +3,9 @@
 //! Consul answers 400 for what it cannot decode and 500 for values that its servers reject. Clients depend on the status and on the
 //! first words: Patroni recognises `Invalid Session TTL` only in a 500.
 
-use crate::answer::ConsulApiError;
 use crate::common_params::take_tenancy;
-use crate::fields::{JsonBodyFields, duration_to_ms, parse_go_duration};
+use crate::json_fields::{JsonBodyFields, duration_to_ms, parse_go_duration};
+use crate::response::ConsulApiError;
 use crate::rows::{NODE, SERF_CHECK_ID};
 use crate::session_record::{ReleasePolicy, SessionRecord};
 use serde_json::Value;

@@ -1,10 +1,10 @@
 //! `/v1/session`: creating, renewing, listing and ending sessions.
 
 use crate::agent_lookup::find_check;
-use crate::answer::{ConsulApiError, IndexedResponse};
-use crate::asked::{ConsulQueryParams, compute_index, next_change_count};
 use crate::caller::CallerMachine;
 use crate::locks::EndedSession;
+use crate::query::{ConsulQueryParams, compute_index, next_change_count};
+use crate::response::{ConsulApiError, IndexedResponse};
 use crate::rows::{NODE, SERF_CHECK_ID, format_uuid};
 use crate::session_record::{SESSIONS, SessionRecord, get_session, list_session_records, session_key};
 use crate::session_request::CreateSessionRequest;

@@ -1,8 +1,8 @@
 //! State shared by all request handlers: the registry, its local cache, the keys and the blocking queries.
 
-use crate::answer::{ConsulApiError, IndexedResponse};
-use crate::asked::{ConsulQueryParams, compute_index, next_change_count};
-use crate::place::CheckOwner;
+use crate::check_owner::CheckOwner;
+use crate::query::{ConsulQueryParams, compute_index, next_change_count};
+use crate::response::{ConsulApiError, IndexedResponse};
 use crate::retry_queues::RetryQueues;
 use crate::waiters::BlockingQueryWaiters;
 use axum::extract::FromRequestParts;

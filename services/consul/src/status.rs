@@ -1,6 +1,6 @@
 //! `/v1/status`, and rejections for Consul's ACL routes.
 
-use crate::answer::ConsulApiError;
+use crate::response::ConsulApiError;
 use crate::state::ConsulApiState;
 use axum::Json;
 use axum::http::StatusCode;

@@ -4,8 +4,8 @@
 //! sessions that it concerns. The catalogue only says where to look. A session ends by a transaction that is conditional on
 //! linearizable reads of its check.
 
-use crate::answer::ConsulApiError;
 use crate::locks::{EndedSession, release_orphaned_locks};
+use crate::response::ConsulApiError;
 use crate::session_checks::{SessionCheck, is_healthy};
 use crate::session_record::{self, SESSIONS, SessionRecord};
 use crate::state::ConsulApiState;

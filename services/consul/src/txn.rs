@@ -1,9 +1,9 @@
 //! `/v1/txn`: several operations on keys, all or none. Operations on nodes, services and checks are refused.
 
-use crate::answer::{ConsulApiError, read_headers};
 use crate::common_params::take_tenancy;
-use crate::fields::JsonBodyFields;
+use crate::json_fields::JsonBodyFields;
 use crate::kv_ops::{KvOperation, KvVerb, OpError, OpResult, TxnOutcome, execute};
+use crate::response::{ConsulApiError, read_headers};
 use crate::state::ConsulApiState;
 use axum::Json;
 use axum::body::Bytes;

@@ -1,6 +1,6 @@
 //! JSON as Consul's clients write it: names in any letter case, with underscores or without.
 
-use crate::answer::ConsulApiError;
+use crate::response::ConsulApiError;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! Query parameters, and the index and timeout of blocking queries.
 
-use crate::answer::ConsulApiError;
-use crate::fields::parse_go_duration;
 use crate::filter::FilterExpression;
+use crate::json_fields::parse_go_duration;
+use crate::response::ConsulApiError;
 use crate::rows::DATACENTER;
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;

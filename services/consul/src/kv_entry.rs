@@ -1,6 +1,6 @@
 //! The stored form of a Consul key: a line of JSON metadata, followed by the value.
 
-use crate::answer::ConsulApiError;
+use crate::response::ConsulApiError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
