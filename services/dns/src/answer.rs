@@ -1,7 +1,7 @@
 //! The records that answer a query.
 
 use crate::endpoint::{AddressOrHostName, DnsEndpoint};
-use crate::question::{ParsedQueryName, canonical_name, encode_address_name, zone_apex};
+use crate::query_name::{ParsedQueryName, canonical_name, encode_address_name, zone_apex};
 use crate::zone::DnsZone;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};

@@ -10,7 +10,7 @@ mod answer;
 mod endpoint;
 mod message;
 mod node_index;
-mod question;
+mod query_name;
 mod zone;
 
 use service_host::{

@@ -1,7 +1,7 @@
 //! Decodes one DNS query and builds its response.
 
 use crate::answer::{RecordResolver, ResponseRecords, soa_record};
-use crate::question::ParsedQueryName;
+use crate::query_name::ParsedQueryName;
 use crate::zone::DnsZone;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption};

@@ -1,7 +1,7 @@
 //! The catalog's nodes by name, and nodes and services by address: what node and PTR queries look up.
 
 use crate::endpoint::{AddressOrHostName, DnsEndpoint};
-use crate::question::canonical_name;
+use crate::query_name::canonical_name;
 use hickory_proto::rr::Name;
 use serde_json::Value;
 use service_registry::RegistrySnapshot;
