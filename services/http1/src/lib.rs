@@ -16,21 +16,21 @@
 //! owns the socket, which the balancer must examine after a failure to decide whether a retry is safe.
 
 mod body;
+mod buffered_stream;
 mod cookies;
 mod head;
 mod head_writer;
 mod headers;
 mod parser;
 pub mod proxy;
-mod wire;
 
 pub use body::{BodyDecoder, BodySegment, MalformedChunks};
+pub use buffered_stream::{BufferedStream, HEAD_TIME};
 pub use cookies::{cookie_name, retain_cookies};
 pub use head::{Framing, Header, HttpRejection, Request, Response, is_host, strip_port};
 pub use head_writer::{HeadWriter, reason_phrase};
 pub use headers::{FORWARDED_FOR, HeaderFilter, is_hop_by_hop, list_items};
 pub use parser::{HEAD_BYTES_MAX, HeaderSlots, header_slots};
-pub use wire::{BufferedStream, HEAD_TIME};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
