@@ -5,10 +5,10 @@
 //! cannot change a job that has since ended, or a later job with the same id.
 
 use crate::SPACE;
-use crate::course::{CoordinatorAction, JobSnapshot, TaskView, find_plan, next_actions};
 use crate::record::{
     Counters, JobOutcome, JobPhase, JobRecord, JobState, MapOutputLocation, StagedOutputFile, TaskParams,
 };
+use crate::scheduling::{CoordinatorAction, JobSnapshot, TaskView, find_plan, next_actions};
 use crate::store::{JobStore, TaskOutputKind, WORK_PREFIX, work_name};
 use client::Error;
 use service_host::{Failure, Host};

@@ -9,6 +9,7 @@
 
 pub(crate) mod blocks;
 pub(crate) mod bytes;
+pub(crate) mod cancel;
 pub(crate) mod error;
 pub(crate) mod format;
 pub(crate) mod grep;
@@ -16,16 +17,15 @@ pub(crate) mod keys;
 pub(crate) mod lines;
 pub(crate) mod map;
 pub(crate) mod merge;
-pub(crate) mod part;
+pub(crate) mod partitioner;
 pub(crate) mod program;
 pub(crate) mod reduce;
 pub(crate) mod report;
 pub(crate) mod run;
 pub(crate) mod skips;
+pub(crate) mod sort_buffer;
 pub(crate) mod sorter;
-pub(crate) mod spread;
-pub(crate) mod stop;
-pub(crate) mod table;
+pub(crate) mod split;
 pub(crate) mod tokenizer;
 pub(crate) mod words;
 

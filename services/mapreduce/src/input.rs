@@ -5,11 +5,11 @@ mod sample;
 
 pub(crate) use sample::sample_lines;
 
+use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
 use crate::engine::format::FileFormat;
-use crate::engine::part::InputSplit;
-use crate::engine::stop::CancelToken;
-use crate::raw::JsonBytes;
+use crate::engine::split::InputSplit;
+use crate::json_bytes::JsonBytes;
 use crate::skipped::SkippedFiles;
 use serde::{Deserialize, Serialize};
 use std::fs;

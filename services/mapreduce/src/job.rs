@@ -1,6 +1,6 @@
 //! The specification of a job, in JSON and Rust.
 
-use crate::raw::path;
+use crate::json_bytes::path;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_work::UploadedFile;

@@ -1,9 +1,9 @@
 //! The client API for jobs, used by commands, routes, pages and other services.
 
-use crate::course::{TaskView, find_plan, parse_task_name, plan_result};
 use crate::engine::keys::KeyFormat;
 use crate::job::Job;
 use crate::record::{Counters, JobOutcome, JobPhase, JobRecord, JobState, TIMED_OUT};
+use crate::scheduling::{TaskView, find_plan, parse_task_name, plan_result};
 use crate::skipped::{SKIPPED_FILES, SkippedFiles};
 use crate::store::{JobStore, work_name};
 use client::{Client, ClusterTime, Error};

@@ -38,25 +38,25 @@
 
 mod command;
 mod coordinator;
-mod course;
-mod depot;
 mod engine;
+mod executor;
 mod extension;
-mod hands;
 mod input;
 mod job;
 mod jobs;
+mod json_bytes;
 mod page;
-mod raw;
 mod record;
 mod routes;
+mod run_store;
+mod scheduling;
 mod service;
 mod skipped;
 mod store;
 
 pub use command::JobFiles;
+pub use executor::executors;
 pub use extension::WordRules;
-pub use hands::executors;
 pub use job::{Job, Map, Reduce};
 pub use jobs::{JobStatus, MapReduceClient, PhaseProgress};
 pub use record::JobState;

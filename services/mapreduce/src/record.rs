@@ -1,7 +1,7 @@
 //! The JSON records that the cluster stores for jobs.
 
 use crate::job::Job;
-use crate::raw::path;
+use crate::json_bytes::path;
 use crate::skipped::SkippedFiles;
 use client::ClusterTime;
 use schemars::JsonSchema;

@@ -6,8 +6,8 @@
 
 use super::error::Error;
 use super::format::FileFormat;
-use super::part::InputSplit;
 use super::skips::SkipBudget;
+use super::split::InputSplit;
 use super::{RECORD_BYTES_MAX, words};
 use memchr::{memchr, memrchr};
 use service_work::TextEncoding;

@@ -2,17 +2,17 @@
 
 use super::blocks::{BlockBoundary, BlockReader};
 use super::bytes::{hash, partition_for_hash};
+use super::cancel::CancelToken;
 use super::error::Error;
 use super::grep::LineMatcher;
 use super::keys::KeyFormat;
 use super::lines::{LineWriter, for_each_line, lines};
-use super::part::InputSplit;
+use super::partitioner::Partitioner;
 use super::program::UserProgram;
 use super::report::TaskReporter;
 use super::skips::SkipBudget;
 use super::sorter::{Combiner, Sorter};
-use super::spread::Partitioner;
-use super::stop::CancelToken;
+use super::split::InputSplit;
 use super::tokenizer::tokenize;
 use super::words::split_words;
 use crate::extension::WordRules;

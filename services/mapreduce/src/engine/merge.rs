@@ -1,8 +1,8 @@
 //! A k-way merge of runs with a loser tree: each line costs one comparison per level.
 
+use super::cancel::CancelToken;
 use super::error::Error;
 use super::run::{PartitionExtent, RunReader, RunWriter};
-use super::stop::CancelToken;
 use std::cmp::Ordering;
 use std::fs::File;
 use std::io;

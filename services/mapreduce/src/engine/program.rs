@@ -1,8 +1,8 @@
 //! Runs users' programs: feeds lines to stdin, reads lines from stdout, and copies stderr to the log.
 
+use super::cancel::CancelToken;
 use super::error::Error;
 use super::report::TaskReporter;
-use super::stop::CancelToken;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use service_work::ProgramEnvironment;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};

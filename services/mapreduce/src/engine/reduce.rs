@@ -1,13 +1,13 @@
 //! A reduce task: merges one partition of all runs into an output file.
 
 use super::bytes::line_key;
+use super::cancel::CancelToken;
 use super::error::Error;
 use super::keys::{KeyFormat, KeyValue};
 use super::lines::{LineWriter, for_each_line};
 use super::merge::{RunMerger, RunSegment};
 use super::program::UserProgram;
 use super::report::TaskReporter;
-use super::stop::CancelToken;
 use crate::job::Reduce;
 use std::fs::File;
 use std::path::Path;

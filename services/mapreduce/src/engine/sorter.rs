@@ -8,9 +8,9 @@ use super::RECORD_BYTES_MAX;
 use super::bytes::hash;
 use super::error::Error;
 use super::keys::{KeyFormat, KeyValue};
+use super::partitioner::Partitioner;
 use super::run::RunWriter;
-use super::spread::Partitioner;
-use super::table::{DrainEvent, SortBuffer};
+use super::sort_buffer::{DrainEvent, SortBuffer};
 use std::path::{Path, PathBuf};
 
 /// An external sorter for map output.

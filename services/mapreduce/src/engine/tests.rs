@@ -1,17 +1,17 @@
 //! Tests the whole engine on one machine, against a naive implementation on random text.
 
+use super::cancel::CancelToken;
 use super::error::Error;
 use super::keys::KeyFormat;
 use super::map::MapTask;
 use super::merge::RunSegment;
-use super::part::InputSplit;
+use super::partitioner::{Partitioner, range_split_points};
 use super::program::UserProgram;
 use super::reduce::ReduceTask;
 use super::report::TaskReporter;
 use super::run::read_index;
 use super::skips::SkipBudget;
-use super::spread::{Partitioner, range_split_points};
-use super::stop::CancelToken;
+use super::split::InputSplit;
 use crate::job::{Map, Reduce};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

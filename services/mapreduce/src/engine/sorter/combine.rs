@@ -1,14 +1,14 @@
 //! A combiner: a program that reads sorted lines and writes fewer, which are sorted again.
 
 use super::Sorter;
+use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
 use crate::engine::keys::KeyValue;
 use crate::engine::lines::{LineWriter, for_each_line};
+use crate::engine::partitioner::Partitioner;
 use crate::engine::program::UserProgram;
 use crate::engine::report::TaskReporter;
-use crate::engine::spread::Partitioner;
-use crate::engine::stop::CancelToken;
-use crate::engine::table::{DrainEvent, SortBuffer};
+use crate::engine::sort_buffer::{DrainEvent, SortBuffer};
 use std::process::ChildStdout;
 
 /// The combine stage of a sorter.

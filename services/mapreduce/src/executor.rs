@@ -5,13 +5,13 @@ mod map;
 mod plan;
 mod reduce;
 
-use crate::depot::{self, RunStore};
+use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
 use crate::engine::keys::KeyFormat;
 use crate::engine::program::UserProgram;
 use crate::engine::report::TaskReporter;
-use crate::engine::stop::CancelToken;
 use crate::record::{Counters, JobPhase, JobRecord, PhaseTaskResult, TIMED_OUT, TaskParams};
+use crate::run_store::{self, RunStore};
 use crate::store::{JobStore, parse_job_id};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
@@ -126,10 +126,10 @@ async fn run_attempt(depot: Arc<RunStore>, turn: AttemptContext) -> Result<Value
 impl MapReduceAttempt {
     /// Removes the local data of finished jobs, whose last task may have run on another machine.
     async fn sweep_finished_jobs(&self) -> Result<(), client::Error> {
-        for id in depot::local_job_ids(self.context.folder()) {
+        for id in run_store::local_job_ids(self.context.folder()) {
             let found = self.store.get_job(&id).await?;
             if let Some(record) = found.filter(|record| record.end.is_some()) {
-                depot::remove_job_data(self.context.folder(), &id, &record);
+                run_store::remove_job_data(self.context.folder(), &id, &record);
             }
         }
         Ok(())
@@ -242,7 +242,7 @@ impl RemoveFolderGuard {
 impl Drop for RemoveFolderGuard {
     fn drop(&mut self) {
         if let Some(folder) = &self.0 {
-            depot::remove_folder(folder);
+            run_store::remove_folder(folder);
         }
     }
 }

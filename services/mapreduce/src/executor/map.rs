@@ -1,16 +1,16 @@
 //! Runs a map task: its splits become local runs, or an output file in a map-only job.
 
 use super::{AttemptFailure, MapReduceAttempt, RemoveFolderGuard};
-use crate::depot::{self, lending};
 use crate::engine::error::Error;
 use crate::engine::lines::LineWriter;
 use crate::engine::map::MapTask;
-use crate::engine::part::InputSplit;
+use crate::engine::partitioner::Partitioner;
 use crate::engine::skips::SkipBudget;
-use crate::engine::spread::Partitioner;
+use crate::engine::split::InputSplit;
 use crate::input::{KeyRangeSplit, MapInput};
-use crate::raw::JsonBytes;
+use crate::json_bytes::JsonBytes;
 use crate::record::{Counters, JobPlan, MapOutputLocation, PhaseTaskResult, StagedOutputFile};
+use crate::run_store::{self, shuffle};
 use crate::store::{OutputCommitResult, TaskOutputKind};
 use client::Range;
 use service_work::{InvalidText, TextEncoding};
@@ -46,7 +46,7 @@ impl MapReduceAttempt {
             (None, borders) => Partitioner::Ranges(borders),
         };
         let name = self.unique_name();
-        let folder = depot::create_runs_folder(self.context.folder(), &self.id, &self.record, &name)?;
+        let folder = run_store::create_runs_folder(self.context.folder(), &self.id, &self.record, &name)?;
         let mut unless = RemoveFolderGuard(Some(folder.clone()));
         let runs = folder.clone();
         let (runs, counters) = self
@@ -54,7 +54,7 @@ impl MapReduceAttempt {
             .await?;
         let count = u32::try_from(runs.len()).unwrap_or(u32::MAX);
         let address = self.run_store.ensure_serving(self.context.folder()).await?;
-        let made = MapOutputLocation { name, folder, host: lending::host_name(), address, count, counters };
+        let made = MapOutputLocation { name, folder, host: shuffle::host_name(), address, count, counters };
         let turn = || self.context.transaction();
         match self
             .store

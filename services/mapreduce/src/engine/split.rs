@@ -1,6 +1,6 @@
 //! Input splits.
 
-use crate::raw::path;
+use crate::json_bytes::path;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 

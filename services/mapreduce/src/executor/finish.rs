@@ -5,10 +5,10 @@
 //! folder](JobRecord::staging_folder) exists, and the renames can be rolled back.
 
 use super::{AttemptFailure, MapReduceAttempt};
-use crate::depot;
+use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
-use crate::engine::stop::CancelToken;
 use crate::record::{JobPlan, JobRecord, MapOutputLocation, PhaseTaskResult, StagedOutputFile};
+use crate::run_store;
 use crate::store::TaskOutputKind;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -33,10 +33,10 @@ impl MapReduceAttempt {
             let output = record.output_folder();
             File::create(output.join(SUCCESS_MARKER)).map_err(Error::with_path(&output))?;
             sync_folder(&output)?;
-            depot::remove_folder(&record.staging_folder());
-            depot::remove_job_data(&attempt, &id, &record);
+            run_store::remove_folder(&record.staging_folder());
+            run_store::remove_job_data(&attempt, &id, &record);
             // Other workers on this machine may keep their folders elsewhere.
-            runs.values().filter_map(|runs| runs.folder.parent()).for_each(depot::remove_folder);
+            runs.values().filter_map(|runs| runs.folder.parent()).for_each(run_store::remove_folder);
             Ok(())
         })
         .await?;
@@ -49,7 +49,7 @@ impl MapReduceAttempt {
         let files = self.params.plan.map_or(0, JobPlan::output_file_count);
         self.run_blocking(move |_, _| {
             roll_back_output(&record, files);
-            depot::remove_job_data(&attempt, &id, &record);
+            run_store::remove_job_data(&attempt, &id, &record);
             Ok(())
         })
         .await?;
@@ -99,7 +99,7 @@ fn roll_back_output(record: &JobRecord, files: u32) {
             _ => {}
         }
     }
-    depot::remove_folder(&aside);
+    run_store::remove_folder(&aside);
     if let Err(error) = fs::remove_dir(&output) {
         tracing::debug!(%error, "the output's folder stays");
     }
@@ -150,7 +150,7 @@ mod tests {
         publish_outputs(&record, &outputs, &CancelToken::default()).unwrap();
         publish_outputs(&record, &outputs, &CancelToken::default()).unwrap();
         assert_eq!(left().len(), 4);
-        depot::remove_folder(&record.staging_folder());
+        run_store::remove_folder(&record.staging_folder());
         roll_back_output(&record, 3);
         assert_eq!(left().len(), 3, "what is whole stays");
     }

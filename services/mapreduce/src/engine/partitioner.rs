@@ -2,7 +2,7 @@
 
 use super::bytes::{hash, line_key, partition_for_hash};
 use super::keys::KeyFormat;
-use crate::raw::JsonBytes;
+use crate::json_bytes::JsonBytes;
 
 /// How keys are partitioned among reducers.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,10 +6,10 @@
 //!                                     ATTEMPT/run-0   one attempt's
 //! ```
 
-pub(crate) mod lending;
+pub(crate) mod shuffle;
 
 use crate::record::JobRecord;
-use lending::ShuffleServer;
+use shuffle::ShuffleServer;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, Permissions};

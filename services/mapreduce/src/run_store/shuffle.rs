@@ -258,9 +258,9 @@ async fn download_partition(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::cancel::CancelToken;
     use crate::engine::merge::RunMerger;
     use crate::engine::run::RunWriter;
-    use crate::engine::stop::CancelToken;
     use crate::record::Counters;
 
     /// A client with the secret fetches remote runs unchanged; missing or unreachable runs are reported as lost.

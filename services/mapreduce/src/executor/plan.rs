@@ -2,12 +2,12 @@
 
 use super::{AttemptFailure, MapReduceAttempt};
 use crate::engine::error::Error;
-use crate::engine::spread::range_split_points;
+use crate::engine::partitioner::range_split_points;
 use crate::input::{
     InputFile, InputFiles, KeyRangeSplit, MapInput, find_input_files, sample_lines, split_files,
 };
 use crate::job::{Job, Map, Reduce};
-use crate::raw::JsonBytes;
+use crate::json_bytes::JsonBytes;
 use crate::record::{JobPlan, JobRecord, JobState, PhaseTaskResult};
 use client::{Code, Range};
 use std::fs;

@@ -1,10 +1,10 @@
 //! Runs a reduce task: its partition of all runs becomes an output file.
 
 use super::{AttemptFailure, MapReduceAttempt};
-use crate::depot::lending::fetch_partition;
 use crate::engine::error::Error;
 use crate::engine::reduce::ReduceTask;
 use crate::record::{MapOutputLocation, PhaseTaskResult, StagedOutputFile};
+use crate::run_store::shuffle::fetch_partition;
 use crate::store::TaskOutputKind;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
