@@ -7,22 +7,22 @@
 //! ```
 //! A member is down only when its key expires: cluster time decides, not one node's view of the network.
 
-mod backlog;
-mod beats;
+mod arrival;
 mod events;
 mod gossip;
+mod heartbeats;
 mod page;
 mod renewal;
 mod routes;
 mod swim;
 
-pub use beats::HeartbeatStats;
 pub use gossip::{EVENT_BYTES_MAX, GossipHandle};
+pub use heartbeats::HeartbeatStats;
 pub use swim::{GossipEvent, GossipPeerState, Members};
 
-use backlog::ArrivalTimeEstimator;
-use beats::{Heartbeat, HeartbeatTracker};
+use arrival::ArrivalTimeEstimator;
 use client::{Client, Error, Range};
+use heartbeats::{Heartbeat, HeartbeatTracker};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -3,8 +3,8 @@
 //! Any heartbeat may extend a key that exists: the sender may depend on it, and a late one only delays the sender's removal.
 //! Only a heartbeat that is certainly within its TTL may create one, so that a removed sender does not come back.
 
-use crate::backlog::DatagramArrivalTime;
-use crate::beats::MemberKeyRenewal;
+use crate::arrival::DatagramArrivalTime;
+use crate::heartbeats::MemberKeyRenewal;
 use crate::{MEMBERS_PREFIX, MemberRecord, MembershipState};
 use client::{Client, Error, WritePrecondition};
 use futures_util::{StreamExt, stream};

@@ -1,6 +1,6 @@
 //! Tracks the heartbeats that one node receives. Pure: the time is an argument.
 
-use crate::backlog::DatagramArrivalTime;
+use crate::arrival::DatagramArrivalTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
