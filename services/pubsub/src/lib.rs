@@ -10,7 +10,7 @@ mod ack;
 mod command;
 mod delivery;
 mod group;
-mod lines;
+mod line_protocol;
 mod log;
 mod outbox;
 mod overview;
@@ -18,11 +18,11 @@ mod page;
 mod request;
 mod retention;
 mod routes;
+mod session;
 mod setting;
 mod setting_cache;
 mod socket;
 mod subscription;
-mod talk;
 mod topics;
 mod window;
 
@@ -82,7 +82,7 @@ impl Service for PubSubService {
         Parts::new()
             .routes(routes::routes(&topics))
             .door(Listener::tcp("lines", Right::Write, move |_, connection| {
-                lines::serve_connection(talk.clone(), connection)
+                line_protocol::serve_connection(talk.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))
             .task(writes)

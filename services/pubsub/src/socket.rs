@@ -2,7 +2,7 @@
 
 use crate::delivery::SubscriptionEvent;
 use crate::request::SubscribeRequest;
-use crate::talk::PubSubSession;
+use crate::session::PubSubSession;
 use crate::topics::{PublishRequest, TopicBroker};
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{Extension, State};

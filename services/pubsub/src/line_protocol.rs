@@ -2,7 +2,7 @@
 
 use crate::delivery::SubscriptionEvent;
 use crate::request::SubscribeRequest;
-use crate::talk::PubSubSession;
+use crate::session::PubSubSession;
 use crate::topics::{PublishRequest, PublishResult, TopicBroker};
 use bytes::Bytes;
 use service_bus::escape_controls;
