@@ -12,17 +12,17 @@
 //! [`Lock`], [`RwLock`], [`Semaphore`], [`Election`], [`Barrier`] and [`Queue`] are re-exported from [`client::recipes`].
 //! [`commands`] brings locks and elections to the command line.
 
-mod anywhere;
+mod any_node;
 mod clock;
 mod command;
 mod counter;
-mod draw;
-mod duty;
+mod hash;
 mod journal;
 mod mirror;
 mod records;
+mod singleton;
 
-pub use anywhere::get_from_any_node;
+pub use any_node::get_from_any_node;
 pub use client::recipes::{
     Barrier, Claim, ClaimedItem, Election, Held, Holder, Lock, Queue, RwLock, Semaphore, TTL_DEFAULT, claims,
     whoami,
@@ -30,11 +30,11 @@ pub use client::recipes::{
 pub use clock::now_ms;
 pub use command::commands;
 pub use counter::Counter;
-pub use draw::stable_hash;
-pub use duty::{SingletonClaim, SingletonTask};
+pub use hash::stable_hash;
 pub use journal::MirrorCursor;
 pub use mirror::{Mirror, MirrorEntry};
 pub use records::{bad_request, from_json, or_empty, scan_prefix, to_hex, to_json};
+pub use singleton::{SingletonClaim, SingletonTask};
 
 use client::{Client, Consistency};
 
