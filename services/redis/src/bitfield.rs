@@ -1,8 +1,8 @@
 //! `BITFIELD` and `BITFIELD_RO`: integers of any width at any bit offset of a string. Sidekiq keeps its histograms in them.
 
+use crate::error::{CommandError, CommandResult, reject, syntax_error};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
-use crate::stop::{CommandError, CommandResult, reject, syntax_error};
 use crate::strings::TEXT_BYTES_MAX;
 use crate::view::TxnView;
 use bytes::Bytes;

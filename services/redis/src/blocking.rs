@@ -4,15 +4,15 @@
 //! such a key and keeps waiting. The exceptions are the destination of a move, and the stream of `XREADGROUP`, whose group
 //! is gone then.
 
-use crate::caller::ConnectionContext;
-use crate::groups::retry_xreadgroup;
+use crate::command_table::{CommandAccess, CommandSpec, find_command};
+use crate::consumer_groups::retry_xreadgroup;
+use crate::context::ConnectionContext;
+use crate::error::{CommandError, CommandResult};
 use crate::head::{CollectionType, HeadValue};
+use crate::key_layout::encode_head_key;
 use crate::node::RedisServer;
-use crate::place::encode_head_key;
 use crate::reply::Reply;
-use crate::stop::{CommandError, CommandResult};
 use crate::streams::resolve_last_ids;
-use crate::table::{CommandAccess, CommandSpec, find_command};
 use crate::unit::CommandRequest;
 use crate::view::TxnView;
 use bytes::Bytes;

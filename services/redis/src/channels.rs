@@ -1,8 +1,8 @@
 //! Validates channel names and maps them to bus topics.
 
+use crate::error::CommandError;
 use crate::reply::Reply;
 use crate::scan::check_pattern;
-use crate::stop::CommandError;
 use bytes::Bytes;
 use service_bus::is_private_topic;
 

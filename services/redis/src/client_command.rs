@@ -3,11 +3,11 @@
 //! Job queues find their workers by `CLIENT LIST`, so it asks every node, and so does `CLIENT KILL`. A node that does not answer in
 //! time is left out.
 
-use crate::caller::ConnectionContext;
 use crate::clients::{ClientRegistry, ConnectedClient};
+use crate::context::ConnectionContext;
+use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
-use crate::stop::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand};
 use axum::Json;
 use axum::extract::State;
 use bytes::Bytes;

@@ -1,13 +1,13 @@
 //! Redis' data types (strings, lists, streams and the rest) for other services, each with its own keys in its own space.
 
+use crate::command_table::{find_command, matches_arity};
 use crate::engine::CommandEngine;
-use crate::place::encode_head_key;
+use crate::key_layout::encode_head_key;
 use crate::reply::Reply;
 use crate::store::RedisStore;
 use crate::sweep;
-use crate::table::{find_command, matches_arity};
 use crate::unit::CommandRequest;
-use crate::waiting::{KeyWaiters, WaitedKey};
+use crate::waiters::{KeyWaiters, WaitedKey};
 use bytes::Bytes;
 use client::WritePrecondition;
 use service_host::{Host, Problem, Task};
@@ -125,7 +125,7 @@ impl RedisCollections {
     /// # Errors
     /// Those of the client.
     pub async fn keys(&self, pattern: &[u8]) -> Result<Vec<Bytes>, client::Error> {
-        let found = crate::walk::find_matching_keys(self.engine.store.database(0), pattern).await?;
+        let found = crate::keyspace::find_matching_keys(self.engine.store.database(0), pattern).await?;
         Ok(found.into_iter().map(Bytes::from).collect())
     }
 

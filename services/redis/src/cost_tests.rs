@@ -1,9 +1,9 @@
 //! Measures the store operations that commands need, against an in-memory map.
 
-use crate::known::{ReadCache, ReadRequest, ReadResult, StoreKey};
+use crate::command_table::find_command;
+use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reply::Reply;
 use crate::size::{CommitPlan, KEYS_MAX, TOO_LARGE, is_head_key};
-use crate::table::find_command;
 use crate::unit::{CommandRequest, execute_command};
 use crate::view::{TxnView, ViewEffects};
 use bytes::Bytes;

@@ -40,7 +40,7 @@ pub(crate) fn commit_wait(time: ClusterTime) -> Duration {
 mod tests {
     use super::*;
     use crate::dispatch::call_from_script;
-    use crate::known::ReadCache;
+    use crate::read_cache::ReadCache;
     use crate::reply::Reply;
     use crate::view::TxnView;
     use bytes::Bytes;
@@ -50,7 +50,7 @@ mod tests {
     /// Executes commands one after the other on an empty database, each at its own time; the last reply.
     fn execute(commands: &[(ClusterTime, &str)]) -> Reply {
         let mut known = ReadCache::default();
-        known.insert_key((0, crate::place::encode_head_key(b"k")), None);
+        known.insert_key((0, crate::key_layout::encode_head_key(b"k")), None);
         let mut view = TxnView::new(&known, ClusterTime::exactly(0));
         let replies = commands.iter().map(|(time, line)| {
             view.time = *time;

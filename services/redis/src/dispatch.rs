@@ -1,13 +1,13 @@
-//! The commands that a script can call: those of the [table](crate::table), and those that a session otherwise answers itself.
+//! The commands that a script can call: those of the [table](crate::command_table), and those that a session otherwise answers itself.
 
 use crate::channels::{self, sharded_topic};
+use crate::command_table::CommandAccess::{Reads, Writes};
+use crate::command_table::{self, CommandAccess, CommandHandler, CommandSpec, matches_arity};
+use crate::error::{CommandError, CommandResult, reject};
 use crate::keys::parse_db_index;
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
 use crate::script_context::ScriptInputRequest;
-use crate::stop::{CommandError, CommandResult, reject};
-use crate::table::CommandAccess::{Reads, Writes};
-use crate::table::{self, CommandAccess, CommandHandler, CommandSpec, matches_arity};
 use crate::view::TxnView;
 use crate::{script, script_keys, streams};
 use bytes::Bytes;
@@ -60,7 +60,7 @@ pub(crate) fn call_from_script(view: &mut TxnView<'_>, words: &[Bytes]) -> Comma
         check_write(view, entry)?;
         return (entry.run)(view, arguments);
     }
-    if let Some(entry) = table::find_command(name).filter(|entry| !entry.name.starts_with("eval")) {
+    if let Some(entry) = command_table::find_command(name).filter(|entry| !entry.name.starts_with("eval")) {
         check_arity(entry.arity, words)?;
         check_write(view, entry)?;
         check_keys(entry, arguments)?;
@@ -82,7 +82,7 @@ pub(crate) fn call_from_script(view: &mut TxnView<'_>, words: &[Bytes]) -> Comma
 /// Whether a client may execute a command; `None` for an unknown one. Tokens have no rights for single commands or keys.
 pub(crate) fn check_permission(words: &[Bytes]) -> Option<bool> {
     let (name, arguments) = words.split_first()?;
-    let is_known = table::find_command(name).or_else(|| find_transactional_command(name)).is_some()
+    let is_known = command_table::find_command(name).or_else(|| find_transactional_command(name)).is_some()
         || node_command_arity(name).is_some()
         || is_forbidden(name);
     let channels = if is_keyword(name, "publish") { &arguments[..arguments.len().min(1)] } else { &[] };

@@ -11,11 +11,11 @@
 //! A unit that reads or changes much, or whose scripts are slow, moves from its batch to a lane that runs one unit at a
 //! time. It delays only the writers of its own keys, and only after a conflict with them.
 
-use crate::departure::NOT_EXECUTED;
+use crate::disconnect::NOT_EXECUTED;
 use crate::head::{HeadValue, KeyHead};
-use crate::known::{ReadCache, ReadRequest, StoreKey};
+use crate::key_layout::encode_head_key;
 use crate::lane::{DeferralReason, LaneMode, WriteLane};
-use crate::place::encode_head_key;
+use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
 use crate::reply::Reply;
 use crate::reservation::{POLL_INTERVAL, find_reserved_heads};
 use crate::store::{RedisStore, cluster_error_reply};

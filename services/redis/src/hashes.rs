@@ -1,12 +1,12 @@
 //! Hash commands.
 
+use crate::error::{CommandError, CommandResult, reject, syntax_error};
 use crate::head::CollectionType;
-use crate::names::{NAMES, decode_member_name, encode_member_key};
+use crate::member_key::{NAMES, decode_member_name, encode_member_key};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
 use crate::sample::sample_members;
 use crate::scan::ScanRequest;
-use crate::stop::{CommandError, CommandResult, reject, syntax_error};
 use crate::strings::add_float;
 use crate::view::{CollectionHandle, TxnView};
 use bytes::Bytes;

@@ -1,10 +1,10 @@
 //! Commands that apply to keys of any type.
 
 use crate::deadline;
+use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand};
 use crate::head::{CollectionType, HeadValue, KeyHead};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
-use crate::stop::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand};
 use crate::view::TxnView;
 use bytes::Bytes;
 use client::ClusterTime;

@@ -7,7 +7,7 @@
 mod commit;
 mod evaluation;
 
-use crate::known::{ReadCache, StoreKey};
+use crate::read_cache::{ReadCache, StoreKey};
 use crate::reply::Reply;
 use crate::reservation::{KeyReservations, find_reserved_heads};
 use crate::script_host::ScriptHost;

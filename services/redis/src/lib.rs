@@ -7,64 +7,64 @@
 //! Commands are plain functions of a view: they see the data that was read and record their changes. The engine fetches what
 //! they need and commits the changes.
 
-mod about;
 mod bitfield;
 mod blocking;
-mod caller;
 mod change_feed;
 mod channels;
 mod client_command;
 mod clients;
 mod collections;
+mod command_table;
+mod consumer_groups;
+mod context;
 #[cfg(test)]
 mod cost_tests;
 mod deadline;
-mod departure;
+mod disconnect;
 mod dispatch;
-mod door;
 mod engine;
-mod groups;
+mod error;
+mod gc_marker;
 mod hashes;
 mod head;
+mod key_layout;
 mod keys;
-mod known;
+mod keyspace;
 mod lane;
-mod listening;
+mod listener;
 mod lists;
-mod marker;
+mod member_key;
 mod memory;
 mod multi;
-mod names;
 mod node;
 mod pipeline;
-mod place;
-mod ranges;
+mod read_cache;
 mod reply;
 mod request;
 mod reservation;
 mod sample;
 mod scan;
-mod scores;
 mod script;
 mod script_context;
 mod script_host;
 mod script_keys;
 mod scripts;
+mod server_commands;
 mod session;
 mod sets;
 mod size;
 mod sort;
-mod sorted;
-mod stop;
+mod sorted_sets;
 mod store;
 mod streams;
 mod strings;
+mod subscriptions;
 mod sweep;
-mod table;
 mod unit;
 mod view;
-mod waiting;
-mod walk;
+mod waiters;
+mod zset_layout;
+mod zset_ranges;
 
 pub use collections::{KeyWatcher, RedisCollections, build_command, reply_to_problem};
 pub use reply::Reply;
@@ -121,10 +121,10 @@ impl Service for RedisService {
 
     fn parts(&self, host: &Host) -> Parts {
         let node = Arc::new(RedisServer::new(host));
-        about::register_script_commands(&node);
+        server_commands::register_script_commands(&node);
         let writes = node.engine.writer_task();
         let door = Listener::tcp("redis", Right::Write, move |_, connection| {
-            door::serve_connection(node.clone(), connection)
+            listener::serve_connection(node.clone(), connection)
         })
         .asking_itself();
         Parts::new()

@@ -4,10 +4,10 @@
 //! the earlier items. On the right it must delete them, because nodes of earlier builds take the last stored item for the
 //! end of the list.
 
+use crate::error::{CommandError, CommandResult, reject, syntax_error};
 use crate::head::{CollectionType, LIST_ITEMS as ITEMS};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
-use crate::stop::{CommandError, CommandResult, reject, syntax_error};
 use crate::strings::resolve_index_range;
 use crate::view::{CollectionHandle, SWEPT_ITEMS_MIN, TxnView};
 use bytes::Bytes;

@@ -1,11 +1,11 @@
 //! `MEMORY`: estimates the bytes that a key takes in each replica.
 
+use crate::error::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand};
 use crate::head::{CollectionType, HeadValue, KeyHead, LIST_ITEMS};
-use crate::names::NAMES;
-use crate::place::encode_head_key;
+use crate::key_layout::encode_head_key;
+use crate::member_key::NAMES;
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
-use crate::stop::{CommandError, CommandResult, reject, syntax_error, unknown_subcommand};
 use crate::streams::ENTRIES;
 use crate::view::TxnView;
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! What a connection collects for `EXEC`: queued commands and watched keys, both bounded.
 
-use crate::known::StoreKey;
+use crate::read_cache::StoreKey;
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use bytes::Bytes;

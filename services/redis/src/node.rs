@@ -5,7 +5,7 @@ use crate::engine::CommandEngine;
 use crate::keys::DATABASES;
 use crate::scripts::ScriptCache;
 use crate::store::RedisStore;
-use crate::waiting::KeyWaiters;
+use crate::waiters::KeyWaiters;
 use service_bus::Bus;
 use service_host::Host;
 use std::sync::Arc;

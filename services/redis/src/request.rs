@@ -2,7 +2,7 @@
 //!
 //! Commands are parsed incrementally, so that the cost of a long one is linear in its size.
 
-use crate::stop::CommandError;
+use crate::error::CommandError;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The most arguments of a command, including its name.

@@ -4,7 +4,7 @@
 //! its absence, so their commands wait. A reservation only decides who goes first: every commit still checks the heads that
 //! it has read, so a reservation that expires, is not written, or is ignored by an older node costs only an attempt.
 
-use crate::known::{ReadRequest, ReadResult, StoreKey};
+use crate::read_cache::{ReadRequest, ReadResult, StoreKey};
 use crate::store::RedisStore;
 use client::{Error, Transaction, WritePrecondition};
 use std::collections::BTreeSet;

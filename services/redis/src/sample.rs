@@ -4,8 +4,8 @@
 //! several runs that together are longer than it, which evens out the gaps between hashes and keeps neighbours from always
 //! appearing together.
 
-use crate::names::{NAMES, decode_member_name};
-use crate::stop::CommandError;
+use crate::error::CommandError;
+use crate::member_key::{NAMES, decode_member_name};
 use crate::view::{CollectionHandle, NamedItems, TxnView};
 use bytes::Bytes;
 use service_recipes::stable_hash;

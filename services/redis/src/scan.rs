@@ -3,10 +3,10 @@
 //! A cursor is a number: items are stored in the order of their names' hashes, and the cursor is the next hash. So any node
 //! can continue from any cursor, and an item that exists throughout a scan is returned at least once.
 
-use crate::names::{NAMES, decode_member_name};
+use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::member_key::{NAMES, decode_member_name};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
-use crate::stop::{CommandError, CommandResult, reject, syntax_error};
 use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use bytes::Bytes;
 use service_bus::matches;

@@ -25,10 +25,10 @@ mod values;
 
 pub(crate) use api::{REDIS_VERSION, sha1_hex};
 
+use crate::error::{CommandError, CommandResult, reject};
 use crate::reply::Reply;
 use crate::request::parse_integer;
 use crate::script_context::MESSAGE_BYTES_MAX;
-use crate::stop::{CommandError, CommandResult, reject};
 use crate::view::TxnView;
 use api::CommandBridge;
 use bytes::Bytes;

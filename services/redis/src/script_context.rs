@@ -3,8 +3,8 @@
 //! A script may run several times before one run commits. Its inputs stay the same for all of these runs; its messages and log lines
 //! wait here, and [`crate::script_host`] sends those of the run that has committed.
 
+use crate::error::{CommandError, reject};
 use crate::reply::Reply;
-use crate::stop::{CommandError, reject};
 use bytes::Bytes;
 use service_bus::{Bus, Message};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ type PermissionCheck = fn(&[Bytes]) -> Option<bool>;
 /// An input that the lane must fetch before a script runs again.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ScriptInputRequest {
-    /// At least `count` keys of a database, from the [order](crate::place) `from` on.
+    /// At least `count` keys of a database, from the [order](crate::key_layout) `from` on.
     Keys { db: u16, from: u64, count: usize },
     /// The reply to a command about the node, such as `INFO`.
     Node(Vec<Bytes>),

@@ -1,9 +1,9 @@
 //! The lane's part in scripts: it supplies their [inputs](ScriptInputs), and sends their messages after the commit.
 
+use crate::keyspace;
 use crate::reply::Reply;
 use crate::script_context::{ScriptContext, ScriptInputRequest, ScriptInputs};
 use crate::store::RedisStore;
-use crate::walk;
 use bytes::Bytes;
 use client::{ClusterTime, Error};
 use futures_util::future::BoxFuture;
@@ -71,7 +71,7 @@ impl ScriptHost {
             match query {
                 ScriptInputRequest::Keys { db, from, count } => {
                     let keys = &store.maintenance_clients(host)[usize::from(db)];
-                    let listing = walk::list_keys(keys, from, count.min(LISTED_KEYS_MAX + 1)).await?;
+                    let listing = keyspace::list_keys(keys, from, count.min(LISTED_KEYS_MAX + 1)).await?;
                     inputs.listings.insert((db, from), Arc::new(listing));
                     if inputs.listings.values().map(|listing| listing.keys.len()).sum::<usize>()
                         > LISTED_KEYS_MAX

@@ -3,13 +3,13 @@
 //! They combine a listing from the store with the keys that the transaction has read or changed, so a script sees its own writes.
 //! The commit does not depend on the listing: it may lack a key that another node creates meanwhile.
 
+use crate::error::{CommandError, CommandResult, syntax_error};
+use crate::key_layout::{ORDER_BITS, decode_head_key, format_hash_prefix, parse_hash_prefix};
 use crate::keys::{DATABASES, type_name};
-use crate::place::{ORDER_BITS, decode_head_key, format_hash_prefix, parse_hash_prefix};
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use crate::scan::{ScanRequest, check_pattern};
 use crate::script_context::{KeyListing, ScriptInputRequest};
-use crate::stop::{CommandError, CommandResult, syntax_error};
 use crate::view::TxnView;
 use bytes::Bytes;
 use service_bus::matches;

@@ -1,26 +1,26 @@
 //! One connection's session: dispatches its commands, and handles pipelines, transactions and subscriptions.
 
-use crate::about;
-use crate::caller::ConnectionContext;
 use crate::clients::RegistrationGuard;
-use crate::departure::NOT_EXECUTED;
+use crate::command_table::{CommandAccess, CommandSpec, find_command, matches_arity};
+use crate::context::ConnectionContext;
+use crate::disconnect::NOT_EXECUTED;
 use crate::engine::CommandEngine;
+use crate::error::{CommandError, CommandResult, reject, syntax_error};
+use crate::key_layout::encode_head_key;
 use crate::keys::parse_db_index;
-use crate::known::StoreKey;
-use crate::listening::{ChannelSubscriptions, is_subscription_command, publish};
 use crate::multi::{CommandQueue, WatchedKeys};
 use crate::node::RedisServer;
 use crate::pipeline::BatchSize;
-use crate::place::encode_head_key;
+use crate::read_cache::StoreKey;
 use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::request::is_keyword;
 use crate::scan::{ScanRequest, check_pattern};
 use crate::scripts::{NO_SCRIPT, is_evalsha};
-use crate::stop::{CommandError, CommandResult, reject, syntax_error};
+use crate::server_commands;
 use crate::store::cluster_error_reply;
-use crate::table::{CommandAccess, CommandSpec, find_command, matches_arity};
+use crate::subscriptions::{ChannelSubscriptions, is_subscription_command, publish};
 use crate::unit::CommandRequest;
-use crate::{channels, dispatch, pipeline, strings, walk};
+use crate::{channels, dispatch, keyspace, pipeline, strings};
 use bytes::Bytes;
 use client::{Error, Principal, Value, WritePrecondition};
 use futures_util::future::join_all;
@@ -239,7 +239,7 @@ impl RedisSession {
         let name = String::from_utf8_lossy(&command[0]).to_lowercase();
         if is_subscription_command(&name)
             && self.queued.is_none()
-            && about::accepts_word_count(&name, command.len())
+            && server_commands::accepts_word_count(&name, command.len())
         {
             for reply in self.change_subscriptions(&name, &command[1..]).await {
                 reply.encode(self.caller.is_resp3, out);
@@ -350,13 +350,15 @@ impl RedisSession {
         }
         let refusal = match self.parse_data_command(command) {
             Ok(asked) => Ok(asked.words),
-            Err(Ok(command)) if !about::is_server_command(&name) => {
-                Err(about::unknown_command_error(&command))
+            Err(Ok(command)) if !server_commands::is_server_command(&name) => {
+                Err(server_commands::unknown_command_error(&command))
             }
-            Err(Ok(command)) if about::accepts_word_count(&String::from_utf8_lossy(&name), command.len()) => {
+            Err(Ok(command))
+                if server_commands::accepts_word_count(&String::from_utf8_lossy(&name), command.len()) =>
+            {
                 Ok(command)
             }
-            Err(Ok(_)) => Err(about::wrong_arity_error(&name)),
+            Err(Ok(_)) => Err(server_commands::wrong_arity_error(&name)),
             Err(Err(refusal)) => Err(refusal),
         };
         let Some(queued) = &mut self.queued else { return Reply::Nothing };
@@ -384,7 +386,7 @@ impl RedisSession {
             return Reply::Error("EXECABORT Transaction discarded because of previous errors.".into());
         };
         let db = self.caller.db;
-        let is_one_step = !queued.iter().any(|command| walk::is_keyspace_command(&command[0]));
+        let is_one_step = !queued.iter().any(|command| keyspace::is_keyspace_command(&command[0]));
         let has_departed = is_one_step.then(|| self.has_departed.clone());
         let mut row = TransactionBatch { watched, commands: Vec::new(), has_departed };
         let (mut told, mut rest) = (Vec::new(), Vec::new());
@@ -404,7 +406,7 @@ impl RedisSession {
                 Err(Ok(command)) if is_keyword(&command[0], "script") && is_keyword(&command[1], "load") => {
                     told.push((at, self.execute_session_command(command).await));
                 }
-                Err(Ok(command)) if walk::is_keyspace_command(&command[0]) => {
+                Err(Ok(command)) if keyspace::is_keyspace_command(&command[0]) => {
                     if !self.execute_transaction_batch(&mut row, &mut told).await {
                         self.select(db);
                         return Reply::NoArray;
@@ -508,7 +510,10 @@ impl RedisSession {
                 Ok(Reply::Simple("RESET".into()))
             }
             // Reached only in a transaction, which has one slot for the replies.
-            (name, _) if is_subscription_command(name) && about::accepts_word_count(name, command.len()) => {
+            (name, _)
+                if is_subscription_command(name)
+                    && server_commands::accepts_word_count(name, command.len()) =>
+            {
                 let replies = self.change_subscriptions(name, arguments).await;
                 Ok(<[Reply; 1]>::try_from(replies).map_or_else(Reply::Array, |[reply]| reply))
             }
@@ -521,19 +526,21 @@ impl RedisSession {
             }
             ("keys", [pattern]) => {
                 check_pattern(pattern)?;
-                let keys = walk::find_matching_keys(&all_keys, pattern).await;
+                let keys = keyspace::find_matching_keys(&all_keys, pattern).await;
                 told(keys.map(|keys| Reply::bulk_array(keys.into_iter().map(Bytes::from))))
             }
-            ("scan", [_, ..]) => told(walk::scan(&all_keys, &ScanRequest::parse(arguments, &[])?).await),
-            ("dbsize", []) => told(walk::count_keys(&all_keys).await.map(Reply::count)),
-            ("randomkey", []) => told(walk::random_key(&all_keys).await),
+            ("scan", [_, ..]) => told(keyspace::scan(&all_keys, &ScanRequest::parse(arguments, &[])?).await),
+            ("dbsize", []) => told(keyspace::count_keys(&all_keys).await.map(Reply::count)),
+            ("randomkey", []) => told(keyspace::random_key(&all_keys).await),
             ("flushdb" | "flushall", [mode]) if !is_keyword(mode, "SYNC") && !is_keyword(mode, "ASYNC") => {
                 syntax_error()
             }
-            ("flushdb", []) | ("flushdb", [_]) => told(walk::remove_all(&all_keys).await.map(|()| Reply::OK)),
+            ("flushdb", []) | ("flushdb", [_]) => {
+                told(keyspace::remove_all(&all_keys).await.map(|()| Reply::OK))
+            }
             ("flushall", []) | ("flushall", [_]) => {
                 for db in self.engine().store.maintenance_clients(&self.caller.node.host) {
-                    match walk::remove_all(&db).await {
+                    match keyspace::remove_all(&db).await {
                         Ok(()) => {}
                         // The database has not been used yet.
                         Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {}
@@ -542,7 +549,7 @@ impl RedisSession {
                 }
                 Ok(Reply::OK)
             }
-            _ => about::execute_server_command(&mut self.caller, &name, command).await,
+            _ => server_commands::execute_server_command(&mut self.caller, &name, command).await,
         }
     }
 }
@@ -550,7 +557,7 @@ impl RedisSession {
 /// The error reply for a wrong number of arguments or a key that is too long.
 fn validation_error(entry: &CommandSpec, command: &[Bytes]) -> Option<Reply> {
     if !matches_arity(entry.arity, command.len()) {
-        return Some(about::wrong_arity_error(&command[0]));
+        return Some(server_commands::wrong_arity_error(&command[0]));
     }
     match dispatch::check_keys(entry, &command[1..]) {
         Err(CommandError::Rejected(why)) => Some(Reply::Error(why)),

@@ -1,8 +1,8 @@
 //! How much one atomic step may read and change, and how its changes reach the store.
 
-use crate::known::StoreKey;
+use crate::error::{CommandError, reject};
+use crate::read_cache::StoreKey;
 use crate::reply::Reply;
-use crate::stop::{CommandError, reject};
 use crate::view::{PendingWrite, ViewEffects};
 use bytes::Bytes;
 use std::borrow::Cow;

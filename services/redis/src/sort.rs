@@ -1,13 +1,13 @@
 //! `SORT`: sorts the items of a list or set, optionally by the values of other keys.
 
+use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject, syntax_error};
 use crate::head::{CollectionType, HeadValue, KeyHead};
 use crate::lists;
-use crate::names::{NAMES, decode_member_name, encode_member_key};
-use crate::ranges::{ZRangeQuery, read_range};
+use crate::member_key::{NAMES, decode_member_name, encode_member_key};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_float, parse_integer};
-use crate::stop::{CommandError, CommandResult, WRONG_TYPE, reject, syntax_error};
 use crate::view::TxnView;
+use crate::zset_ranges::{ZRangeQuery, read_range};
 use bytes::Bytes;
 
 /// Reads items in the collection's own order or its reverse, by offset and count.

@@ -1,6 +1,6 @@
 //! The Redis service's access to the cluster's keys, with a space for each database.
 
-use crate::known::{ReadCache, ReadRequest, ReadResult, StoreKey};
+use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reply::Reply;
 use crate::view::PendingWrite;
 use client::{Client, ClusterTime, Code, Error, PAGE_BYTES, PAGE_RECORDS, Range, Record, Transaction, Value};

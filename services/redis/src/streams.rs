@@ -1,10 +1,10 @@
 //! Stream commands: append-only entries, each with a time-based id.
 
+use crate::error::{CommandError, CommandResult, reject, syntax_error};
 use crate::head::CollectionType;
 use crate::lists::parse_count;
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
-use crate::stop::{CommandError, CommandResult, reject, syntax_error};
 use crate::view::{CollectionHandle, NamedItems, ScanDirection, TxnView};
 use bytes::{Buf, Bytes};
 use std::fmt;

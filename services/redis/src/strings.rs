@@ -1,11 +1,11 @@
 //! String, counter and bit commands.
 
 use crate::deadline;
+use crate::error::{CommandError, CommandResult, reject, syntax_error};
 use crate::head::{HeadValue, KeyHead};
 use crate::reply::{Reply, format_double};
 use crate::request::{is_keyword, parse_float, parse_integer};
 use crate::size::check_key_count;
-use crate::stop::{CommandError, CommandResult, reject, syntax_error};
 use crate::view::TxnView;
 use bytes::Bytes;
 

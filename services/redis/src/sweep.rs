@@ -12,10 +12,10 @@
 //! unchanged, which makes a late `PERSIST` or `EXPIRE` fail. And it claims a marker first, which makes the late commit of a
 //! [written-ahead](crate::lane) collection fail.
 
+use crate::gc_marker::{MARKERS, decode_marker};
 use crate::head::{CollectionType, HeadValue, KeyHead};
-use crate::known::prefix_end;
-use crate::marker::{MARKERS, decode_marker};
-use crate::place::decode_head_key;
+use crate::key_layout::decode_head_key;
+use crate::read_cache::prefix_end;
 use crate::store::RedisStore;
 use bytes::Bytes;
 use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Record, Value, WritePrecondition};

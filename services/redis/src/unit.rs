@@ -1,10 +1,10 @@
 //! A unit: one caller's commands that the engine executes atomically.
 
+use crate::command_table::{CommandAccess, CommandSpec};
 use crate::dispatch;
-use crate::known::StoreKey;
+use crate::error::CommandError;
+use crate::read_cache::StoreKey;
 use crate::reply::Reply;
-use crate::stop::CommandError;
-use crate::table::{CommandAccess, CommandSpec};
 use crate::view::TxnView;
 use bytes::Bytes;
 use client::{Principal, WritePrecondition};
@@ -37,7 +37,7 @@ pub(crate) struct WriteUnit {
     pub(crate) commands: AtomicCommands,
     /// The replies, and the end of their [commit wait](crate::deadline::commit_wait) if they have one.
     pub(crate) reply_sender: oneshot::Sender<(UnitReplies, Option<Instant>)>,
-    /// Set when the client closes its connection, see [`crate::departure`].
+    /// Set when the client closes its connection, see [`crate::disconnect`].
     pub(crate) has_departed: Option<Arc<AtomicBool>>,
     /// Its caller, if a database is audited. Units of different principals never share a transaction.
     pub(crate) principal: Option<Principal>,

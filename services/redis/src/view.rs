@@ -6,19 +6,19 @@
 //!
 //! Every change to a collection rewrites its head. So an unchanged head implies unchanged items.
 
-mod rows;
+mod item_ranges;
 
-pub(crate) use rows::{NamedItems, ScanDirection};
+pub(crate) use item_ranges::{NamedItems, ScanDirection};
 
+use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject};
+use crate::gc_marker::encode_marker;
 use crate::head::{CollectionMeta, CollectionType, HeadValue, KeyHead};
-use crate::known::{ReadCache, ReadRequest, ReadResult, StoreKey};
-use crate::marker::encode_marker;
-use crate::place::encode_head_key;
+use crate::key_layout::encode_head_key;
+use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::script_context::ScriptContext;
-use crate::stop::{CommandError, CommandResult, WRONG_TYPE, reject};
 use bytes::Bytes;
 use client::{ClusterTime, Value, WritePrecondition};
-use rows::EmptyRanges;
+use item_ranges::EmptyRanges;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::time::Duration;

@@ -9,8 +9,8 @@
 
 use super::CONFLICT_BACKOFF;
 use super::evaluation::UncommittedBatch;
-use crate::known::StoreKey;
-use crate::marker::{UNCLAIMED, encode_marker};
+use crate::gc_marker::{UNCLAIMED, encode_marker};
+use crate::read_cache::StoreKey;
 use crate::reservation;
 use crate::size::{CHUNK_CHANGES_MAX, TAG_BYTES_MAX, change_size, is_in_collections};
 use crate::store::RedisStore;

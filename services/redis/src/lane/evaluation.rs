@@ -2,8 +2,8 @@
 
 use super::LaneMode;
 use crate::deadline::commit_wait;
-use crate::known::{ReadCache, ReadRequest, ReadResult, StoreKey};
-use crate::place::encode_head_key;
+use crate::key_layout::encode_head_key;
+use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::reservation::RESERVED_HEADS_MAX;
 use crate::script_host::ScriptHost;
@@ -270,8 +270,8 @@ impl UncommittedBatch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command_table::find_command;
     use crate::head::{CollectionMeta, CollectionType, HeadValue, KeyHead};
-    use crate::table::find_command;
     use crate::unit::CommandRequest;
     use bytes::Bytes;
     use client::{Revision, Value, Version};

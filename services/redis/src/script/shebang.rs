@@ -1,6 +1,6 @@
 //! A script's optional first line: `#!lua flags=no-writes,allow-oom`.
 
-use crate::stop::{CommandError, reject};
+use crate::error::{CommandError, reject};
 
 /// Accepted, and without effect: they concern Redis' memory limit, replicas and slots.
 const OTHER_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];

@@ -1,10 +1,10 @@
 //! Scripts against a database that has only the keys that a test lists.
 
 use super::*;
-use crate::known::{ReadCache, ReadRequest};
-use crate::place::{encode_head_key, parse_hash_prefix};
+use crate::command_table::find_command;
+use crate::key_layout::{encode_head_key, parse_hash_prefix};
+use crate::read_cache::{ReadCache, ReadRequest};
 use crate::script_context::{KeyListing, ScriptContext, ScriptInputRequest};
-use crate::table::find_command;
 use crate::unit::{CommandRequest, execute_command};
 use client::ClusterTime;
 use mlua::Lua;

@@ -3,12 +3,12 @@
 //! Each group, consumer and pending entry is a separate record in the stream, so an operation costs only the records that it
 //! touches.
 
+use crate::error::{CommandError, CommandResult, invalid_subcommand, reject, syntax_error};
 use crate::head::CollectionType;
-use crate::known::prefix_end;
 use crate::lists::parse_count;
+use crate::read_cache::prefix_end;
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
-use crate::stop::{CommandError, CommandResult, invalid_subcommand, reject, syntax_error};
 use crate::streams::{ENTRIES, StreamId, XReadRequest, entry_reply, parse_id_bound, read_entries};
 use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use bytes::Bytes;

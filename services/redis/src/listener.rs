@@ -5,7 +5,7 @@ use crate::node::RedisServer;
 use crate::reply::Reply;
 use crate::request::{CommandParser, RespProtocolError};
 use crate::session::{ConnectionAction, FLUSH_BYTES, RedisSession};
-use crate::{blocking, departure};
+use crate::{blocking, disconnect};
 use service_host::{Connection, Failure};
 use std::collections::VecDeque;
 use std::io;
@@ -64,11 +64,12 @@ pub(crate) async fn serve_connection(
             continue;
         }
         loop {
-            let (removes, has_departed) = (departure::removes_items(&commands), session.has_departed.clone());
+            let (removes, has_departed) =
+                (disconnect::removes_items(&commands), session.has_departed.clone());
             let step = tokio::select! {
                 biased;
                 step = session.process_commands(&mut commands, &mut out) => step,
-                never = departure::watch_for_disconnect(&mut connection, &mut reader, &has_departed), if removes => match never {},
+                never = disconnect::watch_for_disconnect(&mut connection, &mut reader, &has_departed), if removes => match never {},
             };
             match step {
                 ConnectionAction::Done => break,

@@ -1,10 +1,10 @@
 //! The storage of sorted sets: each member has a record by name with its score, and another in an index by score.
 
+use crate::error::{CommandError, CommandResult};
 use crate::hashes::remove_members;
 use crate::head::CollectionType;
-use crate::names::{NAMES, encode_member_key};
+use crate::member_key::{NAMES, encode_member_key};
 use crate::reply::Reply;
-use crate::stop::{CommandError, CommandResult};
 use crate::view::{CollectionHandle, TxnView};
 use bytes::Bytes;
 

@@ -1,11 +1,11 @@
 //! `SUBSCRIBE` and related commands: a connection's channel subscriptions.
 
-use crate::caller::ConnectionContext;
 use crate::channels::{SHARDED, sharded_topic};
+use crate::context::ConnectionContext;
+use crate::error::{CommandResult, invalid_subcommand, reject};
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use crate::scan::check_pattern;
-use crate::stop::{CommandResult, invalid_subcommand, reject};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use service_bus::{

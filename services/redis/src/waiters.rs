@@ -8,7 +8,7 @@
 //! that starts or skips changes wakes all waiters.
 
 use crate::change_feed::{self, Wakeup, WatchScope};
-use crate::known::StoreKey;
+use crate::read_cache::StoreKey;
 use crate::store::RedisStore;
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, select_all};

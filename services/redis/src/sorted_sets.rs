@@ -1,19 +1,19 @@
 //! Sorted set commands.
 
+use crate::error::{CommandError, CommandResult, reject, syntax_error};
 use crate::hashes::random_members;
 use crate::head::CollectionType;
 use crate::lists::{parse_count, parse_positive_count, split_numkeys};
-use crate::ranges::{ZRangeQuery, read_range};
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_float};
 use crate::scan::ScanRequest;
-use crate::scores::{
+use crate::sets::{self, SetOperation, parse_limit};
+use crate::view::{CollectionHandle, ScanDirection, TxnView};
+use crate::zset_layout::{
     SCORES, ScoredMember, decode_score, decode_score_key, encode_score_key, put_member, read_score,
     remove_scored_members, remove_zset_members, replace_sorted_set, reply_with_scores,
 };
-use crate::sets::{self, SetOperation, parse_limit};
-use crate::stop::{CommandError, CommandResult, reject, syntax_error};
-use crate::view::{CollectionHandle, ScanDirection, TxnView};
+use crate::zset_ranges::{ZRangeQuery, read_range};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 

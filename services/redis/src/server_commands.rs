@@ -1,20 +1,20 @@
 //! Server and connection commands, such as `HELLO`, `AUTH`, `INFO`, `CONFIG` and `COMMAND`.
 
-use crate::caller::ConnectionContext;
 use crate::client_command::{self, set_name};
+use crate::command_table::{COMMANDS, CommandAccess, CommandSpec, find_command, matches_arity};
+use crate::context::ConnectionContext;
+use crate::error::{
+    CommandError, CommandResult, invalid_subcommand, reject, syntax_error, unknown_subcommand,
+};
 use crate::keys::DATABASES;
-use crate::listening;
 use crate::node::RedisServer;
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_integer};
 use crate::scan::check_pattern;
 use crate::script::REDIS_VERSION as VERSION;
 use crate::script_host::ScriptHost;
-use crate::stop::{
-    CommandError, CommandResult, invalid_subcommand, reject, syntax_error, unknown_subcommand,
-};
 use crate::store::error_text;
-use crate::table::{COMMANDS, CommandAccess, CommandSpec, find_command, matches_arity};
+use crate::subscriptions;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use service_bus::matches;
@@ -176,7 +176,7 @@ pub(crate) async fn execute_node_command(
         ("ping" | "echo", [text]) => Ok(Reply::Bulk(text.clone())),
         ("command", _) => handle_command_subcommand(arguments),
         ("info", _) => Ok(Reply::Text(info(node, arguments).await)),
-        ("pubsub", _) => listening::pubsub_command(&node.bus, arguments),
+        ("pubsub", _) => subscriptions::pubsub_command(&node.bus, arguments),
         ("time", []) => wall_ms(node).await.map(|now| {
             Reply::Array([now / 1_000, now % 1_000 * 1_000].map(|part| Reply::text(part.to_string())).into())
         }),
@@ -424,7 +424,7 @@ async fn info(node: &RedisServer, sections: &[Bytes]) -> String {
     if sections.iter().any(|wanted| is_keyword(wanted, "keyspace") || is_keyword(wanted, "everything")) {
         let mut lines = Vec::new();
         for (db, keys) in (0..DATABASES).zip(&node.engine.store.maintenance_clients(&node.host)) {
-            if let Ok(keys @ 1..) = crate::walk::count_keys(keys).await {
+            if let Ok(keys @ 1..) = crate::keyspace::count_keys(keys).await {
                 lines.push((format!("db{db}"), format!("keys={keys},expires=0,avg_ttl=0")));
             }
         }

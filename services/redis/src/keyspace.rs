@@ -1,9 +1,9 @@
 //! Commands that iterate over all keys of a database.
 
 use crate::head::{HeadValue, KeyHead};
+use crate::key_layout::{ORDER_BITS, decode_head_key, format_hash_prefix, parse_hash_prefix};
 use crate::keys::type_name;
-use crate::known::prefix_end;
-use crate::place::{ORDER_BITS, decode_head_key, format_hash_prefix, parse_hash_prefix};
+use crate::read_cache::prefix_end;
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use crate::scan::ScanRequest;
@@ -83,7 +83,7 @@ impl<'a> KeyIterator<'a> {
     }
 }
 
-/// Whether a command is about all keys of a database, and not one of [`crate::table`].
+/// Whether a command is about all keys of a database, and not one of [`crate::command_table`].
 pub(crate) fn is_keyspace_command(name: &[u8]) -> bool {
     ["keys", "scan", "dbsize", "randomkey", "flushdb", "flushall"].iter().any(|known| is_keyword(name, known))
 }

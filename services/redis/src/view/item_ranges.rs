@@ -4,8 +4,8 @@
 //! already cached, and a loop of single pops restarts a logarithmic number of times.
 
 use super::{CollectionHandle, READ_MIN, TxnView};
-use crate::known::{ReadRequest, StoreKey, prefix_end};
-use crate::stop::CommandError;
+use crate::error::CommandError;
+use crate::read_cache::{ReadRequest, StoreKey, prefix_end};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -1,16 +1,16 @@
 //! Ranges of sorted sets: by rank, by score, or lexicographic if all members have the same score.
 
+use crate::error::{CommandError, CommandResult, reject, syntax_error};
 use crate::head::CollectionType;
-use crate::names::NAME_BYTES_MAX;
+use crate::member_key::NAME_BYTES_MAX;
 use crate::reply::Reply;
 use crate::request::{is_keyword, parse_float, parse_integer};
-use crate::scores::{
+use crate::strings::resolve_index_range;
+use crate::view::{CollectionHandle, NamedItems, ScanDirection, TxnView};
+use crate::zset_layout::{
     SCORES, ScoredMember, decode_score_key, encode_score, encode_score_key, remove_scored_members,
     replace_sorted_set, reply_with_scores,
 };
-use crate::stop::{CommandError, CommandResult, reject, syntax_error};
-use crate::strings::resolve_index_range;
-use crate::view::{CollectionHandle, NamedItems, ScanDirection, TxnView};
 use bytes::Bytes;
 
 /// An inclusive or exclusive bound of a range of scores or names.

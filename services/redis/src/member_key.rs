@@ -1,6 +1,6 @@
 //! The keys of the members of hashes, sets and sorted sets.
 
-use crate::stop::{CommandError, reject};
+use crate::error::{CommandError, reject};
 use bytes::Bytes;
 use service_recipes::stable_hash;
 
