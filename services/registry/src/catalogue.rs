@@ -8,7 +8,7 @@ use crate::keys::{
     service_prefixes, split_key,
 };
 use crate::name_index::{IndexedNameKind, InstanceOrMachineName, NameIndex};
-use crate::program::{
+use crate::snapshot::{
     InstanceWithHealth, RegisteredMachine, RegistrySnapshot, RegistrySnapshotBuilder, RegistryValue,
 };
 use client::{Client, Error, NodeId, Revision};

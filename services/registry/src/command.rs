@@ -6,8 +6,8 @@ mod script_check;
 
 use crate::SPACE;
 use crate::instance::Instance;
-use crate::program::InstanceWithHealth;
 use crate::registry::Registry;
+use crate::snapshot::InstanceWithHealth;
 use client::Client;
 use service_cli::program::EXIT_CLUSTER;
 use service_cli::{CliCommand, Group};

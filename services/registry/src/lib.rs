@@ -10,8 +10,8 @@ mod check_id;
 mod check_options;
 mod check_runner;
 mod check_state;
-mod checking;
-mod checks;
+mod check_writes;
+mod checker;
 mod command;
 mod instance;
 mod keys;
@@ -19,23 +19,23 @@ mod machine;
 mod name_index;
 mod probe;
 mod probe_tls;
-mod program;
 mod registration;
 mod registry;
 mod routes;
+mod snapshot;
 
 pub use catalogue::RegistryCache;
 pub use check::{Check, CheckResult, CheckWithResult, HealthStatus};
 pub use check_id::{CheckId, CheckSubject};
 pub use check_options::CheckOptions;
 pub use check_state::CheckState;
-pub use checks::CheckSpec;
+pub use check_writes::CheckSpec;
 pub use instance::{Instance, Registration};
 pub use machine::{MACHINE_FIELD, machine_at, machine_host, without_brackets};
 pub use probe::HealthProber;
-pub use program::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
 pub use registry::{Registry, is_owner_conflict};
 pub use service_recipes::MirrorCursor;
+pub use snapshot::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
 
 use maud::html;
 use service_cli::CliCommand;
@@ -89,7 +89,7 @@ impl Service for RegistryService {
         Parts::new()
             .routes(routes::routes(&catalogue))
             .task(Task::on_every_node("follow", follow))
-            .task(Task::on_every_node("checks", move |host| checking::run_checker(host, catalogue.clone())))
+            .task(Task::on_every_node("checks", move |host| checker::run_checker(host, catalogue.clone())))
             .page(Page::new("Registry", render_registry_page))
     }
 }

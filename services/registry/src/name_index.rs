@@ -2,7 +2,7 @@
 
 use crate::check_id::CheckId;
 use crate::keys::{CHECKS, parse_instance_key};
-use crate::program::RegistryValue;
+use crate::snapshot::RegistryValue;
 use service_recipes::{Mirror, MirrorCursor};
 use std::collections::BTreeSet;
 

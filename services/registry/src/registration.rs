@@ -5,7 +5,7 @@
 
 use crate::SPACE;
 use crate::check_id::CheckSubject;
-use crate::checks::{CheckSpec, put_record, validate_checks};
+use crate::check_writes::{CheckSpec, put_record, validate_checks};
 use crate::instance::{Instance, Registration, StoredInstance, validate_printable};
 use crate::keys::instance_key;
 use crate::registry::{Registry, is_committed};

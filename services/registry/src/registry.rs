@@ -3,7 +3,7 @@
 use crate::check_id::CheckSubject;
 use crate::instance::{Instance, StoredInstance};
 use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, instance_key, section_prefix, service_prefixes};
-use crate::program::{InstanceWithHealth, RegistrySnapshot, RegistrySnapshotBuilder, RegistryValue};
+use crate::snapshot::{InstanceWithHealth, RegistrySnapshot, RegistrySnapshotBuilder, RegistryValue};
 use client::{Client, Code, Error, LeaseId, Record, Transaction, Value, Watch, WatchTarget};
 use futures_util::future::select_all;
 use service_recipes::{bad_request, or_empty, scan_prefix};
