@@ -8,7 +8,7 @@
 //! ```
 
 use crate::clock::{ClockReading, ClockStepDetector};
-use crate::hands::{HttpRequestExecutor, MapReduceJobExecutor, PublishExecutor, WAITERS_MAX};
+use crate::executors::{HttpRequestExecutor, MapReduceJobExecutor, PublishExecutor, WAITERS_MAX};
 use crate::model::{EndedRun, PendingRun, RunOutcome, RunResult, ScheduleDecision};
 use crate::peers;
 use crate::schedule::{ProgramTarget, RunTarget, Schedule};

@@ -27,7 +27,7 @@ mod command;
 mod crontab;
 mod definition;
 mod driver;
-mod hands;
+mod executors;
 mod model;
 mod page;
 mod peers;

@@ -2,7 +2,7 @@
 //!
 //! All of it is computed on request from the schedule's state and the tasks of its runs. None of it is stored.
 
-use crate::hands::mapreduce_job_id;
+use crate::executors::mapreduce_job_id;
 use crate::model::{EndedRun, PendingRun, ScheduleState, StopReason};
 use crate::schedule::check_name;
 use crate::store::{RUNS, ScheduleInfo, SchedulerClient, TASK, run_job_name, runs_key};
