@@ -1,8 +1,8 @@
 //! Aggregates over the records of a group: counts, sums and the like. Each record yields a partial result, and partial
 //! results merge in any order, so batches, streams and their combination give the same result.
 
-use crate::amount::FixedDecimal;
 use crate::datum::{DATUM_BYTES_MAX, FieldValue};
+use crate::decimal::FixedDecimal;
 use crate::fields::{RecordFields, value_text};
 use crate::plan::with_field_context;
 use serde::{Deserialize, Serialize};

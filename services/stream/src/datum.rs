@@ -1,6 +1,6 @@
 //! A field's value, as aggregates store and compare it.
 
-use crate::amount::FixedDecimal;
+use crate::decimal::FixedDecimal;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -2,14 +2,14 @@
 
 use crate::counts::RecordCounts;
 use crate::description::StreamJobDescription;
-use crate::hand::StreamTaskSpec;
+use crate::executor::StreamTaskSpec;
+use crate::keys::{self, JOBS, LayerKeys, ResultLayer};
 use crate::machine::{GroupWindowKey, WindowAggregateCell, WindowStage};
-use crate::names::{self, JOBS, LayerKeys, ResultLayer};
 use crate::plan::{SinkPlan, SourcePlan, StreamJobPlan, validate_job_name};
 use crate::run::{LateRecord, StreamCheckpoint};
 use crate::source::is_durable_topic;
 use crate::store::delete_prefix;
-use crate::{KIND, SPACE, moment, result, view};
+use crate::{KIND, SPACE, event_time, result, view};
 use client::{Client, Code, Error, Range, Value};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -259,7 +259,7 @@ impl StreamJobClient {
                 attempts_max: ATTEMPTS_MAX,
                 on: description.on.clone(),
                 ..TaskSpec::new(
-                    names::task_job_name(name),
+                    keys::task_job_name(name),
                     format!("{kind}-{batch}.{part}"),
                     KIND,
                     json!(what),
@@ -310,7 +310,7 @@ impl StreamJobClient {
         plan: &StreamJobPlan,
         pace: ProcessingMode,
     ) -> Result<u64, StreamJobError> {
-        let key = names::job_key(&description.name);
+        let key = keys::job_key(&description.name);
         loop {
             let found = match self.space.get(&key).await {
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
@@ -356,7 +356,7 @@ impl StreamJobClient {
         let number = |task: &TaskInfo| parse_task_name(task).map(|(_, number)| number);
         let last = tasks.iter().filter_map(number).max();
         for task in tasks.iter().filter(|task| task.state.is_over() && number(task) < last) {
-            self.orders.forget_one(&names::task_job_name(name), &task.order.name).await?;
+            self.orders.forget_one(&keys::task_job_name(name), &task.order.name).await?;
         }
         Ok(())
     }
@@ -366,7 +366,7 @@ impl StreamJobClient {
     /// # Errors
     /// As any read.
     pub async fn tasks(&self, name: &str) -> Result<Vec<TaskInfo>, Error> {
-        self.orders.look(&names::task_job_name(name)).await
+        self.orders.look(&keys::task_job_name(name)).await
     }
 
     /// Waits until a job's tasks differ from `seen`.
@@ -374,7 +374,7 @@ impl StreamJobClient {
     /// # Errors
     /// If the cluster rejects the request.
     pub async fn changed(&self, name: &str, seen: &[TaskInfo]) -> Result<Vec<TaskInfo>, Error> {
-        self.orders.changed(&names::task_job_name(name), seen).await
+        self.orders.changed(&keys::task_job_name(name), seen).await
     }
 
     /// The summaries of all jobs, by name.
@@ -396,7 +396,7 @@ impl StreamJobClient {
 
     async fn get_job_record(&self, name: &str) -> Result<StreamJobRecord, StreamJobError> {
         validate_job_name(name).map_err(StreamJobError::Wrong)?;
-        let found = or_empty(self.space.get(names::job_key(name)).await)?;
+        let found = or_empty(self.space.get(keys::job_key(name)).await)?;
         let found = found.ok_or_else(|| StreamJobError::Unknown(name.to_owned()))?;
         serde_json::from_slice(&found.bytes)
             .map_err(|error| invalid_request(format!("{name} is no job: {error}")))
@@ -521,8 +521,9 @@ impl StreamJobClient {
                 self.space.scan(Range::prefix(place.late_records_prefix())).collect(usize::MAX).await?
             {
                 if let Ok(LateRecord { time, windows, record }) = serde_json::from_slice(&record.value) {
-                    let windows: Vec<String> = windows.into_iter().map(moment::format_timestamp).collect();
-                    all.push(json!({ "time": moment::format_timestamp(time), "windows": windows, "record": record }));
+                    let windows: Vec<String> =
+                        windows.into_iter().map(event_time::format_timestamp).collect();
+                    all.push(json!({ "time": event_time::format_timestamp(time), "windows": windows, "record": record }));
                 }
             }
         }
@@ -535,7 +536,7 @@ impl StreamJobClient {
     /// As [`show`](Self::show).
     pub async fn stop(&self, name: &str) -> Result<(), StreamJobError> {
         self.get_job_record(name).await?;
-        match self.orders.cancel(&names::task_job_name(name), None).await {
+        match self.orders.cancel(&keys::task_job_name(name), None).await {
             Ok(()) | Err(Error::NotFound) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -547,7 +548,7 @@ impl StreamJobClient {
     /// If some tasks may still be running.
     pub async fn stop_tasks(&self, begun: &StartedStreamJob) -> Result<(), Error> {
         for task in &begun.tasks {
-            self.orders.cancel(&names::task_job_name(&begun.name), Some(task)).await?;
+            self.orders.cancel(&keys::task_job_name(&begun.name), Some(task)).await?;
         }
         Ok(())
     }
@@ -568,7 +569,7 @@ impl StreamJobClient {
             return Err(invalid_request(format!("{name} was not stopped and has not failed")));
         }
         for task in ended {
-            self.orders.again(&names::task_job_name(name), Some(&task.order.name)).await?;
+            self.orders.again(&keys::task_job_name(name), Some(&task.order.name)).await?;
         }
         Ok(())
     }
@@ -598,12 +599,12 @@ impl StreamJobClient {
     pub async fn remove(&self, name: &str) -> Result<(), StreamJobError> {
         self.stop(name).await?;
         // Attempts can no longer write once their tasks are gone.
-        self.orders.forget(&names::task_job_name(name)).await?;
-        for prefix in names::job_prefixes(name) {
+        self.orders.forget(&keys::task_job_name(name)).await?;
+        for prefix in keys::job_prefixes(name) {
             delete_prefix(&self.space, &prefix).await?;
         }
         // Delete this last, so that a retry finds any leftovers.
-        match self.space.delete(names::job_key(name)).await {
+        match self.space.delete(keys::job_key(name)).await {
             Ok(_) | Err(Error::NotFound) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -662,8 +663,10 @@ impl JobPartProgress {
         if let Some(StreamCheckpoint { counts, clock, position, .. }) = head {
             (part.records, part.late, part.unread) = (counts.records, counts.late, counts.unread);
             (part.unread_why, part.missing) = (counts.why, counts.missing);
-            part.watermark =
-                clock.watermark().filter(|mark| mark.unsigned_abs() < 1 << 53).map(moment::format_timestamp);
+            part.watermark = clock
+                .watermark()
+                .filter(|mark| mark.unsigned_abs() < 1 << 53)
+                .map(event_time::format_timestamp);
             part.position = json!(position);
         }
         part

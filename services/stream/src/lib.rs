@@ -41,20 +41,19 @@
 //! - A job's state is in its workers' memory, and in one shard.
 
 mod aggregate;
-mod amount;
-mod clock;
 mod command;
 mod counts;
 mod datum;
+mod decimal;
 mod description;
+mod event_time;
+mod executor;
 mod fields;
-mod hand;
 mod idle;
 mod jobs;
+mod keys;
 mod machine;
 mod map;
-mod moment;
-mod names;
 mod page;
 mod plan;
 mod position;
@@ -67,12 +66,13 @@ mod source;
 mod steps;
 mod store;
 mod view;
+mod watermark;
 mod window;
 
 pub use description::{
     MapStep, OneOrManyNames, SinkConfig, SourceConfig, StreamJobDescription, WindowConfig,
 };
-pub use hand::StreamExecutor;
+pub use executor::StreamExecutor;
 pub use jobs::{
     JobPartProgress, ProcessingMode, StartedStreamJob, StreamJobClient, StreamJobError, StreamJobResults,
     StreamJobSummary,

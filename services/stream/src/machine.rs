@@ -5,7 +5,7 @@
 //! result is emitted. Late records still update it until it is over.
 
 use crate::aggregate::PartialAggregate;
-use crate::clock::WatermarkTracker;
+use crate::watermark::WatermarkTracker;
 use crate::window::{WindowBounds, WindowKind};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,9 +2,9 @@
 
 use crate::aggregate::AggregateFunction;
 use crate::description::{MapStep, SinkConfig, SourceConfig, StreamJobDescription, WindowConfig};
+use crate::event_time;
 use crate::fields::{RecordFields, RecordFormat, csv_reader};
 use crate::machine::{CommitLimits, KeyedRecordEvent, WindowingRules};
-use crate::moment;
 use crate::run::{ParsedRecord, PipelineEntry};
 use crate::steps::{BuiltinMapStep, RecordFilter};
 use crate::window::WindowKind;
@@ -128,7 +128,7 @@ impl StreamJobPlan {
             return Err("sink: the source would read the results again".to_owned());
         }
         let length = |field: &str, text: &Option<String>| match text {
-            Some(text) => with_field_context(&format!("window.{field}"), moment::parse_duration_ms(text))
+            Some(text) => with_field_context(&format!("window.{field}"), event_time::parse_duration_ms(text))
                 .map(|ms| Some(ms as i64)),
             None => Ok(None),
         };
@@ -202,7 +202,7 @@ impl StreamJobPlan {
             None => order,
             Some((field, format)) => {
                 let value = fields.find(field).ok_or_else(|| format!("record has no {field}, its time"))?;
-                with_field_context(field, moment::parse_timestamp(value, format.as_deref()))?
+                with_field_context(field, event_time::parse_timestamp(value, format.as_deref()))?
             }
         };
         let partials = self.results.iter().map(|(_, aggregate)| aggregate.partial_from_record(&fields, time));
@@ -353,7 +353,8 @@ impl MapStep {
 impl WindowConfig {
     fn compile(&self) -> Result<WindowKind, String> {
         let length = |field: &str, text: &str| {
-            let ms = with_field_context(&format!("window.{field}"), moment::parse_duration_ms(text))? as i64;
+            let ms =
+                with_field_context(&format!("window.{field}"), event_time::parse_duration_ms(text))? as i64;
             if ms > 0 { Ok(ms) } else { Err(format!("window.{field}: must be above 0")) }
         };
         let window = match (&self.size, &self.every, &self.gap) {

@@ -1,7 +1,7 @@
 //! Formats results as JSON objects and sink keys.
 
 use crate::aggregate::PartialAggregate;
-use crate::moment;
+use crate::event_time;
 use crate::plan::StreamJobPlan;
 use crate::window::{WindowBounds, WindowKind};
 use percent_encoding::percent_encode_byte;
@@ -21,8 +21,8 @@ pub(crate) fn group_and_window_fields(
     let values = group_values(group).into_iter().map(Value::from);
     let mut fields: Map<String, Value> = plan.key_fields().iter().cloned().zip(values).collect();
     if plan.window != WindowKind::None {
-        fields.insert("from".to_owned(), moment::format_timestamp(from).into());
-        fields.insert("until".to_owned(), moment::format_timestamp(until).into());
+        fields.insert("from".to_owned(), event_time::format_timestamp(from).into());
+        fields.insert("until".to_owned(), event_time::format_timestamp(until).into());
     }
     fields
 }
@@ -58,7 +58,7 @@ pub(crate) fn result_key_suffix(plan: &StreamJobPlan, group: &str, from: i64) ->
     let values = group_values(group);
     let mut parts: Vec<String> = values.iter().map(|value| escape_key_segment(value)).collect();
     if plan.window != WindowKind::None {
-        parts.push(moment::format_timestamp(from));
+        parts.push(event_time::format_timestamp(from));
     }
     if parts.is_empty() { "all".to_owned() } else { parts.join("/") }
 }

@@ -1,11 +1,11 @@
 //! Jobs over HTTP: `/v1/stream/jobs/{job}`.
 
 use crate::description::StreamJobDescription;
+use crate::event_time;
 use crate::jobs::{
     ProcessingMode, RESULTS_LIMIT_DEFAULT, StartedStreamJob, StreamJobClient, StreamJobError,
     StreamJobResults, StreamJobSummary,
 };
-use crate::moment;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
@@ -71,13 +71,13 @@ impl From<StreamJobError> for Problem {
 
 /// Also creates the service's space, if it is missing.
 async fn list_jobs(State(host): State<Host>) -> Result<Json<Vec<StreamJobSummary>>, Problem> {
-    host.space().get(crate::names::JOBS).await?;
+    host.space().get(crate::keys::JOBS).await?;
     Ok(Json(StreamJobClient::new(host.client()).list().await?))
 }
 
 /// Parses a positive interval, such as `5s`, into a processing mode.
 pub fn parse_interval_mode(text: &str) -> Result<ProcessingMode, String> {
-    match moment::parse_duration_ms(text)? {
+    match event_time::parse_duration_ms(text)? {
         0 => Err("must be above 0".to_owned()),
         every_ms => Ok(ProcessingMode::Every(Duration::from_millis(every_ms))),
     }

@@ -1,7 +1,6 @@
 //! Processes a job's input. Pure: source entries go in, in order, and commits come out, each with its position. After a
 //! restart the source replays its entries from the committed position, and those already applied are skipped.
 
-use crate::clock::WatermarkTracker;
 use crate::counts::RecordCounts;
 use crate::fields::RecordFields;
 use crate::machine::{
@@ -9,6 +8,7 @@ use crate::machine::{
     WindowStateChanges, WindowingRules,
 };
 use crate::position::{PositionUpdate, SourcePosition};
+use crate::watermark::WatermarkTracker;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 

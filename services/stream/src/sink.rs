@@ -6,7 +6,7 @@
 //! newer output. So a writer locks the file and then verifies its claim. The next attempt waits for that lock, and finds the
 //! results in the outbox.
 
-use crate::names::LayerKeys;
+use crate::keys::LayerKeys;
 use crate::plan::{SinkPlan, StreamJobPlan};
 use crate::run::StreamCheckpoint;
 use crate::store::{CheckpointStore, commit_conflict_error};

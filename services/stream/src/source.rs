@@ -51,7 +51,7 @@ pub(crate) struct SourceRecord {
     pub(crate) bytes: Bytes,
     /// The key whose value it is.
     pub(crate) key: Option<String>,
-    /// See [`WatermarkTracker`](crate::clock::WatermarkTracker).
+    /// See [`WatermarkTracker`](crate::watermark::WatermarkTracker).
     pub(crate) split: u32,
     /// Its sequence number, for records without a timestamp.
     pub(crate) order: i64,

@@ -1,7 +1,7 @@
 //! The built-in map steps, which transform a record before aggregation.
 
-use crate::amount::FixedDecimal;
 use crate::datum::FieldValue;
+use crate::decimal::FixedDecimal;
 use crate::fields::RecordFields;
 use regex_lite::Regex;
 use serde_json::{Map, Value};

@@ -1,8 +1,8 @@
 //! Commits an attempt's position, cells and results in one transaction, which takes effect only while the attempt holds its
 //! task and no other attempt has committed since.
 
+use crate::keys::{self, LayerKeys, ResultLayer};
 use crate::machine::{EmittedWindowResult, GroupWindowKey, WindowAggregateCell, WindowStateChanges};
-use crate::names::{self, LayerKeys, ResultLayer};
 use crate::plan::{SinkPlan, StreamJobPlan};
 use crate::result;
 use crate::run::{LateRecord, PendingCommit, StreamCheckpoint};
@@ -58,7 +58,7 @@ impl<'t> CheckpointStore<'t> {
         (job, part, batch): (&str, u32, Option<u64>),
     ) -> Result<(Self, Option<StreamCheckpoint>), AttemptError> {
         let space = turn.client().space(crate::SPACE);
-        let found = space.get(names::base_batch_key(job, part)).await?;
+        let found = space.get(keys::base_batch_key(job, part)).await?;
         let base = found.as_ref().and_then(|found| std::str::from_utf8(&found.bytes).ok()?.parse().ok());
         let base = (base.unwrap_or_default(), Value::unchanged(found.as_ref()));
         let layer = batch.map_or(ResultLayer::Since(base.0), ResultLayer::Batch);
@@ -92,7 +92,7 @@ impl<'t> CheckpointStore<'t> {
         let held = self.attempt.transaction().space(crate::SPACE);
         match self.keys.layer {
             ResultLayer::Since(_) => {
-                held.when(names::base_batch_key(&self.keys.job, self.keys.part), self.base_batch.1)
+                held.when(keys::base_batch_key(&self.keys.job, self.keys.part), self.base_batch.1)
             }
             ResultLayer::Batch(_) => held,
         }
@@ -378,13 +378,13 @@ impl<'t> CheckpointStore<'t> {
         let ResultLayer::Batch(number) = self.keys.layer else { return Ok(()) };
         let LayerKeys { job, part, .. } = &self.keys;
         if self.base_batch.0 < number {
-            let base = names::base_batch_key(job, *part);
+            let base = keys::base_batch_key(job, *part);
             commit_or_conflict(
                 self.begin_txn().when(&base, self.base_batch.1).put(&base, number.to_string()),
             )
             .await?;
         }
-        let heads = names::checkpoints_prefix(job, *part);
+        let heads = keys::checkpoints_prefix(job, *part);
         for record in self.space.scan(Range::prefix(&heads)).collect(usize::MAX).await? {
             let layer =
                 std::str::from_utf8(&record.key[heads.len()..]).ok().and_then(|layer| layer.parse().ok());

@@ -1,7 +1,7 @@
 //! The merged view of a batch's results and those of later records, computed on read.
 
+use crate::keys::{LayerKeys, ResultLayer, base_batch_key, parse_cell_key};
 use crate::machine::{GroupWindowKey, WindowAggregateCell, WindowStage};
-use crate::names::{LayerKeys, ResultLayer, base_batch_key, parse_cell_key};
 use crate::run::StreamCheckpoint;
 use crate::window::WindowKind;
 use client::{Client, Error, Range, Record};

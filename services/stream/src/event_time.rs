@@ -1,6 +1,6 @@
 //! Parses timestamps in records and durations in job descriptions, all to ms.
 
-use crate::amount::FixedDecimal;
+use crate::decimal::FixedDecimal;
 use jiff::Timestamp;
 use jiff::fmt::strtime;
 use jiff::tz::TimeZone;

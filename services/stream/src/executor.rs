@@ -2,8 +2,8 @@
 
 use crate::description::StreamJobDescription;
 use crate::idle::IdleTimer;
+use crate::keys::{LayerKeys, ResultLayer};
 use crate::map::{MapProgramContext, map_source_batch};
-use crate::names::{LayerKeys, ResultLayer};
 use crate::plan::StreamJobPlan;
 use crate::run::{StreamCheckpoint, StreamProcessor};
 use crate::sink;
