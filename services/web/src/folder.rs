@@ -4,7 +4,7 @@ use crate::routing::{ResolvedRequest, resolve};
 use crate::rule_file::is_rule_file;
 use crate::rules::SiteRules;
 use crate::site::{ContentLocation, SiteFile};
-use crate::visitor::SiteRequest;
+use crate::site_request::SiteRequest;
 use crate::walk::{is_backup, is_public};
 use crate::warnings::Warnings;
 use std::fs::{self, Metadata};

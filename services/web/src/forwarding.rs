@@ -2,7 +2,7 @@
 //! the origin, so a flotilla token never leaves here.
 
 use crate::request_path::decode_parameter;
-use crate::visitor::{SiteRequest, VaryHeaders};
+use crate::site_request::{SiteRequest, VaryHeaders};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use percent_encoding::percent_decode_str;
 use reqwest::Url;

@@ -10,12 +10,12 @@
 
 mod blobs;
 mod conditions;
+mod content_type;
 mod egress;
 mod folder;
 mod forwarding;
 mod garbage;
 mod headers;
-mod kind;
 mod legacy;
 mod page;
 mod pattern;
@@ -30,12 +30,12 @@ mod rule_file;
 mod rules;
 mod serve;
 mod site;
+mod site_request;
 mod sites;
 mod target;
 #[cfg(test)]
 mod tests;
 mod versions;
-mod visitor;
 mod walk;
 mod warnings;
 

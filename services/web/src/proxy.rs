@@ -6,7 +6,7 @@
 use crate::egress::EgressPolicy;
 use crate::forwarding::{OriginResponder, origin_request};
 use crate::response::write_rejection;
-use crate::visitor::{SiteRequest, VaryHeaders};
+use crate::site_request::{SiteRequest, VaryHeaders};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use reqwest::Url;

@@ -1,8 +1,8 @@
 //! Publishes, rolls back and removes sites. File chunks are uploaded first; one transaction then switches all hosts.
 
 use crate::blobs::{BlobStore, CHUNK_BYTES, chunk_key, hex_digest, store_blob};
+use crate::content_type::{content_type_of, is_compressible};
 use crate::folder::mtime_seconds;
-use crate::kind::{content_type_of, is_compressible};
 use crate::rules::SiteRules;
 use crate::site::{CompressedBlob, Manifest, ManifestEntry};
 use crate::sites::{ANY, SITES, SiteRecord, decode_site_record};

@@ -7,8 +7,8 @@ use crate::pattern::{UrlPattern, WILDCARDS_MAX, split_http_url};
 use crate::pattern_index::PatternIndex;
 use crate::request_path::{RequestPath, decode_parameter, encode_component, escape_url};
 use crate::rule_file::{REDIRECTS, RULES_MAX, check_line, lines, words};
+use crate::site_request::{RedirectCondition, SiteRequest, VaryHeaders};
 use crate::target::{ExpandedTarget, RedirectTarget};
-use crate::visitor::{RedirectCondition, SiteRequest, VaryHeaders};
 use crate::warnings::Warnings;
 
 /// A site's redirects, in the order of their lines.

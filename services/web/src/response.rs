@@ -4,7 +4,7 @@ use crate::conditions::{ConditionOutcome, accepts_gzip, to_gzip_etag};
 use crate::headers::CustomHeaders;
 use crate::routing::{ResolvedRequest, ResponseSource};
 use crate::site::{ContentLocation, SiteFile};
-use crate::visitor::VaryHeaders;
+use crate::site_request::VaryHeaders;
 use service_http1::{HeadWriter, HttpRejection, Request, reason_phrase};
 
 /// Unless the site says otherwise, browsers ask each time whether a file has changed.

@@ -5,8 +5,8 @@ use crate::redirects::Redirect;
 use crate::request_path::{RequestPath, escape_url};
 use crate::rules::SiteRules;
 use crate::site::SiteFile;
+use crate::site_request::{SiteRequest, VaryHeaders};
 use crate::target::ExpandedTarget;
-use crate::visitor::{SiteRequest, VaryHeaders};
 use service_http1::HttpRejection;
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! A site's files: as a manifest stores them, and as a node serves them.
 
-use crate::kind::content_type_of;
+use crate::content_type::content_type_of;
 use crate::rules::StoredRules;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

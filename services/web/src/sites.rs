@@ -4,7 +4,7 @@ use crate::blobs::BlobStore;
 use crate::routing::{ResolvedRequest, ResponseSource, resolve};
 use crate::rules::SiteRules;
 use crate::site::{ContentLocation, Manifest, SiteFile};
-use crate::visitor::SiteRequest;
+use crate::site_request::SiteRequest;
 use crate::warnings::Warnings;
 use client::{Client, Error, Record};
 use parking_lot::RwLock;

@@ -9,7 +9,7 @@ use crate::response::write_head;
 use crate::routing::{ResponseSource, resolve};
 use crate::rules::{SiteRules, StoredRules};
 use crate::site::{ContentLocation, SiteFile};
-use crate::visitor::SiteRequest;
+use crate::site_request::SiteRequest;
 use crate::warnings::Warnings;
 use service_http1::{Request, header_slots};
 use std::fs;
