@@ -1,17 +1,17 @@
 //! Runs one attempt at a task on a worker, from its claim to its end.
 
+use crate::attempt_context::{AttemptContext, StopCause};
 use crate::claim::{self, AttemptOutcome, TaskClaim};
 use crate::clock::WorkerClock;
 use crate::environment::ProgramEnvironment;
+use crate::executor::{AttemptError, TaskExecutor};
 use crate::full_disk::name_full_directory;
-use crate::hand::{AttemptError, TaskExecutor};
-use crate::journal::{AttemptLogBuffer, LogWrite};
-use crate::laying::WorkerDir;
-use crate::order::{TIMED_OUT, TaskState};
+use crate::job_lease::{JobLease, JobLeases};
+use crate::log_buffer::{AttemptLogBuffer, LogWrite};
 use crate::queue::{ClaimCandidate, TaskQueue};
-use crate::tenure::{JobLease, JobLeases};
+use crate::task::{TIMED_OUT, TaskState};
 use crate::time_limit::time_limit;
-use crate::turn::{AttemptContext, StopCause};
+use crate::work_dir::WorkerDir;
 use client::{Client, Error};
 use serde_json::Value;
 use std::collections::BTreeMap;

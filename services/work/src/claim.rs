@@ -2,11 +2,11 @@
 //! transaction, so it can be resent if no reply arrives.
 
 use crate::clock::WorkerClock;
-use crate::journal::LogWrite;
-use crate::names::{TaskId, TaskKeyKind};
-use crate::order::{TaskState, WORKER_LOST};
+use crate::key_layout::{TaskId, TaskKeyKind};
+use crate::log_buffer::LogWrite;
 use crate::queue::ClaimCandidate;
 use crate::record::{AttemptStart, ClaimHolder, QueuedTask, TaskOutcome, TaskRecord};
+use crate::task::{TaskState, WORKER_LOST};
 use client::{Client, Error, LeaseId, Operation, Reply, Transaction, Value, WritePrecondition};
 use serde_json::Value as Json;
 use service_recipes::{from_json, to_json};

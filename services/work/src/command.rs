@@ -10,7 +10,7 @@ mod worker;
 pub use printer::print_log;
 pub use wait::{DelayNotice, report_skipped, wait_or_cancel};
 
-use crate::hand::TaskExecutor;
+use crate::executor::TaskExecutor;
 use bytes::Bytes;
 use service_cli::{CliCommand, Failure, Group};
 use std::os::unix::fs::PermissionsExt;

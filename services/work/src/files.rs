@@ -9,8 +9,8 @@
 //! A file that is removed and uploaded again gets a new generation (`LIFE`), so deleting the old chunks never touches the
 //! new ones.
 
-use crate::names;
-use crate::order::{TaskSpec, UploadedFile};
+use crate::key_layout;
+use crate::task::{TaskSpec, UploadedFile};
 use bytes::Bytes;
 use client::{Client, ClusterTime, Error, Operation, Range, Reply, Value, WritePrecondition, Written};
 use serde::{Deserialize, Serialize};
@@ -144,7 +144,7 @@ pub(crate) async fn upload_file(
 pub(crate) async fn retain_task_files(client: &Client, orders: &[TaskSpec]) -> Result<(), Error> {
     let needed: BTreeSet<(&str, String)> = orders
         .iter()
-        .flat_map(|order| order.files.iter().map(|file| (&*file.digest, names::job_key(&order.job))))
+        .flat_map(|order| order.files.iter().map(|file| (&*file.digest, key_layout::job_key(&order.job))))
         .collect();
     for (digest, of) in needed {
         retain_file(client, digest, &of).await?;

@@ -1,6 +1,6 @@
 //! Markup that the console pages of all services with jobs share.
 
-use crate::order::{TaskInfo, TaskState};
+use crate::task::{TaskInfo, TaskState};
 use maud::{Markup, html};
 use service_host::html::{table, url_encode};
 

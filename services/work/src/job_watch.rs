@@ -2,7 +2,7 @@
 //! open one for each. Subscribers learn only that their job may have changed, and read it themselves.
 
 use crate::SPACE;
-use crate::names::{self, TaskKeyKind};
+use crate::key_layout::{self, TaskKeyKind};
 use client::{Changes, Client, Code, Error, WatchTarget};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -50,7 +50,7 @@ impl JobWatch {
     }
 
     async fn watch_until_error(&self, space: &Client, prefix: &str) -> Result<Infallible, Error> {
-        let mut watch = space.watch(WatchTarget::prefix(names::jobs_states_prefix(prefix))).await?;
+        let mut watch = space.watch(WatchTarget::prefix(key_layout::jobs_states_prefix(prefix))).await?;
         // Any job may have changed while no watch was open.
         self.notify(&Changes { changes: Vec::new(), compacted: true });
         loop {
@@ -63,7 +63,7 @@ impl JobWatch {
         if *compacted {
             jobs.values().for_each(|subscribers| subscribers.send_replace(()));
         }
-        for (job, part) in changes.iter().filter_map(|change| names::parse_state_key(&change.key)) {
+        for (job, part) in changes.iter().filter_map(|change| key_layout::parse_state_key(&change.key)) {
             if let Some(subscribers) = jobs.get(job).filter(|_| part != TaskKeyKind::Progress) {
                 subscribers.send_replace(());
             }
@@ -92,7 +92,7 @@ impl Drop for JobSubscription {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::TaskId;
+    use crate::key_layout::TaskId;
     use client::{Change, ChangeKind, Revision, ShardId};
     use futures_util::FutureExt;
 

@@ -4,9 +4,9 @@
 #[cfg(test)]
 mod tests;
 
-use crate::journal::OUTPUT_BYTES_MAX;
-use crate::names::{self, TaskId};
-use crate::piece::{self, OutputSize, OutputStream};
+use crate::key_layout::{self, TaskId};
+use crate::log_buffer::OUTPUT_BYTES_MAX;
+use crate::log_chunk::{self, OutputSize, OutputStream};
 use bytes::Bytes;
 use client::{Client, Error, Range};
 use schemars::JsonSchema;
@@ -130,7 +130,7 @@ impl AttemptOutput {
             return;
         }
         let (preceding, entries_before) =
-            (piece::preceding_output_size(value), first_entry.saturating_sub(1));
+            (log_chunk::preceding_output_size(value), first_entry.saturating_sub(1));
         if entries_before > next.entries {
             self.truncations.push(match preceding {
                 Some(OutputSize { bytes, .. }) => {
@@ -144,7 +144,7 @@ impl AttemptOutput {
         }
         let mut totals = preceding.unwrap_or_default();
         let already_read = usize::try_from(next.entries - entries_before).unwrap_or(usize::MAX);
-        for entry in piece::decode_entries(value).skip(already_read) {
+        for entry in log_chunk::decode_entries(value).skip(already_read) {
             if self.chunks.last().is_none_or(|(stream, _)| *stream != entry.stream) {
                 self.chunks.push((entry.stream, Vec::new()));
             }
@@ -179,8 +179,10 @@ pub(crate) async fn fetch_chunks(
     from: OutputPosition,
 ) -> Result<Vec<(u64, Bytes)>, Error> {
     let log = place.log_prefix(attempt);
-    let range =
-        Range { start: format!("{log}{}", names::chunk_suffix(from.piece)).into(), ..Range::prefix(&log) };
+    let range = Range {
+        start: format!("{log}{}", key_layout::chunk_suffix(from.piece)).into(),
+        ..Range::prefix(&log)
+    };
     let numbered = |piece: client::Record| {
         Some((str::from_utf8(piece.key.get(log.len()..)?).ok()?.parse().ok()?, piece.value))
     };
@@ -203,12 +205,13 @@ pub(crate) fn decode_lines(pieces: &[(u64, Bytes)], after: u64, attempt: Attempt
     for (first_entry, value) in pieces.iter().filter(|(_, value)| !value.is_empty()) {
         let entries_before = first_entry.saturating_sub(1);
         if entries_before > entries {
-            number = piece::preceding_output_size(value).map_or(entries_before, |preceding| preceding.lines);
+            number =
+                log_chunk::preceding_output_size(value).map_or(entries_before, |preceding| preceding.lines);
             (entries, unfinished) = (entries_before, Default::default());
         }
         // Chunks of version 1 may overlap.
-        for entry in
-            piece::decode_entries(value).skip(usize::try_from(entries - entries_before).unwrap_or(usize::MAX))
+        for entry in log_chunk::decode_entries(value)
+            .skip(usize::try_from(entries - entries_before).unwrap_or(usize::MAX))
         {
             (entries, at_ms) = (entries.saturating_add(1), entry.at_ms);
             let line = &mut unfinished[entry.stream as usize];

@@ -1,10 +1,10 @@
 //! Jobs, tasks and workers in the console.
 
 use crate::html::{attempt_links, job_url, live_view, post_button, progress_bar, task_table};
-use crate::order::TaskInfo;
-use crate::orders::{JobSummary, WorkClient};
 use crate::output::AttemptOutput;
 use crate::roster::WorkerRoster;
+use crate::task::TaskInfo;
+use crate::work_client::{JobSummary, WorkClient};
 use crate::{SPACE, summary};
 use maud::html;
 use service_host::html::{table, url_encode};
@@ -139,9 +139,9 @@ fn render_task(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::order::{TaskSpec, TaskState};
-    use crate::piece::OutputStream;
+    use crate::log_chunk::OutputStream;
     use crate::record::TaskRecord;
+    use crate::task::{TaskSpec, TaskState};
     use serde_json::json;
 
     fn task_info(name: &str, state: TaskState) -> TaskInfo {

@@ -1,10 +1,10 @@
 //! The executor for users' programs. Their output is the attempt's log, and they are stopped together with their children.
 
-use crate::hand::{AttemptError, TaskExecutor};
-use crate::piece::OutputStream;
+use crate::attempt_context::AttemptContext;
+use crate::executor::{AttemptError, TaskExecutor};
+use crate::log_chunk::OutputStream;
+use crate::preferred_dir::{self, WORKDIR_VARIABLE};
 use crate::time_limit::time_limit;
-use crate::turn::AttemptContext;
-use crate::workdir::{self, WORKDIR_VARIABLE};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, join, select};
 use rustix::io::Errno;
@@ -61,7 +61,7 @@ impl ProgramParams {
     /// Uses the directory in [`WORKDIR_VARIABLE`], unless the task names a folder; fails with a note if this worker cannot.
     async fn prefer_workdir(&mut self, turn: &AttemptContext) -> Result<(), String> {
         if let Some(directory) = self.env.get(WORKDIR_VARIABLE).filter(|_| self.folder.is_empty()) {
-            workdir::prepare_workdir(directory, &mut self.command, turn).await?;
+            preferred_dir::prepare_workdir(directory, &mut self.command, turn).await?;
             self.folder.clone_from(directory);
         }
         Ok(())

@@ -3,7 +3,7 @@
 //! All workers see the same tasks at the same time. Each orders the oldest tasks by a hash with its own name, so that
 //! workers seldom contend for one.
 
-use crate::names::{QUEUE, TaskId, parse_queue_key};
+use crate::key_layout::{QUEUE, TaskId, parse_queue_key};
 use crate::record::QueuedTask;
 use client::{Client, Error, Record, Revision, Version, WritePrecondition};
 use service_recipes::{Mirror, from_json, stable_hash};

@@ -1,6 +1,6 @@
 //! The JSON values of a task's keys, and the status that follows from them.
 
-use crate::order::{TaskInfo, TaskSpec, TaskState};
+use crate::task::{TaskInfo, TaskSpec, TaskState};
 use client::ClusterTime;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

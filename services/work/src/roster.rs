@@ -2,8 +2,8 @@
 //!
 //! A worker publishes its load every 2 s and stays registered for up to 6 s after it has died, so a reason can be that old.
 
-use crate::names::WORKERS;
-use crate::order::{TaskInfo, TaskState};
+use crate::key_layout::WORKERS;
+use crate::task::{TaskInfo, TaskState};
 use schemars::JsonSchema;
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
@@ -159,8 +159,8 @@ impl Serialize for WaitReason {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::order::TaskSpec;
     use crate::record::{AttemptStart, TaskRecord};
+    use crate::task::TaskSpec;
     use client::{ClusterTime, Revision, Version};
     use serde_json::json;
 

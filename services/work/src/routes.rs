@@ -1,11 +1,11 @@
 //! Tasks over HTTP: `/v1/work/jobs/{job}/tasks/{task}`.
 
 use crate::files::FILE_BYTES_MAX;
-use crate::order::{TaskInfo, TaskSpec, UploadedFile};
-use crate::orders::{JobSummary, WorkClient};
+use crate::log_chunk::OutputStream;
 use crate::output::{AttemptOutput, LogLine, OutputTruncation};
-use crate::piece::OutputStream;
 use crate::roster::{WaitReason, WorkerRoster, WorkerStatus};
+use crate::task::{TaskInfo, TaskSpec, UploadedFile};
+use crate::work_client::{JobSummary, WorkClient};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};

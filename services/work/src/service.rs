@@ -1,7 +1,7 @@
 //! The service on every node: routes, the console's page, a command, and in `flotilla dev` a worker.
 
 use crate::environment::ProgramEnvironment;
-use crate::hand::{ExecutorFactory, LOOPBACK, TaskExecutor};
+use crate::executor::{ExecutorFactory, LOOPBACK, TaskExecutor};
 use crate::program::ProgramExecutor;
 use crate::worker::{Worker, WorkerConfig};
 use crate::{SPACE, command, page, routes};

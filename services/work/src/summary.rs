@@ -1,8 +1,8 @@
 //! One-line descriptions of jobs, tasks and workers, shared by the command line and the console.
 
-use crate::order::{TaskInfo, TaskState};
-use crate::orders::JobSummary;
 use crate::roster::{WaitReason, WorkerRoster, WorkerStatus};
+use crate::task::{TaskInfo, TaskState};
+use crate::work_client::JobSummary;
 use serde_json::Value;
 
 /// The states of tasks, in the order in which a summary counts them.

@@ -3,13 +3,13 @@
 use crate::SPACE;
 use crate::attempt::{WorkerContext, run_attempt};
 use crate::environment::ProgramEnvironment;
+use crate::executor::TaskExecutor;
 use crate::files;
-use crate::hand::TaskExecutor;
-use crate::laying::WorkerDir;
-use crate::names::{TaskId, WORKERS};
+use crate::job_lease::{JobLeases, LEASE_TTL};
+use crate::key_layout::{TaskId, WORKERS};
 use crate::queue::{ClaimCandidate, TaskQueue};
 use crate::roster::WorkerRecord;
-use crate::tenure::{JobLeases, LEASE_TTL};
+use crate::work_dir::WorkerDir;
 use client::{Client, Code, Error, Value, WritePrecondition};
 use service_host::Failure;
 use service_recipes::{from_json, to_json};

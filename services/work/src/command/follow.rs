@@ -2,10 +2,10 @@
 //! loss of nodes, and prints no byte twice.
 
 use super::printer::OutputPrinter;
-use crate::order::{TaskInfo, TaskSpec, TaskState};
-use crate::orders::WorkClient;
 use crate::output::OutputPosition;
 use crate::roster::WaitReason;
+use crate::task::{TaskInfo, TaskSpec, TaskState};
+use crate::work_client::WorkClient;
 use client::{Error, FailureOutcome};
 use service_cli::{Failure, escape};
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Prints a remote program's output to this process's stdout and stderr, and keeps flotilla's own notices on lines of their own.
 
-use crate::order::TaskInfo;
-use crate::orders::WorkClient;
+use crate::log_chunk::OutputStream;
 use crate::output::AttemptOutput;
-use crate::piece::OutputStream;
+use crate::task::TaskInfo;
+use crate::work_client::WorkClient;
 use service_cli::terminal::{print_note, print_stderr};
 use service_cli::{Failure, output};
 use std::io::{self, IsTerminal};

@@ -1,9 +1,9 @@
 //! The actions of `flotilla work` that list, cancel, retry and forget jobs and tasks.
 
-use crate::order::{TaskInfo, TaskSpec, TaskState};
-use crate::orders::WorkClient;
 use crate::roster::WorkerStatus;
 use crate::summary;
+use crate::task::{TaskInfo, TaskSpec, TaskState};
+use crate::work_client::WorkClient;
 use service_cli::escape;
 use service_host::Failure;
 

@@ -2,7 +2,7 @@
 
 use crate::SPACE;
 use crate::environment::ProgramEnvironment;
-use crate::hand::{LOOPBACK, TaskExecutor};
+use crate::executor::{LOOPBACK, TaskExecutor};
 use crate::worker::{Worker, WorkerConfig};
 use clap::Args;
 use client::{Client, Code, Error};

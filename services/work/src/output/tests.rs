@@ -1,5 +1,5 @@
 use super::*;
-use crate::journal::AttemptLogBuffer;
+use crate::log_buffer::AttemptLogBuffer;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 //! It is passed as a variable because workers of older releases reject unknown fields; they run the program in the attempt's
 //! folder.
 
-use crate::order::UploadedFile;
-use crate::turn::AttemptContext;
+use crate::attempt_context::AttemptContext;
+use crate::task::UploadedFile;
 use std::path::Path;
 
 /// The variable of a program that names the absolute directory in which it starts, if the worker has that directory.

@@ -1,6 +1,6 @@
 //! The interface by which workers execute tasks.
 
-use crate::turn::AttemptContext;
+use crate::attempt_context::AttemptContext;
 use client::{Code, Error};
 use futures_util::future::BoxFuture;
 use serde_json::Value;

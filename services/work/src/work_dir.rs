@@ -3,9 +3,9 @@
 //! A killed worker leaves its folder behind. The next worker that starts beside it removes it; live workers hold a lock in
 //! theirs.
 
+use crate::executor::AttemptError;
 use crate::files;
-use crate::hand::AttemptError;
-use crate::order::UploadedFile;
+use crate::task::UploadedFile;
 use client::Client;
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions, TryLockError};

@@ -3,9 +3,9 @@
 //! Waiters read a cache that one background task per job updates, so that thousands of tasks are not read again on every
 //! change. The cache lags by the watch's latency, so it is used only once it has caught up with what the waiter has seen.
 
-use crate::names::{self, TaskKeyKind};
-use crate::order::TaskInfo;
+use crate::key_layout::{self, TaskKeyKind};
 use crate::record::{AttemptStart, TaskRecord};
+use crate::task::TaskInfo;
 use client::{Change, ChangeKind, Client, Code, Error, Record as Found, WatchTarget};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -86,7 +86,7 @@ impl CachedTaskKeys {
 }
 
 impl JobTaskSet {
-    /// Builds the view from a scan of [`names::states_prefix`].
+    /// Builds the view from a scan of [`key_layout::states_prefix`].
     pub(crate) fn from_scan(job: &str, found: &[Found]) -> Self {
         let mut tasks = Self::default();
         for Found { key, value, revision, .. } in found {
@@ -134,12 +134,12 @@ impl JobTaskSet {
 }
 
 fn parse_task_key(job: &str, key: &[u8]) -> Option<(TaskKeyKind, String)> {
-    names::parse_state_suffix(key.strip_prefix(names::states_prefix(job).as_bytes())?)
+    key_layout::parse_state_suffix(key.strip_prefix(key_layout::states_prefix(job).as_bytes())?)
 }
 
 /// Reads a job's tasks.
 pub(crate) async fn scan_tasks(client: &Client, job: &str) -> Result<JobTaskSet, Error> {
-    Ok(JobTaskSet::from_scan(job, &scan_prefix(client, &names::states_prefix(job)).await?))
+    Ok(JobTaskSet::from_scan(job, &scan_prefix(client, &key_layout::states_prefix(job)).await?))
 }
 
 /// A job's cached tasks: `None` at first, and an error once the watch has failed permanently.
@@ -251,7 +251,7 @@ async fn watch_job(
     job: &str,
     tell: &watch::Sender<CacheState>,
 ) -> Result<Infallible, Error> {
-    let mut watch = client.watch(WatchTarget::prefix(names::states_prefix(job)).with_values()).await?;
+    let mut watch = client.watch(WatchTarget::prefix(key_layout::states_prefix(job)).with_values()).await?;
     let mut is_listed = false;
     loop {
         if !is_listed {
@@ -272,9 +272,9 @@ async fn watch_job(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::TaskId;
-    use crate::order::{TaskSpec, TaskState};
+    use crate::key_layout::TaskId;
     use crate::record::TaskOutcome;
+    use crate::task::{TaskSpec, TaskState};
     use client::{ClusterTime, Revision, ShardId, Version};
     use serde_json::json;
     use service_recipes::to_json;

@@ -3,9 +3,9 @@
 use crate::SPACE;
 use crate::claim::TaskClaim;
 use crate::environment::ProgramEnvironment;
-use crate::journal::{AttemptLogBuffer, LogWrite};
-use crate::order::TaskSpec;
-use crate::piece::OutputStream;
+use crate::log_buffer::{AttemptLogBuffer, LogWrite};
+use crate::log_chunk::OutputStream;
+use crate::task::TaskSpec;
 use client::{Client, Transaction, WritePrecondition};
 use parking_lot::Mutex;
 use serde_json::Value;

@@ -4,8 +4,8 @@
 //! after their successors are stored: whenever the worker dies, a reader can tell how much is missing. The buffer never
 //! blocks the program.
 
-use crate::names::{self, TaskId};
-use crate::piece::{ChunkEncoder, ENTRY_OVERHEAD_BYTES_MAX, OutputFragment, OutputSize, OutputStream};
+use crate::key_layout::{self, TaskId};
+use crate::log_chunk::{ChunkEncoder, ENTRY_OVERHEAD_BYTES_MAX, OutputFragment, OutputSize, OutputStream};
 use bytes::Bytes;
 use client::Transaction;
 use std::collections::VecDeque;
@@ -208,8 +208,9 @@ impl AttemptLogBuffer {
 impl LogWrite {
     /// Adds these changes to `transaction`.
     pub(crate) fn add_to(&self, transaction: Transaction, place: &TaskId, attempt: u32) -> Transaction {
-        let key =
-            |first_entry: &u64| format!("{}{}", place.log_prefix(attempt), names::chunk_suffix(*first_entry));
+        let key = |first_entry: &u64| {
+            format!("{}{}", place.log_prefix(attempt), key_layout::chunk_suffix(*first_entry))
+        };
         let written = self.puts.iter().fold(transaction, |all, (first, value)| all.put(key(first), value));
         self.deletes.iter().fold(written, |all, first| all.delete(key(first)))
     }

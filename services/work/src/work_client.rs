@@ -4,13 +4,13 @@ use crate::SPACE;
 use crate::claim::{fail_lost_task, write_cancellation};
 use crate::fence::WriteFence;
 use crate::files;
-use crate::following::{JobCaches, JobTaskSet, scan_tasks};
-use crate::names::{self, JOBS, TaskId, TaskKeyKind, WORKERS};
-use crate::order::{TaskInfo, TaskSpec, TaskState, UploadedFile, WORKER_LOST, check_name};
+use crate::key_layout::{self, JOBS, TaskId, TaskKeyKind, WORKERS};
 use crate::output::{self, AttemptOutput, AttemptState, LogLine, OutputPosition};
 use crate::queue::ClaimCandidate;
 use crate::record::{AttemptStart, QueuedTask, TaskOutcome, TaskRecord};
 use crate::roster::{WorkerRoster, WorkerStatus};
+use crate::task::{TaskInfo, TaskSpec, TaskState, UploadedFile, WORKER_LOST, check_name};
+use crate::task_cache::{JobCaches, JobTaskSet, scan_tasks};
 use bytes::Bytes;
 use client::{
     Client, Code, Error, Operation, Range, Reply, Transacted, Transaction, Value, WritePrecondition,
@@ -128,8 +128,8 @@ impl WorkClient {
         let time = self.root.time().await?;
         // Create the job's key first, so that its files do not look unreferenced.
         for job in orders.iter().map(|order| &*order.job).collect::<BTreeSet<_>>() {
-            let absent = self.transaction().when(names::job_key(job), WritePrecondition::Absent);
-            self.commit_idempotent(absent.put(names::job_key(job), time.wall_ms().to_string())).await?;
+            let absent = self.transaction().when(key_layout::job_key(job), WritePrecondition::Absent);
+            self.commit_idempotent(absent.put(key_layout::job_key(job), time.wall_ms().to_string())).await?;
         }
         files::retain_task_files(&self.space, orders).await?;
         let mut some = Vec::new();
@@ -175,7 +175,7 @@ impl WorkClient {
                 .when(key, expect);
             let held = held
                 .space(SPACE)
-                .put(names::job_key(&order.job), record.since_ms.to_string())
+                .put(key_layout::job_key(&order.job), record.since_ms.to_string())
                 .put(&key_of_record, to_json(&record))
                 .put(place.open_key(), to_json(&record.queue_entry()));
             match self.commit(held.otherwise().get(&key_of_record)).await {
@@ -395,11 +395,11 @@ impl WorkClient {
     /// If some data may remain; retry.
     pub async fn forget(&self, job: &str) -> Result<(), Error> {
         check_name("job", job)?;
-        for prefix in names::job_prefixes(job) {
+        for prefix in key_layout::job_prefixes(job) {
             self.delete_prefix(&prefix).await?;
         }
         // Delete the job's key last, so that an interrupted deletion can be repeated.
-        or_empty(self.commit(self.transaction().delete(names::job_key(job))).await.map(drop))
+        or_empty(self.commit(self.transaction().delete(key_layout::job_key(job))).await.map(drop))
     }
 
     /// Deletes one task of a job with its logs, if the task has ended.
@@ -490,7 +490,7 @@ impl WorkClient {
     /// [`Error::Rejected`] if a file was not uploaded, or has been removed.
     pub async fn hold(&self, name: &str, files: &[UploadedFile]) -> Result<(), Error> {
         check_name("holder", name)?;
-        let holder = names::holder_key(name);
+        let holder = key_layout::holder_key(name);
         self.space.put(&holder, "").await?;
         for file in files {
             files::retain_file(&self.space, &file.digest, &holder).await?;
@@ -501,7 +501,7 @@ impl WorkClient {
     /// Adds the release of some files held under that name to `transaction`. A concurrent holder must detect this through
     /// the transaction's other writes. Keys added afterwards are in the space of tasks.
     pub fn let_go_of(transaction: Transaction, name: &str, files: &[&UploadedFile]) -> Transaction {
-        let holder = names::holder_key(name);
+        let holder = key_layout::holder_key(name);
         // A duplicate would change one key twice.
         let digests: BTreeSet<&str> = files.iter().map(|file| &*file.digest).collect();
         let uses = digests.into_iter().map(|digest| files::reference_key(digest, &holder));
@@ -513,7 +513,7 @@ impl WorkClient {
     /// # Errors
     /// If they may still be held.
     pub async fn let_go(&self, name: &str) -> Result<(), Error> {
-        match self.space.delete(names::holder_key(name)).await {
+        match self.space.delete(key_layout::holder_key(name)).await {
             Ok(_) | Err(Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -526,7 +526,7 @@ impl WorkClient {
     pub async fn jobs(&self) -> Result<Vec<JobSummary>, Error> {
         let job = |found: client::Record| {
             let since_ms = str::from_utf8(&found.value).ok()?.parse().ok()?;
-            Some(JobSummary { name: names::parse_job_key(&found.key)?, since_ms })
+            Some(JobSummary { name: key_layout::parse_job_key(&found.key)?, since_ms })
         };
         let mut jobs: Vec<JobSummary> =
             scan_prefix(&self.space, JOBS).await?.into_iter().filter_map(job).collect();
@@ -536,7 +536,7 @@ impl WorkClient {
 
     /// Whether [`jobs`](Self::jobs) lists this job, which it may do without any tasks.
     pub(crate) async fn has_job(&self, job: &str) -> Result<bool, Error> {
-        let [found] = self.get_values(&[names::job_key(job)]).await?;
+        let [found] = self.get_values(&[key_layout::job_key(job)]).await?;
         Ok(found.is_some())
     }
 
