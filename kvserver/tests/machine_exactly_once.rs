@@ -1,5 +1,5 @@
-//! Exactly once over a bad network: clients as they are meant to be, with many requests in flight, over a
-//! network that loses, repeats and reorders what it likes.
+//! Exactly-once writes: correct clients with many requests in flight, over a network that loses, duplicates and reorders
+//! messages.
 
 mod machine_rig;
 

@@ -1,5 +1,5 @@
-//! Hostile bytes: whatever comes in as a command the machine answers, or stops at where no build of today wrote it; and
-//! whatever comes in as a piece of a copy it takes in or refuses.
+//! Hostile bytes: the state machine answers any command, or stops at bytes that no current build wrote; and it loads or
+//! rejects any snapshot chunk.
 
 #[path = "hostile/agreements.rs"]
 mod agreements;
@@ -121,7 +121,7 @@ fn apply(machine: &mut KvMachine, bytes: &[u8]) {
     }
 }
 
-/// A machine that took a damaged piece for a good one still works, and copies itself into another.
+/// A state machine that accepted a corrupted chunk still works, and can be copied into another.
 fn go_on(machine: KvMachine) {
     let mut machine = owning(machine, 8);
     (0..50).for_each(|number| apply(&mut machine, &command(number)));
@@ -151,8 +151,8 @@ fn the_whole_shard_comes_in() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// At bytes that are no command a machine stops before it does anything, and no bytes at all make it panic
-    /// otherwise, neither as commands nor as pieces.
+    /// A state machine stops before any effect at bytes that are no command, and no other bytes make it panic, as commands
+    /// or as chunks.
     #[test]
     fn arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut machine = owning(KvMachine::new(), 8);
@@ -167,8 +167,7 @@ proptest! {
         }
     }
 
-    /// The steps of a move are answered whatever is damaged in them; what makes sense all the same is taken
-    /// in, and the machine goes on.
+    /// Corrupted move steps are answered; those that are still valid are applied, and the state machine continues.
     #[test]
     fn damaged_steps(steps in incoming_damaged()) {
         let mut machine = KvMachine::new();

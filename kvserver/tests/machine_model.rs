@@ -295,7 +295,7 @@ impl Run {
         self.machine.apply(ApplyContext { index: self.index, time_ms: self.clock_ms }, command).to_vec()
     }
 
-    /// Takes a step of a copy; where nothing remains, what was handed out must be the state as it is now.
+    /// Advances a copy; once nothing remains, the chunks so far must equal the current state.
     fn copy_next(&mut self, which: usize, bytes_max: usize) -> bool {
         let (copy, pieces) = &mut self.copies[which];
         let step = self.machine.copy_next(*copy, bytes_max);

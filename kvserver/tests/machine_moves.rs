@@ -1,10 +1,8 @@
-//! Shards move between two machines, driven as a driver would that forgets all it knew at any moment, over a
-//! network that loses, repeats and reorders steps, while clients write and machines are replaced by
-//! copies of themselves.
+//! Shards move between two state machines, under a driver that may lose its state at any moment and a network that loses,
+//! duplicates and reorders steps, while clients write and machines restart from snapshots.
 //!
-//! Owns the driver, which is pure: what it does next it reads off the two machines. The model is a third
-//! machine that serves all shards and never moves any: whatever is answered elsewhere, it must answer byte
-//! for byte.
+//! This module owns the driver, which is pure: it derives its next step from the two machines. The model is a third machine
+//! that serves all shards and never moves any; every reply must match its reply byte for byte.
 
 mod machine_rig;
 #[path = "machine_rig/spaces.rs"]
@@ -35,15 +33,15 @@ enum Event {
     Write(Write),
     /// A write that was ever sent arrives at one of the machines, whichever serves its shard.
     Arrive(Index, usize),
-    /// The controller has a shard move to the other machine.
+    /// The controller starts moving a shard to the other machine.
     Move(u32),
-    /// The controller calls a shard's move off.
+    /// The controller cancels a shard's move.
     Cancel(u32),
-    /// The driver of a shard's move looks at it and proposes the next steps, which arrive at once or later.
+    /// A move's driver inspects it and proposes the next steps, which arrive at once or later.
     Drive(u32, usize, bool),
     /// A step that was ever proposed arrives, once more perhaps.
     Step(Index),
-    /// The driver of a shard's move is another from now on.
+    /// A new driver takes over a shard's move.
     Successor(u32),
     /// The group's other replica leads from now on, and the former leader gets no more requests.
     Lead(usize),
@@ -134,7 +132,7 @@ struct World {
     followers: [KvMachine; 2],
     /// The index of the last entry of each group's log.
     indexes: [u64; 2],
-    /// How many copies were gone on with by another replica.
+    /// How many copies another replica has resumed.
     resumed: u64,
     clocks: [u64; 2],
     model: KvMachine,
@@ -310,7 +308,7 @@ impl World {
         answer
     }
 
-    /// The other replica leads. What is made all the while of the one that led before begins anew.
+    /// The other replica becomes leader. The continuous snapshot of the former leader restarts.
     fn lead(&mut self, at: usize) {
         std::mem::swap(&mut self.machines[at], &mut self.followers[at]);
         self.snapshots[at] = (self.machines[at].copy_begin(), vec![]);
@@ -350,8 +348,8 @@ impl World {
         assert!(!is_malformed, "{answer:?}");
     }
 
-    /// Whether a step is one that no log holds at this place: the beginning of a copy that was left for another. Drivers
-    /// propose the other's later, and a log keeps the order in which its leaders proposed.
+    /// Whether a step cannot occur at this log position: the start of a copy that was abandoned for another. Drivers propose
+    /// the other's start later, and a log keeps the order of its leaders' proposals.
     fn begins_again(&mut self, at: usize, bytes: &[u8]) -> bool {
         let Ok(Command::Move(MoveCommand { shard, epoch, step })) = proto::decode(bytes) else {
             panic!("not a step")
@@ -394,7 +392,7 @@ impl World {
         }
     }
 
-    /// Goes on with the copy, or begins another.
+    /// Continues the copy, or starts another.
     fn copy(&mut self, shard: ShardId, bytes_max: usize, at_once: bool) {
         let moving = &self.moves[&shard];
         let (epoch, from, to) = (moving.epoch, moving.from, moving.to);
@@ -454,8 +452,8 @@ impl World {
         }
     }
 
-    /// Goes on with a copy that the destination knows and this driver does not: behind two empty pieces, so
-    /// that no piece that was ever handed out for it is taken in any more.
+    /// Resumes a copy that the destination knows and this driver does not, after two empty chunks, so that no earlier chunk
+    /// of it is accepted any more.
     fn resume(&mut self, shard: ShardId, copy: ShardCopyId, next: u64, bytes_max: usize) -> bool {
         let moving = &self.moves[&shard];
         let (epoch, from, to) = (moving.epoch, moving.from, moving.to);
@@ -511,7 +509,7 @@ impl World {
         }
     }
 
-    /// Everything comes to its end: moves arrive or are called off, and all writes are answered.
+    /// Runs to completion: moves finish or are cancelled, and all writes are answered.
     fn end(&mut self) {
         for shard in (0..SHARDS).map(ShardId) {
             let mut left = 10_000;
@@ -542,7 +540,7 @@ impl World {
         (0..SHARDS).map(|shard| self.machines[at].lifecycle(ShardId(shard))).collect()
     }
 
-    /// Each shard is, wherever it is, what it is in the model, and nowhere else anything is held of it.
+    /// Each shard equals the model's at its owner, and no other machine holds any of it.
     fn compare(&self) {
         for (&shard, &owner) in &self.owners {
             let view = |machine: &KvMachine| machine.shards().find(|view| view.shard == shard);
@@ -573,9 +571,9 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever the network, drivers and restarts do: no shard is ever served twice, in the end each is
-    /// served once with just what was written to it, the same key in several spaces with a life in each, every
-    /// stamped write took effect once, and a client that retries hears the same from the new owner.
+    /// Whatever the network, drivers and restarts do: no shard is ever served twice, and in the end each is served once with
+    /// exactly its writes; equal keys in different spaces stay independent, every stamped write took effect once, and a
+    /// retry gets the same reply from the new owner.
     #[test]
     fn shards_move_whole(events in prop::collection::vec(event(), 1..600)) {
         let mut world = World::new();
@@ -609,8 +607,8 @@ fn moves_arrive() {
     world.end();
 }
 
-/// A source's other replica goes on with a copy, whatever changed meanwhile on either side of what was handed
-/// out: keys written, gone, come and gone again, and it is taken in whole.
+/// Another replica of the source resumes a copy, and the destination gets all of it, whichever keys were written or deleted
+/// meanwhile on either side of the copy's position.
 #[test]
 fn another_replica_goes_on() {
     let write = |kind: u8, key: &[u8], fill: u8| Write {

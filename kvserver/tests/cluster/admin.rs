@@ -1,4 +1,4 @@
-//! Groups come and go over HTTP while their keys stay.
+//! Groups are added and removed over HTTP without losing keys.
 
 use crate::fleet::{Fleet, NODES, Settings, eventually};
 use reqwest::Method;
@@ -30,14 +30,14 @@ async fn assert_all(fleet: &Fleet, value: &str) {
     }
 }
 
-/// Has a node carry a change out, and tells what it answered.
+/// Sends a change to a node and returns the response.
 async fn change(fleet: &Fleet, node: u64, method: Method, path: &str, body: &'static str) -> Value {
     let answer = fleet.door(node).ask(method, path, &[], body).await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer.json()
 }
 
-/// The map of every node once all are at `epoch` or later and no shard is on its way.
+/// Every node's map, once all are at `epoch` or later and no shard is moving.
 async fn settled(fleet: &Fleet, epoch: &Value) -> Value {
     eventually("no shard moves pending", async || {
         let mut map = Value::Null;
@@ -58,8 +58,8 @@ fn owners(map: &Value) -> BTreeSet<u64> {
     map["shard_runs"].as_array().unwrap().iter().map(|run| run[2].as_u64().unwrap()).collect()
 }
 
-/// The controller's own group is looked at like any other: its replicas stand in the status under id 0 and in the
-/// metrics, with all that a group has but keys.
+/// The controller group is reported like any other: its replicas appear under id 0 in the status and in the metrics, with
+/// everything but keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_controllers_group_is_shown() {
     let fleet = Fleet::start(Settings::default()).await;
@@ -77,7 +77,7 @@ async fn the_controllers_group_is_shown() {
     }
 }
 
-/// A node that says that a change was made shows it: the controller's leader, and those that follow it.
+/// A node that acknowledges a change also shows it, whether it leads the controller or follows.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_shows_the_change_that_it_answered() {
     let fleet = Fleet::start(Settings::default()).await;

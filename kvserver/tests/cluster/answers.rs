@@ -1,4 +1,4 @@
-//! Every answer to a write is the truth: done is there for ever, none is never there, unknown may be.
+//! Write outcomes are accurate: acknowledged writes persist, `none` never takes effect, and `unknown` may.
 
 use crate::door::{Answer, Door};
 use crate::fleet::{Fleet, NODES, Settings, others};
@@ -11,9 +11,9 @@ async fn put(door: &Door, key: &str, timeout_ms: u64) -> Answer {
     door.ask(Method::PUT, &format!("/v1/kv/{key}?timeout={timeout_ms}"), &[], key.to_owned()).await
 }
 
-/// While the leader is cut off, writes through it are refused or unknown, writes through the others go on; once it
-/// is back, all that was acknowledged is there and nothing of what was said to have had no effect. Some of what was
-/// unknown is there: the leader was deaf at first, so that its followers held what it could not acknowledge.
+/// While the leader is partitioned, writes through it are rejected or unknown and writes through other nodes succeed. After
+/// healing, every acknowledged write exists and none reported as without effect does. Some unknown writes exist: the
+/// partition was one-way at first, so followers stored entries that the leader could not acknowledge.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cut_off_leader_tells_the_truth() {
     let fleet = Fleet::start(Settings::default()).await;
@@ -118,8 +118,8 @@ async fn keyed_appends_take_effect_once() {
     assert_eq!(tokens, expected);
 }
 
-/// A name is for one request for a key, whichever node hears of it: another value, method or condition is
-/// refused, alone and in a batch, and changes nothing, while another key is another request.
+/// An idempotency key identifies one request per key on every node: reuse with another value, method or condition is
+/// rejected without effect, alone or in a batch. Reuse for another key is a new request.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_given_twice_is_found_out() {
     let fleet = Fleet::start(Settings::groups(2)).await;

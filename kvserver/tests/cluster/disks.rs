@@ -7,11 +7,11 @@ use reqwest::Method;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Within this time a node that must stop says so.
+/// The time within which a node that must stop reports it.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A node whose disk was wiped votes nowhere as long as the cluster counts on the lost disk, and says what it
-/// waits for; the others go on, but not with its voice.
+/// A node with a wiped disk does not vote while the cluster still counts on the lost disk, and reports what it waits for;
+/// the others continue without its vote.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_stays_out() {
     let mut fleet = Fleet::start(Settings::default()).await;
@@ -33,8 +33,8 @@ async fn a_wiped_node_stays_out() {
     assert!(!alone.is_done(), "n1 is one of three, with an old voter whose disk is lost: {alone:?}");
 }
 
-/// A node that was wiped and has joined anew is ready only once every group, the controller's own among them, has its
-/// three voters again; from then on another node may be missed.
+/// A wiped node that has rejoined is ready only once every group, including the controller, has three voters again; from
+/// then on another node may fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_is_ready_with_its_votes() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
@@ -56,8 +56,8 @@ async fn a_wiped_node_is_ready_with_its_votes() {
     assert!(set.is_done(), "the controller decides: {set:?}");
 }
 
-/// A directory that was put back from an older copy is emptied only where the others go on without it when its node starts:
-/// until then it may be all that is left.
+/// A directory restored from an older copy is emptied only if the other nodes can continue without it when its node starts:
+/// until then it may be the last copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_is_kept_as_long_as_it_may_be_the_last() {
     let mut fleet = Fleet::start(Settings::default()).await;
@@ -110,8 +110,8 @@ async fn a_failed_disk_stops_its_node() {
     }
 }
 
-/// Shards and groups are fixed when the cluster is born: a node that is told otherwise later does not start,
-/// and starts again as it was.
+/// Shard and group counts are fixed at bootstrap: a node configured with others fails to start, and starts again with the
+/// original ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_shape_of_a_cluster_is_fixed() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
@@ -130,9 +130,8 @@ async fn the_shape_of_a_cluster_is_fixed() {
     assert_eq!(fleet.door(3).value("k").await.unwrap(), "v");
 }
 
-/// First members that were told of different numbers of groups do not serve the same shards twice: a node
-/// that was told otherwise than the one that had the cluster born stops with the reason, and the others
-/// serve.
+/// Initial members configured with different group counts never serve a shard twice: a node that disagrees with the
+/// bootstrapping node stops with the reason, and the others serve.
 #[tokio::test(flavor = "multi_thread")]
 async fn first_members_are_told_the_same() {
     let mut fleet = Fleet::prepare(Settings::groups(2));

@@ -1,4 +1,4 @@
-//! A node's HTTP front end, as curl would meet it.
+//! An HTTP client for a node's front end.
 
 use bytes::Bytes;
 use reqwest::{Client, Method};
@@ -9,14 +9,14 @@ use std::time::Duration;
 /// A test that waits longer hangs: it fails here instead.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The way to one node.
+/// A client for one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Door {
     http: Client,
     address: SocketAddr,
 }
 
-/// What came back.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -37,7 +37,7 @@ impl Answer {
         std::str::from_utf8(&self.body).unwrap()
     }
 
-    /// The status, or a problem's code and outcome.
+    /// The status, with the problem's code and outcome.
     pub(crate) fn said(&self) -> (u16, String, String) {
         let problem = self.json();
         let text = |name: &str| problem[name].as_str().unwrap_or_else(|| panic!("{self:?}")).to_owned();
@@ -48,7 +48,7 @@ impl Answer {
         [200, 201, 204].contains(&self.status)
     }
 
-    /// All that must be the same whichever node answers.
+    /// The parts that must be the same on every node.
     pub(crate) fn essence(&self) -> (u16, Vec<Option<&str>>, &[u8]) {
         let names = [
             "etag",

@@ -1,4 +1,4 @@
-//! The nodes: started, cut apart, stopped, wiped and looked at.
+//! A harness that starts, partitions, stops, wipes and inspects nodes.
 
 use crate::door::Door;
 pub(crate) use crate::wait::eventually;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What must happen, happens within this time even on a busy machine.
+/// The timeout for conditions, long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) const NODES: [u64; 3] = [1, 2, 3];
@@ -20,7 +20,7 @@ pub(crate) const NODES: [u64; 3] = [1, 2, 3];
 /// How many shards the clusters of these tests have.
 pub(crate) const SHARDS: u32 = 16;
 
-/// What the nodes are told beside who they are.
+/// Node settings other than identity.
 #[derive(Clone)]
 pub(crate) struct Settings {
     /// Who the nodes of a [`Fleet`] are.
@@ -55,7 +55,7 @@ impl Settings {
         Self { groups, ..Self::default() }
     }
 
-    /// What one of the `members` of a cluster is told at its birth.
+    /// The bootstrap configuration of one of a cluster's `members`.
     pub(crate) fn node_config(
         &self,
         node: u64,
@@ -88,7 +88,7 @@ pub(crate) fn address(node: u64) -> Address {
     at(&host(node))
 }
 
-/// Where a node is that is on this host.
+/// The addresses of a node on `host`.
 pub(crate) fn at(host: &str) -> Address {
     Address { peer: format!("{host}:1"), http: format!("{host}:2") }
 }
@@ -174,7 +174,7 @@ impl Fleet {
         &self.doors[&node]
     }
 
-    /// Takes a node out, so that it can be stopped while others are asked.
+    /// Removes a node from the fleet, so that it can be stopped while others serve requests.
     pub(crate) fn take(&mut self, node: u64) -> Node {
         self.doors.remove(&node);
         self.nodes.remove(&node).unwrap()
@@ -206,7 +206,7 @@ impl Fleet {
         self.network.partition(&[&host(node)], &others);
     }
 
-    /// Loses all that its peers send to a node: it goes on telling them, and hears nothing back.
+    /// Drops all messages from its peers to a node; its own messages still arrive.
     pub(crate) fn deafen(&self, node: u64) {
         self.peers(node).for_each(|other| self.network.cut(&host(other), &host(node)));
     }
@@ -215,7 +215,7 @@ impl Fleet {
         self.network.heal();
     }
 
-    /// One replica's status, as the node tells it.
+    /// One replica's status, as its node reports it.
     pub(crate) async fn replica(&self, node: u64, group: u64) -> Value {
         let status = self.door(node).get("/v1/status").await.json();
         let groups = status["groups"].as_array().unwrap();

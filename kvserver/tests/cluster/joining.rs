@@ -1,4 +1,4 @@
-//! Nodes join a cluster that runs, are drained, removed, wiped, take one another's places, and come back elsewhere.
+//! Nodes join a running cluster, and are drained, removed, wiped, replaced, and restarted at other addresses.
 
 use crate::door::Door;
 use crate::fleet::{Fleet, NODES, SHARDS, Settings, address, at, eventually};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// How long a silent node lives on in these tests, in milliseconds: several signs of life.
+/// How long until a silent node counts as dead in these tests, in milliseconds: several heartbeats.
 const DEAD_AFTER_MS: u64 = 5_000;
 
 /// The configuration of a node that joins by asking `seeds`.
@@ -77,7 +77,7 @@ async fn voters_are(door: &Door, voters: &[u64]) -> Value {
     .await
 }
 
-/// Removes a node once nothing counts on it any more, the controller included.
+/// Removes a node once no group needs it, including the controller.
 async fn remove(door: &Door, node: u64) {
     eventually(&format!("n{node} can be removed"), async || {
         let (status, answer) = ask(door, Method::DELETE, &format!("/v1/cluster/nodes/{node}"), "").await;
@@ -122,7 +122,7 @@ impl Writer {
         Self { stop, done, task }
     }
 
-    /// Waits until `more` appends were acknowledged since now.
+    /// Waits until `more` further appends are acknowledged.
     async fn goes_on(&self, more: usize) {
         let before = self.done.load(Ordering::Relaxed);
         eventually("the writer goes on", async || {
@@ -131,7 +131,7 @@ impl Writer {
         .await;
     }
 
-    /// Stops it; what the key must hold.
+    /// Stops the writer; returns the key's expected value.
     async fn finish(self) -> String {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.unwrap();
@@ -139,8 +139,8 @@ impl Writer {
     }
 }
 
-/// A node joins by asking one other, is given replicas and leaders where placement says so, serves every key,
-/// and starts again by what its disk remembers, though its seed is gone.
+/// A node joins through one seed, gets replicas and leaderships by placement, serves every key, and restarts from its disk
+/// although its seed is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_and_returns() {
     let mut fleet = Fleet::start(Settings::groups(4)).await;
@@ -171,9 +171,8 @@ async fn a_node_joins_and_returns() {
     assert!(fleet.door(4).put("k", "w").await.is_done());
 }
 
-/// What speaks against joining is said before the disk remembers anything, and the map stays as it was: a
-/// seed that does not answer, another cluster, an id that lives on another disk, an address that is
-/// another's.
+/// A bad join is rejected before anything is stored, and the map is unchanged: an unresponsive seed, another cluster, an id
+/// in use on another disk, another node's address.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_joins_are_refused() {
     let mut fleet = Fleet::start(Settings::default()).await;
@@ -238,9 +237,8 @@ async fn bad_drains_and_removals_are_refused() {
     voters_are(door, &NODES).await;
 }
 
-/// All nodes that a cluster was born with are replaced by others, one after another, the controller's
-/// replicas with the rest, while a client writes: nothing is lost or doubled, and a node that was removed
-/// stops and does not come back.
+/// All initial nodes are replaced one by one, including the controller's replicas, while a client writes: nothing is lost or
+/// duplicated, and a removed node stops and cannot return.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_is_replaced() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
@@ -297,8 +295,8 @@ async fn a_wiped_node_comes_back() {
     assert_eq!(changed.0, 200, "the controller has a quorum: {}", changed.1);
 }
 
-/// A node that was cut off until another had taken its place, on another disk and at another address, stops
-/// once it hears of that, and leaves the number to its successor.
+/// A node that was partitioned until a node with another disk and address replaced it stops when it learns of that, and
+/// leaves its id to the successor.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_replaced_stops() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
@@ -352,8 +350,8 @@ async fn a_copy_from_when_a_node_was_alone_is_emptied() {
     assert_eq!(fleet.door(1).value("k").await.unwrap(), "new");
 }
 
-/// A node on a new disk is not ready before what it lost is rebuilt, though that be on another node, and though it be
-/// started again meanwhile, by when the cluster knows the disk.
+/// A node on a new disk is not ready until its lost replicas are rebuilt, even if that happens on another node, and even if
+/// it restarts after the cluster has recorded the new disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_that_is_started_again_waits() {
     let mut fleet = Fleet::start(Settings::default()).await;
@@ -458,8 +456,7 @@ async fn an_idle_cluster_writes_nothing() {
     assert_eq!(entries().await, before);
 }
 
-/// The configuration of a first member that has come back on `host`, while it is told of others only that they are
-/// where they were at first.
+/// The configuration of an initial member that restarts on `host` and knows only the others' original addresses.
 fn moved(fleet: &Fleet, node: u64, host: &str) -> NodeConfig {
     let mut config = fleet.config(node);
     config.members.insert(NodeId(node), at(host));
@@ -496,8 +493,8 @@ async fn all_are_found(fleet: &mut Fleet, hosts: [&str; 3], configs: [NodeConfig
     }
 }
 
-/// A node that comes back at another address, with its disk and under its number, is found there by all
-/// others without help: it tells them itself. Where it was, nothing answers, not even by a refusal.
+/// A node that restarts at another address with its disk and id announces the address to all others itself. Its old address
+/// does not respond, not even with a refusal.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_comes_back_elsewhere() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
@@ -516,8 +513,8 @@ async fn a_node_comes_back_elsewhere() {
     }
 }
 
-/// Two of three come back elsewhere at once, so that no quorum is at the known addresses, and neither is told
-/// of the other: the third, which was told nothing either, brings them together.
+/// Two of three nodes restart at new addresses at once, so no quorum is at the known ones. No node is configured with the
+/// others' new addresses; the third node reconnects them.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_come_back_elsewhere_at_once() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
@@ -531,8 +528,8 @@ async fn two_nodes_come_back_elsewhere_at_once() {
     assert_eq!(fleet.door(2).value("before").await.unwrap(), "v");
 }
 
-/// Has all three come back at once, each on its own of `hosts` and with what `told` makes of its configuration; they find
-/// each other, and what was written before is there.
+/// Restarts all three nodes at once on `hosts`, with configurations changed by `told`; they find each other and keep their
+/// data.
 async fn all_come_back(hosts: [&str; 3], told: impl Fn(NodeConfig) -> NodeConfig) {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
     assert!(fleet.door(1).put("before", "v").await.is_done());
@@ -543,7 +540,7 @@ async fn all_come_back(hosts: [&str; 3], told: impl Fn(NodeConfig) -> NodeConfig
     assert_eq!(fleet.door(2).value("before").await.unwrap(), "v");
 }
 
-/// The same, each told by `members` that were written anew where all of them are.
+/// The same, with all new addresses in `members`.
 async fn all_come_back_with_new_members(hosts: [&str; 3]) {
     let members: BTreeMap<_, _> = NODES.map(NodeId).into_iter().zip(hosts.map(at)).collect();
     all_come_back(hosts, |config| NodeConfig { members: members.clone(), ..config }).await;
@@ -567,8 +564,8 @@ async fn all_nodes_come_back_elsewhere_with_seeds() {
     .await;
 }
 
-/// All three come back at each other's old addresses, as from a pool that is dealt out anew: none is taken
-/// for the one that was there before, and the map follows.
+/// All three restart at each other's old addresses, as when an address pool is reassigned: none is mistaken for its
+/// predecessor there, and the map follows.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_come_back_in_each_others_places() {
     all_come_back_with_new_members(["n2", "n3", "n1"]).await;

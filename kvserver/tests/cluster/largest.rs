@@ -1,4 +1,4 @@
-//! What may be written may be read: the largest keys and values, through every node and in every way.
+//! The largest keys and values that can be written can be read, through every node and API.
 
 use crate::door::Door;
 use crate::fleet::{Fleet, NODES, Settings, eventually, others};

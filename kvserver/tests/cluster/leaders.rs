@@ -10,8 +10,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
-/// A leader that has lost its quorum stops being ready, and says which group it is about; so does every node
-/// where no quorum is left.
+/// A leader that loses its quorum becomes unready and names the group; so does every node if no quorum is left.
 #[tokio::test(flavor = "multi_thread")]
 async fn readiness_needs_a_quorum() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
@@ -40,7 +39,7 @@ async fn readiness_needs_a_quorum() {
     .await;
 }
 
-/// Nodes in simulated time: however little of the machine they are given, nothing takes longer for them.
+/// Nodes in simulated time, whose timing does not depend on the machine's load.
 struct Timeless {
     clients: Arc<dyn Network>,
     disks: Vec<SimulatedDisk>,

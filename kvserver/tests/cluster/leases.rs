@@ -1,4 +1,5 @@
-//! Leases through any node: what is attached to one goes with it, wherever it is, and no write that demands one outlives it.
+//! Leases through any node: attached keys in any shard expire with the lease, and no write that requires a lease succeeds
+//! after it ends.
 
 use crate::door::Door;
 use crate::fleet::{Fleet, Settings, eventually, keys_of_groups};
@@ -21,7 +22,7 @@ async fn put(door: &Door, key: &str, query: &str, headers: &[(&str, &str)]) -> (
     (answer.status, code)
 }
 
-/// Keys of all groups go when their lease ends, by a word or by time; what was written again since stays.
+/// Keys in all groups are deleted when their lease is revoked or expires; keys rewritten since stay.
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_go_with_their_lease() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
@@ -59,7 +60,7 @@ async fn keys_go_with_their_lease() {
     }
 }
 
-/// A write that demands a lease takes effect only while that is alive, in whatever shard it is; and says what any write says.
+/// A write that requires a lease takes effect only while the lease is alive, in any shard, and gets the usual reply.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_demand_leases() {
     let fleet = Fleet::start(Settings::groups(2)).await;
@@ -107,7 +108,7 @@ async fn keys_have_a_time_to_live() {
     assert!(door.value("kept").await.is_some());
 }
 
-/// Clients have leases kept alive in batches; whatever else shards are asked of leases, nodes alone ask.
+/// Clients can renew leases in batches; all other lease operations on shards are reserved for nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_keep_leases_alive() {
     let fleet = Fleet::start(Settings::groups(2)).await;

@@ -1,5 +1,5 @@
-//! Three whole nodes in one process: simulated disks and peer network, real HTTP on loopback, real time with short
-//! elections. What a caller is told is held against what the cluster keeps.
+//! Three complete nodes in one process: simulated disks and peer network, real HTTP on loopback, real time with short
+//! elections. Responses are checked against what the cluster stores.
 
 #![expect(clippy::unwrap_used, reason = "in a test, a panic is the answer")]
 
@@ -27,7 +27,7 @@ mod wait;
 mod watching;
 mod wire;
 
-/// A client for answers that are told bit by bit.
+/// A client for streamed responses.
 fn http() -> reqwest::Client {
     reqwest::Client::builder().no_proxy().build().unwrap()
 }

@@ -23,8 +23,8 @@ async fn follower_reads_see_what_was_acknowledged() {
     }
 }
 
-/// A follower that is cut off refuses reads that promise freshness, serves stale ones with a lag that grows, refuses
-/// them beyond the lag that the caller allows, and stops being ready; healed, it is as good as before.
+/// A partitioned follower rejects reads that promise freshness, serves stale reads with a growing lag up to the caller's
+/// limit, and becomes unready; it recovers fully after healing.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cut_off_follower_knows_its_lag() {
     let fleet = Fleet::start(Settings::default()).await;

@@ -42,7 +42,7 @@ async fn move_shard(door: &Door, shard: u32, to: u64) {
     .await;
 }
 
-/// What a crowd of callers has been answered.
+/// The results of concurrent callers.
 #[derive(Default)]
 struct Told {
     /// The tokens that were appended, by key.
@@ -51,8 +51,8 @@ struct Told {
     took_us: Vec<u128>,
 }
 
-/// Appends token after token to `key`, through one node after the other, and reads in between, until told to
-/// stop. Every answer must be a success: a caller need not know that anything moves.
+/// Appends tokens to `key` through each node in turn, reading in between, until stopped. Every request must succeed: moves
+/// are invisible to callers.
 async fn caller(doors: Vec<Door>, key: String, name: usize, stop: Arc<AtomicBool>) -> Told {
     let mut told = Told::default();
     for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
@@ -88,8 +88,8 @@ fn times_of(what: &str, mut took_us: Vec<u128>) -> String {
     format!("{what}: {} answers, µs: p50 {p50} p99 {p99} p99.9 {p999} longest {most}", took_us.len())
 }
 
-/// While a shard goes to and fro between groups, callers through every node are answered every request on its
-/// keys, and on those of shards that rest; every append takes effect once and in its caller's order.
+/// While a shard moves back and forth between groups, every request through every node succeeds, for its keys and for other
+/// shards'; every append takes effect once and in its caller's order.
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_do_not_notice_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
@@ -218,8 +218,8 @@ async fn cursors_outlive_groups() {
     }
 }
 
-/// A batch over both groups, one of whose shards moves under it, is answered item by item without a failure;
-/// sent again under the same name through another node it says the same, and nothing is done twice.
+/// A batch over both groups succeeds item by item while one of its shards moves; retried with the same idempotency key
+/// through another node, it gets the same replies and has no second effect.
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_survive_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
@@ -267,8 +267,8 @@ async fn batches_survive_moves() {
     }
 }
 
-/// The same named request, sent to another node after its shard has moved, is answered as it was the first
-/// time and has no second effect; another request under the name is found out there as well.
+/// A request retried with the same idempotency key on another node after a shard move gets its first reply and has no second
+/// effect; a different request with that key is still rejected.
 #[tokio::test(flavor = "multi_thread")]
 async fn names_travel_with_their_shard() {
     let fleet = Fleet::start(Settings::groups(2)).await;
@@ -302,9 +302,8 @@ async fn five_nodes() -> Fleet {
     fleet
 }
 
-/// A leader that is cut off from its group, but not from the node that takes the request, goes on believing
-/// that it leads; the node that asked it in vain asks the others next, whatever it has heard of that leader
-/// before.
+/// A leader that is partitioned from its group, but not from the node that takes the request, still believes that it leads;
+/// after a failed attempt there, that node tries the other replicas, whatever leader it had cached.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_cut_off_is_not_asked_again() {
     let mut fleet = five_nodes().await;

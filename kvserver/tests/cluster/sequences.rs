@@ -5,8 +5,8 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Each number is given once, without a gap, in the order of the writes of each caller; whether the keys are in one shard or in
-/// all. They go on behind the keys that are there, and one that somebody writes by its name meanwhile is left alone.
+/// Each number is issued once, without gaps, in each caller's write order, whether the keys are in one shard or in all.
+/// Numbering continues after existing keys, and a key written directly meanwhile is not overwritten.
 #[tokio::test(flavor = "multi_thread")]
 async fn numbers_have_no_gap() {
     const EACH: u64 = 12;
@@ -60,8 +60,8 @@ async fn numbers_have_no_gap() {
     }
 }
 
-/// A sequence that is raised goes on behind that number, behind those that were taken and behind the keys that are there when
-/// it begins, whichever is the highest.
+/// A raised sequence continues after the highest of: the requested number, the numbers already issued, and the keys that
+/// exist when it starts.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_number_is_lowered() {
     let fleet = Fleet::start(Settings::groups(2)).await;

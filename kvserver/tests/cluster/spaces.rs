@@ -32,14 +32,14 @@ async fn fill(door: &Door, space: &str) {
     }
 }
 
-/// How a node tells of a space.
+/// A space as a node reports it.
 async fn told(door: &Door, space: &str) -> Option<Value> {
     let spaces = ask(door, 200, Method::GET, "/v1/spaces", "").await.json();
     spaces["spaces"].as_array().unwrap().iter().find(|of| of["name"] == space).cloned()
 }
 
-/// A space that is removed while a node is away is gone at once for callers, whichever node they ask; the node that comes
-/// back frees what it still holds of it, and another space by that name begins empty.
+/// A space that is removed while a node is down disappears at once on every other node; the returning node frees its data,
+/// and a new space with that name starts empty.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_space_is_removed_while_a_node_is_away() {
     let mut fleet = Fleet::start(Settings::groups(3)).await;

@@ -6,7 +6,7 @@ use reqwest::Method;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The line of the metrics that counts requests under way.
+/// The metrics line that counts in-flight requests.
 const IN_FLIGHT: &str = "flotilla_http_requests_in_flight ";
 
 /// Elections that take so long that a gap in service tells whether there was one.
@@ -20,8 +20,8 @@ fn slow_elections() -> Settings {
     Settings { raft, ..Settings::default() }
 }
 
-/// When the leader's node is told to stop, a steady writer through another node sees no error, and no gap as long
-/// as an election; what the node itself was asked by then is answered.
+/// When the leader's node shuts down, a steady writer through another node sees no error and no pause as long as an
+/// election; requests that the node has already received are answered.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_leaves_unnoticed() {
     let mut fleet = Fleet::start(slow_elections()).await;
@@ -75,7 +75,7 @@ async fn a_leader_leaves_unnoticed() {
     }
 }
 
-/// Requests that are under way on a node when it is told to stop are answered, and with success.
+/// Requests in flight on a node when it shuts down succeed.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_under_way_are_answered() {
     let mut fleet = Fleet::start(slow_elections()).await;

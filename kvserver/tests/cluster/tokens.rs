@@ -15,7 +15,7 @@ const DISK_BYTES: u64 = 64 << 20;
 /// Within this time a node that starts is ready.
 const READY_TIME: Duration = Duration::from_secs(30);
 
-/// A cluster of one node that asks for tokens, from one life to the next.
+/// A single-node cluster that requires tokens, and can be restarted.
 #[derive(Default)]
 struct Machine {
     disk: SimulatedDisk,
@@ -96,8 +96,8 @@ async fn revoked_tokens_do_not_come_back() {
     node.shutdown(Duration::from_secs(5)).await.unwrap();
 }
 
-/// The record of a node's token is that node's alone: one that was given the same number and is not admitted leaves it as it is,
-/// and the node itself writes it again where it was removed.
+/// Only a node itself writes its token record: a rejected node with the same id leaves it unchanged, and the node rewrites
+/// it if it was removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_keeps_its_record() {
     let (settings, first) = (Settings::default(), fresh_token("first"));

@@ -21,8 +21,8 @@ async fn transact(door: &Door, body: &Value) -> Value {
     answer.json()
 }
 
-/// `then` is carried out where all conditions hold, `else` otherwise, over shards of two groups; what is read is what was
-/// there before.
+/// `then` runs if all conditions hold and `else` otherwise, across shards of two groups; reads see the state before the
+/// transaction.
 #[tokio::test(flavor = "multi_thread")]
 async fn conditions_choose_a_branch() {
     let fleet = Fleet::start(Settings::groups(2)).await;
@@ -55,7 +55,7 @@ async fn conditions_choose_a_branch() {
     }
 }
 
-/// What makes no sense is refused before anything is done, with the place of the fault.
+/// An invalid transaction is rejected before any effect, with the position of the error.
 #[tokio::test(flavor = "multi_thread")]
 async fn senseless_transactions_are_refused() {
     let fleet = Fleet::start(Settings::default()).await;
@@ -76,7 +76,7 @@ async fn senseless_transactions_are_refused() {
     assert_eq!(fleet.door(1).value("k").await, None);
 }
 
-/// Keys that a coordinator held when its node stopped are free again soon, and none of its transactions is done by half.
+/// Keys locked by a coordinator whose node stopped are released soon, and none of its transactions is partly applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_coordinator_leaves_nothing_held() {
     let mut fleet = Fleet::start(Settings::groups(2)).await;
@@ -123,8 +123,8 @@ impl Clock for JumpingClock {
     }
 }
 
-/// A transaction whose coordinator's machine slept before the last shard was asked is called off and done
-/// anew: that shard may have forgotten what became of it.
+/// A transaction whose coordinator's machine was suspended before the last shard was contacted is aborted and retried: that
+/// shard may have forgotten its outcome.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_transaction_outlasts_a_sleep() {
     let clock = Arc::new(JumpingClock { prepared: AtomicU64::new(0), jumps: 1 });

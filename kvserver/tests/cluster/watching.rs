@@ -1,4 +1,4 @@
-//! Watches at any node, while leaders change, nodes restart and shards move: each caller hears of every change once.
+//! Watches on any node deliver every change once across leader changes, restarts and shard moves.
 
 use crate::door::{Answer, Door};
 use crate::fleet::{Fleet, NODES, SHARDS, Settings, address, eventually, host, others};
@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The changes of each shard, in the order in which they were told: revision and key.
+/// Each shard's changes in delivery order: revision and key.
 type Heard = BTreeMap<u64, Vec<(u64, String)>>;
 
-/// Follows all keys from `token` on, at one node after the other, until it has heard `last` changes.
+/// Watches all keys from `token`, at each node in turn, until it has received `last` changes.
 async fn follow(doors: Vec<Door>, mut token: String, last: Arc<AtomicU64>) -> Heard {
     let mut heard = Heard::new();
     let mut count = 0;
@@ -43,8 +43,8 @@ async fn follow(doors: Vec<Door>, mut token: String, last: Arc<AtomicU64>) -> He
     heard
 }
 
-/// Every change is heard once and in order by callers who ask another node each time, while a leader stops and comes back
-/// and shards move to a new group.
+/// Callers that switch nodes on every poll receive every change once and in order, while a leader restarts and shards move
+/// to a new group.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_change_is_heard_once() {
     const ROUNDS: usize = 60;
@@ -117,15 +117,15 @@ pub(crate) async fn event(stream: &mut reqwest::Response, read: &mut String) -> 
     }
 }
 
-/// Waits until the replica at `door` has carried out a write of `key`, which another may have answered.
+/// Waits until the replica at `door` has applied a write of `key`, which another node may have acknowledged.
 async fn reach(door: &Door, key: &str, written: &Answer) {
     let token = written.header("flotilla-token").unwrap();
     let read = door.ask(Method::GET, &format!("/v1/kv/{key}"), &[("flotilla-token", token)], "").await;
     assert!([200, 404].contains(&read.status), "{}", read.text());
 }
 
-/// Browsers hear of changes as server-sent events, with the values that they asked for, and go on from the last id after
-/// their connection broke; other spaces are others, and what makes no sense is refused at once.
+/// Browsers receive changes as server-sent events with the requested values, and resume from the last id after a disconnect;
+/// spaces are separate, and invalid requests are rejected at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_go_on_where_they_stopped() {
     let fleet = Fleet::start(Settings::groups(2)).await;
@@ -182,7 +182,7 @@ async fn token_of(door: &Door, key: &str) -> String {
     begun["token"].as_str().unwrap().to_owned()
 }
 
-/// Whoever has no time to wait hears of a change of its key, however many changes of others the shard has had before it.
+/// A watch that does not wait still gets its key's change, however many changes to other keys precede it in the shard.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_is_found_behind_many_others() {
     let fleet = Fleet::start(Settings::default()).await;
@@ -200,7 +200,7 @@ async fn a_change_is_found_behind_many_others() {
     assert_eq!(heard["changes"][0]["key"], key, "{heard}");
 }
 
-/// Whoever watched before the cluster was restored hears that changes are forgotten, and then of those that follow.
+/// A watch that began before a restore reports that its history is lost, then delivers later changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_says_that_changes_are_forgotten() {
     let (before, after) = (Fleet::start(Settings::default()).await, Fleet::start(Settings::default()).await);
@@ -219,8 +219,8 @@ async fn a_restored_cluster_says_that_changes_are_forgotten() {
     }
 }
 
-/// A watch at a node that does not hear its group's leader hears of changes from another replica, and ends where the node
-/// reaches none.
+/// A watch at a node that is cut off from its group's leader gets changes from another replica, and ends if the node reaches
+/// none.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_passes_by_a_replica_that_is_cut_off() {
     let fleet = Fleet::start(Settings::default()).await;

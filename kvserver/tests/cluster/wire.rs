@@ -57,7 +57,7 @@ async fn a_batch_sent_again_takes_effect_once() {
     assert!(replies.iter().all(|again| *again == replies[0]), "{replies:?}");
 }
 
-/// What is wrong with a batch is said, of the whole or of the item; nothing is done of it and nothing breaks.
+/// An invalid batch or item is rejected with the reason, without effect and without a crash.
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_batches_are_refused() {
     let fleet = Fleet::start(Settings::groups(2)).await;
@@ -112,8 +112,7 @@ async fn a_batch_without_time_has_no_effect() {
     assert_eq!(door.value("late").await, None);
 }
 
-/// Many scans in one batch are answered as far as one reply has room, and the caller asks again for the rest:
-/// the answer is bounded for every request.
+/// Many scans in one batch are answered up to the size limit of one reply, and the caller retries the rest.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_scans_share_one_answer() {
     let fleet = Fleet::start(Settings::groups(2)).await;

@@ -1,5 +1,4 @@
-//! What stands in for the controller behind a front end that has no node: its pure machine, with a cluster that
-//! has just been born.
+//! A controller stub for a front end without a node: the pure state machine, with a newly bootstrapped cluster.
 
 use proto::{BootstrapConfig, ControllerChange, ControllerCommand, Incarnation, NodeId, NodeSpec};
 use shardctrler::Controller;

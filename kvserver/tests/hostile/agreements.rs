@@ -6,8 +6,8 @@ use proto::{
     TransactionStep, Write, WritePrecondition,
 };
 
-/// What leaves the shard with records of every kind of its own: a lease with a key, a key for a while, a transaction that has
-/// prepared, one that was committed, one that was called off, and a number.
+/// Commands that leave the shard with every kind of internal record: a lease with a key, a key with a TTL, a prepared, a
+/// committed and an aborted transaction, and a sequence number.
 pub fn agreements(shard: ShardId) -> Vec<Vec<u8>> {
     let (space, key) = (SpaceId::DEFAULT, &b"own"[..]);
     let lease = LeaseId::new(shard, 1);

@@ -187,8 +187,8 @@ impl Service for Node {
     }
 }
 
-/// Sends `said` on one connection, and returns what is answered until the front end closes it. Nothing may
-/// panic, and nothing may be an error of the front end's own making; the next caller is served.
+/// Sends `said` on one connection, and returns the response bytes up to the close. Nothing may panic, no response may be an
+/// internal error, and the next client is served.
 pub fn ask(said: &[u8]) -> Vec<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     panics::none_in(|| {

@@ -1,13 +1,13 @@
-//! Commands that this build can read, and not carry out.
+//! Commands that this build can decode but not execute.
 
 use proto::{Command, MoveCommand, MoveStep, Operation, TransactionStep};
 
-/// The formats of pieces of a copy that this build reads: without other spaces than `default`, with them, and with what shards
-/// keep for themselves.
+/// The snapshot chunk formats that this build reads: with only the space `default`, with other spaces, and with shards'
+/// internal records.
 const FORMATS: [u8; 3] = [2, 3, 4];
 
-/// Whether a command brings in a piece of a copy in another format, or a step of a transaction that is none. A machine stops
-/// there, as at bytes that are no command.
+/// Whether a command imports a chunk in another format, or has an invalid transaction step. A state machine stops at it, as
+/// at bytes that are no command.
 pub fn is_of_a_later_build(command: &Command<'_>) -> bool {
     match command {
         Command::Move(MoveCommand { step: MoveStep::ImportPiece { bytes, .. }, .. }) => {

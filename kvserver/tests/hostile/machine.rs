@@ -1,5 +1,5 @@
-//! Commands and pieces of copies for the key/value machine, as a log or another node hands them over. Also
-//! what fuzzing runs.
+//! Commands and snapshot chunks for the key/value state machine, as a log or another node supplies them. The fuzzer also
+//! runs these.
 
 #[path = "agreements.rs"]
 mod agreements;
@@ -67,8 +67,7 @@ pub fn pieces() -> Vec<Vec<u8>> {
     std::iter::from_fn(|| Some(machine.copy_next(copy, 64).bytes).filter(|bytes| !bytes.is_empty())).collect()
 }
 
-/// Has a machine that works load a piece, and one that is new; what passes for a piece leaves a machine that
-/// works.
+/// Loads a chunk into a running and a new state machine; an accepted chunk leaves a working one.
 pub fn load(piece: &[u8]) {
     panics::none_in(|| {
         for mut machine in [KvMachine::new(), machine()] {
@@ -91,12 +90,12 @@ fn step(step: MoveStep<'_>) -> Vec<u8> {
     proto::encode(&Command::Move(MoveCommand { shard: ShardId(SHARDS), epoch: Epoch(2), step }))
 }
 
-/// Whether this build can carry the command out, where the bytes are one.
+/// Whether the bytes are a command that this build can execute.
 fn is_ours(command: &[u8]) -> bool {
     proto::decode(command).is_ok_and(|command| !is_of_a_later_build(&command))
 }
 
-/// Has a machine carry out a command, where this build can: at others it stops, as it is meant to.
+/// Applies a command if this build can execute it; at other commands a state machine stops by design.
 pub fn apply(command: &[u8]) {
     if is_ours(command) {
         panics::none_in(|| drop(machine().apply(at(1_000), command)));

@@ -1,6 +1,5 @@
-//! Hostile bytes at the front end and at the machine: whatever is sent is answered as it deserves, and what
-//! is no piece of a copy is refused. Nothing panics, no answer is an error of the front end's own making, and
-//! no more memory is held than was sent.
+//! Hostile bytes at the front end and the state machine: every request gets a fitting response, and invalid snapshot chunks
+//! are rejected. Nothing panics, no response is an internal error, and memory use is bounded by the bytes received.
 
 #[path = "../../../proto/tests/hostile/damage.rs"]
 mod damage;
@@ -16,8 +15,8 @@ use memory::Bound;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// What a front end takes by itself, with its buffers and the answers to the requests here, and what it takes
-/// for each byte that it is sent. A batch in JSON is the dearest: an operation of ten bytes.
+/// A front end's fixed memory for buffers and these responses, and its memory per request byte. A JSON batch costs most: one
+/// operation in ten bytes.
 const BOUND: Bound = Bound { own: 4 << 20, each: 64 };
 
 /// The same for the machine, for each byte of a piece: a key of one byte is a key.
@@ -27,7 +26,7 @@ fn bounded(said: &[u8]) -> Vec<u8> {
     BOUND.hold(said, || http::ask(said))
 }
 
-/// Each sample is answered as something that was understood: only what does not fit the moment is refused.
+/// Each sample is understood: only requests that conflict with the current state are rejected.
 #[test]
 fn samples_are_understood() {
     let mut refused = Vec::new();
@@ -111,8 +110,8 @@ fn word() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// At a piece of a later build's a machine stops rather than to answer as no other replica would: no leader
-/// has it carry such a command out here.
+/// A state machine stops at a chunk from a later build rather than diverge from other replicas, so this harness does not
+/// apply such commands.
 #[test]
 fn later_pieces_are_not_carried_out() {
     machine::apply(&machine::import_piece(&[u8::MAX]));
@@ -121,7 +120,7 @@ fn later_pieces_are_not_carried_out() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Any bytes are answered or not worth an answer.
+    /// Arbitrary bytes get a response or are ignored.
     #[test]
     fn arbitrary_bytes(said in prop::collection::vec(any::<u8>(), 0..300)) {
         bounded(&said);
@@ -153,7 +152,7 @@ proptest! {
         bounded(&[head.as_bytes(), &body].concat());
     }
 
-    /// A machine takes a damaged piece in, or refuses it, within what the piece's bytes may take.
+    /// A state machine loads or rejects a corrupted chunk, within the memory bound for its size.
     #[test]
     fn damaged_pieces(piece in damaged(machine::pieces())) {
         MACHINE_BOUND.hold(&piece, || machine::load(&piece));

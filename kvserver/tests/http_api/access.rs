@@ -1,4 +1,4 @@
-//! Who may do what, on every route that there is.
+//! Authorization on every route.
 
 use crate::Stand;
 use crate::wire::{Answer, patiently};
@@ -139,7 +139,7 @@ async fn a_narrow_token_opens_nothing_else() {
     assert_eq!(stand.fake.calls(), 0);
 }
 
-/// Each key of a request is looked at, wherever it stands.
+/// Every key of a request is authorized, wherever it appears.
 #[tokio::test]
 async fn each_key_is_looked_at() {
     let stand = Stand::asking(authenticator()).await;
@@ -186,7 +186,7 @@ async fn each_key_is_looked_at() {
     }
 }
 
-/// Binary batches, as the client sends them, are looked at like others.
+/// Binary batches, as the client sends them, are authorized like others.
 #[tokio::test]
 async fn binary_batches_are_looked_at() {
     let stand = Stand::asking(authenticator()).await;
@@ -206,8 +206,8 @@ async fn binary_batches_are_looked_at() {
     }
 }
 
-/// A token for some keys uses the leases that it was granted, and no other's, by whatever way it asks; who may write all keys
-/// uses all.
+/// A token limited to some keys can use only the leases granted to it, by any route; a token that may write all keys can use
+/// all.
 #[tokio::test]
 async fn leases_are_their_tokens_own() {
     let stand = Stand::asking(authenticator()).await;
@@ -240,8 +240,7 @@ async fn leases_are_their_tokens_own() {
     asked("app", "DELETE /v1/leases/7", 200).await;
 }
 
-/// What admins write where it stands who may do what is in the audit log, whatever way it takes, and so is what a new token
-/// may do; no secret is.
+/// Admins' writes to permission data are audited by any route, as are a new token's permissions; no secret is.
 #[tokio::test]
 async fn what_decides_rights_is_written_down() {
     let authenticator = authenticator();
@@ -274,8 +273,7 @@ async fn what_decides_rights_is_written_down() {
     assert_eq!(deeds.try_recv().unwrap().what, "put access/{tokens}/x");
 }
 
-/// A request that waits ends with its caller's token, at the node's own paths and at others; what was read for it by then is not
-/// told.
+/// A waiting request ends when its token does, on built-in and mounted routes; data already read for it is not returned.
 #[tokio::test]
 async fn what_waits_ends_with_its_token() {
     let authenticator = authenticator();
@@ -309,7 +307,7 @@ async fn what_waits_ends_with_its_token() {
     assert_eq!(tokio::join!(ask("GET /v1/kv/app/1"), released).0, 401);
 }
 
-/// While tokens are optional, who has none does everything but decide who has one, as soon as there is an admin who has.
+/// While tokens are optional, anonymous callers may do everything except manage tokens, once an admin token exists.
 #[tokio::test]
 async fn strangers_make_no_tokens() {
     let stand = Stand::asking(in_mode(TokenMode::Optional)).await;
@@ -325,8 +323,8 @@ async fn strangers_make_no_tokens() {
     }
 }
 
-/// A new secret is for as long as the old one was made for, counted anew, however much of that is over, unless its maker says
-/// otherwise; what is for ever stays so.
+/// A new secret gets the old one's full lifetime, counted from now, unless the request says otherwise; an unlimited lifetime
+/// stays unlimited.
 #[tokio::test]
 async fn a_new_secret_lasts_as_the_old_one() {
     let stand = Stand::asking(authenticator()).await;
@@ -349,7 +347,7 @@ async fn a_new_secret_lasts_as_the_old_one() {
     }
 }
 
-/// The last admin's token ends only where its end is meant; another's goes without a question.
+/// Ending the last admin's token must be explicit; other tokens need no confirmation.
 #[tokio::test]
 async fn the_last_admin_stays() {
     let stand = Stand::asking(authenticator()).await;

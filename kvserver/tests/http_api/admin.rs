@@ -1,4 +1,4 @@
-//! What operators ask of the controller's map, against a real controller behind a fake node.
+//! Admin requests for the shard map, against a real controller behind a fake node.
 
 use crate::Stand;
 use crate::wire::Answer;
@@ -65,7 +65,7 @@ fn none(status: u16, code: &str) -> (u16, String, String) {
     (status, code.into(), "none".into())
 }
 
-/// The map tells all that operators follow, and that of an earlier epoch is what was.
+/// The map has everything that operators monitor, and an earlier epoch's map is unchanged.
 #[tokio::test]
 async fn the_map_now_and_then() {
     let stand = stand().await;
@@ -85,7 +85,7 @@ async fn the_map_now_and_then() {
     assert_eq!(stand.ask("GET /v1/cluster/map?epoch=x", &[], b"").await.code(), "bad_request");
 }
 
-/// Every change changes what it says, and answers the epoch from which it holds.
+/// Every change takes effect and returns the epoch from which it applies.
 #[tokio::test]
 async fn changes_change() {
     let stand = stand().await;
@@ -145,7 +145,7 @@ async fn spaces_change() {
     assert_eq!(refused(&gone), none(404, "unknown_space"));
 }
 
-/// A plan names the moves and changes nothing; what it planned comes true at the epoch that it names.
+/// A plan lists the moves and changes nothing; the change then has the planned result at the named epoch.
 #[tokio::test]
 async fn plans_come_true() {
     let stand = stand().await;
@@ -169,7 +169,7 @@ async fn plans_come_true() {
     assert_eq!(json!(to_come), plan["moves"]);
 }
 
-/// A change that was decided by another epoch changes nothing, and neither does one whose condition is no epoch.
+/// A change conditional on another epoch has no effect, nor has one whose condition is not an epoch.
 #[tokio::test]
 async fn conditions_are_epochs() {
     let stand = stand().await;
@@ -184,7 +184,7 @@ async fn conditions_are_epochs() {
     assert_eq!(map(&stand).await, before);
 }
 
-/// What is wrong in itself is refused before the controller hears of it.
+/// A malformed request is rejected before it reaches the controller.
 #[tokio::test]
 async fn malformed_requests() {
     let stand = stand().await;
@@ -229,7 +229,7 @@ async fn malformed_requests() {
     assert_eq!(map(&stand).await, before);
 }
 
-/// Each refusal of the controller comes with its own code, and a lost answer is never softened.
+/// Each controller error has its own code, and a lost reply is never reported as having no effect.
 #[tokio::test]
 async fn refusals_are_told_apart() {
     use ControllerError as Of;

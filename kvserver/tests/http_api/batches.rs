@@ -136,8 +136,8 @@ async fn what_goes_with_a_batch() {
     assert_eq!(call.answer_bytes_max, kvserver::HttpConfig::default().answer_bytes_max);
 }
 
-/// A binary batch goes through byte for byte, and what the node refuses as a whole is a problem. The answer
-/// tells the version of the map that the node knows, and how many operations it sent on, where it sent any.
+/// A binary batch passes through byte for byte, and a rejection of the whole batch is a problem response. The response has
+/// the node's map epoch, and the number of forwarded operations if there were any.
 #[tokio::test]
 async fn binary() {
     let stand = Stand::new().await;

@@ -1,4 +1,4 @@
-//! What a web page can have its visitor's browser ask, and what all other clients can go on asking.
+//! Requests that a web page can make a browser send, and requests that other clients can still send.
 
 use crate::Stand;
 use crate::wire::Wire;
@@ -11,7 +11,7 @@ async fn say(stand: &Stand, head: &str) -> crate::wire::Answer {
     wire.answer(head.starts_with("HEAD ")).await
 }
 
-/// A page that led a browser here by a name of its own reads nothing and changes nothing, and is told why.
+/// A DNS rebinding request reads and changes nothing, and gets the reason.
 #[tokio::test]
 async fn a_name_that_was_made_to_lead_here() {
     let stand = Stand::new().await;
@@ -32,8 +32,7 @@ async fn a_name_that_was_made_to_lead_here() {
     assert_eq!(say(&stand, "GET /v1/kv HTTP/1.1\r\nhost: evil.example").await.status, 403);
 }
 
-/// Whatever a page of another site can send without asking first is refused and does nothing; where a browser asks first,
-/// it is not told that the page may.
+/// Cross-site requests without a preflight are rejected without effect, and preflights are not granted.
 #[tokio::test]
 async fn pages_of_other_sites() {
     let stand = Stand::new().await;
@@ -90,7 +89,8 @@ async fn without_a_host() {
     }
 }
 
-/// A body whose encoding would be lost is refused; one that says that it has none is taken, and any type is.
+/// A body whose content encoding would be lost is rejected; a body that declares no encoding is accepted, with any content
+/// type.
 #[tokio::test]
 async fn labels_of_bodies() {
     let stand = Stand::new().await;

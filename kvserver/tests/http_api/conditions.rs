@@ -43,7 +43,7 @@ async fn matrix() {
     }
 }
 
-/// A reader that has the value already is told so without it, by the same headers as with it.
+/// A reader that already has the value gets the same headers without the body.
 #[tokio::test]
 async fn not_modified() {
     let stand = Stand::new().await;
@@ -64,7 +64,7 @@ async fn not_modified() {
     }
 }
 
-/// A tag is that of one value: after a key was deleted and created again, the same version is no match.
+/// A tag identifies one value: after a key is deleted and recreated, the same version does not match.
 #[tokio::test]
 async fn lives_are_told_apart() {
     let stand = Stand::new().await;
@@ -136,7 +136,7 @@ async fn bad_conditions() {
     assert_eq!(stand.fake.calls(), 0);
 }
 
-/// What would make a write one of a part, or one that depends on a time, refuses it; a read has no use for them.
+/// A write with a range or date condition is rejected; a read ignores them.
 #[tokio::test]
 async fn parts_and_times() {
     let stand = Stand::new().await;

@@ -53,7 +53,7 @@ fn route(path: &str) -> String {
     if path.starts_with("/v1/kv/") { "/v1/kv/{key}".into() } else { path.into() }
 }
 
-/// Notes what was served, and checks the answer against what the document says of it.
+/// Records what was served, and checks the response against the document.
 fn note(document: &Value, served: &mut Served, line: &str, answer: &Answer) {
     let (_, path) = line.split_once(' ').unwrap();
     note_at(document, served, (line, route(path)), answer);
@@ -140,7 +140,7 @@ async fn every_status_of_every_route() {
     assert_eq!(served, documented);
 }
 
-/// Every path of tokens, done and refused in every way.
+/// Every token route, with success and every error.
 async fn keep_tokens(stand: &Stand, document: &Value, served: &mut Served) {
     let json = ("content-type", "application/json");
     let new: &[u8] = br#"{"name":"t","role":"read"}"#;
@@ -166,7 +166,7 @@ async fn keep_tokens(stand: &Stand, document: &Value, served: &mut Served) {
     note(document, served, line, &wire.answer(false).await);
 }
 
-/// The path of backups, answered and refused in every way.
+/// The backup route, with success and every error.
 async fn back_up(stand: &Stand, document: &Value, served: &mut Served) {
     let (line, binary) = ("POST /v1/backup", ("content-type", "application/octet-stream"));
     refuse(stand, document, served, (line, &[binary], b"q"), [Code::Unavailable]).await;
@@ -199,7 +199,7 @@ async fn lack_tokens(document: &Value, served: &mut Served) {
     }
 }
 
-/// No route is so much as looked for where the head is too large.
+/// Oversized headers are rejected before routing.
 async fn refuse_large_heads(stand: &Stand, document: &Value, served: &mut Served) {
     let large = "y".repeat(64 << 10);
     for (path, method, _) in documented(document).into_iter().filter(|(_, _, status)| *status == 431) {
@@ -210,7 +210,7 @@ async fn refuse_large_heads(stand: &Stand, document: &Value, served: &mut Served
     }
 }
 
-/// Every path of keys below `root`, done and refused in every way.
+/// Every key route below `root`, with success and every error.
 async fn use_keys(stand: &Stand, document: &Value, served: &mut Served, root: &str) {
     let binary = ("content-type", "application/vnd.flotilla.batch");
     let json = ("content-type", "application/json");
@@ -279,8 +279,8 @@ fn missing(root: &str) -> Option<Code> {
     (root != "/v1").then_some(Code::UnknownSpace)
 }
 
-/// A request that the node refuses with what every path may meet and with `codes`, and that is refused as it stands: with a
-/// parameter that nobody knows, and from a foreign page.
+/// Sends a request that the node rejects with the common errors and with `codes`, and that the front end rejects with an
+/// unknown parameter and from a cross-site page.
 async fn refuse(
     stand: &Stand,
     document: &Value,
@@ -297,7 +297,7 @@ async fn refuse(
     note(document, served, line, &stand.ask(line, &[PAGE], body).await);
 }
 
-/// The paths of sequences below `root`, done and refused in every way.
+/// The sequence routes below `root`, with success and every error.
 async fn put_next(stand: &Stand, document: &Value, served: &mut Served, root: &str) {
     let line = format!("POST {root}/sequences/jobs/");
     let codes = [Code::InsufficientStorage, Code::LeaseEnded, Code::Contended];
@@ -328,14 +328,14 @@ async fn put_next(stand: &Stand, document: &Value, served: &mut Served, root: &s
     note(document, served, &line, &wire.answer(false).await);
 }
 
-/// The path of last changes below `root`, answered and refused in every way.
+/// The last-change route below `root`, with success and every error.
 async fn last_change(stand: &Stand, document: &Value, served: &mut Served, root: &str) {
     let line = format!("GET {root}/last-change/k");
     refuse(stand, document, served, (&line, &[], b""), [Code::NotFound, Code::NoLeader]).await;
     note(document, served, &line, &stand.ask(&line, &[], b"").await);
 }
 
-/// Every path of leases, done and refused in every way.
+/// Every lease route, with success and every error.
 async fn use_leases(stand: &Stand, document: &Value, served: &mut Served) {
     let grant = "POST /v1/leases";
     let others = [
@@ -351,7 +351,7 @@ async fn use_leases(stand: &Stand, document: &Value, served: &mut Served) {
     }
 }
 
-/// The path of transactions below `root`, done and refused in every way.
+/// The transaction route below `root`, with success and every error.
 async fn transact(stand: &Stand, document: &Value, served: &mut Served, root: &str) {
     let line = format!("POST {root}/txn");
     let json = ("content-type", "application/json");
@@ -367,7 +367,7 @@ async fn transact(stand: &Stand, document: &Value, served: &mut Served, root: &s
     note(document, served, &line, &wire.answer(false).await);
 }
 
-/// The path of watches below `root`, done and refused in every way.
+/// The watch route below `root`, with success and every error.
 async fn watch_keys(stand: &Stand, document: &Value, served: &mut Served, root: &str) {
     let line = format!("GET {root}/watch");
     refuse(stand, document, served, (&line, &[], b""), [Code::NoLeader].into_iter().chain(missing(root)))
@@ -375,7 +375,7 @@ async fn watch_keys(stand: &Stand, document: &Value, served: &mut Served, root: 
     note(document, served, &line, &stand.ask(&format!("{line}?wait=1"), &[], b"").await);
 }
 
-/// Every operators' path, done, refused in every way, and on a node that is full.
+/// Every admin route, with success, with every error, and on a full node.
 async fn administer(stand: &Stand, document: &Value, served: &mut Served) {
     let requests = || [("HEAD /v1/cluster/map", &b""[..])].into_iter().chain(crate::admin::REQUESTS);
     for (line, body) in requests() {
@@ -435,7 +435,7 @@ async fn administer(stand: &Stand, document: &Value, served: &mut Served) {
     }
 }
 
-/// The observing paths answer what the node says.
+/// The monitoring routes return the node's state.
 #[tokio::test]
 async fn observing() {
     let stand = Stand::new().await;
@@ -467,7 +467,7 @@ async fn observing() {
     assert!(count("flotilla_http_sent_bytes_total ") > 100, "{page}");
 }
 
-/// Looks at a node whose locks are held block, and hold up nothing else.
+/// Status reads that block on a node's locks delay no other request.
 #[tokio::test]
 async fn looks_hold_nobody_up() {
     let stand = Stand::new().await;
@@ -486,7 +486,7 @@ async fn looks_hold_nobody_up() {
     }
 }
 
-/// Every histogram of a whole node has, for each of its label sets, a bucket without an end, a sum and a count.
+/// Every histogram of a complete node has a `+Inf` bucket, a sum and a count for each label set.
 #[tokio::test]
 async fn histograms() {
     let address = Address { peer: "n1:1".into(), http: "n1:2".into() };

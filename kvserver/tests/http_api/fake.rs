@@ -1,4 +1,4 @@
-//! A node in memory: the rules of the key/value machine without consensus, and a record of what reached it.
+//! An in-memory node: the key/value rules without consensus, and a record of the calls that it received.
 
 use crate::controller_rig::{born, spec};
 use bytes::Bytes;
@@ -36,14 +36,14 @@ pub(crate) struct State {
     pub(crate) leased: Vec<QualifiedKey<String>>,
     pub(crate) calls: Vec<BatchCall>,
     pub(crate) batches: Vec<Bytes>,
-    /// What every call answers instead of being carried out.
+    /// An error that every call returns instead of executing.
     pub(crate) failure: Option<Error>,
     pub(crate) not_ready: Option<String>,
     pub(crate) lag_ms: u64,
     /// Calls are carried out without being recorded.
     pub(crate) forgets: bool,
     pub(crate) controller: Controller,
-    /// What every question to the controller answers instead of being carried out.
+    /// An error that every controller request returns instead of executing.
     pub(crate) controller_failure: Option<ExecuteError>,
     /// The cluster's, where it is not the latest.
     pub(crate) level: Option<Level>,
@@ -56,7 +56,7 @@ pub(crate) struct Fake {
     held: watch::Sender<bool>,
     /// Calls that wait.
     waiting: watch::Sender<usize>,
-    /// While true, looks at the node block their thread.
+    /// While true, status reads block their thread.
     blind: Mutex<bool>,
     sighted: Condvar,
 }
@@ -109,7 +109,7 @@ impl Fake {
         self.state.lock().unwrap().failure = error.into();
     }
 
-    /// Has a cluster of three nodes, two groups and sixteen shards begin, with a fourth node that drains and a space.
+    /// Bootstraps a cluster of three nodes, two groups and sixteen shards, with a fourth, draining node and a space.
     pub(crate) fn bear(&self) {
         let mut controller = born(3);
         let join = ControllerChange::NodeJoin { node: NodeId(4), spec: spec(4) };

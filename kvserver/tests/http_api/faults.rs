@@ -1,4 +1,4 @@
-//! Requests that are slow, torn or strange.
+//! Slow, truncated and malformed requests.
 
 use crate::Stand;
 use crate::wire::{Wire, patiently};
@@ -27,7 +27,7 @@ async fn slow_head() {
     assert!(String::from_utf8(page.body).unwrap().contains("flotilla_http_heads_timed_out_total 1"));
 }
 
-/// A head that comes drop by drop is no better: each byte does not buy more time.
+/// Headers that arrive byte by byte time out too: a byte does not extend the timeout.
 #[tokio::test]
 async fn dripping_head() {
     let stand = Stand::with(hasty()).await;
@@ -48,8 +48,7 @@ async fn dripping_head() {
     assert!(text.unwrap().starts_with(b"HTTP/1.1 408"));
 }
 
-/// A connection between requests may rest for longer than a head may take, and closes once it has been idle for too
-/// long, without a word.
+/// A connection may idle between requests for longer than the header timeout, and is closed silently at the idle timeout.
 #[tokio::test]
 async fn idle_connections() {
     let config = HttpConfig { header_read_timeout_ms: 1, idle_timeout_ms: 1_500, ..HttpConfig::default() };
@@ -215,7 +214,7 @@ async fn wrong_ways() {
     assert_eq!(stand.fake.calls(), 0);
 }
 
-/// A request that brings the node's code down takes its own connection with it and no other.
+/// A request that causes a panic closes only its own connection.
 #[tokio::test]
 async fn a_panic_is_contained() {
     let stand = Stand::new().await;
@@ -263,8 +262,8 @@ impl Clock for SkewedClock {
     }
 }
 
-/// After the machine has slept, nothing is carried out that was sent before: its sender may have written
-/// elsewhere since. Connections from before are closed, and later ones served.
+/// After the machine was suspended, no earlier request is executed: its sender may have written elsewhere since. Earlier
+/// connections are closed, and new ones are served.
 #[tokio::test]
 async fn nothing_outlives_a_sleep() {
     let clock = Arc::new(SkewedClock::default());

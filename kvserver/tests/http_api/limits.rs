@@ -6,7 +6,7 @@ use kvserver::HttpConfig;
 
 const TOO_LARGE: usize = (1 << 20) + 1;
 
-/// A caller that asks before it sends is told 100 and then served, or refused without having sent anything.
+/// A client that sends `Expect: 100-continue` gets 100 and is served, or is rejected before it sends the body.
 #[tokio::test]
 async fn expect_continue() {
     let stand = Stand::new().await;
@@ -157,8 +157,8 @@ async fn idle_connections_leave() {
     assert_eq!(stand.fake.keys().len(), 10);
 }
 
-/// Beyond the memory for answers that are not sent yet the answer is 429, and says of a write that it may have
-/// happened; small answers always fit, and who reads or leaves makes room.
+/// Beyond the memory limit for unsent responses the status is 429, with an unknown outcome for a write; small responses
+/// always fit, and a client that reads or disconnects frees memory.
 #[tokio::test]
 async fn answer_bytes_in_flight() {
     let stand = Stand::new().await;

@@ -26,8 +26,8 @@ fn hasty() -> HttpConfig {
     HttpConfig { idle_timeout_ms: 200, body_read_timeout_ms: 50, ..HttpConfig::default() }
 }
 
-/// A router whose `/words` says what is sent to the last of the channels, one for each request, as events or, under
-/// `/lines`, as text. A channel is closed once nothing reads it any more.
+/// A router whose `/words` streams what is sent to the latest channel, one per request, as events or, under `/lines`, as
+/// text. A channel closes when its reader is gone.
 fn talker() -> (Router, Arc<Mutex<Vec<mpsc::Sender<Bytes>>>>) {
     let said = Arc::new(Mutex::new(Vec::new()));
     let says = |kind: &'static str| {
@@ -46,7 +46,7 @@ fn talker() -> (Router, Arc<Mutex<Vec<mpsc::Sender<Bytes>>>>) {
     (router, said)
 }
 
-/// Goes on as an echo, for as long as there is something to hear.
+/// Upgrades the connection and echoes until the input ends.
 pub(crate) async fn echo(mut request: Request) -> Response {
     let switched = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
@@ -133,7 +133,7 @@ async fn bodies_are_bounded() {
     slow.closed().await;
 }
 
-/// A stream that has nothing to say for longer than an idle timeout goes on, and so does its connection after it.
+/// A stream that is quiet for longer than the idle timeout stays open, and so does its connection afterwards.
 #[tokio::test]
 async fn streams_may_rest() {
     let (router, said) = talker();
@@ -157,7 +157,7 @@ async fn streams_may_rest() {
     assert_eq!(words.ask("GET /healthz", &[], b"").await.status, 200);
 }
 
-/// Who does not read a stream loses it, and its maker hears of it; so it does when a client leaves a stream at rest.
+/// A client that does not read a stream loses it, and the handler is notified, as it is when a client leaves a quiet stream.
 #[tokio::test]
 async fn streams_are_read_or_end() {
     let (router, said) = talker();
@@ -176,8 +176,8 @@ async fn streams_are_read_or_end() {
     drop(deaf);
 }
 
-/// A stopping front end waits for no stream: events end whole, a text breaks off so that no part passes for all of it, and
-/// another protocol closes.
+/// Shutdown waits for no stream: event streams end cleanly, a text stream is aborted so that it does not look complete, and
+/// an upgraded connection closes.
 #[tokio::test]
 async fn streams_end_with_the_front_end() {
     let (router, said) = talker();

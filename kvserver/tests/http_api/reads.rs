@@ -5,8 +5,8 @@ use crate::wire::Wire;
 use proto::{Code, Consistency, Error};
 use tokio::time::{Duration, Instant};
 
-/// Each consistency reaches the node as what it means, and answers that may be old say how old and from where,
-/// those that find nothing included.
+/// Each consistency level reaches the node, and possibly stale responses report their lag and source, even if they find
+/// nothing.
 #[tokio::test]
 async fn consistency() {
     let stand = Stand::new().await;
@@ -74,7 +74,7 @@ async fn deadlines() {
     }
 }
 
-/// A node that never answers is given up soon after the deadline, and a write's outcome is then unknown.
+/// The front end gives up on an unresponsive node soon after the deadline, and a write's outcome is then unknown.
 #[tokio::test]
 async fn a_silent_node() {
     let stand = Stand::new().await;

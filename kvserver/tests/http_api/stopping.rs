@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 const LONG: Duration = Duration::from_secs(60);
 
-/// A stopping front end finishes what is in flight, closes what rests and takes nothing new.
+/// A front end that shuts down finishes in-flight requests, closes idle connections and accepts nothing new.
 #[tokio::test]
 async fn requests_in_flight_are_finished() {
     let stand = Stand::new().await;
@@ -70,7 +70,7 @@ async fn dropped() {
     assert_eq!(patiently(again).await.local_addr().to_string(), address);
 }
 
-/// A port that is taken, an address that is none and a setting that cannot be are each named.
+/// A port in use, an invalid address and an invalid setting are each named in the error.
 #[tokio::test]
 async fn cannot_start() {
     let stand = Stand::new().await;

@@ -1,4 +1,4 @@
-//! A client that says exactly what it is told, byte by byte: no pooling, no normalised paths, no retries.
+//! A raw HTTP client that sends exactly the given bytes: no pooling, path normalisation or retries.
 
 use std::net::SocketAddr;
 use std::time::Duration;

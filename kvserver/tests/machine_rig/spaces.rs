@@ -1,4 +1,4 @@
-//! Machines that have heard of spaces, and writes in them.
+//! State machines with spaces, and writes in them.
 
 use crate::machine_rig::write;
 use kvserver::machine::KvMachine;
@@ -18,7 +18,7 @@ pub fn write_in(
     }
 }
 
-/// The machine, which has heard of so many spaces beside `default`.
+/// The state machine with `spaces` spaces besides `default`.
 pub fn with_spaces(mut machine: KvMachine, spaces: u32) -> KvMachine {
     let known = KnownSpaces { last: SpaceId(spaces), live: (1..=spaces).map(SpaceId).collect() };
     let answer =

@@ -1,12 +1,11 @@
-//! Clients that append under names of their own, over and over until they are answered, and what they must
-//! read.
+//! Clients that append with their own idempotency keys and retry until answered, and checks of what they read.
 //!
 //! Every append is a token that says whose it is and which: a key's value is then the log of all that took
 //! effect, in order. An acknowledged token stands in it just once from then on; each client's stand in the
 //! order in which it sent them.
 //!
-//! Two judges look at what they saw: this module at each read at once, by the tokens; and at the end the
-//! checker, which knows nothing of tokens, at the whole history, with every answer's version.
+//! Two checks apply: this module checks each read at once by its tokens, and at the end the checker, which knows nothing of
+//! tokens, checks the whole history with every reply's version.
 
 use crate::door::{Answer, Door};
 use checker::{Limits, Operation, Recorder, Verdict};
@@ -45,7 +44,7 @@ pub(crate) struct Clients {
     tasks: JoinSet<()>,
 }
 
-/// Asks whichever node answers, until one does.
+/// Retries on any node until one responds.
 async fn insist(doors: &Doors, method: &Method, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
     loop {
         let door = {
@@ -85,7 +84,7 @@ async fn read(process: u64, doors: &Doors, root: &str, key: &str, history: &Reco
     answer.text().to_owned()
 }
 
-/// Holds what a key was read as against what must stand in it.
+/// Checks a key's value against the tokens that it must contain.
 fn check(key: &str, value: &str, must: &BTreeSet<String>) {
     let tokens: Vec<&str> = value.split_terminator(';').collect();
     let mut seen = BTreeSet::new();

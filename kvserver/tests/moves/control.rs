@@ -1,4 +1,4 @@
-//! Operators slow moves down, have them rest, and call them off.
+//! Operators throttle, pause and cancel moves.
 
 use crate::fleet::eventually;
 use crate::world::World;
@@ -18,8 +18,7 @@ async fn pause(world: &World, paused: bool) {
     world.change(Method::PUT, "/v1/cluster/moves", &format!(r#"{{"paused":{paused}}}"#)).await;
 }
 
-/// Called off before the shard is frozen, a move leaves the source as it was, never frozen, and nothing at
-/// the destination.
+/// A move cancelled before the freeze leaves the source unchanged and never frozen, and nothing at the destination.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_cancel_before_the_freeze_thaws_nothing() {
     let world = World::start(800).await;
@@ -46,7 +45,7 @@ async fn a_cancel_before_the_freeze_thaws_nothing() {
     world.finish().await;
 }
 
-/// Moves that rest copy nothing, go on where they were, and are shown so; a frozen shard does not rest.
+/// Paused moves copy nothing, are shown as paused, and resume where they were; a move with a frozen shard does not pause.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_pause_stops_copies_and_no_freeze() {
     let world = World::start(900).await;

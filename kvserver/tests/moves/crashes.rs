@@ -52,20 +52,20 @@ async fn moves_survive_their_destinations_leader() {
     arrives_over_the_loss_of(Role::Destination, 100).await;
 }
 
-/// Whenever the leader of its source dies, a move arrives, all the same.
+/// A move completes whenever its source's leader crashes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn moves_survive_their_sources_leader() {
     arrives_over_the_loss_of(Role::Source, 200).await;
 }
 
-/// Whenever the controller's leader dies, a move arrives, all the same.
+/// A move completes whenever the controller's leader crashes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn moves_survive_the_controllers_leader() {
     arrives_over_the_loss_of(Role::Controller, 300).await;
 }
 
-/// A move that is called off while the shard is frozen ends where the shard was, whichever node dies on the
-/// way back; the shard thaws after the destination's abort, never before.
+/// A move that is cancelled while the shard is frozen leaves the shard at its source, whichever node crashes during the
+/// rollback; the shard thaws only after the destination's abort.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn cancelled_moves_survive_as_well() {
     let mut world = World::start(400).await;
@@ -103,8 +103,8 @@ async fn cancelled_moves_survive_as_well() {
     world.finish().await;
 }
 
-/// Where a large shard is frozen and its copy dies with the source's leader, and no other replica of the
-/// source can go on with it, the move is given up, so that the shard is served meanwhile; it arrives later.
+/// If a large shard is frozen, its copy is lost with the source's leader, and no other source replica can resume it, the
+/// move is aborted so that the shard is served meanwhile; it arrives later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_large_frozen_shard_is_given_back_where_its_copy_is_lost() {
     let mut world = World::start(500).await;

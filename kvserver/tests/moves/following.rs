@@ -6,8 +6,8 @@ use kvserver::moves::failpoint::Failpoint;
 use proto::ShardState;
 use reqwest::Method;
 
-/// A read that brings the token of a write sees that write, whichever replicas its node has: also where the shard is on its way
-/// back to a group whose replica there has not heard yet that it ever left.
+/// A read with a write's token sees that write, whichever replicas its node has, even while the shard moves back to a group
+/// whose local replica does not know yet that it left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_read_that_follows_a_write_sees_it_while_the_shard_moves_back() {
     let world = World::start(4_100).await;

@@ -1,9 +1,7 @@
-//! For how long a move has writers of its shard wait: whole nodes in virtual time, whose clients reach them
-//! over the simulated network as well.
+//! How long a move blocks writers of its shard: complete nodes in virtual time, with clients on the simulated network too.
 //!
-//! A message takes up to two milliseconds and a sync takes two; what the machine takes to compute is nothing.
-//! So this is the time for which a move has them wait for messages, commits and timers. With a gigabyte, and by
-//! the machine's own clock, `flotilla bench move` measures it.
+//! A message takes up to two milliseconds, a sync takes two, and computation takes no time. The result is thus the time
+//! spent waiting for messages, commits and timers. `flotilla bench move` measures it with a gigabyte in real time.
 
 use crate::connection::Connection;
 use crate::fleet::{SHARDS, Settings, host};
@@ -67,8 +65,7 @@ async fn arrival(connection: &mut Connection, to: u64) {
     }
 }
 
-/// A shard moves to and fro while it is written: between two acknowledged writes there never lie more than
-/// 50 ms.
+/// While a shard moves back and forth under writes, acknowledged writes are never more than 50 ms apart.
 #[tokio::test(start_paused = true)]
 async fn moves_have_writers_wait_for_50_ms_at_most() {
     raftstore::seed(7);
@@ -125,8 +122,8 @@ async fn moves_have_writers_wait_for_50_ms_at_most() {
     }
 }
 
-/// However slow the throttle is, a shard arrives with one copy, though its values are written again meanwhile; and what an operator
-/// allows then counts at once.
+/// However low the throttle, a shard arrives with one copy although its values are rewritten meanwhile; and a new throttle
+/// setting applies at once.
 #[tokio::test(start_paused = true)]
 async fn a_slow_copy_comes_to_its_end() {
     raftstore::seed(7);

@@ -1,4 +1,4 @@
-//! A copy that was begun is gone on with, as long as the node that hands it out lives.
+//! A copy is resumed as long as the node that sends it is alive.
 
 use crate::fleet::eventually;
 use crate::world::World;
@@ -11,8 +11,8 @@ use std::time::Duration;
 const VALUES: usize = 30;
 const VALUE_BYTES: usize = 120 << 10;
 
-/// The destination's new leader goes on with the copy that its machine knows: it begins none, and takes in
-/// only what was missing.
+/// The destination's new leader resumes the copy that its state machine knows: it starts no new one and imports only what
+/// was missing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_new_leader_of_the_destination_goes_on() {
     let mut world = World::start(600).await;
@@ -36,8 +36,8 @@ async fn a_new_leader_of_the_destination_goes_on() {
     world.finish().await;
 }
 
-/// The source's new leader goes on with the copy that its predecessor has begun, even where the shard is
-/// frozen: no other is begun. What was noted for it is forgotten once the move has ended.
+/// The source's new leader resumes its predecessor's copy, even if the shard is frozen, and starts no new one. The copy's
+/// bookkeeping is dropped when the move ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_new_leader_of_the_source_goes_on() {
     let mut world = World::start(650).await;
@@ -67,8 +67,8 @@ async fn a_new_leader_of_the_source_goes_on() {
     world.finish().await;
 }
 
-/// A source whose leader gives the lead away goes on handing the copy out: no other is begun, and none is
-/// needed after the shard was frozen by the new leader.
+/// A source leader that transfers leadership keeps sending the copy: no other copy is started, and none is needed after the
+/// new leader freezes the shard.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_copy_outlives_its_nodes_lead() {
     let world = World::start(700).await;

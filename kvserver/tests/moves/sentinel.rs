@@ -1,4 +1,4 @@
-//! Watches all replicas all the while: no shard is ever served by two groups.
+//! Checks all replicas continuously: no shard is ever served by two groups.
 //!
 //! Whatever a replica has applied is committed. Once any replica of a group is seen to serve a shard since
 //! move `e`, no other group's leader may still say, under a quorum's confirmation that began later, that it

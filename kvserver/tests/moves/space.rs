@@ -1,4 +1,4 @@
-//! What a shard took is given back where it left.
+//! A shard's memory and disk space are freed at the group that it left.
 
 use crate::fleet::{Settings, eventually};
 use crate::world::{GROUPS, World};
@@ -42,9 +42,8 @@ async fn a_shard_that_left_takes_no_memory() {
     world.finish().await;
 }
 
-/// Once a shard has left, the disks of its source give its room back, though nothing is written there that
-/// would make a snapshot due: each replica's snapshot and log take no more than the clients' records and
-/// twice the least log that makes one due.
+/// After a shard has left, its source frees the disk space although no writes trigger a snapshot: each replica's snapshot
+/// and log take at most the clients' records plus twice the minimum log size for a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_shard_that_left_takes_no_disk() {
     const LEAST_LOG: u64 = 1 << 20;

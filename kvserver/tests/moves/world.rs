@@ -32,7 +32,7 @@ const CLIENTS: usize = 4;
 static WORLDS: AtomicU64 = AtomicU64::new(0);
 const WORLD_NODES: u64 = 10;
 
-/// There is one hook for the process, and tests run side by side: it asks that of the node's own world.
+/// The process has one hook and tests run in parallel, so it dispatches to the hook of the node's own world.
 static HOOKS: Mutex<BTreeMap<u64, FailpointHook>> = Mutex::new(BTreeMap::new());
 
 fn hooks() -> MutexGuard<'static, BTreeMap<u64, FailpointHook>> {
@@ -145,7 +145,7 @@ impl World {
         Self::start_with(Settings::groups(GROUPS), seed).await
     }
 
-    /// The same, of nodes that are told otherwise.
+    /// The same, with other node settings.
     pub(crate) async fn start_with(settings: Settings, seed: u64) -> Self {
         Self::start_at(settings, seed, "/v1/kv", async |_| {}).await
     }
@@ -206,7 +206,7 @@ impl World {
         self.fleet.door(self.live()[0]).get("/v1/cluster/map").await.json()
     }
 
-    /// Has the controller make a change, through whichever node gets it done.
+    /// Sends a change to the controller, through any node that succeeds.
     pub(crate) async fn change(&self, method: Method, path: &str, body: &str) {
         eventually(path, async || {
             let door = self.fleet.door(self.live()[0]);
@@ -226,7 +226,7 @@ impl World {
         self.change(Method::DELETE, &format!("/v1/cluster/moves/{shard}"), "").await;
     }
 
-    /// Waits until a live node knows that the move of a shard is called off, and every other with it.
+    /// Waits until all live nodes know that the shard's move is cancelled.
     pub(crate) async fn all_know_of_the_cancel(&self, shard: u32) {
         eventually("all know of the cancel", async || {
             for node in self.live() {
@@ -273,8 +273,8 @@ impl World {
         }
     }
 
-    /// How the moves of a route ended at nodes that live, in no order, once its shard has arrived: the node
-    /// that drove the last of them notes that a little later than the map does.
+    /// The results of a route's moves at live nodes, unordered, once its shard has arrived: the last move's driver records
+    /// its result slightly after the map does.
     pub(crate) async fn ends(&self, route: Route) -> Vec<EndedMove> {
         eventually("the arrival is noted", async || {
             let ended = self.live().into_iter().flat_map(|node| self.fleet.node(node).moves().ended());
@@ -307,7 +307,7 @@ impl World {
         watches.iter().find(|(_, watch)| leads(watch)).map(|(node, _)| *node)
     }
 
-    /// Has the preferred nodes lead all groups, and finds a shard to move.
+    /// Makes the preferred nodes lead all groups, and finds a shard to move.
     pub(crate) async fn route(&self) -> Route {
         eventually("leaders that are spread", async || {
             let map = self.map().await;

@@ -1,8 +1,7 @@
 //! Clusters whose groups have a replica on every node.
 //!
-//! Nodes that meet for the first time have their cluster born with three replicas of each group. A cluster
-//! that was born before its nodes start is what it was born as: so replicas of the controller alone, on the
-//! disks of nodes to come, have it born with as many replicas as there are nodes.
+//! New nodes bootstrap their cluster with three replicas of each group, but a cluster bootstrapped before its nodes start
+//! keeps its shape. So standalone controller replicas, on the future nodes' disks, bootstrap it with one replica per node.
 
 use crate::fleet::{address, host};
 use crate::rack::SHARDS;
@@ -22,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-/// The disks of clusters that were born, by their number of nodes: tests begin with copies of them.
+/// The disks of bootstrapped clusters, by node count: tests start from copies of them.
 static BORN: Mutex<BTreeMap<u64, BTreeMap<u64, SimulatedDisk>>> = Mutex::const_new(BTreeMap::new());
 
 /// The disks of so many nodes whose cluster was born with one group, and with replicas of it on all of them.
@@ -56,7 +55,7 @@ async fn give_birth(disks: &BTreeMap<u64, SimulatedDisk>) {
     }
 }
 
-/// Answers the other midwives, who want to know which build this one runs.
+/// Answers the other bootstrap replicas' requests for this one's build.
 struct Peers(Arc<ControllerHandle>);
 
 impl PeerServices for Peers {

@@ -48,9 +48,8 @@ impl Deref for Cluster {
     }
 }
 
-/// Lets `test` run on a new cluster, then has every node run and reach every other, and looks whether all
-/// that clerks were told holds together, whether all replicas hold the same, and whether logs are as short as
-/// they must be.
+/// Runs `test` on a new cluster, then restarts and reconnects every node and checks that the history is consistent, that all
+/// replicas agree, and that logs are short enough.
 pub(crate) async fn examine(shape: Shape, test: impl AsyncFnOnce(&Arc<Cluster>)) {
     let cluster = Cluster::prepare(shape).await;
     let history = cluster.history.clone();
@@ -78,7 +77,7 @@ impl Cluster {
         Arc::new(Self { rack, history, clerks, reached: nodes.iter().copied().collect() })
     }
 
-    // Cables.
+    // Network.
 
     /// Cuts the network into one side and the other; callers reach both.
     pub(crate) fn split(&self, side: &[u64]) {
@@ -93,7 +92,7 @@ impl Cluster {
         self.network.heal();
     }
 
-    // Ways in.
+    // Client access.
 
     /// The front ends of all nodes that run and are reached from here.
     pub(crate) fn doors(&self) -> Vec<Door> {

@@ -18,8 +18,8 @@ const PACE: Duration = Duration::from_millis(10);
 /// By how much longer things stay as they are at most, between two faults.
 const STEP_MS_MORE_MAX: u64 = 200;
 
-/// So many requests are answered after the faults of a round, before all nodes crash: a cluster that is cut
-/// apart all the while owes no answer, one that is whole does.
+/// How many requests must be answered after a round's faults, before all nodes crash: a constantly partitioned cluster need
+/// not answer, but a healed one must.
 const ANSWERS_MIN: u64 = 30;
 
 /// What happens while clerks Put, Append and Get at random; all false at first.

@@ -1,5 +1,4 @@
-//! What clients asked and were told: judged at the end of a test, and written where a person finds it where
-//! the test fails.
+//! The clients' history: checked at the end of a test, and written to a file if the test fails.
 
 use crate::request::{Seen, What};
 use checker::{Limits, Recorder, Ticket, Verdict, check, jsonl};
@@ -11,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::Instant;
 
-/// A request under way. One that is dropped may take effect at any later time, or never.
+/// A request in flight. A dropped one may take effect at any later time, or never.
 pub(crate) struct Asked {
     what: What,
     ticket: Ticket,
@@ -61,7 +60,7 @@ impl History {
         keys.map(|key| String::from_utf8(key.to_vec()).unwrap()).collect()
     }
 
-    /// Holds all answers against each other.
+    /// Checks the history for linearizability.
     pub(crate) fn check(&self) {
         let history = self.recorder.history();
         match check(&history, &Limits::default()) {
@@ -90,8 +89,7 @@ impl History {
     }
 }
 
-/// The check is not blind, and what a failing test writes is what it saw: a stale read fails, and stands in
-/// the file.
+/// The check detects faults and a failing test writes its history: a stale read fails, and appears in the file.
 #[tokio::test]
 async fn a_stale_read_is_found_and_kept() {
     let history = History::new(0);

@@ -8,9 +8,8 @@
 //! and one of the controller's. How long a request takes is measured in virtual time too, for a machine that
 //! is busy otherwise says nothing of it ([`speed`]).
 //!
-//! Every answer is recorded, and all of a test are held against each other at its end: a history that is not
-//! linearizable, or of which that cannot be told, fails the test. A test that fails, by whatever, says its
-//! seed and where it wrote its history.
+//! Every reply is recorded and checked at the end of the test: a history that is not linearizable, or cannot be decided,
+//! fails it. A test that fails for any reason prints its seed and the path of its history.
 //!
 //! Rows of the scorecard that take long run a few rounds by default; `FLOTILLA_FULL_ROUNDS=1` runs them all.
 //! `FLOTILLA_SEED_OFFSET=n` adds n to every seed. A seed repeats a test's own choices, and in virtual time

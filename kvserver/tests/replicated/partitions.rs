@@ -1,4 +1,4 @@
-//! The network is cut in two: the majority goes on, the minority tells nothing, and nothing is lost.
+//! The network is partitioned: the majority makes progress, the minority answers nothing, and nothing is lost.
 
 use crate::cluster::{Shape, examine};
 use crate::faults::{Faults, survive};

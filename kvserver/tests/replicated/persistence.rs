@@ -5,13 +5,13 @@ use crate::faults::{Faults, survive};
 
 const RESTARTS: Faults = Faults { unreliable: false, partitions: false, restarts: true, snapshots: false };
 
-/// PersistOneClient: what one client was told holds through crashes of all nodes.
+/// PersistOneClient: one client's acknowledged writes survive crashes of all nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn persist_one_client() {
     survive(1, 5, RESTARTS, 30).await;
 }
 
-/// PersistConcurrent: what five clients were told holds through crashes of all nodes.
+/// PersistConcurrent: five clients' acknowledged writes survive crashes of all nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn persist_concurrent() {
     survive(5, 5, RESTARTS, 31).await;

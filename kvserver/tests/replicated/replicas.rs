@@ -43,8 +43,7 @@ const GROUP: GroupId = GroupId(1);
 const SHARD: ShardId = ShardId(0);
 const KEY: &str = "log";
 
-/// A submission and what it was answered: the word that it appends, and at which place of the value that now
-/// stands.
+/// A submission's word and its reply: the word's position in the value.
 pub(crate) type Told = (String, Result<u64, ProposeError>);
 
 struct Replica {
@@ -87,7 +86,7 @@ where
     }
 }
 
-/// Lets `test` run on new replicas, whose history is then held against what the value has become.
+/// Runs `test` on new replicas, then checks their history against the final value.
 pub(crate) async fn examine(raft: RaftConfig, seed: u64, test: impl AsyncFnOnce(&mut Replicas)) {
     let seed = seed_of(seed);
     println!("seed {seed}");
@@ -117,7 +116,7 @@ pub(crate) async fn examine(raft: RaftConfig, seed: u64, test: impl AsyncFnOnce(
 }
 
 impl Replicas {
-    // Power and cables.
+    // Crashes and partitions.
 
     async fn boot(&mut self, node: u64) {
         let config = HostConfig {
@@ -288,7 +287,7 @@ impl Replicas {
         value.split_inclusive(',').map(str::to_owned).collect()
     }
 
-    /// Every word stands once, and each that was acknowledged at the place that its submission was told.
+    /// Every word appears once, and each acknowledged word at the position in its reply.
     pub(crate) async fn check(&self, told: &[Told]) {
         let words = self.words().await;
         let distinct: BTreeSet<&String> = words.iter().collect();

@@ -72,8 +72,7 @@ async fn snapshot_size() {
     .await;
 }
 
-/// SnapshotRecover: what one client was told holds through crashes of all nodes, whose logs no longer hold
-/// it.
+/// SnapshotRecover: one client's acknowledged writes survive crashes of all nodes, after their logs were compacted.
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_recover() {
     survive(1, 5, Faults { restarts: true, ..SNAPSHOTS }, 42).await;

@@ -1,10 +1,9 @@
 //! How long a write takes: whole nodes in virtual time, whose clients reach them over the simulated network
 //! as well.
 //!
-//! A message takes up to two milliseconds and a sync takes two; what the machine takes to compute is nothing.
-//! So this is the time that the service has requests wait: for each other, for a heartbeat, for a timer. The
-//! same by the machine's own clock is a test to run on a machine that does nothing else: `cargo test -p
-//! kvserver --test replicated -- --ignored`.
+//! A message takes up to two milliseconds, a sync takes two, and computation takes no time. The result is thus the time that
+//! requests wait for each other, a heartbeat or a timer. To measure in real time, run this on an idle machine: `cargo test
+//! -p kvserver --test replicated -- --ignored`.
 
 use crate::birth;
 use crate::cluster::{Shape, examine};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// How many submissions are under way at once where the row says so.
+/// How many submissions are in flight at once, in tests that need many.
 const MANY: u64 = 100;
 
 /// Submissions to a minority end within this time after healing.
@@ -19,13 +19,13 @@ const HEALED: Duration = Duration::from_secs(1);
 /// Submissions to replicas that are killed end within this time.
 const KILLED: Duration = Duration::from_secs(11);
 
-/// What all of these were told, within some time.
+/// The replies to all of `submissions`, which must arrive within `within`.
 async fn all_told(submissions: Vec<JoinHandle<Told>>, within: Duration) -> Vec<Told> {
     let told = timeout(within, join_all(submissions)).await.expect("all submissions end");
     told.into_iter().map(Result::unwrap).collect()
 }
 
-/// Concurrent: fifty submissions at once each take effect once, and each is told of its own.
+/// Concurrent: fifty concurrent submissions each take effect once, and each gets its own reply.
 #[tokio::test(start_paused = true)]
 async fn concurrent() {
     examine(RaftConfig::default(), 1, async |replicas| {

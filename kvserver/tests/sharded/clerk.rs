@@ -1,4 +1,4 @@
-//! A client of the examination: one request at a time, said again under the same name until it is answered.
+//! A test client: one request at a time, retried with the same idempotency key until it is answered.
 
 use crate::cluster::Cluster;
 use crate::door::{Answer, Door};
@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 /// How long a node may take over one request, so that the clerk asks another soon where it is cut off.
 const ATTEMPT_MS: u64 = 1_000;
 
-/// The pause before a request is said again.
+/// The delay before a retry.
 const PACE: Duration = Duration::from_millis(20);
 
 /// A request that is not answered within this time never will be. Longer than any fault of these tests lasts.
@@ -39,7 +39,7 @@ impl Clerk {
         Self { cluster, id, dice, requests: 0, appended: 0, named: true }
     }
 
-    /// Its writes have no names: said again after a lost answer, they take effect twice, and the check says so.
+    /// Sends writes without idempotency keys: retried after a lost reply, they take effect twice, and the check detects it.
     pub(crate) fn without_names(mut self) -> Self {
         self.named = false;
         self
@@ -82,7 +82,7 @@ impl Clerk {
         }
     }
 
-    /// Says a request until it is answered, and records both.
+    /// Retries a request until it is answered, and records both.
     async fn carry_out(&mut self, key: &str, what: What) -> Option<String> {
         let name = format!("{}-{}-{}", self.cluster.seed(), self.id, self.requests);
         self.requests += 1;

@@ -26,12 +26,12 @@ const NODES: u64 = 9;
 /// How many nodes where no group is taken down alone: fewer cost less, and one may be away without taking a quorum.
 const NODES_FEW: u64 = 5;
 
-/// The controller's service among nodes; what asks its leader for the map, in bytes; and of which kind the answer is.
+/// The controller's peer service id, the encoded map request for its leader, and the reply's tag.
 const CONTROLLER_SERVICE: u8 = 17;
 const HISTORY_QUESTION: [u8; 3] = [1, 2, 0];
 const HISTORY_ANSWER: u8 = 6;
 
-/// How long a stranger waits for a node's answer.
+/// How long the outside host waits for a node's reply.
 const ASK_TIME: Duration = Duration::from_secs(2);
 
 impl Shape {
@@ -65,7 +65,7 @@ impl Deref for Cluster {
     }
 }
 
-/// A host of no cluster's node, which asks nodes past their front ends.
+/// A host outside the cluster that sends peer requests to nodes, bypassing their front ends.
 async fn stranger(network: &SimulatedNetwork) -> Arc<Host> {
     let config = HostConfig {
         cluster: "test".into(),
@@ -123,7 +123,7 @@ impl Cluster {
         self.rewire();
     }
 
-    /// Heals the network and cuts it again where it must be: it has no finer knife.
+    /// Heals the network and reapplies the remaining partitions: the simulator cannot heal one alone.
     fn rewire(&self) {
         let isolated = self.isolated().clone();
         self.network.heal();
@@ -188,8 +188,8 @@ impl Cluster {
         Map::newest(self).await.replicas(group)
     }
 
-    /// Ends the test: every node runs and reaches every other, all shards are at rest, and what clerks were told
-    /// holds together. Reads every key once more, so that what was written last is looked at too.
+    /// Ends the test: restarts and reconnects every node, waits until no shard moves, and checks the history. Reads every
+    /// key once more, so that the last writes are checked too.
     pub(crate) async fn end(self: &Arc<Self>) {
         self.make_reliable();
         self.isolated().clear();

@@ -51,7 +51,7 @@ enum Outcome {
     Unknown,
 }
 
-/// An operator who decides by what one node knows, and says each change once.
+/// An operator that decides from one node's map, and sends each change once.
 async fn rival(cluster: Arc<Cluster>, number: u64) -> Vec<(u64, Outcome)> {
     let mut dice = StdRng::seed_from_u64(cluster.seed() ^ (number << 16));
     let mut outcomes = Vec::new();
@@ -81,8 +81,8 @@ async fn rival(cluster: Arc<Cluster>, number: u64) -> Vec<(u64, Outcome)> {
     outcomes
 }
 
-/// Four rivals change the map at the same time, by epochs that they read; of those that decided by the same epoch at
-/// most one is heard, and what is on the map in the end is what those were told.
+/// Four rivals change the map concurrently, conditional on the epochs that they read; at most one change per epoch succeeds,
+/// and the final map matches their replies.
 async fn concurrent_controllers(cluster: Arc<Cluster>) {
     let (keys, mut clerk) = (keys(), cluster.clerk());
     write_all(&mut clerk, &keys).await;

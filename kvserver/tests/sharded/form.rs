@@ -1,4 +1,4 @@
-//! How much of a row a run takes on, and by which seed, as the environment says.
+//! The round count and seed of a scorecard test, from the environment.
 
 /// The rounds that a row asks for, or `few` in the default run.
 pub(crate) fn rounds(full: u64, few: u64) -> u64 {

@@ -1,4 +1,4 @@
-//! What clerks asked and were told, and whether it can have happened one after the other.
+//! The clerks' history, and whether it is linearizable.
 //!
 //! Two judges look at every history: the checker, which searches for an order and knows nothing of this service; and
 //! this module, which needs no search. Every answer tells the key's version, and no key is ever deleted: so versions
@@ -39,7 +39,7 @@ impl fmt::Debug for Event {
     }
 }
 
-/// A request under way. One that is dropped is a read that was given up, and claims nothing; writes are never given up.
+/// A request in flight. A dropped one is a cancelled read and asserts nothing; writes are never cancelled.
 pub(crate) struct Asked {
     clerk: u64,
     key: String,
@@ -90,7 +90,7 @@ impl History {
         self.lock().values().map(Vec::len).sum()
     }
 
-    /// Holds all answers against each other. No write may be waiting for its answer.
+    /// Checks the history for linearizability. No write may be in flight.
     pub(crate) fn check(&self) {
         for (key, events) in self.lock().iter() {
             if let Err(why) = check(events) {
@@ -154,8 +154,8 @@ fn values(events: &[Event]) -> Result<Vec<Option<String>>, String> {
     Ok(values)
 }
 
-/// The order of one clerk's own appends follows from what is checked; this shows that the check is not blind: histories
-/// with one fault each are refused, and for that fault.
+/// The check detects faults: histories with one fault each are rejected for that fault. The order of one clerk's appends
+/// follows from what is checked.
 #[test]
 fn faulty_histories_are_refused() {
     let event = |clerk, what: What, (invoked, completed), version, value: Option<&str>| {

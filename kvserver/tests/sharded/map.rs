@@ -1,4 +1,4 @@
-//! The controller's map as nodes tell it, and the changes that a single operator makes, said again until they hold.
+//! The controller's map as nodes report it, and a single operator's changes, retried until they apply.
 
 use crate::cluster::{Cluster, SHARDS};
 use crate::door::Answer;
@@ -14,14 +14,14 @@ use tokio::time::Instant;
 /// off.
 const CHANGE_MS: u64 = 1_500;
 
-/// A change is seen on the map within this time, said as often as it takes, and again after this pause.
+/// The timeout for a change to appear on the map, and the delay between retries.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PACE: Duration = Duration::from_millis(20);
 
 /// No shard moves are pending within this time.
 const SETTLED_PATIENCE: Duration = Duration::from_secs(120);
 
-/// What every node knows, to be told where something has not come.
+/// Every node's state, for a timeout's error message.
 async fn known(cluster: &Cluster) -> String {
     let mut known = String::new();
     for door in cluster.connected() {
@@ -221,8 +221,8 @@ pub(crate) async fn ask(
     door.try_ask(method, &path, &headers, body.to_owned()).await.ok()
 }
 
-/// One operator, who alone adds and removes groups: each change is made by the epoch of a map that was read, so a
-/// change whose answer was lost is looked for on the map and never made twice.
+/// The only operator that adds and removes groups. Each change is conditional on a map's epoch, so a change whose reply was
+/// lost is looked up on the map and never applied twice.
 pub(crate) struct Operator {
     pub(crate) cluster: Arc<Cluster>,
     turn: usize,
@@ -241,7 +241,7 @@ impl Operator {
         map
     }
 
-    /// Says a change until `done` sees on the map that it holds.
+    /// Retries a change until `done` sees it on the map.
     async fn change<T>(
         &mut self,
         what: &str,

@@ -1,5 +1,5 @@
-//! A node's network until a test pulls its plug: then no connection is made or taken any more. The test cuts
-//! those that stand.
+//! A node's network with a simulated power cut, after which no connection is opened or accepted. The test cuts existing
+//! connections.
 
 use futures_util::future::BoxFuture;
 use raftstore::{Listener, Network, Stream};

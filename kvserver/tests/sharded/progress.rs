@@ -1,4 +1,4 @@
-//! What goes on while something else cannot: shards that do not move, shards that have arrived, groups that are there.
+//! Progress during partial outages: shards that do not move, shards that have arrived, and live groups keep serving.
 
 use crate::clerk::Clerk;
 use crate::cluster::{Cluster, Shape};

@@ -51,7 +51,7 @@ impl Shape {
         1..=self.nodes
     }
 
-    /// What a node is told.
+    /// A node's configuration.
     pub(crate) fn config(&self, node: u64) -> NodeConfig {
         self.settings.node_config(node, self.nodes(), SHARDS)
     }
@@ -67,7 +67,7 @@ struct Running {
 struct State {
     disks: BTreeMap<u64, SimulatedDisk>,
     running: BTreeMap<u64, Running>,
-    /// What is left of nodes that crashed: as good as dead, but not gone.
+    /// The remaining tasks of crashed nodes.
     ghosts: BTreeMap<u64, JoinHandle<Result<(), Fatal>>>,
     is_unreliable: bool,
 }
@@ -80,8 +80,8 @@ pub(crate) struct Rack {
     crashes: AtomicU64,
 }
 
-/// Each message takes up to 26 ms, and some writes break their connection with what is under way on it: one in fifty,
-/// since an exchange between nodes takes several writes, and a lost connection loses more than one message.
+/// Each message takes up to 26 ms, and one write in fifty resets its connection and loses what is in flight: an exchange
+/// between nodes takes several writes, and a lost connection loses more than one message.
 fn unreliable() -> LinkConfig {
     LinkConfig { delay_max: Duration::from_millis(26), reset_probability: 0.02, ..LinkConfig::default() }
 }

@@ -1,4 +1,4 @@
-//! What clerks ask of a key and are told, in their own words and in the checker's.
+//! Clerks' requests and replies, and their conversion to the checker's types.
 
 use checker::{Answer, Operation};
 

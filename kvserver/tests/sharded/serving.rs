@@ -66,8 +66,7 @@ async fn static_shards() {
     cluster.end().await;
 }
 
-/// What a group's leader says to these operations when they are sent to it, without a router that finds the
-/// right group.
+/// The replies of a group's leader to operations sent directly to it, without routing.
 async fn said_by(cluster: &Cluster, group: u64, operations: &[Operation<'_>]) -> Vec<Option<Code>> {
     let items = operations.iter().map(|operation| Item { stamp: None, operation: operation.clone() });
     let batch = BatchRequest {
@@ -107,8 +106,8 @@ async fn reads(cluster: &Cluster, group: u64, key: &str) -> bool {
     said_by(cluster, group, &[Operation::Get { key: key.as_bytes() }]).await == [None]
 }
 
-/// Rejection: a group refuses reads and writes of a shard that it does not serve, also of one that it served before
-/// and has given away. A stranger on the peers' network asks the group's leader itself, past every front end's map.
+/// Rejection: a group rejects reads and writes of a shard that it does not serve, including one that it has given away. An
+/// outside host on the peer network asks the group's leader directly, bypassing the front ends' maps.
 #[tokio::test(flavor = "multi_thread")]
 async fn rejection() {
     let cluster = Cluster::start(Shape::new(2, 2)).await;

@@ -1,4 +1,4 @@
-//! What is given away is freed: logs and snapshots of all replicas together stay bounded by what is stored.
+//! Moved data is freed: the logs and snapshots of all replicas together stay bounded by the stored data.
 
 use crate::clerk::Clerk;
 use crate::cluster::{Cluster, Shape};

@@ -3,10 +3,10 @@
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// What must happen, happens within this time even on a busy machine and over a network that loses messages.
+/// The timeout for conditions, long enough for a busy machine and a lossy network.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// How often a condition is looked at.
+/// The interval between polls of a condition.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// Waits until `condition` gives something, and panics with `what` where it never does.
