@@ -1,4 +1,4 @@
-//! Every call ends by its deadline and says truthfully whether it may have happened.
+//! Every call ends by its deadline and reports accurately whether it may have taken effect.
 
 use crate::network::{Faults, Network};
 use flotilla_client::{Client, Config, Error, FailureOutcome};
@@ -10,8 +10,7 @@ async fn with_deadline(network: &Network, deadline: Duration) -> Client {
     network.builder(Config { deadline, ..Config::default() }).connect().await.expect("a calm network answers")
 }
 
-/// A write that was sent to nodes that never answer ends at its deadline with an unknown outcome; a read never
-/// has one.
+/// A write to unresponsive nodes ends at its deadline with an unknown outcome; a read never has one.
 #[tokio::test(start_paused = true)]
 async fn silence_ends_at_the_deadline() {
     let network = Network::calm();
@@ -26,8 +25,8 @@ async fn silence_ends_at_the_deadline() {
     assert_eq!((read.outcome(), read.retryable()), (FailureOutcome::None, true), "{read}");
 }
 
-/// A change that may be asked for twice may have happened where every reply was lost, and has not where no
-/// node was reached; a read never has.
+/// An idempotent write has an unknown outcome if every reply was lost, and no effect if no node was reached; a read never
+/// has an effect.
 #[tokio::test(start_paused = true)]
 async fn lost_replies_leave_changes_unsettled() {
     let network = Network::calm();
@@ -44,7 +43,7 @@ async fn lost_replies_leave_changes_unsettled() {
     assert_eq!((raised.outcome(), raised.retryable()), (FailureOutcome::None, true), "{raised}");
 }
 
-/// Calls are answered and leases kept alive however short a time one node is given to answer.
+/// Calls succeed and leases are renewed however short the per-attempt timeout is.
 #[tokio::test(start_paused = true)]
 async fn attempts_may_be_short() {
     let network = Network::new(1, Faults::default());
@@ -59,7 +58,7 @@ async fn attempts_may_be_short() {
     }
 }
 
-/// Where no node even takes a connection, the write certainly did not happen.
+/// If no node accepts a connection, the write has no effect.
 #[tokio::test(start_paused = true)]
 async fn refused_connections_have_no_effect() {
     let network = Network::calm();
@@ -73,7 +72,7 @@ async fn refused_connections_have_no_effect() {
     client.put("k", "v").await.unwrap();
 }
 
-/// A call that ran out of time behind others, before it was sent, certainly did not happen.
+/// A call that timed out in the queue, before it was sent, has no effect.
 #[tokio::test(start_paused = true)]
 async fn what_was_never_sent_has_no_effect() {
     let network = Network::calm();
@@ -93,7 +92,7 @@ async fn what_was_never_sent_has_no_effect() {
     assert_eq!((network.value("a"), network.value("b")), ("v".into(), String::new()));
 }
 
-/// What waits beyond its deadline is not sent any more, even where its caller has not looked at it since.
+/// A queued call is not sent after its deadline, even if its caller has not polled it since.
 #[tokio::test(start_paused = true)]
 async fn nothing_is_sent_after_its_deadline() {
     let network = Network::calm();
@@ -132,8 +131,8 @@ async fn connecting_has_a_deadline() {
     assert!(matches!(error, Error::Config { field: "deadline", .. }), "{error}");
 }
 
-/// Seeds that swallow everything are not waited for one after another: the last of three that answers is found in a
-/// fraction of the time that one attempt may take.
+/// Unresponsive seeds are not tried one after another: the client finds the last of three in a fraction of one attempt's
+/// timeout.
 #[tokio::test(start_paused = true)]
 async fn silent_seeds_are_not_waited_for() {
     let network = Network::calm();
@@ -145,8 +144,8 @@ async fn silent_seeds_are_not_waited_for() {
     assert_eq!(network.state().view_requests, 3);
 }
 
-/// A value that takes longer over a slow link than an attempt without one may is sent once, not cut short and sent
-/// again until the deadline.
+/// An upload that outlasts the usual attempt timeout on a slow link is sent once, not aborted and retried until the
+/// deadline.
 #[tokio::test(start_paused = true)]
 async fn a_slow_upload_is_not_cut_short() {
     let network = Network::calm();
@@ -158,7 +157,7 @@ async fn a_slow_upload_is_not_cut_short() {
     assert_eq!(network.state().batches.len(), 1);
 }
 
-/// A node that asks for time is given it.
+/// The client waits as long as an overloaded node asks it to.
 #[tokio::test(start_paused = true)]
 async fn overload_is_met_with_patience() {
     let network = Network::calm();

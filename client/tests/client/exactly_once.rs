@@ -1,5 +1,5 @@
-//! Each write takes effect as often as the client says: once where it succeeded, never where it failed without
-//! effect, at most once where the outcome is unknown.
+//! Each write takes effect as the client reports: once on success, never on a failure without effect, at most once if the
+//! outcome is unknown.
 
 use crate::machine::SESSION_TTL;
 use crate::network::{Faults, Network};
@@ -16,7 +16,7 @@ fn run<F: Future<Output = ()>>(test: F) {
     runtime.expect("a runtime of one thread").block_on(test);
 }
 
-/// A network that does everything wrong, each thing more or less as the seed says.
+/// A network with every kind of fault, at rates drawn from the seed.
 fn stormy(seed: u64) -> Network {
     let level = |shift: u32| ((seed >> shift) % 4) as f64 / 3.0;
     let faults = Faults {
@@ -41,7 +41,7 @@ struct Tally {
     unknown: usize,
 }
 
-/// Appends `count` tokens to `key`, one after the other, and returns each with what the client said.
+/// Appends `count` tokens to `key` sequentially, and returns each with its reported outcome.
 async fn append_tokens(
     client: &Client,
     key: &str,
@@ -57,7 +57,7 @@ async fn append_tokens(
     said
 }
 
-/// Compares what writers were told with what is there.
+/// Compares the outcomes reported to writers with the stored value.
 fn check(seed: u64, value: &str, said: &[(String, Option<FailureOutcome>)], tally: &mut Tally) {
     for (token, outcome) in said {
         let times = value.matches(token.as_str()).count();
@@ -77,8 +77,8 @@ fn check(seed: u64, value: &str, said: &[(String, Option<FailureOutcome>)], tall
     assert!(places.is_sorted(), "seed {seed}: a writer's appends are out of order: {value}");
 }
 
-/// Under lost, repeated, late and reordered messages, wandering leaders and forgetful nodes, in hundreds of
-/// different runs, every append takes effect as often as its caller was told, and in its caller's order.
+/// With lost, duplicated, delayed and reordered messages, leader changes and lost replies, over hundreds of runs, every
+/// append takes effect as reported and in its caller's order.
 #[test]
 fn storms_do_not_repeat_or_lose_writes() {
     let mut tally = Tally::default();
@@ -104,8 +104,7 @@ fn storms_do_not_repeat_or_lose_writes() {
     assert!(tally.none > 20, "writes without effect: {}", tally.none);
 }
 
-/// The same holds when the server forgets its sessions between one storm and the next, as it does with those
-/// that idle for long.
+/// The same holds when the server expires its sessions between fault periods, as it does with idle ones.
 #[test]
 fn storms_with_forgotten_sessions() {
     let mut tally = Tally::default();
@@ -134,7 +133,7 @@ fn storms_with_forgotten_sessions() {
     assert!(sessions.len() > 600, "sessions that took over: {}", sessions.len());
 }
 
-/// Callers that give up in the middle leave at most one copy of their write, and later writes are not held up.
+/// Callers that cancel mid-call leave at most one copy of their write, and do not block later writes.
 #[test]
 fn dropped_calls_take_effect_at_most_once() {
     let mut abandoned = 0;
@@ -166,7 +165,7 @@ fn dropped_calls_take_effect_at_most_once() {
     assert!(abandoned > 500, "calls that were dropped: {abandoned}");
 }
 
-/// A session that the server forgot while nothing was under way is replaced, and no caller notices.
+/// The client transparently replaces a session that expired with no write in flight.
 #[test]
 fn a_forgotten_session_is_replaced() {
     run(async {
@@ -182,7 +181,7 @@ fn a_forgotten_session_is_replaced() {
     });
 }
 
-/// A write whose sequence the server takes for closed had no effect: it is sent again under a new session.
+/// A write whose sequence the server considers closed had no effect: it is sent again in a new session.
 #[test]
 fn a_closed_window_is_replaced() {
     run(async {
@@ -224,7 +223,7 @@ fn an_unsettled_write_is_never_restamped() {
     });
 }
 
-/// A retry that finds its answer kept gets the first attempt's answer, refusals included.
+/// A retry gets the cached reply of the first attempt, including rejections.
 #[test]
 fn a_later_answer_settles_an_earlier_silence() {
     run(async {
@@ -250,7 +249,7 @@ fn a_later_answer_settles_an_earlier_silence() {
     });
 }
 
-/// After some minutes of silence a new session begins, before servers would have forgotten the old one.
+/// After some idle minutes the client starts a new session, before servers would expire the old one.
 #[test]
 fn an_idle_client_begins_a_new_session() {
     run(async {
@@ -267,7 +266,7 @@ fn an_idle_client_begins_a_new_session() {
     });
 }
 
-/// An abandoned write does not hold back the lowest open sequence: servers may free what they keep for it.
+/// An abandoned write does not hold back the lowest open sequence, so servers may free its cached reply.
 #[test]
 fn abandoned_writes_are_closed() {
     run(async {

@@ -1,4 +1,4 @@
-//! Calls gather behind those that are on their way, within bounds, and a lone call leaves at once.
+//! Calls are batched behind in-flight batches, within limits; a single call is sent at once.
 
 use crate::network::{Faults, Network};
 use flotilla_client::{
@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A lone call waits for no company: it leaves alone, at once, each time.
+/// A single call is always sent at once, without waiting for others.
 #[tokio::test(start_paused = true)]
 async fn a_lone_call_leaves_at_once() {
     let network = Network::new(1, Faults::default());
@@ -39,7 +39,7 @@ async fn many_calls_share_few_batches() {
     assert_eq!(state.machine.applied.len(), 1000);
 }
 
-/// What is handed in together travels together, and every operation has its own answer in its place.
+/// Operations submitted together are sent in one batch, and each gets its own reply in order.
 #[tokio::test(start_paused = true)]
 async fn a_batch_leaves_as_one() {
     let network = Network::calm();
@@ -65,7 +65,7 @@ async fn a_batch_leaves_as_one() {
     assert!(matches!(&replies[4], Ok(Reply::Deleted(_))), "{replies:?}");
 }
 
-/// What comes while a batch is on its way waits for it, until it is as much itself or that one has taken long.
+/// New calls wait for the in-flight batch until they are as large as it, or until it has taken too long.
 #[tokio::test(start_paused = true)]
 async fn a_batch_holds_up_what_is_less() {
     let network = Network::calm();
@@ -92,7 +92,7 @@ async fn a_batch_holds_up_what_is_less() {
     }
 }
 
-/// Batches on their way to a node, items in a batch and calls on their way stay within their bounds.
+/// In-flight batches per node, items per batch and in-flight calls stay within their limits.
 #[tokio::test(start_paused = true)]
 async fn bounds_hold() {
     let network = Network::calm();
@@ -118,7 +118,7 @@ async fn bounds_hold() {
     assert_eq!(state.items_under_way, (0, 20), "now and at most");
 }
 
-/// Bytes bound a batch as items do, and the cluster says how many.
+/// A batch is limited by bytes as well as items, and the cluster sets the limit.
 #[tokio::test(start_paused = true)]
 async fn batches_stay_within_their_bytes() {
     let network = Network::calm();
@@ -135,7 +135,7 @@ async fn batches_stay_within_their_bytes() {
     assert_eq!(error.to_string(), "value_too_large: value is longer than 1000 bytes: 1001");
 }
 
-/// A limit that is raised while the client runs holds for its next call, and one call alone asks for it.
+/// A limit raised while the client runs applies to its next call, and only one call fetches it.
 #[tokio::test(start_paused = true)]
 async fn raised_limits_are_noticed() {
     let network = Network::calm();
@@ -151,9 +151,8 @@ async fn raised_limits_are_noticed() {
     assert_eq!(network.state().views, views + 1);
 }
 
-/// However many values seem too large while no node answers, the client asks each node once for raised
-/// limits, also where the first caller gives up, and no caller waits for a second round of failures. Later it
-/// asks anew.
+/// While no node responds, the client asks each node once for raised limits, however many values seem too large and even if
+/// the first caller cancels. No caller waits for a second round of failures. Later the client asks again.
 #[tokio::test(start_paused = true)]
 async fn limits_are_asked_for_once_at_a_time() {
     let network = Network::calm();
@@ -175,7 +174,7 @@ async fn limits_are_asked_for_once_at_a_time() {
     client.put("k", vec![0; 2000]).await.unwrap();
 }
 
-/// What was written when keys could be longer is read, listed past and deleted; what is refused is to add to it.
+/// A key written under a higher length limit can be read, scanned past and deleted; only adding to it is rejected.
 #[tokio::test(start_paused = true)]
 async fn lowered_limits_bind_what_adds() {
     let network = Network::calm();
@@ -207,7 +206,7 @@ async fn batches_that_are_too_large_are_divided() {
     assert_eq!(network.state().machine.applied.len(), 200);
 }
 
-/// Reads of different freshness never share a batch: a batch has one freshness for all its reads.
+/// Reads with different consistency levels never share a batch: a batch has one level for all its reads.
 #[tokio::test(start_paused = true)]
 async fn reads_of_different_freshness_travel_apart() {
     let network = Network::calm();

@@ -25,7 +25,7 @@ struct Nodes {
     has_news: AtomicBool,
     /// Nodes that run but apply nothing.
     stalled: Mutex<BTreeSet<u64>>,
-    /// How long every request takes before a node looks at it.
+    /// The delay before a node handles each request.
     latency: Mutex<Duration>,
     /// The node and path of each request.
     requests: Mutex<Vec<(u64, String)>>,

@@ -51,7 +51,7 @@ async fn serve() -> (u16, tokio::task::JoinHandle<()>) {
     (port, server)
 }
 
-/// Calls travel over HTTP and back, and a server that is gone is a refusal without effect.
+/// Calls work over HTTP, and a stopped server gives an error without effect.
 #[tokio::test]
 async fn over_real_http() {
     let (port, server) = serve().await;
@@ -72,7 +72,7 @@ async fn over_real_http() {
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
 }
 
-/// A cluster of nodes that refuse leases, each with its status and the code, detail and outcome of a problem; a client of it.
+/// A client of a cluster whose nodes reject lease requests, each with the given status and problem.
 async fn refusing(nodes: &[(u16, &'static str, &'static str)]) -> Client {
     let mut listeners = Vec::new();
     for _ in nodes {
@@ -97,8 +97,8 @@ async fn refusing(nodes: &[(u16, &'static str, &'static str)]) -> Client {
     Client::connect(ports.iter().map(|port| format!("127.0.0.1:{port}"))).await.expect("they are there")
 }
 
-/// What one node knows nothing of, another may do, and what it says of it is the answer. Where no node does, the caller hears that at
-/// once, and not that a key does not exist.
+/// If one node does not support a request, the client tries another and returns its reply. If none does, the call fails at
+/// once, and not as a missing key.
 #[tokio::test]
 async fn another_node_may_know_more() {
     const UNKNOWN: (u16, &str, &str) = (404, "unknown_path", "nothing is served here");
@@ -133,8 +133,8 @@ async fn a_closed_port_is_not_sent() {
     assert!(last.starts_with(&wanted), "{last}");
 }
 
-/// With `awaits_seeds` off the client gives up at once where every seed refuses, however much time there is;
-/// where one may still answer, it asks up to the deadline.
+/// With `awaits_seeds` off, the client fails at once if every seed refuses the connection; if one may still respond, it
+/// retries until the deadline.
 #[tokio::test]
 async fn nobody_is_waited_for_where_all_refuse() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();

@@ -1,10 +1,10 @@
-//! Looks at nodes, and clients that begin with a view of their own.
+//! Node probes, and clients that start from a given cluster view.
 
 use crate::network::Network;
 use flotilla_client::{Client, Cluster, Code, Config, Error, Group, GroupId, Node, NodeId};
 use std::sync::Arc;
 
-/// Nodes of the cluster are looked at, and no other address, whoever asks for it.
+/// The client probes only the cluster's nodes, never another address.
 #[tokio::test(start_paused = true)]
 async fn only_nodes_are_looked_at() {
     let client = Network::calm().client().await;
@@ -16,7 +16,7 @@ async fn only_nodes_are_looked_at() {
     }
 }
 
-/// A client that was told of a cluster asks nobody before its first call, and learns what it was not told.
+/// A client that is given a view sends no request before its first call, and fetches what the view lacks.
 #[tokio::test(start_paused = true)]
 async fn a_view_is_enough_to_start() {
     let network = Network::calm();

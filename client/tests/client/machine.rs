@@ -1,5 +1,5 @@
-//! A model of the replicated machine: keys, values and the session rules, with nothing replicated. Every write
-//! that takes effect here takes effect "for ever", so appended tokens can be counted afterwards.
+//! A model of the state machine: keys, values and session rules, without replication. Writes are permanent, so appended
+//! tokens can be counted afterwards.
 
 use proto::{
     ClientId, Code, Error, Item, Operation, OperationResult, Record, Reply, Revision, SessionStamp, ShardId,
@@ -59,7 +59,7 @@ impl Machine {
         self.sessions.clear();
     }
 
-    /// Takes all sequences of all sessions for closed, as if their clients had said so.
+    /// Marks all sequences of all sessions as closed, as if their clients had closed them.
     pub fn close_windows(&mut self) {
         self.sessions.values_mut().for_each(|session| session.lowest = u64::MAX);
     }

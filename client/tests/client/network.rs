@@ -19,10 +19,10 @@ use std::time::Duration;
 pub const SHARDS: u32 = 4;
 pub const NODES: u64 = 3;
 
-/// What nodes answer to all that is posted beside batches: each caller finds in it what it asked for.
+/// The response to every POST other than a batch; it has the fields that each caller needs.
 const ANSWER: &[u8] = br#"{"lease":3,"ttl_ms":10000,"last":7}"#;
 
-/// What the network and the nodes do wrong; each a probability per message or per item.
+/// Network and node faults, each a probability per message or per item.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
     pub refuse_connection: f64,
@@ -35,9 +35,9 @@ pub struct Faults {
     pub delay_max: Duration,
     /// Batches arrive no faster than this; `None` for at once.
     pub bytes_per_second: Option<u64>,
-    /// An item is answered with a retryable error before it is carried out.
+    /// An item gets a retryable error before it is executed.
     pub item_refused: f64,
-    /// An item is carried out and answered "timeout, outcome unknown".
+    /// An item is executed and answered "timeout, outcome unknown".
     pub item_forgotten: f64,
     /// The leader changes after a batch.
     pub change_leader: f64,
@@ -59,33 +59,33 @@ pub struct State {
     pub owners: [u64; SHARDS as usize],
     /// Shards between two groups.
     pub moving: BTreeSet<u32>,
-    /// Nodes that go on describing the cluster as it was.
+    /// Nodes that keep serving an old view.
     pub behind: BTreeMap<u64, serde_json::Value>,
     pub faults: Faults,
-    /// Nodes that swallow everything.
+    /// Nodes that never respond.
     pub hung: BTreeSet<u64>,
     /// Nodes that refuse connections.
     pub down: BTreeSet<u64>,
     /// Followers forward instead of answering "not leader".
     pub forwarding: bool,
-    /// Answers given to whole batches instead of carrying them out, oldest first.
+    /// Responses returned for whole batches instead of executing them, oldest first.
     pub refusals: Vec<(u16, Option<Duration>, &'static str)>,
     /// Batches with more items are refused with status 413.
     pub items_max: usize,
-    /// The limits that the nodes report; they hold no caller to them.
+    /// The limits that the nodes report but do not enforce.
     pub limits: Limits,
     /// `(node, items)` of every batch that arrived, in order.
     pub batches: Vec<(u64, usize)>,
-    /// How many items were sent on from node to node.
+    /// How many items were forwarded between nodes.
     pub forwarded: usize,
     /// Of every batch with reads that arrived, in order: how fresh they must be, and their keys.
     pub reads: Vec<(Consistency, Vec<String>)>,
     pub views: usize,
     /// Requests for views that were sent, whatever became of them.
     pub view_requests: usize,
-    /// Batches under way now and at most, for each node.
+    /// The current and peak number of in-flight batches per node.
     pub under_way: BTreeMap<u64, (usize, usize)>,
-    /// Items under way now and at most, over all nodes.
+    /// The current and peak number of in-flight items over all nodes.
     pub items_under_way: (usize, usize),
     rng: StdRng,
 }
@@ -200,8 +200,7 @@ impl Network {
         Ok(response)
     }
 
-    /// Delivers once more, later, what was carried out. What was refused is not repeated: a node that says
-    /// "no effect" keeps its word.
+    /// Redelivers the executed items later. Rejected items are not redelivered: a "no effect" reply must stay true.
     fn repeat(&self, node: u64, body: &[u8], carried_out: &[bool]) {
         let mut request: BatchRequest<'_> = proto::decode(body).expect("decoded before");
         let mut carried_out = carried_out.iter();
@@ -224,7 +223,7 @@ impl Network {
         Response { status: 200, body: Bytes::from(view.to_string()), ..Response::default() }
     }
 
-    /// What `node` makes of a batch, and which of its items it carried out.
+    /// The response of `node` to a batch, and which items it executed.
     fn deliver(&self, node: u64, body: &[u8]) -> (Response, Vec<bool>) {
         let mut state = self.state();
         if !state.refusals.is_empty() {
@@ -263,7 +262,7 @@ impl Network {
 }
 
 impl State {
-    /// The cluster as a node that knows all describes it.
+    /// The up-to-date cluster view.
     pub fn view(&self) -> serde_json::Value {
         let nodes: Vec<_> =
             self.nodes.iter().map(|id| serde_json::json!({"id": id, "http": format!("n{id}:1")})).collect();
@@ -303,7 +302,7 @@ impl State {
         }
     }
 
-    /// The answer to a write, or to anything that is refused; `None` where the item is a read to carry out.
+    /// The reply to a write or to a rejected item; `None` for a read that is to be executed.
     fn decide(&mut self, node: u64, item: &Item<'_>) -> Option<OperationResult<'static>> {
         let (refused, forgotten) = (self.faults.item_refused, self.faults.item_forgotten);
         if let Some((group, leader)) = self.leader_of(&item.operation).filter(|_| !self.forwarding)
@@ -342,7 +341,7 @@ impl Transport for Network {
     }
 }
 
-/// Counts a batch and its items while they are under way, however that ends.
+/// A guard that counts a batch and its items as in flight.
 struct UnderWay<'n> {
     network: &'n Network,
     node: u64,

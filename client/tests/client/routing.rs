@@ -4,7 +4,7 @@ use crate::network::{Faults, Network, SHARDS};
 use flotilla_client::{Client, Cluster, Config, Error, NodeId, Operation, WritePrecondition};
 use std::time::Duration;
 
-/// A hint in an answer is followed, and remembered for the calls after it.
+/// The client follows a leader hint and caches it for later calls.
 #[tokio::test(start_paused = true)]
 async fn hints_are_followed_and_remembered() {
     let network = Network::calm();
@@ -44,7 +44,7 @@ async fn calls_fail_over() {
     );
 }
 
-/// What waits behind a batch that gets no answer does not wait for its own turn to fail.
+/// Calls queued behind an unanswered batch do not each wait for their own timeout.
 #[tokio::test(start_paused = true)]
 async fn waiting_calls_leave_a_hung_node() {
     let network = Network::calm();
@@ -100,7 +100,7 @@ fn key_of(shard: u32) -> String {
     keys.into_iter().find(|key| proto::shard_of(key.as_bytes(), SHARDS).0 == shard).expect("shards have keys")
 }
 
-/// Two groups led by different nodes, on a network whose nodes send on what belongs elsewhere.
+/// Two groups led by different nodes, on a network whose nodes forward requests.
 async fn two_groups() -> (Network, Client) {
     let network = Network::calm();
     {
@@ -113,8 +113,8 @@ async fn two_groups() -> (Network, Client) {
     (network, client)
 }
 
-/// Each key's requests go straight to the node that leads its group. After a move the first of them takes a
-/// hop more and none fails, and once the map was fetched again they go straight to the shard's new group.
+/// Each key's requests go straight to its group's leader. After a move the first ones take an extra hop and none fails;
+/// after a map refresh they go straight to the new group.
 #[tokio::test(start_paused = true)]
 async fn moves_cost_a_hop_and_no_error() {
     let (network, client) = two_groups().await;
@@ -147,8 +147,7 @@ async fn moves_cost_a_hop_and_no_error() {
     assert_eq!((state.forwarded, state.views), (forwarded, 2), "one fetch, and no detour after it");
 }
 
-/// A detour that no view does away with, because no node knows better yet, makes the client ask ever less
-/// often.
+/// The client refreshes its view with growing backoff if forwarding persists because no node has a newer view.
 #[tokio::test(start_paused = true)]
 async fn a_detour_that_stays_is_asked_about_ever_less_often() {
     let (network, client) = two_groups().await;
@@ -168,7 +167,7 @@ async fn a_detour_that_stays_is_asked_about_ever_less_often() {
     assert!((6..=12).contains(&views), "{views}");
 }
 
-/// Clients that find out about a move at one instant do not all ask at one instant, and each asks once.
+/// Clients that learn of a move at the same instant spread their view requests, and each sends one.
 #[tokio::test(start_paused = true)]
 async fn clients_do_not_ask_all_at_once() {
     let network = Network::new(1, Faults::default());
@@ -203,8 +202,8 @@ async fn clients_do_not_ask_all_at_once() {
     assert_eq!(fetched.last(), Some(&50), "{fetched:?}");
 }
 
-/// A node that still knows an older map does not take the client back to it; where all know only an older
-/// one, the cluster was set back, and the client goes along.
+/// One node's older map does not roll the client back; if all nodes have an older map, the cluster was rolled back and the
+/// client follows.
 #[tokio::test(start_paused = true)]
 async fn older_maps_are_not_believed() {
     let network = Network::calm();
@@ -266,7 +265,7 @@ async fn nodes_come_and_go() {
     assert_eq!(network.value("k"), "6");
 }
 
-/// A call that meets a shard between two groups is made again, at the same node, until the shard has arrived.
+/// A call for a moving shard is retried at the same node until the shard has arrived.
 #[tokio::test(start_paused = true)]
 async fn calls_wait_for_shards_on_their_way() {
     let (network, client) = two_groups().await;

@@ -1,4 +1,4 @@
-//! What requests say of the trace that they are a part of.
+//! Trace context propagation in requests.
 
 use crate::network::Network;
 use flotilla_client::{
@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A simulated cluster that notes of which traces it heard, and says nothing of requests without one.
+/// A simulated cluster that records the trace context of each traced request.
 #[derive(Debug)]
 struct Noting {
     network: Network,
@@ -48,7 +48,7 @@ fn trace(number: u8, flags: &str) -> TraceContext {
     text.parse().expect("a context")
 }
 
-/// A call is a part of the trace that its client was given, or else of its task's, or of none.
+/// A call belongs to its client's trace, else to its task's trace, else to none.
 #[tokio::test(start_paused = true)]
 async fn calls_are_parts_of_traces() {
     let (client, noting) = Noting::connect().await;
@@ -67,7 +67,7 @@ async fn calls_are_parts_of_traces() {
     assert_eq!(noting.heard(), [of_task, said]);
 }
 
-/// The trace of a client has how a lease was granted, and nothing that is said of the lease later.
+/// A client's trace covers a lease's grant, but no later request for the lease.
 #[tokio::test(start_paused = true)]
 async fn a_lease_outlives_its_trace() {
     let (client, noting) = Noting::connect().await;

@@ -1,4 +1,4 @@
-//! The client's own transport, and a server that writes whatever comes to mind.
+//! The client's real transport against a server that sends arbitrary bytes.
 
 use crate::damage::damaged;
 use crate::liar::{PROBLEM, VIEW};
@@ -11,10 +11,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::runtime::Builder;
 
-/// What an HTTP client takes with its buffers, and for each byte that is answered.
+/// The HTTP client's fixed memory for buffers, and its memory per response byte.
 const BOUND: Bound = Bound { own: 4 << 20, each: 256 };
 
-/// Short, for a client asks again until then where it cannot make sense of what it heard.
+/// Short, because the client retries an unparsable response until the deadline.
 const DEADLINE: Duration = Duration::from_millis(40);
 
 fn answer(head: &str, body: &[u8]) -> Vec<u8> {
@@ -34,8 +34,8 @@ fn samples() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Connects to a server that answers every connection so, and reads a key where that succeeds. What it comes
-/// to is the caller's to judge; nothing may panic.
+/// Connects to a server that answers every connection with `said`, and reads a key if that succeeds. The caller checks the
+/// result; nothing may panic.
 fn talk(said: &[u8]) -> bool {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be had");
     panics::none_in(|| runtime.block_on(converse(said)))
@@ -70,7 +70,7 @@ async fn converse(said: &[u8]) -> bool {
     }
 }
 
-/// The first sample is a view that is taken, though what its node says of keys makes no sense.
+/// The first sample is accepted as a view, although it is no valid reply for a key.
 #[test]
 fn the_right_view_is_taken() {
     let view = samples().swap_remove(0);
@@ -80,7 +80,7 @@ fn the_right_view_is_taken() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 30, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// A server that answers with any bytes, or with good ones that were damaged, is given up in time.
+    /// The client gives up in time on a server that responds with arbitrary or corrupted bytes.
     #[test]
     fn damaged_responses(said in prop_oneof![
         1 => prop::collection::vec(any::<u8>(), 0..200),

@@ -1,5 +1,4 @@
-//! A cluster that answers whatever it was told to: what views and batches look like that are right, and calls
-//! of every kind on what comes of wrong ones.
+//! A cluster with scripted responses: valid sample views and batches, and calls of every kind to run against invalid ones.
 
 use crate::panics;
 use bytes::Bytes;
@@ -21,7 +20,7 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// Longer than a call may take.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// Answers every question for the cluster's view with one thing, every batch with another.
+/// Answers every view request with one response and every batch with another.
 #[derive(Clone, Debug)]
 pub struct Liar {
     pub view: Response,
@@ -89,7 +88,7 @@ pub fn replies() -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// What calls came to.
+/// The results of the calls.
 #[derive(Debug)]
 pub struct Results {
     pub replies: Vec<Result<flotilla_client::Reply, Error>>,
@@ -97,8 +96,7 @@ pub struct Results {
     pub cluster: Result<Cluster, Error>,
 }
 
-/// Connects to a cluster that answers so, and where that succeeds makes a call of each kind. Everything ends
-/// within its deadline, and nothing panics.
+/// Connects to `liar` and, if that succeeds, makes a call of each kind. Every call ends by its deadline, and nothing panics.
 pub fn call(liar: &Liar) -> Result<Results, Error> {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
     let liar = Arc::new(liar.clone());

@@ -1,5 +1,5 @@
-//! Hostile answers: whatever nodes say, a call ends with an answer or an error, nothing panics, and no more
-//! memory is held than was sent.
+//! Hostile responses: whatever nodes send, a call returns a result or an error, nothing panics, and memory use is bounded by
+//! the bytes received.
 
 #[path = "../../../proto/tests/hostile/damage.rs"]
 mod damage;
@@ -18,11 +18,11 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use std::time::Duration;
 
-/// What a client takes by itself, with a view of the most shards that there can be, and what it takes for
-/// each byte of an answer: a node of a view has a way to it, with its queue.
+/// A client's fixed memory with a view of the maximum number of shards, and its memory per response byte: each node in a
+/// view needs a route and a queue.
 const BOUND: Bound = Bound { own: 8 << 20, each: 256 };
 
-/// Has a client make calls on a cluster that says so.
+/// Runs client calls against `liar` within the memory bound.
 fn bounded(liar: &Liar) {
     let said = [&liar.view.body[..], &liar.batch.body].concat();
     let results = BOUND.hold(&said, || call(liar));
@@ -35,7 +35,7 @@ fn bounded(liar: &Liar) {
     assert!(records.is_sorted_by(|left, right| left.key < right.key), "{records:?}");
 }
 
-/// The right view is taken, and each right answer is that of some call.
+/// The valid view is accepted, and each valid reply answers some call.
 #[test]
 fn samples_are_understood() {
     let mut answered = [0; 6];
@@ -104,7 +104,7 @@ fn response(body: impl Strategy<Value = Vec<u8>>) -> impl Strategy<Value = Respo
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Views that are any bytes, or right ones that were damaged, are taken or refused.
+    /// Arbitrary or corrupted views are accepted or rejected without a panic.
     #[test]
     fn damaged_views(view in prop_oneof![
         prop::collection::vec(any::<u8>(), 0..200),
@@ -113,13 +113,13 @@ proptest! {
         bounded(&Liar { view: ok(&view), batch: ok(&replies()[0]) });
     }
 
-    /// So are views that are well formed and say anything; where one is taken, it can be worked with.
+    /// Well-formed views with arbitrary content are accepted or rejected; an accepted one is usable.
     #[test]
     fn made_up_views(view in made_up_view(), reply in select(replies())) {
         bounded(&Liar { view: ok(view.as_bytes()), batch: ok(&reply) });
     }
 
-    /// Answers to batches are believed where they are well formed, whatever they say, and no others.
+    /// Batch replies are accepted if and only if they are well formed.
     #[test]
     fn damaged_answers(batch in response(prop_oneof![
         prop::collection::vec(any::<u8>(), 0..200),
