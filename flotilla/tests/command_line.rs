@@ -21,7 +21,7 @@ fn version() {
     assert_eq!(stdout(&flotilla(&["--version"])), format!("flotilla {}\n", env!("CARGO_PKG_VERSION")));
 }
 
-/// A variable that cannot be read is named without its value: that may be a token.
+/// An unparsable variable is named without its value, which may be a token.
 #[test]
 fn variables_are_not_repeated() {
     let token = OsStr::from_bytes(b"fl_ci_secret\xff");
@@ -87,8 +87,8 @@ fn help_groups_the_commands() {
     }
 }
 
-/// Where every address refuses the connection, each command ends at once with 1 and says so in one line, with the
-/// addresses and the cause, however much time it was given.
+/// If every address refuses the connection, each command exits at once with 1 and one line with the addresses and the cause,
+/// whatever its timeout.
 #[test]
 fn nobody_listens() {
     let closed = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"));
@@ -130,8 +130,7 @@ fn silent_nodes_are_named() {
     }
 }
 
-/// A node that joins names the seeds that it asks, and while none answers says at once why, then now and
-/// then, until it gives up.
+/// A joining node names its seeds; while none responds, it reports why at once and then periodically, until it gives up.
 #[test]
 fn silent_seeds_are_named() {
     let closed = [0, 1, 2, 3].map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"));
@@ -167,7 +166,7 @@ fn silent_seeds_are_named() {
     );
 }
 
-/// What no cluster would take is the command line's fault, told without asking any node, in the words of the command.
+/// Values that no cluster would accept are usage errors, reported in the command's terms without contacting a node.
 #[test]
 fn senseless_values_are_refused() {
     for (command, reason) in [
@@ -183,7 +182,7 @@ fn senseless_values_are_refused() {
     }
 }
 
-/// A directory that holds something else is not taken for a cluster's.
+/// A directory with unrelated content is not used as a cluster's.
 #[test]
 fn dev_takes_no_strangers_directory() {
     let data = tempfile::tempdir().expect("a temporary directory");
@@ -205,7 +204,7 @@ fn dev_takes_no_strangers_directory() {
     panic!("no two free ports in a row in 20 attempts");
 }
 
-/// The printed sample is a configuration that the same binary takes, as far as it goes without starting.
+/// The binary accepts its own sample configuration, as far as it can be checked without starting.
 #[test]
 fn sample_is_taken_back() {
     let sample = stdout(&flotilla(&["server", "--sample-config"]));
@@ -218,7 +217,7 @@ fn sample_is_taken_back() {
     assert!(stderr.contains("node must be at least 1"), "{stderr}");
 }
 
-/// A log without a reader changes nothing: the exit code still tells.
+/// A closed stderr changes nothing: the exit code still reports the result.
 #[test]
 fn closed_stderr_is_survived() {
     let data = tempfile::tempdir().expect("a temporary directory");

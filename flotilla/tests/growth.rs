@@ -1,10 +1,10 @@
-//! `flotilla bench growth` with clusters of its own, small and brief: what is measured is told, nothing of it is judged.
+//! A small, short run of `flotilla bench growth` on its own clusters: checks the report, not the measured values.
 
 use serde_json::Value;
 use std::process::Command;
 
-/// A point is measured, killed, found again and told, one that memory does not allow is told as well, the page has plots
-/// with sentences, and nothing but the page is left.
+/// A data point is measured, killed, recovered and reported; one that exceeds memory is reported too; the page has plots
+/// with captions, and nothing else is left behind.
 #[test]
 fn clusters_are_measured_and_gone() {
     let dir = tempfile::tempdir().expect("a temporary directory");

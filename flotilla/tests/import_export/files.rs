@@ -1,5 +1,5 @@
-//! Files as people and spreadsheets save them: the same content gives the same keys, what is ambiguous is refused, and an
-//! import that was cut short goes on where it stopped.
+//! Files as editors and spreadsheets save them: equal content gives equal keys, ambiguous input is rejected, and an
+//! interrupted import resumes.
 
 use crate::node::{Node, run};
 use std::fs;
@@ -48,7 +48,7 @@ fn the_same_content_gives_the_same_keys() {
     }
 }
 
-/// What a file leaves open, and what is no text, is refused with its cause and its remedy before anything is put.
+/// Ambiguous or non-text input is rejected, with cause and remedy, before any write.
 #[test]
 fn what_is_ambiguous_is_refused() {
     let node = Node::start();
@@ -122,7 +122,7 @@ fn exports_come_back() {
     assert_eq!(left, 3, "the node's data and two exports");
 }
 
-/// Ctrl-C ends an import with the line to go on from, and an import from there completes it.
+/// Ctrl-C ends an import with the line to resume from, and an import from that line completes it.
 #[test]
 fn interrupted_import_goes_on() {
     const LINES: usize = 20_000;
@@ -148,7 +148,7 @@ fn interrupted_import_goes_on() {
     assert!(code == Some(1) && stderr.contains("ends before line 20002"), "{stderr}");
 }
 
-/// An import whose cluster goes away does not try line after line, and says from which one to go on.
+/// An import that loses its cluster stops instead of trying every line, and names the line to resume from.
 #[test]
 fn import_without_its_cluster_gives_up() {
     let mut node = Node::start();

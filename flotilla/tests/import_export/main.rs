@@ -62,8 +62,7 @@ fn lines_go_in_and_out() {
     assert_eq!(code, Some(2), "a pipe is no target: {stderr}");
 }
 
-/// Without `--format` a file is taken for what its ending or its first line says; where neither says
-/// anything, the refusal tells what there is.
+/// Without `--format`, the file's extension or first line decides the format; if neither does, the error lists the formats.
 #[test]
 fn formats_are_told_by_endings() {
     let node = Node::start();

@@ -37,7 +37,7 @@ impl Node {
         Self { address, process, folder }
     }
 
-    /// `flotilla kv`, for this node, ended after a while that only a hang can take.
+    /// `flotilla kv` against this node, with a timeout that only a hang reaches.
     pub fn kv(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("timeout");
         command.args(["30", BINARY, "kv", "--nodes", &self.address]).args(arguments);
