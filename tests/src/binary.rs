@@ -1,11 +1,11 @@
 //! The binary under test: the `flotilla` that stands beside this test's own executable.
 //!
-//! `cargo test --workspace` has built it by the time any test runs, because the package `flotilla` has integration
-//! tests. `cargo test -p tests` alone does not, so a binary that is missing, or older than any source that may have
-//! gone into it, is built here first: a test must never run yesterday's code.
+//! `cargo test --workspace` builds the binary before any test runs, because the package `flotilla` has integration tests.
+//! `cargo test -p tests` does not, so this module first builds a binary that is missing or older than its sources: a test
+//! must never run stale code.
 //!
-//! What went into it is found by looking through the workspace, not in cargo's list beside the binary: cargo writes
-//! that for `cargo build` only, so that in a fresh clone there is none.
+//! The sources are found by walking the workspace. Cargo's dependency list beside the binary is written only by `cargo
+//! build`, so a fresh clone has none.
 //!
 //! `FLOTILLA_TEST_BINARY` names another binary instead, such as a release on which a new test must fail.
 
@@ -18,7 +18,7 @@ use std::time::SystemTime;
 /// The workspace's root.
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// Folders, at any depth, of which nothing goes into the binary.
+/// Folders, at any depth, that contribute nothing to the binary.
 const OTHER_FOLDERS: [&str; 6] = ["target", "tests", "benches", "fuzz", "docs", "deploy"];
 
 /// The path of the binary; built where necessary, once for each process.
@@ -52,8 +52,8 @@ fn is_fresh(binary: &Path, root: &Path) -> io::Result<bool> {
     }
 }
 
-/// When the youngest source below `folder` was changed. Test code inside of a crate is none: cargo does not build the
-/// binary again for that either.
+/// The modification time of the newest source below `folder`. A crate's test code does not count: cargo does not rebuild the
+/// binary for it either.
 fn newest_source(folder: &Path) -> io::Result<SystemTime> {
     let mut newest = SystemTime::UNIX_EPOCH;
     for entry in std::fs::read_dir(folder)? {
@@ -96,8 +96,8 @@ mod tests {
     use std::fs::File;
     use std::time::Duration;
 
-    /// A binary is fresh while no source of its own is younger; one that is missing never is. No list of cargo's is
-    /// needed, and what goes into no binary makes none stale.
+    /// A binary is fresh if it exists and none of its sources is newer. This needs no dependency list from cargo, and
+    /// unrelated files do not make it stale.
     #[test]
     fn freshness() {
         let root = tempfile::tempdir().expect("a temporary directory");

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
 
-/// What a cluster looks like before it is started.
+/// The configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub struct Shape {
     /// How many nodes.
@@ -16,9 +16,9 @@ pub struct Shape {
     pub groups: u32,
     /// Any settings, as `field=value`, the same on every node.
     pub settings: Vec<String>,
-    /// A configuration file of all nodes; settings go before it.
+    /// A configuration file for all nodes; `settings` override it.
     pub file: Option<PathBuf>,
-    /// What every node is.
+    /// The program that every node runs.
     pub program: Program,
 }
 
@@ -44,9 +44,9 @@ impl Shape {
 pub struct Cluster {
     nodes: Vec<Node>,
     directory: TempDir,
-    /// Where each node takes other nodes' connections.
+    /// Each node's peer address.
     peers: BTreeMap<u64, String>,
-    /// What every node is told.
+    /// The settings of every node.
     settings: Vec<String>,
     program: Program,
 }
@@ -141,7 +141,7 @@ impl Cluster {
         node.ready().await;
     }
 
-    /// Takes node `id` out, so that it is started no more; it is killed where it runs.
+    /// Removes node `id` from the harness so that it is not started again, and kills it if it is running.
     ///
     /// # Panics
     /// If there is none.
@@ -184,7 +184,7 @@ impl Cluster {
         assert!(copied.expect("cp can be started").success(), "a directory of the test's own");
     }
 
-    /// Where node `id` takes other nodes' connections.
+    /// The peer address of node `id`.
     ///
     /// # Panics
     /// If there is none.

@@ -1,5 +1,5 @@
-//! Chance from a seed that is printed, so that a failing run can be rolled again. What two processes do at the same
-//! time stays outside of it: a seed repeats the test's own choices, not the machine's.
+//! Random numbers from a printed seed, so that a failing run can be repeated. The seed repeats the test's own choices, not
+//! the scheduling of processes.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
@@ -12,7 +12,7 @@ const VARIABLE: &str = "FLOTILLA_TEST_SEED";
 pub struct Dice(u64);
 
 impl Dice {
-    /// Dice with the seed in `FLOTILLA_TEST_SEED`, or a fresh one; `test` names who prints it.
+    /// A generator seeded from `FLOTILLA_TEST_SEED`, or with a fresh seed; prints the seed after the name `test`.
     ///
     /// # Panics
     /// If the variable is no number.

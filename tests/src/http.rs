@@ -1,9 +1,9 @@
-//! HTTP as the tests speak it: straight to the node, and never for ever.
+//! The tests' HTTP client: no proxy, and always a timeout.
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The time for one answer: longer than any node may take, and short enough for another look within
+/// The timeout of one request: longer than any node may take, and short enough for another poll within
 /// [`PATIENCE`](crate::PATIENCE).
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
@@ -11,7 +11,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// connections: they would outlive the node, and the test's runtime, that they belong to.
 ///
 /// # Panics
-/// If there can be none.
+/// If the client cannot be built.
 pub fn http() -> &'static reqwest::Client {
     static HTTP: OnceLock<reqwest::Client> = OnceLock::new();
     HTTP.get_or_init(|| {
@@ -27,7 +27,7 @@ mod tests {
     use std::net::TcpListener;
     use std::process::{Command, Stdio};
 
-    /// A node that takes connections and never answers is no answer; the paused clock makes the wait short.
+    /// A request to a node that accepts connections and never responds times out; the paused clock shortens the wait.
     #[tokio::test(start_paused = true)]
     async fn silence_ends() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -36,7 +36,7 @@ mod tests {
         assert!(error.is_timeout(), "{error}");
     }
 
-    /// A proxy in the environment is passed by. The variable is set for a process of its own: this very test.
+    /// The client ignores a proxy in the environment. The test reruns itself in a child process with the variable set.
     #[tokio::test]
     async fn no_proxy_is_asked() {
         if let Ok(address) = std::env::var("TESTS_ASK") {

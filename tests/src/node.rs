@@ -1,4 +1,4 @@
-//! One process of the binary: started, asked, killed, stopped, started again.
+//! One process of the binary, which tests start, query, kill, stop and restart.
 
 use crate::{binary, eventually, http};
 use serde_json::Value;
@@ -12,11 +12,11 @@ const LOG_LINES_SHOWN: usize = 40;
 /// A command that has ended.
 #[derive(Debug)]
 pub struct Run {
-    /// How it ended.
+    /// Its exit status.
     pub status: ExitStatus,
-    /// What it said.
+    /// Its standard output.
     pub stdout: Vec<u8>,
-    /// What it complained of.
+    /// Its standard error.
     pub stderr: String,
 }
 
@@ -70,7 +70,7 @@ pub struct Program {
     pub path: Option<PathBuf>,
     /// Variables of its environment.
     pub environment: Vec<(String, String)>,
-    /// How many files and sockets it may open, where that is bounded: it cannot raise that.
+    /// A hard limit on its open files and sockets, if any.
     pub files_max: Option<u32>,
 }
 
@@ -80,14 +80,14 @@ impl Node {
         Self { id, args, http, log, program: Program::default(), child: None }
     }
 
-    /// The same node, as another program.
+    /// The same node, run by `program`.
     #[must_use]
     pub fn run_by(mut self, program: Program) -> Self {
         self.program = program;
         self
     }
 
-    /// It is another program from its next start on.
+    /// Replaces the node's program from its next start.
     pub fn exchange(&mut self, program: Program) {
         self.program = program;
     }
@@ -172,7 +172,7 @@ impl Node {
     /// If it does not run.
     pub fn signal(&self, name: &str) {
         let child = self.child.as_ref().expect("only a running node takes signals");
-        // It has not been waited for, so its number cannot be another's.
+        // The child has not been reaped, so its process id cannot have been reused.
         let sent = Command::new("kill").args([&format!("-{name}"), &child.id().to_string()]).status();
         assert!(sent.expect("kill can be started").success(), "SIG{name} could not be sent to n{}", self.id);
     }

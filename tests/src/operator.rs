@@ -1,4 +1,4 @@
-//! What an operator sees of a cluster and asks of it: the map, the leaders, moves of shards.
+//! Operator requests to a cluster: the shard map, leaders and shard moves.
 
 use crate::{Cluster, eventually, http};
 use reqwest::{Method, StatusCode};
@@ -6,10 +6,10 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 impl Cluster {
-    /// Has the cluster make a change, through whichever node gets it done.
+    /// Sends an admin change, retrying until it succeeds.
     ///
     /// # Panics
-    /// If the change makes no sense, or is not made in time.
+    /// If the change is invalid or times out.
     pub async fn change(&self, method: Method, path: &str, body: &str) {
         eventually(path, async || {
             let status = self.ask(method.clone(), path, body).await?;
@@ -19,11 +19,11 @@ impl Cluster {
         .await;
     }
 
-    /// Has a shard move to a group. It goes by the map, not by the answer: asked again for a move of which the answer was
-    /// lost, the cluster refuses it.
+    /// Moves a shard to a group. Success is judged by the map, not the response: the cluster rejects the retry of a move
+    /// whose response was lost.
     ///
     /// # Panics
-    /// If that makes no sense, or the map does not say so in time.
+    /// If the move is invalid, or the map does not show it in time.
     pub async fn move_shard(&self, shard: u64, to: u64) {
         let path = format!("/v1/cluster/shards/{shard}/move");
         eventually(&format!("shard {shard} is to be served by g{to}"), async || {
@@ -35,7 +35,7 @@ impl Cluster {
         .await;
     }
 
-    /// Asks a node that runs for a change, once: how it answers, where it does.
+    /// Sends a change to a running node once; returns the status if the node responds.
     pub async fn ask(&self, method: Method, path: &str, body: &str) -> Option<StatusCode> {
         let node = self.nodes().iter().find(|node| node.is_running())?;
         let url = format!("http://{}{path}", node.http());
@@ -48,10 +48,10 @@ impl Cluster {
         self.nodes().iter().find(|node| node.is_running())?.get_json("/v1/cluster/map").await
     }
 
-    /// The shard of a key, as a node that runs tells it.
+    /// The shard of a key, as reported by a running node.
     ///
     /// # Panics
-    /// If no node tells it in time, or the key is absent.
+    /// If no node reports it in time, or the key is absent.
     pub async fn shard_of(&self, key: &str) -> u64 {
         eventually(&format!("the shard of {key} is told"), async || {
             let node = self.nodes().iter().find(|node| node.is_running())?;
@@ -61,7 +61,7 @@ impl Cluster {
         .await
     }
 
-    /// The map of which all nodes that run tell; `None` while they tell of several.
+    /// The map that all running nodes report; `None` while their epochs differ.
     async fn agreed_map(&self) -> Option<Value> {
         let mut agreed: Option<Value> = None;
         for node in self.nodes().iter().filter(|node| node.is_running()) {
@@ -133,8 +133,7 @@ impl ShardView {
     }
 }
 
-/// The group that serves a shard and the one that is to, by a map, as JSON, of now or of the past; `None` where the map
-/// does not know the shard.
+/// The owner and target group of a shard in a current or past JSON map; `None` if the map lacks the shard.
 pub fn owner_and_target(shard: u64, map: &Value) -> Option<(u64, u64)> {
     let runs = map["shard_runs"].as_array()?;
     let run = runs.iter().find(|run| run[0].as_u64() <= Some(shard) && Some(shard) <= run[1].as_u64())?;

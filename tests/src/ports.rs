@@ -1,9 +1,8 @@
-//! Free ports on loopback for processes that must be told theirs beforehand. They come from below the range that the
-//! system hands out on its own, so that no outgoing connection takes one between our look and the node's.
+//! Free loopback ports for processes that are configured with them in advance. They lie below the ephemeral range, so no
+//! outgoing connection takes one between the check and the node's bind.
 //!
-//! A node that was killed must find its port free when it comes back, also where each test is a process of
-//! its own and others look for ports meanwhile. So the owner of a port keeps the UDP port of the same number at
-//! another address of this machine, which no node uses, for as long as its process lives.
+//! A killed node must find its port free on restart, even while other test processes search for ports. A process therefore
+//! reserves a port by holding the same UDP port on another loopback address, which no node uses, until it exits.
 
 use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,13 +12,13 @@ use std::sync::{Mutex, PoisonError};
 const FIRST: u32 = 20_000;
 const COUNT: u32 = 12_000;
 
-/// Where ports are kept.
+/// The address on which ports are reserved.
 const KEEPER: &str = "127.0.0.2";
 
-/// Where this process goes on looking; each process starts somewhere else.
+/// The offset at which this process continues its search; each process starts at a different one.
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
-/// What keeps this process's ports from others.
+/// The sockets that reserve this process's ports.
 static KEPT: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
 
 /// Consecutive free ports.
@@ -59,7 +58,7 @@ impl Ports {
     }
 }
 
-/// What keeps `port` from others; `None` where another process has it.
+/// Reserves `port`; `None` if another process has it.
 fn keep(port: u16) -> Option<UdpSocket> {
     let kept = UdpSocket::bind((KEEPER, port)).ok()?;
     TcpListener::bind(("127.0.0.1", port)).ok().map(|_| kept)

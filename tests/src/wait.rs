@@ -1,4 +1,4 @@
-//! Waiting for conditions. Only patience is measured here, never speed: a slow machine makes a test slow, not red.
+//! Waiting for conditions. The timeout only detects hangs: a slow machine makes a test slow, but does not fail it.
 
 use std::future::Future;
 use std::time::Duration;
@@ -8,14 +8,13 @@ use tokio::time::Instant;
 /// with other things; a test that runs into it has failed.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The pause between two looks at a condition.
+/// The interval between polls of a condition.
 const PACE: Duration = Duration::from_millis(20);
 
-/// Looks until `look` finds something, and returns it.
+/// Polls `look` until it returns a value.
 ///
 /// # Panics
-/// If nothing was found within [`PATIENCE`], or a look took longer than was left of it; `what` says what was waited
-/// for.
+/// If no poll returns a value within [`PATIENCE`]; `what` describes the condition.
 pub async fn eventually<T, F>(what: &str, mut look: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
@@ -34,7 +33,7 @@ where
 mod tests {
     use super::*;
 
-    /// A look that never ends is given up with the patience.
+    /// A poll that never returns is aborted at the timeout.
     #[tokio::test(start_paused = true)]
     #[should_panic(expected = "in vain until a node answers")]
     async fn endless_looks_end() {

@@ -31,7 +31,7 @@ impl WallClock {
         clock
     }
 
-    /// The binary, going by this clock.
+    /// The binary, using this clock.
     pub fn program(&self) -> Program {
         let variables = [("LD_PRELOAD", &self.shim), ("FAULTS_CLOCK_CONTROL", &self.control)];
         let environment = variables.map(|(name, path)| (name.to_owned(), path.display().to_string())).into();

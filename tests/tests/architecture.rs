@@ -33,13 +33,13 @@ const CORE: &[(&str, &[&str])] = &[
     ("checker", &[]),
 ];
 
-/// The crates that no service may use: a service sees only what a program outside the cluster can see.
+/// The crates that no service may use: a service sees only what an external program can see.
 const HIDDEN_FROM_SERVICES: [&str; 5] = ["raftstore", "shardctrler", "kvserver", "flotilla", "bench"];
 
-/// What every crate's tests may use, and nothing that is built for use.
+/// Crates that any crate's tests may use, but no production code.
 const FOR_TESTS: [&str; 1] = ["checker"];
 
-/// What only one crate may know, so that it can be replaced there.
+/// Dependencies that only one crate may use, so that they can be replaced there.
 const ONE_DOOR: [(&str, &str); 4] = [
     ("openraft", "raftstore"),
     ("openraft-rt", "raftstore"),
@@ -77,13 +77,13 @@ fn declared() -> BTreeMap<String, Vec<Value>> {
     packages().iter().map(of).collect()
 }
 
-/// Whether `package` needs `other`, which is for tests, for its tests alone.
+/// Whether `other` is a test-only crate and only a dev-dependency of `package`.
 fn only_tests_use(package: &str, other: &str) -> bool {
     let is_dev = |it: &Value| it["name"] != other || it["kind"] == "dev";
     FOR_TESTS.contains(&other) && declared()[package].iter().all(is_dev)
 }
 
-/// The files of each crate use each other without circles; a file and those in its own folder count as one to each other.
+/// The files of each crate have no dependency cycles; a file and those in its own folder may use each other.
 #[test]
 fn files_form_no_circles() {
     let mut circles = String::new();
@@ -145,7 +145,7 @@ fn dependencies_follow_the_layers() {
     assert!(!may_depend("flotilla", "simulation", &folders));
 }
 
-/// openraft and sled have one door each: no other crate can come to rely on them.
+/// Only `raftstore` depends on openraft and sled.
 #[test]
 fn consensus_and_disk_have_one_door() {
     let dependencies = dependencies();
@@ -156,8 +156,8 @@ fn consensus_and_disk_have_one_door() {
     }
 }
 
-/// Only the simulator turns mutations on, no default feature has them, and the binary that people run says at
-/// compile time that it does not.
+/// Only the simulator enables mutations: no default feature includes them, and the release binary asserts at compile time
+/// that they are off.
 #[test]
 fn nobody_else_leaves_guarantees_out() {
     let asks = |feature: &Value| feature.as_str().is_some_and(|feature| feature.contains("mutations"));
@@ -183,8 +183,8 @@ fn nobody_else_leaves_guarantees_out() {
     );
 }
 
-/// Only tests turn on failpoints, or a look into a node's replicas: no default feature has them, and no crate
-/// asks for them but those below `tests/`, and others for their own tests.
+/// Only tests enable failpoints or replica inspection: no default feature includes them, and only crates below `tests/` and
+/// dev-dependencies request them.
 #[test]
 fn failpoints_are_for_tests_alone() {
     let asks = |feature: &Value| {
@@ -213,7 +213,7 @@ fn the_guide_shows_every_layer() {
     }
 }
 
-/// The files below a folder of the repository whose names end so; what was built is none of it.
+/// The files below a folder of the repository whose names end with `ending`, except build output.
 fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).expect("a folder that can be read");
     let paths = entries.map(|entry| entry.expect("an entry that can be read").path());
@@ -229,13 +229,13 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// What a heading is linked to by.
+/// The link anchor of a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.to_lowercase().replace(' ', "-");
     kept.chars().filter(|letter| letter.is_alphanumeric() || matches!(letter, '-' | '_')).collect()
 }
 
-/// Every page of the manual links to files that are there, and to headings that they have.
+/// Every link in the manual points to an existing file and heading.
 #[test]
 fn pages_link_to_what_is_there() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
@@ -262,7 +262,7 @@ fn pages_link_to_what_is_there() {
     assert!(links > 50, "only {links} links were found");
 }
 
-/// The tests that the page of hazards names exist, so that each hazard is still held by one.
+/// The tests named on the hazards page exist, so each hazard is still covered.
 #[test]
 fn hazards_are_held() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

@@ -1,11 +1,11 @@
-//! Bounds of one crate that rest on those of another which it does not see.
+//! Limits of one crate that depend on those of another crate that it cannot see.
 
 use client::{DEADLINE_MAX, IDLE_MAX, WINDOW};
 use kvserver::machine::bounds;
 use std::time::Duration;
 
-/// No machine forgets a session while a client may still write under it: the last write under a session that a
-/// client holds on to ends before even a machine under pressure forgets what it knows of the session.
+/// A session never expires while a client may still use it: the client's last write in a session ends before even a state
+/// machine under pressure drops the session.
 #[test]
 fn clients_give_sessions_up_before_machines_forget_them() {
     let forgotten_min = Duration::from_millis(bounds::SESSION_IDLE_MIN_MS);

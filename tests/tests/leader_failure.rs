@@ -80,7 +80,7 @@ impl Progress {
     }
 }
 
-/// Appends without a pause until there is no round any more, to a fresh key in each; returns what each must hold.
+/// Appends continuously, to a fresh key in each round, until the rounds end; returns each key's expected value.
 async fn append(
     client: Client,
     number: usize,

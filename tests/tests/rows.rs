@@ -1,4 +1,4 @@
-//! The scorecard is what it says: every row names tests that exist, and the table shows every row.
+//! The scorecard is accurate: every row names existing tests, and the table shows every row.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

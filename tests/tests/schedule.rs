@@ -1,4 +1,4 @@
-//! Schedules over real nodes: what is due is done once, whichever nodes die at that moment.
+//! Schedules on real nodes: each due run happens once, whichever nodes crash at that moment.
 
 #[path = "schedule/commands.rs"]
 mod commands;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tests::{Cluster, Shape, WallClock, binary, eventually, http, run};
 use tokio::process::{Child, Command};
 
-/// So often the leader is killed, at a time at which something is due.
+/// How many times the leader is killed while a run is due.
 const KILLS: usize = 5;
 
 fn worker(cluster: &Cluster, folder: &Path) -> Child {
@@ -52,7 +52,7 @@ fn begun(file: &Path) -> Vec<String> {
     text.lines().filter_map(|line| line.rsplit('/').next()).map(str::to_owned).collect()
 }
 
-/// While one leader after the other dies, a program that is due each second runs once for each of them, and none is left out.
+/// While leaders crash in turn, a program that is due every second runs exactly once for each second.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_time_is_one_run() {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
@@ -90,7 +90,7 @@ async fn each_time_is_one_run() {
     assert_eq!(begun.len() as u64, due);
 }
 
-/// A run that takes another's place begins once nothing of that is left, however long it takes to end.
+/// A run that replaces another starts only after that one has ended completely, however long it takes.
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_runs_end_first() {
     let cluster = Cluster::start(Shape::default()).await;
@@ -111,7 +111,7 @@ async fn replaced_runs_end_first() {
     assert_eq!(std::fs::read_to_string(&both).unwrap_or_default(), "", "two ran at the same time");
 }
 
-/// How many batches and transactions the first node was asked for by others than its own services.
+/// How many batches and transactions the first node has received, apart from its own services'.
 async fn asked(cluster: &Cluster) -> u64 {
     let page = http().get(format!("http://{}/metrics", cluster.seeds()[0])).send().await.expect("answered");
     let page = page.text().await.expect("text");
@@ -125,8 +125,8 @@ async fn asked(cluster: &Cluster) -> u64 {
     page.lines().filter(of).filter_map(count).sum()
 }
 
-/// With a schedule goes all that is known of its runs, of those that have ended and of those that have not, and for each of them the
-/// cluster is asked no more than it takes: four lists, and three changes.
+/// Removing a schedule removes all records of its finished and unfinished runs, with no more requests per run than
+/// necessary: four listings and three writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_left_of_a_removed_schedule() {
     const RUNS: usize = 40;
@@ -172,7 +172,7 @@ async fn nothing_is_left_of_a_removed_schedule() {
     eventually("nothing is left", || async { left().await.is_empty().then_some(()) }).await;
 }
 
-/// Once a schedule has other files, those before it are let go of.
+/// A schedule's old files are released once they are replaced.
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_files_are_let_go() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
@@ -193,7 +193,7 @@ async fn replaced_files_are_let_go() {
     }
 }
 
-/// A schedule goes by the nodes' clocks, also where it is made, and goes on after a pause, from a machine whose clock is a day ahead.
+/// A schedule follows the nodes' clocks, even if it is created and resumed from a machine whose clock is a day ahead.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_asks_has_no_say_in_the_time() {
     const HOUR_MS: u64 = 3_600_000;

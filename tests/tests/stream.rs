@@ -1,4 +1,4 @@
-//! Jobs over real nodes and real workers: what they come to is what a batch comes to, whoever dies meanwhile.
+//! Stream jobs on real nodes and workers: their results equal a batch's, across crashes.
 
 use client::Client;
 use serde_json::{Value, json};
@@ -11,15 +11,15 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// So many orders come, three of each second, and so many at the same time.
+/// The number of orders, three per second of event time, and how many are sent concurrently.
 const ORDERS: u64 = 1_200;
 const AT_ONCE: usize = 20;
 
 /// How much out of order they are written, in seconds.
 const DISORDER: u64 = 30;
 
-/// How late a job lets them be, in seconds. They come some twenty times as fast as their own time says, and with it each pause until a
-/// worker takes over, or until a watch has told of all shards, is as many times as long.
+/// A job's allowed lateness, in seconds. Orders arrive about twenty times faster than their event time, which scales every
+/// pause by that factor: until a worker takes over, or until a watch has reported all shards.
 const DISORDER_MAX: u64 = 240;
 
 /// What the three jobs have in common.
@@ -54,7 +54,7 @@ fn worker(nodes: &str, folder: &Path, name: u64) -> Child {
         .expect("the binary can be started")
 }
 
-/// Orders as they come: each somewhat earlier or later than its turn.
+/// Orders in arrival order, each slightly early or late.
 fn orders(dice: &mut Dice) -> Vec<Value> {
     let order = |id| {
         let at = 1_900_000_000 + id / 3;
@@ -93,7 +93,7 @@ fn keyed(result: &Value) -> (String, Value) {
     (format!("{}/{}", text("customer"), text("from")), result)
 }
 
-/// What stands in the keys that a job writes.
+/// The values of a job's output keys.
 async fn written(client: &Client) -> BTreeMap<String, Value> {
     let records = client.scan(client::Range::prefix("sales/")).collect(usize::MAX).await.expect("listed");
     records.iter().map(|record| keyed(&serde_json::from_slice(&record.value).expect("JSON"))).collect()
@@ -112,8 +112,8 @@ fn lines(folder: &Path) -> BTreeMap<String, Value> {
     results
 }
 
-/// A topic, keys and a file are read as they grow, and workers are killed at random moments: each record counts once, wherever results
-/// go, and what a stream comes to is what a batch over the same records comes to.
+/// Jobs follow a growing topic, keys and a file while workers are killed at random: each record counts once in every sink,
+/// and a stream's results equal those of a batch over the same records.
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_equal_batches_whoever_dies() {
     let dice = &mut Dice::roll("streams_equal_batches_whoever_dies");
@@ -236,7 +236,7 @@ fn rfc3339(seconds: u64) -> String {
     format!("2030-03-17T{:02}:{:02}:{:02}Z", of_day / 3_600, of_day / 60 % 60, of_day % 60)
 }
 
-/// However often a batch is begun, only the last ones are remembered; and keys of results read as the groups' names do.
+/// Only the latest runs of a batch are remembered, however often it starts; result keys read like the groups' names.
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_are_begun_anew() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
@@ -265,8 +265,8 @@ async fn batches_are_begun_anew() {
     assert_eq!(names, ["batch-3.0", "batch-4.0"]);
 }
 
-/// A job that is stopped while it has results on their way, and run again at once, leaves the file alone as long as somebody else
-/// writes there; then each result is in it once.
+/// A job that is stopped with results in flight and restarted at once does not touch the file while another writer has it;
+/// afterwards the file has each result once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_has_one_writer() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;

@@ -1,4 +1,4 @@
-//! Tasks over real nodes and real workers: what holds when workers die, sleep, and programs misbehave.
+//! Tasks on real nodes and workers, with crashed and paused workers and misbehaving programs.
 
 #[path = "work/commands.rs"]
 mod commands;
@@ -62,7 +62,7 @@ impl Site {
         format!("http://{}/v1/work/jobs/{path}", self.cluster.nodes()[0].http())
     }
 
-    /// Has a shell's script be run, with `more` of its order.
+    /// Submits a shell script as a task, with the extra fields in `more`.
     async fn hand_in(&self, job: &str, name: &str, script: &str, more: Value) {
         let mut order = json!({"name": name, "kind": "program", "what": {"command": ["sh", "-c", script]}});
         order.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
@@ -76,7 +76,7 @@ impl Site {
         serde_json::from_slice(&answer.bytes().await.ok()?).ok()
     }
 
-    /// The task once it is at that.
+    /// Waits until the task is in `state`, and returns it.
     async fn at(&self, job: &str, name: &str, state: &str) -> Value {
         eventually(&format!("{name} is {state}"), || async {
             self.get(&format!("{job}/tasks/{name}")).await.filter(|task| task["state"] == state)
@@ -89,7 +89,7 @@ impl Site {
         assert_eq!(done.status(), 204, "{:?}", done.text().await);
     }
 
-    /// What the last attempt has said.
+    /// The last attempt's log.
     async fn log(&self, job: &str, name: &str) -> Vec<String> {
         let lines = self.get(&format!("{job}/tasks/{name}/log")).await.expect("a log");
         let lines = lines.as_array().expect("a list").iter();
@@ -107,8 +107,8 @@ async fn signal(id: u32, name: &str) {
     assert!(sent.success());
 }
 
-/// A worker that is killed loses its task to another, which does it once. One that is asleep does too, and what it says of the task
-/// when it wakes up changes nothing.
+/// A killed worker loses its task to another, which runs it once. So does a paused worker, whose report after it resumes has
+/// no effect.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_workers_task_is_done_once() {
     let site = Site::start().await;
@@ -141,8 +141,8 @@ async fn a_lost_workers_task_is_done_once() {
     }
 }
 
-/// A worker that is started before its cluster says what it waits for, and works once a node answers. Settings that no cluster would
-/// make right end it at once.
+/// A worker started before its cluster reports what it waits for, and works once a node responds. Settings that no cluster
+/// would accept end it at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_waits_for_its_cluster() {
     let mut site = Site::with(&[]).await;
@@ -172,8 +172,8 @@ async fn a_worker_waits_for_its_cluster() {
     }
 }
 
-/// What programs say is kept whatever its bytes are; their exit codes are told, they are tried as often as was asked, and they end with
-/// all that they have started when their time is up or they are called off. Files lie where they are needed, and a task can be run again.
+/// Program output is kept whatever its bytes, exit codes are reported, and programs are attempted as often as requested. A
+/// timeout or cancellation ends a program with all its children. Files are delivered where needed, and a task can be rerun.
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_are_looked_after() {
     let site = Site::start().await;
@@ -228,8 +228,8 @@ async fn programs_are_looked_after() {
     .await;
 }
 
-/// Where the cluster takes short values only, logs are kept in as many pieces as that needs, and a task whose end is too long for it has
-/// failed and says so.
+/// With a small value limit, logs are split into as many chunks as needed, and a task whose result exceeds the limit fails
+/// with that reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_too_long_is_told() {
     let site = Site::with(&["limits.value_bytes_max=65536"]).await;
@@ -246,7 +246,7 @@ async fn what_is_too_long_is_told() {
     assert!(why.starts_with("the cluster does not take what came of it: "), "{why}");
 }
 
-/// A program does not find the token by which its worker asks the cluster, and finds the one that the worker's operator lends it.
+/// A program cannot see its worker's token, and gets the one that the worker's operator lends it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workers_token_is_its_own() {
     let site = Site::start().await;

@@ -1,16 +1,16 @@
-//! Circles among the files of a crate: files that need each other cannot be read, tested or moved alone.
+//! Dependency cycles among a crate's files: files that need each other cannot be read, tested or moved alone.
 //!
-//! A file and those in its own folder belong together, so what they use of each other makes no circle.
+//! A file and those in its own folder belong together, so their uses of each other form no cycle.
 
 use super::modules::{Files, Modules, Path, Uses};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Files each of which reaches all others by what it uses, with the names that tie them.
+/// Files that all depend on each other transitively, with the names that link them.
 pub(crate) struct Circle(Uses);
 
 impl Circle {
-    /// All of the crate that begins with the file `root`.
+    /// All cycles of the crate whose root file is `root`.
     pub(crate) fn all(root: &str, files: Files<'_>) -> Vec<Self> {
         let mut uses = Modules::read(root, files).uses();
         for (from, used) in &mut uses {
@@ -31,7 +31,7 @@ impl Circle {
     }
 }
 
-/// What `from` uses, and what that uses in turn; itself only where the way leads back.
+/// The transitive dependencies of `from`; includes `from` only if it is in a cycle.
 fn reached<'u>(from: &Path, uses: &'u Uses) -> BTreeSet<&'u Path> {
     let mut reached = BTreeSet::new();
     let mut next = vec![from];
@@ -63,7 +63,7 @@ fn circles(files: &[(&str, &str)]) -> String {
     Circle::all("lib.rs", &file).iter().map(Circle::to_string).collect()
 }
 
-/// A circle is found however long it is, by imports and by paths in code, and says what ties it.
+/// A cycle of any length is found, through imports and paths in code, and reported with the names that form it.
 #[test]
 fn circles_are_named() {
     let files = [
@@ -88,7 +88,7 @@ fn folders_belong_to_their_file() {
     assert_eq!(circles(&files), "");
 }
 
-/// A name that is handed on counts for the file that defines it, also where everything is handed on.
+/// A re-exported name counts for the file that defines it, also through glob re-exports.
 #[test]
 fn exports_are_followed() {
     let circle = "a uses B of b\nb uses A of a\n";
@@ -108,7 +108,7 @@ fn exports_are_followed() {
     assert_eq!(circles(&endless), "");
 }
 
-/// What stands behind the name of a module counts for the file that it leads to.
+/// A path through a module counts for the file that it resolves to.
 #[test]
 fn modules_are_entered() {
     let files = [

@@ -12,13 +12,13 @@ pub(crate) type Uses = BTreeMap<Path, BTreeMap<Path, BTreeSet<String>>>;
 /// Gives the text of a file by its path from the root's folder, where there is one.
 pub(crate) type Files<'f> = &'f dyn Fn(&str) -> Option<String>;
 
-/// The longest chain of re-exports that is followed, so that one without an end has one.
+/// The longest chain of re-exports to follow, so that a cyclic chain terminates.
 const STEPS_MAX: u8 = 16;
 
 /// Keywords before an item's name.
 const ITEMS: [&str; 7] = ["struct", "enum", "trait", "type", "const", "static", "fn"];
 
-/// What ends with a semicolon, whatever braces it holds, and what ends with its body where it has one.
+/// Keywords of items that end with a semicolon, even if they contain braces, and of items that end with their body.
 const VALUES: [&str; 5] = ["use", "const", "static", "type", "let"];
 const BODIES: [&str; 10] =
     ["fn", "mod", "struct", "enum", "union", "trait", "impl", "async", "unsafe", "extern"];
@@ -128,8 +128,8 @@ impl Modules {
         uses
     }
 
-    /// Where that is defined which the module `at` names `path`: the module, and the item there unless the module itself is
-    /// meant. `None` for what is another crate's.
+    /// Resolves `path` in the module `at` to the defining module, and to the item unless the path names the module itself.
+    /// `None` for another crate's items.
     fn find(&self, at: &[String], path: &[String], steps: u8) -> Option<(Path, Option<String>)> {
         let (mut at, mut rest) = (at.to_vec(), path);
         while let Some((first, behind)) = rest.split_first() {
@@ -171,7 +171,7 @@ impl Modules {
         Some((at, None))
     }
 
-    /// Where the item `name` is defined that the module `at` has by an import of everything; `None` where it has none so.
+    /// The module that defines `name`, if the module `at` imports it by a glob.
     fn through_globs(&self, at: &Path, name: &String, steps: u8) -> Option<Path> {
         let module = &self.0[at];
         if module.items.contains(name) {

@@ -1,4 +1,4 @@
-//! Rust source as names and signs in their order, without comments, strings and numbers.
+//! A tokenizer for Rust source that drops comments, strings and numbers.
 
 /// A piece of source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,12 +49,12 @@ fn is_of_name(character: char) -> bool {
     character == '_' || character.is_alphanumeric()
 }
 
-/// How many bytes the name takes that `text` begins with.
+/// The length in bytes of the name at the start of `text`.
 fn name(text: &str) -> usize {
     text.find(|character| !is_of_name(character)).unwrap_or(text.len())
 }
 
-/// How many bytes the comment takes that `text` begins with; comments like this one hold others.
+/// The length in bytes of the block comment at the start of `text`; block comments nest.
 fn comment(text: &str) -> usize {
     let mut depth = 0;
     let mut at = 0;
@@ -73,7 +73,7 @@ fn comment(text: &str) -> usize {
     text.len()
 }
 
-/// How many bytes the string takes whose opening quote `text` begins with.
+/// The length in bytes of the string literal at the start of `text`.
 fn string(text: &str) -> usize {
     let mut is_escaped = false;
     for (at, character) in text.char_indices().skip(1) {
@@ -87,8 +87,7 @@ fn string(text: &str) -> usize {
     text.len()
 }
 
-/// How many bytes the string takes that `text` begins with and `prefix` stands before: raw, of bytes or of C. 0 where
-/// there is none.
+/// The length in bytes of the raw, byte or C string at the start of `text`, after `prefix`; 0 if there is none.
 fn string_behind(prefix: &str, text: &str) -> usize {
     match prefix {
         "b" | "c" if text.starts_with('"') => string(text),
@@ -102,7 +101,7 @@ fn string_behind(prefix: &str, text: &str) -> usize {
     }
 }
 
-/// How many bytes the character takes, or the lifetime, whose quote `text` begins with.
+/// The length in bytes of the character literal or lifetime at the start of `text`.
 fn character(text: &str) -> usize {
     let mut behind = text.char_indices().skip(1);
     match (behind.next(), behind.next()) {

@@ -1,4 +1,4 @@
-//! Tokens, from the first that an operator gives a cluster to the last word on what an admin did.
+//! Access tokens, from a cluster's first token to the audit log.
 
 use reqwest::{Method, StatusCode};
 use std::path::Path;
@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long a door may take to refuse somebody.
+/// How long a listener may take to reject a client.
 const REFUSAL_TIME: Duration = Duration::from_secs(10);
 
 /// Writes the token that a command prints to a file.
@@ -28,8 +28,8 @@ fn is_refused(run: &Run, code: &str) -> bool {
     run.code() != Some(0) && run.stderr.contains(code)
 }
 
-/// A cluster takes its first token from a file. Its holder makes others, which all nodes know at once, and revokes them, which
-/// all nodes hear of at once; a token that was revoked stays so, whatever stands in the file. Who did it is written down.
+/// A cluster reads its first token from a file. Its holder creates and revokes other tokens, with immediate effect on all
+/// nodes; a revoked token stays revoked whatever the file contains. The audit log names the caller.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_lives_and_ends() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -105,7 +105,7 @@ async fn a_token_lives_and_ends() {
     }
 }
 
-/// Where callers need tokens and nobody can make one, the log says how to get the first.
+/// If tokens are required and no admin exists, the log explains how to get the first token.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_admins_says_so() {
     let (ports, directory) = (Ports::take(2), tempfile::tempdir().expect("a directory"));
@@ -124,8 +124,8 @@ async fn a_cluster_without_admins_says_so() {
     .await;
 }
 
-/// A token for some keys keeps alive what hangs on keys that it may change, whoever granted the lease, and ends only what is its
-/// own, wherever the keys are.
+/// A token limited to some keys can renew leases attached to keys that it may write, regardless of who granted them, and can
+/// revoke only its own leases.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_belongs_to_its_token() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -188,7 +188,7 @@ async fn a_lease_belongs_to_its_token() {
     assert_eq!(ask(Method::DELETE, &format!("/v1/leases/{own}"), &theirs, String::new()).await.0, 404);
 }
 
-/// Every port of every service refuses who has no token, or is closed where it cannot ask for one.
+/// Every service port rejects clients without a token, or is closed if its protocol cannot ask for one.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_door_needs_a_token() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -52,8 +52,8 @@ async fn money(client: &Client) -> u64 {
     held.iter().map(amount).sum()
 }
 
-/// Moves money between accounts, and then writes down how often it has: in keys of other shards, so that a backup that held the
-/// later and not the earlier write would show it.
+/// Transfers money between accounts, then records its transfer count in keys of other shards, which exposes a backup that
+/// has the later write without the earlier one.
 async fn tell(client: Client, teller: u64, ends: Arc<AtomicBool>, moved: Arc<AtomicU64>) {
     let mut round = 0;
     while !ends.load(Ordering::Relaxed) {
@@ -83,7 +83,7 @@ async fn tell(client: Client, teller: u64, ends: Arc<AtomicBool>, moved: Arc<Ato
     }
 }
 
-/// Has the shards of all accounts go from group to group, on and on. Between two of them there is time for a backup's moment.
+/// Moves the accounts' shards between groups continuously, leaving time for a backup's cut between two moves.
 async fn move_shards(cluster: &Cluster) {
     for number in (0..ACCOUNTS).cycle() {
         let shard = cluster.shard_of(&account(number).replace(' ', "%20")).await;
@@ -93,8 +93,9 @@ async fn move_shards(cluster: &Cluster) {
     }
 }
 
-/// While tellers move money between keys in all shards, and shards between groups, each backup holds all of it, and nothing without
-/// what was written before it; no teller fails. Restored into clusters of another shape it does as well, also from backups that hold changes alone.
+/// While tellers transfer money across all shards and shards move between groups, every backup has the full sum and no write
+/// without its predecessors, and no teller fails. The same holds after a restore into a cluster of another shape, also from
+/// incremental backups.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_money_is_lost() {
     let cluster = Cluster::start(Shape { groups: GROUPS, ..Shape::default() }).await;
@@ -145,8 +146,8 @@ async fn no_money_is_lost() {
     }
 }
 
-/// What is restored into a cluster of another shape is what an export of the first one says, in every space, with the spaces'
-/// rules, keys that go by themselves and the numbers of sequences; one that holds keys is refused, and so is a damaged file.
+/// A restore into a cluster of another shape equals an export of the original in every space, including space rules,
+/// expiring keys and sequence numbers. A non-empty cluster and a damaged file are rejected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_equals_an_export() {
     let cluster = Cluster::start(Shape { groups: 2, ..Shape::default() }).await;
@@ -216,8 +217,7 @@ async fn all_are_behind(cluster: &Cluster, leaders: &BTreeMap<u64, u64>) -> bool
     true
 }
 
-/// A backup succeeds where no node knows the leaders of all groups: those without a replica of one name who
-/// led it before.
+/// A backup succeeds although no node knows every group's leader: nodes without a replica of a group name its former leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn former_leaders_are_passed_over() {
     let mut cluster = Cluster::start(Shape { nodes: 6, groups: 2, ..Shape::default() }).await;
@@ -246,8 +246,7 @@ fn damage(file: &Path) {
     std::fs::write(file, bytes).expect("a file of the test's own");
 }
 
-/// A cluster whose upgrade is not finished refuses a backup for good, and at once: the command names what helps, and tries no
-/// more.
+/// A cluster with an unfinished upgrade rejects a backup at once; the command names the remedy and does not retry.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_low_level_is_told_at_once() {
     let nodes = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1/nodes.tar.gz");
@@ -258,7 +257,7 @@ async fn a_low_level_is_told_at_once() {
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
 }
 
-/// A restore that was killed goes on when it is started again, and another backup's is refused meanwhile.
+/// A killed restore resumes when restarted, and a restore of another backup is rejected meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_goes_on() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
@@ -292,8 +291,8 @@ async fn a_restore_goes_on() {
     assert!(exported(&cluster, "default").await == exported(&other, "default").await);
 }
 
-/// A backup from a machine whose clock is years ahead is dated by the nodes' clocks. One that is named in the future all the same
-/// is not built on after the next backup, and is removed in its turn.
+/// A backup from a machine whose clock is years ahead is dated by the nodes' clocks. A backup that has a future name anyway
+/// is not used as a base after the next backup, and is removed in its turn.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clock_that_is_ahead_decides_nothing() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;

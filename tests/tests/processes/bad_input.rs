@@ -1,11 +1,11 @@
-//! What the operator can say wrongly: each ends at once with the right exit code and a message that says what to do,
-//! and leaves nothing behind.
+//! Operator mistakes: each fails at once with the right exit code and a message that says what to do, and leaves nothing
+//! behind.
 
 use std::net::TcpListener;
 use std::path::Path;
 use tests::{Cluster, Node, Ports, Run, Shape, run};
 
-/// Runs a server that cannot start. What it says goes to stderr.
+/// Runs a server that is expected to fail at startup; its messages go to stderr.
 async fn server(args: &[&str]) -> Run {
     run(std::iter::once("server").chain(args.iter().copied())).await
 }

@@ -1,4 +1,4 @@
-//! The balancer over real nodes: programs that come, go and die while requests do not stop.
+//! The load balancer on real nodes, under continuous requests while upstreams start, stop and crash.
 
 use serde_json::{Value, json};
 use service_registry::{Registration, Registry, SPACE};
@@ -83,8 +83,8 @@ pub async fn configure(cluster: &Cluster, config: Value) -> (u16, Value) {
     (status, serde_json::from_slice(&answer.bytes().await.expect("a body")).expect("JSON"))
 }
 
-/// While programs are replaced, one after the other, and one dies in the middle of its work, every request is answered; a node
-/// that dies costs its own callers alone.
+/// Every request is answered while upstreams are replaced one by one and one crashes mid-request; a node's crash affects
+/// only its own clients.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_is_lost() {
     let (mut cluster, registry, ports) = start().await;
@@ -156,8 +156,8 @@ async fn no_request_is_lost() {
     }
 }
 
-/// All balancers follow one revision after the other, also back; nonsense is refused where it is written, and a pool without
-/// anybody says so.
+/// All balancers follow each configuration revision, including rollbacks; an invalid one is rejected on write, and an empty
+/// pool is reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn configurations_are_revisions() {
     let (cluster, _registry, ports) = start().await;

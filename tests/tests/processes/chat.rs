@@ -16,8 +16,8 @@ async fn enter(nodes: &Messaging, node: u16, nick: &str) -> Peer {
     eventually("the name is free", || try_enter(nodes, node, nick)).await
 }
 
-/// A node that resumes acts on nothing old. A person whose name was taken meanwhile cannot speak under it, is disconnected and
-/// does not free it; one whose name is still free goes on; and a topic that became persistent is treated so at once.
+/// A resumed node acts on no stale state. A user whose name was taken meanwhile cannot post under it, is disconnected and
+/// does not release it; a user whose name is still free continues; and a topic that became persistent is treated so at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resumed_node_reads_again() {
     let mut nodes = Messaging::start(3).await;

@@ -47,8 +47,8 @@ async fn printed(cluster: &Cluster, command: &str) -> String {
     String::from_utf8(run([command, "--nodes", &cluster.seeds().join(",")]).await.stdout).expect("text")
 }
 
-/// A node whose clock is 12 hours ahead says so in its log, `status`, `doctor` and metrics. It tells the true time all the same:
-/// when it is the first to be asked, when another node is down, and when it starts again while that is.
+/// A node whose clock is 12 hours ahead reports it in its log, `status`, `doctor` and metrics. It still returns the true
+/// time: when queried first, when another node is down, and when it restarts during that outage.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_clock_is_outvoted_and_reported() {
     let (mut cluster, clocks) = skewed(&[0, 12 * HOUR_MS, 0]).await;

@@ -1,4 +1,4 @@
-//! The commands that ask a cluster, against real processes: what they say of one that is whole, half dead or absent.
+//! The commands that query a cluster, against real processes: their output for a healthy, degraded or unreachable cluster.
 
 use serde_json::Value;
 use std::process::Stdio;
@@ -10,8 +10,8 @@ fn stdout(run: &Run) -> String {
     String::from_utf8_lossy(&run.stdout).into_owned()
 }
 
-/// A leader that lost its quorum is shown not to serve, its dead followers are shown as unreachable though they
-/// lack nothing, and the exit code says that the group does not serve; once they are back, it serves again.
+/// `status` shows a leader without a quorum as not serving and its dead followers as unreachable although they do not lag,
+/// and the exit code reports the outage. The group serves again once they return.
 #[tokio::test(flavor = "multi_thread")]
 async fn status_without_a_quorum() {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
@@ -47,8 +47,8 @@ async fn status_without_a_quorum() {
         .await;
 }
 
-/// Where the cluster knows a node by an address that leads nowhere from here, as behind a tunnel, each command works by the
-/// address that it was given; and what it prints of groups, nodes and shards is taken as it is printed.
+/// If a node's advertised address is unreachable, as behind a tunnel, every command uses the address that it was given.
+/// Commands accept group, node and shard ids as they print them.
 #[tokio::test(flavor = "multi_thread")]
 async fn through_a_tunnel() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -78,8 +78,7 @@ async fn through_a_tunnel() {
     ask(&["node", "undrain", "n1"]).await;
 }
 
-/// Where no node answers, each command names the nodes that it tried and says what to do, in one line, with
-/// 1.
+/// If no node responds, every command exits with 1 and one line that names the nodes tried and what to do.
 #[tokio::test]
 async fn nobody_answers() {
     let ports = Ports::take(2);

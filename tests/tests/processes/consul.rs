@@ -1,12 +1,12 @@
-//! Consul's paths over real nodes: what its clients' own tests, which `tests/clients` runs, leave out.
+//! Consul's routes on real nodes: cases that the client libraries' own tests in `tests/clients` do not cover.
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
 use tests::{Cluster, Ports, Shape, eventually, http};
 
-/// A lock goes with its session, and the session with its check, whichever node is asked; a web page that has led a browser here
-/// by its own name is refused.
+/// On any node, a lock ends with its session and the session with its check; a DNS rebinding request from a browser is
+/// rejected.
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_go_with_their_sessions() {
     let ports = Ports::take(4);
@@ -132,7 +132,7 @@ async fn registrations_and_sessions_cost_the_same_with_ten_times_as_many() {
     assert!(exists(&sessions[1]).await);
 }
 
-/// Blocking queries hold no watches of their own, and all hear of a change.
+/// Blocking queries hold no watches of their own, and all see a change.
 #[tokio::test(flavor = "multi_thread")]
 async fn blocking_queries_share_one_watch() {
     const QUERIES: u64 = 100;

@@ -70,7 +70,7 @@ async fn any_bytes_round_trip() {
     assert_eq!(status, 404, "what was refused had no effect");
 }
 
-/// Keys that a path could swallow stay what they are, each its own: slashes, dots, percents, every byte.
+/// Keys that path normalisation could alter stay distinct: slashes, dots, percent signs, every byte.
 #[tokio::test(flavor = "multi_thread")]
 async fn awkward_keys_stay_apart() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;

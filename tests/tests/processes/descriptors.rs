@@ -1,4 +1,4 @@
-//! A node that may not open many files: connections must never take those that the disk needs.
+//! A node with a low file descriptor limit: connections must never take the descriptors that storage needs.
 
 use tests::{Cluster, Node, PATIENCE, Ports, Program, Shape, eventually, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

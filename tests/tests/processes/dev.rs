@@ -7,7 +7,7 @@ use tests::{PATIENCE, Ports, binary, eventually, http, run};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-/// So many ports are a cluster's, from its first on.
+/// How many ports a cluster uses, from its base port.
 const PORTS: u16 = 110;
 
 /// Where a cluster's log goes, in its directory.
@@ -51,8 +51,8 @@ pub(crate) async fn exit_code(mut child: Child) -> Option<i32> {
         .code()
 }
 
-/// One line says that all nodes answer; a key put through one is read through another; the status shows a leader; and
-/// SIGINT, like SIGTERM and a terminal that closes, ends it with 0 and leaves no file behind. Nothing in its log sounds as if something were wrong.
+/// One line announces that all nodes are ready; a key put through one node is read through another; the status shows a
+/// leader; and SIGINT, SIGTERM or a closed terminal ends it with 0 and leaves no file. Its log has no alarming lines.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_in_one_process() {
     for name in ["-INT", "-TERM", "-HUP"] {
@@ -89,7 +89,7 @@ async fn a_cluster_in_one_process() {
     }
 }
 
-/// Under `nohup` the end of the terminal is no end of the cluster; an empty TMPDIR counts as unset.
+/// Under `nohup` the cluster survives the terminal's closing; an empty TMPDIR counts as unset.
 #[tokio::test(flavor = "multi_thread")]
 async fn nohup_is_respected() {
     let ports = Ports::take(PORTS);
@@ -116,8 +116,7 @@ async fn nohup_is_respected() {
     assert_eq!(exit_code(child).await, Some(0));
 }
 
-/// A node that is a quorum by itself has no node to hand its leaderships to, and stops without a word on
-/// that.
+/// A node that is a quorum by itself cannot transfer its leaderships, and shuts down without logging that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_alone_stops_in_silence() {
     let ports = Ports::take(PORTS);
@@ -129,7 +128,7 @@ async fn a_node_alone_stops_in_silence() {
     assert!(log.contains("nodes stop") && !log.contains("not handed over"), "{log}");
 }
 
-/// A kept directory goes on where it stopped.
+/// A cluster restarted on a kept directory has its data.
 #[tokio::test(flavor = "multi_thread")]
 async fn kept_data_goes_on() {
     let ports = Ports::take(PORTS);
@@ -150,7 +149,7 @@ async fn kept_data_goes_on() {
     assert_eq!(other.code(), Some(2), "{}", other.stderr);
 }
 
-/// A node whose data is put back from an older copy begins anew, and the cluster goes on meanwhile and with it.
+/// A node whose data is replaced by an older copy starts afresh, and the cluster keeps serving.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_begins_anew() {
     let ports = Ports::take(PORTS);

@@ -1,8 +1,8 @@
-//! Services that open ports: off in a cluster of tests until one needs them.
+//! Services with listeners, which are disabled in test clusters until a test needs them.
 
 use tests::{Cluster, eventually};
 
-/// Has a node start again with a service whose doors listen there, and waits until they do.
+/// Restarts a node with `service` listening on `listen`, and waits for its listeners.
 pub async fn open(cluster: &mut Cluster, id: u64, service: &str, listen: &str) {
     let node = cluster.node(id);
     node.kill().await;

@@ -22,7 +22,7 @@ const SMALL: [&str; 4] = [
     "raft.log_bytes_kept=8192",
 ];
 
-/// The instants of death after the round's first writes were acknowledged, in milliseconds.
+/// The delay from the round's first acknowledged writes to the kill, in milliseconds.
 const KILL_AFTER_MS: std::ops::Range<u64> = 0..250;
 
 /// What one write could have done, and whether it was acknowledged.
@@ -86,7 +86,7 @@ async fn write(client: Client, ledger: Shared, round: u64, writer: u64) {
     }
 }
 
-/// Ends the writers. One that has ended by itself has failed.
+/// Stops the writers. A writer that has already exited has failed.
 async fn end(mut writers: JoinSet<()>) {
     writers.abort_all();
     while let Some(ended) = writers.join_next().await {
@@ -203,7 +203,7 @@ fn holding(append: &str, put: Option<&str>) -> BTreeMap<String, String> {
     put.into_iter().chain([("append".into(), append.into())]).collect()
 }
 
-/// The comparison takes what may be, with and without the write that was not acknowledged.
+/// The comparison accepts valid states, with and without the unacknowledged write.
 #[test]
 fn comparison_takes_what_may_be() {
     compare(&holding("1,", Some("value")), &example());

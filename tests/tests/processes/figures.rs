@@ -1,5 +1,5 @@
-//! What operators look at: metrics with the dashboards and alerts made of them, the commands that judge a cluster, the log of
-//! slow requests, and what a service manager is told.
+//! Observability: metrics with their dashboards and alerts, the health commands, the slow request log, and service manager
+//! notifications.
 
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 /// Where the dashboards and rules lie.
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
 
-/// How series begin that nodes have.
+/// The prefixes of the nodes' metric series.
 const OURS: [&str; 2] = ["flotilla_", "process_"];
 
 fn read(path: &str) -> String {
@@ -27,8 +27,8 @@ fn series(text: &str) -> BTreeSet<&str> {
     words.filter(|word| OURS.iter().any(|start| word.starts_with(start))).collect()
 }
 
-/// Every series that a dashboard or a rule names is there on a node that nobody has asked anything, so that an alert on
-/// its growth misses nothing.
+/// Every series that a dashboard or rule names exists on a node that has served no request, so an alert on its increase
+/// misses nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboards_and_alerts_name_what_is_there() {
     // One service with a door: others have none to count at.
@@ -56,7 +56,7 @@ async fn dashboards_and_alerts_name_what_is_there() {
     assert!(count > 40, "the files name series: {count}");
 }
 
-/// A cluster that is well is found to be so; once a node is away, the doctor names it and ends with 1.
+/// `doctor` passes a healthy cluster; if a node is down, it names the node and exits with 1.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_finds_who_is_missing() {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
@@ -108,8 +108,8 @@ async fn status_doctor_and_console_agree() {
     }
 }
 
-/// Before its first start a machine is examined for the node that is to run there: what is free passes, a port that is taken
-/// and a wrong setting do not, and nothing is left behind.
+/// `doctor` checks a machine before a node's first start: free ports pass, a port in use and a wrong setting fail, and
+/// nothing is left behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_looks_at_a_machine() {
     let (ports, scratch) = (Ports::take(2), tempfile::tempdir().expect("a directory"));
@@ -137,7 +137,7 @@ async fn the_doctor_looks_at_a_machine() {
     assert_eq!(std::fs::read_dir(scratch.path()).expect("readable").count(), 0);
 }
 
-/// One picture of a cluster has its leader, its load, and the shard that was written to.
+/// One frame of `top` shows the leader, the load, and the shard that was written to.
 #[tokio::test(flavor = "multi_thread")]
 async fn top_shows_the_load() {
     let cluster = Cluster::start(Shape::default()).await;
@@ -168,7 +168,7 @@ async fn top_shows_the_load() {
     assert_eq!((nodes.len(), nodes.iter().filter(leads).count()), (3, 1), "{picture}");
 }
 
-/// A request that waits for news is not slow, and not named in the log.
+/// A request that waits for changes is not logged as slow.
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_for_news_is_not_slow() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
@@ -206,7 +206,7 @@ async fn slow_requests_are_named() {
     assert!(line.contains("/v1/kv/late") && line.contains("body "), "{line}");
 }
 
-/// Who started a node and asked for it is told when it has started, and when it stops.
+/// A service manager that asks for notifications gets them when the node has started and when it stops.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_manager_is_told() {
     let (ports, scratch) = (Ports::take(2), tempfile::tempdir().expect("a directory"));

@@ -1,4 +1,4 @@
-//! A cluster that does not form: its nodes, `doctor` and `kv` say for whom it waits, and name the mistake.
+//! A cluster that does not form: its nodes, `doctor` and `kv` report which node it waits for, and name the mistake.
 
 use std::path::Path;
 use tests::{Cluster, Node, Shape, eventually, http, run};

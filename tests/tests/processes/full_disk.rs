@@ -1,8 +1,8 @@
-//! Nodes on small disks that fill up: they go on reading and deleting, start again where nothing is free, take new data
-//! by themselves once there is room, and lose nothing that they acknowledged.
+//! Nodes on small disks that fill up: they still read and delete, restart without free space, accept writes again once space
+//! is free, and lose no acknowledged write.
 //!
-//! The disks are file systems in memory, mounted where only the nodes see them. Where that is not allowed the tests say
-//! so and judge nothing.
+//! The disks are in-memory file systems, mounted where only the nodes see them. If mounting is not permitted, the tests say
+//! so and skip.
 
 use reqwest::Method;
 use serde_json::Value;
@@ -23,13 +23,13 @@ const KIB: usize = 1 << 10;
 /// What the writes of these tests put, each value of its own.
 const VALUE_BYTES: usize = 300 * KIB;
 
-/// What a test says that can judge nothing.
+/// The message of a skipped test.
 const SKIPPED: &str = "skipped: a small disk cannot be mounted here";
 
 /// The pause before another try.
 const PACE: Duration = Duration::from_millis(100);
 
-/// Small disks, for as long as this lives.
+/// Small disks, mounted until this is dropped.
 struct Disks {
     directory: TempDir,
     /// Keeps the namespace in which they are mounted until its input ends.
@@ -83,7 +83,7 @@ impl Disks {
         root.join(self.directory.path().strip_prefix("/").expect("an absolute path")).join(place)
     }
 
-    /// Another program takes all there is.
+    /// Fills the disk, as another program would.
     fn fill(&self, place: &str) -> PathBuf {
         let path = self.path(place);
         let mut file = File::create(&path).expect("an inode is left");
@@ -133,7 +133,7 @@ impl Known {
         answer
     }
 
-    /// Puts values until they are refused; how many there are then.
+    /// Puts values until they are rejected; returns how many are stored.
     async fn fill(&mut self, cluster: &Cluster, name: &str) -> usize {
         for number in 0..10_000 {
             match self.put(cluster, &format!("{name}-{number}"), VALUE_BYTES).await {
@@ -170,12 +170,12 @@ impl Known {
         }
     }
 
-    /// Waits until new data is taken.
+    /// Waits until the cluster accepts new data.
     async fn taken_again(&mut self, cluster: &Cluster, key: &str) {
         self.put_until(cluster, key, |status| status < 300).await;
     }
 
-    /// Puts one value after the other until one is answered so.
+    /// Puts values until a response status satisfies `is_awaited`.
     async fn put_until(&mut self, cluster: &Cluster, key: &str, is_awaited: impl Fn(u16) -> bool) {
         let until = Instant::now() + PATIENCE;
         for number in 0.. {
@@ -189,8 +189,8 @@ impl Known {
     }
 }
 
-/// A disk of 48 MiB that its node has filled: everything can be read and deleted, commands say what is wrong at once, the
-/// node starts there, and after enough deletes it takes new data without being touched. Again and again.
+/// A node fills its 48 MiB disk repeatedly: reads and deletes work, commands report the problem at once, the node restarts,
+/// and after enough deletes it accepts new data without intervention.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_fills_its_disk() {
     let Some(disks) = Disks::mount(&["n1"], 48) else { return println!("{SKIPPED}") };
@@ -222,8 +222,7 @@ async fn a_node_fills_its_disk() {
     }
 }
 
-/// Another program fills the disk to its last byte: the node reads and deletes, and starts there; once the
-/// room is given back, it takes new data by itself.
+/// Another program fills the disk completely: the node reads, deletes and restarts, and accepts new data once space is free.
 #[tokio::test(flavor = "multi_thread")]
 async fn somebody_else_fills_the_disk() {
     let Some(disks) = Disks::mount(&["n1"], 64) else { return println!("{SKIPPED}") };
@@ -247,7 +246,7 @@ async fn somebody_else_fills_the_disk() {
     known.check(&cluster).await;
 }
 
-/// Three nodes share a disk and fill it: no one takes another's reserve, so that all of them read, delete and go on.
+/// Three nodes fill a shared disk: none takes another's reserve, so all still read, delete and recover.
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_fill_one_disk() {
     let Some(disks) = Disks::mount(&[""], 160) else { return println!("{SKIPPED}") };
@@ -281,8 +280,7 @@ async fn write(cluster: &Cluster, writer: usize, done: &AtomicBool, taken: &Atom
     known
 }
 
-/// While four writers go on, another program takes the last byte of the disk and gives it back, over and
-/// over: whatever the node was doing then, all that it acknowledged is there.
+/// While four writers run, another program repeatedly fills and frees the disk; every acknowledged write survives.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_while_the_disk_fills_and_empties() {
     let Some(disks) = Disks::mount(&["n1"], 96) else { return println!("{SKIPPED}") };

@@ -1,4 +1,4 @@
-//! What an earlier release has stored is there after it was replaced.
+//! Data stored by an earlier release survives an upgrade.
 
 use tests::{Cluster, Shape, run};
 
@@ -6,7 +6,7 @@ use tests::{Cluster, Shape, run};
 const NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1/nodes.tar.gz");
 const KEYS: &str = include_str!("../../golden/v1/export.jsonl");
 
-/// Data directories of the first format open whole: every key has its value, and no key is more.
+/// Data directories in the first format open intact: every key has its value, and there is no extra key.
 #[tokio::test]
 async fn the_first_format_opens_whole() {
     let cluster = Cluster::restore(Shape::default(), NODES.as_ref()).await;

@@ -1,4 +1,4 @@
-//! From one node to three, with the mistakes that people make on the way: each is named with what works, and that works.
+//! Growing from one node to three, with common mistakes: each error proposes a fix, and the fix works.
 
 use std::path::Path;
 use tests::{Node, Ports, run};
@@ -11,7 +11,7 @@ fn second(directory: &Path, ports: Ports, more: &[&str]) -> Vec<String> {
     own.into_iter().chain(more.iter().map(|arg| (*arg).to_owned())).collect()
 }
 
-/// What a server says that cannot start so.
+/// The error output of a server that fails to start with `args`.
 async fn refused(args: Vec<String>) -> String {
     let ended = run(std::iter::once("server".to_owned()).chain(args)).await;
     assert_eq!(ended.code(), Some(3), "{}", ended.stderr);
@@ -26,8 +26,8 @@ fn proposed(message: &str, flag: &str) -> [String; 2] {
     [flag.to_owned(), value.trim_end_matches([',', ';', '.']).to_owned()]
 }
 
-/// A node that gives itself the first one's number, asks it at the address for clients, or was told that both were there from
-/// the beginning, hears each time what to say, and joins by saying that, in the same directory.
+/// A node that reuses the first node's id, joins through its client address, or is configured as an initial member gets an
+/// error that proposes the right flag, and joins with that flag from the same directory.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_becomes_two() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! Commands that write or remove many keys of a cluster that others use: they take their own, and say how far they came.
+//! Commands that write or delete many keys in a shared cluster: they touch only their own keys and report their progress.
 
 use std::process::Stdio;
 use tests::{Cluster, PATIENCE, Run, Shape, binary, eventually, run};
@@ -20,7 +20,7 @@ async fn keys(nodes: &str) -> Vec<String> {
     String::from_utf8(listed.stdout).expect("text").lines().map(str::to_owned).collect()
 }
 
-/// All keys that start alike go with a yes and not without, an empty prefix is not taken for all of them, and others stay.
+/// Deleting by prefix needs confirmation, an empty prefix does not mean all keys, and other keys remain.
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_go_by_prefix() {
     let (_cluster, nodes) = cluster().await;
@@ -44,7 +44,7 @@ async fn keys_go_by_prefix() {
     assert!(keys(&nodes).await.is_empty());
 }
 
-/// A measurement leaves the keys of others as they were and none of its own, whether it is done or a signal ends it.
+/// A benchmark leaves other keys unchanged and removes its own, whether it finishes or a signal ends it.
 #[tokio::test(flavor = "multi_thread")]
 async fn measurements_leave_nothing() {
     let (_cluster, nodes) = cluster().await;

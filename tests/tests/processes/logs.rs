@@ -1,4 +1,4 @@
-//! What an operator reads in the nodes' logs after a bad night.
+//! The nodes' logs after failures.
 
 use reqwest::Method;
 use std::collections::BTreeSet;

@@ -1,8 +1,8 @@
-//! Clusters of real processes, and the commands that ask them: what a user of the whole sees, without faults or with
-//! the plainest of them, a process that is killed.
+//! Clusters of real processes and the commands that use them: user-visible behaviour, with no fault other than a killed
+//! process.
 //!
-//! One binary, so that its tests run beside each other: each waits for elections, restarts and moves most of the time.
-//! What is timed stands alone, in `leader_failure.rs`.
+//! The tests share one binary so that they run in parallel: each mostly waits for elections, restarts and moves. Timed tests
+//! run alone, in `leader_failure.rs`.
 
 mod access;
 mod backup;

@@ -1,13 +1,13 @@
-//! What is given to Kubernetes, held against its schema where no cluster can run. What it tells the nodes is tested where
-//! they read their configuration.
+//! Validates the Kubernetes manifests against their schema, without a cluster. The node settings in them are tested with the
+//! configuration code.
 
 use std::path::Path;
 use tokio::process::Command;
 
-/// The first version that numbers pods as the manifests want it, and the last one that the schemas are known of.
+/// The first version that numbers pods as the manifests require, and the last one with known schemas.
 const VERSIONS: [&str; 2] = ["1.31", "1.37"];
 
-/// Kubernetes knows every field of the manifests, and they have every one that it asks for.
+/// The manifests have no unknown field and every required one.
 #[tokio::test]
 #[ignore = "needs kubernetes-validate from PyPI"]
 async fn manifests_keep_to_the_schema() {

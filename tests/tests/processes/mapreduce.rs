@@ -1,4 +1,4 @@
-//! MapReduce over real nodes and real workers: what comes out is whole and right, whoever dies meanwhile.
+//! MapReduce on real nodes and workers: the output is complete and correct across crashes.
 
 use serde_json::Value;
 use std::path::Path;
@@ -9,7 +9,7 @@ use tests::{Cluster, Dice, Shape, binary, eventually, run};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
-/// So often a worker dies.
+/// The interval between worker kills.
 const PACE: Duration = Duration::from_secs(3);
 
 /// Longer than any job here takes, also where others use the machine.
@@ -38,7 +38,7 @@ impl Site {
         command.kill_on_drop(true).spawn().expect("the binary can be started")
     }
 
-    /// Until there are so many workers.
+    /// Waits until there are `count` workers.
     async fn workers(&self, count: usize) {
         eventually("the workers are there", || async {
             let known = self.cluster.nodes()[0].get_json("/v1/work").await?;
@@ -60,7 +60,7 @@ impl Site {
         ended.expect("the job ends in time").expect("the binary can be started")
     }
 
-    /// The id of the job that was handed in last.
+    /// The id of the most recently submitted job.
     async fn last_job(&self) -> String {
         let list = run(["mapreduce", "--nodes", &self.nodes(), "list"]).await;
         let list = String::from_utf8_lossy(&list.stdout).into_owned();
@@ -71,7 +71,7 @@ impl Site {
         assert_eq!(run(["mapreduce", "--nodes", &self.nodes(), "cancel", id]).await.code(), Some(0));
     }
 
-    /// What a shell makes of files in the folder.
+    /// The output of a shell script run in the folder.
     async fn shell(&self, script: &str) -> String {
         let mut bash = Command::new("bash");
         bash.args(["-o", "pipefail", "-c", script]).env("LC_ALL", "C").current_dir(self.folder.path());
@@ -95,7 +95,7 @@ impl Site {
     }
 }
 
-/// Lines of words that are as often as in a language, some of them with CR before their end.
+/// Writes lines of words with natural-language frequencies, some with CR before the line end.
 fn write_text(path: &Path, bytes: usize, dice: &mut Dice) {
     let mut text = Vec::with_capacity(bytes);
     while text.len() < bytes {
@@ -139,8 +139,8 @@ async fn words_are_counted_whoever_dies() {
     assert_eq!(site.shell("ls -A out").await, "_SUCCESS\npart-00000\npart-00001\npart-00002\npart-00003\n");
 }
 
-/// A job is refused with a reason where it could not end well, a program that fails is told with its last words, and a job that is called
-/// off leaves nothing behind.
+/// A job that cannot succeed is rejected with a reason, a failing program is reported with its last output, and a cancelled
+/// job leaves nothing behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_are_refused_and_called_off() {
     let site = Site::start().await;
@@ -174,7 +174,7 @@ async fn jobs_are_refused_and_called_off() {
     .await;
 }
 
-/// A job that is called off while its output's files get their names takes back those that have theirs, and nothing else.
+/// A job that is cancelled while its output files get their final names withdraws those already named, and nothing else.
 #[tokio::test(flavor = "multi_thread")]
 async fn output_is_named_whole_or_not_at_all() {
     let site = Site::start().await;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tests::{Cluster, Node, Run, Shape, eventually, http, run};
 use tokio::task::JoinHandle;
 
-/// How long a silent node lives on, where a test waits for its death, in milliseconds.
+/// How long until a silent node counts as dead, in milliseconds, in tests that wait for that.
 const DEAD_AFTER_MS: u64 = 5_000;
 
 /// A call may sit out elections and moves.
@@ -47,7 +47,7 @@ impl Writer {
         Self { stop, done, task }
     }
 
-    /// Waits until it was acknowledged `more` appends since now.
+    /// Waits until `more` further appends are acknowledged.
     async fn goes_on(&self, more: usize) {
         let before = self.done.load(Ordering::Relaxed);
         eventually("the writer goes on", || {
@@ -70,7 +70,7 @@ impl Writer {
     }
 }
 
-/// `flotilla …` asked of one node.
+/// Runs `flotilla …` against one node.
 async fn flotilla(node: &Node, args: &[&str]) -> Run {
     run(args.iter().copied().chain(["--nodes", node.http()])).await
 }
@@ -127,7 +127,7 @@ async fn settled(node: &Node, without: &[u64]) -> Value {
     .await
 }
 
-/// How many groups of data each running node leads, by its own word.
+/// How many data groups each running node reports that it leads.
 async fn leaders(cluster: &Cluster) -> Option<Vec<usize>> {
     let mut leaders = Vec::new();
     for node in cluster.nodes().iter().filter(|node| node.is_running()) {
@@ -206,8 +206,8 @@ async fn a_dead_node_is_replaced() {
     assert_done(&asked);
 }
 
-/// A node that lost its disk comes back under its number once the lost disk counts as dead, has its votes again when it
-/// says that it is ready, and no acknowledged append is missing though it had held it.
+/// A node that lost its disk rejoins under its id once the lost disk counts as dead, and is a voter again when it reports
+/// ready; no acknowledged append is lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_comes_back() {
     let mut cluster = Cluster::start(shape(2)).await;
@@ -261,8 +261,8 @@ async fn an_older_copy_is_emptied() {
     writer.check(&cluster).await;
 }
 
-/// All three first nodes are replaced by three others, one by one, under load; what was born with them goes
-/// on without them, and a node can still join.
+/// All three initial nodes are replaced one by one under load; the cluster continues without them, and a node can still
+/// join.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_is_replaced() {
     let mut cluster = Cluster::start(shape(2)).await;
@@ -281,9 +281,8 @@ async fn every_node_is_replaced() {
     writer.check(&cluster).await;
 }
 
-/// A node that cannot join says why and exits with 1, and the operator's mistakes harm no other node: a seed
-/// that does not exist, another cluster's name, an id that another node goes by; the same directory serves
-/// once it is told right.
+/// A node that cannot join reports why and exits with 1, without harming other nodes: an unknown seed, another cluster's
+/// name, an id in use. The same directory works once the settings are corrected.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_joins() {
     let mut cluster = Cluster::start(shape(1)).await;

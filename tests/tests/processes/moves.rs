@@ -9,8 +9,7 @@ use tests::{Cluster, Shape, eventually};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// What the shard that moves holds beside what clients append, and how fast it may be copied: the copy takes
-/// seconds.
+/// The moving shard's initial data and the copy's rate limit, chosen so that the copy takes seconds.
 const VALUES: usize = 20;
 const VALUE_BYTES: usize = 90 << 10;
 const COPY_BYTES_PER_SECOND: usize = 600 << 10;
@@ -26,7 +25,7 @@ async fn connect(cluster: &Cluster) -> Client {
     connecting.await.expect("a cluster that is ready")
 }
 
-/// Waits until a part of the copy is in, and more of it will come.
+/// Waits until the copy is partly transferred.
 async fn half_copied(cluster: &Cluster, shard: u64) {
     eventually("the shard is copied in part", async || {
         for node in cluster.nodes().iter().filter(|node| node.is_running()) {

@@ -1,4 +1,4 @@
-//! The balancer between callers and programs that do not speak the same HTTP.
+//! The balancer between clients and upstreams that use different HTTP versions.
 
 use crate::balancer::{configure, start};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// Answers with the callers that it was told of, or with their cookies; `/empty`, `/same` and `/silent` as their names say.
+/// Responds with the forwarded client addresses or the cookies; `/empty`, `/same` and `/silent` behave as named.
 async fn answer(request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
     let through = request.headers().get_all("x-forwarded-for").iter();
     let through: Vec<_> = through.map(|line| String::from_utf8_lossy(line.as_bytes()).into_owned()).collect();
@@ -41,7 +41,7 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Body>, Infallible
     Ok(answer.expect("it can be written"))
 }
 
-/// A program that speaks one of the two; its address.
+/// Starts an upstream for one of the two HTTP versions; returns its address.
 async fn program(work: &mut JoinSet<()>, by_http2: bool) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it has one").to_string();
@@ -67,8 +67,8 @@ async fn program(work: &mut JoinSet<()>, by_http2: bool) -> String {
     address
 }
 
-/// What is between the heads of answers and what follows them is the same whoever asks whom by what: proxies before the balancer
-/// are believed in all of their lines, answers without a body have none, and one that falls silent ends.
+/// Headers and bodies are the same for every combination of HTTP versions: all header lines from proxies in front of the
+/// balancer are trusted, bodiless responses have no body, and a stalled response ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn protocols_are_translated() {
     let (cluster, _registry, ports) = start().await;
@@ -137,7 +137,7 @@ async fn protocols_are_translated() {
     }
 }
 
-/// What comes until it ends so.
+/// Reads from `stream` up to `end`.
 async fn until(stream: &mut TcpStream, end: &str) -> io::Result<String> {
     let mut said = Vec::new();
     while !said.ends_with(end.as_bytes()) {

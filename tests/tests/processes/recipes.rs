@@ -1,4 +1,4 @@
-//! Locks and the like over real nodes: what each guarantees, with programs and tasks that come, wait, and are cut off.
+//! Locks and other recipes on real nodes: their guarantees while programs and tasks start, wait and are disconnected.
 
 use client::{Client, Code, Error};
 use service_recipes::{Barrier, Counter, Election, Holder, Lock, Queue, RwLock, Semaphore};
@@ -17,7 +17,7 @@ async fn start() -> (Cluster, Client) {
     (cluster, client)
 }
 
-/// How many are inside at once, at most.
+/// Tracks the peak number of concurrent holders.
 #[derive(Default)]
 struct Room {
     inside: AtomicUsize,
@@ -37,8 +37,8 @@ impl Room {
     }
 }
 
-/// A lock has one holder at a time, and tokens rise from each to the next; a semaphore has so many, and a lock that readers
-/// share has one writer or some of them. All come to their turn.
+/// A lock has one holder at a time, with increasing fencing tokens; a semaphore respects its limit; a read-write lock has
+/// one writer or several readers. Every waiter gets its turn.
 #[tokio::test(flavor = "multi_thread")]
 async fn holders_take_turns() {
     let (_cluster, client) = start().await;
@@ -86,8 +86,7 @@ async fn holders_take_turns() {
     assert!(places.most() <= 3, "{}", places.most());
 }
 
-/// A holder that is gone without a word is succeeded when its lease has ended, and what it writes after that does not take
-/// effect, where it demands the lease.
+/// A holder that disappears is succeeded when its lease expires, and its later writes that require the lease have no effect.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_holder_is_succeeded() {
     let (cluster, client) = start().await;
@@ -99,7 +98,7 @@ async fn a_silent_holder_is_succeeded() {
     assert!(matches!(write, Err(Error::Rejected { code: Code::LeaseEnded, .. })), "{write:?}");
 }
 
-/// Has somebody lead on a runtime of its own, which goes with all that keeps the lead.
+/// Acquires leadership on a separate runtime, then drops the runtime with the tasks that renew it.
 async fn silent_leader(seeds: Vec<String>) -> Holder {
     let lead = async move {
         let client = Client::connect(seeds).await.expect("the nodes are ready");
@@ -119,7 +118,7 @@ async fn silent_leader(seeds: Vec<String>) -> Holder {
     gone.await.expect("the thread does not panic")
 }
 
-/// A holder whose key is taken away hears of it, and what it writes then does not take effect.
+/// A holder whose key is deleted is notified, and its later writes have no effect.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_can_be_put_out() {
     let (cluster, client) = start().await;
@@ -139,7 +138,7 @@ async fn a_holder_can_be_put_out() {
     second.release().await.expect("the nodes answer");
 }
 
-/// An item that was taken comes back unless it is done.
+/// A claimed item returns to the queue unless it is completed.
 #[tokio::test(flavor = "multi_thread")]
 async fn items_come_back_unless_they_are_done() {
     let (_cluster, client) = start().await;
@@ -160,7 +159,7 @@ async fn items_come_back_unless_they_are_done() {
     assert!(queue.try_take().await.expect("the nodes answer").is_none());
 }
 
-/// Additions count once each, items come out in order and once, and nobody passes a barrier before all have come.
+/// Each addition counts once, items are dequeued once and in order, and no task passes a barrier before all have arrived.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_work_together() {
     const WORKERS: u64 = 4;
@@ -197,7 +196,7 @@ async fn many_work_together() {
     assert_eq!(Counter::new(&client, "sum").get().await.expect("a number"), (2 * WORKERS * ITEMS) as i64);
 }
 
-/// `flotilla lock` runs a program while nobody else does, tells it what it holds by, and ends as it does.
+/// `flotilla lock` runs a program exclusively, passes it the lock's details, and exits as the program does.
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_run_under_a_lock() {
     let (cluster, client) = start().await;

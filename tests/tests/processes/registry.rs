@@ -1,4 +1,4 @@
-//! The registry over real nodes: programs that come, are heard from, and go, with and without a word.
+//! The registry on real nodes: instances register, send heartbeats, and leave with or without deregistering.
 
 use client::Client;
 use serde_json::{Value, json};
@@ -32,8 +32,8 @@ fn at(port: u16, ttl: Duration) -> Registration {
     }
 }
 
-/// Who watches a service hears of a program that comes, and of one that is not heard from any more; heartbeats, at whichever
-/// node, are no news. What is wrong with a registration is said.
+/// A watcher of a service sees an instance register and sees its heartbeats stop; heartbeats at any node cause no event. An
+/// invalid registration is rejected with the reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_come_and_go() {
     const SHORT: Duration = Duration::from_secs(2);
@@ -82,7 +82,8 @@ async fn programs_come_and_go() {
     assert_eq!(listed, json!({"web": {"instances": 1, "tags": []}}));
 }
 
-/// `flotilla run` has a program found once it takes connections, no more before it is told to end, and ends as it does.
+/// `flotilla run` makes a program discoverable once it accepts connections, withdraws it before telling it to stop, and
+/// exits as the program does.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_is_found_while_it_runs() {
     let (cluster, registry) = start().await;
@@ -128,7 +129,7 @@ async fn a_program_is_found_while_it_runs() {
     assert_eq!((ended.expect("it has run").code(), names().await.len()), (Some(7), 0));
 }
 
-/// dig finds programs by their services, tags and ports, by UDP and TCP, and is told what is not there.
+/// dig finds instances by service, tag and port, over UDP and TCP, and gets a negative answer for unknown names.
 #[tokio::test(flavor = "multi_thread")]
 async fn dig_finds_programs() {
     let ports = Ports::take(4);
@@ -172,7 +173,7 @@ async fn dig_finds_programs() {
     }
 }
 
-/// Nodes find out how well programs are, and others go on with the checks of one that has died.
+/// Nodes run health checks, and take over the checks of a dead node.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_makes_checks() {
     const PROGRAMS: usize = 6;

@@ -1,4 +1,4 @@
-//! What a server does on signals that are no order to stop.
+//! How a server handles signals that do not stop it.
 
 use std::path::Path;
 use tests::{Node, Ports, eventually, http};
@@ -17,9 +17,8 @@ fn write(file: &Path, ports: Ports, rest: &str) {
     std::fs::write(file, text).expect("the test's directory can be written");
 }
 
-/// SIGHUP has a server read its file again: what it says of the log holds at once, what needs a restart is named, and a
-/// file that is wrong changes nothing. The node serves all the while, other programs' signals do not end it either, and it
-/// stops as told.
+/// SIGHUP reloads the configuration file: log settings apply at once, settings that need a restart are named, and an invalid
+/// file changes nothing. The node keeps serving, survives other programs' signals, and still stops on request.
 #[tokio::test(flavor = "multi_thread")]
 async fn sighup_reads_the_configuration_again() {
     let directory = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! Restores into clusters that have something of their own: tokens, keys, numbers, and rules of spaces.
+//! Restores into clusters that already have tokens, keys, sequences or space rules.
 
 use crate::backup::{ask, within};
 use client::{Client, Range, WritePrecondition};
@@ -15,7 +15,7 @@ use tokio::sync::Barrier;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-/// A cluster that wants tokens, and the words by which its first one is said.
+/// A cluster that requires tokens, and the arguments that pass its first token.
 async fn guarded(shape: Shape, first: &Path) -> (Cluster, Vec<String>) {
     keep(first, run(["token", "first"]).await);
     let mut settings = shape.settings;
@@ -45,9 +45,9 @@ async fn asked(who: &[String], words: &str) -> Run {
     run(words.split(' ').map(str::to_owned).chain(who.iter().cloned())).await
 }
 
-/// The tokens of a cluster are good in a new one into which its backup is restored, and what admins did is known there; but for
-/// those that were revoked, the nodes' own, and those whose names are used there, as that of the first. A cluster that exists
-/// keeps its tokens as they are: one that was revoked since does not come back.
+/// A restore into a new cluster brings the backup's tokens and audit log, except revoked tokens, node tokens, and tokens
+/// whose names are in use, such as the first. An existing cluster keeps its tokens: one revoked since the backup stays
+/// revoked.
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_are_restored_once() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -123,8 +123,8 @@ async fn numbers_are_given_once() {
     }
 }
 
-/// Stands in front of a node. `instead` has each connection first, with what was asked on it: what it gives
-/// back goes on to the node.
+/// A proxy in front of a node. `instead` gets each connection with its request first; a connection that it returns is
+/// forwarded to the node.
 async fn in_front<F>(node: &str, instead: impl Fn(TcpStream, String) -> F + Send + Sync + 'static) -> String
 where
     F: Future<Output = Option<TcpStream>> + Send + 'static,
@@ -150,7 +150,7 @@ where
     address
 }
 
-/// A node that tells of spaces what it does whom no other answers: that they hold nothing.
+/// A proxy that reports all spaces as empty, as a node does that gets no reply from the others.
 async fn forgetful(node: String) -> String {
     let behind = node.clone();
     in_front(&node, move |stream, asked| tell_of_none(stream, asked, behind.clone())).await
@@ -192,8 +192,8 @@ async fn losing_removals(node: String) -> String {
     .await
 }
 
-/// A node that takes requests which begin with `line` only once the test has met the barrier twice: first
-/// when one has come.
+/// A proxy that holds requests starting with `line` until the test has passed the barrier twice; the first time is when such
+/// a request has arrived.
 async fn waiting(node: &str, line: &'static str, barrier: &Arc<Barrier>) -> String {
     let barrier = barrier.clone();
     in_front(node, move |stream, asked| {
@@ -261,9 +261,8 @@ async fn begin(cluster: &Cluster, backup: &str) -> Child {
     child
 }
 
-/// A space that a restore writes to has its old rules again when that is broken off, unless somebody has
-/// given it others since; where it was killed, once another is started, whichever backup's. When it has come
-/// to its end, it has the backup's.
+/// An interrupted restore puts a space's old rules back, unless they were changed meanwhile; after a killed restore, the
+/// next restore of any backup does. A completed restore leaves the backup's rules.
 #[tokio::test(flavor = "multi_thread")]
 async fn rules_are_put_back() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
@@ -304,8 +303,8 @@ async fn rules_are_put_back() {
     assert_eq!(billing(&cluster).await, ("full".into(), 1_000.into()));
 }
 
-/// A restore whose last answer is lost, or that is interrupted while it waits for that, has succeeded: nobody
-/// is told to start it again.
+/// A restore succeeds if its last response is lost, or if it is interrupted while waiting for that response: it does not ask
+/// the user to rerun it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_answer_may_be_lost() {
     let [old, new] = [(); 2].map(|()| Cluster::start(Shape { nodes: 1, ..Shape::default() }));
@@ -327,8 +326,8 @@ async fn the_last_answer_may_be_lost() {
     assert_eq!(restoring.wait().await.expect("a child of ours").code(), Some(0));
 }
 
-/// Of two backups that are restored into a new cluster at the same time, one is refused: whether the other is
-/// under way when it begins, or has come to its end since it looked.
+/// Of two concurrent restores of different backups into a new cluster, one is rejected, whether the other is in progress
+/// when it starts or has finished since its check.
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_are_not_mixed() {
     let old = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
@@ -379,9 +378,8 @@ async fn restoring(
     tokio::spawn(run(["restore".to_owned(), backup.to_owned(), "--nodes".to_owned(), node]))
 }
 
-/// A restore with which another command has gone on while it was halted fails, and puts no old values in the
-/// place of what clients have written since; into a cluster that exists, none but those that were on their
-/// way.
+/// A suspended restore that another command has taken over fails, and does not overwrite clients' newer values; in an
+/// existing cluster, only its in-flight writes may.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_restore_overwrites_nothing() {
     let old = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
@@ -417,7 +415,7 @@ async fn a_late_restore_overwrites_nothing() {
     }
 }
 
-/// A cluster that holds half of another backup is not copied: the command says so.
+/// A backup of a partly restored cluster fails, and the command says why.
 #[tokio::test(flavor = "multi_thread")]
 async fn half_a_restore_is_no_backup() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;

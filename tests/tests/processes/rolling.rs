@@ -1,10 +1,10 @@
-//! What clients notice while all nodes are changed, one after the other: measured as a user would measure it.
+//! What clients observe during rolling changes of all nodes, measured as a user would.
 
 use serde_json::Value;
 use tests::run;
 
-/// Clients go on while nodes get certificates of another authority and are restarted: no operation fails, each node has
-/// all that was acknowledged, and the figures are told stage by stage. No server is left behind, nor what it wrote.
+/// Clients keep working while nodes get certificates of another authority and restart: no operation fails, every node has
+/// all acknowledged writes, and results are reported per stage. No server or its data is left behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_notices_restarts_and_new_certificates() {
     let folder = tempfile::tempdir().expect("a directory");

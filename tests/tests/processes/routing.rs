@@ -15,7 +15,7 @@ use tests::{Cluster, Shape, eventually, http, run};
 /// How many keys are written: several for every shard.
 const KEYS: usize = 120;
 
-/// Real HTTP that counts what nodes say they had to send on, and notes who answered reads that follow writes.
+/// An HTTP transport that counts forwarded requests, and records which node answered each read that follows a write.
 #[derive(Debug, Default)]
 struct Counting {
     forwarded: AtomicU64,
@@ -57,7 +57,7 @@ fn key(number: usize) -> String {
     format!("key{number:03}")
 }
 
-/// Gets every key once, and returns how many of these requests took a detour.
+/// Gets every key once, and returns how many of these requests were forwarded.
 async fn detours(client: &Client, counting: &Counting) -> u64 {
     let before = counting.forwarded.load(Ordering::Relaxed);
     for got in client.batch((0..KEYS).map(|number| Operation::get(key(number)))).await {

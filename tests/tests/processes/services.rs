@@ -11,7 +11,7 @@ use tokio::time::timeout;
 const PAGE: &str = include_str!("../../../docs/services.md");
 const SAMPLE: &str = include_str!("../../../services/sample/src/lib.rs");
 
-/// Says `words` at a door, and gives what comes until its end.
+/// Sends `words` to a listener and reads until the connection closes.
 async fn talk(address: &str, words: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("the door is open");
     stream.write_all(words.as_bytes()).await.expect("taken");
@@ -22,8 +22,8 @@ async fn talk(address: &str, words: &str) -> String {
     heard
 }
 
-/// The sample has fewer than 150 lines, and does what its page says: `flotilla dev` tells where its
-/// door is, a notice that one node takes is seen at all others, by HTTP, as an event and at the door.
+/// The sample has fewer than 150 lines and behaves as its page says: `flotilla dev` prints its listener's address, and a
+/// notice posted to one node is visible on all others, by HTTP, as an event and at the listener.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_shows_what_runs() {
     assert!(SAMPLE.lines().count() < 150);
@@ -68,7 +68,7 @@ async fn the_page_shows_what_runs() {
     assert_eq!(first, "data: the first notice\ndata: by telephone\n\n");
 }
 
-/// Who publishes on a topic, or listens, where topics are off hears which setting turns them on.
+/// Publishing or subscribing while topics are disabled fails with the name of the setting that enables them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_that_is_off_says_so() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;

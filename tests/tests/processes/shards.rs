@@ -37,7 +37,7 @@ fn owned(map: &Value) -> std::collections::BTreeMap<u64, u64> {
     owned
 }
 
-/// Waits until no shard moves, for as long as fewer and fewer have to: a busy machine is slow at it.
+/// Waits until no shard moves, for as long as the number of pending moves keeps falling: a busy machine is slow.
 async fn settle(nodes: &str) {
     let mut pending = u64::MAX;
     loop {
@@ -79,8 +79,8 @@ async fn a_fourth_group_comes_and_goes() {
     }
 }
 
-/// What adding a group would do, and then does. The nodes of a young cluster still tell the controller about themselves,
-/// and a plan is for one version of the map: where that is no longer the newest, it is made anew, as an operator would.
+/// Plans and then adds a group. A plan is for one map epoch, and the nodes of a new cluster are still reporting to the
+/// controller, so an outdated plan is made again, as an operator would.
 async fn planned_and_added(nodes: &str) -> (Value, Value) {
     for _ in 0..10 {
         let before = done(nodes, &["shard", "map"]).await;
@@ -108,7 +108,7 @@ fn target(map: &Value, shard: u64) -> u64 {
     owner_and_target(shard, map).expect("every shard is on the map").1
 }
 
-/// What cannot be is refused with the reason and 1, a wrong command line with 2, and the map is what it was.
+/// An impossible change exits with 1 and the reason, a usage error with 2, and the map is unchanged.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_be_is_refused() {
     let (_cluster, nodes) = start(1).await;
@@ -145,7 +145,7 @@ async fn what_cannot_be_is_refused() {
     assert_eq!(after["groups"].as_array().map(Vec::len), Some(1));
 }
 
-/// Moves rest, go on, are limited; and a shard that was moved by hand stays until shards are balanced.
+/// Moves can be paused, resumed and limited; a manually moved shard stays until a rebalance.
 #[tokio::test(flavor = "multi_thread")]
 async fn moves_are_directed() {
     let (_cluster, nodes) = start(2).await;
@@ -172,7 +172,7 @@ async fn moves_are_directed() {
     assert_eq!(owned(&done(&nodes, &["shard", "map"]).await), [(1, 128), (2, 128)].into());
 }
 
-/// A group that was removed stays after all, and one that weighs more than another has more shards.
+/// A group's removal can be undone, and a group with a higher weight gets more shards.
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_stay_and_are_weighed() {
     let (_cluster, nodes) = start(2).await;

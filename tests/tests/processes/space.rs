@@ -1,4 +1,4 @@
-//! What a shard takes of a node that has given it away.
+//! The memory and disk that a node frees after a shard has moved away.
 
 use client::{Client, Operation, WritePrecondition};
 use reqwest::Method;
@@ -11,9 +11,9 @@ use tokio::time::Instant;
 const VALUES: usize = 1 << 14;
 const VALUE_BYTES: usize = 4 << 10;
 const BATCH: usize = 256;
-/// How often a little is written before it is looked at what nodes take.
+/// How many small writes precede each measurement of the nodes' usage.
 const WRITES: usize = 300;
-/// So often it is looked at least before it has been in vain: what takes writes comes later on a slow machine.
+/// The minimum number of measurements before giving up: reclamation that depends on writes comes later on a slow machine.
 const LOOKS_MIN: usize = 5;
 
 const SHARD_BYTES: u64 = (VALUES * VALUE_BYTES) as u64;
@@ -29,7 +29,7 @@ const SETTINGS: [&str; 4] = [
     "storage.slack_bytes=4194304",
 ];
 
-/// What each of several nodes takes of memory and disk, in bytes.
+/// Each node's memory and disk usage, in bytes.
 type Taken = BTreeMap<u64, (u64, u64)>;
 
 /// Puts a value to each key.
@@ -54,7 +54,7 @@ async fn replicas(cluster: &Cluster, group: u64) -> Vec<u64> {
     .await
 }
 
-/// A group, and what its nodes take.
+/// A source group, for measuring its nodes' usage.
 struct Source<'c> {
     cluster: &'c Cluster,
     client: &'c Client,
@@ -65,7 +65,7 @@ struct Source<'c> {
 }
 
 impl Source<'_> {
-    /// What each node says of itself.
+    /// A value from each node's status.
     async fn told<T>(&self, what: &str, read: impl Fn(&Value) -> Option<T>) -> BTreeMap<u64, T> {
         eventually(what, async || {
             let mut told = BTreeMap::new();
@@ -100,7 +100,7 @@ impl Source<'_> {
         }
     }
 
-    /// Goes on using the group until each node takes what it is to.
+    /// Keeps using the group until each node's usage satisfies `is_so`.
     async fn used_until(&self, what: &str, is_so: impl Fn(u64, (u64, u64)) -> bool) -> Taken {
         let (since, mut looks) = (Instant::now(), 0);
         loop {
@@ -121,8 +121,8 @@ impl Source<'_> {
 const MOVES: &str = "{moves}";
 const MOVES_IN_PATH: &str = "%7Bmoves%7D";
 
-/// Once a shard of 64 MiB has left three nodes for three others, each of the three takes less memory and disk than
-/// before by at least half as much: the system has it, not only the allocator.
+/// After a 64 MiB shard moves from three nodes to three others, each source node's memory and disk usage drops by at least
+/// half that size: the operating system gets it back, not only the allocator.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_that_left_takes_no_memory_nor_disk() {
     let settings = SETTINGS.map(str::to_owned).to_vec();

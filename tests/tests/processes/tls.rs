@@ -1,4 +1,4 @@
-//! Encrypted connections: a cluster that changes over while it works, and what is needed to talk to one.
+//! TLS: enabling it on a running cluster, and connecting to such a cluster.
 
 use crate::balancer::configure as balance;
 use client::{Client, Config, Credentials, Error};
@@ -23,7 +23,7 @@ async fn certify_as(folder: &Path, names: &str) {
     assert_eq!(made.code(), Some(0), "{}", made.stderr);
 }
 
-/// A configuration file that says how far nodes encrypt.
+/// Writes a configuration file with the TLS mode `mode`.
 fn configure(folder: &Path, mode: &str) -> PathBuf {
     let file = folder.join("tls.toml");
     let path = |name: &str| folder.join(name).display().to_string();
@@ -37,7 +37,7 @@ fn configure(folder: &Path, mode: &str) -> PathBuf {
     file
 }
 
-/// Writes without pause until it is told to end; says how often.
+/// Writes continuously until stopped, and counts its writes.
 fn write(client: Client, name: &'static str, ends: Arc<AtomicBool>) -> (Arc<AtomicU64>, JoinHandle<()>) {
     let written = Arc::new(AtomicU64::new(0));
     let count = written.clone();
@@ -72,8 +72,8 @@ async fn change(cluster: &Cluster, folder: &Path, mode: &str, written: &AtomicU6
     }
 }
 
-/// Plain clients are served until the last step, and others from the first on; no write of either fails. New certificates hold
-/// without a word, and a node that was stopped finds its way back.
+/// Plain clients are served until the last step and TLS clients from the first; no write of either fails. New certificates
+/// take effect automatically, and a stopped node rejoins.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_changes_over_while_it_works() {
     let folder = tempfile::tempdir().expect("a directory");
@@ -141,7 +141,7 @@ async fn a_cluster_changes_over_while_it_works() {
     assert!(doctor.code() == Some(1) && doctor.stderr.contains("FLOTILLA_CA_FILE"), "{}", doctor.stderr);
 }
 
-/// A program that says `greeting` to who connects, and answers the head of a request with the same; its address.
+/// Starts an upstream that sends `greeting` on connect and in response to a request head; returns its address.
 async fn program(greeting: &'static [u8]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it has one").to_string();
@@ -159,8 +159,8 @@ async fn program(greeting: &'static [u8]) -> String {
     address
 }
 
-/// While a cluster changes over, programs behind the balancer hear by what each caller has come, and nothing of the token that
-/// browsers keep for the console; and those that speak first are heard.
+/// While a cluster switches to TLS, upstreams behind the balancer learn each client's protocol but never see the browser's
+/// console token, and upstreams that send first still work.
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_behind_the_balancer_do_not_notice() {
     let folder = tempfile::tempdir().expect("a directory");
@@ -197,7 +197,7 @@ async fn programs_behind_the_balancer_do_not_notice() {
     assert_eq!(&greeting, b"220 hello\r\n");
 }
 
-/// A node's services ask it by the name that its certificate is for, from the first question on, and not by where it listens.
+/// From the first request, a node's services address it by the name in its certificate, not by its listen address.
 #[tokio::test(flavor = "multi_thread")]
 async fn services_find_their_own_node() {
     let folder = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! Traces as a collector sees them: a request's way over several nodes, and what becomes of traces that no collector takes.
+//! Traces as a collector sees them: a request's path across nodes, and the fate of traces without a collector.
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -17,10 +17,10 @@ use std::sync::{Arc, Mutex};
 use tests::{Cluster, Ports, Shape, eventually, http, run};
 use tokio::net::TcpListener;
 
-/// The span of the program that asks.
+/// The caller's span id.
 const CALLER: [u8; 8] = [0xb7, 0xad, 0x6b, 0x71, 0x69, 0x20, 0x33, 0x31];
 
-/// A span, and the node that told of it.
+/// A span, and the node that reported it.
 #[derive(Clone, Debug)]
 struct Told {
     node: String,
@@ -85,8 +85,8 @@ impl Collector {
         Self { address, told }
     }
 
-    /// The way from where a write was committed up to the caller's span, for the trace of that last byte; `None` while a part
-    /// of it is missing.
+    /// The spans from a write's commit up to the caller's span, for the trace whose id ends in `trace`; `None` while any is
+    /// missing.
     fn way(&self, trace: u8) -> Option<Vec<Told>> {
         let told = self.told.lock().expect("nothing panics under this lock");
         let spans: Vec<&Told> = told.iter().filter(|told| told.span.trace_id[15] == trace).collect();
@@ -108,8 +108,8 @@ fn names(way: &[Told]) -> Vec<(&str, &str)> {
     way.iter().map(|told| (told.node.as_str(), told.span.name.as_str())).collect()
 }
 
-/// A write to a node that does not lead is one trace: from its caller over the node that was asked to the leader's commit. So is
-/// what a service writes for its own callers. Whoever brings no trace is not traced where the share is 0.
+/// A write through a follower is one trace, from the caller through that node to the leader's commit. So is a service's
+/// write for its own callers. At a sampling rate of 0, requests without a trace are not traced.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_is_followed_to_its_leader() {
     let collector = Collector::start().await;
@@ -162,8 +162,8 @@ async fn a_write_is_followed_to_its_leader() {
     assert!(told.iter().all(|told| [1, 2].contains(&told.span.trace_id[15])), "{told:?}");
 }
 
-/// Where no collector listens, requests are answered as ever; traces wait, are lost once too many do, and are counted. A node
-/// that stops does not wait for them.
+/// Without a collector, requests are served as usual; traces are queued, dropped when the queue is full, and counted.
+/// Shutdown does not wait for them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_collector_is_not_missed() {
     let settings =

@@ -1,4 +1,4 @@
-//! From one build to the next, node by node, and back.
+//! Rolling upgrades and rollbacks.
 
 use reqwest::header::{ETAG, IF_MATCH};
 use std::collections::BTreeMap;
@@ -19,8 +19,8 @@ async fn status(node: &str, path: &str, body: &'static str) -> u16 {
     answer.expect("a node answers").status().as_u16()
 }
 
-/// A cluster of the first release takes nothing that its builds could not read until the operator says that none of them
-/// comes back: no space, no lease, no tag that names a revision, and no service begins. Then it takes all of it.
+/// Until the operator finishes the upgrade, a cluster of the first release accepts nothing that its builds could not read:
+/// no space, lease or tag with a revision, and no service starts. Afterwards it accepts all of them.
 #[tokio::test]
 async fn what_is_new_waits_for_the_end_of_an_upgrade() {
     let cluster = Cluster::restore(Shape::default(), NODES.as_ref()).await;
@@ -57,7 +57,7 @@ async fn what_is_new_waits_for_the_end_of_an_upgrade() {
     assert!(upgrade(&cluster, &[]).await.1.ends_with("\nNothing to do.\n"));
 }
 
-/// Writes keys through whichever node chance says, half of them on the condition of the tag that another node gave.
+/// Writes keys through random nodes, half of them conditional on a tag from another node.
 struct Writer {
     dice: Dice,
     /// What each key holds, and its tag.
@@ -85,7 +85,7 @@ impl Writer {
         }
     }
 
-    /// Each replica holds what was acknowledged, by its own word.
+    /// Checks that each replica itself holds all acknowledged writes.
     async fn check(&self, cluster: &Cluster) {
         for (key, (value, _)) in &self.known {
             for node in cluster.nodes() {
@@ -99,8 +99,8 @@ impl Writer {
     }
 }
 
-/// Nodes of an earlier release are exchanged for this one, taken back, one of them after a kill, and exchanged again; at
-/// each step all replicas hold the same, and tags that one build gave are taken by the other.
+/// Nodes of an earlier release are upgraded, rolled back (one after a kill) and upgraded again; at each step all replicas
+/// hold the same data, and each build accepts the other's tags.
 #[tokio::test]
 #[ignore = "takes an earlier release's program, which FLOTILLA_OLD names"]
 async fn there_and_back() {

@@ -1,11 +1,11 @@
-//! Sites over real nodes: published as a whole, and back.
+//! Sites on real nodes: atomic publishing and rollback.
 
 use std::fs;
 use std::time::{Duration, UNIX_EPOCH};
 use tests::{Cluster, Ports, Shape, eventually, http, run};
 
-/// All nodes show a site from one moment on: never a file of one version beside one of another. The way back is one command, and a
-/// mistake in a rule costs only that rule.
+/// All nodes switch to a site's new version at once and never mix files of two versions. Rollback is one command, and an
+/// invalid rule disables only that rule.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_site_is_published_as_a_whole() {
     let ports = Ports::take(4);
