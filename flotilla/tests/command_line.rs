@@ -34,7 +34,7 @@ fn variables_are_not_repeated() {
 
 /// The help leads from nothing to a first key, and each command's help has examples and its exit codes.
 #[test]
-fn help_teaches() {
+fn help_has_examples_and_exit_codes() {
     let help = stdout(&flotilla(&["--help"]));
     for step in ["flotilla dev", "flotilla kv put", "curl http", "flotilla status", "FLOTILLA_LOG"] {
         assert!(help.contains(step), "{help}");
@@ -90,7 +90,7 @@ fn help_groups_the_commands() {
 /// If every address refuses the connection, each command exits at once with 1 and one line with the addresses and the cause,
 /// whatever its timeout.
 #[test]
-fn nobody_listens() {
+fn commands_fail_fast_if_all_connections_are_refused() {
     let closed = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let closed = closed.map(|listener| listener.local_addr().expect("a bound address").to_string());
     let nodes = closed.join(",");
@@ -184,7 +184,7 @@ fn senseless_values_are_refused() {
 
 /// A directory with unrelated content is not used as a cluster's.
 #[test]
-fn dev_takes_no_strangers_directory() {
+fn dev_rejects_an_unrelated_directory() {
     let data = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(data.path().join("letters.txt"), "x").expect("written");
     let path = data.path().to_str().expect("an ASCII path");
@@ -206,7 +206,7 @@ fn dev_takes_no_strangers_directory() {
 
 /// The binary accepts its own sample configuration, as far as it can be checked without starting.
 #[test]
-fn sample_is_taken_back() {
+fn sample_config_is_accepted() {
     let sample = stdout(&flotilla(&["server", "--sample-config"]));
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     // The one wrong thing in it, found last, shows that everything before was taken.

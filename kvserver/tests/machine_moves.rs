@@ -610,7 +610,7 @@ fn moves_arrive() {
 /// Another replica of the source resumes a copy, and the destination gets all of it, whichever keys were written or deleted
 /// meanwhile on either side of the copy's position.
 #[test]
-fn another_replica_goes_on() {
+fn another_source_replica_resumes_a_copy() {
     let write = |kind: u8, key: &[u8], fill: u8| Write {
         space: 0,
         shard: 0,

@@ -29,7 +29,7 @@ mod tests {
 
     /// A request to a node that accepts connections and never responds times out; the paused clock shortens the wait.
     #[tokio::test(start_paused = true)]
-    async fn silence_ends() {
+    async fn an_unanswered_request_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("a bound socket has an address");
         let error = http().get(format!("http://{address}/")).send().await.expect_err("no answer comes");

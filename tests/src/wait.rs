@@ -36,7 +36,7 @@ mod tests {
     /// A poll that never returns is aborted at the timeout.
     #[tokio::test(start_paused = true)]
     #[should_panic(expected = "in vain until a node answers")]
-    async fn endless_looks_end() {
+    async fn a_hanging_poll_times_out() {
         eventually("a node answers", std::future::pending::<Option<()>>).await;
     }
 }

@@ -85,7 +85,7 @@ fn only_tests_use(package: &str, other: &str) -> bool {
 
 /// The files of each crate have no dependency cycles; a file and those in its own folder may use each other.
 #[test]
-fn files_form_no_circles() {
+fn files_have_no_dependency_cycles() {
     let mut circles = String::new();
     for package in packages() {
         let targets = package["targets"].as_array().expect("targets are a list");
@@ -147,7 +147,7 @@ fn dependencies_follow_the_layers() {
 
 /// Only `raftstore` depends on openraft and sled.
 #[test]
-fn consensus_and_disk_have_one_door() {
+fn only_raftstore_depends_on_openraft_and_sled() {
     let dependencies = dependencies();
     for (behind, door) in ONE_DOOR {
         let users: Vec<&String> =
@@ -159,7 +159,7 @@ fn consensus_and_disk_have_one_door() {
 /// Only the simulator enables mutations: no default feature includes them, and the release binary asserts at compile time
 /// that they are off.
 #[test]
-fn nobody_else_leaves_guarantees_out() {
+fn only_the_simulator_enables_mutations() {
     let asks = |feature: &Value| feature.as_str().is_some_and(|feature| feature.contains("mutations"));
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let asks_for = |on: &[Value]| on.iter().any(|dependency| list(&dependency["features"]).iter().any(asks));
@@ -264,7 +264,7 @@ fn pages_link_to_what_is_there() {
 
 /// The tests named on the hazards page exist, so each hazard is still covered.
 #[test]
-fn hazards_are_held() {
+fn tests_named_for_hazards_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let page = read(&root.join("docs/architecture/hazards.md"));
     let sources: String = files(&root, ".rs").iter().map(|path| read(path)).collect();

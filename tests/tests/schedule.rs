@@ -54,7 +54,7 @@ fn begun(file: &Path) -> Vec<String> {
 
 /// While leaders crash in turn, a program that is due every second runs exactly once for each second.
 #[tokio::test(flavor = "multi_thread")]
-async fn each_time_is_one_run() {
+async fn each_due_time_runs_once_across_leader_crashes() {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
     let folder = tempfile::tempdir().expect("a directory");
     let file = folder.path().join("begun");
@@ -174,7 +174,7 @@ async fn nothing_is_left_of_a_removed_schedule() {
 
 /// A schedule's old files are released once they are replaced.
 #[tokio::test(flavor = "multi_thread")]
-async fn replaced_files_are_let_go() {
+async fn replaced_files_are_released() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let client = Client::connect(cluster.seeds()).await.expect("connected");
     let mut digests = Vec::new();
@@ -195,7 +195,7 @@ async fn replaced_files_are_let_go() {
 
 /// A schedule follows the nodes' clocks, even if it is created and resumed from a machine whose clock is a day ahead.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_has_no_say_in_the_time() {
+async fn schedules_ignore_the_callers_clock() {
     const HOUR_MS: u64 = 3_600_000;
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let folder = tempfile::tempdir().expect("a directory");

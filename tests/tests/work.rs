@@ -175,7 +175,7 @@ async fn a_worker_waits_for_its_cluster() {
 /// Program output is kept whatever its bytes, exit codes are reported, and programs are attempted as often as requested. A
 /// timeout or cancellation ends a program with all its children. Files are delivered where needed, and a task can be rerun.
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_are_looked_after() {
+async fn programs_are_logged_retried_and_stopped() {
     let site = Site::start().await;
     let worker = site.worker("one");
     let url = format!("http://{}/v1/work/files/words/list.txt", site.cluster.nodes()[1].http());
@@ -231,7 +231,7 @@ async fn programs_are_looked_after() {
 /// With a small value limit, logs are split into as many chunks as needed, and a task whose result exceeds the limit fails
 /// with that reason.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_too_long_is_told() {
+async fn small_value_limits_split_logs_and_fail_long_results() {
     let site = Site::with(&["limits.value_bytes_max=65536"]).await;
     let _worker = site.worker("one");
     site.hand_in("a", "talks", "seq -f '%0100.0f' 1 9999", json!({})).await;
@@ -262,7 +262,7 @@ async fn a_workers_token_is_its_own() {
 
 /// The times of a task and of its log are the cluster's, although its worker's clock is a day ahead.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_workers_clock_has_no_say() {
+async fn task_times_ignore_the_workers_clock() {
     let site = Site::start().await;
     let clock = WallClock::new(site.cluster.directory(), "worker");
     clock.set(86_400_000);

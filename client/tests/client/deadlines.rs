@@ -12,7 +12,7 @@ async fn with_deadline(network: &Network, deadline: Duration) -> Client {
 
 /// A write to unresponsive nodes ends at its deadline with an unknown outcome; a read never has one.
 #[tokio::test(start_paused = true)]
-async fn silence_ends_at_the_deadline() {
+async fn unanswered_calls_end_at_the_deadline() {
     let network = Network::calm();
     let client = with_deadline(&network, Duration::from_secs(7)).await;
     network.state().hung.extend([1, 2, 3]);
@@ -159,7 +159,7 @@ async fn a_slow_upload_is_not_cut_short() {
 
 /// The client waits as long as an overloaded node asks it to.
 #[tokio::test(start_paused = true)]
-async fn overload_is_met_with_patience() {
+async fn client_backs_off_from_an_overloaded_node() {
     let network = Network::calm();
     let client = network.client().await;
     let body = r#"{"code":"overloaded","detail":"full","retryable":true,"outcome":"none"}"#;

@@ -106,7 +106,7 @@ fn storms_do_not_repeat_or_lose_writes() {
 
 /// The same holds when the server expires its sessions between fault periods, as it does with idle ones.
 #[test]
-fn storms_with_forgotten_sessions() {
+fn writes_apply_once_across_expired_sessions() {
     let mut tally = Tally::default();
     let mut sessions = BTreeSet::new();
     for seed in 0..200 {
@@ -225,7 +225,7 @@ fn an_unsettled_write_is_never_restamped() {
 
 /// A retry gets the cached reply of the first attempt, including rejections.
 #[test]
-fn a_later_answer_settles_an_earlier_silence() {
+fn a_retry_gets_the_cached_reply() {
     run(async {
         let network = Network::calm();
         let client = network.client().await;

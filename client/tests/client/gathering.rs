@@ -67,7 +67,7 @@ async fn a_batch_leaves_as_one() {
 
 /// New calls wait for the in-flight batch until they are as large as it, or until it has taken too long.
 #[tokio::test(start_paused = true)]
-async fn a_batch_holds_up_what_is_less() {
+async fn smaller_batches_wait_for_the_inflight_one() {
     let network = Network::calm();
     let config = Config { batches_per_node: 3, ..Config::default() };
     let client = network.builder(config).connect().await.unwrap();
@@ -176,7 +176,7 @@ async fn limits_are_asked_for_once_at_a_time() {
 
 /// A key written under a higher length limit can be read, scanned past and deleted; only adding to it is rejected.
 #[tokio::test(start_paused = true)]
-async fn lowered_limits_bind_what_adds() {
+async fn lowered_limits_reject_only_new_data() {
     let network = Network::calm();
     network.state().limits = Limits { key_bytes_max: 3, value_bytes_max: 2, batch_bytes_max: 5 };
     let long = "longer than the limit";

@@ -100,7 +100,7 @@ async fn refusing(nodes: &[(u16, &'static str, &'static str)]) -> Client {
 /// If one node does not support a request, the client tries another and returns its reply. If none does, the call fails at
 /// once, and not as a missing key.
 #[tokio::test]
-async fn another_node_may_know_more() {
+async fn unsupported_requests_are_tried_on_other_nodes() {
     const UNKNOWN: (u16, &str, &str) = (404, "unknown_path", "nothing is served here");
     let refused = async |nodes: &[(u16, &'static str, &'static str)]| {
         let client = refusing(nodes).await.with_deadline(DEADLINE_MAX).unwrap();
@@ -136,7 +136,7 @@ async fn a_closed_port_is_not_sent() {
 /// With `awaits_seeds` off, the client fails at once if every seed refuses the connection; if one may still respond, it
 /// retries until the deadline.
 #[tokio::test]
-async fn nobody_is_waited_for_where_all_refuse() {
+async fn connect_fails_fast_if_all_seeds_refuse() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     let listens = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let connect = |seeds: Vec<String>, deadline: Duration| {

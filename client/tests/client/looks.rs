@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 /// The client probes only the cluster's nodes, never another address.
 #[tokio::test(start_paused = true)]
-async fn only_nodes_are_looked_at() {
+async fn only_cluster_nodes_are_probed() {
     let client = Network::calm().client().await;
     let seen = client.look("n2:1", "/v1/status").await.expect("a node answers");
     assert!(seen.starts_with(b"{"));

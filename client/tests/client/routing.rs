@@ -149,7 +149,7 @@ async fn moves_cost_a_hop_and_no_error() {
 
 /// The client refreshes its view with growing backoff if forwarding persists because no node has a newer view.
 #[tokio::test(start_paused = true)]
-async fn a_detour_that_stays_is_asked_about_ever_less_often() {
+async fn view_refresh_backs_off_while_forwarding_persists() {
     let (network, client) = two_groups().await;
     let old = network.state().view();
     {

@@ -15,7 +15,7 @@ async fn put(door: &Door, key: &str, timeout_ms: u64) -> Answer {
 /// healing, every acknowledged write exists and none reported as without effect does. Some unknown writes exist: the
 /// partition was one-way at first, so followers stored entries that the leader could not acknowledge.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cut_off_leader_tells_the_truth() {
+async fn a_partitioned_leader_reports_accurate_outcomes() {
     let fleet = Fleet::start(Settings::default()).await;
     let mut told: BTreeMap<String, Answer> = BTreeMap::new();
     for round in 0..3 {
@@ -121,7 +121,7 @@ async fn keyed_appends_take_effect_once() {
 /// An idempotency key identifies one request per key on every node: reuse with another value, method or condition is
 /// rejected without effect, alone or in a batch. Reuse for another key is a new request.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_given_twice_is_found_out() {
+async fn idempotency_key_reuse_is_rejected() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     let named =
         |node: u64, method: Method, key: &'static str, condition: &'static str, value: &'static str| {

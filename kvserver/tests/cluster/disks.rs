@@ -133,7 +133,7 @@ async fn the_shape_of_a_cluster_is_fixed() {
 /// Initial members configured with different group counts never serve a shard twice: a node that disagrees with the
 /// bootstrapping node stops with the reason, and the others serve.
 #[tokio::test(flavor = "multi_thread")]
-async fn first_members_are_told_the_same() {
+async fn initial_members_must_agree_on_the_group_count() {
     let mut fleet = Fleet::prepare(Settings::groups(2));
     for node in NODES {
         let config = fleet.config(node);

@@ -270,7 +270,7 @@ async fn batches_survive_moves() {
 /// A request retried with the same idempotency key on another node after a shard move gets its first reply and has no second
 /// effect; a different request with that key is still rejected.
 #[tokio::test(flavor = "multi_thread")]
-async fn names_travel_with_their_shard() {
+async fn idempotency_keys_move_with_their_shard() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     let (shard, born) = (5, fleet.door(1).get("/v1/cluster/map").await.json());
     let (key, home) = (key_of("k", shard), owner(&born, shard));

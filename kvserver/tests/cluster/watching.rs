@@ -46,7 +46,7 @@ async fn follow(doors: Vec<Door>, mut token: String, last: Arc<AtomicU64>) -> He
 /// Callers that switch nodes on every poll receive every change once and in order, while a leader restarts and shards move
 /// to a new group.
 #[tokio::test(flavor = "multi_thread")]
-async fn every_change_is_heard_once() {
+async fn every_change_is_delivered_once() {
     const ROUNDS: usize = 60;
     let mut fleet = Fleet::start(Settings::groups(2)).await;
     // The address of a node that starts again is another: these callers know it by its first one, and go on with others.

@@ -141,7 +141,7 @@ async fn a_narrow_token_opens_nothing_else() {
 
 /// Every key of a request is authorized, wherever it appears.
 #[tokio::test]
-async fn each_key_is_looked_at() {
+async fn every_key_is_authorized() {
     let stand = Stand::asking(authenticator()).await;
     let batch = |op: &str, key: &str| {
         format!(r#"{{"operations":[{{"op":"get","key":"app/1"}},{{{op},"key":"{key}"}}]}}"#)
@@ -188,7 +188,7 @@ async fn each_key_is_looked_at() {
 
 /// Binary batches, as the client sends them, are authorized like others.
 #[tokio::test]
-async fn binary_batches_are_looked_at() {
+async fn binary_batches_are_authorized() {
     let stand = Stand::asking(authenticator()).await;
     let put = |key| batch(Operation::Put { key, value: b"v", expect: WritePrecondition::Any });
     let scan = |prefix| batch(Operation::Scan { prefix, after: None, start: b"", limit: 1, bytes_max: 1 });
@@ -242,7 +242,7 @@ async fn leases_are_their_tokens_own() {
 
 /// Admins' writes to permission data are audited by any route, as are a new token's permissions; no secret is.
 #[tokio::test]
-async fn what_decides_rights_is_written_down() {
+async fn permission_changes_are_audited() {
     let authenticator = authenticator();
     let mut deeds = authenticator.deeds().unwrap();
     let stand = Stand::asking(authenticator).await;
@@ -309,7 +309,7 @@ async fn what_waits_ends_with_its_token() {
 
 /// While tokens are optional, anonymous callers may do everything except manage tokens, once an admin token exists.
 #[tokio::test]
-async fn strangers_make_no_tokens() {
+async fn anonymous_callers_cannot_manage_tokens() {
     let stand = Stand::asking(in_mode(TokenMode::Optional)).await;
     let json = [("content-type", "application/json")];
     for (line, status) in [

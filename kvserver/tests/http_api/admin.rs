@@ -67,7 +67,7 @@ fn none(status: u16, code: &str) -> (u16, String, String) {
 
 /// The map has everything that operators monitor, and an earlier epoch's map is unchanged.
 #[tokio::test]
-async fn the_map_now_and_then() {
+async fn current_and_past_maps_are_served() {
     let stand = stand().await;
     let born = done(&stand.ask("GET /v1/cluster/map", &[], b"").await);
     assert_eq!(born["shard_runs"], json!([[0, 7, 1, 1], [8, 15, 2, 2]]));
@@ -87,7 +87,7 @@ async fn the_map_now_and_then() {
 
 /// Every change takes effect and returns the epoch from which it applies.
 #[tokio::test]
-async fn changes_change() {
+async fn changes_apply_and_return_their_epoch() {
     let stand = stand().await;
     let ask = async |line: &str, body: &str| done(&stand.ask(line, &[], body.as_bytes()).await);
     let added = ask("POST /v1/cluster/groups", r#"{"count":2,"weight":3}"#).await;
@@ -147,7 +147,7 @@ async fn spaces_change() {
 
 /// A plan lists the moves and changes nothing; the change then has the planned result at the named epoch.
 #[tokio::test]
-async fn plans_come_true() {
+async fn plans_match_the_applied_change() {
     let stand = stand().await;
     let before = map(&stand).await;
     let plan = done(&stand.ask("POST /v1/cluster/plan", &[], br#"{"add_groups":1}"#).await);
@@ -231,7 +231,7 @@ async fn malformed_requests() {
 
 /// Each controller error has its own code, and a lost reply is never reported as having no effect.
 #[tokio::test]
-async fn refusals_are_told_apart() {
+async fn controller_errors_have_distinct_codes() {
     use ControllerError as Of;
     let stand = stand().await;
     let (node, group, shard) = (NodeId(9), GroupId(9), ShardId(9));

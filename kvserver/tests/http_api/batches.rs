@@ -13,7 +13,7 @@ async fn json(stand: &Stand, body: &str) -> Answer {
 
 /// Each operation is answered as it would have been alone, in order, whatever became of the others.
 #[tokio::test]
-async fn item_by_item() {
+async fn operations_are_answered_independently() {
     let stand = Stand::new().await;
     let body = r#"{"operations":[
         {"op":"put","key":"a","value":"1"},
@@ -47,7 +47,7 @@ async fn item_by_item() {
 
 /// A batch that is wrong in any part is refused whole, names the place, and reaches no group.
 #[tokio::test]
-async fn wrong_in_one_part() {
+async fn one_invalid_part_rejects_the_batch() {
     let stand = Stand::new().await;
     let long = "k".repeat(4097);
     let large = "v".repeat((1 << 20) + 1);
@@ -123,7 +123,7 @@ async fn too_large_or_of_another_type() {
 
 /// Consistency, deadline and idempotency key of a JSON batch come with the request.
 #[tokio::test]
-async fn what_goes_with_a_batch() {
+async fn batch_options_reach_the_node() {
     let stand = Stand::new().await;
     stand.fake.state.lock().unwrap().lag_ms = 3;
     let headers = [JSON, ("idempotency-key", "import-1")];

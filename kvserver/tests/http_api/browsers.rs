@@ -13,7 +13,7 @@ async fn say(stand: &Stand, head: &str) -> crate::wire::Answer {
 
 /// A DNS rebinding request reads and changes nothing, and gets the reason.
 #[tokio::test]
-async fn a_name_that_was_made_to_lead_here() {
+async fn dns_rebinding_is_rejected() {
     let stand = Stand::new().await;
     stand.fake.store(b"k", b"secret".to_vec());
     for line in
@@ -61,7 +61,7 @@ async fn pages_of_other_sites() {
 /// Pages that the node serves itself may do everything, and so may programs that are no browsers, with any
 /// content type.
 #[tokio::test]
-async fn own_pages_and_programs() {
+async fn same_origin_and_non_browser_requests_pass() {
     let stand = Stand::new().await;
     let own = [("origin", "http://test"), ("sec-fetch-site", "same-origin"), ("sec-fetch-mode", "cors")];
     let form = [("content-type", "application/x-www-form-urlencoded")];
@@ -92,7 +92,7 @@ async fn without_a_host() {
 /// A body whose content encoding would be lost is rejected; a body that declares no encoding is accepted, with any content
 /// type.
 #[tokio::test]
-async fn labels_of_bodies() {
+async fn encoded_bodies_are_rejected() {
     let stand = Stand::new().await;
     for method in ["PUT", "POST"] {
         let refused = stand.ask(&format!("{method} /v1/kv/k"), &[("content-encoding", "gzip")], b"x").await;

@@ -66,7 +66,7 @@ async fn not_modified() {
 
 /// A tag identifies one value: after a key is deleted and recreated, the same version does not match.
 #[tokio::test]
-async fn lives_are_told_apart() {
+async fn etags_differ_after_a_key_is_recreated() {
     let stand = Stand::new().await;
     let mut wire = Wire::connect(stand.address).await;
     let first = wire.ask("PUT /v1/kv/k", &[], b"first").await;
@@ -138,7 +138,7 @@ async fn bad_conditions() {
 
 /// A write with a range or date condition is rejected; a read ignores them.
 #[tokio::test]
-async fn parts_and_times() {
+async fn partial_and_time_conditional_writes_are_rejected() {
     let stand = Stand::new().await;
     let mut wire = Wire::connect(stand.address).await;
     let time = "Sat, 29 Oct 1994 19:43:31 GMT";

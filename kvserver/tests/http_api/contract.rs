@@ -469,7 +469,7 @@ async fn observing() {
 
 /// Status reads that block on a node's locks delay no other request.
 #[tokio::test]
-async fn looks_hold_nobody_up() {
+async fn blocked_status_reads_delay_no_other_request() {
     let stand = Stand::new().await;
     stand.fake.blind(true);
     let mut looks = Vec::new();

@@ -29,7 +29,7 @@ async fn slow_head() {
 
 /// Headers that arrive byte by byte time out too: a byte does not extend the timeout.
 #[tokio::test]
-async fn dripping_head() {
+async fn trickled_headers_time_out() {
     let stand = Stand::with(hasty()).await;
     let mut wire = Wire::connect(stand.address).await;
     wire.send("GET /healthz HTTP/1.1\r\n").await;
@@ -192,7 +192,7 @@ async fn not_http() {
 
 /// A path that is not served is 404, a method that a path does not have is 405 with those it has.
 #[tokio::test]
-async fn wrong_ways() {
+async fn unknown_paths_get_404_and_methods_405() {
     let stand = Stand::new().await;
     let mut wire = Wire::connect(stand.address).await;
     for path in ["/", "/v1", "/v1/keys/a", "/V1/kv/a", "*"] {
@@ -230,7 +230,7 @@ async fn a_panic_is_contained() {
 
 /// A caller that takes an answer too slowly is cut off, however steadily it reads; one that is just slow gets it all.
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_trickles() {
+async fn a_too_slow_reader_is_disconnected() {
     // Long enough for what the kernel takes at once to be read at the trickle's pace.
     let stand = Stand::with(HttpConfig { idle_timeout_ms: 150_000, ..HttpConfig::default() }).await;
     stand.fake.store(b"k", vec![7; 16 << 20]);
@@ -265,7 +265,7 @@ impl Clock for SkewedClock {
 /// After the machine was suspended, no earlier request is executed: its sender may have written elsewhere since. Earlier
 /// connections are closed, and new ones are served.
 #[tokio::test]
-async fn nothing_outlives_a_sleep() {
+async fn requests_from_before_a_suspend_are_dropped() {
     let clock = Arc::new(SkewedClock::default());
     let stand = Stand::beside(ServerExtensions { clock: clock.clone(), ..ServerExtensions::default() }).await;
     let (mut idle, mut writing) = (Wire::connect(stand.address).await, Wire::connect(stand.address).await);

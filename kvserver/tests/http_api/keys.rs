@@ -6,7 +6,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 /// A key's life: created, read, replaced, appended to, deleted, with its version, revision and shard at each step.
 #[tokio::test]
-async fn a_life() {
+async fn a_key_is_created_read_updated_and_deleted() {
     let stand = Stand::new().await;
     let mut wire = Wire::connect(stand.address).await;
     let path = "/v1/kv/notes/today";
@@ -47,7 +47,7 @@ async fn a_life() {
 
 /// Every byte can stand in a key and in a value, alone and together with all others.
 #[tokio::test]
-async fn every_byte() {
+async fn keys_and_values_accept_every_byte() {
     let stand = Stand::new().await;
     let mut wire = Wire::connect(stand.address).await;
     let all: Vec<u8> = (0..=255).collect();

@@ -72,7 +72,7 @@ pub(crate) async fn open(stand: &Stand, line: &str, headers: &[(&str, &str)]) ->
 /// A mounted path is served like the node's own, under the same id and with its pattern for a name; the node's own paths
 /// win, and what no router has is unknown.
 #[tokio::test]
-async fn beside_the_own_paths() {
+async fn mounted_routes_are_served_like_built_in_ones() {
     let greet = async |Path(name): Path<String>, headers: HeaderMap| {
         format!("{name} {}", headers["flotilla-request-id"].to_str().unwrap())
     };
@@ -135,7 +135,7 @@ async fn bodies_are_bounded() {
 
 /// A stream that is quiet for longer than the idle timeout stays open, and so does its connection afterwards.
 #[tokio::test]
-async fn streams_may_rest() {
+async fn quiet_streams_outlast_the_idle_timeout() {
     let (router, said) = talker();
     let router = router.route("/echo", get(echo));
     let stand = Stand::mounting(hasty(), router).await;

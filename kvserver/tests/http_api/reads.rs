@@ -76,7 +76,7 @@ async fn deadlines() {
 
 /// The front end gives up on an unresponsive node soon after the deadline, and a write's outcome is then unknown.
 #[tokio::test]
-async fn a_silent_node() {
+async fn an_unresponsive_node_times_out() {
     let stand = Stand::new().await;
     stand.fake.hold();
     for (line, outcome) in
@@ -91,7 +91,7 @@ async fn a_silent_node() {
 
 /// Every error of the node has its status, its code and its outcome, for the call as a whole and for one item.
 #[tokio::test]
-async fn every_code() {
+async fn every_error_has_its_status_code_and_outcome() {
     use proto::{Epoch, GroupId, NodeId, ShardId, Version};
     let codes = [
         (Code::BadRequest, 400, "bad_request", false),

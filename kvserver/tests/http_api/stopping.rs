@@ -36,7 +36,7 @@ async fn requests_in_flight_are_finished() {
 
 /// What does not finish in time is cut off, and counted.
 #[tokio::test]
-async fn time_runs_out() {
+async fn shutdown_aborts_requests_at_its_deadline() {
     let stand = Stand::new().await;
     stand.fake.hold();
     let mut busy = Wire::connect(stand.address).await;
@@ -72,7 +72,7 @@ async fn dropped() {
 
 /// A port in use, an invalid address and an invalid setting are each named in the error.
 #[tokio::test]
-async fn cannot_start() {
+async fn startup_errors_name_their_cause() {
     let stand = Stand::new().await;
     let taken = stand.address.to_string();
     let bind = async |address: &str, config: HttpConfig| {

@@ -14,7 +14,7 @@ const VALUE_BYTES: usize = 120 << 10;
 /// The destination's new leader resumes the copy that its state machine knows: it starts no new one and imports only what
 /// was missing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_new_leader_of_the_destination_goes_on() {
+async fn a_new_destination_leader_resumes_the_copy() {
     let mut world = World::start(600).await;
     let route = world.route().await;
     world.fill(route.shard, VALUES, VALUE_BYTES).await;
@@ -39,7 +39,7 @@ async fn a_new_leader_of_the_destination_goes_on() {
 /// The source's new leader resumes its predecessor's copy, even if the shard is frozen, and starts no new one. The copy's
 /// bookkeeping is dropped when the move ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_new_leader_of_the_source_goes_on() {
+async fn a_new_source_leader_resumes_the_copy() {
     let mut world = World::start(650).await;
     for point in [Failpoint::PieceTaken, Failpoint::FreezeAnswered] {
         let route = world.route().await;

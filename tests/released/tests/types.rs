@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 const EXEMPT: &str = "enum Mutation { AcknowledgeBeforeSync";
 
 /// Every public enum and struct of the last release that programs can take apart has the same variants and fields today.
-/// A type may move to another file or crate.
+/// A type may move to another file or crate, and get a new name if the old one stays as an alias.
 #[test]
 #[cfg_attr(not(has_release), ignore = "this checkout lacks the commit of the last release")]
 fn released_types_are_unchanged() {
@@ -44,15 +44,29 @@ fn exhaustive_types(root: &Path) -> BTreeSet<String> {
     let crates = children(root).into_iter().chain(children(&root.join("services")));
     let is_library = |folder: &PathBuf| folder.join("src/lib.rs").exists() && !folder.ends_with("tests");
     let mut pending: Vec<_> = crates.filter(is_library).map(|folder| folder.join("src")).collect();
-    let mut shapes = BTreeSet::new();
+    let (mut shapes, mut aliases) = (BTreeSet::new(), Vec::new());
     while let Some(path) = pending.pop() {
         if path.is_dir() {
             pending.extend(children(&path));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            shapes.extend(shapes_in(&fs::read_to_string(&path).expect("a readable source file")));
+            let source = fs::read_to_string(&path).expect("a readable source file");
+            shapes.extend(shapes_in(&source));
+            aliases.extend(aliases_in(&source));
         }
     }
-    shapes
+    let under_alias = |(name, alias): &(String, String)| -> Vec<String> {
+        let (name, alias) = (format!(" {name} {{"), format!(" {alias} {{"));
+        shapes.iter().filter(|shape| shape.contains(&name)).map(|shape| shape.replace(&name, &alias)).collect()
+    };
+    let aliased: Vec<String> = aliases.iter().flat_map(under_alias).collect();
+    shapes.into_iter().chain(aliased).collect()
+}
+
+/// The pairs in `pub use self::{Name as Alias, …}`, by which a renamed type keeps its released name.
+fn aliases_in(source: &str) -> Vec<(String, String)> {
+    let lists = source.split("\npub use self::").skip(1).filter_map(|rest| rest.split(';').next());
+    let pairs = lists.flat_map(|list| list.split([',', '{', '}'])).filter_map(|it| it.trim().split_once(" as "));
+    pairs.map(|(name, alias)| (name.to_owned(), alias.to_owned())).collect()
 }
 
 fn children(folder: &Path) -> Vec<PathBuf> {

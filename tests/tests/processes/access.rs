@@ -31,7 +31,7 @@ fn is_refused(run: &Run, code: &str) -> bool {
 /// A cluster reads its first token from a file. Its holder creates and revokes other tokens, with immediate effect on all
 /// nodes; a revoked token stays revoked whatever the file contains. The audit log names the caller.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_lives_and_ends() {
+async fn tokens_are_created_revoked_and_audited() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = |name: &str| directory.path().join(name);
     let (first, app) = (file("first"), file("app"));
@@ -190,7 +190,7 @@ async fn a_lease_belongs_to_its_token() {
 
 /// Every service port rejects clients without a token, or is closed if its protocol cannot ask for one.
 #[tokio::test(flavor = "multi_thread")]
-async fn every_door_needs_a_token() {
+async fn every_listener_needs_a_token() {
     let directory = tempfile::tempdir().expect("a directory");
     let first = directory.path().join("first");
     let admin = token(&first, &["token", "first"]).await;

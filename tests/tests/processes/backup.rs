@@ -97,7 +97,7 @@ async fn move_shards(cluster: &Cluster) {
 /// without its predecessors, and no teller fails. The same holds after a restore into a cluster of another shape, also from
 /// incremental backups.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_money_is_lost() {
+async fn backups_under_load_are_consistent() {
     let cluster = Cluster::start(Shape { groups: GROUPS, ..Shape::default() }).await;
     let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
     let opening = client.transaction().when(account(0), WritePrecondition::Absent);
@@ -248,7 +248,7 @@ fn damage(file: &Path) {
 
 /// A cluster with an unfinished upgrade rejects a backup at once; the command names the remedy and does not retry.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_low_level_is_told_at_once() {
+async fn backup_fails_fast_during_an_upgrade() {
     let nodes = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1/nodes.tar.gz");
     let cluster = Cluster::restore(Shape::default(), nodes.as_ref()).await;
     let began = tokio::time::Instant::now();
@@ -259,7 +259,7 @@ async fn a_low_level_is_told_at_once() {
 
 /// A killed restore resumes when restarted, and a restore of another backup is rejected meanwhile.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_goes_on() {
+async fn a_killed_restore_resumes() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
     let value = vec![b'v'; 1_000];

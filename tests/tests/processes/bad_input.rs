@@ -107,7 +107,7 @@ async fn dev_with_a_taken_port() {
 
 /// A data directory is refused to another node and to another cluster, by name, and still serves its own.
 #[tokio::test(flavor = "multi_thread")]
-async fn somebody_elses_data() {
+async fn another_nodes_data_directory_is_rejected() {
     let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let data = cluster.directory().join("n1");
     assert!(cluster.node(1).stop().await.success(), "{}", cluster.node(1).log_end());

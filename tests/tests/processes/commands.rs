@@ -80,7 +80,7 @@ async fn through_a_tunnel() {
 
 /// If no node responds, every command exits with 1 and one line that names the nodes tried and what to do.
 #[tokio::test]
-async fn nobody_answers() {
+async fn commands_name_the_unreachable_nodes() {
     let ports = Ports::take(2);
     let nodes = format!("{},{}", ports.address(0), ports.address(1));
     for command in

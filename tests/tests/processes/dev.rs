@@ -130,7 +130,7 @@ async fn a_node_alone_stops_in_silence() {
 
 /// A cluster restarted on a kept directory has its data.
 #[tokio::test(flavor = "multi_thread")]
-async fn kept_data_goes_on() {
+async fn a_kept_directory_survives_a_restart() {
     let ports = Ports::take(PORTS);
     let scratch = tempfile::tempdir().expect("a directory");
     let data = scratch.path().join("kept");

@@ -205,14 +205,14 @@ fn holding(append: &str, put: Option<&str>) -> BTreeMap<String, String> {
 
 /// The comparison accepts valid states, with and without the unacknowledged write.
 #[test]
-fn comparison_takes_what_may_be() {
+fn comparison_accepts_valid_states() {
     compare(&holding("1,", Some("value")), &example());
     compare(&holding("1,2,", Some("value")), &example());
 }
 
 /// The comparison notices a lost or changed value, and an append that is lost, doubled or out of order.
 #[test]
-fn comparison_notices_what_may_not_be() {
+fn comparison_rejects_invalid_states() {
     for (append, put) in [
         ("1,", None),
         ("1,", Some("other")),

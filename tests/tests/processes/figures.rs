@@ -170,7 +170,7 @@ async fn top_shows_the_load() {
 
 /// A request that waits for changes is not logged as slow.
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_for_news_is_not_slow() {
+async fn waiting_requests_are_not_logged_as_slow() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let node = &cluster.nodes()[0];
     let watch = format!("http://{}/v1/watch?key=k&wait=1500", node.http());
@@ -208,7 +208,7 @@ async fn slow_requests_are_named() {
 
 /// A service manager that asks for notifications gets them when the node has started and when it stops.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_manager_is_told() {
+async fn the_service_manager_is_notified() {
     let (ports, scratch) = (Ports::take(2), tempfile::tempdir().expect("a directory"));
     let socket = scratch.path().join("notify");
     let listener = UnixDatagram::bind(&socket).expect("a socket");

@@ -224,7 +224,7 @@ async fn a_node_fills_its_disk() {
 
 /// Another program fills the disk completely: the node reads, deletes and restarts, and accepts new data once space is free.
 #[tokio::test(flavor = "multi_thread")]
-async fn somebody_else_fills_the_disk() {
+async fn a_node_survives_another_program_filling_its_disk() {
     let Some(disks) = Disks::mount(&["n1"], 64) else { return println!("{SKIPPED}") };
     let mut cluster = Cluster::start(Shape { nodes: 1, program: disks.program(), ..Shape::default() }).await;
     let mut known = Known::default();

@@ -22,7 +22,7 @@ async fn keys(nodes: &str) -> Vec<String> {
 
 /// Deleting by prefix needs confirmation, an empty prefix does not mean all keys, and other keys remain.
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_go_by_prefix() {
+async fn prefix_delete_needs_confirmation_and_spares_other_keys() {
     let (_cluster, nodes) = cluster().await;
     for key in ["a/1", "a/2", "a/3", "b/1"] {
         assert_eq!(kv(&nodes, &["put", key, "v"]).await.code(), Some(0));
@@ -46,7 +46,7 @@ async fn keys_go_by_prefix() {
 
 /// A benchmark leaves other keys unchanged and removes its own, whether it finishes or a signal ends it.
 #[tokio::test(flavor = "multi_thread")]
-async fn measurements_leave_nothing() {
+async fn benchmarks_remove_only_their_own_keys() {
     let (_cluster, nodes) = cluster().await;
     let others = ["bench/0000000000000001", "bench/mine", "benchmark"];
     for key in others {

@@ -142,7 +142,7 @@ async fn words_are_counted_whoever_dies() {
 /// A job that cannot succeed is rejected with a reason, a failing program is reported with its last output, and a cancelled
 /// job leaves nothing behind.
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_are_refused_and_called_off() {
+async fn jobs_are_rejected_and_cancelled() {
     let site = Site::start().await;
     std::fs::write(site.folder.path().join("text"), "one\ntwo\n").expect("the folder can be written");
     let why = async |words: &[&str]| {

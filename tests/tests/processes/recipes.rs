@@ -120,7 +120,7 @@ async fn silent_leader(seeds: Vec<String>) -> Holder {
 
 /// A holder whose key is deleted is notified, and its later writes have no effect.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_holder_can_be_put_out() {
+async fn a_holder_whose_key_is_deleted_is_fenced() {
     let (cluster, client) = start().await;
     let lock = Lock::new(&client, "job").ttl(TTL);
     let mut first = lock.acquire().await.expect("it is free");
@@ -161,7 +161,7 @@ async fn items_come_back_unless_they_are_done() {
 
 /// Each addition counts once, items are dequeued once and in order, and no task passes a barrier before all have arrived.
 #[tokio::test(flavor = "multi_thread")]
-async fn many_work_together() {
+async fn counters_queues_and_barriers_work_concurrently() {
     const WORKERS: u64 = 4;
     const ITEMS: u64 = 6;
     let (_cluster, client) = start().await;

@@ -211,7 +211,7 @@ async fn waiting(node: &str, line: &'static str, barrier: &Arc<Barrier>) -> Stri
 
 /// A cluster that holds keys is refused even where the node that is asked does not know of them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_with_keys_is_known() {
+async fn restore_rejects_a_cluster_with_keys() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
     client.put("k", "old").await.expect("written");

@@ -6,7 +6,7 @@ use tests::run;
 /// Clients keep working while nodes get certificates of another authority and restart: no operation fails, every node has
 /// all acknowledged writes, and results are reported per stage. No server or its data is left behind.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_notices_restarts_and_new_certificates() {
+async fn rolling_restarts_and_new_certificates_fail_no_request() {
     let folder = tempfile::tempdir().expect("a directory");
     let path = folder.path().display().to_string();
     let bench = ["bench", "rolling", "--clients", "4", "--seconds", "2", "--output", "json", "--dir", &path];

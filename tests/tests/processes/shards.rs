@@ -110,7 +110,7 @@ fn target(map: &Value, shard: u64) -> u64 {
 
 /// An impossible change exits with 1 and the reason, a usage error with 2, and the map is unchanged.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_is_refused() {
+async fn impossible_changes_are_rejected() {
     let (_cluster, nodes) = start(1).await;
     let before = done(&nodes, &["shard", "map"]).await;
     for (command, code, reason) in [

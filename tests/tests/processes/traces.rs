@@ -165,7 +165,7 @@ async fn a_write_is_followed_to_its_leader() {
 /// Without a collector, requests are served as usual; traces are queued, dropped when the queue is full, and counted.
 /// Shutdown does not wait for them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_missing_collector_is_not_missed() {
+async fn requests_succeed_without_a_collector() {
     let settings =
         vec![format!("traces.endpoint=http://{}", Ports::take(1).address(0)), "traces.share=1".to_owned()];
     let mut cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
