@@ -59,6 +59,10 @@ use std::io::Write as _;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+// Names from the last release, which programs may still use.
+#[doc(hidden)]
+pub use self::{BenchOutcome as Ended, CoordinationArgs as AgreeArgs, set_credentials as introduce};
+
 /// The timeout of HTTP requests to servers.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -159,4 +159,7 @@ pub use watch::{Change, ChangeKind, Changes, Watch, WatchTarget};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{StreamingResponse as Listening, TlsMismatch as Misfit, WatchTarget as Watched};
+pub use self::{
+    FailureOutcome as Outcome, ParseTraceContextError as NoContext, StreamingResponse as Listening,
+    TlsMismatch as Misfit, WatchTarget as Watched, WritePrecondition as Expect,
+};

@@ -53,7 +53,7 @@ impl WriteTracker {
         match marks.get(&shard) {
             Some(WriteWatermark::Transaction(_)) if marks.get(&shard) != before.as_ref() => {}
             Some(WriteWatermark::Transaction(_)) => {
-                drop(marks.insert(shard, WriteWatermark::Revision(revision)))
+                marks.insert(shard, WriteWatermark::Revision(revision));
             }
             _ => raise_watermark(marks, (shard, revision)),
         }

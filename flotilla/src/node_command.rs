@@ -62,7 +62,8 @@ pub(crate) async fn run(asked: AdminCommand<NodeCommand>) -> Result<(), Failure>
     let AdminCommand { admin, command } = asked;
     let (asking, done) = match command {
         NodeCommand::List => {
-            return admin::request_and_print(&admin, AdminRequest::get("/v1/cluster/map"), format_nodes).await;
+            return admin::request_and_print(&admin, AdminRequest::get("/v1/cluster/map"), format_nodes)
+                .await;
         }
         NodeCommand::Drain { node, wait, time_max } => {
             let asking = AdminRequest::post(format!("/v1/cluster/nodes/{node}/drain"), None);

@@ -47,11 +47,13 @@ use tokio::time::Instant;
 #[doc(hidden)]
 pub use self::{
     AuditEntryJson as DeedJson, BackupOperation as BackupAsk, BackupReply as BackupWord, BatchCall as Call,
-    BatchResults as Answers, EncodedBatchReply as BatchAnswer, ExtraMetricsHook as MoreMetrics,
-    IssuedTokenJson as MadeTokenJson, KeyCondition as KeyTest, KeyReadResult as KeyFound,
-    LeaseRequest as LeaseAsk, QualifiedKey as KeyPlace, ReplicaBackupRequest as BackupQuestion,
-    SequencedKey as KeyNumbered, TransactionResult as Transacted, WatchNotification as Told,
-    WatchOptions as Wanted, WatchTarget as Watched, WriteLeaseOptions as LeaseTerms,
+    BatchResults as Answers, DiskSpaceStatus as DiskRoomStatus, EncodedBatchReply as BatchAnswer,
+    ExtraMetricsHook as MoreMetrics, IssuedTokenJson as MadeTokenJson, KeyCondition as KeyTest,
+    KeyReadResult as KeyFound, LeaseRequest as LeaseAsk, MapChangeJson as ChangedJson,
+    MoveFailureJson as SetbackJson, MovePlanJson as PlanJson, QualifiedKey as KeyPlace,
+    ReplicaBackupRequest as BackupQuestion, SequencedKey as KeyNumbered, TransactionResult as Transacted,
+    WatchNotification as Told, WatchOptions as Wanted, WatchTarget as Watched,
+    WriteLeaseOptions as LeaseTerms,
 };
 
 /// The node, as its front end sees it.

@@ -120,7 +120,7 @@ async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Pr
 #[schemars(rename = "Batch")]
 struct BatchJson<'a> {
     #[serde(borrow)]
-    #[schemars(with = "Vec<Item<'static>>", length(max = Config::default().batch_operations_max))]
+    #[schemars(with = "Vec<BatchOperationJson<'static>>", length(max = Config::default().batch_operations_max))]
     operations: Vec<JsonObject<BatchOperationJson<'a>>>,
 }
 

@@ -191,7 +191,7 @@ pub(super) fn expire_due(
             Expiration::Lease(lease) if is_lease_locked(&shard.derived.locks, lease) => {}
             Expiration::Lease(lease) => end_lease(id, shard, lease, &mut left, (now_ms, copies)),
             Expiration::Key(space, key) => {
-                drop(remove_expired_key(id, shard, (space, &key), (now_ms, copies)))
+                remove_expired_key(id, shard, (space, &key), (now_ms, copies));
             }
             Expiration::AbortedTransaction(transaction) => {
                 set_system_record(id, shard, &transaction_record_key(DECIDED, transaction), None, copies);

@@ -137,10 +137,10 @@ async fn handle_line(
             return Ok(found.iter().rev().map(|event| format_event(event, names.get(room))).collect());
         }
         "me" => {
-            drop(person.post_message(room, NewChatMessage { kind: "me", text: rest, stamp: None }).await?)
+            person.post_message(room, NewChatMessage { kind: "me", text: rest, stamp: None }).await?;
         }
         "topic" => {
-            drop(person.post_message(room, NewChatMessage { kind: "topic", text: rest, stamp: None }).await?)
+            person.post_message(room, NewChatMessage { kind: "topic", text: rest, stamp: None }).await?;
         }
         "msg" => {
             let with =

@@ -247,7 +247,7 @@ pub(crate) mod tests {
     /// A leader without a quorum is not shown as the leader, whatever terms its peers have reached.
     #[test]
     fn leaders_that_a_quorum_confirms() {
-        use Replica::{Candidate, Follower, Leader, UnconfirmedLeader, Unreachable};
+        use ReplicaDisplayRole::{Candidate, Follower, Leader, UnconfirmedLeader, Unreachable};
         let follows = Follower { behind: 0 };
         let (leader, follower) =
             (|term| replica(Role::Leader, term, 1, true), |of| replica(Role::Follower, 4, of, true));

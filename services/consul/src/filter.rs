@@ -66,7 +66,7 @@ impl FilterExpression {
         Ok(match self {
             Self::All(of) => {
                 for one in of {
-                    if !one.wants(row)? {
+                    if !one.evaluate(row)? {
                         return Ok(false);
                     }
                 }
@@ -74,13 +74,13 @@ impl FilterExpression {
             }
             Self::Any(of) => {
                 for one in of {
-                    if one.wants(row)? {
+                    if one.evaluate(row)? {
                         return Ok(true);
                     }
                 }
                 false
             }
-            Self::Not(one) => !one.wants(row)?,
+            Self::Not(one) => !one.evaluate(row)?,
             Self::Is(at, value) => {
                 resolve_selector(row, at)?.is_some_and(|found| comparison_text(found) == *value)
             }

@@ -1,6 +1,6 @@
 //! The service on every node: routes, the console's page, and the coordinator on one node at a time.
 
-use crate::{SPACE, command, coordinator, executors, page, routes};
+use crate::{SPACE, command, coordinator, executor, page, routes};
 use service_cli::{CliCommand, Group};
 use service_host::{Host, Page, Parts, Service, Task};
 use service_work::ExecutorFactory;
@@ -38,7 +38,7 @@ impl Service for MapReduceService {
     }
 
     fn extension(&self) -> Option<Box<dyn Any>> {
-        Some(Box::<ExecutorFactory>::new(hands::executors))
+        Some(Box::<ExecutorFactory>::new(executor::executors))
     }
 
     fn parts(&self, _host: &Host) -> Parts {

@@ -54,17 +54,16 @@ pub(crate) async fn execute_write_batch(
     };
     match batch.as_slice() {
         [one] if needs_splitting(one) => {
-            let write_part =
-                |part| async move { execute_write_batch(vec![part]).await.pop().unwrap_or(Reply::Nothing) };
+            let write_part = |part| async move { write(vec![part]).await.pop().unwrap_or(Reply::Nothing) };
             vec![execute_in_chunks(one, write_part).await]
         }
-        [_] => execute_write_batch(batch).await,
+        [_] => write(batch).await,
         _ => {
-            let mut replies = execute_write_batch(batch.clone()).await;
+            let mut replies = write(batch.clone()).await;
             if replies.iter().all(|reply| *reply == TOO_LARGE) {
                 replies.clear();
                 for one in batch {
-                    replies.extend(execute_write_batch(vec![one]).await);
+                    replies.extend(write(vec![one]).await);
                 }
             }
             replies

@@ -111,8 +111,8 @@ impl Reply {
                 write_header(out, b'*', pairs.len());
                 for (one, other) in pairs {
                     write_header(out, b'*', 2);
-                    one.write(is_modern, out);
-                    other.write(is_modern, out);
+                    one.encode(is_modern, out);
+                    other.encode(is_modern, out);
                 }
             }
             Self::Double(number) if is_modern => write_line(out, b',', &format_double(*number)),

@@ -56,7 +56,11 @@ fn exhaustive_types(root: &Path) -> BTreeSet<String> {
     }
     let under_alias = |(name, alias): &(String, String)| -> Vec<String> {
         let (name, alias) = (format!(" {name} {{"), format!(" {alias} {{"));
-        shapes.iter().filter(|shape| shape.contains(&name)).map(|shape| shape.replace(&name, &alias)).collect()
+        shapes
+            .iter()
+            .filter(|shape| shape.contains(&name))
+            .map(|shape| shape.replace(&name, &alias))
+            .collect()
     };
     let aliased: Vec<String> = aliases.iter().flat_map(under_alias).collect();
     shapes.into_iter().chain(aliased).collect()
@@ -65,7 +69,8 @@ fn exhaustive_types(root: &Path) -> BTreeSet<String> {
 /// The pairs in `pub use self::{Name as Alias, …}`, by which a renamed type keeps its released name.
 fn aliases_in(source: &str) -> Vec<(String, String)> {
     let lists = source.split("\npub use self::").skip(1).filter_map(|rest| rest.split(';').next());
-    let pairs = lists.flat_map(|list| list.split([',', '{', '}'])).filter_map(|it| it.trim().split_once(" as "));
+    let pairs =
+        lists.flat_map(|list| list.split([',', '{', '}'])).filter_map(|it| it.trim().split_once(" as "));
     pairs.map(|(name, alias)| (name.to_owned(), alias.to_owned())).collect()
 }
 

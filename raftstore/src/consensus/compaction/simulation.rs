@@ -45,7 +45,7 @@ struct CompactionRules {
 
 /// The rules in use.
 const RULES: CompactionRules = CompactionRules {
-    default_snapshot_threshold,
+    due: default_snapshot_threshold,
     flow_control: true,
     gives_way: true,
     holds_by_each: true,

@@ -1,6 +1,6 @@
 //! Three nodes with a few idle groups on a simulated network, watched as they wake.
 
-use super::{RaftTicker, grid};
+use super::{RaftTicker, timer_grid};
 use crate::disk::SimulatedDisk;
 use crate::network::SimulatedNetwork;
 use crate::transport::LeaderLease;
@@ -197,7 +197,7 @@ async fn an_end_of_the_ticker_leaves_ticks() {
     let leader = nodes.groups[0].iter().find(|replica| replica.status().role == RaftRole::Leader).unwrap();
     // Between two heartbeats, once the first is answered, a leader has nothing to do.
     let between = Duration::from_millis(RaftConfig::default().heartbeat_interval_ms) - 2 * BEAT;
-    sleep(grid::time_to_next_line(between + 2 * BEAT) + BEAT).await;
+    sleep(timer_grid::time_to_next_line(between + 2 * BEAT) + BEAT).await;
     assert_eq!(count_wakeups(leader, between).await, 0);
     sleep(2 * BEAT).await;
     drop(RaftTicker::new(leader.inner.raft.clone(), &RaftConfig::default(), LeaderLease::default()));

@@ -99,7 +99,8 @@ pub(super) fn create_library(lua: &Lua, meter: &Rc<ScriptMeter>) -> mlua::Result
     };
     library.set("encode", create_native_function(lua, meter, encode)?)?;
     library.set("decode", create_native_function(lua, meter, decode)?)?;
-    library.set("new", create_native_function(lua, meter, move |call| self::library(call.lua, &for_new))?)?;
+    library
+        .set("new", create_native_function(lua, meter, move |call| create_library(call.lua, &for_new))?)?;
     for (name, parameters) in SETTERS {
         let settings = settings.clone();
         library.set(

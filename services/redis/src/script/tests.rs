@@ -80,7 +80,7 @@ fn run_with(script: &str, argument: &[u8]) -> Reply {
 /// A reply in the notation of `cases.txt`, as a RESP2 client sees it.
 fn format_reply(reply: &Reply) -> String {
     let list = |replies: Vec<&Reply>| {
-        format!("[{}]", replies.into_iter().map(notation).collect::<Vec<_>>().join(", "))
+        format!("[{}]", replies.into_iter().map(format_reply).collect::<Vec<_>>().join(", "))
     };
     match reply {
         Reply::Nothing | Reply::NoArray => "nil".to_owned(),
