@@ -1,4 +1,4 @@
-//! What a space lets its callers do with its keys, whoever they are.
+//! The access that a space grants to its keys, regardless of the caller.
 
 use crate::{Code, Error};
 use bincode::{Decode, Encode};
@@ -7,12 +7,12 @@ use bincode::{Decode, Encode};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Caller {
-    /// Anybody: a space's own rules are the same for all callers. What a token allows is looked at before.
+    /// Any caller: a space's own rules are the same for all callers. A token's permissions are checked earlier.
     #[default]
     Anonymous,
 }
 
-/// What a request needs.
+/// The right that a request requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     /// To see keys, or the state of the cluster.
@@ -23,7 +23,7 @@ pub enum Right {
     Admin,
 }
 
-/// What a space lets its callers do with its keys.
+/// The access that a space grants callers to its keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Access {
     /// Neither read nor write.

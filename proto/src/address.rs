@@ -1,7 +1,7 @@
-//! How addresses are written: `host:port`, an IPv6 host in brackets.
+//! The address format: `host:port`, with an IPv6 host in brackets.
 
-/// Host and port of `host:port`; an IPv6 host is written in brackets, which are left out here. `None` where it is
-/// written otherwise. What the host is called on the network is not looked at.
+/// Splits `host:port` into host and port, and strips the brackets from an IPv6 host. `None` if the format is different. The
+/// host name is not validated.
 pub fn split_address(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());

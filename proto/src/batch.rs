@@ -11,7 +11,7 @@ pub enum Consistency {
     Linearizable,
     /// As linearizable, answered by any replica that asks the leader for its index.
     Follower,
-    /// Whatever this replica has applied; refused with `too_stale` beyond `lag_ms_max`, where given.
+    /// Reads this replica's applied state; rejected with `too_stale` if the lag exceeds `lag_ms_max`, when set.
     Stale {
         /// The largest lag to accept, in milliseconds.
         lag_ms_max: Option<u64>,
@@ -23,7 +23,7 @@ pub enum Consistency {
 pub struct Item<'a> {
     /// For writes: the place in the client's session with the key's shard.
     pub stamp: Option<SessionStamp>,
-    /// The operation to carry out.
+    /// The operation to execute.
     pub operation: Operation<'a>,
 }
 

@@ -12,9 +12,9 @@ pub const VERSION: u8 = 1;
 /// No message may claim more than this, so that a damaged length cannot ask for all memory.
 const BYTES_MAX: usize = 64 << 20;
 
-/// What a message may claim for each byte that it has, in bytes of memory: bincode reserves for a whole list
-/// once it has read its length. No list whose items are there takes as much: the densest is a batch, whose
-/// smallest item has three bytes. An integer claims 16 for a byte, at most.
+/// The bytes of memory that a message may reserve per encoded byte: bincode allocates a whole list as soon as it has read
+/// the length. No complete list needs this much: the densest is a batch, whose smallest item has three bytes. An integer
+/// claims at most 16 per byte.
 const CLAIM_BYTES_EACH: usize = 64;
 
 const _: () =
@@ -85,7 +85,7 @@ pub fn decode_part<'a, M: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<(M, u
         .map_err(|error| DecodeError::Malformed(error.to_string()))
 }
 
-/// A message that claims no more bytes of memory than its context says.
+/// A message that reserves no more bytes of memory than its context allows.
 struct Paid<M>(M);
 
 impl<'de, M: BorrowDecode<'de, ()>> BorrowDecode<'de, usize> for Paid<M> {

@@ -355,7 +355,7 @@ pub enum ControllerError {
     NoPlace {
         /// How many nodes that are up and not draining are needed.
         needed: u32,
-        /// How many there would be.
+        /// The number of live nodes that there would be.
         live: u32,
     },
     /// Restart nodes first: a group lacks the quorum of live voters that a membership change needs.
@@ -369,7 +369,7 @@ pub enum ControllerError {
     NodeInUse {
         /// The node.
         node: NodeId,
-        /// How many replicas.
+        /// The number of replicas.
         replicas: u32,
     },
     /// Wait for the end of the move, or cancel it.

@@ -17,7 +17,7 @@ use std::fmt;
 pub struct Level(pub u16);
 
 impl Level {
-    /// What the first release reads.
+    /// The level that the first release reads.
     pub const FIRST: Self = Self(1);
 
     /// Spaces, transactions, leases, sequences, and conditions on a key's revision.

@@ -58,7 +58,7 @@ pub enum ShardState {
     },
     /// The shard is immutable while the destination imports the rest.
     Frozen {
-        /// Where it goes.
+        /// The destination group.
         to: GroupId,
         /// The move.
         epoch: Epoch,
@@ -67,7 +67,7 @@ pub enum ShardState {
     },
     /// The shard has moved away and was deleted.
     Dropped {
-        /// Where it went.
+        /// The group that the shard moved to.
         to: GroupId,
         /// The move.
         epoch: Epoch,
@@ -179,7 +179,7 @@ pub enum MoveStep<'a> {
     Export,
 }
 
-/// What follows a piece of a copy.
+/// What follows a chunk of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PieceContinuation {
     /// Another piece.
@@ -219,7 +219,7 @@ pub enum ShardLifecycleError {
     /// Start another copy, or abort: the piece is malformed, and the imported data was discarded.
     #[error("the piece is malformed: {why}")]
     Piece {
-        /// What is wrong with it.
+        /// Why the chunk is malformed.
         why: String,
     },
     /// Correct the command: the shard id is out of range.
@@ -231,7 +231,7 @@ pub enum ShardLifecycleError {
     /// Correct the command: it lists too many spaces.
     #[error("spaces are too many: {count}")]
     Spaces {
-        /// How many.
+        /// The number of spaces listed.
         count: u64,
     },
 }

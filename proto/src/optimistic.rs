@@ -10,7 +10,7 @@ use bincode::{BorrowDecode, Decode, Encode};
 /// The most keys that the scans of one transaction may cover. Every replica walks them when it applies the commit.
 pub const SCANNED_KEYS_MAX: u64 = 100_000;
 
-/// What a transaction relies on beside single keys.
+/// A transaction's dependencies other than single keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct TransactionExtension<'a> {
     /// Ranges that must be as the client scanned them.
@@ -30,7 +30,7 @@ pub struct RangeCondition<'a> {
     pub start: &'a [u8],
     /// The upper bound, inclusive; `None` for the end of the prefix.
     pub last: Option<&'a [u8]>,
-    /// What the scan found in each shard. In a shard that is not listed it found nothing.
+    /// The digest of the scan's result in each shard. The scan found nothing in unlisted shards.
     pub digests: Vec<(ShardId, RangeDigest)>,
 }
 

@@ -5,8 +5,9 @@
 //!   service in a node ── Request ─────────────────────────────────────────────────▶ permissions ──▶ Service::send
 //! ```
 //!
-//! A new operation is a variant of [`Operation`] with its arm in [`Request::for_each_permission`]; the compiler then asks for its effect in
-//! the node and its encoding in the client. These values never go on the wire as they are, so they need no cluster level.
+//! A new operation is a variant of [`Operation`] with an arm in [`Request::for_each_permission`]; the compiler then requires
+//! its handling in the node and its encoding in the client. These values are never sent over the wire directly, so they need
+//! no cluster level.
 
 mod cluster;
 pub mod item;
@@ -48,7 +49,7 @@ pub struct Request<'a> {
     pub operation: Operation,
 }
 
-/// What a node can do for a caller. Each variant names its [`Reply`].
+/// An operation that a node executes for a caller. Each variant names its [`Reply`].
 #[derive(Clone, Debug)]
 pub enum Operation {
     /// Executes the items of a client that has sessions of its own: [`Reply::Batch`].
@@ -176,7 +177,7 @@ impl<'a> Request<'a> {
 /// Declares [`Reply`], and `TryFrom<Reply>` for the type of each variant, so that a caller names the reply that it expects by its type.
 macro_rules! replies {
     ($($(#[$doc:meta])* $variant:ident($content:ty),)*) => {
-        /// What a node replies to a [`Request`] that it has executed.
+        /// A node's reply to an executed [`Request`].
         #[derive(Debug)]
         pub enum Reply {
             $($(#[$doc])* $variant($content),)*

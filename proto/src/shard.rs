@@ -58,12 +58,12 @@ pub fn shard_of_prefix(prefix: &[u8], shards: u32) -> Option<ShardId> {
 /// A set of shards, at one bit each up to the last of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ShardSet {
-    /// Bit `s % 64` of the word at `s / 64` says whether shard `s` is in it.
+    /// Bit `s % 64` of the word at `s / 64` is set if shard `s` is in the set.
     words: Vec<u64>,
 }
 
 impl ShardSet {
-    /// Adds `shard`; says whether it is new.
+    /// Adds `shard`; returns whether it is new.
     pub fn insert(&mut self, shard: ShardId) -> bool {
         let (word, bit) = bit_position(shard);
         if word >= self.words.len() {

@@ -26,7 +26,7 @@ pub fn is_space_name(name: &str) -> bool {
     name.len() <= SPACE_NAME_BYTES_MAX && is_word && name.bytes().next().is_some_and(is_plain)
 }
 
-/// What a space may hold; `None` for no limit of its own.
+/// A space's limits; `None` means no space-specific limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SpaceLimits {
     /// The most keys. Concurrent writes may exceed it.
@@ -42,9 +42,9 @@ pub struct SpaceLimits {
 pub struct Space {
     /// Unique among the existing spaces.
     pub name: String,
-    /// What it may hold.
+    /// The space's limits.
     pub limits: SpaceLimits,
-    /// What its callers may do with its keys.
+    /// The access that callers have to its keys.
     pub access: Access,
 }
 
@@ -89,7 +89,7 @@ pub enum SpaceStatus {
 /// before spaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Spaces {
-    /// The highest id that was ever given; ids are not used again.
+    /// The highest id ever assigned; ids are never reused.
     pub last: SpaceId,
     /// The existing spaces; no id exceeds `last`.
     pub live: BTreeMap<SpaceId, Space>,
@@ -141,7 +141,7 @@ impl Spaces {
 /// The spaces that a group's state machine knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct KnownSpaces {
-    /// The highest id that was ever given, as far as is known.
+    /// The highest id known to have been assigned.
     pub last: SpaceId,
     /// The existing spaces; no id exceeds `last`.
     pub live: BTreeSet<SpaceId>,

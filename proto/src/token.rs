@@ -7,7 +7,7 @@ use std::str::FromStr;
 /// Returned with each write. A replica that has reached this revision of the shard has applied the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteToken {
-    /// Where the key is.
+    /// The key's shard.
     pub shard: ShardId,
     /// The write's place among the shard's changes.
     pub revision: Revision,

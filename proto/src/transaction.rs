@@ -77,7 +77,7 @@ pub enum TransactionAction<'a> {
     Get(QualifiedKeyRef<'a>),
     /// Creates or replaces a value and sets the key's expiry.
     Put(QualifiedKeyRef<'a>, &'a [u8], KeyExpiry),
-    /// Removes a key, where it exists.
+    /// Removes a key if it exists.
     Delete(QualifiedKeyRef<'a>),
 }
 
@@ -90,7 +90,7 @@ pub struct TransactionReply<'a> {
     pub results: Vec<Option<TransactionReadValue<'a>>>,
 }
 
-/// What a transaction read.
+/// A value that a transaction read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct TransactionReadValue<'a> {
     /// The bytes.
@@ -151,7 +151,7 @@ pub struct SequenceAdvance<'a> {
     pub next: u64,
 }
 
-/// What an [`Operation::Transact`](crate::Operation::Transact) asks of its shard.
+/// The step that an [`Operation::Transact`](crate::Operation::Transact) requests from its shard.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum TransactionStep<'a> {
     /// Applies the part if all guards hold. This is the transaction's commit point.

@@ -31,7 +31,7 @@ fn golden_steps() {
     }
 }
 
-/// A birth keeps its bytes.
+/// The encoding of the bootstrap command is stable.
 #[test]
 fn golden_birth() {
     let command = Command::Own { shards: ShardSet::from_iter([ShardId(0), ShardId(2)]), epoch: Epoch(1) };
@@ -39,7 +39,7 @@ fn golden_birth() {
     assert_eq!(decode::<Command<'_>>(&[1, 1, 1, 5, 1]), Ok(command));
 }
 
-/// What comes back keeps its bytes.
+/// The encoding of replies is stable.
 #[test]
 fn golden_answers() {
     let state = ShardState::Aborted { epoch: Epoch(3) };

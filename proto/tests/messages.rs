@@ -59,7 +59,7 @@ fn golden_last() {
     assert_eq!(decode::<Item<'_>>(&bytes), Ok(item));
 }
 
-/// What transactions and leases ask of their shards, as it stands in logs, keeps its bytes.
+/// The log encoding of transaction and lease commands is stable.
 #[test]
 fn golden_agreements() {
     let lease = LeaseId(9);

@@ -29,7 +29,7 @@ pub struct Cluster {
 pub struct Node {
     /// Its id.
     pub id: NodeId,
-    /// Where its HTTP front end listens, `host:port`.
+    /// The address of its HTTP front end, `host:port`.
     pub http: String,
 }
 

@@ -117,7 +117,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// The same, borrowed: what goes on the wire and into the log.
+    /// The borrowed form, which is sent over the wire and written to the log.
     pub fn to_wire(&self) -> crate::Operation<'_> {
         match self {
             Self::Get { key } => crate::Operation::Get { key },

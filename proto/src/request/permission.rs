@@ -8,12 +8,12 @@ use bytes::Bytes;
 pub enum RequiredPermission<'a> {
     /// To read or write keys.
     Keys(KeyAccess<'a>),
-    /// What the items of this encoded batch need, all in the request's space. Most callers may do anything there, so it is not
-    /// decoded here.
+    /// The permissions required by the items of this encoded batch, all in the request's space. Most callers have full
+    /// access there, so the batch is not decoded here.
     Batch(&'a Bytes),
     /// To be granted a lease.
     NewLease {
-        /// The key in whose shard the lease is to be.
+        /// The key whose shard will hold the lease.
         near: Option<&'a [u8]>,
     },
     /// To do something with an existing lease.
@@ -36,7 +36,7 @@ pub struct KeyAccess<'a> {
     pub key: &'a [u8],
     /// Whether `key` is a prefix.
     pub is_prefix: bool,
-    /// What the audit log calls the change; `None` if there is none.
+    /// The change's name in the audit log; `None` if there is none.
     pub verb: Option<&'static str>,
     /// The lease that the key is attached to.
     pub lease: Option<LeaseId>,

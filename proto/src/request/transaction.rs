@@ -33,7 +33,7 @@ pub enum KeyAction<S = Option<String>> {
     Get(QualifiedKey<S>),
     /// Creates or replaces a value and sets the key's expiry.
     Put(QualifiedKey<S>, Bytes, KeyExpiry),
-    /// Removes a key, where it exists.
+    /// Removes a key if it exists.
     Delete(QualifiedKey<S>),
 }
 
@@ -54,7 +54,7 @@ pub struct Transaction {
     pub is_bulk: bool,
 }
 
-/// What a transaction relies on beside single keys. See [`TransactionExtension`].
+/// A transaction's dependencies other than single keys. See [`TransactionExtension`].
 #[derive(Clone, Debug, Default)]
 pub struct TransactionDependencies {
     /// Ranges that must be as the client scanned them.
@@ -74,7 +74,7 @@ pub struct ScannedRange<S = Option<String>> {
     pub start: Bytes,
     /// The upper bound, inclusive; `None` for the end of the prefix.
     pub last: Option<Bytes>,
-    /// What the scan found in each shard.
+    /// The digest of the scan's result in each shard.
     pub digests: Vec<(ShardId, RangeDigest)>,
 }
 

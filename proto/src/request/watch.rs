@@ -69,7 +69,7 @@ pub enum WatchNotification {
     Compacted,
 }
 
-/// Says whether a watch has been in touch with up-to-date replicas of all its shards since an instant.
+/// Reports whether a watch has had contact with up-to-date replicas of all its shards since a given instant.
 pub type FreshnessCheck = Box<dyn Fn(Instant) -> bool + Send + Sync>;
 
 /// An active watch. Dropping it ends the watch.
@@ -83,7 +83,7 @@ pub trait Watch: Send {
     /// The current position, from which a watch of the same keys can resume on any node.
     fn token(&self) -> String;
 
-    /// What decides whether a long poll may send a keep-alive; without it none is sent.
+    /// The check that decides whether a long poll may send a keep-alive; without one, none is sent.
     fn freshness_check(&self) -> Option<FreshnessCheck> {
         None
     }

@@ -1,6 +1,6 @@
 //! W3C `tracestate`: vendor-specific trace data, propagated unchanged.
 //!
-//! A list that breaks a rule of the recommendation is dropped as a whole, and the trace goes on without it.
+//! A list that violates the recommendation is dropped entirely, and the trace continues without it.
 
 use std::fmt;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
-/// One of `samples` in which bytes were replaced, which was cut, or which goes on.
+/// One of `samples` with bytes replaced, truncated or appended.
 pub fn damaged(samples: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let changes = prop::collection::vec((any::<Index>(), any::<u8>()), 0..4);
     let end = prop::option::of(any::<Index>());

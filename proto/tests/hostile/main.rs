@@ -14,17 +14,17 @@ use proto::{
     OperationResult, Record, Reply, Revision, ShardId, ShardSet, Version, decode, encode,
 };
 
-/// What reading a message as each kind takes. Maps are the dearest: the first pair makes room for eleven.
+/// The memory bound for decoding a message as each kind. Maps cost the most: the first pair allocates space for eleven.
 const BOUND: Bound = Bound { own: 4 << 10, each: 512 };
 
-/// What a length alone may reserve for each byte of its message: the codec's own bound.
+/// The memory that a length field alone may reserve per message byte: the codec's own bound.
 const LENGTH_BOUND: Bound = Bound { own: 256, each: 64 };
 
 fn bounded(bytes: &[u8]) {
     BOUND.hold(bytes, || read(bytes));
 }
 
-/// Samples are what they say: each is read as some message, and all of them are different.
+/// The samples are valid: each decodes as some message, and all are distinct.
 #[test]
 fn samples_are_messages() {
     let all = samples();
@@ -86,7 +86,7 @@ proptest! {
         bounded(&[&[proto::VERSION][..], &bytes].concat());
     }
 
-    /// So are messages in which bytes were replaced, which were cut, or which go on.
+    /// The same holds for messages with bytes replaced, truncated or appended.
     #[test]
     fn damaged_messages(bytes in damaged(samples())) {
         bounded(&bytes);

@@ -10,7 +10,7 @@ pub struct Bound {
 }
 
 impl Bound {
-    /// Reads `bytes` by `read`, and looks at the most memory that this thread held meanwhile.
+    /// Decodes `bytes` with `read`, and checks this thread's peak memory use meanwhile.
     pub fn hold<T>(self, bytes: &[u8], read: impl FnOnce() -> T) -> T {
         let mut done = None;
         let held = allocation_counter::measure(|| done = Some(read())).bytes_max;

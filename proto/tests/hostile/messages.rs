@@ -13,8 +13,8 @@ use proto::{
 };
 use std::collections::BTreeMap;
 
-/// Reads `bytes` as each kind of message. What passes for one is written again: that takes no more bytes
-/// (bincode takes a number that is longer than it must be), and says the same.
+/// Decodes `bytes` as each kind of message. Each successful result is re-encoded: it must take no more bytes (bincode
+/// accepts overlong integers) and have the same meaning.
 pub fn read(bytes: &[u8]) {
     macro_rules! as_each {
         ($($message:ty),*) => { $(

@@ -4,8 +4,7 @@ use super::memory::Bound;
 use bincode::{BorrowDecode, Encode};
 use std::fmt::Debug;
 
-/// Reads `bytes` as a message, within a bound of memory; what passes for one says the same when it is written
-/// again.
+/// Decodes `bytes` as a message within a memory bound; a successful result must survive a round trip unchanged.
 pub fn read_back<M>(bytes: &[u8], bound: Bound)
 where
     M: Encode + for<'a> BorrowDecode<'a, ()> + PartialEq + Debug,
