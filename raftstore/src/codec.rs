@@ -308,7 +308,7 @@ mod tests {
         assert_eq!(bytes[28..], *want);
     }
 
-    /// What is written is read back, and nothing is left over.
+    /// Encoded values round-trip, with no bytes left over.
     #[test]
     fn everything_comes_back() {
         let mut bytes = Vec::new();

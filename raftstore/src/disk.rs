@@ -38,12 +38,12 @@ pub enum DiskError {
     /// The operating system returned an error.
     #[error("{during}: {error}")]
     Io {
-        /// What was being done, and to what.
+        /// The operation that failed, and its target.
         during: String,
         /// The reason.
         error: Arc<io::Error>,
     },
-    /// What is on the disk is not what was written there.
+    /// The data on disk differs from what was written.
     #[error("{what} is damaged: {why}")]
     Damaged {
         /// The table, cell or file.
@@ -89,7 +89,7 @@ pub struct DiskSpace {
     pub free: u64,
     /// The device's total capacity.
     pub total: u64,
-    /// What the [ballast](Disk::set_ballast) takes.
+    /// The size of the [ballast](Disk::set_ballast).
     pub ballast: u64,
 }
 
@@ -168,7 +168,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// [`DiskError::Missing`], [`DiskError::Damaged`], or if the disk fails.
     fn open(&self, table: &str) -> Result<Arc<dyn Table>, DiskError>;
 
-    /// Removes a table and gives its space back. Readers that have it open may go on.
+    /// Removes a table and frees its space. Readers that have it open can keep reading.
     ///
     /// # Errors
     /// If the disk fails. That there is no such table is no error.

@@ -173,7 +173,7 @@ impl Host {
         self.dispatcher.formation().incarnation
     }
 
-    /// Where this node listens for others, with the port that was taken for port 0.
+    /// This node's peer listen address, with the assigned port if port 0 was requested.
     pub fn local_address(&self) -> &str {
         self.server.local_address()
     }

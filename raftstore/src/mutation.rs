@@ -27,7 +27,7 @@ pub enum Mutation {
     CommitOneVoteTooFew,
     /// A shard is served at its new group without the changes since the second-to-last chunk.
     ActivateBeforeLastTail,
-    /// A shard's former group goes on answering reads of it until it is dropped.
+    /// A shard's former group keeps serving its reads until the shard is dropped.
     ServeReadsAfterFreeze,
     /// A shard arrives without its sessions.
     ForgetSessionsInMove,
@@ -43,7 +43,7 @@ pub enum Mutation {
     ReadBesideTransactions,
     /// A group's log records the time only when something else is written.
     LoseTimeInRestarts,
-    /// A replica that its node is dropping becomes a member, and its group goes on counting on it.
+    /// A replica that its node is dropping becomes a member, and its group keeps relying on it.
     CountOnDroppedReplicas,
 }
 

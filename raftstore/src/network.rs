@@ -50,9 +50,9 @@ pub trait Listener: Send + 'static {
     /// The next connection, with the peer's name for logs. Dropping the future loses no connection.
     ///
     /// # Errors
-    /// If this one connection failed or the process ran out of descriptors; accepting may go on.
+    /// If this one connection failed or the process ran out of descriptors; the caller may keep accepting.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>>;
 
-    /// Where this listens, with the port that was taken for port 0.
+    /// The listen address, with the assigned port if port 0 was requested.
     fn local_address(&self) -> &str;
 }

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often the thread notes that the process runs.
+/// How often the thread records that the process is running.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A longer gap between two ticks is a pause.

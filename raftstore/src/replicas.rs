@@ -84,12 +84,12 @@ impl ReplicaRegistry {
         lock(&self.claimed).contains(&group)
     }
 
-    /// The replica of a group, where one runs.
+    /// The replica of a group, if one is running.
     pub(crate) fn by_group(&self, group: GroupId) -> Option<Arc<dyn HostedReplica>> {
         self.read().by_group.get(&group).cloned()
     }
 
-    /// The replica that frames for `mailbox` are for, where it runs.
+    /// The replica that receives frames for `mailbox`, if it is running.
     pub(crate) fn by_mailbox(&self, mailbox: GroupId) -> Option<Arc<dyn HostedReplica>> {
         self.read().by_mailbox.get(&mailbox).cloned()
     }

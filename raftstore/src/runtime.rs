@@ -82,7 +82,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Milliseconds since the Unix epoch; may jump either way.
     fn now_ms(&self) -> u64;
 
-    /// The same in nanoseconds, as finely as the clock tells it: for traces.
+    /// The same in nanoseconds, at the clock's full resolution; for traces.
     fn now_ns(&self) -> u64 {
         self.now_ms().saturating_mul(1_000_000)
     }

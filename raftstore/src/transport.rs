@@ -211,7 +211,7 @@ impl Transport {
         self.local.reachability.subscribe()
     }
 
-    /// What was sent and received since the start.
+    /// Traffic counters since startup.
     pub(crate) fn stats(&self) -> TransportStats {
         self.local.counters.to_stats()
     }

@@ -35,8 +35,8 @@ mod tests {
     use super::*;
     use crate::disk::{SimulatedDisk, SledDisk, SyncFrequency};
 
-    /// Nothing is left of logs, snapshots and the mark, the disk has another incarnation, and it is still known who was
-    /// there at the cluster's beginning; on either kind of disk.
+    /// On either kind of disk, a reset removes logs, snapshots and the mark, assigns a new incarnation, and keeps the record
+    /// of the cluster's initial members.
     #[tokio::test]
     async fn nothing_is_left_but_the_beginning() {
         let folder = tempfile::tempdir().unwrap();

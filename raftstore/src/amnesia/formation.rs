@@ -144,8 +144,8 @@ mod tests {
         assert!(BootstrapRecord::decode_reply(Bytes::from_static(b"short")).is_err());
     }
 
-    /// A damaged cell keeps the node from starting, and says why: no flipped bit and no cut passes for
-    /// another incarnation or another first member, nor for a node that has not formed yet.
+    /// A corrupt cell prevents startup, with the reason: no bit flip or truncation is mistaken for another incarnation,
+    /// another initial member, or a node that has not bootstrapped yet.
     #[tokio::test]
     async fn a_damaged_cell_stops_the_node() {
         let whole = formed().encode();

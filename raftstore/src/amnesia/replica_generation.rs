@@ -112,7 +112,7 @@ mod tests {
         }
     }
 
-    /// What was set is on the disk; the first replica of a group is of generation 0.
+    /// Generations are persisted; a group's first replica has generation 0.
     #[tokio::test]
     async fn generations_outlast_the_process() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());

@@ -50,7 +50,7 @@ use tokio::time::{Instant, sleep};
 /// How long to wait for the remaining nodes once a majority has replied, so that all nodes that start together can reply.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long one answer may take, and the pause before a node that gave none is asked again.
+/// The timeout for one reply, and the delay before retrying a node that did not reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -57,7 +57,7 @@ impl LogAllowance {
         allowance
     }
 
-    /// What the log may still be allowed to grow by until the copy is done, beyond what it is allowed already.
+    /// The additional log growth that can still be granted until the copy is done, beyond the current allowance.
     fn free_bytes(&self, remaining: u64, log_bytes: u64) -> u64 {
         let taken = self.record_copied.saturating_add(remaining).saturating_add(log_bytes);
         let promised = self.log_bytes_max.saturating_sub(log_bytes);
@@ -69,8 +69,8 @@ impl LogAllowance {
         let before = remaining.saturating_add(bytes);
         self.record_copied += bytes;
         let free = self.free_bytes(remaining, log_bytes);
-        // In the worst case each byte let in now is one more to be copied, and one less that is free twice over:
-        // then the share stays as it is to the end, where both are used up.
+        // In the worst case each byte admitted now adds one byte to copy and reduces the free space twice. The ratio then
+        // stays constant until the end, when both reach zero.
         let (bytes, shares) = (u128::from(bytes), u128::from(free) + u128::from(before));
         let dealt = u64::try_from(bytes * u128::from(free) / shares.max(1)).unwrap_or(free);
         let least = u64::try_from(bytes).unwrap_or(u64::MAX) / LEAST_SHARE;
@@ -225,7 +225,7 @@ mod tests {
         assert!(*least > most / 2, "{stretches:?}");
     }
 
-    /// What calm writers leave is not lost to them, nor promised twice.
+    /// Allowance that slow writers leave unused is neither lost nor granted twice.
     #[test]
     fn what_is_not_used_is_kept() {
         let mut allowance = LogAllowance::new(1_800 * KIB, 1_000 * KIB, 300 * KIB);

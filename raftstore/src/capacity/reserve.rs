@@ -58,7 +58,7 @@ const BUDGET_SHARE: u64 = 4;
 /// does not report.
 const DISTRUST: Duration = Duration::from_secs(30);
 
-/// How much data the largest group has, which a snapshot of it would copy.
+/// Returns the data size of the largest group, which its snapshot would copy.
 type DataBytes = Box<dyn Fn() -> u64 + Send + Sync>;
 
 /// The space on a node's disk at the last measurement, in bytes.

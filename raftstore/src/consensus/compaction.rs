@@ -51,7 +51,7 @@ const HELD_ROOM_SHARE: u64 = 3;
 /// snapshots serves no client.
 const LEAST_DUE_SHARE: u64 = 8;
 
-/// What the log holds, in entries and bytes: enough to turn bytes to keep into entries to keep.
+/// The log's size in entries and bytes: enough to convert bytes to retain into entries to retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct LogStats {
     /// The last index that a snapshot covers.
@@ -63,7 +63,7 @@ struct LogStats {
     applied_bytes: u64,
 }
 
-/// The bytes of log that make a snapshot due, where the last one took `last_bytes` and one would take `data_bytes` now.
+/// The log size that triggers a snapshot, given that the last one took `last_bytes` and a new one would take `data_bytes`.
 ///
 /// While it is made, the disk holds the last one, the new one and the log since the last one. What the log grows by
 /// meanwhile may count twice, for it may be copied again. So the more the last one takes beyond the data, the sooner
@@ -206,7 +206,7 @@ pub(crate) struct LogCompactor {
 struct ReplicaSizes {
     /// The last snapshot.
     last_bytes: u64,
-    /// What a snapshot would take now; 0 where that is neither known nor of any importance.
+    /// The size of a snapshot taken now; 0 if it is unknown and irrelevant.
     data_bytes: u64,
     /// Applied log bytes that the last snapshot does not cover.
     uncovered_bytes: u64,

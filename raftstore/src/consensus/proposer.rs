@@ -57,7 +57,7 @@ struct ProposalWaiter {
 #[derive(Default)]
 struct CommandBatch {
     commands: Vec<Bytes>,
-    /// What they take in an entry.
+    /// Their size in an entry.
     bytes: usize,
 }
 

@@ -48,7 +48,7 @@ impl ReplicatedTime {
 
     /// The machine's time is `time_ms` after an entry that another leader proposed, or after a snapshot.
     pub(crate) fn resync_to(&self, time_ms: u64) {
-        // A machine that nothing was ever applied to knows no time.
+        // A machine that has never applied an entry has no time.
         if time_ms > 0 {
             *self.lock_anchor() = Some(TimeAnchor::now(time_ms));
         }
@@ -96,7 +96,7 @@ mod tests {
         }
     }
 
-    /// A replica goes on from the last entry of another leader, and not from its own wall clock.
+    /// A replica continues from the time of the previous leader's last entry, not from its own wall clock.
     #[tokio::test(start_paused = true)]
     async fn a_new_leader_goes_on_from_the_last_entry() {
         let (_, time) = at(99_000_000);

@@ -100,7 +100,7 @@ mod tests {
         }
     }
 
-    /// Where the disk is slower than the pace, the disk sets it.
+    /// If the disk is slower than the rate limit, the disk sets the rate.
     #[test]
     fn a_slow_disk_sets_the_pace() {
         let work = Duration::from_millis(2);

@@ -1,4 +1,4 @@
-//! How far a replica's machine is behind its leader, in time: what a stale read states.
+//! How far a replica's state machine lags behind its leader, in time, as reported by stale reads.
 //!
 //! A leader's messages carry its commit index for as long as no other leader can have been elected (see
 //! [`LeaderLease`](crate::transport::LeaderLease)). Once this replica has applied that index, it is as fresh as the leader

@@ -91,7 +91,7 @@ impl SharedStateMachine {
         })
     }
 
-    /// What the time would be in an entry that is proposed now.
+    /// The time that an entry proposed now would carry.
     pub(crate) fn time_ms(&self) -> u64 {
         self.time.now_ms()
     }
@@ -156,8 +156,8 @@ impl SharedStateMachine {
         self.lock_read().machine.copy_bytes()
     }
 
-    // A panic inside a machine stops the group's task; readers may still look at what it left, which is no
-    // worse than before the command that it could not finish.
+    // A panic inside a machine stops the group's task; readers may still read the remaining state, which is no worse than
+    // before the unfinished command.
     fn lock_read(&self) -> RwLockReadGuard<'_, AppliedState> {
         read(&self.state)
     }
@@ -307,14 +307,14 @@ impl Drop for CopyGuard<'_> {
     }
 }
 
-/// What one hold of the machine's lock copied.
+/// The data copied during one hold of the machine's lock.
 struct SnapshotCopyBatch {
     pieces: Vec<Bytes>,
     /// About how much is still to be copied.
     remaining: u64,
     /// The log position at which the copy is exact, once nothing remains.
     end: Option<SnapshotMeta>,
-    /// What this replica had applied by then.
+    /// The bytes that this replica had applied by then.
     applied_bytes: u64,
 }
 

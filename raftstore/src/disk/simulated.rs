@@ -157,8 +157,8 @@ impl SimulatedDisk {
         state.foreign = state.space().map_or(0, |space| space.free.min(bytes));
     }
 
-    /// Cuts the power at the operation after `successes` more: it and everything later fails. What survives is
-    /// for [`crash`](Self::crash) to say.
+    /// Cuts the power after `successes` more operations: the next one and all later ones fail. [`crash`](Self::crash)
+    /// decides which data survives.
     pub fn die_at(&self, successes: u64, effect: PowerLossEffect) {
         let mut state = lock(&self.state);
         state.die_at = Some((state.counters.operations + successes, effect));
@@ -185,8 +185,8 @@ impl SimulatedDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Flips one bit of one durable value, both chosen by `seed`, and says in which table and under which
-    /// number. `None` where there is no value.
+    /// Flips one bit of one durable value, both chosen by `seed`, and returns its table and key. `None` if there is no
+    /// value.
     pub fn flip_bit(&self, seed: u64) -> Option<(String, u64)> {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut state = lock(&self.state);
@@ -209,7 +209,7 @@ impl SimulatedDisk {
         Some((name.clone(), key))
     }
 
-    /// What was asked of this disk so far.
+    /// This disk's operation counters.
     pub fn counters(&self) -> DiskCounters {
         lock(&self.state).counters
     }

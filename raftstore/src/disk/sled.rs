@@ -385,7 +385,7 @@ fn io_error_for(what: &str, path: &Path) -> impl FnOnce(std::io::Error) -> DiskE
     DiskError::io(format!("{what} {}", path.display()))
 }
 
-/// How a file is opened, or made for its owner alone.
+/// Options that open a file, or create it with owner-only permissions.
 fn owner_only_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -407,10 +407,10 @@ fn sync_folder(syncer: &dyn FileSyncer, path: &Path) -> Result<(), DiskError> {
     File::open(path).and_then(|folder| syncer.sync_all(&folder, path)).map_err(io_error_for("sync", path))
 }
 
-/// What the files of a folder take, but for the one at `without`.
+/// The total size of a folder's files, except the one at `without`.
 fn folder_bytes(path: &Path, without: &Path) -> Result<u64, DiskError> {
     let mut bytes = 0;
-    // What is removed meanwhile counts as nothing.
+    // Files removed meanwhile count as zero.
     let gone = |error: &std::io::Error| error.kind() == ErrorKind::NotFound;
     let entries = match fs::read_dir(path) {
         Err(error) if gone(&error) => return Ok(0),

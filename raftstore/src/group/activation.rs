@@ -23,7 +23,7 @@ use tokio::time::sleep;
 /// rounds.
 const MEMBERSHIP_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long one answer may take.
+/// The timeout for one reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<M: Machine + ?Sized> Group<M> {

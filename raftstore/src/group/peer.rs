@@ -113,7 +113,7 @@ impl RaftMessageHandler for GroupReplica {
         });
         // Requests that wait here still occupy the leader's window, which bounds how many arrive.
         let (flow, admission, raft) = (self.flow.clone(), self.admission.clone(), self.raft.clone());
-        // What a request has drawn from the reserve is held until its reply: its entries are written by then.
+        // A request holds the bytes drawn from the reserve until its reply; its entries are written by then.
         let drawn = Arc::new(Mutex::new(VecDeque::new()));
         let answered = drawn.clone();
         let admitted = heard.then(move |request| {

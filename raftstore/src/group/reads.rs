@@ -11,8 +11,7 @@ use proto::{GroupId, NodeId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long a leader may take to confirm a read index to a replica that recovers, and the pause before it is asked
-/// again.
+/// The timeout for a leader to confirm a read index to a recovering replica, and the delay before a retry.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 const RECOVERY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -82,8 +82,8 @@ pub struct GroupStatus {
     pub matched: BTreeMap<NodeId, Option<u64>>,
     /// On the leader: the other members that replied within the maximum election timeout.
     pub heard: BTreeSet<NodeId>,
-    /// How far this replica's machine is behind the leader, in time; on the leader, since a quorum last
-    /// confirmed it. `None` where no leader was heard of.
+    /// How far this replica's machine lags behind the leader, in time; on the leader, the time since a quorum last confirmed
+    /// it. `None` if there was no contact with a leader.
     pub lag: Option<Duration>,
     /// Whether the machine holds everything it may have served before a restart.
     pub recovered: bool,

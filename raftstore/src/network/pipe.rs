@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::ReadBuf;
 use tokio::time::{Instant, Sleep};
 
-/// What the buffers of both ends hold together; a writer waits beyond it.
+/// The combined buffer capacity of both ends; a writer blocks beyond it.
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// The most that one write takes, so that a slow link delivers smoothly.

@@ -32,7 +32,7 @@ pub struct LinkConfig {
     pub delay_max: Duration,
     /// How likely each write is to break its connection instead, from 0 to 1.
     pub reset_probability: f64,
-    /// How fast each connection carries bytes; `None` for at once.
+    /// Each connection's bandwidth; `None` for unlimited.
     pub bytes_per_second: Option<u64>,
 }
 
@@ -182,7 +182,7 @@ impl SimulatedNetwork {
             .for_each(|connection| connection.reset());
     }
 
-    /// What went over a link so far.
+    /// A link's traffic counters.
     pub fn counters(&self, from: &str, to: &str) -> LinkCounters {
         lock(&self.state).counters.get(&link_direction(from, to)).copied().unwrap_or_default()
     }
@@ -359,7 +359,7 @@ impl AsyncWrite for SimulatedStream {
             observer(&self.out.0, &self.out.1, bytes);
         }
         if breaks {
-            // The writer believes its bytes sent, as with TCP; both ends see the break when they go on.
+            // As with TCP, the write appears to succeed; both ends see the reset on their next operation.
             self.connection.reset();
         } else {
             self.write.write(bytes, fate);

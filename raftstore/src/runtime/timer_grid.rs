@@ -31,7 +31,7 @@ fn grid_origin() -> Instant {
     SIMULATED.get().unwrap_or_else(|| *ORIGIN.get_or_init(Instant::now))
 }
 
-/// How much longer than `wait` to wait from now, so as to end on a line.
+/// The delay to add to `wait`, starting now, so that it ends on a grid line.
 pub(crate) fn alignment_delay(wait: Duration) -> Duration {
     let past = time_since_last_line(grid_origin(), Instant::now() + wait, WIDTH);
     if wait < SOON || past.is_zero() { Duration::ZERO } else { WIDTH - past }

@@ -17,11 +17,10 @@ use tokio::sync::Notify;
 #[derive(Debug)]
 pub struct OrderedWatch;
 
-/// What both sides share.
+/// State shared by senders and receivers.
 struct WatchChannelState<T> {
     value: RwLock<T>,
-    /// How often the value has changed, times two, and one more once the last sender has gone. Changes are counted under
-    /// the value's lock.
+    /// Twice the number of changes, plus one once the last sender is dropped. Changes are counted under the value's lock.
     state: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
@@ -188,7 +187,7 @@ mod tests {
     use super::*;
     use std::sync::Mutex;
 
-    /// A change wakes those who wait in the order in which they began to, and the end of the channel wakes them too.
+    /// A change wakes waiters in FIFO order, and closing the channel wakes them too.
     #[tokio::test]
     async fn waiters_are_woken_in_their_order() {
         for _ in 0..10 {
@@ -226,7 +225,7 @@ mod tests {
         receiver.changed().await.unwrap_err();
     }
 
-    /// What no receiver can see any more is given back, and a later receiver waits for what is sent after that.
+    /// A value sent without receivers is returned, and a later receiver waits for the next value sent.
     #[tokio::test]
     async fn a_value_without_receivers_is_returned() {
         let (sender, receiver) = OrderedWatch::channel(0);

@@ -98,7 +98,7 @@ mod tests {
         assert_eq!(NodeIdentity::decode(cell.into()).unwrap(), identity);
     }
 
-    /// A newer format and a damaged cell are told apart.
+    /// A newer format is distinguished from a corrupt cell.
     #[test]
     fn refusals() {
         let mut cell = NodeIdentity { cluster: "c".into(), node: NodeId(2) }.encode();

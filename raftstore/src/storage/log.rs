@@ -41,7 +41,7 @@ pub(crate) struct GroupLog {
     pub(crate) group: Arc<GroupStorage>,
 }
 
-/// What a read must fetch.
+/// The entries that a read must fetch.
 struct LogReadPlan {
     /// On disk, in order.
     runs: Vec<EntryRun>,
@@ -162,7 +162,7 @@ impl GroupLog {
 }
 
 impl GroupLogState {
-    /// Where the entries of a range are, about `bytes_max` of them.
+    /// Locates the entries of a range, up to about `bytes_max`.
     fn plan_read(&self, start: u64, end: u64, bytes_max: usize) -> LogReadPlan {
         let Self { view, durable, .. } = self;
         let start = start.max(next_index(view.purged.as_ref()));

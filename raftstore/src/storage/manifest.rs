@@ -56,7 +56,7 @@ pub(crate) fn table_name(group: GroupId, number: u64, part: u32) -> String {
     format!("snap-{group}-{number:08}-p{part:04}")
 }
 
-/// The group, the snapshot's number and the part, where a table's name is a part's.
+/// Parses the group, snapshot number and part from a table's name, if it names a part.
 pub(crate) fn parse_table_name(name: &str) -> Option<(GroupId, u64, u32)> {
     let mut fields = name.strip_prefix("snap-g")?.splitn(3, '-');
     let group = fields.next()?.parse().ok()?;
@@ -91,7 +91,7 @@ mod tests {
         assert_eq!(SnapshotManifest::decode(&mut bytes.into()), Ok(manifest));
     }
 
-    /// A part's name says what it is, and other names are not taken for one.
+    /// A part's name round-trips, and other names do not parse as one.
     #[test]
     fn names() {
         let name = table_name(GroupId(12), 7, 3);

@@ -33,7 +33,7 @@ impl fmt::Debug for DataSizeCallback {
     }
 }
 
-/// What handles and the log writer share.
+/// State shared by handles and the log writer.
 #[derive(Debug)]
 pub(crate) struct SharedStorage {
     pub(crate) disk: Arc<dyn Disk>,

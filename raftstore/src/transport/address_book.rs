@@ -64,7 +64,7 @@ impl AddressBook {
         lock(&self.0).others.keys().copied().collect()
     }
 
-    /// Where to try next; empty where no address of the node is known.
+    /// The address to try next; empty if no address of the node is known.
     pub(crate) fn next_address(&self, node: NodeId) -> String {
         let known = lock(&self.0);
         known.others.get(&node).and_then(|addresses| addresses.front()).cloned().unwrap_or_default()

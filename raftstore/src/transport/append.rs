@@ -44,13 +44,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
 
-/// How long a notice waits for a request with entries: followers, and clients that read there, learn of a lone commit that
-/// much later.
+/// How long a commit notice waits for a request with entries: followers, and clients that read from them, learn of an
+/// isolated commit that much later.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(2);
 
 pub(crate) type AppendItem = Result<StreamAppendResult, RPCError<TypeConfig>>;
 
-/// What a stream needs beside its requests.
+/// A stream's dependencies other than its requests.
 #[derive(Clone)]
 pub(crate) struct AppendStreamContext {
     pub(crate) queue: Arc<LaneQueue>,
@@ -264,7 +264,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> AppendStream<S> {
         }
     }
 
-    /// The error to end with, where the floor was raised above the follower.
+    /// The error that ends the stream if the log floor was raised above the follower's match index.
     fn check_log_floor(&mut self) -> Option<AppendItem> {
         let floor = *self.floor.borrow_and_update();
         let matched = self.matched.filter(|&matched| matched < floor)?;

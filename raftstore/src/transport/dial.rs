@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::{sleep, timeout};
 
-/// How long one address is tried alone before the next is tried beside it.
+/// How long one address is tried alone before the next is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// A connection that has completed the handshake.

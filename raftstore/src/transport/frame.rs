@@ -25,7 +25,7 @@ const VERSION: u8 = 1;
 /// Length, CRC, version, kind, group and id.
 pub(crate) const HEADER: usize = 4 + 4 + 1 + 1 + 8 + 8;
 
-/// What the length counts beyond the payload.
+/// The bytes that the length field counts in addition to the payload.
 const COUNTED: usize = HEADER - 4;
 
 /// The first bytes of an HTTP request or response.
@@ -54,7 +54,7 @@ macro_rules! kinds {
 kinds! {
     /// First on a connection, from its maker.
     Hello = 1,
-    /// The answer: go on.
+    /// The reply that accepts the connection.
     Welcome = 2,
     /// The answer: not here, with the reason; the connection ends.
     Refused = 3,
@@ -66,7 +66,7 @@ kinds! {
     Append = 16,
     /// The answer to one append of the stream `id`.
     Appended = 17,
-    /// The stream `id` is over, with a reason where the receiver says so.
+    /// The stream `id` has ended, with a reason if the receiver sends this frame.
     End = 18,
     /// A lone append.
     Heartbeat = 32,
@@ -82,7 +82,7 @@ kinds! {
     SnapshotPiece = 49,
     /// All chunks were sent: install.
     SnapshotEnd = 50,
-    /// How much of it was received, or that installing continues.
+    /// Reports how much of the snapshot was received, or that installation continues.
     SnapshotProgress = 51,
     /// A request for a service.
     Request = 64,
@@ -307,7 +307,7 @@ mod tests {
         assert!(reader.buffer.capacity() <= 3 * RESERVE_BYTES, "{}", reader.buffer.capacity());
     }
 
-    /// Each damaged field is told apart.
+    /// Each corrupt field produces a distinct error.
     #[tokio::test]
     async fn damage_is_named() {
         let with = |at: usize, byte: u8, reseal: bool| {

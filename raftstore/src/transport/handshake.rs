@@ -88,7 +88,7 @@ impl HelloMessage {
         }
         let protocol = take_u16(&mut from, what)?;
         if protocol != PROTOCOL {
-            // What follows may be laid out in a way that this build does not know.
+            // The remaining bytes may use a layout that this build does not know.
             let why = format!("you speak {protocol}, this node speaks {PROTOCOL}");
             return Ok(Err(HandshakeRejection::Protocol(why)));
         }
@@ -314,8 +314,8 @@ mod tests {
         assert!(matches!(judge(&wrong_node.encode()).await, Err(HandshakeRejection::Node(_))));
     }
 
-    /// What is no hello is refused as such: another protocol's bytes, one that is cut anywhere, an address that is
-    /// too long, no lane, stray bytes.
+    /// An invalid hello is rejected as malformed: another protocol's bytes, truncation at any point, an overlong address, an
+    /// invalid lane, or stray bytes.
     #[tokio::test]
     async fn hostile_hellos_are_malformed() {
         let malformed =

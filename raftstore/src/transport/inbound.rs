@@ -14,9 +14,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where received messages go.
+/// Handles received messages.
 pub(crate) trait InboundHandler: Send + Sync + 'static {
-    /// This node's replica of `group`, where it has one that runs.
+    /// This node's replica of `group`, if one is running.
     fn replica(&self, group: GroupId) -> Option<Arc<dyn RaftMessageHandler>>;
 
     /// Executes a request of `from` for one of the node's services. Calls run concurrently and in any order; the future is

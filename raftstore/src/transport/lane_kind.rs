@@ -2,7 +2,7 @@
 
 use super::config::TransportConfig;
 
-/// What a connection is for; what queues on one lane never delays another.
+/// A connection's purpose; traffic queued on one lane never delays another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LaneKind {
     /// Appends and votes, in order.

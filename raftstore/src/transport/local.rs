@@ -9,7 +9,7 @@ use proto::NodeId;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-/// What all lanes of a node share.
+/// State shared by all lanes of a node.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalNodeContext {
     pub(crate) node: NodeId,

@@ -44,7 +44,7 @@ impl ReplyOutbox {
         self.wake.notify_one();
     }
 
-    /// How many answers wait.
+    /// The number of queued replies.
     pub(super) fn len(&self) -> usize {
         lock(&self.state).frames.len()
     }

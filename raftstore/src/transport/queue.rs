@@ -247,7 +247,7 @@ impl LaneQueue {
 
     fn complete_call(&self, pending: PendingCall, answer: ReplyResult) {
         self.lane_counters().in_flight.fetch_sub(1, Ordering::Relaxed);
-        // Where the receiver is gone or full, it learns from the closed channel instead.
+        // If the receiver is gone or full, it sees the closed channel instead.
         let gone = match pending.waiting {
             ReplySender::Call(reply) => reply.send(answer).is_err(),
             ReplySender::Stream(answers) => answers.try_send(answer).is_err(),

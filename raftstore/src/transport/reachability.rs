@@ -39,7 +39,7 @@ impl ReachabilityTracker {
 
     /// Notifies subscribers that a peer has made or accepted a connection.
     pub(crate) fn notify_connected(&self, peer: NodeId) {
-        // An error says that no task waits for it.
+        // An error means that no task is subscribed.
         drop(self.subscribe.send(peer));
     }
 
@@ -124,7 +124,8 @@ mod tests {
         );
     }
 
-    /// A peer is lost once, however many lanes and addresses say so, until it is reached; each refusal counts by itself.
+    /// A peer's loss is reported once until it is reached again, however many lanes and addresses fail; each rejection
+    /// counts separately.
     #[test]
     fn a_peer_is_lost_once() {
         let (reach, peer) = (ReachabilityTracker::new(NodeId(1)), NodeId(2));

@@ -41,7 +41,7 @@ use tokio::task::{AbortHandle, JoinSet};
 /// being replaced.
 const STREAMS_MAX: usize = 8_192;
 
-/// What a frame takes from the budget beside its bytes: the task and the tables that it needs.
+/// A frame's budget cost in addition to its bytes: the task and the tables that it needs.
 const FRAME_COST: usize = 256;
 
 /// The receiver's idle timeout, as a multiple of the connecting side's.

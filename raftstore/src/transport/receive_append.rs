@@ -65,7 +65,7 @@ impl InboundAppendStream {
     }
 }
 
-/// What the two directions of a stream share.
+/// State shared by both directions of a stream.
 #[derive(Default)]
 struct InboundStreamState {
     /// The capacity that unanswered requests hold, oldest first.

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// A transfer ends after silence of this multiple of its sender's progress timeout: a live sender would have aborted it by
-/// then, and said so.
+/// A transfer ends after silence for this multiple of the sender's progress timeout: a live sender would have aborted it by
+/// then and notified the receiver.
 const SILENCE_FACTOR: u32 = 2;
 
 /// The frames of a transfer after its first. Queued parts are bounded by the capacity that each holds in the connection's

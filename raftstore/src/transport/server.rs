@@ -50,7 +50,7 @@ impl TransportServer {
         Self { address, stop: Mutex::new(Some(stop)), task: tokio::sync::Mutex::new(task) }
     }
 
-    /// Where this listens, with the port that was taken for port 0.
+    /// The listen address, with the assigned port if port 0 was requested.
     pub(crate) fn local_address(&self) -> &str {
         &self.address
     }
@@ -77,7 +77,7 @@ impl Drop for TransportServer {
 
 #[derive(Default)]
 struct ConnectionRegistry {
-    /// Ends the connection when it is dropped; the serial tells a connection from its successor.
+    /// Dropping an entry closes the connection; the serial distinguishes a connection from its successor.
     connections: BTreeMap<(NodeId, LaneKind), (u64, oneshot::Sender<()>)>,
     serial: u64,
     /// Refusals that were logged.

@@ -35,7 +35,7 @@ pub(crate) trait SnapshotChunkReader: Send {
 
 type TransferResult<T> = Result<T, StreamingError<TypeConfig>>;
 
-/// What a transfer needs beside the snapshot.
+/// A transfer's dependencies other than the snapshot.
 pub(crate) struct SnapshotTransfer {
     pub(crate) queue: Arc<LaneQueue>,
     pub(crate) group: GroupId,

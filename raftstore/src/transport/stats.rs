@@ -1,4 +1,4 @@
-//! What the transport counts, by lane; plain numbers for status and metrics.
+//! Transport counters by lane, as plain numbers for status and metrics.
 
 use super::frame::{KINDS, Kind};
 use super::lane_kind::LaneKind;

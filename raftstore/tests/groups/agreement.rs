@@ -9,7 +9,7 @@ use raftstore::{ProposalTimings, ProposeError, RaftConfig};
 use std::cell::Cell;
 use tokio::time::{Instant, sleep, timeout};
 
-/// One command an entry, and many entries under way: what the rows about divergent logs are about.
+/// One command per entry and many entries in flight, as the tests of divergent logs require.
 fn one_by_one(nodes: u64, seed: u64) -> Settings {
     let settings = Settings::new(nodes, seed);
     let raft = RaftConfig { entry_commands_max: 1, entries_in_flight_max: 64, ..settings.raft.clone() };
@@ -54,7 +54,7 @@ async fn rpc_bytes() {
     cluster.check();
 }
 
-/// The group goes on without one follower; without both nothing commits.
+/// The group makes progress without one follower; without both, nothing commits.
 #[tokio::test(start_paused = true)]
 async fn follower_failure() {
     let cluster = Cluster::start(Settings::new(3, 12)).await;
@@ -97,7 +97,7 @@ async fn no_commit(cluster: &Cluster, node: u64) {
     assert_eq!(cluster.truth().len(), before);
 }
 
-/// A follower that was cut off catches up when it is back, and goes on with the others.
+/// A partitioned follower catches up when it reconnects, and continues with the others.
 #[tokio::test(start_paused = true)]
 async fn fail_agree() {
     let cluster = Cluster::start(Settings::new(3, 14)).await;
@@ -117,7 +117,7 @@ async fn fail_agree() {
     cluster.settle().await;
 }
 
-/// With three of five gone nothing commits; when they are back the group goes on, with one order of commands.
+/// With three of five nodes gone nothing commits; when they return the group resumes, with a single order of commands.
 #[tokio::test(start_paused = true)]
 async fn fail_no_agree() {
     let cluster = Cluster::start(Settings::new(5, 15)).await;
@@ -145,8 +145,8 @@ async fn concurrent_starts() {
     cluster.settle().await;
 }
 
-/// Entries that a cut-off leader took are overwritten when it rejoins: their proposers hear that the outcome is
-/// unknown, never that there was none, and never that it was done.
+/// Entries that a partitioned leader accepted are overwritten when it rejoins: their proposers get an unknown outcome, never
+/// success or a definite failure.
 #[tokio::test(start_paused = true)]
 async fn rejoin() {
     let cluster = Cluster::start(one_by_one(3, 17)).await;

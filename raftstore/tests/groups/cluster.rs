@@ -1,4 +1,4 @@
-//! A cluster of nodes in one thread: started, cut apart, killed, restarted, written to and looked at.
+//! A single-threaded cluster whose nodes tests can start, partition, kill, restart, write to and inspect.
 
 use crate::journal::Journal;
 use crate::power::{Death, Rack, host_name};
@@ -28,13 +28,13 @@ pub const AGREEMENT: Duration = Duration::from_secs(10);
 /// The tasks of a node without power end within this time: longer than any simulated sync takes.
 const BURIAL: Duration = Duration::from_secs(120);
 
-/// How often a condition is looked at.
+/// The interval at which a condition is polled.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// The one group of most tests.
 pub const G: GroupId = GroupId(1);
 
-/// What a cluster is started with.
+/// A cluster's startup parameters.
 #[derive(Clone)]
 pub struct Settings {
     pub nodes: u64,
@@ -83,7 +83,7 @@ pub struct Cluster {
     /// Nodes that form nothing, and whose groups are those of others.
     newcomers: BTreeSet<u64>,
     running: BTreeMap<u64, Node>,
-    /// What is left in memory of nodes that lost their power by a fuse or by [`Cluster::kill`].
+    /// The remaining in-memory state of nodes that lost power through a fuse or [`Cluster::kill`].
     ghosts: BTreeMap<u64, Node>,
     commands: AtomicU64,
     deaths: AtomicU64,
@@ -331,7 +331,7 @@ impl Cluster {
         self.rack.mend();
     }
 
-    /// The largest set of running nodes that reach each other, by who reaches whom directly.
+    /// The largest set of running nodes that reach each other, counting direct links only.
     pub fn majority(&self) -> Vec<u64> {
         let reach = |&one: &u64| {
             let reached = |&&other: &&u64| !self.rack.is_cut(one, other) && !self.rack.is_cut(other, one);
@@ -418,7 +418,7 @@ impl Cluster {
         async move { recorded(truth, command, async move { of.propose(proposed).await }).await }
     }
 
-    /// Has one fresh command agreed on, by any leader, within [`AGREEMENT`]; returns its ordinal.
+    /// Commits one new command through any leader within [`AGREEMENT`]; returns its ordinal.
     pub async fn write(&self) -> u64 {
         self.write_in(self.settings.groups[0]).await
     }
@@ -448,7 +448,7 @@ impl Cluster {
         ordinal
     }
 
-    /// Waits until these nodes hold at least so many commands.
+    /// Waits until these nodes have applied at least the given number of commands.
     pub async fn applied(&self, nodes: &[u64], count: u64, within: Duration) {
         for &node in nodes {
             let what = format!("n{node} applies {count} commands");
@@ -480,7 +480,7 @@ impl Cluster {
     }
 }
 
-/// What a node does to join its cluster's life; see the crate's documentation of [`SimulatedHost::form`].
+/// Runs a node's steps to join its cluster; see the crate's documentation of [`SimulatedHost::form`].
 async fn form(
     host: Arc<Host>,
     groups: BTreeMap<GroupId, Group<Journal>>,
@@ -506,7 +506,7 @@ impl Node {
         assert!(ended.is_ok(), "the tasks of a node without power end");
     }
 
-    /// The reason why the node must stop, where there is one by now.
+    /// The reason why the node must stop, if there is one by now.
     pub async fn failure(&self, within: Duration) -> Option<Fatal> {
         timeout(within, self.host.failed()).await.ok()
     }

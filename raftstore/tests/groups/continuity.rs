@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// After this long, what a node has heard of others' disks is on its own.
+/// After this time, a node has persisted what it learned about its peers' disks.
 const REMEMBERED: Duration = Duration::from_secs(31);
 
 /// When the copy is made.
@@ -37,7 +37,7 @@ enum Order {
     First,
 }
 
-/// Waits until a node says what keeps its replicas silent, and that it is `what`.
+/// Waits until a node reports why its replicas are inactive, and that the reason is `what`.
 async fn doubts(cluster: &Cluster, node: u64, what: &str) {
     doubts_within(cluster, node, what, ELECTION).await;
 }
@@ -47,9 +47,9 @@ async fn doubts_within(cluster: &Cluster, node: u64, what: &str, within: Duratio
     eventually(&format!("n{node} doubts its disk: {what}"), within, doubt).await;
 }
 
-/// A follower whose disk is put back, in a cluster of three whose third member was cut off when the last write was
-/// acknowledged, is told from itself in every order of starts, before it could help the third to lead without that
-/// write. Emptied, it comes back as a learner and is given a vote as any other.
+/// In a cluster of three whose third member was partitioned when the last write was acknowledged, a follower's disk rollback
+/// is detected in every startup order, before the follower could help elect the third member without that write. Once wiped,
+/// it rejoins as a learner and is promoted like any other.
 #[tokio::test(start_paused = true)]
 async fn an_older_copy_does_not_vote() {
     let orders = [Order::OneAlone, Order::AfterTheLeader, Order::Together, Order::First];
@@ -119,7 +119,7 @@ async fn an_older_copy_does_not_vote() {
     }
 }
 
-/// A leader's own disk is no other: what it counted itself for is remembered by those who followed it.
+/// A leader's disk rollback is detected too: its followers remember the writes for which it counted itself in the quorum.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_is_put_back_is_known() {
     let mut cluster = Cluster::start(Settings::new(3, 2520)).await;
@@ -210,8 +210,8 @@ async fn later_voters_vouch_for_a_disk() {
     cluster.end().await;
 }
 
-/// Later voters vouch for no disk that was put back from a copy older than themselves: the node told them how far it was
-/// while it was a voter beside them.
+/// Voters added later do not vouch for a disk restored from a copy that predates them: the node reported its position to
+/// them while they were voters together.
 #[tokio::test(start_paused = true)]
 async fn later_voters_know_an_older_copy() {
     let mut cluster = Cluster::start(Settings::new(3, 2570)).await;
@@ -249,8 +249,8 @@ async fn later_voters_know_an_older_copy() {
     cluster.end().await;
 }
 
-/// A copy from when the node was a cluster by itself is told from its disk as soon as another node of its
-/// groups finds it, or is found; the node stops, and keeps silent from its next start on.
+/// A disk restored from when the node was a single-node cluster is detected as soon as it contacts another node of its
+/// groups, or is contacted by one; the node stops, and stays inactive from its next start on.
 #[tokio::test(start_paused = true)]
 async fn a_copy_from_when_the_node_was_alone_is_known() {
     for finds_another in [false, true] {
@@ -290,8 +290,8 @@ async fn a_copy_from_when_the_node_was_alone_is_known() {
     }
 }
 
-/// A witness that was started again, and has forgotten what it had not written down yet, is told anew how far
-/// the others' disks are, though nothing is written meanwhile.
+/// A witness that restarted and lost its unpersisted state receives its peers' disk positions again, even if nothing is
+/// written meanwhile.
 #[tokio::test(start_paused = true)]
 async fn a_witness_that_has_forgotten_is_told_again() {
     let mut cluster = Cluster::start(Settings::new(3, 2590)).await;
@@ -313,7 +313,7 @@ async fn a_witness_that_has_forgotten_is_told_again() {
     cluster.end().await;
 }
 
-/// A node that is a cluster by itself goes on with new groups after it has come to another address.
+/// A single-node cluster keeps working with new groups after its address has changed.
 #[tokio::test(start_paused = true)]
 async fn a_node_alone_may_move() {
     let cluster = Cluster::start(Settings::new(1, 2600)).await;

@@ -7,11 +7,11 @@ use raftstore::PowerLossEffect;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long a step of the script may take before it is given up: nothing waits for the dead.
+/// The timeout for one step of the script, so that nothing waits for a dead node.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// A short life of a cluster: born, writes, a change of leaders, snapshots, a purge, more writes. Ends early where
-/// `over` says so.
+/// A short cluster lifecycle: bootstrap, writes, a leader change, snapshots, a purge, more writes. Ends early if `over`
+/// returns true.
 async fn script(cluster: &Cluster, over: impl Fn() -> bool) {
     let steps = async {
         write(cluster, 4, &over).await;
@@ -41,7 +41,7 @@ async fn hand_over(cluster: &Cluster) {
     }
 }
 
-/// Proposes to the leader, and goes on whatever the answer.
+/// Proposes to the leader and ignores the result.
 async fn write(cluster: &Cluster, count: u64, over: &impl Fn() -> bool) {
     for _ in 0..count {
         for _ in 0..1_000 {
@@ -122,7 +122,7 @@ async fn boot_what_boots(cluster: &mut Cluster) {
     }
 }
 
-/// One node loses power at a sync of its own, whichever, while the others go on; it comes back and loses nothing.
+/// One node loses power at each of its syncs in turn while the others keep running; it restarts and loses nothing.
 #[tokio::test(start_paused = true)]
 async fn one_loses_power_at_every_sync_of_its_own() {
     for node in [1, 2, 3] {

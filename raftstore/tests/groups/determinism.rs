@@ -1,4 +1,4 @@
-//! The same seed gives the same run, to the byte and the microsecond: a failure can be looked at twice.
+//! The same seed gives the same run, to the byte and the microsecond, so a failure can be reproduced.
 
 use crate::cluster::{Cluster, Settings};
 use crate::journal::Digest;
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// What a run wrote to the network, when, and where it ended.
+/// A run's network writes, their times, and its final state.
 fn trace(seed: u64) -> (usize, u64, u64) {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();

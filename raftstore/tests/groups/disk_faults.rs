@@ -1,11 +1,11 @@
-//! Disks that fail: the node stops with the reason, the others go on, nothing acknowledged is lost.
+//! Disk failures: the node stops with the reason, the others keep running, and no acknowledged write is lost.
 
 use crate::cluster::{Cluster, ELECTION, Settings};
 use raftstore::{DiskFault, Fatal};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// One node's disk fails once; everything else is as ever.
+/// One node's disk fails once; everything else works normally.
 async fn one_fails(seed: u64, leads: bool, fault: DiskFault, at_sync: bool) {
     let mut cluster = Cluster::start(Settings::new(3, seed)).await;
     for _ in 0..3 {
@@ -30,7 +30,7 @@ async fn one_fails(seed: u64, leads: bool, fault: DiskFault, at_sync: bool) {
     };
     assert!(is_told, "{fatal}");
 
-    // What remains of the node is taken down, as its process would be; its disk works again.
+    // Kill the rest of the node, as if its process had exited; its disk works again.
     cluster.kill(struck);
     cluster.leader().await;
     for _ in 0..3 {
@@ -56,8 +56,8 @@ async fn a_full_disk_stops_the_node() {
     one_fails(84, true, DiskFault::Full, true).await;
 }
 
-/// A failed node answers nothing that could mislead: what is proposed to it after the failure is never acknowledged,
-/// and the others go on without it being taken down.
+/// A failed node sends no misleading replies: proposals after the failure are never acknowledged, and the others make
+/// progress even though the node is not shut down.
 #[tokio::test(start_paused = true)]
 async fn a_failed_leader_is_replaced_while_its_process_lives() {
     let cluster = Cluster::start(Settings::new(3, 85)).await;

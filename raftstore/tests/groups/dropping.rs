@@ -1,4 +1,4 @@
-//! Groups that are opened and dropped while their node goes on.
+//! Opening and dropping groups while their node keeps running.
 
 use crate::cluster::{AGREEMENT, Cluster, ELECTION, G, MS, SECOND, Settings, address_of, eventually};
 use crate::journal::Journal;
@@ -132,8 +132,8 @@ fn refused<T>(result: Result<T, Fatal>, reason: &str) {
     }
 }
 
-/// Of two who open one group at the same time one is refused, before anything is made for it, and the other
-/// is not disturbed. A caller that failed to open it may try again.
+/// If two callers open a group concurrently, one is rejected before anything is created for it, and the other is unaffected.
+/// A caller that failed to open it may retry.
 #[tokio::test(start_paused = true)]
 async fn a_group_is_opened_by_one_at_a_time() {
     let cluster = Cluster::start(Settings::new(1, 163)).await;
@@ -169,8 +169,8 @@ async fn a_group_is_opened_by_one_at_a_time() {
     cluster.end().await;
 }
 
-/// A group that is being dropped can be neither opened nor dropped by another; and one whose dropping was
-/// given up half-way cannot be opened before it was dropped altogether.
+/// A group that is being dropped cannot be opened or dropped by another caller; if the drop is cancelled halfway, the group
+/// cannot be opened until it is dropped completely.
 #[tokio::test(start_paused = true)]
 async fn a_group_is_dropped_by_one_at_a_time() {
     let cluster = Cluster::start(Settings::new(1, 164)).await;
@@ -194,8 +194,8 @@ async fn a_group_is_dropped_by_one_at_a_time() {
     cluster.end().await;
 }
 
-/// A drop that is given up while the replica's core waits for its disk harms nothing: the replica stops once the disk
-/// answers, the node goes on, and the drop may be repeated.
+/// Cancelling a drop while the replica's core waits for its disk is safe: the replica stops once the disk responds, the node
+/// keeps running, and the drop may be repeated.
 #[tokio::test(start_paused = true)]
 async fn a_drop_given_up_half_way_harms_nobody() {
     let cluster = Cluster::start(Settings::new(3, 165)).await;

@@ -20,7 +20,7 @@ const DATA_BYTES: u64 = RECORDS * RECORD_BYTES;
 const LOG_BYTES_MIN: u64 = 128 * KIB;
 const SEGMENT_BYTES: u64 = 128 * KIB;
 
-/// What is let in at once, from several entries or requests under way.
+/// The bytes admitted at once, from several entries or requests in flight.
 const ADMITTED_BYTES: u64 = 512 * KIB;
 
 const DISK_BYTES_MAX: u64 = 3 * DATA_BYTES + 3 * LOG_BYTES_MIN + SEGMENT_BYTES + ADMITTED_BYTES;
@@ -81,7 +81,7 @@ impl Drop for Peaks {
     }
 }
 
-/// Has the leader agree on the writes of these numbers, from 32 writers who never pause, each record in its turn.
+/// Commits the writes with these numbers through the leader, from 32 writers that never pause, cycling through the records.
 pub async fn write(cluster: &Cluster, leader: u64, numbers: Range<u64>) {
     let (truth, next) = (cluster.truth().clone(), Arc::new(AtomicU64::new(numbers.start)));
     let mut writers = JoinSet::new();
@@ -106,8 +106,8 @@ pub async fn write(cluster: &Cluster, leader: u64, numbers: Range<u64>) {
     }
 }
 
-/// Ten times the data is overwritten by writers who are as fast as the copies: they wait, and no disk ever holds more
-/// than three times the data and what a few small logs take.
+/// Writers as fast as the snapshot copies overwrite the data ten times: they are throttled, and no disk ever holds more than
+/// three times the data plus a few small logs.
 #[tokio::test(start_paused = true)]
 async fn writers_wait_rather_than_outgrow_the_disk() {
     let cluster = Cluster::start(settings(180)).await;

@@ -1,4 +1,4 @@
-//! How a cluster comes into being, and who is kept out of it.
+//! Cluster bootstrap, and the nodes that it rejects.
 
 use crate::cluster::{Cluster, ELECTION, G, SECOND, Settings};
 use crate::power::Death;
@@ -6,8 +6,8 @@ use proto::NodeId;
 use raftstore::{Fatal, HostConfig, SimulatedDisk};
 use tokio::time::sleep;
 
-/// A node that comes back with an empty disk under its old id is told so and stops, whichever of the others is there
-/// to tell it. It never votes: with one of the other two down as well, there is no leader.
+/// A node that returns with an empty disk under its old id is rejected by whichever other node is up, and stops. It never
+/// votes: with one of the other two down as well, there is no leader.
 #[tokio::test(start_paused = true)]
 async fn a_wiped_disk_does_not_vote() {
     for (leader, wiped, down) in [(1, 2, 3), (2, 3, 1), (3, 1, 2), (3, 2, 1)] {

@@ -1,5 +1,5 @@
-//! Disks that fill up: the node goes on as far as it can, its group without it where it must, and all is as before once
-//! there is room.
+//! Full disks: the node keeps working as far as it can, its group continues without it if necessary, and everything recovers
+//! once space is free.
 
 use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually};
 use crate::shrinking::{Ballast, LADEN};
@@ -14,10 +14,10 @@ const MIB: u64 = 1 << 20;
 
 const DISK_BYTES: u64 = 64 * MIB;
 
-/// After this time every node knows who takes no new data.
+/// After this time every node knows which nodes reject new data.
 const KNOWN: Duration = Duration::from_secs(4);
 
-/// What is set aside on such a disk beside the next snapshot.
+/// The space reserved on such a disk in addition to the next snapshot.
 const RESERVE_BYTES: u64 = 8 * MIB;
 
 /// Three nodes with small disks; one of them leads.
@@ -45,7 +45,7 @@ fn give_back(cluster: &Cluster, nodes: &[u64]) {
     nodes.iter().for_each(|&node| cluster.rack.disk(node).fill(0));
 }
 
-/// Has so many values of 64 KiB agreed on, for each of which the leader is asked first.
+/// Commits the given number of 64 KiB values, requesting admission from the leader for each.
 async fn put(cluster: &Cluster, leader: u64, values: u64) -> Result<(), ProposeError> {
     for _ in 0..values {
         let command = cluster.fresh(&"v".repeat(64 << 10));
@@ -99,10 +99,10 @@ struct Laden {
 }
 
 impl Laden {
-    /// Has new data agreed on until the follower takes no more of it.
+    /// Commits new data until the follower stops accepting it.
     async fn new(seed: u64) -> Self {
         let mut settings = Settings::new(3, seed);
-        // What is purged gives room back in small steps.
+        // Purging frees space in small steps.
         (settings.storage.segment_bytes, settings.storage.slack_bytes) = (MIB, MIB);
         let (cluster, _) = small_with(settings).await;
         let members = cluster.nodes().into_iter().map(|node| (NodeId(node), address_of(node))).collect();
@@ -150,8 +150,8 @@ impl Laden {
     }
 }
 
-/// A follower whose own data has filled its disk is sent the delete that makes room there, though its group goes on
-/// without it.
+/// A follower whose own data has filled its disk receives the delete that frees space there, although its group makes
+/// progress without it.
 #[tokio::test(start_paused = true)]
 async fn a_full_follower_takes_the_delete_that_makes_room() {
     let laden = Laden::new(720).await;
@@ -168,8 +168,8 @@ async fn a_full_follower_takes_the_delete_that_makes_room() {
     laden.cluster.end().await;
 }
 
-/// New data without end takes no more than half of the reserve from such a follower: it waits then, goes on running, and
-/// has everything once there is room.
+/// Unlimited new data uses at most half of such a follower's reserve: the follower then waits, keeps running, and catches up
+/// once space is free.
 #[tokio::test(start_paused = true)]
 async fn new_data_does_not_use_up_a_followers_reserve() {
     let laden = Laden::new(721).await;
@@ -277,8 +277,8 @@ async fn leadership_goes_where_there_is_room() {
     cluster.end().await;
 }
 
-/// Where most disks of a group are full, new data is refused before it enters the log, with the reason; what needs no
-/// room goes on, and new data is taken again once there is room.
+/// If most of a group's disks are full, new data is rejected with the reason before it enters the log. Operations that need
+/// no space still work, and new data is accepted again once space is free.
 #[tokio::test(start_paused = true)]
 async fn without_room_on_most_disks_new_data_is_refused() {
     for leads in [true, false] {
@@ -331,8 +331,8 @@ async fn nodes_start_on_full_disks() {
     cluster.end().await;
 }
 
-/// A write that finds the disk full stops the node as any failed write does; the node says that it was for want of room,
-/// and goes on where it stopped once it is started again.
+/// A write to a full disk stops the node like any failed write; the node reports the lack of space, and resumes where it
+/// stopped after a restart.
 #[tokio::test(start_paused = true)]
 async fn a_write_that_finds_no_room_ends_the_node_until_it_is_started_again() {
     let (mut cluster, leader) = small(304).await;
@@ -350,8 +350,8 @@ async fn a_write_that_finds_no_room_ends_the_node_until_it_is_started_again() {
     cluster.end().await;
 }
 
-/// Whichever write or sync finds no room, of the log's or of a snapshot's, the node goes on or says that its disk was
-/// full; started again it has all that was acknowledged.
+/// Whichever log or snapshot write or sync runs out of space, the node keeps running or reports a full disk; after a restart
+/// it has all acknowledged data.
 #[tokio::test(start_paused = true)]
 async fn any_call_may_find_no_room() {
     for call in 0..crate::rounds(400, 60) {

@@ -50,7 +50,7 @@ fn tables_begun(cluster: &Cluster, node: u64) -> usize {
             *parts.entry(snapshot.to_owned()).or_default() += 1;
         }
     }
-    // The numbers rise, so the last is the one that is being made, where there are two.
+    // Numbers increase, so if there are two snapshots, the last is the one being built.
     if parts.len() < 2 { 0 } else { parts.pop_last().map_or(0, |(_, count)| count) }
 }
 
@@ -58,13 +58,13 @@ fn snapshots_sent(cluster: &Cluster, node: u64) -> u64 {
     cluster.node(node).host.transport_stats().sent.snapshots
 }
 
-/// What a copy has written goes before the leader's snapshot comes, and no copy begins before that is taken in: the
-/// disk stays within its bound, and the machine is never exchanged under a copy's feet.
+/// A local copy's data is removed before the leader's snapshot arrives, and no copy starts until that snapshot is installed:
+/// the disk stays within its bound, and the machine is never replaced during a copy.
 #[tokio::test(start_paused = true)]
 async fn a_copy_gives_way_to_the_leaders_snapshot() {
     let (cluster, leader, slow, next) = half_way_through_a_copy(183).await;
     let sent = snapshots_sent(&cluster, leader);
-    // Writes take their time, for the compactor looks at the log five times a second at most.
+    // Slow the writes down, because the compactor checks the log at most five times a second.
     cluster.nodes().into_iter().for_each(|node| cluster.rack.disk(node).set_sync_delay(20 * MS));
     let peaks = Peaks::follow(&cluster);
     write(&cluster, leader, next..next + LEFT_BEHIND).await;

@@ -1,4 +1,4 @@
-//! What openraft and pipelined replication get wrong where one is not careful, one test each.
+//! Pitfalls of openraft and pipelined replication, one test each.
 
 use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, eventually};
 use crate::journal::Journal;
@@ -45,8 +45,8 @@ async fn a_restarted_leader_is_not_a_leader() {
     cluster.settle().await;
 }
 
-/// How far the log was committed survives a restart: a node that is alone after it shows what it had shown before,
-/// but for the newest entries, and says that it has not recovered while any may be missing.
+/// The commit index survives a restart: a node that is isolated afterwards serves its previous state except for the newest
+/// entries, and reports that it has not recovered while any may be missing.
 #[tokio::test(start_paused = true)]
 async fn commit_marks_survive() {
     let mut cluster = Cluster::start(Settings::new(3, 51)).await;
@@ -71,8 +71,8 @@ async fn commit_marks_survive() {
     cluster.settle().await;
 }
 
-/// Once a replica says that it has recovered, a stale read on it does not go back behind what it showed before it
-/// crashed: not even where it had shown entries that its own disk had not synced.
+/// Once a replica reports that it has recovered, a stale read on it never returns older state than before the crash, even if
+/// it had served entries that its own disk had not synced.
 #[tokio::test(start_paused = true)]
 async fn stale_reads_do_not_go_back_across_a_restart() {
     let mut forgotten = 0;
@@ -128,7 +128,7 @@ async fn a_returning_node_does_not_raise_the_term() {
     cluster.settle().await;
 }
 
-/// A node that hears nothing from the leader, but is heard by all, does not depose it.
+/// A node that receives nothing from the leader, but can send to all nodes, does not depose the leader.
 #[tokio::test(start_paused = true)]
 async fn a_deaf_node_deposes_nobody() {
     let cluster = Cluster::start(Settings::new(3, 54)).await;
@@ -224,8 +224,8 @@ async fn an_old_answer_confirms_no_read() {
         cluster.rack.network.set_link(&host_name(from), &host_name(to), link);
     };
     let others: Vec<u64> = cluster.nodes().into_iter().filter(|&node| node != old).collect();
-    // Both have the entry at once. One's answer commits it at the old leader, which says so to the other, whose
-    // answer to the entry comes then.
+    // Both followers get the entry at once. The first one's reply commits it at the old leader, which notifies the second;
+    // the second's reply to the entry arrives after that.
     set_delay(others[0], old, 5 * SECOND);
     set_delay(others[1], old, 5 * SECOND + 200 * MS);
     let last = tokio::spawn(cluster.propose(old, cluster.fresh("last")));
@@ -301,7 +301,7 @@ async fn reads_are_linearizable_under_churn() {
     }
 }
 
-/// What a stalled follower has been sent and has not acknowledged is bounded, while the others go on.
+/// The unacknowledged data sent to a stalled follower is bounded, while the others make progress.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_follower_holds_a_window_and_no_more() {
     let settings = Settings::new(3, 57);

@@ -65,7 +65,7 @@ async fn a_lost_replica_does_not_vote() {
         assert!(asked() > before, "it asks for votes");
         assert_eq!(cluster.leaders(), []);
         assert_eq!(cluster.len(lost), 0);
-        // Even a candidate that asks no voter beforehand gets no vote: its restart begins the asking anew.
+        // Even a candidate that skips the pre-vote gets no vote: its restart starts the vote requests again.
         cluster.restart(behind).await;
         sleep(2 * ELECTION).await;
         assert_eq!(cluster.leaders(), []);
@@ -112,9 +112,9 @@ async fn a_lost_replica_acknowledges_nothing() {
     }
 }
 
-/// A replica that catches up passes by memberships in which its predecessor on the same node has a vote. It takes none
-/// of them for its own: not even with one who was left behind at the same place, with whom its predecessor would be a
-/// majority, does it found a second government.
+/// A replica that catches up replays memberships in which its predecessor on the same node is a voter. It never treats that
+/// vote as its own: it elects no second leader, even with a replica left behind at the same log position, with which its
+/// predecessor would form a majority.
 #[tokio::test(start_paused = true)]
 async fn a_successor_does_not_take_its_predecessors_vote() {
     for (seed, loss) in [(0, Loss::Wiped), (1, Loss::Dropped)] {
@@ -183,7 +183,7 @@ async fn nodes_are_wiped_under_fire() {
         for round in 0..6 {
             let node = round % 3 + 1;
             let loss = if round % 2 == 0 { Loss::Wiped } else { Loss::Dropped };
-            // Who was cut off comes back just when the other's memory is gone.
+            // The partitioned node returns just when the other has lost its state.
             let away = (round + 1) % 3 + 1;
             cluster.isolate(away);
             for _ in 0..5 {
@@ -209,8 +209,8 @@ async fn nodes_are_wiped_under_fire() {
     }
 }
 
-/// What is left of a dropping that a crash cut short is no replica: the one that is opened next begins with nothing, and
-/// the group counts it as another.
+/// The remains of a drop interrupted by a crash are not a replica: the next replica opened starts empty, and the group
+/// treats it as a different one.
 #[tokio::test(start_paused = true)]
 async fn a_dropping_cut_short_is_finished() {
     for at in 0..3 {
@@ -255,7 +255,7 @@ async fn found(
     Ok(group)
 }
 
-/// Has a command agreed on, by any leader; returns its ordinal.
+/// Commits a command through any leader; returns its ordinal.
 async fn write_to(groups: &[Group<Journal>], truth: &Arc<Truth>) -> u64 {
     let until = Instant::now() + AGREEMENT;
     for attempt in 0.. {
@@ -305,8 +305,8 @@ async fn a_group_is_made_while_the_cluster_runs() {
     cluster.end().await;
 }
 
-/// A first member whose disk is lost after its group was thought of, or in the group's first hours, is no first member
-/// any more: it is refused, and the others go on without it.
+/// An initial member that loses its disk after its group was planned, or soon after bootstrap, is no longer an initial
+/// member: it is rejected, and the others continue without it.
 #[tokio::test(start_paused = true)]
 async fn a_wiped_first_member_is_refused() {
     for founded_before in [false, true] {
@@ -355,8 +355,8 @@ async fn a_wiped_first_member_is_refused() {
     }
 }
 
-/// A node whose disk is new says so when it forms, and may go on with new replicas: it is added to the groups that knew
-/// its old disk once that one is removed.
+/// A node with a new disk reports that during bootstrap, and may continue with new replicas: it is added to the groups that
+/// knew its old disk once the old member is removed.
 #[tokio::test(start_paused = true)]
 async fn a_wiped_first_member_of_the_cluster_comes_back() {
     let (mut cluster, _, wiped, _) = led(2470).await;

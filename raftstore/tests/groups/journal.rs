@@ -13,10 +13,10 @@ use std::sync::Arc;
 const HEAD: u8 = 0;
 const WRITER: u8 = 1;
 
-/// What a record takes beside its name.
+/// A record's size excluding its name.
 const RECORD_BYTES: u64 = 1 + 8 + 8 + 4;
 
-/// See the module. A command's writer is what stands before its first `/`.
+/// See the module. A command's writer is the part before its first `/`.
 pub struct Journal {
     truth: Arc<Truth>,
     /// How many commands were applied, and the digest of their sequence.
@@ -42,7 +42,7 @@ impl Head {
     }
 }
 
-/// What changed since it was handed out.
+/// The records that changed since they were copied.
 struct Copy {
     head: bool,
     writers: BTreeSet<Vec<u8>>,
@@ -88,7 +88,7 @@ impl Journal {
     }
 }
 
-/// FNV-1a: enough to tell two runs apart.
+/// FNV-1a: sufficient to distinguish two runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest(pub u64);
 

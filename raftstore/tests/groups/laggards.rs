@@ -8,10 +8,10 @@ use raftstore::{Disk, LinkConfig, PowerLossEffect};
 use std::collections::BTreeSet;
 use tokio::time::sleep;
 
-/// How many writers there are in [`grow`], each with a record of its name in every snapshot.
+/// The number of writers in [`grow`]; every snapshot has a record with each writer's name.
 const WRITERS: u64 = 20;
 
-/// The bytes of such a name, unless a test says otherwise.
+/// The default length of such a name, in bytes.
 const NAME_BYTES: usize = 8_000;
 
 /// Lets each of many writers with long names write once.

@@ -1,10 +1,10 @@
 //! Whole Raft groups on the simulated disk and network, in virtual time.
 //!
-//! Each test runs its nodes on one thread under tokio's paused clock: a minute of elections and crashes takes a
-//! fraction of a second and repeats with its seed. Every replica runs a [`journal::Journal`], which reports to one
-//! [`truth::Truth`] a group whenever it applies or loads a command: two replicas that hold different commands at
-//! the same ordinal fail the test, whichever test it is. What clients were told is kept there too, and
-//! [`cluster::LocalCluster::check`] holds it against what was applied.
+//! Each test runs its nodes on one thread under tokio's paused clock: a minute of elections and crashes takes a fraction of
+//! a second and is reproducible from its seed. Every replica runs a [`journal::Journal`], which reports each command that it
+//! applies or loads to its group's [`truth::Truth`]: any test fails if two replicas hold different commands at the same
+//! ordinal. The replies to clients are recorded there too, and [`cluster::LocalCluster::check`] compares them with the
+//! applied commands.
 //!
 //! Rows of the scorecard that take long run a few rounds by default; `FLOTILLA_FULL_ROUNDS=1` runs them all.
 //! `FLOTILLA_SEED_OFFSET=n` adds n to every seed: other runs of the same tests.

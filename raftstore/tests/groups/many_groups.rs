@@ -62,7 +62,7 @@ async fn idle_groups_cost_their_heartbeats_and_no_more() {
     cluster.check();
 }
 
-/// What all groups write at the same time is made durable by a few syncs of each node.
+/// Concurrent writes of all groups become durable with a few syncs per node.
 #[tokio::test(start_paused = true)]
 async fn groups_share_their_syncs() {
     let cluster = started(101).await;
@@ -85,7 +85,7 @@ async fn groups_share_their_syncs() {
     cluster.check();
 }
 
-/// A node with a replica of every group crashes: every group goes on, and the node takes part in all of them again.
+/// A node with a replica of every group crashes: every group makes progress, and the node rejoins all of them.
 #[tokio::test(start_paused = true)]
 async fn all_groups_survive_the_crash_of_a_node() {
     let mut cluster = started(102).await;

@@ -68,8 +68,8 @@ pub async fn settled(cluster: &Cluster, voters: &[u64], learners: &[u64]) -> Gro
     eventually(&format!("voters {voters:?}, learners {learners:?}"), AGREEMENT, as_wanted).await
 }
 
-/// A learner catches up, by log or by snapshot, without a vote; promoted, it has one. Whatever was done already is no
-/// error when it is said again, also to a successor.
+/// A learner catches up by log or by snapshot without a vote, and gets one when promoted. Repeating a completed change is
+/// not an error, even on a new leader.
 #[tokio::test(start_paused = true)]
 async fn a_learner_catches_up_and_gets_a_vote() {
     for by_snapshot in [false, true] {
@@ -138,7 +138,7 @@ async fn refusals_have_names() {
     let answer = ask(leader, Change::Promote(4)).await;
     assert!(matches!(answer, Err(MemberError::Refused { .. })), "{answer:?}");
     let elsewhere = Member { address: address_of(5), ..cluster.member(follower) };
-    // It is found where it is, and not where it is said to be.
+    // The member is at its real address, not at the one given.
     let answer = ask(leader, Change::Add(follower, elsewhere)).await;
     assert!(matches!(answer, Err(MemberError::Refused { .. })), "{answer:?}");
     let none = cluster.group(leader).change_voters(&BTreeSet::new(), SECOND).await;
@@ -214,8 +214,8 @@ async fn changes_are_made_one_at_a_time() {
     cluster.settle().await;
 }
 
-/// A leader that is to remove itself hands over first and says who leads; the successor removes it, and a writer waits
-/// for no election.
+/// A leader asked to remove itself first transfers leadership and reports the new leader; the successor removes it, and a
+/// writer waits for no election.
 #[tokio::test(start_paused = true)]
 async fn a_leader_is_removed() {
     for seed in 0..3 {
@@ -239,7 +239,7 @@ async fn a_leader_is_removed() {
     }
 }
 
-/// A leader that is to remove itself hands over to a voter that holds its log, not to one that is far behind.
+/// A leader asked to remove itself transfers leadership to an up-to-date voter, not to one that is far behind.
 #[tokio::test(start_paused = true)]
 async fn a_removed_leader_is_followed_by_the_fullest() {
     let cluster = Cluster::start(Settings::new(3, 212)).await;
@@ -277,8 +277,8 @@ async fn the_only_voter_is_replaced() {
     cluster.settle().await;
 }
 
-/// A replica that was removed and not told disturbs no other, neither while the leader lives nor when it dies: no term
-/// rises because of it, and it is never elected.
+/// A replica that is unaware of its removal disrupts no other, whether the leader lives or dies: it never raises a term and
+/// is never elected.
 #[tokio::test(start_paused = true)]
 async fn a_removed_replica_disturbs_nobody() {
     for seed in 0..3 {
@@ -307,7 +307,7 @@ async fn a_removed_replica_disturbs_nobody() {
     }
 }
 
-/// A member that was removed, and comes back without having dropped its replica, goes on with it.
+/// A removed member that rejoins without having dropped its replica reuses it.
 #[tokio::test(start_paused = true)]
 async fn a_removed_replica_that_was_kept_goes_on() {
     let cluster = Cluster::start(Settings::new(3, 207)).await;
@@ -401,7 +401,7 @@ async fn a_change_without_a_quorum_is_never_half_made() {
     }
 }
 
-/// A learner that is killed while it catches up, by log or by snapshot, goes on from what its disk has.
+/// A learner that is killed while it catches up, by log or by snapshot, resumes from the state on its disk.
 #[tokio::test(start_paused = true)]
 async fn a_learner_may_crash_while_it_catches_up() {
     for by_snapshot in [false, true] {
@@ -437,7 +437,7 @@ async fn a_learner_may_crash_while_it_catches_up() {
     }
 }
 
-/// A member that moved to another address is reached there once it is said.
+/// A member that moved to another address is reachable once the new address is set.
 #[tokio::test(start_paused = true)]
 async fn a_member_moves() {
     let mut cluster = Cluster::start(Settings::new(3, 211)).await;
@@ -463,10 +463,10 @@ async fn a_member_moves() {
     cluster.write_all().await;
 }
 
-/// What goes on in a cluster while its members change.
+/// The activity in a cluster during membership changes.
 #[derive(Default)]
 struct Storm {
-    /// How often a change was asked for in vain.
+    /// The number of failed change requests.
     failures: u64,
 }
 
@@ -501,7 +501,7 @@ impl Storm {
             made |= answer.is_ok();
         }
         for write in writes {
-            // What is not answered by now is left open.
+            // Writes without a reply by now keep an unknown outcome.
             drop(timeout(200 * MS, write).await);
         }
         made

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 const FRAGILE: GroupId = GroupId(7);
 
-/// Where a machine breaks.
+/// The operation in which a machine panics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Breaks {
     Applying,
@@ -60,9 +60,8 @@ async fn found(cluster: &Cluster, breaks: Breaks) -> Group<Fragile> {
     group
 }
 
-/// A panic of a machine fails its group and the node, and says what it was, whether it came when a command
-/// was applied or when the machine was copied for a snapshot; and nothing that waits for the group hangs
-/// after it.
+/// A machine's panic, while applying a command or while being copied for a snapshot, fails its group and the node with the
+/// panic's message; nothing that waits for the group hangs afterwards.
 #[tokio::test(start_paused = true)]
 async fn a_panic_of_a_machine_fails_the_node() {
     let places = [

@@ -8,8 +8,8 @@ use rand::seq::IteratorRandom;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Each message takes up to 26 ms, and one write in ten breaks its connection, with what is under way on it. That
-/// is harder than losing single messages: a lost connection loses both directions and must be greeted again.
+/// Each message takes up to 26 ms, and one write in ten breaks its connection and loses the data in flight. That is harsher
+/// than losing single messages: both directions are lost, and a new handshake is needed.
 pub fn unreliable() -> LinkConfig {
     LinkConfig { delay_max: 26 * MS, reset_probability: 0.1, ..LinkConfig::default() }
 }
@@ -47,7 +47,7 @@ async fn persist_1() {
     cluster.settle().await;
 }
 
-/// Crashes roll through five replicas for five rounds; with three of them up the group goes on each time.
+/// Rolling crashes of five replicas for five rounds; with three of them up, the group makes progress each time.
 #[tokio::test(start_paused = true)]
 async fn persist_2() {
     let mut cluster = Cluster::start(Settings::new(5, 31)).await;
@@ -184,8 +184,8 @@ async fn figure8_unreliable() {
     cluster.settle().await;
 }
 
-/// Three clients write while nodes are cut off, crash and return, on a network that loses nothing: every command
-/// that was ever acknowledged stays.
+/// Three clients write while nodes are partitioned, crash and return, on a lossless network: no acknowledged command is
+/// lost.
 #[tokio::test(start_paused = true)]
 async fn reliable_churn() {
     churn(Settings::new(5, 36), LinkConfig::default()).await;

@@ -21,12 +21,12 @@ pub fn host_name(node: u64) -> String {
     format!("h{node}")
 }
 
-/// How a node ends.
+/// How a node dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Death {
     /// The process ends: unsynced bytes are lost too, and peers see their connections break.
     Abrupt,
-    /// The machine vanishes: peers hear nothing more.
+    /// The machine vanishes: peers receive nothing more.
     Silent,
 }
 
@@ -38,7 +38,7 @@ struct Fuse {
     effect: PowerLossEffect,
     /// Whose sync points count.
     counted: BTreeSet<u64>,
-    /// Who loses power.
+    /// The nodes that lose power.
     victims: BTreeSet<u64>,
     seed: u64,
 }
@@ -49,7 +49,7 @@ struct State {
     plugs: BTreeMap<u64, Arc<AtomicBool>>,
     /// Directed pairs of nodes between which bytes vanish.
     cuts: BTreeSet<(u64, u64)>,
-    /// Nodes that are cut off from all others, whatever `cuts` says.
+    /// Nodes that are partitioned from all others, regardless of `cuts`.
     isolated: BTreeSet<u64>,
     /// Nodes that vanished and have not come back.
     silent: BTreeSet<u64>,
@@ -221,7 +221,7 @@ impl Rack {
         }
     }
 
-    /// Carries out something durable on `node`, and the loss of power with it.
+    /// Executes a durable operation on `node`, along with any power loss that it triggers.
     fn through<T>(&self, node: u64, work: impl FnOnce() -> Result<T, DiskError>) -> Result<T, DiskError> {
         let Some(fuse) = self.sync_point(node) else { return work() };
         if fuse.effect == PowerLossEffect::Lost {

@@ -12,16 +12,16 @@ pub const LADEN: GroupId = GroupId(8);
 /// The bytes of each command.
 const COMMAND_BYTES: usize = 1_000;
 
-/// How many commands make a snapshot due that holds most of what is there then: while data grows, each snapshot is
-/// three times the one before it.
+/// The number of commands that triggers a snapshot holding most of the data at that time: while data grows, each snapshot is
+/// three times the previous one.
 const COMMANDS: usize = 200;
 
-/// A machine that holds so many bytes of nothing: as many as its commands had since the last "drop". Its copies are short
-/// enough to be made in one go.
+/// A machine that holds filler bytes: as many as its commands contained since the last "drop". Its copies are small enough
+/// to make in one step.
 #[derive(Default)]
 pub struct Ballast {
     bytes: usize,
-    /// What each copy has handed out.
+    /// The bytes that each copy has produced.
     copies: BTreeMap<SnapshotCopyId, usize>,
 }
 

@@ -111,8 +111,8 @@ async fn leadership_goes_where_it_is_sent() {
     cluster.settle().await;
 }
 
-/// Leadership is offered to no voter that is not heard from, however much of the log it holds; a leader that may
-/// choose takes one that is.
+/// Leadership is never offered to an unresponsive voter, however much of the log it holds; a leader that may choose picks a
+/// responsive one.
 #[tokio::test(start_paused = true)]
 async fn the_silent_are_offered_nothing() {
     for to in [None, Some(())] {
@@ -140,8 +140,8 @@ async fn the_silent_are_offered_nothing() {
     }
 }
 
-/// A successor that dies at the moment when it is to lead is not said to lead, and holds writes up for no longer than the
-/// death of a leader does.
+/// A successor that dies just as it should take over is not reported as leader, and blocks writes no longer than a leader's
+/// death does.
 #[tokio::test(start_paused = true)]
 async fn a_successor_that_dies_does_not_lead() {
     let cluster = Cluster::start(Settings::new(3, 116)).await;

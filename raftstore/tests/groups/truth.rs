@@ -1,5 +1,4 @@
-//! What really happened in a group: the one order of commands that all replicas must show, and what clients were
-//! told of theirs.
+//! A group's ground truth: the single order of commands that all replicas must show, and the replies that clients received.
 
 use crate::journal::Head;
 use bytes::Bytes;
@@ -8,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
-/// See the module. Shared by all replicas of a group, whatever crashes meanwhile.
+/// See the module. Shared by all replicas of a group, across crashes.
 #[derive(Default)]
 pub struct Truth {
     state: Mutex<State>,
@@ -16,7 +15,7 @@ pub struct Truth {
 
 #[derive(Default)]
 struct State {
-    /// What the first replica to get there applied at each ordinal.
+    /// The command at each ordinal, as applied by the first replica to reach it.
     commands: Vec<Bytes>,
     /// `heads[n]` is the head after `n` commands.
     heads: Vec<Head>,
@@ -66,8 +65,8 @@ impl Truth {
         }
     }
 
-    /// A command carried this time: no more may have passed in the group than did in the world, whatever the
-    /// wall clocks of its leaders say.
+    /// Records a command's timestamp: the group's time must not advance faster than elapsed time, regardless of its leaders'
+    /// wall clocks.
     pub fn time(&self, time_ms: u64) {
         let mut state = self.lock();
         let (birth_ms, at) = *state.birth.get_or_insert_with(|| (time_ms, Instant::now()));
@@ -90,12 +89,12 @@ impl Truth {
         self.lock().violations.push(what);
     }
 
-    /// A client is about to propose a command; its outcome is unknown until it is told otherwise.
+    /// Records that a client is about to propose a command; its outcome is unknown until a reply is recorded.
     pub fn proposed(&self, command: &Bytes) {
         assert!(self.lock().unknown.insert(command.clone()), "every command is proposed once: {command:?}");
     }
 
-    /// A client was told how its proposal ended.
+    /// Records the result that a client received for its proposal.
     pub fn told(&self, command: &Bytes, told: &Told) {
         let mut state = self.lock();
         match told {
@@ -120,7 +119,7 @@ impl Truth {
         self.lock().acknowledged.len()
     }
 
-    /// How many commands stand up to the last one that was acknowledged: what a read must see at least.
+    /// The number of commands up to the last acknowledged one: the minimum that a read must see.
     pub fn acknowledged_len(&self) -> u64 {
         self.lock().acknowledged.values().max().map_or(0, |ordinal| ordinal + 1)
     }
@@ -134,8 +133,8 @@ impl Truth {
         self.lock().commands.iter().any(|applied| applied == command)
     }
 
-    /// Panics unless all replicas agreed, every acknowledged command stands where it was said to stand, none
-    /// stands twice, and none stands that was refused without effect.
+    /// Panics unless all replicas agreed, every acknowledged command is at its reported ordinal, none appears twice, and
+    /// none appears that was rejected without effect.
     pub fn check(&self) {
         let state = self.lock();
         assert!(state.violations.is_empty(), "replicas disagree: {:#?}", state.violations);
@@ -154,7 +153,7 @@ impl Truth {
     }
 }
 
-/// Records a proposal from its start to its end, even where its client gives up.
+/// Records a proposal from start to end, even if its client cancels it.
 pub async fn recorded<F>(truth: Arc<Truth>, command: Bytes, propose: F) -> Told
 where
     F: Future<Output = Result<Bytes, ProposeError>>,

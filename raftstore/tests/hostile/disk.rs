@@ -20,7 +20,7 @@ const GROUP: GroupId = GroupId(1);
 const NODE: NodeId = NodeId(1);
 const AT: &str = "10.0.0.1:1";
 
-/// What the node was given to keep, all of it acknowledged.
+/// The commands that the node stored, all acknowledged.
 const COMMANDS: u8 = 40;
 const COMMAND_BYTES: usize = 60;
 const WRITTEN_BYTES: usize = COMMANDS as usize * COMMAND_BYTES;
@@ -44,23 +44,23 @@ fn runtime() -> Runtime {
     runtime.expect("a runtime can be had")
 }
 
-/// What a node does on a disk that another program has written.
+/// A node's behaviour on a disk that another program has modified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It leads its group, whose machine holds so many bytes.
+    /// It leads its group, whose machine holds this many bytes.
     Serves(usize),
-    /// It says why it does not start, or has stopped.
+    /// It reports why it does not start, or why it stopped.
     Refuses(String),
     /// It runs, and waits for others that it believes to be there.
     Waits,
 }
 
-/// What changes to a disk excuse.
+/// Disk changes that excuse a data loss.
 #[derive(Clone, Copy, Debug, Default)]
 struct Damage {
-    /// Something was changed under a checksum that fits: no node can tell that from what it wrote itself.
+    /// Data was changed and its checksum updated: a node cannot distinguish that from its own writes.
     sealed: bool,
-    /// The last record of the log was changed: no node can tell that from a write that was cut short.
+    /// The last log record was changed: a node cannot distinguish that from a torn write.
     last: bool,
 }
 
@@ -107,7 +107,7 @@ impl Place {
     /// Makes the checksum fit what stands there now.
     fn seal(&mut self) {
         let mut hasher = crc32fast::Hasher::new();
-        // Where the checksum stands, and what it covers beside all that follows it.
+        // The checksum's offset, and the data that it covers in addition to the bytes after it.
         let at = match (self.key, self.table.strip_prefix("snap-g")) {
             (Some(key), Some(rest)) => {
                 let numbers = rest.split(['-', 'p']).filter_map(|number| number.parse::<u64>().ok());
@@ -168,8 +168,8 @@ async fn lived() -> SimulatedDisk {
 
 /// Starts a node on the disk that `input` makes: five bytes each for a change, of which place, how and where.
 ///
-/// Nothing may panic or hang, and what the node had acknowledged must be there where it serves, unless the
-/// changes are such as it cannot tell from its own.
+/// Nothing may panic or hang, and a node that serves must have all acknowledged data, unless it cannot distinguish the
+/// changes from its own writes.
 pub fn start(input: &[u8]) -> Outcome {
     let disk = WHOLE.with(|whole| whole.duplicate());
     let mut all = places(&disk);

@@ -1,6 +1,5 @@
-//! Hostile bytes at the two doors through which bytes come in: the wire, where a peer may say anything, and
-//! the disk, where anything may stand. A node answers, refuses or stops with the reason; it never panics, and
-//! holds no more memory than it is sent.
+//! Hostile bytes on both inputs: the wire, where a peer may send anything, and the disk, which may contain anything. A node
+//! replies, rejects the input or stops with the reason; it never panics, and holds no more memory than it is sent.
 
 #[path = "../../../proto/tests/hostile/damage.rs"]
 mod damage;
@@ -17,11 +16,11 @@ use memory::Bound;
 use proptest::prelude::*;
 use std::sync::Once;
 
-/// What a node of one group takes by itself, and what it takes for each byte that it is sent or finds.
+/// The base memory use of a node with one group, and its use per byte received or read from disk.
 const BOUND: Bound = Bound { own: 8 << 20, each: 64 };
 
 fn bounded<T>(input: &[u8], work: impl FnOnce(&[u8]) -> T) -> T {
-    // What a process allocates once is none of the input's doing.
+    // Exclude the process's one-time allocations, which the input does not cause.
     static FIRST: Once = Once::new();
     FIRST.call_once(|| drop((wire::talk(&[]), disk::start(&[]))));
     BOUND.hold(input, || work(input))
@@ -51,11 +50,12 @@ fn samples_are_understood() {
     }
 }
 
-/// What a later leader says of a log that no leader can have is refused with the reason, and openraft, which would
-/// panic, never hears of it: found by damaged talk.
+/// A later leader's message that describes an impossible log is rejected with the reason and never reaches openraft, which
+/// would panic. Found by fuzzing with corrupt messages.
 #[test]
 fn impossible_logs_are_refused() {
-    // Where a sample holds the terms of its vote, of the entry before and of its entries, or of the snapshot's last.
+    // The offsets are those of a sample's terms: of its vote, of the previous entry and of its entries, or of the snapshot's
+    // last entry.
     let changed = |sample: usize, changes: &[(usize, u8)]| {
         let mut said = wire::samples().swap_remove(sample);
         changes.iter().for_each(|(at, byte)| said[*at] = *byte);
@@ -141,14 +141,14 @@ proptest! {
         bounded(&said, wire::talk);
     }
 
-    /// And one that says something sensible in which bytes were replaced, that breaks off, or that goes on.
+    /// The same for a peer that sends a valid message with bytes replaced, truncated or appended.
     #[test]
     fn damaged_talk(said in damaged(wire::samples())) {
         bounded(&said, wire::talk);
     }
 
-    /// A node on a disk that was changed behind its back says why it does not start, or starts with all that
-    /// it had acknowledged, unless the checksums were made to fit.
+    /// A node whose disk was modified externally reports why it does not start, or starts with all acknowledged data, unless
+    /// the checksums were updated to match.
     #[test]
     fn damaged_disks(changes in prop::collection::vec(any::<[u8; 5]>(), 0..4), seals in any::<bool>()) {
         let seal = if seals { 0xff } else { 0x7f };

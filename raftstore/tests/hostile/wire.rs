@@ -25,18 +25,17 @@ const PEER: NodeId = NodeId(1);
 const AT: &str = "10.0.0.2:1";
 const PEER_AT: &str = "10.0.0.1:1";
 
-/// What is spoken after the greeting, as this file knows it.
+/// The protocol version used after the handshake, as this file implements it.
 const PROTOCOL: u16 = 2;
 
 /// Longer than anything takes that is answered at all.
 const SILENCE: Duration = Duration::from_secs(2);
 const ELECTION: Duration = Duration::from_secs(10);
 
-/// The first byte of what a peer says: the lanes by their numbers, and others for bytes without a greeting.
+/// The first byte of a peer's input: a lane number, or any other value for bytes without a handshake.
 pub const LANES: std::ops::RangeInclusive<u8> = 1..=4;
 
-/// Added to a lane's number: what follows are no frames, but bytes that are said after the greeting as they
-/// are.
+/// Added to a lane's number: the following bytes are not frames, and are sent verbatim after the handshake.
 pub const RAW: u8 = 0x80;
 
 /// A frame: length, CRC of what follows it, version, kind, group, id, payload.
@@ -53,7 +52,7 @@ fn hello(lane: u8) -> Vec<u8> {
     frame(1, 0, 0, &[head, nodes, text(CLUSTER), text(PEER_AT)].concat())
 }
 
-/// What frames for the group's replica on a disk of this incarnation are addressed to.
+/// The destination of frames for the group's replica on a disk of this incarnation.
 fn mailbox(incarnation: u128) -> u64 {
     let words = [(incarnation >> 64) as u64, incarnation as u64, GROUP.0, 0];
     words.into_iter().fold(0, |hash, word| {
@@ -64,9 +63,8 @@ fn mailbox(incarnation: u128) -> u64 {
     })
 }
 
-/// What `input` has the peer say. Its first byte is the lane; what follows is frames: a kind, a byte for whom
-/// and in which stream, the payload's length in two bytes, and as much of it as there is. Or it is what it
-/// is.
+/// The bytes that the peer sends for `input`. Its first byte is the lane, followed by frames: a kind, a byte that selects
+/// recipient and stream, a two-byte payload length, and as much of the payload as is present. Other input is sent verbatim.
 fn said(input: &[u8], mailbox: u64) -> Vec<u8> {
     let Some((first, mut rest)) = input.split_first() else { return Vec::new() };
     let lane = first & !RAW;
@@ -88,8 +86,8 @@ fn said(input: &[u8], mailbox: u64) -> Vec<u8> {
     said
 }
 
-/// Has a peer say what `input` makes of it, and returns what the node answered. Nothing may panic, and the
-/// node must listen to the next.
+/// Sends the peer's bytes for `input` and returns the node's reply. Nothing may panic, and the node must accept the next
+/// connection.
 pub fn talk(input: &[u8]) -> Vec<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     panics::none_in(|| runtime.expect("a runtime can be had").block_on(converse(input)))
@@ -134,11 +132,11 @@ async fn converse(input: &[u8]) -> Vec<u8> {
     heard
 }
 
-/// Says something on a connection of its own; what is answered until nothing more comes.
+/// Sends bytes on a new connection, and returns everything received until the node falls silent.
 async fn exchange(peer: &dyn Network, say: &[u8]) -> Vec<u8> {
     let mut stream = peer.connect(AT).await.expect("the node listens");
     let mut heard = Vec::new();
-    // Where the node has enough, it closes the connection: a peer that still writes hears of that below.
+    // The node may close the connection early; a peer that is still writing sees that below.
     if let Ok(Ok(())) = timeout(SILENCE, stream.write_all(say)).await {
         drop(stream.flush().await);
     }
@@ -146,12 +144,12 @@ async fn exchange(peer: &dyn Network, say: &[u8]) -> Vec<u8> {
     heard
 }
 
-/// What peers say, one of each kind: appends, heartbeats, votes, pieces of a snapshot, calls.
+/// One peer message of each kind: appends, heartbeats, votes, snapshot chunks, calls.
 pub fn samples() -> Vec<Vec<u8>> {
     let number = |number: u64| number.to_le_bytes().to_vec();
     let log_id = |term: u64, index: u64| [number(term), number(index)].concat();
     let some = |bytes: Vec<u8>| [vec![1], bytes].concat();
-    // Of the term that the node leads: it answers, and goes on to lead.
+    // A vote of the term that the node leads: it replies and remains leader.
     let vote = [number(1), number(PEER.0), vec![1]].concat();
     // Of one that it has yet to see: it follows.
     let later = [number(1_000), number(PEER.0), vec![1]].concat();

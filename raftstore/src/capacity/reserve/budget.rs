@@ -12,7 +12,7 @@ pub(super) struct DiskBudget {
     admitted: AtomicU64,
     /// Those of them whose write has ended, in the log or not.
     settled: AtomicU64,
-    /// What `admitted` may come to; `u64::MAX` where nothing is counted.
+    /// The limit for `admitted`; `u64::MAX` if nothing is counted.
     admitted_max: AtomicU64,
     /// The same for what a follower may take out of the reserve.
     drawn_max: AtomicU64,
@@ -113,7 +113,7 @@ mod tests {
         assert!(budget.is_idle());
     }
 
-    /// What a follower draws from the reserve counts until it is written and space was measured after that.
+    /// Bytes that a follower draws from the reserve count until they are written and space has been measured again.
     #[test]
     fn the_reserve_is_not_drawn_twice() {
         let budget = DiskBudget::unlimited();

@@ -43,9 +43,9 @@ pub(super) struct SnapshotSpaceNeeds {
 pub(super) struct DiskSpacePlan {
     /// Space reserved to keep running, in addition to the snapshots.
     pub(super) reserve_bytes: u64,
-    /// What must not be taken by new data.
+    /// The space that new data must not use.
     pub(super) needed_bytes: u64,
-    /// What new data may take.
+    /// The space available for new data.
     pub(super) spare_bytes: u64,
     pub(super) ballast_bytes: u64,
     /// Whether to warn, and to free space before it runs out.
@@ -96,7 +96,7 @@ impl DiskSpacePlan {
     }
 }
 
-/// What of the device is set aside beside the next snapshot.
+/// The space reserved on the device in addition to the next snapshot.
 pub(super) fn reserve_bytes(config: &StorageConfig, space: DiskSpace) -> u64 {
     config.reserve_bytes.min((space.total / RESERVE_SHARE).max(RESERVE_BYTES_MIN))
 }
@@ -165,7 +165,7 @@ mod tests {
         assert_eq!((half_way.ballast_bytes, half_way.spare_bytes), (32 * MIB, 0));
     }
 
-    /// Of a small disk no more is set aside than it takes to go on.
+    /// A small disk reserves only as much as it needs to keep running.
     #[test]
     fn a_small_disk() {
         let space = DiskSpace { free: 20 * MIB, ballast: 0, total: 24 * MIB };

@@ -5,8 +5,8 @@
 //! the leader lets in, up to a rate of their own; an entry counts once two of the three have it. Records are chosen
 //! evenly, or always among those that are copied already: the worst that writers can do.
 //!
-//! The third node may have a slow disk of its own. It waits for its own copies and falls behind; where the leader's log
-//! has left it behind, it is sent the leader's snapshot, loads it, and goes on with the log from there.
+//! The third node may have its own slow disk. It waits for its own copies and falls behind; if the leader's log no longer
+//! covers it, it receives the leader's snapshot, loads it, and resumes from the log.
 
 use super::*;
 use crate::capacity::flow_control::LogAllowance;
@@ -14,10 +14,10 @@ use crate::capacity::flow_control::LogAllowance;
 const MIB: u64 = 1 << 20;
 const DATA: f64 = 1024.0 * MIB as f64;
 const TICK_S: f64 = 0.01;
-/// What a leader proposes ahead of what is committed.
+/// The bytes that a leader proposes ahead of the commit index.
 const IN_FLIGHT: f64 = 4.0 * MIB as f64;
 const COPY_BYTES_PER_SECOND: f64 = 256.0 * MIB as f64;
-/// What a network carries of a snapshot, and the pace at which one is loaded.
+/// The rates at which a snapshot is sent over the network and loaded.
 const SEND_BYTES_PER_SECOND: f64 = 200.0 * MIB as f64;
 const LOAD_BYTES_PER_SECOND: f64 = 200.0 * MIB as f64;
 
@@ -27,7 +27,7 @@ struct SimulatedWorkload {
     writes_mib_s: u64,
     /// Whether all that is written has to be copied again.
     worst: bool,
-    /// The third node's disk, where it has its own.
+    /// The speed of the third node's disk, if it has its own.
     slow_mib_s: Option<u64>,
 }
 
@@ -207,7 +207,7 @@ fn share_bandwidth<const N: usize>(demands: [f64; N], capacity: f64) -> [f64; N]
     shares
 }
 
-/// The same with a disk of its own for the third node, where it has one.
+/// The same, with a separate disk for the third node if it has one.
 fn share_disks(mut demands: [f64; 6], load: SimulatedWorkload) -> [f64; 6] {
     let capacity = |mib_s: u64| mib_s as f64 * MIB as f64 * TICK_S;
     let Some(slow) = load.slow_mib_s else { return share_bandwidth(demands, capacity(load.disk_mib_s)) };
@@ -281,7 +281,7 @@ fn default_snapshot_threshold(last_bytes: u64) -> u64 {
     snapshot_threshold_bytes(&RaftConfig::default(), last_bytes, DATA as u64)
 }
 
-/// The same, with room for a copy of so many eighths of the data.
+/// The same, with space for a copy of the given number of eighths of the data.
 fn due_with_room<const EIGHTHS: u64>(last_bytes: u64) -> u64 {
     let (config, data_bytes) = (RaftConfig::default(), DATA as u64);
     let room = bytes_left_under_bound(&config, last_bytes, data_bytes, data_bytes / 8 * EIGHTHS);
@@ -366,9 +366,9 @@ fn without_flow_control_there_is_no_bound() {
     assert!(outcome.peak_mib > 3 * bound_mib(), "{outcome:?}");
 }
 
-/// Why a snapshot is due while half of the data is free for its copy: with a quarter, a copy that has all writes
-/// behind it does not fit into the bound; with all of it, there are so many copies that the writers get less, on
-/// disks that do not keep up, than half leaves them.
+/// Why a snapshot is triggered while the space free for its copy is half of the data: with a quarter, a copy that must
+/// recopy all writes exceeds the bound; with all of it, copies are so frequent that writers on saturated disks get less
+/// throughput than with half.
 #[test]
 fn half_of_the_data_is_the_room_of_a_copy() {
     let worst = SimulatedWorkload { disk_mib_s: 200, writes_mib_s: 30, worst: true, slow_mib_s: None };

@@ -120,7 +120,7 @@ impl TestCluster {
     }
 }
 
-/// How often a replica's core has something to do within `time`.
+/// Counts the wakeups of a replica's core within `time`.
 async fn count_wakeups(replica: &Group<StubMachine>, time: Duration) -> u32 {
     let mut metrics = replica.inner.raft.metrics();
     drop(metrics.borrow_and_update());
@@ -139,8 +139,8 @@ async fn idle_replicas_sleep() {
     let beats = 5 * 10;
     for replica in &nodes.groups[0] {
         let (role, wakes) = (replica.status().role, count_wakeups(replica, 10 * SECOND).await);
-        // A leader wakes to send and for two answers; a follower to answer, and half as often because it is
-        // asked when it last heard.
+        // A leader wakes to send and for two replies; a follower wakes to reply, and half as often for queries of its last
+        // leader contact.
         assert!(wakes >= beats, "{role:?} woke {wakes} times during {beats} heartbeats");
         assert!(wakes <= beats * 3, "{role:?} woke {wakes} times during {beats} heartbeats");
     }
@@ -159,8 +159,8 @@ async fn heartbeats_of_all_groups_leave_together() {
     assert!(writes <= lines * 6 * 3, "{writes} writes for {heartbeats} heartbeats");
 }
 
-/// A follower that does not hear of its leader any more ticks in time: the group is led again once the lease
-/// and the longest election timeout have passed, and that timeout once more for each election that both lost.
+/// A follower that loses contact with its leader resumes ticking in time: the group has a new leader after the lease and the
+/// longest election timeout, plus that timeout again for each election that both followers lost.
 #[tokio::test(start_paused = true)]
 async fn a_silent_leader_is_replaced() {
     let nodes = TestCluster::start().await;

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Where not all of it can be had, a smaller part is tried, down to this.
+/// If the full size cannot be allocated, smaller sizes are tried, down to this minimum.
 const STEP_BYTES_MIN: u64 = 256 << 10;
 
 /// See the [module](self).
@@ -26,12 +26,12 @@ impl BallastFile {
         Self { path: root.join("ballast"), is_unsupported: AtomicBool::new(false) }
     }
 
-    /// Where it lies.
+    /// The file's path.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What it takes.
+    /// The file's allocated size.
     pub(super) fn bytes(&self) -> Result<u64, DiskError> {
         match fs::metadata(&self.path) {
             Ok(metadata) => Ok(metadata.blocks() * 512),

@@ -81,7 +81,7 @@ mod tests {
         fs::metadata(path).unwrap().permissions().mode() & 0o777
     }
 
-    /// What an earlier build left open to all is closed, whatever its depth, and a link's target is left alone.
+    /// World-accessible files left by an earlier build are restricted at any depth, and a link's target is left alone.
     #[test]
     fn what_stands_open_is_closed() {
         let folder = tempfile::tempdir().unwrap();

@@ -29,8 +29,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// How much sled is given between two syncs of its file, and what this file takes. As much of small values becomes less
-/// than one of sled's segments, so that no more of its file is ever written without a sync.
+/// The bytes written to sled between two syncs of its file, and the size of this file. Even as small values they fill less
+/// than one sled segment, so no more than that is ever written to sled's file without a sync.
 pub(super) const JOURNAL_BYTES: usize = 256 << 10;
 
 const FORMAT: [u8; 4] = *b"fjl1";
@@ -120,7 +120,7 @@ impl TableJournal {
         self.values.clear();
     }
 
-    /// What the journal of an earlier process holds, by number; `None` where there is none.
+    /// Reads the values in an earlier process's journal, by number; `None` if there is no journal.
     pub(super) fn read(path: &Path) -> Result<Option<BTreeMap<u64, Vec<u8>>>, DiskError> {
         let file = match File::open(path) {
             Ok(file) => file,
@@ -156,7 +156,7 @@ struct JournalFrame<'a> {
     value: &'a [u8],
 }
 
-/// The frame at the beginning of `bytes`, where it is whole, and what follows it.
+/// Splits off the frame at the start of `bytes`, if it is intact, and returns it with the remainder.
 fn split_frame(bytes: &[u8]) -> Option<(JournalFrame<'_>, &[u8])> {
     let (crc, covered) = bytes.split_first_chunk()?;
     let (lap, rest) = covered.split_first_chunk()?;

@@ -21,7 +21,7 @@ const SEGMENT_BYTES: usize = 2 << 20;
 /// A tree takes no more values beyond this; with overheads it stays below a quarter of a segment.
 const TREE_BYTES_MAX: usize = 480 << 10;
 
-/// What a value takes in a page beyond its own bytes, counted generously.
+/// A generous estimate of a value's overhead in a page.
 const VALUE_OVERHEAD: usize = 32;
 
 /// sled's page cache, for each open table.
@@ -176,7 +176,7 @@ impl SledTable {
         trees
     }
 
-    /// The tree that `key` belongs to, where there is one.
+    /// The tree that `key` belongs to, if any.
     fn find_tree(&self, key: u64) -> Option<u64> {
         self.tree_first_keys().into_iter().rev().find(|&first| first <= key)
     }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 struct RecordedSync {
     path: PathBuf,
     inode: u64,
-    /// What stood in the file; nothing for a folder.
+    /// The file's contents; empty for a folder.
     bytes: Vec<u8>,
 }
 
@@ -171,7 +171,7 @@ fn journals_are_synced_in_place_of_sled() {
         };
         assert_eq!(used, (0..40).map(|number| want(number).clone()).collect::<Vec<_>>());
 
-        // Closed, it has everything in sled, durably, and no journal.
+        // After closing, all data is durable in sled and no journal remains.
         drop(table);
         let syncs = witness.take_syncs();
         assert_eq!(paths(&syncs), [&db, &folder]);
@@ -180,8 +180,8 @@ fn journals_are_synced_in_place_of_sled() {
     }
 }
 
-/// What was put between two syncs and did not fit one journal is made durable in its order: nothing of the second is
-/// written before the first is synced.
+/// Writes between two syncs that overflow one journal become durable in order: the second journal is not written until the
+/// first is synced.
 #[test]
 fn journals_are_written_in_order() {
     let (folder, witness, disk) = recording_disk();
@@ -226,7 +226,7 @@ fn after_a_failed_sync_the_journal_stays() {
         assert_eq!(number, fails_at);
         witness.fail_syncs_of(None);
         witness.take_syncs();
-        // Who has not heard of it yet puts what the journals have room for, and nothing into sled.
+        // A writer that has not seen the error yet can fill the journals, but writes nothing to sled.
         while catches_up && table.put(number + 1, &[0; 20_000]).is_ok() {
             number += 1;
             sync(&*table).unwrap();
@@ -305,7 +305,7 @@ fn what_was_synced_outlives_its_process() {
     let making = witness.take_syncs();
     let path = folder.path().join("tables/t");
     let value = |number: u64| vec![number as u8; 20_000];
-    // What stood in each file when it was last synced: what a loss of power leaves at least.
+    // Each file's contents at its last sync: the minimum that survives a power loss.
     let mut durable: BTreeMap<PathBuf, Vec<u8>> = BTreeMap::new();
     let mut note = |syncs: Vec<RecordedSync>| {
         let files = syncs.into_iter().filter(|synced| !synced.bytes.is_empty());
@@ -407,7 +407,7 @@ fn sled_catches_up_beside_the_writing() {
     }
 }
 
-/// What an earlier process left of a table in the system's cache is durable before sled looks at it.
+/// Table data that an earlier process left in the page cache is synced before sled reads it.
 #[test]
 fn a_table_that_is_opened_is_synced_first() {
     let (folder, witness, disk) = recording_disk();
@@ -466,7 +466,7 @@ impl FileSyncer for BlockingSyncer {
     fn sync_all(&self, _: &File, path: &Path) -> std::io::Result<()> {
         if path.ends_with("slow/conf") {
             self.reached.send(()).map_err(std::io::Error::other)?;
-            // Given up after a while, so that the test fails where it would else hang.
+            // Times out so that the test fails instead of hanging.
             let passed = lock(&self.passed).recv_timeout(Duration::from_secs(20));
             self.overtaken.store(passed.is_ok(), Ordering::SeqCst);
         }

@@ -111,7 +111,7 @@ impl EntryLocationIndex {
         self.bytes
     }
 
-    /// The entries before and after the first hole, where there is one.
+    /// The entries before and after the first gap, if any.
     pub(crate) fn first_gap(&self) -> Option<(u64, u64)> {
         let pairs = self.runs.iter().zip(self.runs.iter().skip(1));
         pairs.map(|(run, next)| (run.last, next.first)).find(|(last, next)| last + 1 != *next)

@@ -176,8 +176,8 @@ impl LogWriteQueue {
         self.arrived.notify_one();
     }
 
-    /// Waits until something must be written, then takes everything that waits, up to about `bytes_max`
-    /// (at least one item, where there is one). `None` once the queue is closed and empty.
+    /// Waits until a write is needed, then takes all queued items, up to about `bytes_max` (at least one item, if any).
+    /// `None` once the queue is closed and empty.
     pub(crate) async fn next_batch(&self, bytes_max: usize) -> Option<Vec<QueuedWrite>> {
         loop {
             let arrived = self.arrived.notified();

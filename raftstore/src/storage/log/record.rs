@@ -36,7 +36,7 @@ const PART_HEADER: usize = 1 + 8 + 2 + 2 + 4;
 const CRC_AT: usize = PART_HEADER - 4;
 const BODY_BYTES_MAX: usize = VALUE_BYTES_MAX - PART_HEADER;
 
-/// What one operation takes beyond its payload.
+/// One operation's size excluding its payload.
 pub(crate) const OPERATION_OVERHEAD: usize = 8 + 1 + 4;
 
 /// The most bytes of operations that a record can hold: 65,535 parts.

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How much is read ahead: records that follow one another are mostly wanted together.
+/// The read-ahead size: consecutive records are usually read together.
 const READ_AHEAD_BYTES: usize = 256 << 10;
 
 /// How many old segments stay open for readers: one for lagging followers, one for restarting replicas.
@@ -46,7 +46,7 @@ pub(crate) enum RecordReadError {
 pub(crate) struct LogRecord {
     pub(crate) sequence: u64,
     pub(crate) body: Bytes,
-    /// What it takes in the table.
+    /// Its size in the table.
     pub(crate) bytes: u64,
 }
 

@@ -26,7 +26,7 @@ impl LogTailCache {
         self.entries.back()
     }
 
-    /// What the entries here take.
+    /// The total size of these entries.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }

@@ -293,7 +293,7 @@ impl LogWriter {
             bytes += part.len() as u64;
         }
         mutation::sync_log_table(&table).await?;
-        // A process that was suspended meanwhile says nothing about its disk.
+        // Time during which the process was suspended does not count as disk latency.
         let (counters, took) = (&self.shared.counters, started.elapsed().saturating_sub(pauses.paused_for()));
         counters.record_sync(took);
         if let Some((count, longest)) = self.slow_syncs.record_sync(took, Instant::now()) {

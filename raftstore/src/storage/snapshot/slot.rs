@@ -19,7 +19,7 @@ struct SlotHolders {
     copying: bool,
     /// Snapshots being received, in the order in which they began. The first holds the slot, the others wait for it.
     receiving: BTreeSet<u64>,
-    /// How many receives ever began.
+    /// The number of receives started so far.
     received: u64,
     /// Snapshots being installed into the machine.
     installing: u64,
@@ -158,8 +158,8 @@ mod tests {
         assert!(!waits(slot.acquire_for_build()));
     }
 
-    /// Of two snapshots the one that begins later is received, once the other is gone. A receiver that gives
-    /// up waiting leaves nothing behind.
+    /// Of two snapshots, the later one is received once the other is gone. A receiver that stops waiting leaves no state
+    /// behind.
     #[tokio::test]
     async fn the_later_one_is_received() {
         let slot = Arc::new(SnapshotSlot::default());

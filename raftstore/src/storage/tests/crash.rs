@@ -132,7 +132,7 @@ async fn crash_twice(disk: SimulatedDisk, at: u64, effect: PowerLossEffect) {
             disk.tables().unwrap().into_iter().filter(|name| name.starts_with("snap-")).collect();
         let wanted = storage.snapshots(G2).current().map_or(0, |snapshot| snapshot.manifest().parts);
         assert_eq!(parts.len(), wanted as usize, "{parts:?}");
-        // The storage goes on working after the crash.
+        // The storage still works after the crash.
         let mut log = storage.log(G1);
         append_synced(&mut log, entries(1, promised[0].asked..promised[0].asked + 2, 150)).await;
         promised[0].asked += 2;
@@ -161,7 +161,7 @@ fn a_torn_record_is_cut() {
                 let found = all_entries(&storage.log(G1)).await;
                 assert!(found.len() == 5 || found.len() == 9, "{} entries", found.len());
                 *cut += u64::from(found.len() == 5);
-                // What was cut does not come back, nor does it harm what is written in its place.
+                // Truncated data does not reappear or corrupt the data written in its place.
                 let mut log = storage.log(G1);
                 if found.len() == 5 {
                     append_synced(&mut log, entries(2, 5..7, 90_000)).await;

@@ -140,8 +140,8 @@ fn damage_found_while_reading_stops_the_node() {
     });
 }
 
-/// Where the mark is stale, as a crash of the machine may leave it, a damaged record is taken for one that was cut
-/// short only if it is the last; anything that follows it is proof that it was whole once.
+/// If the mark is stale, as after a machine crash, a corrupt record counts as a torn write only if it is the last; any later
+/// record proves that it was once intact.
 #[test]
 fn only_the_last_record_may_be_damaged() {
     run_on_simulated_disk(|disk| async move {

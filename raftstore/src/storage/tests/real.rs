@@ -178,9 +178,8 @@ fn flipped_bits_in_files_are_found() {
     });
 }
 
-/// A bit flipped anywhere in the journals that a killed process left is found at the start: what was acknowledged is
-/// all there, or the start says that something is lost. The last record alone cannot be told from one that was cut
-/// short, and its mark says so all the same.
+/// A bit flip anywhere in a killed process's journals is detected at startup: either all acknowledged data is present, or
+/// startup reports a loss. Only the last record is indistinguishable from a torn write, and the mark still reveals its loss.
 #[test]
 fn flipped_bits_in_journals_are_found() {
     run_on_real_disk(|folder| async move {
@@ -189,7 +188,7 @@ fn flipped_bits_in_journals_are_found() {
         for start in 0..40 {
             append_synced(&mut log, entries(1, start..start + 1, 10_000)).await;
         }
-        // What a process leaves that is killed at this moment.
+        // The files that a process would leave if it were killed now.
         let killed = TempDir::new().unwrap();
         copy(folder.path(), killed.path());
         drop(log);
@@ -398,8 +397,7 @@ fn a_foreign_directory_is_left_as_it_is() {
     });
 }
 
-/// A task that gives up writing or reading a snapshot half-way, on a worker of the runtime, does not wait there
-/// until the table is closed.
+/// A task that abandons writing or reading a snapshot halfway does not block its runtime worker until the table is closed.
 #[test]
 fn a_snapshot_that_is_given_up_blocks_no_worker() {
     let folder = TempDir::new().unwrap();
@@ -466,8 +464,8 @@ fn snapshots_on_files() {
     });
 }
 
-/// What the disk holds at any moment after an acknowledgement, with nothing closed, is enough to go on from: so a
-/// process that is killed loses nothing, and neither does one that is killed again and again.
+/// The disk's contents at any time after an acknowledgement suffice for recovery without a clean close, so a process loses
+/// nothing even if it is killed repeatedly.
 #[test]
 fn a_killed_process_loses_nothing() {
     run_on_real_disk(|folder| async move {

@@ -18,7 +18,7 @@ fn segments(disk: &SimulatedDisk) -> Vec<String> {
     disk.tables().unwrap().into_iter().filter(|name| name.starts_with("log-")).collect()
 }
 
-/// The log goes on in a new segment when one is full, and reads cross the border.
+/// The log continues in a new segment when one is full, and reads cross the boundary.
 #[test]
 fn segments_follow_each_other() {
     run_on_simulated_disk(|disk| async move {
@@ -66,8 +66,8 @@ fn the_next_segments_table_is_made_in_advance() {
     });
 }
 
-/// A table that was made in advance when the power went is an empty segment at the next start: nothing is
-/// missing because of it, the log goes on after it, and it goes when its turn comes.
+/// A table preallocated before a power loss is an empty segment at the next start: no data is missing, the log continues
+/// after it, and it is removed in its turn.
 #[test]
 fn a_table_made_in_advance_may_stay_empty() {
     run_on_simulated_disk(|disk| async move {

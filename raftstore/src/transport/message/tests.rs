@@ -58,7 +58,7 @@ fn golden_bytes() {
     assert_eq!(&request[..], [7, 2, 1, 0, 0, b'b']);
 }
 
-/// What is written is read back.
+/// Encoded messages round-trip.
 #[test]
 fn everything_comes_back() {
     let (sequence, read) = decode_append(append_bytes(&append())).unwrap();
@@ -115,8 +115,8 @@ fn everything_comes_back() {
     assert_eq!(decode_snapshot_begin(begin), Ok((leader, meta)));
 }
 
-/// What openraft would trust, and what no leader says, is refused: entries that leave a gap or whose terms fall, and a
-/// log of a later term than its leader's.
+/// Requests that no leader sends, but that openraft would trust, are rejected: entries with a gap or decreasing terms, and a
+/// log with a later term than its leader's.
 #[test]
 fn logs_out_of_order_are_refused() {
     let refused = |change: fn(&mut AppendEntriesRequest)| {

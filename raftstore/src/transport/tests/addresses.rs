@@ -3,8 +3,8 @@
 use super::*;
 use crate::transport::{HandshakeError, HandshakeRejection};
 
-/// The node at an address says which one it is, to any node of its cluster; and the one that asks loses none of its
-/// connections there.
+/// The node at an address identifies itself to any node of its cluster, and the requester keeps its existing connections to
+/// it.
 #[tokio::test(start_paused = true)]
 async fn a_node_says_who_it_is() {
     let pair = TestNodePair::simulated().await;

@@ -36,7 +36,7 @@ async fn calls_do_not_wait_for_each_other_when_simulated() {
     assert_calls_run_concurrently(TestNetworks::simulated()).await;
 }
 
-/// Where no node listens, a call fails at once and certainly had no effect.
+/// If no node listens, a call fails at once and certainly had no effect.
 #[tokio::test]
 async fn without_a_listener_nothing_happened() {
     let pair =
@@ -54,7 +54,7 @@ async fn out_of_time_depends_on_whether_it_was_sent() {
     pair.world.network().partition(&["a"], &["b"]);
     let error = call(&pair, 1, b"x", SECOND / 2).await.unwrap_err();
     assert!(matches!(error, CallError::NotDelivered(_)), "{error:?}");
-    // What is asked during an attempt to connect shares its end, so the one that hangs must be over.
+    // A call made during a connection attempt shares its result, so wait for the hanging attempt to end.
     until(|| pair.one.stats().request.connect_failures == 1).await;
     pair.world.network().heal();
     assert_eq!(call(&pair, 1, b"x", SECOND).await.unwrap(), "x");

@@ -106,7 +106,7 @@ async fn send_raw_bytes(pair: &TestNodePair, bytes: &[u8]) -> Vec<u8> {
     answer
 }
 
-/// Bytes of no protocol, an old protocol, and a frame beyond the lane's bound end the connection; the node goes on.
+/// Garbage bytes, an old protocol, and a frame over the lane's limit each close the connection; the node keeps running.
 #[tokio::test(start_paused = true)]
 async fn hostile_connections_end() {
     let pair = TestNodePair::simulated().await;
@@ -129,7 +129,7 @@ async fn hostile_connections_end() {
     send_heartbeat(&mut pair.heartbeat_client(GROUP).await).await.unwrap().unwrap();
 }
 
-/// A connection that says nothing is not kept, nor is an idle one.
+/// A connection that never sends anything is closed, and so is an idle one.
 #[tokio::test(start_paused = true)]
 async fn idle_connections_end() {
     let pair = TestNodePair::simulated().await;

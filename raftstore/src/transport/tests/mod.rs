@@ -42,7 +42,7 @@ pub(super) fn id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(1), index)
 }
 
-/// An append of one entry at `index` with so many bytes.
+/// An append of one entry of the given size at `index`.
 pub(super) fn append(index: u64, bytes: usize) -> AppendEntriesRequest {
     let payload = Payload::Normal(EntryData(Bytes::from(vec![7; bytes])));
     AppendEntriesRequest {
@@ -63,7 +63,7 @@ pub(super) struct FakeReplica {
     pub(super) gate: Arc<Semaphore>,
     /// Answers a conflict instead of success at this index.
     pub(super) conflict_at: Mutex<Option<u64>>,
-    /// Says that it has stopped.
+    /// Makes the replica report that it has stopped.
     pub(super) stopped: Mutex<bool>,
     /// The last index of each streamed append, in the order of arrival.
     pub(super) appended: watch::Sender<Vec<u64>>,
@@ -288,7 +288,7 @@ impl InboundHandler for FakeNode {
     }
 }
 
-/// Where two nodes, n1 and n2, live.
+/// The networks of two nodes, n1 and n2.
 pub(super) struct TestNetworks {
     pub(super) networks: [Arc<dyn Network>; 2],
     pub(super) simulated: Option<SimulatedNetwork>,
@@ -387,7 +387,7 @@ impl AppendRequestFeed {
     }
 }
 
-/// A snapshot of so many pieces of so many bytes.
+/// A snapshot with a given number and size of chunks.
 #[derive(Clone, Debug)]
 pub(super) struct FakeSnapshotChunks {
     pub(super) count: usize,

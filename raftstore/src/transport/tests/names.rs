@@ -55,7 +55,7 @@ async fn all_addresses_of_a_name_are_tried() {
     let answer = pair.one.call(NodeId(2), "name:1", 1, Bytes::from_static(b"x"), 5 * SECOND).await;
     assert_eq!(answer, Ok(Bytes::from_static(b"x")));
     assert!(began.elapsed() < SECOND, "{:?}: it did not wait for the first to give up", began.elapsed());
-    // The first address to answer is used; and where none does, the error says how far it came.
+    // The first address to respond is used; if none does, the error reports how far the attempt got.
     assert_eq!(pair.one.identify_peer("name:1").await, Ok(NodeId(3)));
     let nobody = pair.one.identify_peer("hole:1").await;
     let Err(HandshakeError::Unreached(why)) = nobody else { panic!("{nobody:?}") };

@@ -101,7 +101,7 @@ async fn a_partition_is_noticed_and_its_end_too() {
     assert!(healed.elapsed() <= 1_200 * MS, "{:?}", healed.elapsed());
 }
 
-/// A peer that only reads, and whose answers vanish, is given up as well.
+/// A peer that only reads, and whose replies are lost, is also disconnected.
 #[tokio::test(start_paused = true)]
 async fn a_one_way_cut_is_noticed() {
     let pair = TestNodePair::simulated().await;

@@ -1,4 +1,4 @@
-//! What is left when a transport has been shut down: nothing.
+//! A transport leaves nothing behind after shutdown.
 
 use super::*;
 

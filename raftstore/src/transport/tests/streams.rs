@@ -134,7 +134,7 @@ async fn large_appends_are_cut() {
     assert_eq!(*pair.node.replica.appended.borrow(), matched);
 }
 
-/// A request without entries, which says that everything up to `index` precedes it and what of it is committed.
+/// A request without entries that follows `index` and carries the commit index.
 fn notice(index: u64, committed: u64) -> AppendEntriesRequest {
     let (prev_log_id, leader_commit) = (Some(id(index)), Some(id(committed)));
     AppendEntriesRequest { prev_log_id, leader_commit, entries: Vec::new(), ..append(index, 0) }
@@ -264,8 +264,8 @@ async fn unknown_groups_and_stopped_replicas_back_off() {
     assert!(matches!(send_heartbeat(&mut stranger).await, Err(RPCError::Unreachable(_))));
 }
 
-/// What a stream still had to write when its receiver ended it is not written any more, and is taken for nothing else:
-/// the lane goes on to ping its peer and to end its streams.
+/// When the receiver ends a stream, its unsent frames are discarded and not mistaken for anything else: the lane still pings
+/// its peer and ends its streams.
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_was_ended_leaves_nothing_in_its_lane() {
     let (config, kind) = (TransportConfig::default(), LaneKind::Entries);
