@@ -56,7 +56,7 @@ impl ReadAfterWrite {
 /// The replies to a routed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RoutedReplies {
-    /// One for each item.
+    /// One reply per item.
     pub(crate) answers: Vec<EncodedReply>,
     /// The largest lag of a replica that answered a stale read.
     pub(crate) lag: Duration,
@@ -71,7 +71,7 @@ impl RoutedReplies {
     }
 }
 
-/// Where a batch may go, and until when.
+/// A batch's routing options and deadline.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestOptions<'a> {
     pub(crate) deadline: Instant,
@@ -83,7 +83,7 @@ pub(crate) struct RequestOptions<'a> {
     pub(crate) forward: bool,
     /// The writes that stale reads must see.
     pub(crate) after: Option<&'a ReadAfterWrite>,
-    /// Who sent the writes, where they change an audited space. The router sets it.
+    /// The author of the writes, if they change an audited space. The router sets it.
     pub(crate) author: Option<&'a WriteAuthor>,
 }
 

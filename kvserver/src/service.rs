@@ -71,22 +71,22 @@ pub trait Service: Send + Sync + 'static {
     /// All spaces, and how much each holds.
     ///
     /// # Errors
-    /// Where this node knows no map yet.
+    /// If this node has no map yet.
     fn spaces(&self) -> BoxFuture<'_, Result<SpacesJson, Error>>;
 
     /// The controller's map, as far as this node knows.
     ///
     /// # Errors
-    /// Where it knows none yet.
+    /// If this node has no map yet.
     fn cluster_map(&self) -> Result<ClusterMap, Error>;
 
-    /// Which group served which shard at an epoch, as the controller says.
+    /// Fetches from the controller which group served each shard at an epoch.
     ///
     /// # Errors
     /// [`ExecuteError`].
     fn shard_map(&self, epoch: Epoch, deadline: Instant) -> BoxFuture<'_, Result<ShardMap, ExecuteError>>;
 
-    /// Has the controller execute a change at most once; rejected unless the map is at epoch `expect`.
+    /// Submits a change to the controller, which executes it at most once, and only if the map is at epoch `expect`.
     ///
     /// # Errors
     /// [`ExecuteError`] says whether it may have been executed.
@@ -100,7 +100,7 @@ pub trait Service: Send + Sync + 'static {
     /// The moves that a change would cause, without executing it.
     ///
     /// # Errors
-    /// [`ExecuteError`], as the change itself would be refused.
+    /// The [`ExecuteError`] with which the controller would reject the change.
     fn plan(
         &self,
         expect: Option<Epoch>,
@@ -108,7 +108,7 @@ pub trait Service: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>>;
 
-    /// Makes `node` the leader of `group` and returns its term; refused where the map is not at the epoch `expect`.
+    /// Makes `node` the leader of `group` and returns its term; fails unless the map is at epoch `expect`.
     ///
     /// # Errors
     /// [`TransferError`] says whether leadership may have moved.
@@ -123,7 +123,7 @@ pub trait Service: Send + Sync + 'static {
     /// Which builds the nodes run.
     ///
     /// # Errors
-    /// Where this node knows no map yet.
+    /// If this node has no map yet.
     fn upgrade(&self, deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>>;
 
     /// The format level that all nodes can read, as far as this node knows.
@@ -132,7 +132,7 @@ pub trait Service: Send + Sync + 'static {
     /// The nodes, groups and shards, as far as this node knows.
     fn cluster(&self) -> ClusterView;
 
-    /// This node and its replicas, at a glance.
+    /// A status summary of this node and its replicas.
     fn status(&self) -> NodeStatus;
 
     /// Whether this node's voting data replicas serve, and no group lacks this node's vote.
@@ -157,7 +157,7 @@ pub trait Service: Send + Sync + 'static {
     /// The number of shards, fixed at bootstrap.
     fn shards(&self) -> u32;
 
-    /// How large keys, values and batches may be. Never change while the node runs.
+    /// The size limits of keys, values and batches; constant while the node runs.
     fn limits(&self) -> Limits;
 }
 
@@ -187,18 +187,18 @@ impl dyn Service {
     }
 }
 
-/// [`OperationBatch`] with their deadline and request id, as the node stamps and retries them.
+/// An [`OperationBatch`] with its deadline and request id, as the node stamps and retries it.
 #[derive(Clone, Debug)]
 pub struct BatchCall {
     /// Independent operations, executed in any order, each with its own reply. Never empty; a scan is always alone.
     pub operations: Vec<Operation>,
-    /// For the reads among them.
+    /// The consistency of the reads.
     pub consistency: Consistency,
     /// The deadline. The HTTP server waits only slightly longer.
     pub deadline: Instant,
     /// The request id, for responses, logs and traces on every node.
     pub request_id: u128,
-    /// Given by the caller so that the same request, sent again, takes effect once.
+    /// The caller's idempotency key, which makes a repeated request take effect once.
     pub idempotency_key: Option<IdempotencyKey>,
     /// The most bytes of values in all replies. Reads beyond it fail with `batch_too_large`, so that many small requests
     /// cannot exhaust memory.

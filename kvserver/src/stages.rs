@@ -107,7 +107,7 @@ impl Drop for StageTimings {
         let Some(StageTrace { span, ended }) = self.traced.as_deref() else { return };
         for (((stage, name), took), ended) in STAGES.iter().zip(&self.took).zip(ended) {
             let (took, began) = (took.get(), ended.get().and_then(|ended| ended.checked_sub(took.get())));
-            // What another node does has a span of its own.
+            // Forwarded work has a span of its own.
             if let Some((began, ended)) = began.zip(ended.get())
                 && took >= TRACED_MIN
                 && *stage != RequestStage::OtherNode

@@ -9,7 +9,7 @@
 //!
 //! Reads take no locks: each write names the versions that it relies on, and a shard rejects it if they have changed. A key
 //! that another transaction has locked is rejected at once and retried later, so no transaction waits while holding locks
-//! and there are no deadlocks. The last shard's decision is final; its [`machine_limit`](crate::machine) stores it until all
+//! and there are no deadlocks. The last shard's decision is final; its [state machine](crate::machine) stores it until all
 //! others have learned it.
 
 mod backoff;

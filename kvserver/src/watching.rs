@@ -9,10 +9,10 @@
 //!         └── wakes when a change is applied                                        resumes from its position
 //! ```
 //!
-//! - [`selection`](mod@selection): the watched keys; [`write_token_header`](mod@token): the positions, as callers store them.
-//! - [`news`](mod@news): the changes that a replica reports; [`registry`](mod@audience): the registered watchers;
+//! - [`selection`](mod@selection): the watched keys; [`token`](mod@token): the positions, as callers store them.
+//! - [`poll`](mod@poll): the changes that a replica reports; [`registry`](mod@registry): the registered watchers;
 //!   [`filter`](mod@filter): the union of their keys, which limits what replicas send.
-//! - [`hub`](mod@hub): polls replicas for changes; [`watcher`](mod@watcher): one watch.
+//! - [`dispatcher`](mod@dispatcher): polls replicas for changes; [`watcher`](mod@watcher): one watch.
 
 pub(crate) mod dispatcher;
 pub(crate) mod filter;

@@ -299,7 +299,7 @@ impl Run {
     fn copy_next(&mut self, which: usize, bytes_max: usize) -> bool {
         let (copy, pieces) = &mut self.copies[which];
         let step = self.machine.copy_next(*copy, bytes_max);
-        // A piece is larger than asked for where its only record is: bursts grow values to tens of thousands of
+        // A chunk exceeds the requested size only if its single record does: bursts grow values to tens of thousands of
         // bytes, and sessions of these histories take less than a thousand.
         let longest = self.model.data.iter().map(|((.., key), (value, ..))| key.len() + value.len()).max();
         let most = bytes_max.max(longest.unwrap_or(0) + 1_000);

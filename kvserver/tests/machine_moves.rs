@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const SHARDS: u32 = 2;
 
-/// How many spaces there are beside `default`; every machine has heard of them.
+/// The number of spaces besides `default`; every machine knows them.
 const SPACES: u32 = 2;
 
 /// What happens next.
@@ -646,7 +646,7 @@ fn another_source_replica_resumes_a_copy() {
     assert_eq!((world.resumed, world.serving(ShardId(0)), world.moves.len()), (1, vec![1], 0), "{copy}");
     world.end();
 
-    // A replica that was loaded meanwhile knows nothing of what changed, and says so.
+    // A replica that was loaded meanwhile has no record of the changes, and reports that.
     world.take(&Event::Move(0));
     (0..9).for_each(|_| world.take(&Event::Drive(0, 101, true)));
     world.take(&Event::RestartFollower(1));

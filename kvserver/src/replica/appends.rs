@@ -1,6 +1,6 @@
 //! Tracks in-flight writes, so that concurrent ones cannot together grow a value beyond the limit.
 //!
-//! The [`machine_limit`](crate::machine) knows no configured limit; the leader enforces it when it proposes. In-flight writes may
+//! The [state machine](crate::machine) knows no configured limit; the leader enforces it when it proposes. In-flight writes may
 //! apply in any order, so the longest current or in-flight put value plus all in-flight appends must fit. A write with an
 //! unknown outcome is no longer counted, so after a leader change or a deadline a value may exceed the limit by what is
 //! already in a log, but never the format's limit.
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(admit_all(9, &[To(10), To(10), To(2)]), [Ok(()), Ok(()), Ok(())]);
     }
 
-    /// Writes that were answered leave nothing behind.
+    /// Completed writes leave no entry in the map.
     #[test]
     fn what_is_answered_is_forgotten() {
         let mut writes = InflightKeyWrites::default();

@@ -6,7 +6,7 @@ use proto::GroupId;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// What a key takes in memory beside its own bytes and its value's.
+/// A key's memory overhead beyond its own bytes and its value's.
 const KEY_OVERHEAD_BYTES: u64 = 128;
 
 /// The replicas on this node, by group.
@@ -18,7 +18,7 @@ impl LocalReplicas {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }
 
-    /// All of them, in order.
+    /// All local replicas, in order.
     pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
@@ -28,7 +28,7 @@ impl LocalReplicas {
         self.all().into_iter().filter(|replica| replica.group.leads())
     }
 
-    /// About how much memory their keys and values take. Waits while one of them is busy.
+    /// The approximate memory use of all keys and values. Blocks while a replica is busy.
     pub(crate) fn data_bytes(&self) -> u64 {
         let taken = |replica: &Arc<Replica>| {
             let usage = replica.group.read_stale(KvMachine::usage);

@@ -13,10 +13,10 @@ use tokio::time::{Instant, timeout_at};
 /// How often a waiting write checks the log. Two checks without progress are a stall.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a handover is waited for; it goes on after that.
+/// How long to wait for a leadership transfer; the transfer continues after that.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The shortest time between two handovers by one replica: where all disks are slow, another leader is no better.
+/// The minimum interval between one replica's transfers: if all disks are slow, another leader is no better.
 const HANDOVER_INTERVAL_MIN: Duration = Duration::from_secs(30);
 
 /// See the [module](self).
@@ -26,7 +26,7 @@ pub(super) struct StallDetector {
 }
 
 impl StallDetector {
-    /// Waits for `proposals` until `deadline`; whether they ended.
+    /// Waits for `proposals` until `deadline`; returns whether they completed.
     pub(super) async fn wait_for_proposals(
         &self,
         group: &Group<KvMachine>,
@@ -62,7 +62,7 @@ impl StallDetector {
     }
 }
 
-/// The last index of a leader that has applied its whole log and hears another voter: a write that waits there has not reached the log.
+/// The last index of a fully applied leader in contact with another voter: a write that waits there has not reached the log.
 fn idle_index(status: &GroupStatus) -> Option<u64> {
     let has_successor = status.voters.iter().any(|voter| status.heard.contains(voter));
     let is_idle = status.role == RaftRole::Leader && status.applied_index == status.last_index;

@@ -25,7 +25,7 @@ const WAITER_TTL: Duration = Duration::from_millis(500);
 const WRITERS_MAX: usize = 4_096;
 const KEYS_MAX: usize = 256;
 
-/// A writer, the same for all attempts.
+/// Identifies a writer across all its attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WriterId {
     /// A write of one key, by its stamp.
@@ -48,7 +48,7 @@ impl WriterId {
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct WaitingWriters {
-    /// Whether there are any. Most of the time there are none, and a write must not take the lock to learn it.
+    /// Whether any writer waits. Usually none does, and a write must not take the lock to find out.
     any: AtomicBool,
     queue: Mutex<WaitQueue>,
 }

@@ -125,7 +125,7 @@ impl WritePauseGate {
     /// Admits writes, at once or after a pause. The caller keeps the guard until they are answered.
     ///
     /// # Errors
-    /// [`Code::Contended`] and [`Code::Timeout`]: none of them may be proposed.
+    /// [`Code::Contended`] or [`Code::Timeout`]; the caller must not propose any of the writes.
     pub(super) async fn admit_writes<'a>(
         &self,
         items: impl Iterator<Item = &'a Item<'a>>,

@@ -130,7 +130,7 @@ mod tests {
         assert!(matches!(page.decode(), Err(error) if error.code == Code::NoLeader));
     }
 
-    /// A page is made only of shares that have each shard once: one that moved meanwhile may be in none or in
+    /// A page needs each shard in exactly one partial result: a shard that moved meanwhile may be in none or in
     /// two.
     #[test]
     fn every_shard_is_covered_once() {

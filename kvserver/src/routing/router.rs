@@ -86,7 +86,7 @@ pub(crate) struct Router {
     pub(crate) slow_log: SlowLog,
     pub(crate) tracer: Tracer,
     pub(crate) traceless: NodesWithoutTracing,
-    /// Knows which spaces are audited, and the time of day for their records.
+    /// Provides the audited spaces, and the wall-clock time for their records.
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) limits: Limits,
     /// The most bytes of keys and values in a message between nodes, in either direction, and in the replies to one batch's
@@ -162,7 +162,7 @@ impl Router {
         (all.routed, all.forwarded.into_iter().filter(|sent_on| *sent_on).count())
     }
 
-    /// The author of `items`, where they change an audited space and all nodes can read one.
+    /// The author of `items`, if they change an audited space and the cluster's level supports authors.
     fn author_of(&self, items: &[Item<'_>], space: SpaceId) -> Option<Box<WriteAuthor>> {
         let audited = self.authenticator.audited_spaces().filter(|_| self.level() >= Level::AUDIT)?;
         let spaces = (&*audited, &*self.spaces.list());
@@ -201,7 +201,7 @@ impl Router {
         }
     }
 
-    /// What may be done in a space; `default` has no rules of its own.
+    /// The rules of a space; `default` has none of its own.
     pub(crate) fn space_rules(&self, space: SpaceId) -> Result<Option<SpaceRules>, Error> {
         if space == SpaceId::DEFAULT { Ok(None) } else { self.spaces.rules(space).map(Some) }
     }
@@ -346,7 +346,7 @@ impl Router {
 
     /// Whether a leader may have been replaced. One whose disk stalls cannot store its successor's vote, and never finds out.
     fn has_lost_quorum(&self, replica: &Replica) -> bool {
-        // That mutation shows only at a replaced leader.
+        // That mutation is observable only at a replaced leader.
         replica.group.lag().is_some_and(|lag| lag > self.touch_max) && !is_on(Mutation::ReadWithoutReadIndex)
     }
 
@@ -537,7 +537,7 @@ fn downgrade_error_code(answer: &mut EncodedReply) {
     }
 }
 
-/// The items that are not refused.
+/// The items that were not rejected.
 fn admitted_items<'i, 'a>(items: &[&'i Item<'a>], refusals: &[Option<Error>]) -> Vec<&'i Item<'a>> {
     let kept = items.iter().zip(refusals).filter(|(_, refusal)| refusal.is_none());
     kept.map(|(item, _)| *item).collect()

@@ -27,7 +27,7 @@ struct RouteHints {
     leaders: BTreeMap<GroupId, NodeId>,
     /// The member that last answered a request that any member can; removed when it fails.
     answering: BTreeMap<GroupId, NodeId>,
-    /// The node that was last asked as a group's leader and did not confirm it; cleared when another node names
+    /// The last node that was tried as a group's leader and did not confirm it; cleared when another node names
     /// it again.
     suspected: BTreeMap<GroupId, NodeId>,
 }
@@ -50,10 +50,10 @@ impl RoutingTable {
         self.hints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The map, as it is known here.
+    /// This node's copy of the map.
     ///
     /// # Errors
-    /// [`Code::Unavailable`] as long as none is known.
+    /// [`Code::Unavailable`] until this node has a map.
     pub(crate) fn map(&self) -> Result<Arc<ClusterMap>, Error> {
         let unknown = || {
             let why = "the node has not heard of the cluster's map yet: the cluster has not formed, or the node has not reached it";
@@ -62,12 +62,12 @@ impl RoutingTable {
         self.map.borrow().clone().ok_or_else(unknown)
     }
 
-    /// The version of the map that is known here.
+    /// The epoch of this node's copy of the map.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         self.map.borrow().as_ref().map(|map| map.shard_map.epoch)
     }
 
-    /// The group that serves a shard, as far as is known here.
+    /// The group that serves a shard, as far as this node knows.
     pub(crate) fn group_of(&self, map: &ClusterMap, shard: ShardId) -> Option<GroupId> {
         let mut learnt = self.lock();
         if let Some(&(epoch, to)) = learnt.moved.get(&shard) {
@@ -90,7 +90,7 @@ impl RoutingTable {
         moved.chain(moving).chain(owners).collect()
     }
 
-    /// Whether any shard may be moving, as far as is known here.
+    /// Whether any shard may be moving, as far as this node knows.
     pub(crate) fn is_moving(&self, map: &ClusterMap) -> bool {
         !map.moves.is_empty() || !self.lock().moved.is_empty()
     }
@@ -110,7 +110,7 @@ impl RoutingTable {
             {
                 learnt.moved.insert(shard, (epoch, to));
             }
-            // A hint sent it there and the shard is not there: the map knows better.
+            // The hinted group does not serve the shard, so fall back to the map.
             Code::WrongGroup { shard, to: None, epoch }
                 if known(&shard).is_some_and(|(known, at)| at == group && known <= epoch) =>
             {
@@ -177,7 +177,7 @@ impl RoutingTable {
         }
     }
 
-    /// Whether this node asks `node` for a group only after all others.
+    /// Whether this node tries `node` for a group only after all other members.
     pub(crate) fn is_suspected(&self, group: GroupId, node: NodeId) -> bool {
         self.lock().suspected.get(&group) == Some(&node)
     }
@@ -299,7 +299,7 @@ mod tests {
         assert!(routes.map().is_err());
     }
 
-    /// In which order three members are asked for their group, of which the map says that the first leads.
+    /// The order in which the router tries a group's three members, when the map names the first as leader.
     fn order(routes: &RoutingTable, group: GroupId) -> Vec<u64> {
         let mut map = map(1, 1, None);
         let members: BTreeMap<_, _> = [1, 2, 3].map(|node| (NodeId(node), Incarnation(1))).into();
@@ -341,7 +341,7 @@ mod tests {
         assert_eq!(order(), [1, 2, 3]);
     }
 
-    /// The member that answered last comes before those that did not, however many those are, until it does not either.
+    /// The member that answered last comes before any number of unresponsive ones, until it fails too.
     #[test]
     fn the_last_responsive_member_is_preferred() {
         let (routes, group) = (RoutingTable::new(watch::Sender::new(None).subscribe()), GroupId(1));

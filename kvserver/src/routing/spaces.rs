@@ -128,7 +128,7 @@ impl SpaceDirectory {
         Self { list, groups: Mutex::default(), last_refresh: tokio::sync::Mutex::default() }
     }
 
-    /// The list as it is known here.
+    /// This node's copy of the list of spaces.
     pub(crate) fn list(&self) -> Arc<Spaces> {
         self.list.borrow().clone()
     }
@@ -154,7 +154,7 @@ impl SpaceDirectory {
         }
     }
 
-    /// How much a space holds in all groups but `own`, as far as is known here.
+    /// A space's cached usage in all groups but `own`.
     pub(crate) fn usage_excluding(&self, own: GroupId, space: SpaceId) -> SpaceUsage {
         let mut held = SpaceUsage::default();
         let groups = self.lock();
@@ -163,7 +163,7 @@ impl SpaceDirectory {
         held
     }
 
-    /// How much each space holds in all groups, as far as is known here.
+    /// Each space's cached usage in all groups.
     pub(crate) fn total_usage(&self) -> UsageBySpace {
         let mut all = UsageBySpace::new();
         for (space, held) in self.lock().values().flat_map(|group| &group.held) {
@@ -326,7 +326,7 @@ mod tests {
         assert!(!SpaceRules::default().is_nearly_full(held(9_000)));
     }
 
-    /// What goes over the wire does not drift.
+    /// The wire format is stable.
     #[test]
     fn golden_usages() {
         let held = UsageBySpace::from([(SpaceId(2), SpaceUsage { keys: 3, bytes: 4 })]);

@@ -147,7 +147,7 @@ impl StampAllocator {
         Some(self.ticket(shard, stamp))
     }
 
-    /// Waits for a permit for `shard`, behind all who queued before the first poll.
+    /// Waits for a permit for `shard`, behind all waiters that queued before the first poll.
     pub(crate) async fn acquire_permit(&self, shard: ShardId) -> StampPermit {
         loop {
             let (client, window) = {
@@ -241,7 +241,7 @@ mod tests {
     use futures_util::poll;
     use std::collections::VecDeque;
 
-    /// The lowest open sequence follows the oldest ticket that lives.
+    /// The lowest open sequence follows the oldest live ticket.
     #[test]
     fn lowest_open_follows_the_tickets() {
         let stamps = StampAllocator::default();
@@ -256,7 +256,7 @@ mod tests {
         assert_eq!((last.stamp().sequence.0, last.stamp().lowest_open.0), (4, 4));
     }
 
-    /// Other shards count for themselves, under another client id.
+    /// Each shard has its own sequence numbers, under its own client id.
     #[test]
     fn shards_have_sessions_of_their_own() {
         let stamps = StampAllocator::default();

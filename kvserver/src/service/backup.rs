@@ -39,12 +39,12 @@ pub enum BackupOperation {
         copy: ShardCopyId,
         /// The chunk's number, from 0: the last one again, or the next.
         number: u64,
-        /// About how large, in bytes.
+        /// The approximate chunk size, in bytes.
         bytes_max: u32,
         /// Whether it must include every write acknowledged before.
         is_exact: bool,
     },
-    /// The copy is not needed any more.
+    /// Ends a copy.
     End(ShardCopyId),
     /// Pauses all writes for a bounded time; only the leader can do this.
     Hold {
@@ -60,7 +60,7 @@ pub enum BackupOperation {
 /// A replica's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum BackupReply {
-    /// The copy runs.
+    /// The copy has started.
     Begun {
         /// The approximate number of bytes to copy.
         bytes: u64,
@@ -74,7 +74,7 @@ pub enum BackupReply {
     },
     /// The copy is unknown or at another chunk: begin a new one.
     Ended,
-    /// Nothing is being written, and nothing will be until the hold ends.
+    /// No write is in flight, and writes stay paused until the hold ends.
     Held,
     /// The hold has ended.
     Released {
@@ -83,7 +83,7 @@ pub enum BackupReply {
     },
     /// The operation succeeded.
     Done,
-    /// Not here, or not now; ask again later.
+    /// The replica cannot serve the request at the moment; retry later.
     Refused(String),
 }
 
@@ -91,7 +91,7 @@ pub enum BackupReply {
 mod tests {
     use super::*;
 
-    /// What goes over the wire does not drift.
+    /// The wire format is stable.
     #[test]
     fn golden_messages() {
         let copy = ShardCopyId(3);

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write};
 
-/// What a metric's numbers mean.
+/// A metric's type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricKind {
     /// Only grows while the process lives.
@@ -67,7 +67,7 @@ impl MetricsText {
 mod tests {
     use super::*;
 
-    /// The page follows the text format, whatever stands in labels.
+    /// The page follows the text format for any label values.
     #[test]
     fn golden_page() {
         let mut page = MetricsText::default();

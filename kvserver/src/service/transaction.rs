@@ -16,7 +16,7 @@ pub const BULK_BYTES_MAX: usize = 24 << 20;
 /// A transaction: atomically executes `then` if all conditions hold, else `otherwise`.
 #[derive(Clone, Debug)]
 pub struct Transaction<S = Option<String>> {
-    /// Leases that must be alive for anything to be done.
+    /// Leases that must be alive for either branch to run.
     pub leases: Vec<LeaseId>,
     /// The conditions.
     pub conditions: Vec<(QualifiedKey<S>, KeyCondition)>,

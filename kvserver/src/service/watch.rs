@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 /// How long a watch may take to learn its shards' revisions.
 pub(crate) const WATCH_BEGIN_TIME: Duration = Duration::from_secs(5);
 
-/// The error where that time was not enough.
+/// The error for a watch that exceeds that time.
 const BEHIND: &str = "no replica has told in time what has changed since the token";
 
 /// A watch to open. It converts into the [`Operation`] that opens it.

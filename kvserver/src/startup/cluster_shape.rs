@@ -34,7 +34,7 @@ pub(crate) async fn check_or_store_shape(disk: &Arc<dyn Disk>, told: ClusterShap
 /// The stored shape, if any.
 ///
 /// # Errors
-/// [`Fatal::Storage`] where the disk fails or its cell is damaged.
+/// [`Fatal::Storage`] if the disk fails or its cell is damaged.
 pub(crate) async fn load_shape(disk: &Arc<dyn Disk>) -> Result<Option<ClusterShape>, Fatal> {
     run_disk_task(disk, |disk| disk.read_cell(CELL)?.map(|cell| parse_shape_cell(&cell)).transpose()).await
 }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
     use raftstore::SimulatedDisk;
 
-    /// The cell's layout does not drift, and nothing else passes for it.
+    /// The cell's layout is stable, and decoding rejects any other bytes.
     #[test]
     fn golden_cell() {
         let born = ClusterShape { shards: 256, groups: 3 };

@@ -57,7 +57,7 @@ impl DurableFlag {
     /// Whether the flag is set on disk.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails or the cell is damaged.
+    /// [`Fatal::Storage`] if the disk fails or the cell is damaged.
     pub(super) async fn is_set(self, disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
         run_disk_task(disk, move |disk| {
             let raised = disk.read_cell(self.cell)?.map(|cell| self.decode(&cell)).transpose()?;
@@ -69,7 +69,7 @@ impl DurableFlag {
     /// Whether the flag's cell exists.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails.
+    /// [`Fatal::Storage`] if the disk fails.
     pub(super) async fn is_stored(self, disk: &Arc<dyn Disk>) -> Result<bool, Fatal> {
         run_disk_task(disk, move |disk| Ok(disk.read_cell(self.cell)?.is_some())).await
     }
@@ -77,7 +77,7 @@ impl DurableFlag {
     /// Stores the flag.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails.
+    /// [`Fatal::Storage`] if the disk fails.
     pub(super) async fn set(self, disk: &Arc<dyn Disk>, raised: bool) -> Result<(), Fatal> {
         run_disk_task(disk, move |disk| disk.write_cell(self.cell, &self.encode(raised))).await
     }
@@ -132,7 +132,7 @@ mod tests {
         }
     }
 
-    /// The layout of a checked cell does not drift, and no other is read.
+    /// The layout of a checksummed cell is stable, and decoding rejects any other.
     #[test]
     fn golden_checked_cell() {
         let (groups, cell) = (vec![GroupId(0), GroupId(3)], [173, 61, 117, 3, 1, 2, 0, 3]);

@@ -10,8 +10,8 @@ use shardctrler::{ControllerHandle, ControllerMachine};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Meets the others and gives the controller's group its members, where it has none. A failure is the host's,
-/// which stops the node.
+/// Contacts the other initial nodes and initializes the controller group's members, unless it has some. A failure is
+/// fatal to the host, which stops the node.
 pub(crate) async fn form_cluster(
     host: Arc<Host>,
     controller: Arc<ControllerHandle>,

@@ -22,7 +22,7 @@ const SEEDS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the wait for seeds is logged.
 const SEEDS_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The pause before seeds are asked again.
+/// The delay before the node queries the seeds again.
 const SEEDS_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// How often a node asks its seeds while it has no contact with the controller's leader.
@@ -118,7 +118,7 @@ async fn wait_until_joinable(
     let began = Instant::now();
     let mut told = false;
     loop {
-        // A new disk never is the one that the map knows.
+        // A new disk is never the one in the map.
         let former = map.nodes.iter().find(|view| view.node == node && view.state != NodeState::Dead);
         let Some(former) = former else { return Ok(map) };
         let looked_for = began.elapsed();

@@ -28,7 +28,7 @@ impl KnownPeers {
     /// Loads the stored peers; `None` if the node has never seen a formed cluster.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
+    /// [`Fatal::Storage`] if the disk fails or its cell is damaged.
     pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Option<Self>, Fatal> {
         run_disk_task(disk, |disk| disk.read_cell(CELL)?.map(|cell| Self::decode(&cell)).transpose()).await
     }
@@ -36,7 +36,7 @@ impl KnownPeers {
     /// Stores the peers.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails.
+    /// [`Fatal::Storage`] if the disk fails.
     pub(crate) async fn save(&self, disk: &Arc<dyn Disk>) -> Result<(), Fatal> {
         let cell = self.encode();
         run_disk_task(disk, move |disk| disk.write_cell(CELL, &cell)).await
@@ -69,7 +69,7 @@ mod tests {
         KnownPeers { named: Epoch(7), peers: BTreeMap::from([(NodeId(2), "a:1".into())]) }
     }
 
-    /// The cell's layout does not drift, and nothing else passes for it.
+    /// The cell's layout is stable, and decoding rejects any other bytes.
     #[test]
     fn golden_cell() {
         let cell = known().encode();
@@ -85,7 +85,7 @@ mod tests {
         }
     }
 
-    /// What was saved is there again after a restart, and a new disk knows no node.
+    /// Saved peers survive a restart, and a new disk has none.
     #[tokio::test]
     async fn a_disk_remembers() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());

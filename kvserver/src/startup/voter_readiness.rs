@@ -41,7 +41,7 @@ struct VoterShortfall {
     group: GroupId,
     voters: usize,
     wanted: usize,
-    /// Whether a quorum of the voters still have their disks, so that the group can be given others.
+    /// Whether a quorum of the voters still have their disks, so that the group can add new voters.
     has_quorum: bool,
 }
 
@@ -59,7 +59,7 @@ impl VoterReadiness {
     /// Loads the state at startup; `is_new` says that no map has listed this disk before.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails or its cell is damaged.
+    /// [`Fatal::Storage`] if the disk fails or its cell is damaged.
     pub(crate) async fn load(
         of: &Arc<dyn raftstore::Disk>,
         node: NodeId,
@@ -74,7 +74,7 @@ impl VoterReadiness {
     /// else shows that it was new.
     ///
     /// # Errors
-    /// [`Fatal::Storage`] where the disk fails.
+    /// [`Fatal::Storage`] if the disk fails.
     pub(crate) async fn save(&self, to: &Arc<dyn raftstore::Disk>) -> Result<(), Fatal> {
         let waits = self.is_new && !self.is_done();
         if waits != self.is_persisted.load(Ordering::Relaxed) {
@@ -181,7 +181,7 @@ mod tests {
                 weight: 1,
                 incarnation: Incarnation(disk),
             },
-            // A node that is dead for a while has its disk still.
+            // A temporarily dead node still has its disk.
             state: if node == 9 { NodeState::Dead } else { NodeState::Up },
         };
         ClusterMap {

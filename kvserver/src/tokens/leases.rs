@@ -26,7 +26,7 @@ impl LeaseOwnerKeys {
     /// The owner of a lease that only admins may end. No token can have this name.
     pub(crate) const PROTECTED: &str = "*admins";
 
-    /// Of a cluster with so many shards.
+    /// Creates the keys for a cluster with this many shards.
     pub(crate) fn new(shards: u32) -> Self {
         Self { shards, tags: OnceLock::new() }
     }

@@ -28,10 +28,10 @@ const AUDIT: &str = "audit/";
 /// The most audit entries kept; older ones are deleted.
 const AUDIT_ENTRIES_MAX: u64 = 10_000;
 
-/// The most tokens that there are.
+/// The maximum number of tokens.
 const TOKENS_MAX: usize = 10_000;
 
-/// How much is listed at a time.
+/// The page size of scans.
 const PAGE: u32 = 1_000;
 const PAGE_BYTES: u32 = 1 << 20;
 
@@ -81,7 +81,7 @@ impl TokenStore {
         let space = Space { name: SPACE.to_owned(), ..Space::default() };
         match self.service.change(None, ControllerChange::SpaceAdd(space), deadline).await {
             Ok(_) => Ok(()),
-            // Another node was faster, or it will be tried again.
+            // Another node created it first, or a later attempt will.
             Err(error) => {
                 tracing::debug!(%error, "the space of tokens was not created here");
                 resolve().await.map(drop)
@@ -187,7 +187,7 @@ impl TokenStore {
         self.put(&name, &record, WritePrecondition::Any, deadline).await
     }
 
-    /// The record of a token as if the cluster kept it.
+    /// Builds a token's name and record without storing them.
     pub(super) fn named_record(&self, token: &Token, grant: Grant) -> (String, TokenRecord) {
         (token.name().to_owned(), self.fresh_record(token, grant, None))
     }

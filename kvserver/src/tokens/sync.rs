@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// How often all tokens are reloaded without a change event.
 const REFRESH: Duration = Duration::from_secs(600);
 
-/// The same as long as this node's own token could not be written.
+/// The reload interval while this node's own token is not stored yet.
 const REFRESH_UNWRITTEN: Duration = Duration::from_secs(60);
 
 /// The longest interval between expiry checks: the wall clock may step at any time.
@@ -30,7 +30,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for fetching the latest map from the controller.
 const CONFIRMING_TIME: Duration = Duration::from_secs(1);
 
-/// How long another node may take to bring the first token.
+/// How long another node may take to import the first token.
 const FIRST_TOKEN_TIME: Duration = Duration::from_secs(10);
 
 /// The status in the first token's audit entry.
@@ -42,7 +42,7 @@ pub(crate) struct TokenSyncTask {
     pub(crate) authenticator: Arc<Authenticator>,
     /// The first token, which an operator gave this node.
     pub(crate) first: Option<Token>,
-    /// Knows whether this node was admitted.
+    /// Reports whether the cluster has admitted this node.
     pub(crate) controller: Arc<ControllerHandle>,
 }
 
@@ -87,7 +87,7 @@ impl TokenSyncTask {
             tokio::select! {
                 () = sleep(remaining.min(EXPIRY_INTERVAL)) => {}
                 () = self.authenticator.clock_corrected() => {}
-                // The sender is the authenticator's, and outlasts this.
+                // The authenticator owns the sender, which outlives this task.
                 _ = changes.changed() => {}
             }
         }
@@ -110,7 +110,7 @@ impl TokenSyncTask {
         let mut is_written = self.try_register_tokens().await?;
         let watched = WatchTarget::Prefix(Bytes::from_static(TOKENS.as_bytes()));
         let wanted = WatchOptions { watched, values: false, token: None };
-        // Begun before the tokens are read: no change falls in between.
+        // The watch starts before the tokens are read, so it misses no change.
         let mut watch: Box<dyn Watch> =
             self.store.service.call(Request::new(SPACE, request_deadline(), 0, wanted.into())).await?;
         loop {
@@ -129,7 +129,7 @@ impl TokenSyncTask {
             let until = Instant::now() + if is_written { REFRESH } else { REFRESH_UNWRITTEN };
             tokio::select! {
                 changed = wait_for_token_change(&mut *watch, until) => changed?,
-                // The node may have been admitted. The sender is the controller's, and outlasts this.
+                // The node may have been admitted. The controller owns the sender, which outlives this task.
                 _ = map.changed(), if !is_written => {}
             }
         }

@@ -32,7 +32,7 @@ use tokio::time::Instant;
 /// How long a shard may take to prepare, while the others hold their locks.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same where the parts together exceed one log entry, or every shard has a part.
+/// The prepare timeout if the parts together exceed one log entry, or every shard has a part.
 const BULK_PREPARE_TIMEOUT: Duration = Duration::from_millis(BULK_PREPARE_MS);
 
 /// After this many failed attempts, a read-only transaction locks its keys while it reads.
@@ -386,7 +386,7 @@ impl TransactionExecution {
         let mut adds = BTreeMap::new();
         for (place, value, _) in changes.iter().filter(|(place, ..)| self.has_space_limits(place)) {
             let Some(value) = value else { continue };
-            // A key in a space that has got limits since was not read, and counts as new.
+            // A key in a space that has gained limits meanwhile was not read, and counts as new.
             let found = seen.get(place).and_then(Option::as_ref);
             let before = found.map(|found| place.key.len() + found.value.len());
             let more = (place.key.len() + value.len()).saturating_sub(before.unwrap_or(0));

@@ -13,11 +13,11 @@ use proto::request::{NumberClaim, ScannedRange, TransactionDependencies};
 use proto::{Code, Error, ExtendedReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId, WritePrecondition};
 use std::collections::BTreeMap;
 
-/// What a range guard takes in a log entry beside its key, with its shard's part, rounded up.
+/// A range guard's size in a log entry, including its shard's part but not its key, rounded up.
 const RANGE_GUARD_BYTES: usize = 32;
 
 impl TransactionCoordinator {
-    /// `id` maps the names of the spaces in `reliance`.
+    /// Commits a transaction with range and sequence conditions. `id` resolves the space names in `reliance`.
     pub(crate) async fn commit_extended(
         &self,
         transaction: Transaction<SpaceId>,

@@ -1,8 +1,8 @@
 //! Polls replicas for the changes watched on this node, with one reader task per group for any number of watchers.
 //!
-//! A local replica is read whenever it applies something. Without one, the hub long-polls a member on another node. Any
+//! It reads a local replica whenever that applies something. Without one, it long-polls a member on another node. Any
 //! replica in contact with its leader will do: all report the same changes at the same revisions, some a little later. One
-//! that is catching up or partitioned is skipped. The router's [`RoutingTable`] remember which member answers, across watches.
+//! that is catching up or partitioned is skipped. The router's [`RoutingTable`] remembers which member answers, across watches.
 
 use crate::machine::KvMachine;
 use crate::replica::Replica;
@@ -42,7 +42,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The longest idle poll, after which the replica is polled again, or another one if it is partitioned.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The same while a watcher waits for the shards' revisions.
+/// The longest poll while a watcher waits for the shards' revisions.
 const JOIN_WAIT: Duration = Duration::from_millis(10);
 
 /// How long a remote poll continues once there are new queries.
@@ -110,7 +110,7 @@ impl WatchDispatcher {
         self.router.check_read_allowed(selection.space)
     }
 
-    /// Whether changes of `shards` reach this node: each group has a replica here that is well in touch with its leader, or another
+    /// Whether changes of `shards` reach this node: each group has a local replica in recent contact with its leader, or another
     /// node has answered for it after `since`.
     pub(super) fn is_current(&self, shards: &[ShardId], since: Instant) -> bool {
         // Well before the replica is skipped, so that a caller's timeout starts early.
@@ -240,7 +240,7 @@ impl WatchDispatcher {
                     let asked = tokio::select! {
                         is_answered = self.poll_remote(group, questions, &wanted, wait) => Some(is_answered),
                         () = wait_for_new_queries(&mut asks), if !is_urgent => None,
-                        // After an election the node that is asked may be the former leader, which hangs.
+                        // After an election the polled node may be the former leader, which hangs.
                         () = wait_for_current_replica(&self.router, group) => None,
                     };
                     was_given_up = asked.is_none();
@@ -372,7 +372,7 @@ impl WatchDispatcher {
 /// Waits for new queries, and then a little longer to batch them: another node keeps working on each poll until it has
 /// changes, even on one that was cancelled here.
 async fn wait_for_new_queries(asks: &mut watch::Receiver<()>) {
-    // The sender is the hub's own, which outlives its readers.
+    // The dispatcher owns the sender, which outlives its reader tasks.
     if asks.changed().await.is_ok() {
         sleep(QUERY_BATCH_DELAY).await;
     }

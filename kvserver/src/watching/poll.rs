@@ -23,7 +23,7 @@ pub(crate) struct ShardWatchCursor {
     pub(crate) shard: ShardId,
     /// Everything up to this revision is known; `None` means from now on.
     pub(crate) after: Option<Revision>,
-    /// Whether values are asked for.
+    /// Whether to include values.
     pub(crate) values: bool,
 }
 
@@ -298,7 +298,7 @@ pub(crate) mod tests {
         );
     }
 
-    /// The bytes of the watch messages do not drift.
+    /// The wire format of the watch messages is stable.
     #[test]
     fn golden_messages() {
         let question = WatchPollRequest { group: GroupId(4), cursors: vec![cursor(2, 7)], wait_ms: 9 };

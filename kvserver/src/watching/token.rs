@@ -121,7 +121,7 @@ mod tests {
         WatchSelection { space: SpaceId(space), watched, values: false }
     }
 
-    /// The layout does not drift, and a token of another watch is refused.
+    /// The layout is stable, and decoding rejects a token of another watch.
     #[test]
     fn golden_token() {
         let jobs = selection(0, WatchTarget::Prefix(Bytes::from_static(b"{jobs}/")));
@@ -141,7 +141,7 @@ mod tests {
             ResumeTokenCodec { cluster: "work", ..tokens }.decode(token.as_bytes(), &[ShardId(7)]).is_err()
         );
         assert!(tokens.decode(token.as_bytes(), &[ShardId(7), ShardId(8)]).is_err());
-        // How much is told does not matter.
+        // A token is valid with or without values.
         let values = WatchSelection { values: true, ..jobs.clone() };
         assert!(
             ResumeTokenCodec { cluster: "home", selection: &values }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     proptest! {
-        /// Any positions come back, and any changed character is noticed.
+        /// Any positions round-trip, and decoding detects any changed character.
         #[test]
         fn round_trip(revisions in prop::collection::vec(any::<u64>(), 1..40), at in any::<prop::sample::Index>()) {
             let all = selection(3, WatchTarget::Prefix(Bytes::new()));
@@ -167,7 +167,7 @@ mod tests {
             prop_assert!(tokens.decode(&damaged, &shards).is_err());
         }
 
-        /// Hostile text is refused, never a panic.
+        /// Decoding rejects arbitrary text without a panic.
         #[test]
         fn any_text(text in prop::collection::vec(any::<u8>(), 0..60)) {
             let all = selection(3, WatchTarget::Prefix(Bytes::new()));

@@ -1,6 +1,6 @@
 //! One watch: changes in revision order, without gaps or duplicates.
 //!
-//! Owns the delivered position in each shard. The hub drops a watcher that reads too slowly, and it resumes here from its
+//! Owns the delivered position in each shard. The dispatcher drops a watcher that reads too slowly, and it resumes here from its
 //! position. The caller notices only if the missing changes have been compacted by then.
 
 use crate::service::{FreshnessCheck, KeyChange, Watch, WatchNotification};

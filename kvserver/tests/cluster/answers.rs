@@ -21,7 +21,7 @@ async fn a_partitioned_leader_reports_accurate_outcomes() {
     for round in 0..3 {
         let leader = fleet.leader(1).await;
         let key = |node: u64, number: usize| format!("r{round}-n{node}-{number}");
-        // Under way while the cut comes: some arrive before it, some after it, some in between.
+        // These writes race with the partition: some arrive before it, some during it, some after it.
         let before = (0..40).map(|number| {
             let (key, door) = (key(leader, number), fleet.door(leader).clone());
             async move {

@@ -102,7 +102,7 @@ async fn a_failed_disk_stops_its_node() {
         fleet.disks[&failing].fail_sync(0, DiskFault::Failed);
         assert!(writer.put("after", "v").await.is_done());
         let why = timeout(PATIENCE, fleet.node(failing).failed()).await.unwrap();
-        // The first to notice says so: the log's writer, or the group that waits for it.
+        // Either the log writer or the group that waits for it reports the error first.
         assert!(why.contains("input/output error"), "{why}");
         for key in ["before", "after"] {
             assert_eq!(writer.value(key).await.unwrap(), "v", "{key}");

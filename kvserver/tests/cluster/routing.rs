@@ -30,7 +30,7 @@ fn owner(map: &Value, shard: u32) -> u64 {
     run.unwrap()[2].as_u64().unwrap()
 }
 
-/// Begins a move of `shard`, and waits until the map of the node that was asked says that it has ended.
+/// Begins a move of `shard`, and waits until the contacted node's map shows that it has ended.
 async fn move_shard(door: &Door, shard: u32, to: u64) {
     let path = format!("/v1/cluster/shards/{shard}/move");
     let started = door.ask(Method::POST, &path, &[], format!("{{\"to\":{to}}}")).await;

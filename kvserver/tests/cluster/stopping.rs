@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// The metrics line that counts in-flight requests.
 const IN_FLIGHT: &str = "flotilla_http_requests_in_flight ";
 
-/// Elections that take so long that a gap in service tells whether there was one.
+/// Makes elections so slow that each one shows as a gap in service.
 fn slow_elections() -> Settings {
     let raft = RaftConfig {
         heartbeat_interval_ms: 200,
@@ -43,7 +43,7 @@ async fn a_leader_leaves_unnoticed() {
             }
         }
     });
-    // Asked of the leader's node all the while; it may close a connection between two requests, never answer with
+    // Clients query the leader's node throughout; it may close a connection between two requests, but never answer with
     // an error.
     let asked: Vec<_> = (0..4)
         .map(|number| {

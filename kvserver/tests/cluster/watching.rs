@@ -169,7 +169,7 @@ async fn events_go_on_where_they_stopped() {
         assert_eq!(answer.status, status, "{query}: {}", answer.text());
     }
     assert_eq!(first.get("/v1/spaces/nowhere/watch?wait=0").await.status, 404);
-    // Whoever has no time to wait hears what has changed since all the same, up to where the asked node is.
+    // A poll with `wait=0` still returns the changes since its token, as far as the polled node has applied them.
     let token = first.get("/v1/watch?wait=0").await.json()["token"].as_str().unwrap().to_owned();
     reach(&first, "late", &second.put("late", "x").await).await;
     let heard = first.get(&format!("/v1/watch?wait=0&from={token}")).await.json();

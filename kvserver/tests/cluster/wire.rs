@@ -99,7 +99,7 @@ async fn hostile_batches_are_refused() {
     assert_eq!(codes, expected.map(|code| (code, FailureOutcome::None)));
 }
 
-/// A batch whose time has passed by the time it is proposed has had no effect, and says so.
+/// A batch whose deadline passes before it is proposed has no effect, and its reply reports that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_without_time_has_no_effect() {
     let fleet = Fleet::start(Settings::default()).await;

@@ -212,7 +212,7 @@ pub fn ask(said: &[u8]) -> Vec<u8> {
 
 async fn exchange(caller: &dyn Network, said: &[u8]) -> Vec<u8> {
     let mut stream = caller.connect(AT).await.expect("the front end listens");
-    // A client that has heard enough closes; what was answered before is read below.
+    // The server may close before the write ends; the code below reads any earlier response.
     if let Ok(Ok(())) = timeout(SILENCE, stream.write_all(said)).await {
         drop(stream.flush().await);
     }

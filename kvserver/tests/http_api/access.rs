@@ -116,8 +116,8 @@ async fn every_route_needs_a_token() {
     assert_eq!(stand.fake.calls(), 0);
 }
 
-/// With a token for other keys and services every route is closed but those that tell where keys are, and leases: each is
-/// its token's own.
+/// A token for other keys and services is rejected on every route except those for key locations and leases: each lease
+/// belongs to its token.
 #[tokio::test]
 async fn a_narrow_token_opens_nothing_else() {
     let stand = Stand::asking(authenticator()).await;

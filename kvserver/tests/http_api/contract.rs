@@ -59,7 +59,7 @@ fn note(document: &Value, served: &mut Served, line: &str, answer: &Answer) {
     note_at(document, served, (line, route(path)), answer);
 }
 
-/// The same where it is known which path of the document was asked for.
+/// The same, for a request whose path in the document is known.
 fn note_at(document: &Value, served: &mut Served, (line, path): (&str, String), answer: &Answer) {
     let (method, _) = line.split_once(' ').unwrap();
     let method = method.to_lowercase();
@@ -522,7 +522,7 @@ async fn histograms() {
     node.shutdown(Duration::from_secs(5)).await.unwrap();
 }
 
-/// Two calls with curl's own ways: a file put with `-T`, asked for first because it is large, and read back.
+/// Two calls with curl's defaults: a large file uploaded with `-T`, which sends `Expect: 100-continue`, and read back.
 #[tokio::test]
 async fn curl() {
     let stand = Stand::new().await;

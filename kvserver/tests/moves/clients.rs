@@ -27,7 +27,7 @@ const PACE: Duration = Duration::from_millis(4);
 /// Who reads everything once more at the end, as the history has it.
 const LAST_READER: u64 = u64::MAX;
 
-/// The nodes that can be asked.
+/// The nodes that clients may contact.
 pub(crate) type Doors = Arc<Mutex<BTreeMap<u64, Door>>>;
 
 /// What was acknowledged, by key.
@@ -59,7 +59,7 @@ async fn insist(doors: &Doors, method: &Method, path: &str, headers: &[(&str, &s
                 assert!(answer.status >= 500 || answer.status == 429, "{path}: {answer:?}");
                 assert_eq!(answer.json()["retryable"], true, "{path}: {answer:?}");
             }
-            // It died, or no node heard it.
+            // The node died, or the request reached no node.
             Ok(Err(_)) | Err(_) => {}
         }
         sleep(PACE).await;

@@ -14,7 +14,7 @@ async fn create(fleet: &Fleet) {
 }
 
 /// Clients append in a space while one of its shards moves, there and back, and the destination's leader dies half-way:
-/// every append takes effect once, whoever serves the shard. The same keys in `default` are others, and stay absent.
+/// every append takes effect once, whichever group serves the shard. The same keys in `default` are separate, and stay absent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_space_moves_with_its_shards() {
     let mut world = World::start_at(Settings::groups(GROUPS), 1300, ROOT, create).await;

@@ -35,7 +35,7 @@ pub(crate) struct Faults {
     pub(crate) snapshots: bool,
 }
 
-/// Clerks that go on until they are told to stop.
+/// Clerks that run until the test stops them.
 struct Clerks {
     stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,

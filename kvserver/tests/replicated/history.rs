@@ -53,7 +53,7 @@ impl History {
         self.answers.load(Ordering::Relaxed)
     }
 
-    /// The keys that were asked for.
+    /// The requested keys.
     pub(crate) fn keys(&self) -> BTreeSet<String> {
         let history = self.recorder.history();
         let keys = history.calls().into_iter().filter_map(|call| call.operation.key());

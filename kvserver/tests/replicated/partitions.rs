@@ -5,7 +5,7 @@ use crate::faults::{Faults, survive};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// For how long a minority's clients are watched while they are told nothing.
+/// How long the test checks that a minority's clients get no reply.
 const BLOCKED: Duration = Duration::from_secs(1);
 
 /// Within how long after healing they are answered.

@@ -98,7 +98,7 @@ async fn shutdown() {
 }
 
 /// RestartSubmit: submissions from before a crash of all replicas and those from after it are not confused:
-/// each that is answered is told of its own. Thirty rounds in full, five by default.
+/// each reply belongs to its own submission. Thirty rounds in full, five by default.
 #[tokio::test(start_paused = true)]
 async fn restart_submit() {
     examine(RaftConfig::default(), 5, async |replicas| {

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 /// How many groups there are at least and at most while they come and go.
 const GROUPS: std::ops::RangeInclusive<usize> = 1..=5;
 
-/// Clerks that go on until they are told to stop.
+/// Clerks that run until the test stops them.
 pub(crate) struct Clerks {
     stop: Arc<AtomicBool>,
     tasks: JoinSet<()>,

@@ -136,7 +136,7 @@ impl Clerk {
     }
 }
 
-/// The key's version that an answer tells.
+/// The key's version in a reply.
 fn version(answer: &Answer) -> u64 {
     let version = answer.header("flotilla-version").unwrap_or_else(|| panic!("{answer:?}"));
     version.parse().unwrap_or_else(|_| panic!("{answer:?}"))

@@ -1,12 +1,12 @@
 //! The clerks' history, and whether it is linearizable.
 //!
 //! Two judges look at every history: the checker, which searches for an order and knows nothing of this service; and
-//! this module, which needs no search. Every answer tells the key's version, and no key is ever deleted: so versions
+//! this module, which needs no search. Every reply carries the key's version, and no key is ever deleted: so versions
 //! put the writes of a key in order, and a history is linearizable if and only if
 //!
 //! - the writes of a key have the versions 1, 2, 3 …: each took effect once, and nothing else did;
 //! - a read shows the value that the writes up to its version make;
-//! - whatever was answered before something else was asked stands before it in that order.
+//! - an operation that completed before another began precedes it in that order.
 
 use crate::request::{Seen, What};
 use checker::{Limits, Recorder, Ticket, Verdict};
@@ -80,7 +80,7 @@ impl History {
         self.lock().entry(key).or_default().push(event);
     }
 
-    /// The keys that were asked for.
+    /// The requested keys.
     pub(crate) fn keys(&self) -> Vec<String> {
         self.lock().keys().cloned().collect()
     }

@@ -72,8 +72,8 @@ impl Map {
         .await
     }
 
-    /// The map once no shard moves are pending or under way, and all that leave are gone, as far as every
-    /// node knows that runs and is not cut off.
+    /// The map once no shard moves are pending or in progress and all departures are complete, according to every
+    /// running node that is not partitioned.
     pub(crate) async fn settled(cluster: &Cluster) -> Self {
         let until = Instant::now() + SETTLED_PATIENCE;
         loop {

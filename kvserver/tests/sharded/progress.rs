@@ -18,7 +18,7 @@ const READS: u64 = 100;
 /// The pause between two reads of one reader.
 const PACE: Duration = Duration::from_millis(20);
 
-/// UnaffectedShards: a group is told to leave while its nodes are dead, so its shards cannot move; the other's are
+/// UnaffectedShards: the test removes a group while its nodes are dead, so its shards cannot move; the other's are
 /// read and written all the while. Once the nodes are back, its shards arrive with all that they held.
 #[tokio::test(flavor = "multi_thread")]
 async fn unaffected_shards() {

@@ -38,7 +38,7 @@ pub(crate) async fn append_all(clerk: &mut Clerk, keys: &[String]) {
     }
 }
 
-/// Which of the keys are read within [`READ_TIME`], asked for all at once.
+/// The keys that can be read within [`READ_TIME`], all requested at once.
 pub(crate) async fn readable(cluster: &Arc<Cluster>, keys: &[String]) -> BTreeSet<String> {
     let reads = keys.iter().map(async |key| {
         let read = cluster.clerk().get_within(key, READ_TIME).await;
@@ -76,7 +76,7 @@ async fn said_by(cluster: &Cluster, group: u64, operations: &[Operation<'_>]) ->
         items: items.collect(),
     };
     let body = [&group.to_le_bytes()[..], &proto::encode(&batch)].concat();
-    // The leader may have handed that over before it was asked.
+    // Leadership may move before the request arrives.
     eventually("the group's leader answers", async || {
         let reply =
             cluster.ask_as_peer(cluster.leader(group).await, BATCH_SERVICE, body.clone()).await.unwrap();

@@ -16,10 +16,10 @@ pub(crate) const FORMAT: u64 = 2;
 /// A parsed configuration of any format.
 #[derive(Debug)]
 pub(crate) struct ConfigDocument {
-    /// Has the path of each check, and the single addresses of `trusts`.
+    /// Holds the path of each check, and the single addresses of `trusts`.
     pub(crate) config: Config,
     pub(crate) trusts: Vec<TrustedRange>,
-    /// By the name of their pool.
+    /// The health checks, by pool name.
     pub(crate) checks: BTreeMap<String, HealthCheck>,
     /// A field that needs format 2, if there is one.
     pub(crate) format_2_field: Option<String>,
@@ -54,7 +54,7 @@ impl ConfigDocument {
 }
 
 impl Config {
-    /// The document that `json` is, or what is wrong with it.
+    /// Parses and validates `json`.
     ///
     /// # Errors
     /// The field, and what it must be. A range in `trusts` and an object in `check` are errors here, because this struct would lose

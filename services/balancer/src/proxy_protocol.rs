@@ -4,7 +4,7 @@
 use crate::config::ProxyProtocol;
 use std::net::{IpAddr, SocketAddr};
 
-/// What a connection begins with in version 2.
+/// The signature that starts a version 2 header.
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 
 /// Version 2 with the PROXY command.

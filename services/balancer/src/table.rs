@@ -169,7 +169,7 @@ fn registry_backends(
 }
 
 impl Pool {
-    /// Whether these are its members.
+    /// Whether the pool has exactly these backends and weights.
     fn has_members(&self, members: &[WeightedBackend]) -> bool {
         let of = |member: &WeightedBackend| (Arc::as_ptr(&member.backend), member.weight);
         self.members.iter().map(of).eq(members.iter().map(of))
@@ -306,7 +306,7 @@ mod tests {
         assert_eq!(rest.iter().filter(|rests| **rests).count(), 1);
         let why = pool.choose(0, &[other]).unwrap_err();
         assert!(why.ends_with("; last requests: 1 answered 503 Service Unavailable"), "{why}");
-        // What is known of programs stays when the configuration changes.
+        // Backend state survives a configuration change.
         let config = ConfigDocument::read(json.as_bytes()).unwrap();
         let next = RoutingTable::new(2, &config, &table, |_| Vec::new());
         let same = next.pools["web"].members.iter().map(|member| member.backend.is_ejected());

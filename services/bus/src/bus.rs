@@ -250,7 +250,7 @@ impl Bus {
         self.link_changes.send_modify(|told| *told += 1);
     }
 
-    /// A silent node gets no messages of a group that has a member elsewhere: they would wait until it wakes.
+    /// Marks a node as silent or not. Consumer groups prefer members elsewhere, because messages would wait for the node.
     pub(crate) fn set_silent(&self, node: NodeId, is_silent: bool) {
         let silent = &mut self.state.lock().silent;
         if is_silent {

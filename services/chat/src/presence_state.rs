@@ -14,7 +14,7 @@ use tokio::time::timeout;
 /// How long a connection waits for the cluster to confirm its name.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the presence task last read of a connection's name.
+/// The status of a connection's name, as the presence task last read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NameStatus {
     Unconfirmed,

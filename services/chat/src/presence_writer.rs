@@ -15,14 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The people of a node leave when it has not renewed its lease for this long.
+/// The lease's TTL: a node's users expire if the node does not renew it within this time.
 const LEASE_TTL: Duration = Duration::from_secs(10);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The delay after the cluster did not answer.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// The most people whose keys are written at a time.
+/// The most users whose keys the task writes concurrently.
 const CONCURRENCY_MAX: usize = 32;
 
 /// Writes the keys of one person, who may have several connections at this node.

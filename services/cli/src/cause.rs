@@ -14,7 +14,7 @@ use std::fmt;
 pub struct RequestFailureCause {
     /// The reason, for people.
     pub why: String,
-    /// What helps, if a retry does not.
+    /// Advice for the user, if a retry would not help.
     #[serde(skip)]
     pub remedy: Option<ConnectionAdvice>,
 }

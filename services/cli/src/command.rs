@@ -23,7 +23,7 @@ pub enum Group {
     Services,
     /// Commands that run programs on workers.
     Jobs,
-    /// Commands that measure.
+    /// Commands that measure performance.
     Benchmarks,
 }
 

@@ -15,7 +15,7 @@ pub enum Failure {
     /// The command line, the environment or the configuration file is wrong; nothing was started.
     #[error("{0}")]
     Usage(String),
-    /// Without effect, or incomplete; the message says what to do.
+    /// The command had no effect or is incomplete; the message says what to do.
     #[error("{0}")]
     Failed(String),
     /// The key does not exist.

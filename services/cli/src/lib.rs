@@ -1,4 +1,4 @@
-//! What the commands of the `flotilla` binary and of its services share.
+//! Shared code for the commands of the `flotilla` binary and of its services.
 //!
 //! A command is a clap struct and an async function, joined in a [`CliCommand`]. The binary parses the command line, loads the
 //! [`credentials`], runs the function, and turns its [`Failure`] into a message and an exit code. The function connects through

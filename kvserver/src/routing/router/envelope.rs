@@ -22,7 +22,7 @@ pub(crate) const SPACE_BATCH_SERVICE: u8 = 19;
 /// For batches that change an audited space.
 pub(crate) const AUTHORED_BATCH_SERVICE: u8 = 27;
 
-/// For any of these as a part of a trace.
+/// Wraps any of the above with a trace context.
 pub(crate) const TRACED_SERVICE: u8 = 24;
 
 /// The version of the layout with a trace.
@@ -88,7 +88,7 @@ pub(super) fn encode(
     (service, message.into())
 }
 
-/// A message of `service` as one of [`TRACED_SERVICE`].
+/// Wraps a message of `service` in one of [`TRACED_SERVICE`].
 pub(super) fn with_trace(context: &TraceContext, service: u8, message: &[u8]) -> Bytes {
     let (parent, state) = (context.to_string(), context.state.as_str());
     assert_eq!(parent.len(), TRACEPARENT_BYTES, "a context has one length");
@@ -107,7 +107,7 @@ mod tests {
     const GROUP: GroupId = GroupId(258);
     const GROUP_AND_BATCH: &[u8] = b"\x02\x01\0\0\0\0\0\0x";
 
-    /// The four layouts do not drift, and a message that ends before its batch is refused.
+    /// The four layouts are stable, and decoding rejects a message that ends before its batch.
     #[test]
     fn golden_envelopes() {
         let author = WriteAuthor { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };

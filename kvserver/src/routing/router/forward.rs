@@ -27,7 +27,7 @@ const NODES_TRIED_MAX: usize = 5;
 
 impl Router {
     /// Forwards items to their group's leader: first to `first`, the last known one, then after a redirect to the named
-    /// leader or to other members. No node is asked twice.
+    /// leader or to other members. Tries each node at most once.
     pub(super) async fn forward_to_leader(
         &self,
         map: &ClusterMap,
@@ -294,7 +294,7 @@ mod tests {
         assert!(message.len() + 64 <= FRAME_RESERVED_BYTES);
     }
 
-    /// Only what a quorum has confirmed shows that a node leads; one that was silent is not remembered as a leader.
+    /// Only a reply confirmed by a quorum proves leadership; the router does not cache an unresponsive node as leader.
     #[test]
     fn leaders_are_known_by_their_answers() {
         let read = Item { stamp: None, operation: Operation::Get { key: b"key" } };

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use proto::{ClusterMap, Code, Error, Item, Operation};
 use std::time::Duration;
 
-/// The most records of one page of a scan, whatever its caller wants.
+/// The most records in one page of a scan, regardless of the requested limit.
 const PAGE_RECORDS_MAX: usize = 16 << 10;
 
 impl Router {

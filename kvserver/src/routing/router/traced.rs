@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use traces::Span;
 
-/// For how long a node is sent no traces after it has refused one: it may come back with another build.
+/// How long to omit traces for a node that has rejected one: it may restart with another build.
 const TRACE_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The nodes that reject traces, and until when that is assumed.

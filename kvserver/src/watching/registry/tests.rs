@@ -203,7 +203,7 @@ fn served_queries_move_to_the_back() {
         assert!(audience.dispatch_results(GROUP, found).is_empty());
         order
     };
-    // Whoever was asked before the first who was told something had nothing to hear.
+    // The empty queries ahead of the first one with changes have had their turn too.
     assert_eq!([round(&[1, 3]), round(&[2, 0]), round(&[])], [[0, 1, 2, 3], [2, 0, 1, 3], [1, 3, 0, 2]]);
 }
 

@@ -38,7 +38,7 @@ async fn a_trace_goes_on_at_the_leader() {
         assert_eq!((parent.span, pair[1].trace), (pair[0].span, pair[0].trace), "{pair:?}");
         assert_eq!(parent.is_remote, pair[1].name == "forwarded");
     }
-    // Which of its stages took long enough to be told is the machine's business.
+    // Which stages last long enough to be exported depends on the host's speed.
     let below = |record: &&SpanRecord| record.parent.is_some_and(|parent| parent.span == chain[2].span);
     let stages = there.iter().filter(below).count();
     assert!(stages > 0 && stages + 1 == there.len(), "{there:?}");
