@@ -1,7 +1,7 @@
 //! Options that the fields of a [`Job`] cannot express: word rules and Hadoop's key fields.
 //!
-//! Both travel as the start of a command. A worker that does not know them runs that command and fails with "not found", so it cannot
-//! ignore them and produce a wrong result. A new field would make older nodes drop the whole job.
+//! A prefix of the command encodes both. An older worker runs that prefix and fails with "not found", so it cannot ignore the
+//! options and produce a wrong result. A new field would make older nodes drop the whole job.
 
 use crate::job::{Job, Map, Reduce};
 

@@ -42,10 +42,10 @@ pub struct Job {
     /// Variables of the programs' environment.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<String, String>,
-    /// How many lines that fail the mapper each task may skip.
+    /// The maximum number of lines that each task may skip because the mapper fails on them.
     #[serde(default)]
     pub skips_max: u64,
-    /// How often a task may fail. Lost workers do not count.
+    /// How many times a task may fail. Lost workers do not count.
     #[serde(default = "default_failures_max")]
     pub failures_max: u32,
     /// The timeout of one attempt at a task, in ms; unlimited by default.
@@ -54,7 +54,7 @@ pub struct Job {
     /// A task's sort memory, in bytes.
     #[serde(default = "default_memory_bytes")]
     pub memory_bytes: u64,
-    /// How much input a task reads, in bytes.
+    /// The input size of one map task, in bytes.
     #[serde(default = "default_split_bytes")]
     pub split_bytes: u64,
 }
@@ -83,7 +83,7 @@ pub enum Reduce {
     Count,
     /// Passes lines through unchanged: the output is sorted across all its files.
     Lines,
-    /// Each key once, with all its values.
+    /// Writes each key once, with all its values.
     Index,
     /// A shell command that reads sorted lines, so that lines with the same key are adjacent.
     Program(String),

@@ -151,7 +151,7 @@ impl MapReduceClient {
         Ok(seen)
     }
 
-    /// What a job waits for, unless one of its tasks runs.
+    /// The reason why a job waits; `None` while one of its tasks runs.
     async fn wait_reason(&self, tasks: &[TaskInfo]) -> Result<Option<String>, Error> {
         let is_running = tasks.iter().any(|task| matches!(task.state, Task::Running { .. }));
         match tasks.iter().find(|task| task.state == Task::Waiting) {
@@ -160,7 +160,7 @@ impl MapReduceClient {
         }
     }
 
-    /// What a job has skipped, one sentence for each reason. Skipped lines are known once it is over.
+    /// Describes the skipped input, one sentence for each reason. Skipped lines appear only after the job has ended.
     ///
     /// # Errors
     /// As any read.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Starts the reason of a task that exceeded `attempt_ms_max`.
+/// The prefix of the failure reason of a task that exceeded `attempt_ms_max`.
 pub(crate) const TIMED_OUT: &str = "timed out";
 
 /// Named counts that are summed over tasks.
@@ -23,7 +23,7 @@ pub(crate) struct JobRecord {
     pub(crate) secret: String,
     /// When the job was submitted, in agreed wall time.
     pub(crate) since_ms: u64,
-    /// The same in cluster time; older releases do not write it.
+    /// The submission time in cluster time; older releases do not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_ms: Option<u64>,
     /// Whether all output files have their final names. The job cannot be cancelled after that.
@@ -81,7 +81,7 @@ impl JobOutcome {
 }
 
 impl JobRecord {
-    /// Sorts jobs by when they were submitted, however wall time has stepped. Jobs of older releases come first.
+    /// Orders jobs by submission, even if the wall clock has stepped. Jobs of older releases come first.
     pub(crate) fn submission_order(&self) -> (Option<u64>, u64) {
         (self.cluster_ms, self.since_ms)
     }

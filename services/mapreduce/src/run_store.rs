@@ -1,5 +1,5 @@
 //! Stores sorted runs on a worker's machine, next to the workers' own folders. Runs outlive the worker that wrote them, and
-//! every worker on the machine reads them directly. Other machines [fetch](lending) them.
+//! every worker on the machine reads them directly. Other machines [fetch](shuffle) them.
 //!
 //! ```text
 //! .flotilla-mapreduce/job-ID-ABCDEF01/secret          authorizes fetches

@@ -7,7 +7,7 @@ use std::path::Path;
 /// The counter of all lines that `skips_max` let map tasks skip.
 pub(crate) const SKIPPED_LINES: &str = "left out lines";
 
-/// The counter of those among them that were too long.
+/// The counter of skipped lines that were too long.
 pub(crate) const LONG_LINES: &str = "left out long lines";
 
 /// The counter of words that `letters_only` could not read.

@@ -3,10 +3,10 @@
 //! | Key | Exists | Holds |
 //! |---|---|---|
 //! | `jobs/{mapreduce ID}` | until the job is deleted | the [`JobRecord`] |
-//! | `plans/{…}/ATTEMPT/TASK` | until the job is over | what a map task reads |
-//! | `plans/{…}/ATTEMPT/borders` | likewise, where ranges are sorted | where reducers' ranges begin |
-//! | `maps/{…}/TASK` | likewise | the [`MapOutputLocation`] that count |
-//! | `outputs/{…}/TASK` | likewise | the [`StagedOutputFile`](crate::record::StagedOutputFile) that counts |
+//! | `plans/{…}/ATTEMPT/TASK` | until the job ends | a map task's input |
+//! | `plans/{…}/ATTEMPT/borders` | likewise, with range partitioning | the reducers' split points |
+//! | `maps/{…}/TASK` | likewise | the committed [`MapOutputLocation`] |
+//! | `outputs/{…}/TASK` | likewise | the committed [`StagedOutputFile`](crate::record::StagedOutputFile) |
 //! | `failures/{…}/NAME` | likewise | one byte per failure of the task |
 
 use crate::SPACE;

@@ -23,7 +23,7 @@ pub(crate) struct DatagramArrivalTime {
     pub(crate) pauses: u64,
 }
 
-/// See the module.
+/// Timestamps datagrams, allowing for the time that they may have waited during a process pause.
 #[derive(Debug)]
 pub(crate) struct ArrivalTimeEstimator {
     pauses: u64,

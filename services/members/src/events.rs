@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, broadcast};
 /// A subscriber that lags by more events than this loses its stream.
 const EVENTS_UNREAD_MAX: usize = 4_096;
 
-/// See the module. The watch runs while it has subscribers.
+/// Sends member events to a node's subscribers from one shared watch, which runs while it has subscribers.
 #[derive(Debug, Default)]
 pub(crate) struct MemberEventBroadcaster(Mutex<Option<broadcast::WeakSender<Event>>>);
 

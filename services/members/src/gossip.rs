@@ -181,7 +181,7 @@ mod tests {
         let one = GossipHandle::join("one", local, &[]).await.unwrap();
         let first = one.members();
         let mut others = Vec::new();
-        // The first one's address is what its own messages say.
+        // A participant's messages carry its own address.
         let seed = UdpSocket::bind(local).await.unwrap().local_addr().unwrap();
         let hub = GossipHandle::join("hub", seed, &[]).await.unwrap();
         one.meet(seed).await;

@@ -78,7 +78,7 @@ pub(crate) struct MemberKeyRenewal {
     pub(crate) arrival: DatagramArrivalTime,
 }
 
-/// See the module.
+/// Tracks each sender's heartbeats at one node, and decides when its key needs a renewal.
 #[derive(Debug, Default)]
 pub(crate) struct HeartbeatTracker(HashMap<String, HeartbeatSenderState>);
 
@@ -231,7 +231,7 @@ mod tests {
         let MemberKeyRenewal { stats: heard, is_new, .. } = beats.take_due_renewals(at(3_000)).remove(0);
         assert_eq!((heard.received, heard.lost, heard.for_ms, is_new), (5, 2, 3_000, true));
         assert!(heard.jitter_ms > 0.0);
-        // It has begun anew, and is told of again only when it was heard from for a while.
+        // The sender has restarted. Its next renewal is still due only after the renewal interval.
         assert!(
             beats.record_heartbeat(beat(1_000), fresh(at(3_100)))
                 && beats.record_heartbeat(beat(1), fresh(at(3_200)))

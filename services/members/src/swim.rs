@@ -142,11 +142,11 @@ impl BroadcastHandler<GossipPeer> for EventBroadcaster {
     }
 }
 
-/// See the module.
+/// The SWIM state machine of one gossip participant.
 pub(crate) struct SwimStateMachine {
     foca: Foca<GossipPeer, PostcardCodec, StdRng, EventBroadcaster>,
     runtime: AccumulatingRuntime<GossipPeer>,
-    /// By their time and a serial number.
+    /// Timers, ordered by due time and a serial number.
     timers: BTreeMap<(Instant, u64), Timer<GossipPeer>>,
     timer_number: u64,
     event_number: u64,
@@ -164,7 +164,7 @@ impl SwimStateMachine {
     ) -> Self {
         let mut config = Config::new_lan(EXPECTED);
         config.notify_down_members = true;
-        // Others remember the numbers of an earlier run. 52 bits are exact in any JSON reader.
+        // Peers remember the event numbers of an earlier run. 52 bits are exact in any JSON reader.
         let event_number = random.next_u64() >> 12;
         let herald = EventBroadcaster { known: VecDeque::new(), events };
         Self {
@@ -221,7 +221,7 @@ impl SwimStateMachine {
         self.process_foca_output(sent);
     }
 
-    /// Tells the others that this participant leaves.
+    /// Announces this participant's departure to its peers.
     pub(crate) fn leave(&mut self) {
         let left = self.foca.leave_cluster(&mut self.runtime);
         self.process_foca_output(left);
@@ -251,7 +251,7 @@ impl SwimStateMachine {
         known.into_iter().collect()
     }
 
-    /// Moves the clock on, and takes a pause out of all timers.
+    /// Advances the clock, and postpones all timers by the length of a pause.
     fn advance_clock(&mut self, now: Instant) {
         let pause = now.saturating_duration_since(self.next_tick());
         self.now = now;

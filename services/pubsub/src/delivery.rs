@@ -1,4 +1,4 @@
-//! What a subscription sends to its connection.
+//! The events that a subscription sends to its connection.
 
 use crate::log::TopicEntry;
 use bytes::Bytes;

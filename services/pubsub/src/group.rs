@@ -46,7 +46,7 @@ pub(crate) struct ConsumerGroupMember<'a> {
     group: &'a str,
     name: String,
     window: PrefetchWindow,
-    /// The group's cursor is at least here.
+    /// A lower bound on the group's cursor.
     cursor: u64,
     has_pruned: bool,
 }
@@ -60,7 +60,7 @@ struct FetchResult {
     member_records: u64,
 }
 
-/// What a member does after a round.
+/// When a member fetches again after a round.
 enum NextFetch {
     Now,
     /// When the log changes, or after this time.
@@ -150,7 +150,7 @@ impl<'a> ConsumerGroupMember<'a> {
         Ok(NextFetch::Now)
     }
 
-    /// Plans without writing, because a write would wake all members. Also returns a number up to which messages are removed.
+    /// Plans without writing, because a write would wake all members. Also returns the number up to which retention has trimmed.
     async fn plan_fetch(&mut self) -> Result<(FetchPlan, u64), Problem> {
         let data = &self.topics.data;
         let length = build_command(&[b"xlen", log_key(self.topic).as_bytes()]);

@@ -30,7 +30,7 @@ impl Outbox {
         (Arc::new(Self { sender, live_budget, pages: Semaphore::new(PAGES_MAX) }), receiver)
     }
 
-    /// Waits for the right to hold a page of a log in memory; keep it until the page is sent.
+    /// Acquires a permit to hold one page of a log in memory; keep it until the page is sent.
     pub(crate) async fn acquire_page_permit(&self) -> SemaphorePermit<'_> {
         self.pages.acquire().await.expect("the semaphore is never closed")
     }

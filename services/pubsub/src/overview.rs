@@ -19,7 +19,7 @@ pub(crate) struct TopicsOverview {
 pub(crate) struct TopicSummary {
     pub(crate) topic: String,
     pub(crate) messages: u64,
-    /// Null if the topic does not count them.
+    /// The size of the messages in bytes; null if the topic does not track it.
     pub(crate) bytes: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! The request to subscribe, as every protocol states it.
+//! The subscribe request that all protocols share.
 
 use crate::setting::{is_pattern, validate_topic_name};
 use crate::window::PREFETCH_MAX;

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 /// How often all topics are checked.
 const TRIM_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The most messages that one write removes; more than are published between two trims by publishers.
+/// The most messages that one write removes. It exceeds the number of messages between two trims by publishers.
 const BATCH_MAX: usize = 128;
 
 /// Counts the changes of settings, so that a removal can be conditional on all of them at once.
@@ -189,7 +189,7 @@ impl LogHead {
         })
     }
 
-    /// Whether the oldest entry seems to come from the future, and no checkpoint corrects that.
+    /// Whether the oldest entry has a timestamp in the future that no checkpoint corrects.
     fn needs_checkpoint(&self, now: ClusterTime) -> bool {
         self.oldest.first().is_some_and(|entry| {
             let is_unbounded = entry.cluster_ms.is_none() && self.checkpoint_for(entry).is_none();

@@ -42,15 +42,15 @@ struct PublishQuery {
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 struct SubscriberQuery {
-    /// A topic; for events also a pattern, such as `orders.*`.
+    /// A topic; for event streams also a pattern, such as `orders.*`.
     topic: String,
     /// The consumer group, whose members share the messages.
     group: Option<String>,
     /// The subscriber's name, under which the topic keeps its position.
     r#as: Option<String>,
-    /// For events: the number of the first message.
+    /// For event streams: the number of the first message.
     from: Option<u64>,
-    /// For events: the most unacknowledged messages of a group's member.
+    /// For event streams: the maximum number of unacknowledged messages per group member.
     prefetch: Option<usize>,
     /// For acknowledgements: the message's number.
     number: Option<u64>,

@@ -20,10 +20,10 @@ const ACK_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=86_400_000;
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Setting")]
 pub(crate) struct TopicSetting {
-    /// The most messages to retain.
+    /// The maximum number of messages to retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) count_max: Option<u64>,
-    /// The most bytes to retain.
+    /// The maximum total size of the retained messages, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) bytes_max: Option<u64>,
     /// The maximum age of a retained message, in ms.

@@ -1,7 +1,7 @@
 //! The topics' settings: a cache for routing messages, and reads from the cluster for decisions that remove them.
 //!
 //! The cache answers only once it has been filled after the process's last pause. A node that resumes must not treat a topic as live
-//! that became persistent while it slept.
+//! that became persistent during the pause.
 
 use crate::setting::TopicSetting;
 use bytes::Bytes;

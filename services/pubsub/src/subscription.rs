@@ -125,7 +125,7 @@ async fn follow_live_topic(
         let slot = tokio::select! {
             biased;
             Ok(()) = changes.changed() => {
-                // On an error the cache is being filled, which is another change.
+                // An error means that the cache is reloading; it signals another change when it is done.
                 if topics.has_log(&wanted.name).await == Ok(true) {
                     *heard_before = known;
                     return Ok(true);

@@ -17,7 +17,7 @@ struct AckTimeouts {
     own_ms: u64,
     /// A message that leaves the window after this time counts as timed out: another member may have claimed and finished it unseen.
     overdue_ms: u64,
-    /// A timeout that has run for less than this is not worth a write to restart it.
+    /// The minimum idle time for a renewal; an earlier one is not worth the write.
     renewal_idle_ms: u64,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct MessageClaim {
     pub(crate) idle_ms_min: u64,
 }
 
-/// What a member does next.
+/// The claims, renewals and new messages of a member's next fetch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FetchPlan {
     pub(crate) claims: Vec<MessageClaim>,
@@ -96,7 +96,7 @@ impl PrefetchWindow {
         self.timeouts.renewal_idle_ms
     }
 
-    /// Notes that messages may have been taken in the member's name without reaching it.
+    /// Records that a fetch may have assigned messages to this member that it never received.
     pub(crate) fn resume(&mut self) {
         self.is_resuming = true;
     }
@@ -240,7 +240,7 @@ mod tests {
         assert!(holding(&[1, 2]).plan_fetch(&[own(2, 30_500)]).renewals.is_empty());
     }
 
-    /// A member gets its own expired message again only if no other member is there to take it.
+    /// A member gets its own expired message again only if no other member is available.
     #[test]
     fn other_members_come_first() {
         let mut window = holding(&[1]);

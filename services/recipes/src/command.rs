@@ -32,13 +32,13 @@ Exit codes, beside those of the program:
   126  the program cannot be started
   127  the program was not found";
 
-/// What both commands take.
+/// The arguments that `lock` and `elect` share.
 #[derive(Debug, Args)]
 struct HolderArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// How long the lock lasts without a renewal: 500ms, 10s, 2m. The program gets SIGTERM when a quarter of that is left, and
-    /// SIGKILL when it expires, but at least a second later
+    /// The lock's TTL, such as 500ms, 10s or 2m. If renewals fail, the program gets SIGTERM when a quarter of the TTL is left,
+    /// and SIGKILL at expiry, but at least a second later
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     ttl: Duration,
     /// The program and its arguments
@@ -55,16 +55,16 @@ struct LockArgs {
     /// Fail instead of waiting if another process holds the lock
     #[arg(long)]
     now: bool,
-    /// Let daemons that the program starts run on without the lock, as a deployment script needs
+    /// Keep daemons that the program starts running after the lock is released, as in a deployment script
     #[arg(long)]
     keep_daemons: bool,
     #[command(flatten)]
     common: HolderArgs,
 }
 
-/// Run a program as long as this process leads.
+/// Run a program while this process is the leader.
 ///
-/// If this process loses the lead, it ends the program, and starts it again when it is re-elected.
+/// If this process loses leadership, it stops the program, and restarts it after re-election.
 #[derive(Debug, Args)]
 #[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}"))]
 struct ElectArgs {

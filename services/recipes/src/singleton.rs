@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 /// How long a key must have been unchanged before another process takes it.
 const LIFETIME: Duration = Duration::from_secs(8);
 
-/// How long the work goes on after the beginning of the last change that succeeded.
+/// How long the task may run after the start of the last successful renewal.
 const HOLDING_MAX: Duration = Duration::from_secs(6);
 
 /// The renewal and polling interval.
@@ -51,7 +51,7 @@ struct KeyVersion {
 #[derive(Debug)]
 pub struct SingletonClaim {
     mark: KeyVersion,
-    /// When the change that made `mark` began.
+    /// The start time of the write that produced `mark`.
     since: Instant,
     token: u64,
 }

@@ -14,7 +14,7 @@ struct BitField {
     bits: Range<usize>,
 }
 
-/// What a write does with a value that does not fit its field.
+/// How a write handles a value that does not fit its field.
 #[derive(Clone, Copy)]
 enum OverflowMode {
     Wrap,

@@ -33,7 +33,7 @@ static RESOLVE_IDS: CommandSpec = CommandSpec {
     run: resolve_last_ids,
 };
 
-/// Finds the errors of the command that its arguments hold, for a client that has to queue behind others.
+/// Checks the wrapped command for errors, for a client that has to queue behind others.
 static CHECK: CommandSpec = CommandSpec {
     name: "check",
     arity: -2,
@@ -42,7 +42,7 @@ static CHECK: CommandSpec = CommandSpec {
     run: check_for_errors,
 };
 
-/// Runs the command that its arguments hold, for a client that is blocked already.
+/// Runs the wrapped command, for a client that is already blocked.
 static RESUME: CommandSpec = CommandSpec {
     name: "resume",
     arity: -2,
@@ -129,7 +129,7 @@ async fn resolve_ids(node: &RedisServer, command: CommandRequest) -> Result<Comm
     }
 }
 
-/// `command` as the arguments of `entry`.
+/// Wraps `command` as the arguments of `entry`.
 fn wrap_command(entry: &'static CommandSpec, command: &CommandRequest) -> CommandRequest {
     let words = [&[Bytes::from_static(entry.name.as_bytes())], &command.words[..]].concat();
     CommandRequest { db: command.db, spec: entry, words }
@@ -174,7 +174,7 @@ fn unwrap_command(command: &[Bytes]) -> (&'static CommandSpec, &[Bytes]) {
     (find_command(&command[0]).expect("only known commands block"), &command[1..])
 }
 
-/// Runs a command only where it has nothing to take, so that it can fail but not write.
+/// Runs a command only if it has no data to consume, so that it can fail but not write.
 fn check_for_errors(view: &mut TxnView<'_>, command: &[Bytes]) -> CommandResult {
     let (entry, arguments) = unwrap_command(command);
     match usable_keys(view, entry, &source_keys(entry, arguments))?.is_empty() {

@@ -21,14 +21,14 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(6);
 /// A node sends an event at least every 5 s. A stream that is silent for this long is broken.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The delay before another attempt doubles between these.
+/// The bounds of the exponential reconnect backoff.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The longest event, in bytes.
 const EVENT_BYTES_MAX: usize = 32 << 20;
 
-/// What a feed covers.
+/// The keys that a feed watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WatchScope {
     Key(Vec<u8>),
@@ -52,7 +52,7 @@ struct ChangeFeed {
 struct EventStream {
     chunks: BoxStream<'static, Result<Bytes, TransportError>>,
     buffer: Vec<u8>,
-    /// No event ends within so many bytes of `buffer`.
+    /// The length of the prefix of `buffer` that contains no end of an event.
     scanned: usize,
     has_begun: bool,
 }

@@ -1,7 +1,7 @@
 //! `CLIENT`: a connection's own attributes, and the connections of all nodes.
 //!
-//! Job queues find their workers by `CLIENT LIST`, so it asks every node, and so does `CLIENT KILL`. A node that does not answer in
-//! time is left out.
+//! Job queues find their workers by `CLIENT LIST`, so it queries every node, as does `CLIENT KILL`. The result omits nodes that
+//! time out.
 
 use crate::clients::{ClientRegistry, ConnectedClient};
 use crate::context::ConnectionContext;

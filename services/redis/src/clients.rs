@@ -45,7 +45,7 @@ pub(crate) struct ClientAttributes {
     pub(crate) db: u16,
     pub(crate) command: String,
     pub(crate) is_resp3: bool,
-    /// Whether a command such as `BLPOP` has found nothing, and waits.
+    /// Whether the connection is blocked in a command such as `BLPOP`.
     pub(crate) is_blocked: bool,
     /// How many commands wait for `EXEC`; `None` outside of a transaction.
     pub(crate) queued: Option<usize>,
@@ -55,7 +55,7 @@ pub(crate) struct ClientAttributes {
 }
 
 impl ClientAttributes {
-    /// Forgets what `RESET` clears.
+    /// Clears the attributes that `RESET` resets.
     pub(crate) fn reset(&mut self) {
         (self.name, self.db, self.is_resp3, self.channels) = (String::new(), 0, false, (0, 0));
     }

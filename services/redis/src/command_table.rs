@@ -11,7 +11,7 @@ use bytes::Bytes;
 /// Executes a command, given its arguments without its name.
 pub(crate) type CommandHandler = fn(&mut TxnView<'_>, &[Bytes]) -> CommandResult;
 
-/// What a command does to the data.
+/// Whether a command reads, writes or blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CommandAccess {
     Reads,

@@ -19,7 +19,7 @@ pub(crate) struct ConnectionContext {
 }
 
 impl ConnectionContext {
-    /// Runs `work`, whose writes the node's write audit records under this caller's token.
+    /// Runs `work`; the node's audit log attributes its writes to this caller's token.
     pub(crate) fn with_audit_principal<F: Future>(
         &self,
         work: F,
@@ -27,7 +27,7 @@ impl ConnectionContext {
         Principal::scope(self.principal(), work)
     }
 
-    /// `None` where the node audits no space.
+    /// The principal for the audit log; `None` if the node audits no space.
     pub(crate) fn principal(&self) -> Option<Principal> {
         self.node.host.principal(&self.pass.caller())
     }

@@ -22,8 +22,8 @@ pub(crate) const NOT_EXECUTED: Reply =
 /// A close within this time after the commands counts as a half-close.
 const HALF_CLOSE_TIME: Duration = Duration::from_millis(50);
 
-/// The commands whose reply is the only copy of what they remove, or after which a transaction's reply is. Blocking commands watch
-/// their connection themselves.
+/// The commands that remove items whose only copy is then in their reply, or in their transaction's reply. Blocking commands
+/// watch their connection themselves.
 const REMOVING: [&str; 11] = [
     "lpop",
     "rpop",

@@ -18,7 +18,7 @@ const KEY_BYTES_MAX: usize = 1_000;
 /// Compiles its argument for `SCRIPT LOAD`. As a command of the lane it is scheduled and limited like a script.
 pub(crate) static COMPILE: CommandSpec = keyless_command("script", 2, Writes, script::compile_script);
 
-/// The commands that have a form of their own within a transaction. Publishing counts as a write, as in Redis.
+/// The commands that have a separate implementation within a transaction. Publishing counts as a write, as in Redis.
 static TRANSACTIONAL: [CommandSpec; 12] = [
     keyless_command("dbsize", 1, Reads, script_keys::dbsize),
     keyless_command("echo", 2, Reads, ping),
@@ -38,7 +38,7 @@ static TRANSACTIONAL: [CommandSpec; 12] = [
 const NODE_COMMANDS: [(&str, i32); 6] =
     [("command", -1), ("info", -1), ("lastsave", 1), ("lolwut", -1), ("pubsub", -2), ("slowlog", -2)];
 
-/// What Redis flags as `noscript`. Blocking commands are allowed and do not block, as from Redis 7.2 on.
+/// The commands that Redis flags as `noscript`. Blocking commands are allowed and do not block, as in Redis 7.2 and later.
 const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discard eval eval_ro evalsha evalsha_ro exec failover \
     fcall fcall_ro function hello latency module monitor multi psubscribe psync punsubscribe quit replconf replicaof reset role \
     save script shutdown slaveof ssubscribe subscribe sunsubscribe sync unsubscribe unwatch wait watch";
@@ -146,7 +146,7 @@ fn ping(_: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     }
 }
 
-/// Lasts until the script ends.
+/// Selects a database until the script ends.
 fn select(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     parse_integer(&arguments[0])?;
     view.db = parse_db_index(&arguments[0])?;

@@ -44,7 +44,7 @@ const SLOW_UNITS_MAX: usize = 1_024;
 /// How many slow units without scripts run at a time. Those with scripts run one at a time.
 const LARGE_UNIT_LANES: usize = 2;
 
-/// A unit with more words is slow from the start.
+/// A unit with more words than this counts as slow without being evaluated.
 const BATCHED_WORDS_MAX: usize = 4_096;
 
 /// How long a unit's scripts may run, all reruns together: first in a batch with other units, then by themselves.
@@ -243,7 +243,7 @@ impl CommandEngine {
             unit.commands.script_time_left = SCRIPT_TIME_MAX;
             let (queue, what) =
                 if has_script { (&scripts, "slow scripts") } else { (&large, "large commands") };
-            // A script's `TIME` is among what was read, and must not be as old as its wait.
+            // The cached reads include a script's `TIME`, which would go stale in the queue.
             let known = if has_script { ReadCache::default() } else { known };
             if let Err(refused) = queue.try_send((unit, known)) {
                 let why = format!("BUSY too many {what} are waiting on this node");

@@ -51,7 +51,7 @@ pub(crate) enum LaneMode {
 /// Why a lane returns a unit unexecuted. None of it has taken effect.
 #[derive(Debug)]
 pub(crate) enum DeferralReason {
-    /// It reads or changes much, or its scripts are slow. Holds the reads made for it so far.
+    /// The unit reads or changes many keys, or its scripts are slow. Holds the reads made for it so far.
     Slow(ReadCache),
     /// Another lane has reserved this head, which the unit changes.
     Reserved(StoreKey),

@@ -13,7 +13,7 @@ use bytes::Bytes;
 /// The store's approximate overhead per record, in bytes.
 const RECORD_BYTES: usize = 64;
 
-/// What an item's key has between the key of its head and its name: a separator, the collection's id and the section.
+/// The bytes of an item's key between its head's key and its name: a separator, the collection's id and the section.
 const ITEM_KEY_BYTES: usize = 10;
 
 /// How many items are measured without `SAMPLES`, as in Redis.

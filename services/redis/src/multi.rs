@@ -1,4 +1,4 @@
-//! What a connection collects for `EXEC`: queued commands and watched keys, both bounded.
+//! A connection's state for `EXEC`: queued commands and watched keys, both bounded.
 
 use crate::read_cache::StoreKey;
 use crate::reply::Reply;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use client::WritePrecondition;
 use std::collections::{BTreeMap, HashSet};
 
-/// The most commands between `MULTI` and `EXEC`, and their most bytes. Each argument counts [`ARGUMENT_BYTES`] more.
+/// The maximum count and total bytes of commands between `MULTI` and `EXEC`. Each argument counts [`ARGUMENT_BYTES`] more.
 const QUEUED_COMMANDS_MAX: usize = 100_000;
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 const ARGUMENT_BYTES: usize = 32;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use std::borrow::Cow;
 
-/// The most that the replies to one command, one transaction or one batch of pipelined writes take together, by [`Reply::size`].
+/// The maximum total [`Reply::size`] of the replies to one command, one transaction or one batch of pipelined writes.
 pub(crate) const REPLY_BYTES_MAX: usize = 256 << 20;
 
 /// The overhead counted for each value of a reply, in bytes.
@@ -45,7 +45,7 @@ pub enum Reply {
 impl Reply {
     pub(crate) const OK: Self = Self::Simple(Cow::Borrowed("OK"));
 
-    /// In place of a reply beyond [`REPLY_BYTES_MAX`].
+    /// The error that replaces a reply larger than [`REPLY_BYTES_MAX`].
     pub(crate) const TOO_LARGE: Self = Self::Error(Cow::Borrowed(
         "ERR the command was executed, but its reply exceeds the limit of 256 MiB",
     ));

@@ -119,7 +119,7 @@ fn run_script(
     }
     random::install_random(&lua, meter, view.random_seed)?;
     view.random_seed = view.random_seed.wrapping_mul(0x9e37_79b1).wrapping_add(1);
-    // Lua's own, which calls its handler before the stack unwinds.
+    // Lua's original `xpcall`, which calls its handler before the stack unwinds.
     let xpcall: Function = globals.get("xpcall")?;
     let bridge = CommandBridge::new(view, meter);
     lua.scope(|scope| {

@@ -46,7 +46,7 @@ pub(crate) struct KeyListing {
 /// The inputs that are the same in all runs of one attempt. Clones are cheap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScriptInputs {
-    /// What the first `TIME` returns, in µs of the time of day, and the host's count of pauses when that was read.
+    /// The result of the first `TIME`, in µs of wall time, and the host's pause count when it was read.
     pub(crate) time: Option<(u64, u64)>,
     /// Counts the receivers of messages.
     pub(crate) bus: Option<Arc<Bus>>,
@@ -65,7 +65,7 @@ pub(crate) struct ScriptContext {
     /// The running script's deadline; `None` between scripts.
     pub(crate) deadline: Option<Instant>,
     pub(crate) check_permission: Option<PermissionCheck>,
-    /// What `TIME` has returned last.
+    /// The last result of `TIME`.
     pub(crate) last_time_us: Option<u64>,
     messages: Vec<Message>,
     message_bytes: usize,

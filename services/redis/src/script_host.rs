@@ -1,4 +1,4 @@
-//! The lane's part in scripts: it supplies their [inputs](ScriptInputs), and sends their messages after the commit.
+//! The lane's support for scripts: it supplies their [inputs](ScriptInputs), and sends their messages after the commit.
 
 use crate::keyspace;
 use crate::reply::Reply;
@@ -20,7 +20,7 @@ use tracing::Level;
 const LISTED_KEYS_MAX: usize = 250_000;
 const NODE_REPLIES_MAX: usize = 1_000;
 
-/// `TIME` follows the time of day back if that steps by more, in µs.
+/// `TIME` steps back with the wall clock only if the step is larger than this, in µs.
 const TIME_LEAD_US_MAX: u64 = 1_000_000;
 
 /// Answers a command about the node.
@@ -30,7 +30,7 @@ type NodeCommandHandler = dyn Fn(Vec<Bytes>) -> BoxFuture<'static, Reply> + Send
 #[derive(Default)]
 pub(crate) struct ScriptHost {
     node_commands: Mutex<Option<Arc<NodeCommandHandler>>>,
-    /// What `TIME` has returned last in a run that has committed.
+    /// The last result of `TIME` in a committed run.
     last_time_us: AtomicU64,
 }
 
@@ -127,7 +127,7 @@ fn next_unique_time_us(last_us: u64, time_us: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// A node's scripts never see the same time twice, and do not stick to a time of day that has stepped back.
+    /// A node's scripts never see the same time twice, and follow the wall clock after a large step back.
     #[test]
     fn time_advances() {
         let now = 5_000_000;

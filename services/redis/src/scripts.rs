@@ -23,7 +23,7 @@ const PREFIX: &str = "lua/";
 
 const LEASE: Duration = Duration::from_millis(200);
 
-/// A node drops its copies when they exceed either.
+/// A node clears its cached scripts when they exceed either limit.
 const COPIES_MAX: usize = 1_000;
 const COPIED_BYTES_MAX: usize = 64 << 20;
 
@@ -41,7 +41,7 @@ pub(crate) struct ScriptCache(Mutex<CachedScripts>);
 
 #[derive(Debug, Default)]
 struct CachedScripts {
-    /// Each with the end of its lease.
+    /// The cached scripts, each with its lease's expiry.
     by_sha: HashMap<String, (Bytes, Instant)>,
     bytes: usize,
 }

@@ -203,7 +203,7 @@ pub(crate) fn register_script_commands(node: &Arc<RedisServer>) {
             Some(Err(CommandError::MissingData)) | None => wrong_arity_error(&command[0]),
         }
     };
-    // The node holds the host, which holds this.
+    // A weak reference avoids a cycle: the node holds the host, which holds this closure.
     let weak = Arc::downgrade(node);
     ScriptHost::for_host(&node.host)
         .set_node_commands(Arc::new(move |command| answer(weak.upgrade(), command).boxed()));

@@ -68,7 +68,7 @@ struct TransactionBatch {
     has_departed: Option<Arc<AtomicBool>>,
 }
 
-/// What the connection does next.
+/// The connection's next step.
 pub(crate) enum ConnectionAction {
     /// All commands are answered.
     Done,

@@ -1,4 +1,4 @@
-//! How much one atomic step may read and change, and how its changes reach the store.
+//! The limits on the reads and changes of one atomic step, and the plan for committing its changes.
 
 use crate::error::{CommandError, reject};
 use crate::read_cache::StoreKey;

@@ -171,7 +171,7 @@ impl RedisStore {
         match (&change.value, change.expires_at_ms) {
             (None, _) => transaction.delete(&at.1),
             (Some(value), 0) => transaction.put(&at.1, value),
-            // The store counts from the commit, so it removes the key no sooner than the head says.
+            // The store's TTL starts at the commit, so it removes the key no sooner than the head's expiry.
             (Some(value), until) => match until.saturating_sub(time.earliest_ms()) + 1 {
                 left @ ..=TTL_MS_MAX => transaction.put_for(&at.1, value, Duration::from_millis(left)),
                 _ => transaction.put(&at.1, value),

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// How much is read at a time.
+/// The size of one read.
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// Where a block may end.
@@ -92,7 +92,7 @@ impl<'s> BlockReader<'s> {
             buffer: Vec::with_capacity(2 * BLOCK_BYTES),
             consumed: 0,
             is_mid_record: part.begin > 0,
-            // An older planner splits UTF-16 files. The first part then reads the whole file.
+            // A planner of an older release splits UTF-16 files. The first split then reads the whole file.
             is_ended: end == Some(part.begin) || (is_whole && part.begin > 0),
             skips,
             skipped: 0,

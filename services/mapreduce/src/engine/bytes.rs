@@ -1,6 +1,5 @@
-//! Numbers derived from lines: a hash for partitioning, and a prefix that decides most comparisons. All machines of a job
-//! must agree on
-//! [`hash`]: its values are under test.
+//! Numbers derived from lines: a hash for partitioning, and a prefix that decides most comparisons. All machines of a job must
+//! agree on [`hash`], so a test pins its values.
 
 const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 const FIRST: u64 = 0xa076_1d64_78bd_642f;
@@ -22,7 +21,7 @@ pub(crate) fn sort_prefix(line: &[u8]) -> u64 {
     if length == 0 { 0 } else { at(0) | at(length / 2) | at(length - 1) }
 }
 
-/// 64 bits that depend on every byte and on the length.
+/// A 64-bit hash that depends on every byte and on the length.
 #[inline]
 pub(crate) fn hash(line: &[u8]) -> u64 {
     let mut state = SEED ^ line.len() as u64;

@@ -23,7 +23,7 @@ impl Error {
         move |error| Self::Retryable(format!("{}: {error}", path.display()))
     }
 
-    /// Like `at`, for a file that is decompressed or decoded: invalid content is a permanent error.
+    /// Like [`with_path`](Self::with_path), for a compressed or transcoded file: invalid content is a permanent error.
     pub(crate) fn from_decode_error(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| match error.kind() {
             ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof => {

@@ -21,7 +21,7 @@ const CHUNK_BYTES: u64 = 64 << 10;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FileFormat {
     pub(crate) is_gzip: bool,
-    /// Of the text after decompression.
+    /// The encoding of the text after decompression.
     pub(crate) encoding: TextEncoding,
 }
 
@@ -76,7 +76,7 @@ fn read_head(source: impl Read) -> io::Result<Vec<u8>> {
 struct Utf8Reader {
     source: Box<dyn Read>,
     encoding: TextEncoding,
-    /// The start of a character whose rest has not been read, and its offset in the source.
+    /// The first bytes of an incomplete character, and its offset in the source.
     pending: Vec<u8>,
     offset: usize,
     text: io::Cursor<Vec<u8>>,

@@ -122,7 +122,7 @@ impl KeyFormat {
         (hash & i32::MAX).cast_unsigned() % partitions
     }
 
-    /// The record of a line; see the module.
+    /// Encodes a line as a sortable record; the module documentation has the layout.
     pub(crate) fn encode(&self, KeyValue { key, value }: KeyValue<'_>) -> Vec<u8> {
         let mut record = Vec::with_capacity(3 * key.len() + value.map_or(0, <[u8]>::len) + 32);
         self.sort.iter().for_each(|spec| spec.push_sort_key(key, &self.field_separator, &mut record));

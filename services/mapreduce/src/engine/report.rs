@@ -25,7 +25,7 @@ pub(crate) struct TaskReporter {
 }
 
 impl TaskReporter {
-    /// The bytes of the log go to `say`.
+    /// Creates a reporter that passes the log's bytes to `say`.
     pub(crate) fn new(say: impl Fn(&[u8]) + Send + Sync + 'static) -> Self {
         let (counters, done, total) = (Mutex::default(), AtomicU64::new(0), AtomicU64::new(0));
         Self { log: Box::new(say), counters, done, total }

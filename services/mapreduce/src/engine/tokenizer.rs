@@ -1,4 +1,4 @@
-//! Words by [`WordRules`]: in lower case, or of letters only. Both follow Unicode and no locale.
+//! Splits text into words by [`WordRules`]: lower case, or letters only. Both rules follow Unicode and ignore the locale.
 
 use super::error::Error;
 use super::words::split_words;
@@ -10,8 +10,7 @@ use std::sync::LazyLock;
 static LETTERS: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\p{L}[\p{L}\p{M}]*").expect("the pattern is valid"));
 
-/// Calls `emit` with each word of `text`. Returns how many words it skipped because they are not UTF-8, so that their letters are
-/// unknown.
+/// Calls `emit` with each word of `text`. Returns the number of words that it skipped as invalid UTF-8.
 pub(crate) fn tokenize(
     text: &[u8],
     rules: WordRules,

@@ -6,10 +6,10 @@ use service_cli::output::{escape_field, write_bytes, write_stderr};
 use service_cli::{Failure, Nodes};
 use std::io::{BufRead, stdin};
 
-/// Publish a message on a topic, or each line of the standard input.
+/// Publish a message to a topic, or one message per line of standard input.
 #[derive(Debug, Args)]
 pub(super) struct PubArgs {
-    /// The topic, as orders.new
+    /// The topic, such as orders.new
     topic: String,
     /// The message [default: each line of the standard input]
     message: Option<String>,
@@ -25,7 +25,7 @@ pub(super) struct SubArgs {
     /// Share the messages among the members of this group
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// The most unacknowledged messages that this member of the group holds; 1 to 256, default 8
+    /// Maximum unacknowledged messages for this group member; 1 to 256, default 8
     #[arg(long, value_name = "COUNT", requires = "group")]
     prefetch: Option<u16>,
     /// On a persistent topic, resume the subscription with this name; printed messages are acknowledged

@@ -48,7 +48,7 @@ pub(super) struct UncommittedBatch {
     pause_count: u64,
 }
 
-/// What one evaluation of units depends on, beside the data.
+/// The inputs of one evaluation, other than the data.
 #[derive(Clone)]
 struct EvaluationContext {
     time: ClusterTime,
@@ -82,7 +82,7 @@ impl BatchEvaluator {
         renews: &BTreeSet<StoreKey>,
     ) -> Result<Result<UncommittedBatch, (usize, ReadCache)>, Error> {
         let (luck, schedule, mut round) = (rand::random(), self.schedule, 0);
-        // The scripts of an isolated unit have their whole time in each attempt.
+        // The scripts of an isolated unit get their full time limit in each attempt.
         let mut isolated =
             units.first().filter(|_| schedule == LaneMode::Isolated).map(|unit| unit.commands.clone());
         if let Some(unit) = &isolated {
@@ -251,7 +251,7 @@ impl UncommittedBatch {
         (!wait.is_zero() && self.first_deadline().is_some()).then(|| self.time_read_at + wait)
     }
 
-    /// The changed heads for whose reservations the commit yields.
+    /// The changed heads whose reservations the commit must respect.
     pub(super) fn guarded_heads(&self) -> Vec<StoreKey> {
         let heads: Vec<&StoreKey> = self.effects.changes.keys().filter(|at| is_head_key(at)).collect();
         if heads.len() <= RESERVED_HEADS_MAX { heads.into_iter().cloned().collect() } else { Vec::new() }

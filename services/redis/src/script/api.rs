@@ -19,7 +19,7 @@ use tracing::Level;
 /// The Redis version that flotilla reports; clients choose their commands by it.
 pub(crate) const REDIS_VERSION: &str = "7.0.15";
 
-/// The most bytes that a script's commands write, those that it overwrites again included. They are held outside of Lua's memory.
+/// The most bytes that a script's commands write, including overwritten ones. They are held outside of Lua's memory.
 const WRITTEN_BYTES_MAX: usize = 256 << 20;
 
 const CONSTANTS: [(&str, u32); 10] = [

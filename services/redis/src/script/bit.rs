@@ -56,7 +56,7 @@ fn read_operand(call: &NativeCall<'_>, position: usize) -> mlua::Result<u32> {
     Ok((call.number_argument(position)? + (3_u64 << 51) as f64).to_bits() as u32)
 }
 
-/// The last digits, eight at most; in capitals for a negative count.
+/// Formats the last hexadecimal digits, at most eight; in upper case for a negative count.
 fn to_hex(call: &NativeCall<'_>) -> mlua::Result<String> {
     let bits = read_operand(call, 1)?;
     let count = if call.argument(2).is_some() { read_operand(call, 2)?.cast_signed() } else { 8 };

@@ -1,4 +1,4 @@
-//! Errors in scripts: what `pcall` returns for them, and what the client gets if nothing catches them.
+//! Errors in scripts: their form as results of `pcall`, and the client's reply for an uncaught one.
 //!
 //! mlua raises the errors of Rust functions as userdata. A script must see what Redis raises: a string, or a table with `err`.
 
@@ -77,7 +77,7 @@ pub(super) fn call_script(
     })
 }
 
-/// What a script sees of an error that it catches.
+/// Converts an error to the value that a script catches.
 pub(super) fn convert_caught_error(lua: &Lua, error: Value) -> mlua::Result<Value> {
     let text = match &error {
         Value::Error(error) => match root_cause(error).downcast_ref::<ErrorReply>() {

@@ -16,7 +16,7 @@ const ON: usize = 1;
 
 const INTEGER_MAX: usize = i32::MAX as usize;
 
-/// What the setters of one `cjson` table have set. Switches are indexes into [`SWITCH_NAMES`].
+/// The settings of one `cjson` table. Switches are indexes into [`SWITCH_NAMES`].
 #[derive(Clone, Copy)]
 struct CjsonSettings {
     /// An array is sparse if its highest index exceeds both `sparse_safe` and `sparse_ratio` times its number of values. The

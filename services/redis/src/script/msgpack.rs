@@ -73,7 +73,7 @@ fn unpack(call: &NativeCall<'_>, limit: i64, offset: i64) -> mlua::Result<MultiV
     let input = call.string_argument(1)?.as_bytes();
     let length = input.len();
     let (Ok(limit), Ok(offset)) = (usize::try_from(limit), usize::try_from(offset)) else {
-        // Redis shows the length for the limit.
+        // Redis' message shows the input's length in place of the limit.
         return Err(
             call.error(format!("Invalid request to unpack with offset of {offset} and limit of {length}."))
         );

@@ -1,5 +1,5 @@
-//! What the library functions in Rust share: their arguments, checked and reported as Lua's C functions do it, and a bounded
-//! buffer for their results.
+//! Shared code of the library functions in Rust: argument checks with the error messages of Lua's C functions, and a bounded
+//! buffer for results.
 
 use super::meter::{AbortReason, ScriptMeter};
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
@@ -51,7 +51,7 @@ pub(super) fn as_number(value: &Value) -> Option<f64> {
     }
 }
 
-/// What Lua's `type` returns.
+/// The type name that Lua's `type` returns.
 pub(super) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",
@@ -98,7 +98,7 @@ impl NativeCall<'_> {
         if self.has_argument(position) { self.integer_argument(position) } else { Ok(default) }
     }
 
-    /// Charges the meter for one value of so many bytes.
+    /// Charges the meter for one value of the given size in bytes.
     pub(super) fn charge_value(&self, bytes: usize) -> mlua::Result<()> {
         self.meter.charge(VALUE_STEPS + bytes / BYTES_PER_STEP)
     }

@@ -24,7 +24,7 @@ const BYTES_PER_STEP: usize = 32;
 enum MatchError {
     /// C raises an error of its own at this point.
     Malformed,
-    /// C must not run.
+    /// The C function must not run.
     Limit(mlua::Error),
 }
 

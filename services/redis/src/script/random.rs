@@ -1,6 +1,6 @@
 //! `math.random` and `math.randomseed`.
 //!
-//! Lua's own use the process's `rand`, so a script that starts over would draw other numbers and might never finish. This is
+//! Lua's versions use the process's `rand`, so a script that restarts would draw other numbers and might never finish. This is
 //! POSIX's `lrand48` with a state for each run, and gives Redis' numbers for a seed.
 
 use super::meter::ScriptMeter;

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 
-/// As bytecode: every run of a script loads it.
+/// `sandbox.lua` as bytecode, because every run of a script loads it.
 static SANDBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let lua = Lua::new();
     let sandbox = lua.load(include_str!("sandbox.lua")).set_name("=sandbox").into_function();

@@ -2,7 +2,7 @@
 
 use crate::error::{CommandError, reject};
 
-/// Accepted, and without effect: they concern Redis' memory limit, replicas and slots.
+/// Flags that are accepted and ignored: they concern Redis' memory limit, replicas and slots.
 const OTHER_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// A script without its shebang.

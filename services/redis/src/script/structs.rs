@@ -9,7 +9,7 @@ use std::rc::Rc;
 /// The widest integer of a format, in bytes. Only the low eight hold a value.
 const INTEGER_BYTES_MAX: usize = 32;
 
-/// What `!` aligns to without a number.
+/// The alignment of `!` without a number.
 const DEFAULT_ALIGNMENT: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,7 +19,7 @@ enum FieldKind {
     Float,
     Double,
     Padding,
-    /// A string of the field's size; with size 0, of any.
+    /// A string of the field's size; size 0 means any length.
     Characters,
     /// A string that ends with a zero byte.
     Terminated,
@@ -29,7 +29,7 @@ enum FieldKind {
 struct FormatField {
     kind: FieldKind,
     size: usize,
-    /// The bytes before it that align it.
+    /// The number of padding bytes before the field.
     gap: usize,
 }
 

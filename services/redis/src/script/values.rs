@@ -13,13 +13,13 @@ const REPLY_DEPTH_MAX: usize = 128;
 /// The most bytes that strings of a reply, or the arguments of one `redis.call`, have together.
 const STRING_BYTES_MAX: usize = 64 << 20;
 
-/// What one value of a reply costs, in steps of the meter.
+/// The cost of one value of a reply, in steps of the meter.
 const VALUE_STEPS: usize = 24;
 
 /// The significant digits of a number passed as a command's argument; enough to lose no precision.
 const ARGUMENT_DIGITS: usize = 17;
 
-/// What `redis.setresp` has chosen.
+/// The protocol version that `redis.setresp` has selected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RespVersion {
     Resp2,
@@ -59,7 +59,7 @@ impl<'a> LuaValueReader<'a> {
         Ok(Ok(command))
     }
 
-    /// What a script returns, `depth` tables down.
+    /// Converts a script's return value, nested `depth` tables deep, to a reply.
     pub(super) fn read_reply(
         &mut self,
         value: Value,

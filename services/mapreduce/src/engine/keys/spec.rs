@@ -14,7 +14,7 @@ pub(super) struct KeySpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct KeyPosition {
     field: usize,
-    /// 0 is the field's first character in a start, and its last in an end.
+    /// 0 means the field's first character in a start position, and its last in an end position.
     character: usize,
 }
 
@@ -120,7 +120,7 @@ pub(super) fn push_text(text: &[u8], record: &mut Vec<u8>) {
     record.extend_from_slice(&[0, 0]);
 }
 
-/// The same for the decimal number that starts `text`, of any length. As in `sort -n`, text without one is zero.
+/// Appends a sortable form of the decimal number that starts `text`, of any length. As in `sort -n`, no number means zero.
 fn push_number(text: &[u8], record: &mut Vec<u8>) {
     let digits = |text: &[u8]| text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let text = text.trim_ascii_start();

@@ -20,7 +20,7 @@ struct JsonDecoder<'a> {
     settings: CjsonSettings,
     input: &'a [u8],
     offset: usize,
-    /// Where the last token starts, or where it went wrong.
+    /// The offset of the last token, or of the error in it.
     token_offset: usize,
 }
 
