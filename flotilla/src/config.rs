@@ -61,15 +61,15 @@ proto::settings! {
         pub(crate) http_listen: String = "127.0.0.1:7101".into(),
         /// Allows listening beyond loopback without TLS and tokens. Set it only on a trusted network.
         pub(crate) insecure: bool = false,
-        /// Peer addresses of a running cluster to join. Leave out `members`, `groups` and `shards` then. A node that has
-        /// joined finds the others by itself. Empty: this node is a founding member.
+        /// Peer addresses of a running cluster to join. If set, omit `members`, `groups` and `shards`. A node that has
+        /// joined finds its peers without this list. Empty: this node is a founding member.
         pub(crate) join: List = List::new(),
         /// Address by which other nodes reach this one. Empty: its address in `members`, or else `peer_listen`. Set it if
         /// the node listens on all interfaces or behind NAT.
         pub(crate) peer_advertise: String = String::new(),
         /// Address by which clients reach this node. Empty: its address in `members`, or else `http_listen`.
         pub(crate) http_advertise: String = String::new(),
-        /// Worker threads; 0 is one per processor. Threads that wait for disks come on top. Use fewer if nodes share a
+        /// Worker threads; 0 is one per processor. Disk I/O uses additional threads. Use fewer if nodes share a
         /// machine, because threads without a free processor delay each other.
         pub(crate) worker_threads: usize = 0; range = ..=1_024,
         /// Log level, or levels by module, as `warn,raftstore=debug`. Levels are off, error, warn, info, debug and trace.
@@ -298,7 +298,7 @@ impl From<&Config> for NodeConfig {
     }
 }
 
-/// Fails with `field` and `what` unless `holds`.
+/// Returns an error with `field` and `what` if `holds` is false.
 fn ensure(holds: bool, field: &str, what: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(format!("{field} {}", what())) }
 }

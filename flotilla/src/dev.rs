@@ -141,7 +141,7 @@ pub(crate) async fn run(
     files: usize,
     log: Arc<LogTail>,
 ) -> Result<ExitCode, Failure> {
-    // Before there is anything to clean up.
+    // Runs before anything exists that would need cleanup.
     let mut signals = ShutdownSignals::catch()?;
     let place = place.insert(DevDirectory::prepare(&args)?);
     let (_, drivers) = create_drivers(&args, place.path(), files, &log)?;

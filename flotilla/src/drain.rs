@@ -71,7 +71,7 @@ fn format_progress(map: &MapJson, node: u64) -> String {
     format!("{} {noun} left on n{node}: {}{more}", groups.len(), states.join("; "))
 }
 
-/// What `group` waits for before it can do without `node`.
+/// Describes what blocks the removal of `node` from `group`.
 fn describe_next_step(map: &MapJson, group: &GroupJson, node: u64) -> String {
     let dead: Vec<&u64> =
         group.voters.iter().filter(|voter| node_state(map, **voter) == Some("dead")).collect();

@@ -69,7 +69,7 @@ fn depth_and_length_are_refused() {
         format!("[{}a]", "a.".repeat(COUNT)),
         format!("[[{}a]]", "a.".repeat(COUNT)),
         format!("raft = {{ {}a = 1 }}", "a.".repeat(COUNT)),
-        // A name that is unknown is compared with all that are known, which takes its time.
+        // An unknown name is compared with every known name, which is slow.
         format!("{} = 1", "a".repeat(4_000)),
         format!("join = [{}]", "'h:1',".repeat(COUNT) + "'h'"),
         format!("members = '{}'", "1=h:1/h:2,".repeat(COUNT)),

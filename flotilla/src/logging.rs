@@ -113,7 +113,7 @@ mod tests {
         }
     }
 
-    /// The built-in filters are well formed, and written as people may write them.
+    /// The built-in filters are valid, and use the syntax that users may write.
     #[test]
     fn filters_parse() {
         for filter in [NODE_FILTER, DEV_FILTER, COMMAND_FILTER] {

@@ -21,7 +21,7 @@ pub(crate) enum NodeCommand {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
         node: u64,
-        /// Wait until the node holds no replica, with progress on stderr; exit code 1 and the reason if it still does at the end
+        /// Wait until the node holds no replica, with progress on stderr; on timeout, print the reason and exit with code 1
         #[arg(long)]
         wait: bool,
         /// How long to wait: 30s (or 30), 10m; at most 1440m. The drain continues afterwards

@@ -36,7 +36,7 @@ const SERVICES_STOP_DEADLINE: Duration = Duration::from_secs(1);
 /// How often a node that starts checks whether it is ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What to do about a port that the process may not bind.
+/// Advice for a port that the process may not bind.
 const LOW_PORT_ADVICE: &str =
     "a port below 1024 needs CAP_NET_BIND_SERVICE, and under the systemd unit also PrivateUsers=no";
 
@@ -162,7 +162,7 @@ pub(crate) async fn start(
     Ok(RunningNode { node, services, exporting, authenticator, readiness, peer_check, tls })
 }
 
-/// Why `node`, whose directory is `data`, did not start; `advice` is for an address that is taken.
+/// Explains why `node` did not start in the directory `data`; `advice` applies if an address is in use.
 fn start_failure(node: NodeId, error: StartError, data: &Path, advice: &str) -> Failure {
     let kind = if error.is_permanent() { Failure::Permanent } else { Failure::Failed };
     let with_directory = || format!("{node} cannot start: {error}; its data is in {}", data.display());
@@ -230,7 +230,7 @@ pub(crate) async fn run_until_stopped(
 /// Starts the services once the replicas serve, and logs when the node becomes ready.
 async fn start_services_when_ready(node: &RunningNode) -> Infallible {
     let id = node.node();
-    // Not `Node::ready`: a replica that waits to be added keeps no endpoint closed.
+    // Not `Node::ready`: a replica that waits to be added must not delay the endpoints.
     while node.replica_readiness().is_err() {
         sleep(READY_POLL_INTERVAL).await;
     }

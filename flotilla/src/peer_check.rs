@@ -12,10 +12,10 @@ use std::sync::Arc;
 /// The most addresses that one check probes beside the node's own.
 const PEERS_MAX: usize = 64;
 
-/// What the description of a node that has never known its cluster begins with.
+/// The prefix of the description of a node that has never known its cluster.
 pub(crate) const NOT_FORMED: &str = "the cluster has not formed";
 
-/// What stands before each mistake in a description.
+/// The prefix of each mistake in a description.
 pub(crate) const LIKELY_MISTAKE: &str = "likely mistake";
 
 /// The node on whose behalf the peers are probed.
@@ -33,7 +33,7 @@ pub(crate) struct PeerCheckContext {
     pub(crate) uses_tls: bool,
 }
 
-/// What answered at one peer address.
+/// The result of probing one peer address.
 #[derive(Debug)]
 pub(crate) struct PeerProbe {
     /// The node that should be there; `None` for a seed of `join`.
@@ -49,7 +49,7 @@ pub(crate) struct PeerProbe {
 pub(crate) struct PeerDiagnosis {
     /// The nodes that were not reached, each with address and reason.
     pub(crate) absent: Vec<String>,
-    /// Each with what to do.
+    /// Each includes advice.
     pub(crate) mistakes: Vec<String>,
 }
 
@@ -93,7 +93,7 @@ impl PeerCheck {
         diagnosis
     }
 
-    /// What is wrong with the address at which others look for this node.
+    /// Describes the mistake, if any, in the address at which peers dial this node.
     fn own_mistake(
         &self,
         PeerProbe { address, answer, .. }: &PeerProbe,
@@ -180,7 +180,7 @@ async fn probe_peer(probe: &Probe, expected: Option<NodeId>, address: String) ->
     PeerProbe { expected, address, answer, members }
 }
 
-/// The node and why it was not reached; `None` if it was.
+/// Names the node and why the probe failed; `None` if it succeeded.
 fn describe_absent_peer(PeerProbe { expected, address, answer, .. }: &PeerProbe) -> Option<String> {
     let why = match answer {
         Ok(found) if expected.is_none_or(|expected| expected == *found) => return None,
@@ -195,7 +195,7 @@ fn http_port_mistake(address: &str) -> String {
     format!("{address} is an HTTP port: nodes reach each other at peer_listen, which is port 7201 by default")
 }
 
-/// What a failed greeting says about TLS. The transport keeps only the text of such errors.
+/// Derives a TLS mistake from a failed handshake. The transport keeps only the text of such errors.
 fn tls_mistake(address: &str, error: &HandshakeError, situation: PeerCheckContext) -> Option<String> {
     let why = error.to_string();
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| why.contains(phrase));
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
     use raftstore::{Address, SimulatedNetwork};
 
-    /// What n1 of three nodes makes of `answer` at the address of `expected`.
+    /// The diagnosis by n1, in a cluster of three, of `answer` from the address of `expected`.
     fn describe(
         expected: u64,
         answer: Result<u64, HandshakeError>,
@@ -246,7 +246,7 @@ mod tests {
         check.diagnose(&[observation], PeerCheckContext { is_running, uses_tls: false }).describe("")
     }
 
-    /// A node that is merely down is waited for and is no mistake; each mistake is named with its address.
+    /// A node that is merely down counts as absent, not as a mistake; each mistake includes its address.
     #[test]
     fn mistakes_are_told_from_absence() {
         let down = || Err(HandshakeError::Unreached("refused".into()));

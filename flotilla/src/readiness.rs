@@ -101,7 +101,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    /// Tokens and endpoints hold back the first 200 alone; replicas count at any time.
+    /// Tokens and endpoints delay only the first 200; replicas affect readiness at any time.
     #[test]
     fn only_the_start_is_held_back() {
         let readiness = NodeReadiness::new();
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(readiness.check(Err("no leader".into())), Err("no leader".into()));
     }
 
-    /// A node waits for the tokens as long as it takes, and for a first admin token only for a while.
+    /// A node waits for the tokens indefinitely, and for a first admin token only until a timeout.
     #[tokio::test(start_paused = true)]
     async fn a_cluster_without_an_admin_becomes_ready() {
         let (mut waits, authenticator) =

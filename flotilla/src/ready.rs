@@ -99,7 +99,7 @@ mod tests {
         address
     }
 
-    /// The command asks a node that is not ready yet again until it is.
+    /// The command polls an unready node until it is ready.
     #[tokio::test]
     async fn a_node_that_starts_is_waited_for() {
         let node = node(vec![LEADERLESS, LEADERLESS, READY]).await;

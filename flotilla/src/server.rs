@@ -37,7 +37,7 @@ const JOIN_HINT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Advice for an address that is in use.
 const TAKEN_ADDRESS_ADVICE: &str = "stop what listens there, or choose another address with --peer-listen, --http-listen or --set services.….listen";
 
-/// Marks the error about the data directory of another node or cluster, of which a failed start keeps only the text.
+/// Identifies the error for a data directory of another node or cluster; a failed start keeps only the error's text.
 const FOREIGN_DATA: &str = "data directory belongs to";
 
 /// Run one node of a cluster until SIGINT or SIGTERM.

@@ -1,5 +1,5 @@
-//! `flotilla top`: a live view of a cluster's load. This module samples the nodes and draws the screen; `scene` computes the
-//! differences.
+//! `flotilla top`: a live view of a cluster's load. This module samples the nodes and draws the screen; `load_report` computes
+//! the differences.
 
 mod load_report;
 

@@ -1,4 +1,4 @@
-//! Reports what a node that is not ready waits for: at `/readyz` all the time, and in the log once a minute.
+//! Reports why a node is not ready: continuously at `/readyz`, and in the log once a minute.
 
 use crate::peer_check::{NOT_FORMED, PeerCheck, PeerCheckContext, PeerDiagnosis};
 use crate::readiness::NodeReadiness;
@@ -38,7 +38,7 @@ pub(crate) async fn report_unreadiness(
             let situation = PeerCheckContext { is_running: true, uses_tls: tls.mode().connects_securely() };
             diagnosis = check.diagnose(&check.probe_peers(node.peers()).await, situation);
         }
-        // Read again: the probes took their time.
+        // Read again: the state may have changed during the probes.
         let explanation = node.replica_readiness().err().map(|missing| match node.peers() {
             Some(_) => diagnosis.describe(&missing),
             None if diagnosis.absent.is_empty() => diagnosis.describe(&format!(

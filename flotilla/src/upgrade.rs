@@ -75,7 +75,7 @@ mod tests {
         UpgradeJson { epoch: 9, level, latest: 2, hindrance: hindrance.map(Into::into), nodes }
     }
 
-    /// The table shows what each node said, and each state of an upgrade has one next step.
+    /// The table shows each node's report, and each state of an upgrade has one next step.
     #[test]
     fn upgrades_as_text() {
         let want = "the cluster is at level 1\n\n\

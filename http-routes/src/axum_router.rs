@@ -1,5 +1,5 @@
 //! Converts between routes and an axum [`Router`], for programs that embed a node or host services without one. A node's own
-//! services take neither way: it gets their routes as they are.
+//! services need neither conversion: the node takes their routes directly.
 
 use crate::permission::{Permission, sign_in_redirect};
 use crate::problem::Problem;

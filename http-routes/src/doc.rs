@@ -40,7 +40,7 @@ impl RouteDoc {
         Self { id: id.into(), summary: summary.into(), ..Self::default() }
     }
 
-    /// Sets what the summary leaves open.
+    /// Sets the description that follows the summary.
     pub fn details(self, details: impl Into<Cow<'static, str>>) -> Self {
         Self { details: details.into(), ..self }
     }

@@ -7,7 +7,7 @@ use crate::table::RouteTable;
 use axum::http::Method;
 use serde_json::{Map, Value, json};
 
-/// What holds for all operations.
+/// The description that applies to all operations.
 const DESCRIPTION: &str = "A replicated key/value store. Besides what is listed for each operation: a path that is not \
     served is 404 `unknown_path`, a method that a path does not have is 405 with `Allow`, both as problem documents; a head \
     that is no HTTP is a bare 400, one whose target is too long may be a bare 414, one that does not arrive in time 408, and a \
@@ -72,7 +72,7 @@ pub fn openapi<H>(table: &RouteTable<H>) -> Value {
     document
 }
 
-/// What several operations refer to, by name.
+/// The named components that operations share.
 #[derive(Default)]
 struct Components {
     parameters: Map<String, Value>,

@@ -299,7 +299,7 @@ impl fmt::Display for Problem {
 
 impl std::error::Error for Problem {}
 
-/// A version as an entity tag: that of the map, or of whatever a key holds at it.
+/// Formats a version as an entity tag, for the map or for any value of a key at that version.
 pub fn etag(version: Version) -> HeaderValue {
     HeaderValue::try_from(format!("\"{version}\"")).expect("digits in quotes are a header value")
 }
@@ -308,7 +308,7 @@ pub fn etag(version: Version) -> HeaderValue {
 mod tests {
     use super::*;
 
-    /// A problem document is what clients were built against.
+    /// The problem document keeps the format that clients depend on.
     #[test]
     fn golden_document() {
         let problem = Problem::version_mismatch(Version(7));
@@ -316,7 +316,7 @@ mod tests {
         assert_eq!(problem.document(format!("{:032x}", 42)), golden);
     }
 
-    /// A status has the code that its name makes.
+    /// A status's default code derives from its name.
     #[test]
     fn codes_are_names() {
         assert_eq!(Problem::bad_request("").code, "bad_request");

@@ -3,7 +3,7 @@
 /// The attributes of a node's pages that hold URLs.
 const URL_ATTRIBUTES: [&str; 5] = [" href", " src", " action", " formaction", " data-live"];
 
-/// `target` as the page at `page` refers to it. Both are paths from the node's root, with or without a query. A `target` on
+/// The URL of `target` relative to `page`. Both are paths from the node's root, with or without a query. A `target` on
 /// another host stays as it is.
 pub fn relative_url(page: &str, target: &str) -> String {
     match strip_root(target) {
@@ -30,7 +30,7 @@ pub fn with_relative_urls(page: &str, markup: &str) -> String {
     rewritten
 }
 
-/// What follows the slash of a path from the root; `None` for any other URL.
+/// Strips the leading slash of a root-relative path; `None` for any other URL.
 fn strip_root(url: &str) -> Option<&str> {
     url.strip_prefix('/').filter(|rest| !rest.starts_with('/'))
 }

@@ -11,14 +11,14 @@ use schemars::JsonSchema;
 
 /// A function whose arguments `A` are all [`DocumentedInput`]s, and whose future returns a [`DocumentedOutput`].
 pub trait DocumentedHandler<A> {
-    /// What its future returns.
+    /// The output of the handler's future.
     type Output: DocumentedOutput;
 
-    /// Adds what the arguments read.
+    /// Documents the parameters and body that the arguments extract.
     fn document(doc: RouteDoc) -> RouteDoc;
 }
 
-/// An extractor that can say what it reads from a request.
+/// An extractor that documents what it reads from a request.
 pub trait DocumentedInput {
     /// Adds its parameters or its body; by default it has neither.
     fn document(doc: RouteDoc) -> RouteDoc {
@@ -26,7 +26,7 @@ pub trait DocumentedInput {
     }
 }
 
-/// A handler's return type that can say what a successful response is.
+/// A handler's return type that documents its successful response.
 pub trait DocumentedOutput {
     /// The response's status.
     const STATUS: u16 = 200;
@@ -34,14 +34,14 @@ pub trait DocumentedOutput {
     const BODY: ResponseBody;
 }
 
-/// What a type says about the body of its response.
+/// The response body that a return type declares.
 #[derive(Clone, Copy, Debug)]
 pub enum ResponseBody {
     /// There is none.
     Empty,
     /// It has this media type and schema.
     Known(BodyContent),
-    /// The type does not say.
+    /// The type does not declare its body.
     Unknown,
 }
 

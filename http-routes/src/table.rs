@@ -79,7 +79,7 @@ pub struct RouteTable<H> {
     paths: Vec<PathEntry<H>>,
 }
 
-/// Where a request's path and method lead in a [`RouteTable`].
+/// The result of looking up a request's path and method in a [`RouteTable`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RouteLookup {
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(table.no_route_problem(lookup), Problem::method_not_allowed("GET, PUT".into()));
     }
 
-    /// A router's fallback may stand beside its wildcard, and gets only the path that the wildcard leaves.
+    /// A router's fallback may coexist with its wildcard, and gets only the path that the wildcard does not match.
     #[test]
     fn an_empty_rest_comes_last() {
         let table = RouteTable::new(vec![], routes(Method::GET, &["/{**path}", "/{*rest}"]));

@@ -1,4 +1,4 @@
-//! The write audit on its way from a request to the log.
+//! Carries a write's author from the request to the log, for the write audit.
 //!
 //! ```text
 //!   HTTP or a service ── Writer ──▶ router: audited space? ── Author ──▶ leader's log ──▶ machine: the key's LastChange
@@ -43,7 +43,7 @@ impl WriterIdentity {
     }
 }
 
-/// The author of `items` in `space`, where any of them changes a space called one of `audited`. `local_ms` reads this node's clock.
+/// The author of `items` in `space`, if any of them changes a space listed in `audited`. `local_ms` reads this node's clock.
 pub(crate) fn author_of(
     (items, space): (&[Item<'_>], SpaceId),
     (audited, list): (&[String], &Spaces),

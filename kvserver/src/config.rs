@@ -23,7 +23,7 @@ const FRAME_OVERHEAD: usize = 64 << 10;
 /// higher once.
 const CHUNK_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
 
-// The machine's format stores whatever the limits let in.
+// The state machine's format can store everything that the limits allow.
 const _: () = assert!(Limits::CEILING.key_bytes_max <= KEY_BYTES_MAX);
 const _: () = assert!(Limits::CEILING.value_bytes_max <= VALUE_BYTES_MAX);
 
@@ -183,7 +183,7 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// Limits within what the machine's format stores.
+    /// Checks that the limits fit the state machine's format.
     fn validate_limits(&self) -> Result<(), String> {
         let Limits { key_bytes_max, value_bytes_max, batch_bytes_max } = self.limits;
         self.limits.check_ranges()?;
@@ -202,7 +202,7 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// Frames that carry what the limits let in.
+    /// Checks that frames can carry everything that the limits allow.
     fn validate_frames(&self) -> Result<(), String> {
         let entry = self.raft.command_bytes_max.max(self.raft.entry_bytes_max).saturating_add(FRAME_OVERHEAD);
         let frame = self.transport.frame_bytes_max;

@@ -2,17 +2,17 @@
 //! decodes them.
 //!
 //! Relies on a [`BatchReply`](proto::BatchReply) being, byte for byte, a version, the number of its answers, the
-//! answers one after the other, and the lag; the tests below hold it to that. Must never decode and encode again
-//! what it only passes on.
+//! answers in sequence, and the lag; the tests below check this layout. Must never decode and re-encode a reply
+//! that it only forwards.
 
 use bytes::{Buf, Bytes};
 use proto::{Error, OperationResult, VERSION};
 use std::time::Duration;
 
-/// What an answer takes in a reply beside its keys, values and messages, in bytes; no answer takes more.
+/// The maximum encoded size of an answer apart from its keys, values and messages, in bytes.
 pub(crate) const ANSWER_OVERHEAD: usize = 40;
 
-/// One answer, without the version that stands in front of a whole message. Clones share its bytes.
+/// One encoded answer, without the version prefix of a whole message. Clones share its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EncodedReply(Bytes);
 
@@ -48,8 +48,8 @@ impl EncodedReply {
     pub(crate) fn decode(&self) -> OperationResult<'_> {
         match proto::decode_part(&self.0) {
             Ok((answer, used)) if used == self.0.len() => answer,
-            // `from_message` and `split` are the only ways in: the first takes what a machine encoded, the second
-            // what decoded before.
+            // The bytes were encoded in this process, by `encode` or a state machine, or `split_replies` has already
+            // decoded them once.
             Ok(_) | Err(_) => unreachable!("an encoded answer decodes: {:?}", self.0),
         }
     }
@@ -111,7 +111,7 @@ mod tests {
         answers.iter().map(EncodedReply::encode).collect()
     }
 
-    /// Joined answers are the very bytes of a reply, however many there are, and come apart again.
+    /// Joined answers equal the encoded batch reply, for any number of answers, and split back into the same answers.
     #[test]
     fn joined_answers_are_a_reply() {
         for count in [0, 1, 5, 250, 251, 70_000] {
@@ -126,7 +126,7 @@ mod tests {
         }
     }
 
-    /// An answer says the same before and after it was encoded, and a machine's message is taken as it is.
+    /// An answer round-trips through its encoding, and a state machine's message is wrapped unchanged.
     #[test]
     fn answers_come_back() {
         for answer in answers() {
@@ -139,8 +139,8 @@ mod tests {
         }
     }
 
-    /// A reply with another number of answers than there were items is no reply, and neither is one that is cut,
-    /// prolonged or of another version.
+    /// Splitting rejects a reply whose answer count differs from the item count, and one that is truncated,
+    /// has trailing bytes or has another version.
     #[test]
     fn a_reply_answers_every_item() {
         let reply = join_replies(&encoded(&answers()), Duration::ZERO);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     proptest! {
-        /// Hostile bytes are refused or read, never a panic.
+        /// Arbitrary bytes are decoded or rejected without a panic.
         #[test]
         fn any_bytes(mut bytes in proptest::collection::vec(any::<u8>(), 0..80), count in 0usize..4) {
             if let Some(first) = bytes.first_mut() { *first = VERSION; }

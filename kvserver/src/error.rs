@@ -12,10 +12,10 @@ pub enum StartError {
     /// Joining the cluster failed; nothing about it was stored on disk.
     #[error("cannot join: {0}")]
     Join(String),
-    /// The disk, a group or the peers' address.
+    /// The disk or a group failed, or the node cannot listen on its peer address.
     #[error(transparent)]
     Host(#[from] Fatal),
-    /// The clients' address.
+    /// The HTTP server cannot start on the client address.
     #[error(transparent)]
     Http(#[from] http::BindError),
 }

@@ -8,10 +8,10 @@ proto::settings! {
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct AccessConfig {
         /// Whether callers need a token: `off`, `optional` or `required`. With `optional`, a token limits its caller, and a
-        /// caller without one may do everything but create tokens; use it while a cluster changes over node by node.
+        /// caller without one may do everything but create tokens; use it while you enable tokens node by node.
         pub(crate) tokens: TokenMode = TokenMode::Off,
-        /// File with the first admin token, from `flotilla token first`. The cluster adopts it once, so it stays revoked
-        /// once it is revoked. One node may have it, or all the same.
+        /// File with the first admin token, from `flotilla token first`. The cluster adopts it only once, so a restart does
+        /// not undo its revocation. Give the file to one node, or the same file to all.
         pub(crate) first_token_file: PathBuf = PathBuf::new(),
         /// Services whose ports admit callers without a token. `dns`, `balancer`, `web` and `members` cannot ask for a
         /// token, so their ports stay closed where tokens are required unless they are listed.

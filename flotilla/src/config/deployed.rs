@@ -46,7 +46,7 @@ fn value_text(value: &Value) -> String {
 fn compose_runs_a_cluster() {
     let compose: Value = serde_saphyr::from_str(COMPOSE).expect("YAML");
     let services = compose["services"].as_object().expect("services");
-    // What has a profile is there for those who ask for it.
+    // Services with a profile start only on request.
     let nodes: Vec<_> =
         services.iter().filter(|(name, it)| it["profiles"].is_null() && *name != "worker").collect();
     assert_eq!(services["worker"]["command"][0], "worker");

@@ -30,7 +30,7 @@ pub(crate) struct ConfigOverrides<'a> {
     pub(crate) flags: &'a [String],
 }
 
-/// The valid configuration, and warnings about settings that conflict and variables that look like settings and are none.
+/// Returns the validated configuration, with warnings about conflicting settings and unknown variables.
 pub(crate) fn load(
     file: Option<&Path>,
     layers: &ConfigOverrides<'_>,
@@ -180,8 +180,8 @@ impl<'a> ConfigLoader<'a> {
         field.set(&mut self.config, value).map_err(|why| (Some(origin), why))
     }
 
-    /// The origin of the path with which `message` begins: the last layer that gives it or a table around it, and there
-    /// the innermost.
+    /// The origin of the path that starts `message`: the last layer that sets the path or an enclosing table. Within that
+    /// layer, the innermost match wins.
     fn origin_of(&self, message: &str) -> Option<SettingOrigin<'a>> {
         let path = message.split(' ').next()?;
         let outer = path.match_indices('.').map(|(at, _)| &path[..at]);
@@ -303,7 +303,7 @@ mod tests {
         assert_eq!(config.members.0.len(), 2);
     }
 
-    /// Of `join` and `members` the later layer wins, and a joining node keeps its address from `members`. Both in one layer
+    /// Between `join` and `members` the later layer wins, and a joining node keeps its address from `members`. Both in one layer
     /// are an error.
     #[test]
     fn the_later_of_join_and_members_holds() {

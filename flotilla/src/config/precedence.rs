@@ -54,7 +54,7 @@ pub(super) fn resolve(config: &mut Config, layer_of: LayerOf<'_>) -> Vec<String>
     let mut warnings: Vec<String> =
         ENDPOINTS.iter().filter_map(|endpoint| endpoint.resolve(config, layer_of)).collect();
     if has_both && layer_of("join") > layer_of("members") {
-        // A file that was written for the first members serves a node that joins, and may say where it is reached.
+        // A joining node may reuse the founding members' file, which may list its address.
         if let Some(own) = std::mem::take(&mut config.members.0).remove(&NodeId(config.node)) {
             for (advertise, listed) in
                 [(&mut config.peer_advertise, own.peer), (&mut config.http_advertise, own.http)]
@@ -155,7 +155,7 @@ fn can_reach_listener(advertised: &str, listen: &str) -> bool {
     port == listen_port && host_fits
 }
 
-/// Where a node that was at `listed` is reached when it listens at `listen`. `None` where `listed` is more likely forwarded to it:
+/// The address that replaces `listed` when the node listens at `listen`. `None` if `listed` is probably forwarded:
 /// by a container's port mapping, a local proxy, or the NAT in front of a private network.
 fn moved_address(listed: &str, listen: &str) -> Option<String> {
     let ((host, _), (listen_host, listen_port)) = (split_address(listed)?, split_address(listen)?);
@@ -170,7 +170,7 @@ fn moved_address(listed: &str, listen: &str) -> Option<String> {
     }
 }
 
-/// Warnings about services that get an address from a later layer than the one that leaves them off.
+/// Warns about each disabled service whose address comes from a later layer than the one that disables it.
 fn disabled_service_warnings(config: &Config, layer_of: LayerOf<'_>) -> Vec<String> {
     let disabled = config.services.0.iter().filter(|(_, settings)| !settings.is_enabled);
     let warning = |name: &String| {
@@ -235,7 +235,7 @@ mod tests {
         assert!(config.own_address().peer == "10.0.0.2:1" && warnings.contains("but members"), "{warnings}");
     }
 
-    /// Of an advertised address and members the later wins, and one that repeats members confirms that it is forwarded.
+    /// The later layer decides between an advertised address and `members`; equal addresses confirm forwarding.
     #[test]
     fn advertised_addresses_follow_the_layers() {
         let (config, warnings) = resolved("10.0.0.2:1", "", &[], &["peer_advertise=db9:9"]);

@@ -256,7 +256,7 @@ mod tests {
         }
     }
 
-    /// A list is the same as an array, as a line and as a flag.
+    /// A list parses to the same value from an array, a comma-separated line and a flag.
     #[test]
     fn lists_have_two_notations() {
         let array = set("join", vec!["a:1", "b:2"]).unwrap();

@@ -8,7 +8,7 @@ proto::settings! {
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct TlsConfig {
         /// Encryption: `off`, `accept`, `prefer` or `required`. `accept` and `prefer` take both plain and encrypted
-        /// connections; `accept` connects to peers in plain, `prefer` encrypted. Move all nodes one step before the next.
+        /// connections; `accept` dials peers without TLS, `prefer` with it. Move all nodes one step before the next.
         pub(crate) mode: TlsMode = TlsMode::Off; reloadable = true,
         /// PEM file with the node's certificate chain. It must name the hosts by which others reach the node. The node
         /// rereads this file and the next two when they change.

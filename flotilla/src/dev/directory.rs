@@ -18,7 +18,7 @@ const NODE_DATA: &str = "cells";
 #[derive(Debug)]
 pub(crate) struct DevDirectory {
     path: PathBuf,
-    // Present exactly where the directory is ours to remove.
+    // `Some` only for a temporary directory, which this process must remove.
     temporary: Option<tempfile::TempDir>,
 }
 
@@ -54,7 +54,7 @@ impl DevDirectory {
     pub(crate) fn prepare(args: &DevArgs) -> Result<Self, Failure> {
         match &args.data {
             None => {
-                // An empty TMPDIR counts as unset, and not as the folder that this was started in.
+                // An empty TMPDIR counts as unset, not as the working directory.
                 let folder = Some(std::env::temp_dir()).filter(|folder| !folder.as_os_str().is_empty());
                 let temporary = tempfile::Builder::new()
                     .prefix("flotilla-dev-")
@@ -129,7 +129,7 @@ fn list_foreign_files(path: &Path) -> std::io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Writes beside `file` and renames, so that a crash leaves no half of it.
+/// Writes a temporary file beside `file` and renames it, so that a crash leaves no partial file.
 fn write_atomically(file: &Path, text: &str) -> std::io::Result<()> {
     let draft = file.with_file_name(LAYOUT_DRAFT);
     std::fs::write(&draft, text)?;

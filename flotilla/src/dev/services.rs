@@ -16,14 +16,14 @@ pub(super) fn service_name_parser() -> PossibleValuesParser {
     PossibleValuesParser::new(all().iter().map(|service| service.name()))
 }
 
-/// The services of the node that serves HTTP on `http_port_mistake`: those in `only` and what they require, or all if `only` is
+/// The services of the node that serves HTTP on `http_port`: those in `only` and their dependencies, or all if `only` is
 /// empty. A service has the same port whichever others run.
 pub(crate) fn service_settings(http_port: u16, only: &[String]) -> ServicesConfig {
     let selected = with_required(only);
     let mut services = ServicesConfig::default();
     let mut offsets =
         (0..u16::MAX).step_by(PORT_BLOCK).filter(|offset| ![0, PEER_PORTS_ABOVE].contains(offset));
-    // In the order of the list, so that a service that is added at its end moves no other.
+    // Assign ports in list order, so that appending a service changes no other service's port.
     for service in all() {
         let settings = services.0.get_mut(service.name()).expect("every service has settings");
         settings.is_enabled = only.is_empty() || selected.contains(service.name());

@@ -272,7 +272,7 @@ mod tests {
         for (mut near, mut far) in pair.connect().await {
             assert_delivers(&mut near, &mut far).await;
             let (mut heard_near, mut heard_far) = ([0; 2], [0; 2]);
-            // The reader waits already when the switch turns.
+            // The reader is already blocked when the switch changes.
             let reading = async {
                 let read = near.read_exact(&mut heard_near);
                 assert!(timeout(LONG, read).await.is_err(), "read while held");
@@ -307,7 +307,7 @@ mod tests {
         assert_eq!(waited.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         assert_eq!(accepted.write_all(b"x").await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         assert!(pair.near.connect("far:1").await.is_err());
-        // The far host may believe for a moment that it has a connection, and hears its end.
+        // The far host's connect may succeed briefly; it then sees the connection close.
         let refused = async {
             let mut stream = pair.far.connect("near:1").await.unwrap();
             stream.read_u8().await.unwrap_err()

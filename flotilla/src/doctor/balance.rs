@@ -15,7 +15,7 @@ const EXCESS_MS_MIN: f64 = 20.0;
 /// A node's `flotilla_node_latency_seconds`, in milliseconds.
 #[derive(Clone, Copy)]
 struct NodeLatency {
-    /// `None` while the node writes too little to tell.
+    /// `None` while the node writes too little to measure.
     disk_ms: Option<f64>,
     cpu_ms: f64,
     network_ms: f64,

@@ -1,4 +1,4 @@
-//! Why a cluster does not form: by what its nodes report at `/readyz`, which needs no token, or by probing the peers of a
+//! Diagnoses why a cluster does not form, from its nodes' `/readyz`, which needs no token, or by probing the peers of a
 //! configuration from this machine.
 
 use super::finding::{DoctorFinding, FindingSeverity};
@@ -32,11 +32,11 @@ pub(super) struct PeerFindings {
 pub(super) enum OwnAddressValidity {
     #[default]
     Plausible,
-    /// A bad finding says so, and other checks leave out what follows from it.
+    /// A bad finding reports the address, and other checks omit its consequences.
     Wrong,
 }
 
-/// The findings among the reasons for which nodes are not ready, given by their HTTP addresses.
+/// Extracts findings from the nodes' reasons for not being ready, which are keyed by HTTP address.
 pub(super) fn unready_node_findings(unready: &[(String, String)]) -> Vec<DoctorFinding> {
     let finding = |(address, why): &(String, String)| {
         let advice = match (why.contains(LIKELY_MISTAKE), why.starts_with(NOT_FORMED)) {
@@ -106,7 +106,7 @@ pub(super) async fn probe_peers(config: &Config) -> PeerFindings {
     PeerFindings { findings, is_running: own.is_some() && !is_wrong, own_address }
 }
 
-/// A finding if `members` has this node at a host that this machine is not. `is_certified` is false if the node's certificate
+/// A finding if `members` lists this node at another machine's host. `is_certified` is false if the node's certificate
 /// lacks that host, so that forwarding it to this machine would not help.
 fn check_address_is_local(config: &Config, is_certified: bool) -> Option<DoctorFinding> {
     let is_local =
@@ -142,7 +142,7 @@ fn check_address_is_local(config: &Config, is_certified: bool) -> Option<DoctorF
 mod tests {
     use super::*;
 
-    /// A node that members has on another machine is found before its start, with the id that fits this machine.
+    /// If `members` lists the node on another machine, the check reports it before the start and suggests this machine's id.
     #[test]
     fn the_own_address_must_be_local() {
         let members = "1=192.0.2.1:1/192.0.2.1:2,2=127.0.0.1:1/127.0.0.1:2".parse().expect("members");
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(check_address_is_local(&Config { node: 2, ..config }, true), None);
     }
 
-    /// An address of no member's machine may be forwarded to this one, unless the certificate lacks it, too.
+    /// An address that belongs to no member's machine may be forwarded to this one, unless the certificate lacks it too.
     #[test]
     fn a_forwarded_address_needs_the_certificate() {
         let config =

@@ -309,7 +309,7 @@ mod tests {
         assert_eq!(std::fs::read_dir(scratch.path()).expect("readable").count(), 0);
     }
 
-    /// A node is warned of a setting by which others would refuse its certificate.
+    /// The check warns about a setting that would make peers reject the node's certificate.
     #[test]
     fn a_name_that_is_not_allowed() {
         let folder = tempfile::tempdir().expect("a directory");
@@ -368,7 +368,7 @@ mod tests {
         assert!(found.level == FindingSeverity::Bad && found.saw.contains("none of those in"), "{found:?}");
     }
 
-    /// A first token's file that is missing or holds no token is found before the node refuses it.
+    /// The check reports a missing or invalid first-token file before the node rejects it.
     #[test]
     fn the_token_file_is_read() {
         let folder = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! Whether the user of the systemd unit may use the node's files. Root may use them all, so this goes by owners and modes.
+//! Checks that the systemd unit's user can access the node's files. It compares owners and modes, since root can access any file.
 
 use super::finding::DoctorFinding;
 use crate::config::{Config, SystemdUnit};
@@ -151,7 +151,7 @@ mod tests {
     use std::fs::{self, Permissions};
     use std::os::unix::fs::PermissionsExt;
 
-    /// What the service user may not use is reported with the command that corrects it, whichever user runs the check.
+    /// The check reports each file that the service user cannot access, with the command that fixes it, whichever user runs it.
     #[test]
     fn owners_and_modes_decide() {
         let folder = tempfile::tempdir_in("/tmp").expect("a directory");

@@ -36,7 +36,7 @@ pub(crate) struct ExportArgs {
     /// Only keys with this prefix
     #[arg(long, default_value = "")]
     prefix: OsString,
-    /// File format [default: what the file's ending says, jsonl where it has none]
+    /// File format [default: from the file extension, or jsonl if there is none]
     #[arg(long, value_enum)]
     format: Option<KvFileFormat>,
     /// Write bytes unescaped, for tsv and lines; import such a file with --raw

@@ -195,7 +195,7 @@ mod tests {
     fn read_errors_and_pauses_drop_nothing() {
         for format in [format::KvFileFormat::Lines, format::KvFileFormat::Tsv] {
             let (chunks, end) = chunks(FailingReader(vec!["a\t1\nb\t2\n", "c\t3\n", "d\t4\ne"]), format);
-            // The line that was cut short is not handed over, but why.
+            // The reader sends the error instead of the truncated line.
             assert_eq!(chunks, [2, 1, 2], "{format:?}");
             assert_eq!(end, Some(ImportReadError::File("reading stopped: pulled out".into())));
         }

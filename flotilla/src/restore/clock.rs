@@ -12,7 +12,7 @@ use tokio::task::coop::consume_budget;
 /// Writes the backup's clock, if it has one. An existing cluster keeps its own, on which its keys depend.
 ///
 /// # Errors
-/// What cannot be read or written.
+/// If reading the backup or writing to the cluster fails.
 pub(super) async fn restore_cluster_time(
     chain: &[Backup],
     client: &Client,

@@ -81,7 +81,7 @@ impl RestoreWriter {
     /// If a checkpoint is due, flushes and returns the last position written.
     ///
     /// # Errors
-    /// As [`flush`](Self::settle).
+    /// As [`flush`](Self::flush).
     pub(super) async fn flush_if_due(&mut self) -> Result<Option<EntrySortKey>, Failure> {
         if self.noted.elapsed() < CHECKPOINT_INTERVAL {
             return Ok(None);

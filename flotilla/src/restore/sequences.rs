@@ -17,7 +17,7 @@ const IN_FLIGHT_MAX: usize = 100;
 /// Raises all sequences of `spaces`. Idempotent.
 ///
 /// # Errors
-/// What cannot be read or written.
+/// If reading the backup or writing to the cluster fails.
 pub(super) async fn raise_sequences(
     chain: &[Backup],
     client: &Client,

@@ -34,7 +34,7 @@ impl RestoreSpaceRules {
         mut before: PreRestoreState,
         run: RestoreRun,
     ) -> Self {
-        // A space that has rules was given them since.
+        // If the space has rules, they were set after that restore.
         before.spaces.retain(|space| find_space(&there, &space.name).is_some_and(is_unrestricted));
         let admin = AdminArgs::for_nodes(nodes, REQUEST_TIMEOUT);
         Self { admin, client, existing: there, before, run, settled: Vec::new() }
@@ -83,7 +83,7 @@ impl RestoreSpaceRules {
     pub(super) async fn finish_restore(&self) -> Result<(), Failure> {
         let removal = AdminRequest::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
         let Err(failure) = admin::fetch::<MapChangeJson>(&self.admin, removal).await else { return Ok(()) };
-        // It may be gone though the answer was lost.
+        // The removal may have succeeded even if its reply was lost.
         match self.list_spaces().await {
             Ok(there) if find_space(&there, checkpoint::SPACE).is_none() => Ok(()),
             _ => Err(failure),
@@ -146,7 +146,7 @@ pub(super) async fn create_space(admin: &AdminArgs, name: &str) -> Result<(), Fa
     let new = NewSpaceJson { name: name.to_owned(), ..NewSpaceJson::default() };
     match admin::fetch::<MapChangeJson>(admin, AdminRequest::post("/v1/spaces", json!(new))).await {
         Ok(_) => Ok(()),
-        // A service may have done so meanwhile, or another restore.
+        // A service or another restore may have created it meanwhile.
         Err(_) => set_rules(admin, &unrestricted_space(name)).await,
     }
 }

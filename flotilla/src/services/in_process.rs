@@ -28,7 +28,7 @@ pub(super) struct InProcessTransport {
     address: String,
     /// Whether a missing space is created on first use.
     creates_spaces: bool,
-    /// The name under which the write audit records what a service does on its own account.
+    /// The name that the write audit records for a service's own writes, made without a caller.
     own_name: Arc<str>,
     /// One permit for each watch that the services may hold.
     watches: Arc<Semaphore>,
@@ -89,12 +89,12 @@ impl InProcessTransport {
     async fn create_space(&self, space: &str) {
         let change = ControllerChange::SpaceAdd(Space { name: space.to_owned(), ..Space::default() });
         if let Err(error) = self.node.change(None, change, Instant::now() + CREATE_SPACE_TIMEOUT).await {
-            // Another node may have been faster; the repeated request shows that.
+            // Another node may have created it first; the retried request shows that.
             tracing::debug!(space, %error, "the service's space was not created here");
         }
     }
 
-    /// Sends a request about no space on a thread that may block: the cluster view needs locks that may be held for long.
+    /// Sends a request that has no space, on a blocking thread: the cluster view needs locks that may be held for long.
     async fn execute_offloaded(&self, request: Request<'_>) -> Result<Reply, Error> {
         let request = Request::new(DEFAULT_SPACE, request.deadline, request.request_id, request.operation);
         let (node, (sender, receiver)) = (self.node.clone(), oneshot::channel());

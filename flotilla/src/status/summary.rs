@@ -32,7 +32,7 @@ pub(super) struct ClusterStatusSummary {
 }
 
 impl ClusterStatusSummary {
-    /// What the statuses alone show: without spaces, clocks and idle nodes.
+    /// Builds a summary from the node statuses alone, without spaces, clocks and idle nodes.
     pub(super) fn from_survey(survey: ClusterStatusReports) -> Self {
         let cluster = survey.statuses().next().map(|status| status.cluster.clone()).unwrap_or_default();
         let mut moves: Vec<MoveStatus> = survey.statuses().flat_map(|status| status.moves.clone()).collect();
@@ -266,7 +266,7 @@ mod tests {
         assert!(text.contains("  n2 (unreachable), n3 by 2\n"), "{text}");
     }
 
-    /// The lag of a replica that its leader has not heard from is unknown, unless the replica reports it.
+    /// A replica's lag is unknown if its leader has had no response from it, unless the replica reports it.
     #[test]
     fn a_replica_not_heard_of() {
         let mut leader = report(1, Role::Leader, 7, Some(1));

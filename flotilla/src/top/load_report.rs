@@ -329,7 +329,7 @@ mod tests {
         let shard = ShardLoad { id: 8, group: Some(2), reads_per_second: 50.0, writes_per_second: 0.0 };
         assert_eq!(scene.shards, [shard]);
         assert!(scene.to_text().contains("s8             g2     50       0.0"), "{}", scene.to_text());
-        // It has started anew: what it counts since is all that is known.
+        // The node has restarted, so only its counts since then are known.
         assert_eq!(ClusterLoadReport::between(&after, &before).requests.per_second, 10.0 / 0.001);
     }
 }

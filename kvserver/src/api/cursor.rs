@@ -2,7 +2,7 @@
 //!
 //! It names the last key of a page and is tied by a checksum to the cluster, the prefix and the start of its
 //! listing, so that one that is damaged, foreign or used with another listing is refused instead of skipping
-//! keys. It is no secret and proves nothing: whoever may list may forge one, and gains nothing by it.
+//! keys. It is neither secret nor authenticated: a caller who may list keys can forge one, but gains no access by it.
 //!
 //! ```text
 //! base64url without padding of: version u8 (1) · crc32 u32 little-endian · last key
@@ -80,7 +80,7 @@ mod tests {
     const LISTING: CursorScope<'static> =
         CursorScope { space: None, cluster: "home", prefix: b"notes/", start: b"notes/b" };
 
-    /// The layout does not drift.
+    /// The cursor's byte layout is stable.
     #[test]
     fn golden_cursor() {
         assert_eq!(LISTING.encode_cursor(b"notes/today"), "Aa6P0qZub3Rlcy90b2RheQ");
@@ -104,7 +104,7 @@ mod tests {
     }
 
     proptest! {
-        /// Any last key comes back, and any changed character is noticed.
+        /// Any last key round-trips, and decoding detects any changed character.
         #[test]
         fn round_trip(last in proptest::collection::vec(any::<u8>(), 0..60), at in any::<prop::sample::Index>()) {
             let cursor = LISTING.encode_cursor(&last);
@@ -115,7 +115,7 @@ mod tests {
             prop_assert!(LISTING.decode_cursor(&damaged).is_err());
         }
 
-        /// Hostile text is refused, never a panic.
+        /// Decoding rejects arbitrary text without panicking.
         #[test]
         fn any_text(text in proptest::collection::vec(any::<u8>(), 0..60)) {
             prop_assert!(LISTING.decode_cursor(&text).is_err());

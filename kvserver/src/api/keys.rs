@@ -139,7 +139,7 @@ async fn read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
     };
     let (mut answers, consistency) = match has_token {
         false => (context.execute(deadline, items).await?, consistency),
-        // Rare, and so no part of every read's future.
+        // This case is rare, so it stays out of every read's future.
         true => Box::pin(context.execute_after_writes(deadline, items)).await?,
     };
     let mut response = match read_response(server, &key, &condition, &mut answers) {

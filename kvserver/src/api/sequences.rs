@@ -69,7 +69,7 @@ fn prefix_bytes_max() -> usize {
     Limits::default().key_bytes_max - 10
 }
 
-/// A prefix that may be from a time when keys could be longer.
+/// A prefix that may have been written under a higher key length limit.
 const OLD_PREFIX: Parameter = KEY.description("The key prefix.");
 
 /// Raises a sequence's counter to at least `last`. With `b64`, the prefix is base64.

@@ -46,7 +46,7 @@ const SPACE: Parameter = Parameter::path(
 /// A space that may be changed.
 const OTHER: Parameter = SPACE.description("The name of a space other than `default`.");
 
-/// `routes`, and for each its twin below `/v1/spaces/{space}`.
+/// Returns `routes` plus a copy of each below `/v1/spaces/{space}`.
 pub(super) fn with_space_routes(mut routes: Vec<Route>) -> Vec<Route> {
     let twin = |mut route: Route| {
         route.path = route.path.replacen("/v1", "/v1/spaces/{space}", 1);

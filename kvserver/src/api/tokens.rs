@@ -210,7 +210,7 @@ fn token_store(context: &RequestContext<'_>) -> Result<(TokenStore, Instant), Pr
     Ok((server.token_store(), server.deadline(&context.query()?)?))
 }
 
-/// Like `store`, but first checks that the caller may manage tokens.
+/// Like `token_store`, but first checks that the caller may manage tokens.
 fn authorized_token_store(context: &RequestContext<'_>) -> Result<(TokenStore, Instant), Problem> {
     context.server.authenticator.check_maker(&context.caller)?;
     token_store(context)
@@ -245,7 +245,7 @@ fn format_lifetime_flag(lasts: Option<Duration>) -> String {
     lasts.map_or_else(String::new, |lasts| format!(" --lasts {}s", lasts.as_secs()))
 }
 
-/// Nodes make their own tokens.
+/// Rejects invalid names, and those reserved for the tokens that nodes create for themselves.
 fn check_name(name: &str) -> Result<(), Problem> {
     match is_token_name(name) && !name.starts_with(NODE_PREFIX) {
         true => Ok(()),

@@ -44,13 +44,13 @@ pub(crate) struct ConnectionActivity {
     opened_at: Instant,
     phase: AtomicU8,
     /// When the phase began or, while idle or while an answer is sent, when the last byte moved; milliseconds since
-    /// `opened`.
+    /// `opened_at`.
     since_ms: AtomicU64,
-    /// When sending began, advanced by the time credited for bytes written since; milliseconds since `opened`. The response
+    /// When sending began, advanced by the time credited for bytes written since; milliseconds since `opened_at`. The response
     /// is overdue one idle timeout later. [`NEVER`] if no response is being sent; hyper reads no further request while one
     /// is.
     pace_ms: AtomicU64,
-    /// When the server stopped, in milliseconds since `opened`.
+    /// When the server stopped, in milliseconds since `opened_at`.
     stopped_ms: AtomicU64,
     /// The peer may still be sending when the connection closes.
     lingering: AtomicBool,
@@ -180,7 +180,7 @@ impl ConnectionActivity {
         self.phase() == UPGRADED
     }
 
-    /// The server has stopped: streams are to end.
+    /// Records that the server has stopped, so that streams must end.
     pub(crate) fn begin_shutdown(&self) {
         self.stopped_ms.store(self.now_ms(), Ordering::Relaxed);
     }
@@ -196,7 +196,7 @@ impl ConnectionActivity {
         }
     }
 
-    /// The peer took `written` bytes of the `offered`.
+    /// Records that the socket accepted `written` of the `offered` bytes.
     pub(crate) fn record_write(&self, written: usize, offered: usize) {
         let is_sending = self.is_sending();
         if is_sending || self.phase() == IDLE {

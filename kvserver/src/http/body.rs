@@ -24,14 +24,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-/// A refused body up to this size is read and thrown away, so that the connection can go on; the connection of a
-/// larger one closes.
+/// The server drains a rejected body up to this size, so that it can reuse the connection; for a larger one it
+/// closes the connection.
 const DRAIN_BYTES_MAX: u64 = 64 << 10;
 
 /// How long to wait for the rest of such a body.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How a body may be read.
+/// The limits on reading a body.
 #[derive(Debug)]
 pub(crate) struct BodyLimits<'a> {
     pub(crate) bytes_max: usize,
@@ -42,7 +42,7 @@ pub(crate) struct BodyLimits<'a> {
     pub(crate) gate: &'a CapacityLimiter,
 }
 
-/// A body on its way in.
+/// An incoming request body.
 #[derive(Debug)]
 pub(crate) struct RequestBody {
     /// `None` once a [`BodyStream`] has it.
@@ -55,7 +55,7 @@ pub(crate) struct RequestBody {
     expects_continue: bool,
     /// The `Content-Encoding`, if any.
     encoding: Option<HeaderValue>,
-    /// Read to its end: the connection stands at the next request.
+    /// Whether the body was read to its end, so that the next request can follow.
     ended: bool,
     /// Reading timed out or failed, so the rest will not arrive.
     aborted: bool,
@@ -208,7 +208,7 @@ impl RequestBody {
         Ok(())
     }
 
-    /// The next bytes; `None` at the end. Trailers are passed over.
+    /// The next chunk; `None` at the end. Skips trailers.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, hyper::Error> {
         let incoming = self.incoming.as_mut().expect("a body is either read or streamed");
         while let Some(frame) = incoming.frame().await {
@@ -227,7 +227,7 @@ pub(crate) struct BodyStream {
     timeout: Duration,
     /// Runs while the handler waits for more.
     waits: Option<Pin<Box<Sleep>>>,
-    /// Read to its end: the connection stands at the next request.
+    /// Whether the body was read to its end, so that the next request can follow.
     has_ended: Arc<AtomicBool>,
 }
 
@@ -262,7 +262,7 @@ impl Body for BodyStream {
     }
 }
 
-/// Whether an encoding is none.
+/// Whether `Content-Encoding` says that the body is not encoded.
 fn is_identity(encoding: &HeaderValue) -> bool {
     encoding.is_empty() || encoding.as_bytes().eq_ignore_ascii_case(b"identity")
 }

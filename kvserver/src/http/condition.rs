@@ -1,5 +1,5 @@
 //! Conditional requests (RFC 9110, section 13): an entity tag is a key's version and its shard's revision at that
-//! change, `"7-41"`. Versions begin anew with each life of a key, revisions only rise: no two values of a key share a tag.
+//! change, `"7-41"`. Versions restart when a key is recreated, but revisions only rise, so no two values of a key share a tag.
 //!
 //! A version alone, `"7"`, stands for whatever is at that version, and `"0"` for an absent key. A condition that is not
 //! understood is refused. It must never be dropped, because the caller believes that it protects a write.
@@ -138,7 +138,7 @@ impl<'a> Preconditions<'a> {
     }
 }
 
-/// What `If-Match` and `If-None-Match` hold.
+/// The value of `If-Match` or `If-None-Match`.
 #[derive(Debug, PartialEq, Eq)]
 enum EntityTagList<'a> {
     /// `*`
@@ -268,7 +268,7 @@ mod tests {
         assert_eq!(seen(KeyVersionState::ABSENT), [WritePrecondition::Absent; 2]);
     }
 
-    /// What is neither `*` nor a list of tags is refused rather than dropped.
+    /// A value that is neither `*` nor a list of tags is rejected rather than ignored.
     #[test]
     fn refusals() {
         for bad in
@@ -294,8 +294,8 @@ mod tests {
         assert!(parse_expected_epoch(&headers(None, Some("*"))).is_err());
     }
 
-    /// Lists are read whole, over several lines and with tags of others; If-Match compares strongly, If-None-Match
-    /// weakly; a whole tag is one value's, a version whatever has it.
+    /// Lists may span several lines and hold foreign tags. If-Match compares strongly, If-None-Match weakly. A full
+    /// tag matches one value; a bare version matches any value at that version.
     #[test]
     fn evaluations() {
         use PreconditionResult::{Failed, Matched, Serve};

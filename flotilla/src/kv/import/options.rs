@@ -15,16 +15,16 @@ pub(crate) enum WhitespacePolicy {
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ImportParseOptions {
-    /// File format [default: what the file's ending says, otherwise what its first lines show]
+    /// File format [default: from the file extension, or else detected from the first lines]
     #[arg(long, value_enum)]
     pub(super) format: Option<KvFileFormat>,
-    /// Text encoding: windows-1252, latin1, utf-16le, … [default: as its byte-order mark says, otherwise utf-8]
+    /// Text encoding: windows-1252, latin1, utf-16le, … [default: from the byte-order mark, or else utf-8]
     #[arg(long, value_name = "NAME", alias = "charset", value_parser = parse_encoding)]
     pub(super) encoding: Option<&'static Encoding>,
-    /// Column delimiter of a csv: a comma, a semicolon, tab or another character [default: found out]
+    /// Column delimiter of a csv: a comma, a semicolon, tab or another character [default: detected]
     #[arg(long, value_name = "CHARACTER", alias = "separator", value_parser = parse_delimiter)]
     pub(super) delimiter: Option<u8>,
-    /// The table's first line is a header [default: found out where they are called key and value]
+    /// The table's first line is a header [default: detected if the columns are named key and value]
     #[arg(long)]
     pub(super) header: bool,
     /// The table has no header: the first line is data too
@@ -36,7 +36,7 @@ pub(crate) struct ImportParseOptions {
     /// The value column, by name or by number from 1 [default: value, or the second of two]
     #[arg(long, value_name = "COLUMN")]
     pub(super) value_column: Option<String>,
-    /// How to treat whitespace around unquoted keys and values [default: kept in a tsv, elsewhere refused]
+    /// How to treat whitespace around unquoted keys and values [default: keep in a tsv, reject in other formats]
     #[arg(long, value_enum)]
     pub(super) spaces: Option<WhitespacePolicy>,
     /// Read bytes literally, for tsv and lines: only a line feed ends a line, and the value follows the first tab

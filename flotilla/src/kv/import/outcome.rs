@@ -18,11 +18,11 @@ pub(super) enum ImportStopReason {
     /// The input ended.
     #[default]
     Read,
-    /// Too many have failed, or the cluster did not answer in time.
+    /// Too many puts failed, or a put timed out.
     Aborted,
     /// The file is unreadable or ambiguous from this line on; 0 means the whole file.
     Refused(u64, String),
-    /// A signal came.
+    /// A signal interrupted the import.
     Interrupted(Signal),
 }
 

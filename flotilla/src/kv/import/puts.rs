@@ -49,7 +49,7 @@ impl InflightPutWindow {
 pub(super) struct PutPipeline<'c> {
     client: &'c Client,
     in_flight: FuturesUnordered<BoxFuture<'c, CompletedPut>>,
-    /// Tracks `on_the_way`.
+    /// Tracks `in_flight`.
     window: InflightPutWindow,
     /// Records received and not yet put.
     waiting: VecDeque<ImportRecord>,
