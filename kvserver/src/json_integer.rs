@@ -8,12 +8,12 @@ use std::marker::PhantomData;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct JsonInteger<T>(pub(crate) T);
 
-/// For a member that must be there.
+/// For a required field.
 pub(crate) fn whole<'de, D: Deserializer<'de>, T: TryFrom<u64>>(deserializer: D) -> Result<T, D::Error> {
     JsonInteger::deserialize(deserializer).map(|JsonInteger(number)| number)
 }
 
-/// For a member that may be null, or with serde's `default` not there.
+/// For a field that may be null or, with serde's `default`, omitted.
 pub(crate) fn whole_or_null<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
@@ -49,7 +49,7 @@ impl<T: TryFrom<u64>> Visitor<'_> for JsonIntegerVisitor<T> {
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Self::Value, E> {
-        // 2^64 and what is above it are out of every range, and a cast would make them u64::MAX.
+        // Values from 2^64 up are out of every range, and a cast would turn them into u64::MAX.
         if number.fract() == 0.0 && (0.0..u64::MAX as f64).contains(&number) {
             return self.visit_u64(number as u64);
         }

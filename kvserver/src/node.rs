@@ -83,7 +83,7 @@ const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Builds extra routes for a node, given the node's service.
 pub type RouterFactory = Box<dyn FnOnce(Arc<dyn Service>) -> axum::Router + Send>;
 
-/// What the services that run in a node's process add to its HTTP port.
+/// The routes and readiness hook that a node's in-process services add to its HTTP port.
 pub struct ServiceHooks {
     routes: Box<dyn FnOnce(Arc<dyn Service>) -> Vec<ServiceRoute> + Send>,
     readiness: ReadinessHook,
@@ -310,7 +310,7 @@ impl Node {
             shards: born.shards,
             value_bytes_max: config.limits.value_bytes_max,
             answer_bytes_max: config.payload_bytes_max(),
-            // Like the log's in-memory tail, it spares a briefly absent reader a slower path.
+            // Like the log's in-memory tail, the history lets a briefly disconnected reader avoid a slower path.
             history_bytes_max: config.storage.tail_bytes_max / born.shards.max(1) as usize,
         };
         let group = match is_first {
@@ -551,12 +551,12 @@ impl Node {
         Some(others.map(|view| (view.node, view.spec.peer.clone())).collect())
     }
 
-    /// Whether it must stop for a reason that a restart does not remove, as when it was removed from the cluster.
+    /// Whether the node must stop for a reason that a restart does not fix, such as its removal from the cluster.
     pub fn has_failed_permanently(&self) -> bool {
         self.router.host.failed().now_or_never().is_some_and(|fatal| fatal.is_permanent())
     }
 
-    /// Resolves once the node must stop, with what its owner may do about it.
+    /// Resolves once the node must stop, with the kind of failure, which decides whether a restart helps.
     pub fn failure(&self) -> BoxFuture<'_, NodeFailure> {
         Box::pin(async {
             let fatal = self.router.host.failed().await;
@@ -569,7 +569,7 @@ impl Node {
         })
     }
 
-    /// Resolves with the reason once the node must stop; [`failure`](Self::failure) tells its kind as well.
+    /// Resolves with the reason once the node must stop; [`failure`](Self::failure) also returns its kind.
     pub fn failed(&self) -> BoxFuture<'_, String> {
         Box::pin(async { self.failure().await.to_string() })
     }
@@ -765,7 +765,7 @@ mod tests {
         let node = Node::start_within(config, disk, network.clone(), network, Arc::new(SystemClock));
         let node = node.await.unwrap();
         assert!(!node.has_run_full());
-        // As whoever saves a cell does.
+        // Simulates a failed write of a metadata cell.
         node.router.host.fail(Fatal::Full("no space left".into()));
         let failure = node.failure().await;
         assert!(matches!(&failure, NodeFailure::Full(why) if why.contains("no space left")), "{failure:?}");

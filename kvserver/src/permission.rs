@@ -17,7 +17,7 @@ use proto::{BatchReply, BatchRequest, Code, Error, KeyExpiry, LeaseId, Right, Wr
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A lease with more keys than these is closed to tokens that do not own it.
+/// A token cannot use another's lease that has more keys than this.
 const LEASE_KEYS_MAX: u32 = 100;
 
 /// The most keys that one entry of the audit log names.
@@ -35,7 +35,7 @@ pub(crate) struct AuthorizedService<'a> {
 /// The deadline and the request id for the node's own lookups on behalf of a request.
 type LookupContext = (Instant, u128);
 
-/// What the token alone does not settle, because it takes reads or writes in the cluster.
+/// The checks that the token alone cannot decide, because they need reads or writes in the cluster.
 #[derive(Default)]
 struct DeferredChecks {
     /// The existing leases that the request uses.
@@ -75,7 +75,7 @@ impl DeferredChecks {
     }
 }
 
-/// Refuses what no service may do. A service acts for its callers, who must not decide who may do what.
+/// Rejects requests that no service may send: a service acts for its callers, who must not be able to change permissions.
 pub(crate) fn check_service(request: &Request<'_>) -> Result<(), Error> {
     let check_space = |space: &str| match space {
         SPACE => Err(Error::new(Code::Forbidden, "services have nothing to do with this space")),
@@ -132,12 +132,12 @@ impl<'a> AuthorizedService<'a> {
                     let deadline = Instant::now() + Duration::from_millis(batch.deadline_ms.into());
                     deferred.lookup = Some((deadline, batch.request_id));
                 }
-                // After the keys, whose refusal says more.
+                // Checked after the keys, whose error is more specific.
                 self.caller.may(Right::Read, AccessTarget::SomeKeys(space))
             }
             RequiredPermission::NewLease { near } => {
                 deferred.grants_lease = true;
-                // The lease's number tells how many leases there were in the shard of `near`.
+                // The lease id reveals how many leases the shard of `near` has granted.
                 self.caller.may(Right::Write, near.map_or(AccessTarget::Anything, AccessTarget::KeyAnywhere))
             }
             RequiredPermission::Lease(lease, claim) => {
@@ -205,7 +205,7 @@ impl<'a> AuthorizedService<'a> {
         }
     }
 
-    /// A token for some keys may use the leases that it was granted, and those whose keys it may all change.
+    /// A key-restricted token may use the leases that it was granted, and those whose keys it may all change.
     async fn check_lease(
         &self,
         lease: LeaseId,
@@ -221,7 +221,7 @@ impl<'a> AuthorizedService<'a> {
         if owner.as_deref() == Some(holder.token.as_bytes()) {
             return Ok(());
         }
-        // One more than the limit, and the owner's note.
+        // One key more than the limit, plus the owner record.
         let list = Operation::LeaseKeys { lease, limit: LEASE_KEYS_MAX + 2 };
         let mut keys: Vec<QualifiedKey<String>> = self.service.call(internal_request(list, lookup)).await?;
         keys.retain(|place| !LeaseOwnerKeys::is_owner_record(place));

@@ -147,7 +147,7 @@ mod tests {
         Operation::Scan { prefix: b"", after, start: b"", limit, bytes_max: 1 }
     }
 
-    /// Sizes at their limits pass, one byte more is refused by name, and a scan asks for something.
+    /// Sizes at their limits pass, one byte more fails with the limit's name, and a scan must request at least one record.
     #[test]
     fn sizes_are_held_to_the_limits() {
         let limits = Limits { key_bytes_max: 3, value_bytes_max: 2, batch_bytes_max: 9 };
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(code(put(b"", b"v")), Err(Code::BadRequest));
         let append = |key| Operation::Append { key, value: b"v", expect: WritePrecondition::Any };
         assert_eq!(code(append(b"abcd")), Err(Code::KeyTooLarge));
-        // What was written under a higher limit.
+        // Data that was written under a higher limit.
         let (most, more) = ([b'a'; KEY_BYTES_MAX], [b'a'; KEY_BYTES_MAX + 1]);
         let delete = |key| Operation::Delete { key, expect: WritePrecondition::Any };
         for (key, expected) in [(&b"abcd"[..], Ok(())), (&most, Ok(())), (&more, Err(Code::KeyTooLarge))] {

@@ -628,7 +628,7 @@ mod tests {
     use super::*;
     use proto::{GroupId, NodeId, Revision, ShardId, Version};
 
-    /// No answer takes more than its bound, whatever its counters.
+    /// No encoded reply exceeds its bound, whatever its counters.
     #[test]
     fn encodings_keep_to_their_bounds() {
         let (version, revision) = (Version(u64::MAX), Revision(u64::MAX));

@@ -1,6 +1,6 @@
-//! The front end's bounds: one struct, each field with its default, its unit and the reason to change it.
+//! The HTTP server's limits and timeouts. Each field documents its default, its unit and the reason to change it.
 //!
-//! Sizes of keys, values and batches are the node's ([`proto::Limits`]); here stands what protects the front end
+//! The node limits the sizes of keys, values and batches ([`proto::Limits`]); these settings protect the HTTP server
 //! itself. Nothing here may be unbounded.
 
 use crate::http::origin::check_allowed;
@@ -18,7 +18,7 @@ pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 const WAIT_MS_MAX: u64 = 3_600_000;
 
 proto::settings! {
-    /// Limits and times of a front end.
+    /// The HTTP server's limits and timeouts.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Config {
         /// Further host names by which clients reach this node, without ports: `kv.example.org`, `*.example.org` for a
@@ -26,17 +26,17 @@ proto::settings! {
         /// without a dot, and below localhost, local, internal, home.arpa and svc. It refuses other names with 403, because
         /// a web page could use them for DNS rebinding. List the names of your proxies and DNS entries here.
         pub allowed_hosts: Vec<String> = Vec::new(),
-        /// Most client connections. At the limit the node closes an idle connection for a new one, or answers 503 if none
+        /// Maximum client connections. At the limit the node closes an idle connection for a new one, or answers 503 if none
         /// is idle. Each takes about 10 kB while idle and a file descriptor; the log says if `ulimit -Hn` allows fewer.
         pub connections_max: usize = 4_096; range = 1..=1 << 20,
-        /// Most requests in progress; more are answered 429. Health checks and metrics are exempt.
+        /// Maximum requests in progress; the node answers 429 beyond it. Health checks and metrics are exempt.
         pub requests_in_flight_max: usize = 2_048; range = 1..=1 << 20,
-        /// Most bytes of request bodies held at once; more are answered 429. At least twice `limits.batch_bytes_max` plus
+        /// Maximum request body bytes in memory; the node answers 429 beyond it. At least twice `limits.batch_bytes_max` plus
         /// 65536. Lower it if memory is short.
         pub body_bytes_in_flight_max: usize = 256 << 20,
         /// Largest request head, target and headers together, in bytes. It must hold a percent-encoded key: at least three
         /// times `limits.key_bytes_max` plus 4096.
-        // hyper's parser cannot work with less, and refuses longer targets whatever this says.
+        // hyper's parser needs at least this much, and rejects longer targets regardless of this setting.
         pub header_bytes_max: usize = 32 << 10; range = 8 << 10..=64 << 10,
         /// Timeout for a request's head once it has begun, in ms. Raise it for slow links.
         pub header_read_timeout_ms: u64 = 10_000; range = 1..=WAIT_MS_MAX,
@@ -45,15 +45,15 @@ proto::settings! {
         /// The node closes a connection without traffic after this long, in ms. Keep it above the clients' own idle
         /// timeout, so that they close first.
         pub idle_timeout_ms: u64 = 75_000; range = 1..=WAIT_MS_MAX,
-        /// Timeout of a request that names none, in ms. At most `timeout_ms_max`.
+        /// Default request timeout, in ms. At most `timeout_ms_max`.
         pub timeout_ms_default: u64 = 10_000; range = 1..,
-        /// Longest timeout that a request may ask for, in ms.
+        /// Maximum timeout that a request may specify, in ms.
         pub timeout_ms_max: u64 = 60_000; range = 1..=TIMEOUT_MAX.as_millis() as u64,
-        /// Most operations in one JSON batch.
+        /// Maximum operations in one JSON batch.
         pub batch_operations_max: usize = 1_000; range = 1..=1 << 20,
-        /// Most bytes of values in the reply to a JSON batch. At least `limits.value_bytes_max`.
+        /// Maximum bytes of values in the reply to a JSON batch. At least `limits.value_bytes_max`.
         pub answer_bytes_max: usize = 8 << 20; range = ..=32 << 20,
-        /// Most bytes of keys and values on one page of a listing; one record always fits.
+        /// Maximum bytes of keys and values on one page of a listing; one record always fits.
         pub page_bytes_max: u32 = 1 << 20; range = 1..=32 << 20,
         /// The node logs a request that takes at least this long, in ms, with the time of each stage. 0 logs none.
         pub slow_ms: u64 = 1_000,
@@ -66,9 +66,9 @@ proto::settings! {
 pub struct ConfigError {
     /// The field's name.
     pub field: &'static str,
-    /// What it must be.
+    /// The requirement that it violates.
     pub why: String,
-    /// What it is.
+    /// Its configured value.
     pub value: u64,
 }
 
@@ -82,7 +82,7 @@ impl Config {
     /// Checks the fields against each other and against the node's limits.
     ///
     /// # Errors
-    /// [`ConfigError`] naming the first field that does not hold.
+    /// [`ConfigError`] naming the first invalid field.
     pub fn validate(&self, limits: &Limits) -> Result<(), ConfigError> {
         let at_least = |field, value: usize, min: usize| SettingRange::new(min..).check(field, value);
         self.check_ranges()?;
@@ -93,7 +93,7 @@ impl Config {
         Ok(SettingRange::new(1..=self.timeout_ms_max).check("timeout_ms_default", self.timeout_ms_default)?)
     }
 
-    /// Checks the names that are allowed.
+    /// Validates the allowed host names.
     ///
     /// # Errors
     /// A sentence that names the field.
@@ -115,12 +115,12 @@ impl Config {
     }
 }
 
-/// The largest JSON body: base64 makes a third more of its bytes, and each operation has a frame of text.
+/// The largest JSON body: base64 adds a third, and each operation adds its JSON syntax.
 pub(crate) fn json_bytes_max(limits: &Limits) -> usize {
     limits.batch_bytes_max.saturating_mul(2).saturating_add(64 << 10)
 }
 
-/// The largest binary batch: its keys and values, and room for what stands around them.
+/// The largest binary batch: its keys and values, plus the encoding overhead.
 pub(crate) fn binary_bytes_max(limits: &Limits) -> usize {
     limits.batch_bytes_max.saturating_add(64 << 10)
 }
@@ -129,7 +129,7 @@ pub(crate) fn binary_bytes_max(limits: &Limits) -> usize {
 mod tests {
     use super::*;
 
-    /// The defaults hold together, and each contradiction is refused by the field's name.
+    /// The defaults are valid, and each validation error names its field.
     #[test]
     fn validation_names_the_field() {
         let good = Config::default();

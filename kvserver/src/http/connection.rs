@@ -153,8 +153,8 @@ enum ConnectionEvent {
     Dismissed,
 }
 
-/// Ready when the phase has lasted too long. The timer is moved only where it would come too late: a connection in
-/// use touches it once in an idle timeout.
+/// Ready once the current phase has timed out. Resets the timer only if it would fire too late, so a busy connection
+/// touches it once per idle timeout.
 fn poll_overdue(
     cx: &mut Context<'_>,
     mut timer: Pin<&mut Sleep>,

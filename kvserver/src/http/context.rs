@@ -25,10 +25,10 @@ const SPACES_PATH: &str = "/v1/spaces/";
 /// The value of [`PROGRAM_HEADER`] in the requests of a node's services.
 const NODE_PROGRAM: &str = "node";
 
-/// A response as hyper takes it.
+/// The response type that hyper sends.
 pub(crate) type HyperResult = Result<hyper::Response<ResponseBody>, Infallible>;
 
-/// A route's handler inside the pipeline. Its future is the one box that a request takes.
+/// A route's handler inside the pipeline. Its future is the only one that a request boxes.
 pub(crate) type Handler = Arc<dyn Fn(RoutedRequest) -> BoxFuture<'static, HyperResult> + Send + Sync>;
 
 /// What the requests of one connection share.
@@ -127,7 +127,7 @@ impl<'a> RequestContext<'a> {
         self.doc.is_some_and(|doc| doc.body.is_none()) && !self.body.has_ended()
     }
 
-    /// Reads such a body, and rejects it unless it says nothing.
+    /// Reads such a body, and rejects it unless it is blank, `{}` or `null`.
     pub(super) async fn check_unread_body(&mut self) -> Result<(), Problem> {
         match self.body.read(self.server.body_limits(EMPTY_BODY_BYTES_MAX, Code::BatchTooLarge)).await {
             Ok((body, _)) if is_empty_body(&body) => return Ok(()),

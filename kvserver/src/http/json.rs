@@ -63,7 +63,7 @@ pub(crate) fn integer_schema(range: RangeInclusive<u64>) -> Value {
     json!({"type": "integer", "minimum": range.start(), "maximum": range.end()})
 }
 
-/// A `T` that was written as an object. Left to itself, serde takes a struct's members from a list as well,
+/// A `T` that must be a JSON object. By default serde also reads a struct's fields from an array,
 /// in the order in which they are declared.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct JsonObject<T>(pub(crate) T);
@@ -94,7 +94,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Any bytes survive, as text where they can and as base64 where they must.
+        /// Any bytes round-trip: as text if they are UTF-8, otherwise as base64.
         #[test]
         fn round_trip(given in proptest::collection::vec(any::<u8>(), 0..40)) {
             let base64 = needs_base64(&[&given]);

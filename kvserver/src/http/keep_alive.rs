@@ -36,7 +36,7 @@ pub(crate) struct LongPoll {
     pub(crate) timer: KeepAliveTimer,
     /// `None` after a failure.
     pub(crate) answer: BoxFuture<'static, Option<Bytes>>,
-    /// The answer that says that nothing has happened.
+    /// The reply that reports no changes.
     pub(crate) empty_answer: Bytes,
 }
 

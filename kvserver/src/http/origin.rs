@@ -138,7 +138,7 @@ impl HostAllowlist {
             Some(site) => site == "same-origin" || site == "none",
             None => origin.is_none_or(|origin| is_same_origin(origin, authority)),
         };
-        // A link to this node may stand anywhere: its target is shown to the user, and to no page.
+        // Any site may link to this node: the browser shows the response to the user, not to the linking page.
         let is_link = || {
             let is_read = matches!(head.method, Method::GET | Method::HEAD);
             is_read && told.destination.is_some_and(|destination| destination == "document")
@@ -194,7 +194,7 @@ impl From<OriginRejection<'_>> for Problem {
 /// Checks a name that the operator allows.
 ///
 /// # Errors
-/// What it must be.
+/// The required form of a name.
 pub(crate) fn check_allowed(host: &str) -> Result<(), String> {
     let name = host.strip_prefix("*.").unwrap_or(host);
     match host == ANY || parse_host(name) == Some(name) {
@@ -210,7 +210,7 @@ fn is_probe(head: &Parts) -> bool {
     matches!(head.uri.path(), "/healthz" | "/readyz")
 }
 
-/// The host of `host` or `host:port`, an IPv6 address without its brackets; `None` where it is written otherwise.
+/// The host of `host` or `host:port`, an IPv6 address without its brackets; `None` if it is malformed.
 fn parse_host(authority: &str) -> Option<&str> {
     let (host, port, valid) = match authority.strip_prefix('[') {
         Some(rest) => {

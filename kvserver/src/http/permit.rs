@@ -18,17 +18,17 @@ impl CapacityLimiter {
         Self { held: AtomicUsize::new(0), max }
     }
 
-    /// Holds `units` until the permit is dropped; `None` where they do not fit.
+    /// Holds `units` until the permit is dropped; `None` if they exceed the capacity.
     pub(crate) fn try_acquire(&self, units: usize) -> Option<CapacityPermit<'_>> {
         self.try_reserve(units).then(|| CapacityPermit { gate: self, units })
     }
 
-    /// Holds `units` until the share is dropped; `None` where they do not fit.
+    /// Holds `units` until the owned permit is dropped; `None` if they exceed the capacity.
     pub(crate) fn try_acquire_owned(self: &Arc<Self>, units: usize) -> Option<OwnedCapacityPermit> {
         self.try_reserve(units).then(|| OwnedCapacityPermit { gate: Arc::clone(self), units })
     }
 
-    /// `bytes`, counted until the last reference to any of them is dropped; `None` where they do not fit.
+    /// Counts `bytes` until the last reference to any of them is dropped; `None` if they exceed the capacity.
     pub(crate) fn track_bytes(self: &Arc<Self>, bytes: Bytes) -> Option<Bytes> {
         let share = self.try_acquire_owned(bytes.len())?;
         Some(Bytes::from_owner(CountedBytes { bytes, _share: share }))
@@ -91,7 +91,7 @@ impl AsRef<[u8]> for CountedBytes {
 mod tests {
     use super::*;
 
-    /// What does not fit is refused, and what is given back fits again.
+    /// The limiter rejects units beyond its capacity, and released units are available again.
     #[test]
     fn a_gate_is_never_overfull() {
         let gate = CapacityLimiter::new(10);

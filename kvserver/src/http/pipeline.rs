@@ -71,7 +71,7 @@ where
     server.traffic.record_response(lookup.path, &head.method, response.status(), took);
     if let Some(unsaid) = server.slow_log.should_log(stages.busy_time(took)) {
         let (status, took_ms) = (response.status().as_u16(), took.as_millis());
-        // Before the cut, which could leave too little of a secret to recognise.
+        // Redact before truncating, which could leave too little of a secret to recognise.
         let target = redact_secrets(head.uri.path());
         let target = &target[..target.floor_char_boundary(LOGGED_PATH_BYTES_MAX)];
         tracing::warn!(%id, method = %head.method, target, status, took_ms, %stages, unsaid, "request was slow");

@@ -1,4 +1,4 @@
-//! The problems that only the node has.
+//! The HTTP error responses that are specific to the node.
 
 use crate::http::request_id::RequestId;
 use bytes::Bytes;

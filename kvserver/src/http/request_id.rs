@@ -8,10 +8,10 @@ use hyper::header::{HeaderName, HeaderValue};
 use rand::Rng;
 use std::fmt;
 
-/// Where a caller gives the id, and where every answer repeats it.
+/// The header in which a caller sends the id, and in which every response returns it.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("flotilla-request-id");
 
-/// Where proxies give theirs.
+/// The header in which proxies send their id.
 const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// 128 bits, written as 32 hexadecimal digits.
@@ -39,7 +39,7 @@ impl RequestId {
         text.iter().try_fold(0, digit).map(Self)
     }
 
-    /// As a header's value.
+    /// The id as a header value.
     pub(crate) fn header_value(self) -> HeaderValue {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let mut text = [0; 32];
@@ -78,7 +78,7 @@ mod tests {
         }
     }
 
-    /// The header says the same as the text.
+    /// The header value equals the displayed id.
     #[test]
     fn header_is_the_text() {
         for id in [0, 1, u128::MAX, 0x0123_4567_89ab_cdef_0011_2233_4455_6677] {

@@ -20,9 +20,9 @@ pub(crate) const EVENTS_TYPE: &str = "text/event-stream";
 
 /// The body that hyper sends.
 pub(crate) enum ResponseBody {
-    /// Bounded by what handlers ask the service for.
+    /// In memory; handlers bound its size through their requests to the service.
     Whole(Full<Bytes>),
-    /// Of a known length, with its share of the memory for answers.
+    /// Has a known length, and counts against the response memory limit.
     Sized { body: Body, _share: Option<OwnedCapacityPermit> },
     /// Produced incrementally.
     Stream(StreamingBody),

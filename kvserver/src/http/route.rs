@@ -1,4 +1,4 @@
-//! What the files of `api` declare their routes with.
+//! The types and functions with which the `api` modules declare their routes.
 
 use crate::http::context::Handler;
 use crate::http::pipeline::{self, HandlerFn, InflightLimit};

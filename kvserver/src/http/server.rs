@@ -1,4 +1,4 @@
-//! The listening socket: accepts, bounds the connections, and drains them at the end.
+//! The listening socket: accepts connections, limits their number, and drains them at shutdown.
 
 use crate::api;
 use crate::http::config::{Config, ConfigError};
@@ -96,7 +96,7 @@ impl Server {
     /// Listens on `address`, as `host:port`, and serves `service`. With port 0 the system chooses.
     ///
     /// # Errors
-    /// [`BindError`]; nothing is left behind then.
+    /// [`BindError`]; nothing is left running.
     pub fn bind(
         address: &str,
         config: Config,
@@ -110,7 +110,7 @@ impl Server {
     /// names.
     ///
     /// # Errors
-    /// [`BindError`]; nothing is left behind then.
+    /// [`BindError`]; nothing is left running.
     pub async fn bind_on(
         network: &dyn Network,
         address: &str,
@@ -123,7 +123,7 @@ impl Server {
     /// Listens as [`bind_on`](Self::bind_on) does, and serves the paths of `mounted`, too: see [`ServerExtensions::mounted`].
     ///
     /// # Errors
-    /// [`BindError`]; nothing is left behind then.
+    /// [`BindError`]; nothing is left running.
     pub async fn bind_with(
         network: &dyn Network,
         address: &str,
@@ -144,7 +144,7 @@ impl Server {
     /// Listens as [`bind_on`](Self::bind_on) does, with the routes and dependencies in `beside`.
     ///
     /// # Errors
-    /// [`BindError`]; nothing is left behind then.
+    /// [`BindError`]; nothing is left running.
     pub async fn bind_beside(
         network: &dyn Network,
         address: &str,
@@ -158,7 +158,7 @@ impl Server {
     /// Listens as [`bind_beside`](Self::bind_beside) does, and serves the routes of services, too.
     ///
     /// # Errors
-    /// [`BindError`]; nothing is left behind then.
+    /// [`BindError`]; nothing is left running.
     ///
     /// # Panics
     /// If two routes serve the same method and path.
@@ -193,7 +193,7 @@ impl Server {
         Ok(Self { address: local, stop, accepting })
     }
 
-    /// The address that is listened on.
+    /// The address that the server listens on.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
@@ -323,7 +323,7 @@ async fn reject_connection(mut stream: Box<dyn Stream>, connections_max: usize) 
     }
 }
 
-/// Whether a connection ended; one that ended by a panic is reported and harms no other.
+/// Whether a connection ended. A panic in one is reported and does not affect the others.
 fn reap_connection(ended: Option<Result<(), JoinError>>) -> bool {
     match ended {
         None => false,

@@ -33,7 +33,7 @@ pub(crate) fn from_router(router: Router) -> Handler {
 }
 
 async fn call_service(mut context: RequestContext<'_>) -> Result<StreamingResponse, Problem> {
-    // A service may wait as long as it likes, as in a long poll: that is no slow request.
+    // A service may wait indefinitely, as in a long poll, so this time does not count towards a slow request.
     let _idle = IdleTimeGuard::begin();
     let (server, caller) = (context.server, context.caller.clone());
     let outcome = if context.head.method.is_safe() { FailureOutcome::None } else { FailureOutcome::Unknown };

@@ -15,10 +15,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-/// How long a closing connection goes on reading what its peer still sends.
+/// How long a closing connection keeps draining its peer's bytes.
 pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How much of it is read at most, in bytes.
+/// The most bytes that it drains.
 const LINGER_BYTES_MAX: usize = 16 << 20;
 
 /// See the [module](self).
@@ -28,7 +28,7 @@ pub(crate) struct Socket {
     activity: SocketActivityGuard,
     /// What the client of a stream sent meanwhile: the beginning of its next request.
     ahead: Vec<u8>,
-    /// Set once this side has shut down and only reads what still comes.
+    /// Set once this side has shut down and only drains incoming bytes.
     closing: Option<LingeringClose>,
 }
 

@@ -30,7 +30,7 @@ use traces::Tracer;
 /// How long to wait for the service past the deadline, so that its own reply, which knows the outcome, arrives first.
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
 
-/// Answers of up to this many bytes are not counted. A connection holds one at most: all 4,096 hold 256 MiB of them.
+/// Responses of up to this many bytes are not counted. A connection holds at most one, so 4,096 connections hold 256 MiB.
 const ANSWER_BYTES_UNCOUNTED: usize = 64 << 10;
 
 /// The most bytes of larger responses held until sent; beyond that, requests get 429.
@@ -64,7 +64,7 @@ pub(crate) struct ServerState {
     pub(crate) service_requests: CapacityLimiter,
     pub(crate) bodies: CapacityLimiter,
     pub(crate) answers: Arc<CapacityLimiter>,
-    /// Streams hold their connections for as long as they like, and must leave some to others.
+    /// Streams hold their connections indefinitely, so they may use only some of them.
     pub(crate) streams: Arc<StreamQuota>,
 }
 
@@ -169,7 +169,7 @@ impl ServerState {
         TokenStore { service, clock: self.clock.clone(), authenticator }
     }
 
-    /// An answer with a body that may be large. Such a body holds its share of the memory for answers until its last
+    /// A response with a body that may be large. Such a body counts against the response memory limit until its last
     /// byte is written or its connection is gone: hyper drops it no sooner.
     ///
     /// # Errors
@@ -188,7 +188,7 @@ impl ServerState {
         Ok(with_body(content_type, held))
     }
 
-    /// The share of the memory for answers that one of `bytes` takes until it is sent; none where it is small.
+    /// Reserves response memory for a body of `bytes` until it is sent; a small body needs none.
     ///
     /// # Errors
     /// As [`counted_body`](Self::counted_body).
@@ -209,7 +209,7 @@ impl ServerState {
         Ok(Instant::now() + Duration::from_millis(given.unwrap_or(self.config.timeout_ms_default)))
     }
 
-    /// How a body of up to `bytes_max` bytes is read.
+    /// The limits for reading a body of up to `bytes_max` bytes.
     pub(crate) fn body_limits(&self, bytes_max: usize, too_large: Code) -> BodyLimits<'_> {
         BodyLimits { bytes_max, too_large, timeout: self.config.body_read_timeout(), gate: &self.bodies }
     }

@@ -13,12 +13,12 @@ use tokio::time::Instant;
 /// How often the server records that the process runs.
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A process that did not run for longer was suspended. Sessions are remembered for ten times as long at
-/// least.
+/// A longer gap between ticks counts as a suspension. State machines keep sessions for at least ten times as
+/// long.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// By this time after a suspension the system has handed over all connections that callers had made
-/// meanwhile.
+/// Within this time after a suspension, the kernel has delivered all connections that clients opened
+/// during it.
 const HANDOVER: Duration = Duration::from_secs(1);
 
 /// See the [module](self). Either clock may stand still meanwhile: tokio's does while the machine sleeps.
@@ -29,7 +29,7 @@ pub(crate) struct SuspensionDetector {
     /// When the process was last seen to run, in milliseconds since `started`, and by the wall clock.
     ran_ms: AtomicU64,
     ran_wall_ms: AtomicU64,
-    /// Connections count from then on, in milliseconds since `started`.
+    /// The server accepts only connections opened from this time on, in milliseconds since `started`.
     over_ms: AtomicU64,
 }
 

@@ -1,7 +1,7 @@
 //! The request target: percent-encoding and query parameters, read strictly.
 //!
-//! A key is whatever bytes the encoding says, with nothing normalised: `.`, `..`, `//`, `%2F` and `%00` stay what
-//! they are. What is not a correct encoding is refused rather than guessed, because a guess would name another
+//! A key is exactly the decoded bytes, without normalisation: `.`, `..`, `//`, `%2F` and `%00` stay as
+//! they are. The parser rejects an invalid encoding rather than guessing, because a guess would name another
 //! key.
 
 use http_routes::Problem;
@@ -102,7 +102,7 @@ impl<'a> QueryParams<'a> {
         }
     }
 
-    /// A parameter that is a switch: given alone or as `true` it is on.
+    /// A boolean parameter: true if it has no value or the value `true`.
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
         match self.bytes(name) {
             None | Some(b"false") => Ok(false),
@@ -130,7 +130,7 @@ mod tests {
     use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
     use proptest::prelude::*;
 
-    /// Nothing is normalised, and half an escape is refused at its place.
+    /// Decoding normalises nothing, and reports the offset of an incomplete escape.
     #[test]
     fn keys_are_taken_as_they_are() {
         let path = |text| percent_decode(text, PlusSignMode::Literal).map(Cow::into_owned);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     proptest! {
-        /// Any bytes survive the encoding, in paths and in queries.
+        /// Any bytes round-trip, in paths and in queries.
         #[test]
         fn any_bytes_round_trip(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             let text = percent_encode(&bytes, NON_ALPHANUMERIC).to_string();
@@ -171,7 +171,7 @@ mod tests {
             prop_assert_eq!(percent_decode(&text, PlusSignMode::Space).unwrap(), &bytes[..]);
         }
 
-        /// Hostile text is refused or read, never a panic.
+        /// Arbitrary text decodes or fails, and never panics.
         #[test]
         fn any_text(text in "[%+&=0-9a-f/]{0,40}") {
             match percent_decode(&text, PlusSignMode::Space) {

@@ -1,4 +1,4 @@
-//! Requests as traces show them: by route, never by key.
+//! Creates the spans of HTTP requests. A span names the route, never the key.
 
 use crate::http::request_id::RequestId;
 use hyper::header::HeaderValue;
@@ -9,7 +9,7 @@ use traces::{Span, TraceContext, Tracer};
 /// Probes poll these paths constantly; their traces would hide all others.
 const PROBED: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
-/// Begins a request's span, in its caller's trace where it has one; `None` where it is not to be traced.
+/// Begins a request's span, in its caller's trace if it has one; `None` if the request is not traced.
 pub(crate) fn begin_span(tracer: &Tracer, head: &Parts, id: RequestId, began: Instant) -> Option<Span> {
     let header = |name| head.headers.get_all(name).iter().map(HeaderValue::as_bytes);
     if tracer.is_on() && PROBED.contains(&head.uri.path()) && TraceContext::from_headers(header).is_none() {

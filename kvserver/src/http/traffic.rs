@@ -6,7 +6,7 @@ use hyper::{Method, StatusCode};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The methods that are told apart; all others count as `other`.
+/// The methods that have their own label; all others count as `other`.
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "DELETE", "other"];
 
 /// The statuses that this front end answers; 0 counts all others.
@@ -23,7 +23,7 @@ const BUCKETS_US: [u64; 16] = [
 
 type StatusCounts = [[AtomicU64; STATUSES.len()]; METHODS.len()];
 
-/// Latencies of one route; the last bucket takes what no bound takes.
+/// Latencies of one route; the last bucket counts those above all bounds.
 #[derive(Debug, Default)]
 struct Histogram {
     counts: [AtomicU64; BUCKETS_US.len() + 1],
@@ -64,7 +64,7 @@ impl PathCounters {
     }
 }
 
-/// What paths that are not served are counted under.
+/// The label for unknown paths.
 const UNKNOWN: &str = "unknown";
 
 /// Everything that the front end counts.
@@ -77,7 +77,7 @@ pub(crate) struct HttpMetrics {
     connections: AtomicUsize,
 }
 
-/// What the front end counts apart from requests.
+/// The HTTP server's counters for events other than requests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HttpCounter {
     ConnectionRefused,
@@ -101,7 +101,7 @@ const EVENTS: [(&str, &str); 6] = [
     ("flotilla_http_sent_bytes_total", "Bytes written to connections."),
 ];
 
-/// What is held now, as the gates count it.
+/// The current usage of the capacity limiters.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InflightGauges {
     pub(crate) requests: usize,

@@ -25,7 +25,7 @@ const EXCESS_US_MIN: u64 = 40_000;
 /// See the [module](self). All times are in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Latency {
-    /// One sync of the log; `None` while the node writes too little to tell.
+    /// The duration of one log sync; `None` while the node writes too little to measure it.
     pub(super) disk_us: Option<u32>,
     /// How late a timer's task runs.
     pub(super) cpu_us: u32,

@@ -12,9 +12,9 @@ pub(crate) const LEADERSHIP_SERVICE: u8 = 25;
 pub(super) enum Request {
     /// Answered with a [`HealthReport`]. The sender also measures the round trip.
     Probe,
-    /// The receiver is to lead the group. Answered with `Result<u64, TransferError>`: its term as leader.
+    /// Asks the receiver to become the group's leader. Answered with `Result<u64, TransferError>`: its term as leader.
     Acquire { group: GroupId },
-    /// The sender is to succeed the receiver, if that still leads in `term`. Answered with `Result<(), TransferError>`.
+    /// Asks the leader of `term` to transfer leadership to the sender. Answered with `Result<(), TransferError>`.
     Release { group: GroupId, term: u64 },
 }
 
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
     use crate::service::TransferError;
 
-    /// The bytes of the messages do not drift.
+    /// The messages' encoding matches its golden bytes.
     #[test]
     fn golden_messages() {
         let group = GroupId(3);

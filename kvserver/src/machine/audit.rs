@@ -1,6 +1,6 @@
 //! Keeps the record of each key's last change, in the same command that changes the key.
 //!
-//! A write with an [`WriteAuthor`] replaces the record, and every other change removes it. A rejected or deduplicated write
+//! A write with a [`WriteAuthor`] replaces the record, and every other change removes it. A rejected or deduplicated write
 //! changes no key and so no record. The records are system keys of the shard, so snapshots and moves include them.
 
 use super::author::WriteAuthor;

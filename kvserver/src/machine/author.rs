@@ -42,7 +42,7 @@ mod tests {
     use proto::request::LastChange;
     use proto::{Operation, Revision, ShardId, Version, Write, WritePrecondition};
 
-    /// The bytes in logs and snapshots do not drift, and a truncated entry is refused.
+    /// The encoding in logs and snapshots matches its golden bytes, and a truncated entry fails to decode.
     #[test]
     fn golden_formats() {
         let author = WriteAuthor { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };

@@ -20,7 +20,7 @@ pub(super) const VERSION: u8 = 2;
 /// The version of a chunk with a record that spaces introduced; used only for such chunks.
 pub(super) const SPACES_VERSION: u8 = 3;
 
-/// The version of a chunk with [system records](super::decode_records) or cached replies of transactions and leases; used only for
+/// The version of a chunk with [system records](super::records) or cached replies of transactions and leases; used only for
 /// such chunks.
 pub(super) const SYSTEM_RECORDS_VERSION: u8 = 4;
 
@@ -48,7 +48,7 @@ pub(super) enum StateRecord<'a> {
     },
     /// A key that was emitted earlier and has been deleted.
     KeyGone { shard: ShardId, key: &'a [u8] },
-    /// A session; `answers` as in [`Session::encode_answers`](super::session::Session::encode_answers).
+    /// A session; `answers` as in [`ClientSession::encode_answers`](super::session::ClientSession::encode_answers).
     Session { shard: ShardId, client: ClientId, lowest: Sequence, active_s: u64, answers: &'a [u8] },
     /// A session that was emitted earlier and has been removed.
     SessionGone { shard: ShardId, client: ClientId },

@@ -400,7 +400,7 @@ impl IncrementalCopy {
         if self.emit_cleared_shards(&mut piece) && self.first_pass(shards, &mut piece) {
             self.emit_dirty_records(shards, &mut piece);
         }
-        // Time is no part of a shard.
+        // The time does not belong to any shard.
         let bytes = if self.only.is_some() && !piece.has_records() { Vec::new() } else { piece.into_bytes() };
         SnapshotChunk { bytes, remaining: self.remaining_bytes(shards) }
     }

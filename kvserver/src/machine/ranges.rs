@@ -1,15 +1,15 @@
 //! Range guards: a transaction's condition that the keys of a range in one shard are as a scan found them.
 //!
-//! A range guard is a [`KeyPrecondition`] on a key of [`SpaceId::SYSTEM`] that no shard stores. The key encodes the range; its expected version and
-//! revision are the two numbers of a [`RangeDigest`]. A prepared transaction locks that key like any guard's, which
-//! [`locks`](super::locks) treats as a shared lock on the whole range. Only clusters at [`Level::RANGES`](proto::Level::RANGES) log one:
-//! an earlier build would look the key up.
+//! A range guard is a [`KeyPrecondition`] on a key of [`SpaceId::SYSTEM`] that no shard stores. The key encodes the range; its
+//! expected version and revision are the two numbers of a [`RangeDigest`]. A prepared transaction locks that key like any
+//! guard's, which [`locks`](super::locks) treats as a shared lock on the whole range. Only clusters at
+//! [`Level::RANGES`](proto::Level::RANGES) log one: an earlier build would look the key up.
 
 use super::keys::KeyMap;
 use proto::{KeyPrecondition, RangeDigest, Revision, SpaceId, Version, WritePrecondition};
 use std::ops::Bound;
 
-/// The first byte of a range guard's key; no kind of [record](super::decode_records) has it.
+/// The first byte of a range guard's key; no kind of [record](super::records) has it.
 pub(super) const RANGE: u8 = b'r';
 
 /// The keys of a space that start with `prefix`, from `start` to `last`, both inclusive.
@@ -57,7 +57,7 @@ impl<'a> KeyRange<'a> {
             && self.last.is_none_or(|last| key <= last)
     }
 
-    /// Whether the range is as `expect` says in `keys`, a shard's keys of the range's space. Walks one key more than expected at most.
+    /// Whether the range matches `expect` in `keys`, a shard's keys of its space. Reads at most one key more than expected.
     pub(super) fn is_unchanged(&self, keys: Option<&KeyMap>, expect: WritePrecondition) -> bool {
         let WritePrecondition::Exactly { version: Version(count), .. } = expect else { return false };
         let from = (Bound::Included(self.lower_bound()), Bound::Unbounded);
@@ -76,7 +76,7 @@ impl<'a> KeyRange<'a> {
 mod tests {
     use super::*;
 
-    /// A guard's key keeps its bytes, and only the system's space has such keys.
+    /// The encoding of a guard's key is stable, and only the system space has such keys.
     #[test]
     fn golden_guard_key() {
         let range = KeyRange { space: SpaceId(2), prefix: b"p", start: b"pa", last: Some(b"pz") };

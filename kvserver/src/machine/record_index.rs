@@ -1,4 +1,4 @@
-//! Indexes over a shard's [system records](super::decode_records), updated as the records change: locked keys, timers, and the
+//! Indexes over a shard's [system records](super::records), updated as the records change: locked keys, timers, and the
 //! spaces that the records refer to.
 
 use super::locks::LockTable;

@@ -26,7 +26,7 @@ pub(super) const ENDED: u8 = b'e';
 pub(super) const ATTACHED_SHARD: u8 = b'h';
 /// Followed by the lease id, then the attached key's space and bytes.
 pub(super) const ATTACHED: u8 = b'a';
-/// Followed by a key's space and bytes. The value is a [`ExpiryRule`].
+/// Followed by a key's space and bytes. The value is an [`ExpiryRule`].
 pub(super) const EXPIRY: u8 = b'k';
 /// Followed by the sequence's space and prefix. The value is the last number.
 pub(super) const SEQUENCE: u8 = b's';
@@ -79,7 +79,7 @@ pub(super) enum Expiration {
     AbortedTransaction(TransactionId),
 }
 
-/// Work that involves other shards and so falls to the shard's leader.
+/// Cross-shard work that the shard's leader performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CrossShardWork {
     /// A transaction has prepared.

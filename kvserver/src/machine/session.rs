@@ -45,7 +45,7 @@ impl ClientSession {
         self.answers.len() as u64
     }
 
-    /// The most bytes that [`encode_answers`](Self::encode_answers) makes of them.
+    /// An upper bound on the output of [`encode_answers`](Self::encode_answers), in bytes.
     pub(super) fn answer_bytes(&self) -> u64 {
         ANSWER_BYTES_MAX * self.answers()
     }
@@ -108,7 +108,7 @@ impl ClientSession {
         bytes
     }
 
-    /// The session that [`encode_answers`](Self::encode_answers) and the two accessors described.
+    /// Rebuilds a session from the output of [`encode_answers`](Self::encode_answers) and the two accessors.
     pub(super) fn decode(lowest: Sequence, active_s: u64, mut answers: &[u8]) -> Result<Self, String> {
         if lowest < Sequence(1) || active_s > u64::MAX / 1000 {
             return Err(format!("session with lowest open sequence {lowest}, active at {active_s} s"));

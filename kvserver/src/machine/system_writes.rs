@@ -1,4 +1,4 @@
-//! Writes a shard's system [records](super::decode_records) and marks them in the running copies.
+//! Writes a shard's system [records](super::records) and marks them in the running copies.
 
 use super::copy::{CopyTracker, ShardSection};
 use super::shard::Shard;

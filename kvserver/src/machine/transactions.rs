@@ -35,19 +35,19 @@ pub(crate) fn transaction_step<'a>(operation: &Operation<'a>) -> Option<Transact
     }
 }
 
-/// Work that involves other shards and so falls to a shard's leader.
+/// Cross-shard work that a shard's leader performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryTask {
     /// A transaction is prepared here: ask the deciding shard for the decision.
     Ask {
-        /// The lease.
+        /// The transaction.
         transaction: TransactionId,
         /// The deciding shard.
         decider: ShardId,
     },
     /// A transaction committed here: notify the other shards.
     Tell {
-        /// The lease.
+        /// The transaction.
         transaction: TransactionId,
         /// The other shards.
         others: Vec<ShardId>,

@@ -51,7 +51,7 @@ pub(crate) struct MoveSupervisor {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
-    /// For shards that come from a group that this node leads as well.
+    /// Serves the copy directly if this node also leads the source group.
     pub(crate) source: Arc<MoveSource>,
     /// The status of the moves that this node drives.
     pub(crate) progress: Arc<MoveTracker>,
@@ -164,7 +164,7 @@ pub(super) struct MoveDriver {
     pub(super) holder: Option<NodeId>,
     /// A copy that no source node knows any more.
     pub(super) lost: Option<ShardCopyId>,
-    /// When the source was first asked to freeze.
+    /// When the driver first sent a freeze request to the source.
     pub(super) freezing_since: Option<Instant>,
     /// When the shard was unavailable.
     pub(super) freeze: Option<FreezeInterval>,

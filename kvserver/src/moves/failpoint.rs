@@ -20,9 +20,9 @@ pub enum Failpoint {
     ImportBegun,
     /// Destination: a chunk other than the last is committed.
     PieceTaken,
-    /// Destination: little is left, and the source is not asked to freeze yet.
+    /// Destination: little is left, and it has not sent the freeze request yet.
     Copied,
-    /// Destination: the source has said that it is frozen.
+    /// Destination: the source has confirmed the freeze.
     FreezeAnswered,
     /// Destination: the last chunk has arrived and is not yet proposed.
     BeforeActivate,
@@ -34,7 +34,7 @@ pub enum Failpoint {
     Aborted,
     /// Destination: the controller knows that the move was aborted.
     AbortTold,
-    /// Source: it was asked to freeze, and has not proposed it.
+    /// Source: it has received the freeze request, and has not proposed it.
     BeforeFreeze,
     /// Source: `Freeze` is committed, and the destination does not know it.
     Frozen,
@@ -46,11 +46,11 @@ pub enum Failpoint {
     BeforeThaw,
     /// Source: `Thaw` is committed.
     Thawed,
-    /// Controller: it was asked to move the shard, and has not proposed it.
+    /// Controller: it has received the move request, and has not proposed it.
     BeforeStart,
     /// Controller: the start of the move is committed, and the caller does not know it.
     StartCommitted,
-    /// Controller: it was told that the shard has arrived, and has not proposed it.
+    /// Controller: it has received the report of the shard's arrival, and has not proposed it.
     BeforeDone,
     /// Controller: the arrival is committed, and the destination does not know it.
     DoneCommitted,
@@ -120,10 +120,10 @@ mod enabled {
         }
     }
 
-    /// What a test does at a point.
+    /// The callback that a test runs at each failpoint.
     pub type FailpointHook = Arc<dyn Fn(NodeId, ShardId, Failpoint) -> BoxFuture<'static, ()> + Send + Sync>;
 
-    /// One for the whole process: tests that run at once tell their nodes apart by number.
+    /// Shared by the whole process: concurrent tests distinguish their nodes by id.
     static HOOK: RwLock<Option<FailpointHook>> = RwLock::new(None);
 
     /// Sets or clears the hook that all nodes of this process call at every failpoint.

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
     use proto::{ClientId, Revision, SpaceId};
 
-    /// What goes over the wire does not drift.
+    /// The wire encoding matches its golden bytes.
     #[test]
     fn golden_messages() {
         let (group, shard, copy, to, epoch) = (GroupId(1), ShardId(2), ShardCopyId(3), GroupId(4), Epoch(5));

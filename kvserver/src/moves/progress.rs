@@ -25,7 +25,7 @@ pub enum MovePhase {
     Copying,
     /// An operator has paused moves; the source serves the shard.
     Paused,
-    /// The source has been asked to freeze the shard.
+    /// The driver has sent the freeze request to the source.
     Freezing,
     /// The shard is frozen; the rest of the copy is imported, and the last chunk activates the shard here.
     Activating,
@@ -101,9 +101,9 @@ pub struct EndedMove {
 /// An interval that contains the time in which a shard was unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreezeInterval {
-    /// The source was asked to freeze the shard.
+    /// When the driver sent the freeze request.
     pub asked: Instant,
-    /// The destination served it.
+    /// When the destination began to serve the shard.
     pub served: Instant,
 }
 

@@ -71,7 +71,7 @@ pub(super) struct MoveSourceClient {
     pub(super) host: Arc<Host>,
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) replicas: Arc<LocalReplicas>,
-    /// For shards that come from a group that this node leads as well.
+    /// Serves the copy directly if this node also leads the source group.
     pub(super) source: Arc<MoveSource>,
     /// The source.
     pub(super) from: GroupId,

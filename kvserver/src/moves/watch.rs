@@ -88,7 +88,7 @@ impl ReplicaInspector {
     }
 
     /// The index of the last entry that this node's replica has applied, with the digest of its machine after
-    /// it. On a runtime of one thread the two belong together.
+    /// it. The two are consistent only on a single-threaded runtime.
     pub fn digest(&self, group: GroupId) -> Option<(u64, u64)> {
         let replica = self.replicas.get(group)?;
         let applied = *replica.group.applied().borrow();

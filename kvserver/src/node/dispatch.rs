@@ -174,7 +174,7 @@ impl NodeService {
                 if request.is_bulk { TransactionSizeClass::Bulk } else { TransactionSizeClass::Ordinary };
             return self.coordinator.execute(transaction, class).await.map(Reply::Transaction);
         };
-        // Not `self.all_read`: a node without a map must not assume the level, since earlier builds misread range guards.
+        // Not `self.require_level`: a node without a map must not assume the level, since earlier builds misread range guards.
         self.router.routes.map()?;
         self.router.require_level(Level::RANGES)?;
         self.coordinator.commit_extended(transaction, *reliance, &id).await.map(Reply::Extended)

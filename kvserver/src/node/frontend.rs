@@ -78,7 +78,7 @@ pub(crate) struct NodeService {
     pub(super) coordinator: TransactionCoordinator,
     pub(super) cluster: String,
     pub(super) members: BTreeMap<NodeId, Address>,
-    /// The longest time that a batch may take, whatever it asks for.
+    /// The maximum timeout of a batch, whatever timeout it requests.
     pub(super) batch_time_max: Duration,
     pub(super) disk: DiskUsage,
     pub(super) started: Instant,
@@ -117,7 +117,7 @@ impl NodeService {
         }
     }
 
-    /// Readiness before the hook has seen it.
+    /// The replicas' readiness, before the readiness hook adjusts it.
     pub(super) fn replica_readiness(&self) -> Result<(), String> {
         let renewed = "the data directory was put back from an older copy and was emptied";
         self.check_serving().map_err(|missing| match self.is_renewed {
@@ -419,7 +419,7 @@ impl NodeService {
     }
 }
 
-/// Whether the map says that a group counts on this node's present disk.
+/// Whether the map lists this node's current disk as a voter of a group.
 fn has_vote(map: &ClusterMap, group: GroupId, host: &Host) -> bool {
     let view = map.groups.iter().find(|view| view.group == group);
     view.is_some_and(|view| view.voters.get(&host.node()) == Some(&host.incarnation()))
@@ -581,7 +581,7 @@ mod tests {
         }
     }
 
-    /// The disk is measured again once the last measurement is too old, and at once where it failed.
+    /// The node measures the disk again once the last measurement is too old, and at once if it failed.
     #[tokio::test(start_paused = true)]
     async fn the_disk_is_measured_now_and_then() {
         let disk = DiskUsage::default();

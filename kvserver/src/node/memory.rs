@@ -47,7 +47,7 @@ pub(crate) struct MemoryMonitor {
 }
 
 impl MemoryMonitor {
-    /// The bounds of this process, `told` among them.
+    /// Creates a monitor for this process's limits; `told` is the configured limit.
     pub(crate) fn for_process(told: u64) -> Self {
         Self::with_root(Path::new("/"), told)
     }
@@ -89,7 +89,7 @@ impl MemoryMonitor {
         ] {
             *bytes = (*bytes).min(share.max(least));
         }
-        // sled keeps in memory what an open segment holds.
+        // sled keeps the contents of an open segment in memory.
         let share = (limit / SHARES).max(SEGMENT_BYTES_MIN);
         storage.segment_bytes = storage.segment_bytes.min(share);
         config

@@ -4,7 +4,7 @@
 use crate::service::{MetricKind, MetricsText};
 use std::io;
 
-/// How many ticks a second the times in `/proc/self/stat` have: Linux shows programs this many, whatever it counts in.
+/// Ticks per second of the times in `/proc/self/stat`. Linux reports this rate regardless of its internal one.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Field positions in `/proc/self/stat`, counted after the program's name.
@@ -43,16 +43,16 @@ pub(super) fn write_metrics(into: &mut MetricsText) {
     }
 }
 
-/// The process's resident memory, where the operating system tells.
+/// The process's resident memory in bytes.
 ///
 /// # Errors
-/// Where it does not.
+/// If the operating system does not report it.
 pub(super) fn resident_bytes() -> io::Result<u64> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     parse_resident_bytes(&status).ok_or_else(|| io::Error::other("the process's status has no VmRSS in kB"))
 }
 
-/// A number of `/proc/self/stat`. The program's name before them may hold anything, brackets and spaces among it.
+/// Parses a numeric field of `/proc/self/stat`. The program name before the fields may contain parentheses and spaces.
 fn parse_stat_field(stat: &str, place: usize) -> Option<u64> {
     stat.rsplit_once(") ")?.1.split_whitespace().nth(place)?.parse().ok()
 }
@@ -86,7 +86,7 @@ fn parse_resident_bytes(status: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// Times are read behind the program's name, whatever that is.
+    /// The parser finds the times after any program name.
     #[test]
     fn times() {
         let rest = "S 1 2 3 4 5 6 7 8 9 10 150 50 13 14 15 16 17 18 200 4096 21";
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!((parse_cpu_seconds(""), parse_start_time("7 (a) S 1", "btime 1000")), (None, None));
     }
 
-    /// The limit on open files is the one that holds now, not the one up to which it may be raised.
+    /// The open-file limit is the soft limit, not the hard limit.
     #[test]
     fn open_files() {
         let limits = "Limit  Soft Limit  Hard Limit  Units\nMax open files            256                  4096                 files\n";
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!((parse_fd_limit(""), parse_fd_limit("Max open files unlimited")), (None, None));
     }
 
-    /// Resident memory is read from the line that has it, and nothing else passes for it.
+    /// The parser reads resident memory from its own line and from no other.
     #[test]
     fn resident_memory() {
         let status = "Name:\tflotilla\nVmPeak:\t  900 kB\nVmRSS:\t   1234 kB\nThreads:\t4\n";

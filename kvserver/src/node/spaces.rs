@@ -20,7 +20,7 @@ impl NodeService {
     /// The space of that name.
     ///
     /// # Errors
-    /// [`Code::UnknownSpace`], or [`Code::Unavailable`] where the controller could not be asked.
+    /// [`Code::UnknownSpace`], or [`Code::Unavailable`] if the controller is unreachable.
     pub(super) async fn resolve_space(&self, name: &str, deadline: Instant) -> Result<SpaceId, Error> {
         match self.known_space(name) {
             Some(space) => Ok(space),
@@ -88,7 +88,7 @@ impl NodeService {
 
     /// Whether the name now belongs to a different space.
     async fn is_space_recreated(&self, name: &str, space: SpaceId, deadline: Instant) -> bool {
-        // This node's list may be the one that is old.
+        // This node's list may be the stale one.
         if self.known_space(name) == Some(space) {
             let left = deadline.saturating_duration_since(Instant::now());
             if let Ok(latest) = self.controller.history(None, left).await {

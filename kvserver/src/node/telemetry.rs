@@ -20,10 +20,10 @@ use traces::SpanExportCounts;
 /// The most shards with their own series, because metrics are scraped every few seconds and kept for weeks.
 const SHARDS_SHOWN_MAX: usize = 1_024;
 
-/// One number of a replica, by name.
+/// A per-replica metric.
 type GroupMetric<T> = (&'static str, MetricKind, &'static str, fn(&T) -> u64);
 
-/// Of every group, the controller's own among them.
+/// Metrics of every group, including the controller.
 const GROUP: &[GroupMetric<GroupStatus>] = &[
     ("flotilla_group_term", MetricKind::Gauge, "The replica's term.", |status| status.term),
     ("flotilla_group_is_leader", MetricKind::Gauge, "1 where this replica leads its group.", |status| {
@@ -52,20 +52,20 @@ const GROUP: &[GroupMetric<GroupStatus>] = &[
     ),
 ];
 
-/// Of groups that hold data.
+/// Metrics of data groups.
 const DATA: &[GroupMetric<StoreUsage>] = &[
     ("flotilla_group_keys", MetricKind::Gauge, "Keys present.", |usage| usage.keys),
     ("flotilla_group_bytes", MetricKind::Gauge, "Bytes of keys and values.", |usage| usage.bytes),
     ("flotilla_group_sessions", MetricKind::Gauge, "Client sessions remembered.", |usage| usage.sessions),
 ];
 
-/// Of each space in each group.
+/// Metrics of each space in each group.
 const SPACE: &[GroupMetric<SpaceUsage>] = &[
     ("flotilla_space_keys", MetricKind::Gauge, "Keys of a space.", |usage| usage.keys),
     ("flotilla_space_bytes", MetricKind::Gauge, "Bytes of a space's keys and values.", |usage| usage.bytes),
 ];
 
-/// One number of a lane, by name.
+/// A per-lane metric.
 type LaneSample = (&'static str, MetricKind, &'static str, fn(&LaneStats) -> u64);
 
 const LANE: &[LaneSample] = &[
@@ -96,7 +96,7 @@ const LANE: &[LaneSample] = &[
     ("flotilla_lane_refused_total", MetricKind::Counter, "Calls refused unsent.", |lane| lane.refused),
 ];
 
-/// Appends the numbers of the node's groups, log and transport; `own` is its replica of the controller's group.
+/// Appends the metrics of the node's groups, log and transport; `own` is its replica of the controller's group.
 pub(crate) fn write_node_metrics(
     router: &Router,
     own: Option<Group<ControllerMachine>>,
@@ -189,7 +189,7 @@ fn write_space_metrics(router: &Router, replicas: &[Arc<Replica>], into: &mut Me
     }
 }
 
-/// A replica that has not heard from a leader yet has infinite lag.
+/// A replica that has had no contact with a leader yet has infinite lag.
 fn write_lag_metrics(groups: &[(String, GroupStatus)], into: &mut MetricsText) {
     let name = "flotilla_group_lag_seconds";
     let help = "How long ago the replica was known to be as fresh as a leader that a quorum confirmed.";
@@ -247,7 +247,7 @@ fn write_storage_metrics(stats: &StorageStats, into: &mut MetricsText) {
     let name = "flotilla_log_sync_seconds";
     into.family(name, MetricKind::Histogram, "How long syncs of the log took.");
     let mut below = 0;
-    // The last bucket has no upper end: it is what the infinite one adds.
+    // The last bucket has no upper bound, so only the `+Inf` bucket includes it.
     for (bucket, count) in stats.sync_micros[..LATENCY_BUCKETS - 1].iter().enumerate() {
         below += count;
         let seconds = (1_u64 << bucket) as f64 / 1e6;

@@ -32,7 +32,7 @@ impl NodeService {
     ) -> Result<Option<Epoch>, ExecuteError> {
         if let ControllerChange::Raise { level } = change {
             if let Some(expect) = expect {
-                // The caller may have it from a node that is a moment ahead of this one.
+                // The caller may have this epoch from a node that is slightly ahead of this one.
                 let left = deadline.saturating_duration_since(Instant::now());
                 self.controller.learns_of(expect, left.min(LEARN_TIME_MAX)).await;
             }
@@ -66,7 +66,7 @@ fn check_queried_epoch(asked: Epoch, expect: Option<Epoch>) -> Result<Epoch, Con
 mod tests {
     use super::*;
 
-    /// An epoch that the caller expects does not take the place of the one at which the nodes were asked.
+    /// The caller's expected epoch does not replace the epoch at which the nodes were queried.
     #[test]
     fn the_nodes_that_were_asked_count() {
         let asked = Epoch(7);

@@ -62,7 +62,7 @@ impl IdleNodeMonitor {
                         }
                     }
                 }
-                // The controller's objection holds until the next request.
+                // The controller's rejection stands until the next request.
                 None if logged.is_some_and(|(at, _)| at == epoch) => continue,
                 obstacle => obstacle,
             };

@@ -109,7 +109,7 @@ fn a_dropped_space_is_freed_in_steps() {
     assert_eq!(get(&rig, ONE, &last), Err(Code::UnknownSpace));
     assert_eq!(refused(&rig.apply_in(ONE, S0, None, put(b"k", b"v"))).code, Code::UnknownSpace);
     pieces.push(rig.machine.copy_next(copy, 700).bytes);
-    // What was told before the drop comes once more.
+    // The list of spaces from before the drop arrives again.
     rig.announce_spaces(1, &[1]);
     assert_eq!(refused(&rig.apply_in(ONE, S0, None, put(b"k", b"v"))).code, Code::UnknownSpace);
     assert_eq!((left(&rig), rig.machine.holds_dropped()), (100, true));

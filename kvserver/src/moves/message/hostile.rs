@@ -41,7 +41,7 @@ fn samples() -> Vec<Vec<u8>> {
     questions.iter().map(proto::encode).chain(words.iter().map(proto::encode)).collect()
 }
 
-/// Reads `bytes` as either.
+/// Decodes `bytes` both as a request and as a reply.
 fn read(bytes: &[u8]) {
     read_back::<MoveRequest>(bytes, BOUND);
     read_back::<MoveReply>(bytes, BOUND);

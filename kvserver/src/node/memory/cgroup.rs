@@ -35,14 +35,14 @@ const V1: CgroupVersion = CgroupVersion {
     reclaimable: &["total_active_file", "total_inactive_file"],
 };
 
-/// A group that holds this process.
+/// A cgroup that contains this process.
 pub(super) struct Cgroup {
     folder: PathBuf,
     version: &'static CgroupVersion,
 }
 
 impl Cgroup {
-    /// The groups that hold this process, below `root`, which is `/` but in tests; none where the system has none.
+    /// The cgroups that contain this process, under `root` (`/` except in tests); empty on a system without cgroups.
     pub(super) fn find(root: &Path) -> Vec<Self> {
         let read = |name: &str| fs::read_to_string(root.join("proc/self").join(name)).unwrap_or_default();
         let (mounts, own) = (read("mountinfo"), read("cgroup"));
@@ -80,14 +80,14 @@ impl Cgroup {
 
 /// A mount of a cgroup hierarchy with the memory controller.
 struct CgroupMount<'a> {
-    /// The group at the top of what is seen there.
+    /// The cgroup at the root of this mount.
     root: &'a str,
     point: &'a str,
     version: &'static CgroupVersion,
 }
 
 impl<'a> CgroupMount<'a> {
-    /// `36 32 0:33 / /sys/fs/cgroup/memory rw,relatime shared:9 - cgroup cgroup rw,memory`
+    /// Parses a mountinfo line: `36 32 0:33 / /sys/fs/cgroup/memory rw,relatime shared:9 - cgroup cgroup rw,memory`.
     fn parse(line: &'a str) -> Option<Self> {
         let (place, kind) = line.split_once(" - ")?;
         let mut place = place.split(' ').skip(3);
@@ -101,8 +101,8 @@ impl<'a> CgroupMount<'a> {
         Some(Self { root, point, version })
     }
 
-    /// The group that a line of `/proc/self/cgroup` names, where it speaks of this tree: `0::/a` of version 2,
-    /// `4:memory:/a` of version 1.
+    /// The cgroup path in a line of `/proc/self/cgroup`, if the line is for this hierarchy: `0::/a` in version 2,
+    /// `4:memory:/a` in version 1.
     fn path_in<'b>(&self, line: &'b str) -> Option<&'b str> {
         let (_, of) = line.split_once(':')?;
         let (controllers, path) = of.split_once(':')?;
@@ -114,7 +114,7 @@ impl<'a> CgroupMount<'a> {
 mod tests {
     use super::*;
 
-    /// A system's files below a folder of their own.
+    /// A fake system's files in a temporary directory.
     fn system(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in files {
@@ -131,7 +131,7 @@ mod tests {
         groups.iter().filter_map(Cgroup::read_limit).map(|bound| (bound.limit, bound.taken)).collect()
     }
 
-    /// In a container with version 2 the limit stands at the top of what is seen, and files' pages are not counted.
+    /// In a version 2 container the limit is at the mount's root, and the page cache does not count as used.
     #[test]
     fn a_container_under_version_2() {
         let files = [
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(bounds(&files), [(268_435_456, 70_000)]);
     }
 
-    /// Docker shows a container under version 1 its own group at the top, and calls it by its path on the machine.
+    /// Under version 1, Docker mounts the container's own cgroup as the root, but names it by its path on the host.
     #[test]
     fn a_container_under_version_1() {
         let mounts = "35 32 0:32 /docker/ab /sys/fs/cgroup/cpu ro - cgroup cgroup rw,cpu\n\
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(bounds(&files), [(1_048_576, 5_000)]);
     }
 
-    /// On the machine itself every group on the way up counts, those without a limit do not.
+    /// Outside a container, every ancestor cgroup that has a limit applies.
     #[test]
     fn a_service_in_a_slice() {
         let of = |group: &str, file: &str| format!("sys/fs/cgroup/{group}{file}");

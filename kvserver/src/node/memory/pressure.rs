@@ -95,7 +95,7 @@ fn classify_headroom(before: MemoryHeadroom, left: u64, reserve: u64) -> MemoryH
 mod tests {
     use super::*;
 
-    /// What a node makes of its memory, of which there are 256 MiB, as it and its data grow and shrink.
+    /// The headroom that a node with 256 MiB reports as its usage and its data grow and shrink.
     fn assert_headroom_steps(steps: &[(u64, u64, MemoryHeadroom)]) {
         let mut stand = MemoryPressureTracker::default();
         for &(taken, data, room) in steps {
@@ -104,7 +104,7 @@ mod tests {
         }
     }
 
-    /// A node warns before it refuses, and takes new data again only once there is room for some.
+    /// A node warns before it rejects new data, and accepts it again only once there is enough headroom.
     #[test]
     fn room_ends_and_comes_back() {
         assert_headroom_steps(&[
@@ -118,7 +118,7 @@ mod tests {
         ]);
     }
 
-    /// What deleted keys took is there for new ones, also where the allocator has kept it; but not beyond the limit.
+    /// New keys may reuse the memory of deleted keys, even if the allocator has kept it, but never beyond the limit.
     #[test]
     fn kept_memory_is_used_again() {
         assert_headroom_steps(&[
@@ -132,7 +132,7 @@ mod tests {
         ]);
     }
 
-    /// A large node keeps no more room than it can need.
+    /// The reserve of a large node is capped.
     #[test]
     fn large_nodes_waste_none() {
         let bound = MemoryLimit { what: "test", limit: 64 << 30, taken: 63 << 30 };

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 const SHARDS: u32 = 4;
 
-/// A group that the controller has never heard of.
+/// A group that the controller does not know.
 const GROUP: GroupId = GroupId(9);
 
 /// A generous timeout for expected events.
