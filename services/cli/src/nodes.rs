@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The deadline of a request where the command has no `--timeout`. It is long because a node may be starting.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What to do if no node answers.
+/// The advice that is shown if no node answers.
 pub const NO_ANSWER_ADVICE: &str = "is `flotilla dev` running? --nodes or FLOTILLA_NODES names other nodes";
 
 /// Where a cluster of `flotilla dev` listens.

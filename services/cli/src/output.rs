@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(complete_length(b"a\xff"), 2);
     }
 
-    /// No command writes to stdout or stderr past this module.
+    /// No command bypasses this module to write to stdout or stderr.
     #[test]
     fn all_output_passes_here() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");

@@ -1,5 +1,5 @@
-//! The child process of `flotilla lock`, `elect` and `run`: how it is started, signalled and ended. Nothing that it has started
-//! outlives the command, however either of them ends.
+//! The child process of `flotilla lock`, `elect` and `run`: starting, signalling and terminating it. None of its descendants
+//! outlives the command, however the child or the command ends.
 
 mod descendants;
 mod group;
@@ -36,10 +36,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often adopted processes that have exited are reaped while the program runs.
 const REAP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How many of the processes that a program left behind a warning names.
+/// The maximum number of leftover processes that a warning names.
 const NAMED_PROCESSES_MAX: usize = 5;
 
-/// What the help of each command says about its child.
+/// The help text about the child process, shared by these commands.
 pub const SIGNALS_HELP: &str =
     "SIGTERM, SIGINT and SIGHUP are forwarded to the program's process group, other signals to the program alone. At a
 terminal the program gets Ctrl-C and Ctrl-Z by itself. If this command is killed, a watchdog ends the program.
@@ -71,7 +71,7 @@ pub struct SupervisedProcess {
     descendants: Option<DescendantTracker>,
     _watchdog: Option<Watchdog>,
     next_reap: Instant,
-    /// Its processes may have been asked to exit, so survivors do not indicate a daemon.
+    /// Its processes may have received a shutdown signal, so survivors do not indicate a daemon.
     was_interrupted: bool,
 }
 
@@ -141,12 +141,12 @@ impl SupervisedProcess {
                 // A process that job control has stopped would never handle it.
                 self.signal_group(Signal::CONT);
             }
-            // A server's workers take these from their master, often with another meaning.
+            // A server's master sends these to its workers itself, often with another meaning.
             _ => pid_of(&self.child).into_iter().for_each(|pid| log_signal_error(kill_process(pid, signal))),
         }
     }
 
-    /// Ends the program and all that it has started: by SIGTERM now, and by SIGKILL at `deadline`.
+    /// Terminates the program and its descendants: SIGTERM now, and SIGKILL at `deadline`.
     pub async fn terminate(mut self, deadline: Instant) {
         let left = self.reap();
         if pid_of(&self.child).is_none() && !self.was_interrupted && !left.is_empty() {
@@ -165,7 +165,7 @@ impl SupervisedProcess {
                 );
             }
             if Instant::now() >= deadline {
-                // In each round: one of them may have forked since the last.
+                // Repeat in each round: a process may have forked since the last one.
                 self.signal_all(Signal::KILL);
             }
             sleep(POLL_INTERVAL).await;
@@ -178,7 +178,7 @@ impl SupervisedProcess {
             || self.group.is_some_and(|group| test_kill_process_group(group).is_ok())
     }
 
-    /// The descendants that remain once those that have exited are reaped.
+    /// Reaps exited descendants and returns the remaining ones.
     fn reap(&self) -> Vec<ProcessStat> {
         self.descendants.as_ref().map(DescendantTracker::reap).unwrap_or_default()
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Timeout per probe, so that a node that died mid-request is probed again.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How the reason of a node that answers 503 begins.
+/// The prefix of the reason for a node that answers 503.
 const NOT_READY: &str = "is not ready: ";
 
 /// The `nodes` that report not being ready, with their reasons. `/readyz` needs no token, so it works before the cluster has
@@ -38,7 +38,7 @@ pub fn http_client() -> Result<reqwest::Client, Failure> {
     built.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))
 }
 
-/// Asks the `/readyz` of a node once.
+/// Requests a node's `/readyz` once.
 pub async fn probe(http: &reqwest::Client, node: &str) -> Result<(), RequestFailureCause> {
     let unanswered =
         |error| RequestFailureCause::from(format!("did not answer: {}", cause::format_error_chain(error)));

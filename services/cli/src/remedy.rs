@@ -36,7 +36,7 @@ impl ConnectionAdvice {
         }
     }
 
-    /// For an HTTP response.
+    /// The fix for an HTTP error status.
     pub fn for_status(status: StatusCode) -> Option<Self> {
         matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN).then_some(Self::Token)
     }

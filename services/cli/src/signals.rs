@@ -4,7 +4,7 @@
 use crate::failure::{Failure, Signal};
 use tokio::signal::unix::{self, SignalKind};
 
-/// The signals, caught from its creation on: one that arrives before [`recv`](Self::recv) is not lost.
+/// Catches shutdown signals from its creation on: one that arrives before [`recv`](Self::recv) is not lost.
 pub struct ShutdownSignals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
@@ -76,7 +76,7 @@ fn is_in_ignored_mask(status: &str, kind: SignalKind) -> bool {
 mod tests {
     use super::*;
 
-    /// What `nohup` does is read off the mask of ignored signals.
+    /// The mask of ignored signals reveals `nohup`.
     #[test]
     fn nohup_is_noticed() {
         let ignores_hangup = |status| is_in_ignored_mask(status, SignalKind::hangup());

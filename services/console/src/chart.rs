@@ -16,7 +16,7 @@ const GAP_MS: u64 = 3_500;
 const LATENCY_MIN_US: f64 = 100.0;
 const LATENCY_STEPS: f64 = 5.0;
 
-/// Requests a second.
+/// Chart of requests per second.
 pub(crate) fn request_rate_chart<'a>(
     points: impl Iterator<Item = &'a TrafficPoint> + Clone,
     now_ms: u64,
@@ -139,7 +139,7 @@ fn round_axis_max(peak: f64) -> f64 {
 mod tests {
     use super::*;
 
-    /// Time runs to the right end, which is now; seconds in which nobody looked are left out.
+    /// The right end is the current time; seconds without samples are left out.
     #[test]
     fn lines_have_gaps() {
         let heights = [(1_000, Some(0.0)), (2_000, Some(1.0)), (60_000, Some(0.5)), (61_000, None)];

@@ -213,7 +213,7 @@ impl ClusterPoller {
     }
 }
 
-/// Reads other nodes in this node's name.
+/// Reads from other nodes with this node's credentials.
 pub(crate) struct HostNodeReader(pub(crate) Host);
 
 impl NodeReader for HostNodeReader {

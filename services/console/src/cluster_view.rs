@@ -47,7 +47,7 @@ pub(crate) struct GroupView {
     pub(crate) term: u64,
     pub(crate) keys: u64,
     pub(crate) replicas: BTreeMap<NodeId, ReplicaDisplayRole>,
-    /// How many replicas elect a leader.
+    /// The number of voters.
     pub(crate) voters: usize,
     /// How many voters are known to be active.
     pub(crate) present: usize,
@@ -60,11 +60,11 @@ pub(crate) enum ReplicaDisplayRole {
     Leader,
     /// Claims leadership without a quorum's confirmation.
     UnconfirmedLeader,
-    /// Follows, so many entries behind.
+    /// A follower, with its lag in entries.
     Follower { behind: u64 },
     /// A candidate in an election.
     Candidate,
-    /// Follows without a vote, so many entries behind.
+    /// A learner, with its lag in entries.
     Learner { behind: u64 },
     /// Does not run.
     Stopped,
@@ -140,7 +140,7 @@ impl NodeView {
 }
 
 impl GroupView {
-    /// How many voters a leader needs, itself among them.
+    /// How many voters a leader needs, including itself.
     pub(crate) fn quorum(&self) -> usize {
         self.voters / 2 + 1
     }
@@ -196,7 +196,7 @@ pub(crate) mod tests {
     use cluster_health::map::NodeJson;
     use cluster_health::status::{FollowerStatus, GroupStatus};
 
-    /// A replica of group 1 as its node tells it.
+    /// A replica of group 1 as its node reports it.
     pub(crate) fn replica(role: Role, term: u64, leader: u64, serving: bool) -> GroupStatus {
         GroupStatus {
             id: 1,

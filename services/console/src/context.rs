@@ -137,7 +137,7 @@ impl ConsoleContext {
         Some(format!("//{address}/?instead-of={}", own.0))
     }
 
-    /// What `view` shows now.
+    /// Renders the current content of `view`.
     pub(crate) fn render(
         &self,
         view: &LiveView,
@@ -157,7 +157,7 @@ impl ConsoleContext {
 mod tests {
     use super::*;
 
-    /// A page's address says what its stream shows.
+    /// A page's URL selects its live view.
     #[test]
     fn views_by_address() {
         assert_eq!(LiveView::from_url("/"), LiveView::Overview);

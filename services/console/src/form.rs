@@ -21,13 +21,13 @@ impl FormFields {
         Self(pairs.map(split).collect())
     }
 
-    /// The field `name` as it came.
+    /// The raw bytes of field `name`.
     pub(crate) fn bytes(&self, name: &str) -> Option<&[u8]> {
         let (_, value) = self.0.iter().find(|(field, _)| field == name.as_bytes())?;
         Some(value)
     }
 
-    /// The field `name`; empty where it is missing or no text.
+    /// The field `name`; empty if it is missing or not UTF-8.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.bytes(name).and_then(|bytes| str::from_utf8(bytes).ok()).unwrap_or_default()
     }
@@ -66,7 +66,7 @@ pub(crate) fn link_in_space(space: &str, path: &str, fields: &[(&str, &[u8])]) -
     link(path, &space.iter().chain(fields).copied().collect::<Vec<_>>())
 }
 
-/// `path?name=value&…`, whatever the values hold; fields without a value are left out.
+/// Builds `path?name=value&…` with percent-encoded values; omits fields with an empty value.
 pub(crate) fn link(path: &str, fields: &[(&str, &[u8])]) -> String {
     let mut link = path.to_owned();
     for (name, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
@@ -83,7 +83,7 @@ pub(crate) fn link(path: &str, fields: &[(&str, &[u8])]) -> String {
 mod tests {
     use super::*;
 
-    /// Whatever bytes a key has, a link to it leads back to them.
+    /// A link to a key round-trips any bytes.
     #[test]
     fn links_lead_back() {
         let every: Vec<u8> = (0..=255).collect();

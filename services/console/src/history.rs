@@ -24,7 +24,7 @@ pub(crate) struct TrafficPoint {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TrafficHistory {
     points: VecDeque<TrafficPoint>,
-    /// The last sample of each node, and its requests a second between the last two.
+    /// The last sample of each node, and its requests per second between the last two.
     nodes: BTreeMap<u64, (u64, Histogram, Option<f64>)>,
     /// Requests since the last point.
     since: Histogram,
@@ -88,7 +88,7 @@ mod tests {
         cluster_health::Metrics::parse(&format!("{series} {count}\n")).request_latencies()
     }
 
-    /// A point is the sum over the nodes that answer; a gap in looking makes no point, and old points go.
+    /// A point sums the nodes that answer; a gap in sampling adds no point, and old points are evicted.
     #[test]
     fn points_of_several_nodes() {
         let mut history = TrafficHistory::default();

@@ -25,7 +25,7 @@ pub(crate) struct PageLayout {
     pub(crate) path: String,
     /// Which entry of the navigation it belongs to.
     pub(crate) nav_section: String,
-    /// Where its live views come from.
+    /// The URL of its live updates.
     pub(crate) live: String,
     /// The node that serves the page.
     pub(crate) node: NodeId,
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use crate::cluster_view::tests::fleet;
 
-    /// Names of clusters and titles are text, and only plain addresses come into the policy.
+    /// Cluster names and titles are escaped, and the policy contains only plain addresses.
     #[test]
     fn text_stays_text() {
         let mut fleet = fleet([None, None, None]);

@@ -5,7 +5,7 @@
 //! view as JSON and metrics. The console combines these reports into live pages, and fails over to another node when the
 //! serving node goes down.
 //!
-//! # How a page comes about
+//! # How a page is rendered
 //! ```text
 //!   nodes ──/v1/status, /v1/cluster/map, /metrics──▶ poller ─▶ snapshot ─▶ pages ──▶ layout ─▶ browser
 //!                                                       ▲           │                             │
@@ -17,13 +17,13 @@
 //! and only inserts what it receives, so a page looks the same without it. The **log collector** polls the nodes' log lines,
 //! and the **write probe** draws the timeline of `flotilla dev` whose gaps are elections.
 //!
-//! # What it rests on
+//! # What it relies on
 //! - `maud` escapes text in markup. All keys, values, logs and settings pass through it.
 //! - The node rejects cross-site requests before they reach the console.
 //! - A page contacts other nodes only to check that they are reachable; it fails over through an ordinary link.
 //!
 //! # What is missing
-//! - Who may see what: everybody who reaches a node sees all of it.
+//! - Per-user visibility: every user with access to the console sees all of it.
 //! - A node with an IPv6 address is shown, but pages do not fail over to it: a CSP cannot name it.
 
 mod assets;
@@ -51,7 +51,7 @@ use crate::write_probe::WriteProbe;
 use service_host::{Host, NodeState, Parts, PlaygroundNode, Service, Task};
 use std::sync::{Arc, LazyLock};
 
-/// See the [crate's chapter](crate). Nodes of one process share one, as clones.
+/// The console service; see the [crate documentation](crate). Nodes of one process share clones of it.
 #[derive(Clone, Debug, Default)]
 pub struct Console {
     line: Arc<WriteProbe>,

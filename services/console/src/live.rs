@@ -27,7 +27,7 @@ struct PageEventStream {
     scenes: Receiver<Option<Arc<ClusterViewSnapshot>>>,
     /// Only for the log page.
     entries: Option<Receiver<Option<Arc<Vec<MergedLogLine>>>>>,
-    /// What the page has been sent last.
+    /// The content that was last sent to the page.
     shown: String,
     nodes: String,
     events: VecDeque<Event>,

@@ -15,7 +15,7 @@ use tracing::Level;
 /// The route at which nodes serve their log lines.
 pub(crate) const PATH: &str = "/v1/console/log";
 
-/// How many lines are kept of all nodes together.
+/// The maximum number of lines in the merged log.
 const LINES_MAX: usize = 4_000;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that takes longer is read in the next poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// A line, as a node tells it.
+/// A log line as a node serves it.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "LogLine")]
 pub(crate) struct LogLineJson {
@@ -44,7 +44,7 @@ pub(crate) struct MergedLogLine {
     /// The node that logged it, as in `n2`; `None` if nodes share a process and the line names none.
     pub(crate) node: Option<String>,
     pub(crate) level: Level,
-    /// The module that wrote it, and what it says.
+    /// The module that wrote it, and the message.
     pub(crate) text: String,
 }
 
@@ -151,7 +151,7 @@ impl LogCollector {
 mod tests {
     use super::*;
 
-    /// A reader goes on where it stopped, and reads a new process's lines from the start.
+    /// A reader resumes where it stopped, and reads a new process's lines from the start.
     #[test]
     fn lines_go_on() {
         let log = LogTail::new(8);

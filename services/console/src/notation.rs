@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use maud::{Markup, html};
 
-/// How bytes are written down.
+/// The text representation of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ByteNotation {
     /// Text whose lines end with LF, as most do.
@@ -19,7 +19,7 @@ pub(crate) enum ByteNotation {
 }
 
 impl ByteNotation {
-    /// The notation in which `bytes` are best read, and come back as they were.
+    /// The most readable notation in which `bytes` round-trip.
     pub(crate) fn detect(bytes: &[u8]) -> Self {
         let Some(text) = as_printable_text(bytes) else { return Self::Hex };
         let (returns, ends) = (text.matches('\r').count(), text.matches("\r\n").count());
@@ -30,7 +30,7 @@ impl ByteNotation {
         }
     }
 
-    /// The notation by the name that links and forms give it.
+    /// Parses a notation's name as used in links and forms.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         [Self::Text, Self::DosText, Self::Hex, Self::Base64]
             .into_iter()
@@ -119,12 +119,12 @@ pub(crate) fn render_preview(bytes: &[u8], letters_max: usize) -> Markup {
 mod tests {
     use super::*;
 
-    /// What a browser makes of a field's text: all lines end with CR and LF.
+    /// Converts line endings to CRLF, as a browser does in a form field.
     fn sent(written: &str) -> String {
         written.replace("\r\n", "\n").replace('\r', "\n").replace('\n', "\r\n")
     }
 
-    /// Bytes that are shown, sent back by a browser and read again are the same, whatever they are.
+    /// Any bytes survive a round trip through a browser's form.
     #[test]
     fn bytes_come_back() {
         let every: Vec<u8> = (0..=255).collect();

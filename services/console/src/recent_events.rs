@@ -29,7 +29,7 @@ pub(crate) struct RecentClusterEvents {
 }
 
 impl RecentClusterEvents {
-    /// Compares `fleet` with what was seen before.
+    /// Records how `fleet` differs from the previous view.
     pub(crate) fn record_changes(&mut self, at_ms: u64, fleet: &ClusterView) {
         let texts =
             [self.detect_node_changes(fleet), self.detect_elections(fleet), self.detect_shard_moves(fleet)]

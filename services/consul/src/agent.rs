@@ -67,7 +67,7 @@ fn aggregate_health(program: &InstanceWithHealth, known: &RegistrySnapshot) -> (
     )
 }
 
-/// Answers with the worst status as the HTTP status too, for load balancers; `None` is an unknown service.
+/// Maps the worst status to the HTTP status too, for load balancers; `None` is an unknown service.
 fn health_response(
     asked: &ConsulQueryParams,
     headers: &HeaderMap,

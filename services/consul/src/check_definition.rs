@@ -35,13 +35,13 @@ const DEFINITION_FLAGS: [&str; 5] =
     ["TLSSkipVerify", "TCPUseTLS", "GRPCUseTLS", "H2PingUseTLS", "DisableRedirects"];
 const DEFINITION_TIMES: [&str; 4] = ["Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter"];
 
-/// Takes `Check` and `Checks` from a registration, in Consul's order. An empty `Check` is none.
+/// Takes `Check` and `Checks` from a registration, in Consul's order. An empty `Check` is ignored.
 pub(crate) fn take_checks(fields: &mut JsonBodyFields) -> Result<Vec<JsonBodyFields>, ConsulApiError> {
     let single = fields.take_object("Check")?.filter(|check| !check.is_empty());
     Ok(single.into_iter().chain(fields.take_objects("Checks")?).collect())
 }
 
-/// The checks in a service's registration. Those without an ID or a name are called after the service.
+/// The checks in a service's registration. Those without an ID or a name are named after the service.
 pub(crate) fn parse_service_checks(
     checks: Vec<JsonBodyFields>,
     service: &str,
@@ -93,7 +93,7 @@ fn take_id(fields: &mut JsonBodyFields) -> Result<Option<String>, ConsulApiError
     Ok(fields.take_string("ID")?.or(fields.take_string("CheckID")?))
 }
 
-/// Each defaults to the other.
+/// Takes the ID and the name; each defaults to the other.
 fn take_id_and_name(fields: &mut JsonBodyFields) -> Result<(String, String), ConsulApiError> {
     let (id, name) = (take_id(fields)?, fields.take_string("Name")?);
     let either = id
@@ -266,7 +266,7 @@ mod tests {
         assert_eq!(specs, [("service:w:1", Some(1_000)), ("service:w:2", None)]);
     }
 
-    /// A field that cannot be honoured is refused by its name.
+    /// An unsupported field is rejected by name.
     #[test]
     fn other_fields_are_refused() {
         for name in ["GRPC", "H2PING", "UDP", "AliasService", "OSService", "Script", "Intervall"] {

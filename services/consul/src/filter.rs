@@ -101,7 +101,7 @@ impl FilterExpression {
     }
 }
 
-/// A value as it is compared.
+/// The text by which a value is compared.
 fn comparison_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -339,7 +339,7 @@ mod tests {
     }
 
     proptest! {
-        /// Any text is a filter or none, and never a panic.
+        /// The parser never panics, whatever the input.
         #[test]
         fn any_text(words in prop::collection::vec("not|in|is|empty|and|or|==|!=|\\(|\\)|\\[|\\]|\"|`|a\\.?|matches|contains|ü|\\\\", 0..12)) {
             if let Ok(filter) = FilterExpression::parse(&words.join(" ")) {

@@ -67,8 +67,8 @@ pub(crate) fn near_node<'a>(asked: &'a ConsulQueryParams, caller: &'a CallerMach
     asked.get("near").map(|near| if matches!(near, "_agent" | "_ip") { &caller.node } else { near })
 }
 
-/// Answers with what `rows_of` makes of each instance of `service` that the request's parameters select. As in Consul, letter
-/// case does not matter in the name.
+/// Responds with `rows_of` for each instance of `service` that the request's parameters select. As in Consul, the name is
+/// case-insensitive.
 pub(crate) async fn query_service_instances(
     state: &ConsulApiState,
     (asked, caller): (&ConsulQueryParams, &CallerMachine),

@@ -80,7 +80,7 @@ impl JsonBodyFields {
         }
     }
 
-    /// Like `map`, with string values.
+    /// Like `take_map`, with string values.
     pub(crate) fn take_string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>, ConsulApiError> {
         let meta = Value::Object(self.take_map(name)?);
         serde_json::from_value(meta).map_err(|_| type_error(name, "an object of strings"))
@@ -240,7 +240,7 @@ mod tests {
     }
 
     proptest! {
-        /// Any text is a time or none, and never a panic.
+        /// The duration parser never panics, whatever the input.
         #[test]
         fn any_time(text in "[0-9.]{0,400}[a-zµ]{0,3}[0-9.]{0,3}[a-z]{0,2}") {
             parse_go_duration(&text);

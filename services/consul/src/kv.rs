@@ -122,7 +122,7 @@ async fn get_key(
 
 fn kv_response_body(entries: Vec<(String, ConsulKvEntry)>, key: &str, asked: &ConsulQueryParams) -> Response {
     if asked.get("keys").is_some() && (key.is_empty() || !entries.is_empty()) {
-        // Consul also reads the parameter as it was once misspelled.
+        // Consul also accepts an old misspelling of the parameter.
         let separator = asked.get("separator").or(asked.get("seperator")).unwrap_or_default();
         return Json(fold_at_separator(entries.iter().map(|(name, _)| name.as_str()), key, separator))
             .into_response();

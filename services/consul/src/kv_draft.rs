@@ -9,7 +9,7 @@ use bytes::Bytes;
 use client::{Client, Transaction, Value, WritePrecondition};
 use std::collections::BTreeMap;
 
-/// Every new key changes this one. The store has no conditions on ranges, so a transaction that lists a tree depends on it instead.
+/// Creating any key writes this one. The store has no range conditions, so a transaction that lists a tree depends on it.
 const CREATIONS: &str = "{consul}/creations";
 
 /// The most keys that one transaction may read or write, which keeps it within the store's 1,024 conditions and actions.
@@ -19,9 +19,9 @@ const KEYS_MAX: usize = 500;
 pub(crate) struct TxnDraft<'a> {
     keys: &'a Client,
     slots: BTreeMap<String, DraftEntry>,
-    /// The terms of the live sessions that were read.
+    /// The release policies of the live sessions that were read.
     sessions: BTreeMap<String, ReleasePolicy>,
-    /// Conditions on what was read beside `slots`, by the store's keys.
+    /// Conditions on the reads outside `slots`, by storage key.
     conditions: BTreeMap<String, WritePrecondition>,
 }
 

@@ -19,7 +19,7 @@ pub(crate) const REMOVALS: &str = "{consul}/removals";
 #[serde(default)]
 pub(crate) struct KvMetadata {
     pub(crate) flags: u64,
-    /// The revision that created the key; 0 in the change that did.
+    /// The revision that created the key; 0 in the creating write itself.
     pub(crate) created: u64,
     /// How often it was locked.
     pub(crate) locks: u64,

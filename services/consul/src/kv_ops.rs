@@ -72,7 +72,7 @@ pub(crate) struct TxnOutcome<'a> {
     pub(crate) draft: TxnDraft<'a>,
 }
 
-/// What ends an operation early.
+/// Why an operation ended early.
 enum OpAbort {
     Failed(OpError),
     /// The draft is out of date.
@@ -92,7 +92,7 @@ pub(crate) async fn execute<'a>(
     retries: &RetryQueues,
     operations: &[KvOperation],
 ) -> Result<TxnOutcome<'a>, ConsulApiError> {
-    // After a commit with an unknown outcome, the others would take their own write for a conflict.
+    // After a commit with an unknown outcome, other operations would mistake their own write for a conflict.
     let is_idempotent =
         matches!(operations, [KvOperation { verb: KvVerb::Set | KvVerb::Delete | KvVerb::Lock, .. }]);
     let (deadline, mut turn) = (Instant::now() + CONTENTION_TIMEOUT, None);
@@ -254,7 +254,7 @@ impl KvOperation {
     }
 }
 
-/// What a write keeps of the entry that it replaces.
+/// The metadata that a write inherits from the entry that it replaces.
 fn inherited_metadata(found: Option<&ConsulKvEntry>) -> KvMetadata {
     found
         .map(|entry| KvMetadata { created: entry.create_index(), ..entry.metadata.clone() })

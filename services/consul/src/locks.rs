@@ -34,7 +34,7 @@ pub(crate) async fn is_delay_over(keys: &Client, stored: &[u8]) -> Result<bool, 
     };
     let now = keys.time().await?;
     let left_ms = end_ms.saturating_sub(now.earliest_ms());
-    // Both readings of the clock have an error. A delay that may be over within it is waited out, so that one of 1 ms refuses no
+    // Both clock readings have an error margin. Wait out a delay that may end within it, so that a delay of 1 ms rejects no
     // request.
     let error_ms = 2 * (now.latest_ms() - now.earliest_ms()) + 1;
     if (1..=error_ms).contains(&left_ms) {

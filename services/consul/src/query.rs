@@ -131,8 +131,8 @@ pub(crate) fn compute_index(value: &Value, changes: u64) -> u64 {
     ((changes & COUNT_MASK) << HASH_BITS) | content_hash(value)
 }
 
-/// The count of changes for an answer to a blocking query. Each node counts for itself, and clients take a falling index for a
-/// restored cluster, so the count is above the one in the caller's index.
+/// The change count for a blocking query's response. It must exceed the count in the caller's index: each node counts
+/// separately, and clients interpret a falling index as a restored cluster.
 pub(crate) fn next_change_count(waiting: Option<BlockingQuery>, changes: u64) -> u64 {
     waiting.map_or(changes, |waiting| changes.max((waiting.index >> HASH_BITS) + 1))
 }

@@ -29,7 +29,7 @@ pub(crate) const ID: &str = "ID";
 /// The tags as the client sent them, where the registry's sorted set differs.
 pub(crate) const TAGS: &str = "Tags";
 
-/// The TTL of a check that keeps the status that it was given, in ms: a year.
+/// The TTL of a static check, whose status never changes by itself, in ms: a year.
 pub(crate) const STATIC_TTL_MS: u64 = 365 * 24 * 3_600 * 1_000;
 
 /// The fields of a service that are shown as they were given.

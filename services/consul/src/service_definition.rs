@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(json!(more), json!({"Tags": tags, "Weights": {"Passing": 3, "Warning": 0}}));
     }
 
-    /// A field that cannot be honoured is refused by its name.
+    /// An unsupported field is rejected by name.
     #[test]
     fn other_fields_are_refused() {
         for (body, name) in [

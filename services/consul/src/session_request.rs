@@ -93,7 +93,7 @@ fn take_checks(fields: &mut JsonBodyFields) -> Result<(Vec<String>, Vec<String>)
     Ok((checks, service_checks))
 }
 
-/// A string such as `15s`, or a number. A negative delay is none.
+/// Parses a string such as `15s`, or a number. A negative value means no delay.
 fn parse_lock_delay(value: &Value) -> Result<Duration, ConsulApiError> {
     let nanoseconds = match value {
         Value::Number(number) => number.as_f64(),

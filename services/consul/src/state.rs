@@ -86,7 +86,7 @@ impl ConsulApiState {
         }
     }
 
-    /// The `places` in the part of the catalogue that `select` returns or, if it has none, in a listing of the registry.
+    /// Applies `places` to the part of the catalogue that `select` returns or, if that finds none, to a full registry listing.
     pub(crate) async fn find_check_owners(
         &self,
         select: impl Fn(&RegistryCache) -> RegistrySnapshot,
@@ -124,7 +124,7 @@ impl ConsulApiState {
         tell: impl Fn(&RegistrySnapshot) -> Result<Value, ConsulApiError>,
     ) -> Result<IndexedResponse, ConsulApiError> {
         let waits = asked.blocking_query()?;
-        // The catalogue does not know its lag, so a bound on it needs the cluster.
+        // The catalogue does not know its lag, so a query that bounds the lag must read from the cluster.
         let is_stale =
             asked.is_flag_set("stale") && asked.max_stale()?.is_none() && self.catalogue.is_known();
         let (mut changes, mut cursor) = (self.catalogue.changes(), MirrorCursor::default());

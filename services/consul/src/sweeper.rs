@@ -16,8 +16,8 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// The full pass repeats in case the watch hangs on a paused node: after this time for each session, so that its share of the
-/// CPU stays the same, and no sooner than the minimum.
+/// The full pass repeats in case the watch hangs on a paused node. The interval is this time per session, so that its share
+/// of the CPU stays constant, and at least the minimum.
 const PASS_INTERVAL_PER_SESSION: Duration = Duration::from_millis(20);
 const PASS_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
@@ -93,7 +93,7 @@ async fn invalidate_unhealthy_sessions(
     dependents: &SessionCheckIndex,
     suspects: &ChecksToVerify,
 ) -> Result<(), ConsulApiError> {
-    // Made after all of `dependents` were created, so it has the checks that they were created with.
+    // Listed after all of `dependents` were created, so it contains the checks that they were created with.
     let mut listing = None;
     for (check, last_seen) in suspects {
         let Some(ids) = dependents.by_check.get(check) else { continue };

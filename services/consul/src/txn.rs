@@ -90,7 +90,7 @@ fn malformed_body_error(why: impl std::fmt::Display) -> ConsulApiError {
 mod tests {
     use super::*;
 
-    /// An operation as Go's client sends it, with every field, is accepted; what cannot be applied is refused by name.
+    /// An operation with every field, as Go's client sends it, is accepted; unsupported ones are rejected by name.
     #[test]
     fn operations_are_read_or_refused_by_name() {
         let parse = |body: Value| parse_operations(body.to_string().as_bytes());

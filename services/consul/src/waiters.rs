@@ -107,7 +107,7 @@ impl KeyChangeSubscription<'_> {
 impl Drop for KeyChangeSubscription<'_> {
     fn drop(&mut self) {
         let KeySubscriptionTable { senders, prefix_lengths } = &mut *self.waiters.0.lock();
-        // Under the lock, so that of two subscriptions that end together one finds itself the last.
+        // Hold the lock, so that one of two subscriptions that end concurrently sees that it is the last.
         self.receiver = None;
         if senders.get(&self.selector).is_some_and(|sender| sender.receiver_count() > 0) {
             return;

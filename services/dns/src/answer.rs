@@ -200,7 +200,7 @@ pub(crate) fn soa_record() -> Record {
     )
 }
 
-/// An instance that gave the queried name as its own address is at its node, as in Consul.
+/// An instance whose address is the queried name resolves to its node's address, as in Consul.
 fn instance_endpoint(program: &InstanceWithHealth, name: &Name) -> Option<DnsEndpoint> {
     let mut endpoint = DnsEndpoint::from_instance(program)?;
     if matches!(&endpoint.target, AddressOrHostName::Name(host) if host == name) {

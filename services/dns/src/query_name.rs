@@ -162,7 +162,7 @@ mod tests {
         }
     }
 
-    /// Nodes, addresses and reverse names are understood; other datacenters do not exist, and names on the way down do.
+    /// Node, address and reverse names parse; other datacenters do not exist, and empty non-terminals do.
     #[test]
     fn other_names_are_understood() {
         assert_eq!(asked("Db.1.node.dc1.consul."), ParsedQueryName::Node("db.1".to_owned()));

@@ -123,7 +123,7 @@ impl DnsZone {
 mod tests {
     use super::*;
 
-    /// After a pause an answer waits for the new listing, and not for ever.
+    /// After a pause an answer waits for the new listing, up to a timeout.
     #[tokio::test(start_paused = true)]
     async fn answers_wait_for_the_listing_after_a_pause() {
         let (zone, listing_time) = (DnsZone::default(), Duration::from_millis(100));

@@ -34,10 +34,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// An older reading is still used, and a new one is taken in the background.
+/// A reading older than this is still used, but triggers a background refresh.
 const REFRESH_AGE: Duration = Duration::from_millis(500);
 
-/// The least time between two attempts to read the clock that fail.
+/// The minimum interval between failed attempts to read the clock.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The wall clocks' poll interval, and the faster interval and number of polls after a start or a clock step.
@@ -48,7 +48,7 @@ const FAST_POLLS: u32 = 10;
 /// How often an unused clock is read, so that its lease is renewed in time.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// The cluster's time of day is corrected when it is further from most nodes' clocks, in milliseconds.
+/// The largest difference from most nodes' clocks, in milliseconds, before the cluster's time of day is corrected.
 const OFFSET_TOLERANCE_MS: u64 = 50;
 
 /// A reading this many milliseconds before an earlier one of the same lease shows that the lease was kept alive.
@@ -74,7 +74,7 @@ struct ReadingCache {
     estimate: Option<TimeEstimate>,
     /// The newest reading, and its anchor.
     last: Option<(ClockAnchor, ClockReading)>,
-    /// The count of pauses when that reading began. It is not used after another.
+    /// The pause count when that reading began. A later pause invalidates the reading.
     pause_count: u64,
     /// The number of the refresh that took it.
     refresh: u64,

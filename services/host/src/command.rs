@@ -41,10 +41,10 @@ pub struct Command {
 struct WordArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// How long one request may take, retries included
+    /// Timeout for one request, including retries
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     timeout: Duration,
-    /// What to do; put -- before words that begin with a dash
+    /// The action and its arguments; put -- before any that begin with a dash
     #[arg(value_name = "WORD")]
     words: Vec<String>,
 }

@@ -45,7 +45,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// `stream` goes through `back` when the connection is dropped.
+    /// Dropping the connection returns `stream` through `back`.
     pub(crate) fn new(
         stream: Socket,
         (peer, pass): (SocketAddr, ConnectionAuth),

@@ -14,7 +14,7 @@ impl Host {
         Some(Principal::new(caller.name(), audited_spaces))
     }
 
-    /// The principal of an HTTP request. What a service tidies up while it answers a read is not the reader's change.
+    /// The principal of an HTTP request. Cleanup that a service does during a read is not attributed to the reader.
     pub(crate) fn principal_of_request(&self, caller: &Caller, method: &Method) -> Option<Principal> {
         if method.is_safe() { None } else { self.principal(caller) }
     }

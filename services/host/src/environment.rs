@@ -1,4 +1,4 @@
-//! What the service host takes from the process around it, and a simulation replaces.
+//! The service host's dependencies on its process, which a simulation replaces.
 
 use crate::clock::ClockSkew;
 use crate::guard::Guard;

@@ -89,8 +89,8 @@ impl Host {
         self.node.context.founder.space(self.name())
     }
 
-    /// The cluster's time, for everything that expires, is retained or is due. It waits for the cluster only at its first
-    /// use, after 5 s without one, and after a pause.
+    /// The cluster's time, for all expiry, retention and scheduling. It waits for the cluster only on first use, after 5 s
+    /// without use, and after a pause.
     ///
     /// # Errors
     /// As [`Client::time`].
@@ -98,8 +98,8 @@ impl Host {
         self.client().time().await
     }
 
-    /// The same by a new reading, which costs a round trip to a quorum and is shared by concurrent callers. For the start of a
-    /// deadline: it also finds, and [counts](Self::pause_count), a pause that none of this machine's clocks has shown.
+    /// The cluster's time from a new reading, which costs a round trip to a quorum and is shared by concurrent callers. Use it to
+    /// start a deadline: it also detects, and [counts](Self::pause_count), a pause that this machine's clocks have not shown.
     ///
     /// # Errors
     /// As [`Client::time`].
@@ -183,8 +183,8 @@ impl Host {
         &self.node.context.http
     }
 
-    /// Carries requests and streams to other nodes, in this node's name. Unlike [`http`](Self::http), it also works on a
-    /// simulated network.
+    /// Carries requests and streams to other nodes, with this node's credentials. Unlike [`http`](Self::http), it also works on
+    /// a simulated network.
     pub fn transport(&self) -> Arc<dyn Transport> {
         self.node.environment.transport.clone().unwrap_or_else(|| Arc::new(self.http().clone()))
     }
@@ -192,7 +192,7 @@ impl Host {
     /// Sends `GET` for `path`, such as `/v1/status`, to the node at `address`.
     ///
     /// # Errors
-    /// As [`Client::look`]; an address that is no node's is refused.
+    /// As [`Client::look`]; an address that does not belong to a node is rejected.
     pub async fn look(&self, address: &str, path: &str) -> Result<Bytes, client::Error> {
         self.client().look(address, path).await
     }
@@ -259,7 +259,7 @@ impl Host {
         Self { node, service: Arc::new(service) }
     }
 
-    /// What a caller needs for `right` at this service.
+    /// The permission that a caller needs for `right` at this service.
     pub(crate) fn permission(&self, right: Right) -> Permission {
         match self.name() {
             OWN_NAME => Permission::Cluster(right),

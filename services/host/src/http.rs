@@ -38,7 +38,7 @@ use tower_service::Service as _;
 /// The longest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// A token may have this many requests in flight for each further one that fits: seven eighths of the listener's
+/// A token may have this many requests in flight per free connection, so at most seven eighths of the listener's
 /// connections.
 const REQUESTS_PER_FREE_CONNECTION: usize = 7;
 
@@ -87,7 +87,7 @@ pub struct ListenerRoutes<S> {
 }
 
 impl<S: Clone + Send + Sync + 'static> ListenerRoutes<S> {
-    /// No routes yet. `reference` is the URL of the original's documentation for those that follow.
+    /// Creates an empty set. `reference` is the URL of the original API's documentation for the routes added next.
     pub fn new(reference: &'static str) -> Self {
         Self { router: Router::new(), docs: Vec::new(), reference }
     }

@@ -90,7 +90,7 @@ impl Datagram {
     /// Sends `bytes` to the source address.
     ///
     /// # Errors
-    /// The system's.
+    /// The operating system's I/O error.
     pub async fn reply(&self, bytes: &[u8]) -> io::Result<()> {
         self.socket.send(bytes, self.peer).await
     }

@@ -12,8 +12,8 @@ const LINE_BYTES_MAX: usize = 4 << 10;
 /// One line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
-    /// Greater than that of the line before, and than any of an earlier process, unless the clock was set back. The tail
-    /// gives it.
+    /// Greater than the previous line's number, and than any of an earlier process unless the clock was set back. The tail
+    /// assigns it.
     pub number: u64,
     /// When it was written, in milliseconds since 1970.
     pub time_ms: u64,
@@ -47,7 +47,7 @@ impl LogTail {
         line.text = access::redact_secrets(&line.text).into_owned();
         line.text.truncate(line.text.floor_char_boundary(LINE_BYTES_MAX));
         let mut lines = self.lines.lock();
-        // No process logs a line each microsecond for long, so the next one begins beyond where this one ends.
+        // No process sustains one line per microsecond, so the next process's numbers start above this one's.
         let number = (*self.last.borrow() + 1).max(1_000 * line.time_ms);
         if lines.len() == self.lines_max {
             lines.pop_front();
@@ -56,7 +56,7 @@ impl LogTail {
         self.last.send_replace(number);
     }
 
-    /// The lines after line `number` that are still here; all of them after 0.
+    /// The retained lines after line `number`; all of them for 0.
     pub fn after(&self, number: u64) -> Vec<LogLine> {
         self.lines.lock().iter().filter(|line| line.number > number).cloned().collect()
     }

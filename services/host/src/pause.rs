@@ -24,7 +24,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// A longer gap between two ticks is a pause, in milliseconds.
 pub(crate) const GAP_MS_MAX: u64 = 1_000;
 
-/// In place of the last tick while the ticker does not run: no gap is a pause then.
+/// Stored as the last tick while the ticker is not running; no gap counts as a pause then.
 const NOT_TICKING: u64 = u64::MAX;
 
 /// Reads a machine's wall clock, in milliseconds since 1970.
@@ -68,7 +68,7 @@ impl PauseDetector {
         }
     }
 
-    /// The ticker.
+    /// Runs the ticker.
     pub(crate) async fn run(&self) -> Infallible {
         let _guard = TickerGuard(self);
         loop {
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(detector.count(), 1);
     }
 
-    /// A suspended machine, whose monotonic clock stood still, is found by its wall clock; a step back is no pause.
+    /// The wall clock reveals a suspended machine, whose monotonic clock stood still; a step back is not a pause.
     #[tokio::test(start_paused = true)]
     async fn a_gap_in_the_wall_clock_is_a_pause() {
         let (detector, wall_ms) = detector();

@@ -35,7 +35,7 @@ struct RouteEntry {
 }
 
 impl RouteList {
-    /// Adds a route on the node's port, unless it only refuses. `GET` stands for `HEAD` too.
+    /// Adds a route on the node's port, unless it rejects every request. `GET` includes `HEAD`.
     pub(crate) fn add_route(&mut self, ServiceRoute { methods, path, doc, .. }: &ServiceRoute) {
         let Some(service) = doc.as_ref().map(|doc| doc.tag) else { return };
         for method in methods.iter().filter(|method| *method != Method::HEAD || methods[0] != Method::GET) {

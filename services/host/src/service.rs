@@ -15,7 +15,7 @@ pub trait Service: Send + Sync + 'static {
     /// a letter first.
     fn name(&self) -> &'static str;
 
-    /// What it does, in a sentence or two. The sample configuration prints this above its settings.
+    /// A description in a sentence or two. The sample configuration prints it above the service's settings.
     fn description(&self) -> &'static str {
         ""
     }
@@ -35,7 +35,7 @@ pub trait Service: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// What `flotilla <name> …` does, if it takes only words.
+    /// The command `flotilla <name> …`, if it takes only words.
     fn command(&self) -> Option<Command> {
         None
     }
@@ -45,7 +45,7 @@ pub trait Service: Send + Sync + 'static {
         Vec::from_iter(self.command().map(|command| command.into_cli(self.name())))
     }
 
-    /// What it adds to a service that it depends on. That service defines the type, and finds the value through [`link`](Self::link).
+    /// Its extension of a service that it depends on. That service defines the type, and finds the value by [`link`](Self::link).
     fn extension(&self) -> Option<Box<dyn Any>> {
         None
     }
@@ -77,7 +77,7 @@ pub struct Parts {
 pub(crate) type LoadedCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl Parts {
-    /// Nothing yet.
+    /// Creates an empty set of parts.
     pub fn new() -> Self {
         Self::default()
     }

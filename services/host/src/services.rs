@@ -53,7 +53,7 @@ struct MountedService {
     running: JoinSet<()>,
 }
 
-/// What `GET /v1/services` answers.
+/// The response to `GET /v1/services`.
 #[derive(Serialize, JsonSchema)]
 struct PartList {
     parts: Vec<PartStatus>,

@@ -12,9 +12,9 @@ const TIMEOUT_MS_MAX: u64 = 24 * 3_600_000;
 /// How a node runs a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Whether the node runs it.
+    /// Whether the node runs the service.
     pub is_enabled: bool,
-    /// For a service that opens ports.
+    /// The listeners' settings, if the service opens ports.
     pub doors: Option<ListenerSettings>,
 }
 

@@ -25,7 +25,7 @@ pub trait StreamListener: Send + 'static {
     /// The address, with the port that was assigned for port 0.
     ///
     /// # Errors
-    /// The system's.
+    /// The operating system's I/O error.
     fn local_address(&self) -> io::Result<SocketAddr>;
 }
 
@@ -49,7 +49,7 @@ pub trait DatagramSocket: fmt::Debug + Send + Sync + 'static {
     /// The address, with the port that was assigned for port 0.
     ///
     /// # Errors
-    /// The system's.
+    /// The operating system's I/O error.
     fn local_address(&self) -> io::Result<SocketAddr>;
 }
 

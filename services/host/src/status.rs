@@ -21,7 +21,7 @@ pub struct PartStatus {
     pub listen: Option<String>,
     /// How often it failed since the node started.
     pub failures: u64,
-    /// What went wrong last.
+    /// The last error.
     pub last_failure: Option<String>,
     /// Open connections, or datagrams in progress.
     pub connections: u64,
@@ -86,7 +86,7 @@ impl PartTracker {
     }
 }
 
-/// One connection of a part, until it is dropped.
+/// Counts one connection of a part until it is dropped.
 pub(crate) struct ConnectionGuard<'a>(&'a Mutex<PartStatus>);
 
 impl Drop for ConnectionGuard<'_> {

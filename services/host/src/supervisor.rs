@@ -45,7 +45,7 @@ where
 
 /// Runs `work` and converts a panic into a failure.
 pub(crate) async fn catch_panic<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    // What the panic left half done is dropped with the future: a service keeps its state in the cluster.
+    // Partial state is dropped with the future after a panic: a service keeps its state in the cluster.
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| {
         let words = panic.downcast_ref::<&str>().map(|words| (*words).to_owned());
         let words = words.or_else(|| panic.downcast_ref::<String>().cloned());

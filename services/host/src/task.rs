@@ -19,7 +19,7 @@ type Run = dyn Fn(Host) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync
 /// not run on this node until the node restarts, nor on another node while this one holds its claim.
 ///
 /// When the process was paused for more than a second, the task is dropped before it runs again, and starts anew: it must not
-/// act on what it read, measured or queued before. State outside of its future is its own to discard.
+/// act on what it read, measured or queued before. The task itself must discard state outside of its future.
 #[derive(Clone)]
 pub struct Task {
     pub(crate) name: &'static str,
@@ -82,7 +82,7 @@ impl Task {
         }
     }
 
-    /// Runs the task here, or takes turns with other nodes. After a pause the cluster confirms the turn anew.
+    /// Runs the task here, or competes with other nodes for its claim. After a pause the cluster confirms the claim again.
     async fn run_when_elected(
         &self,
         host: &Host,
@@ -119,7 +119,7 @@ impl Task {
                     duty.end(turn).await;
                     return ended;
                 }
-                // Another node may begin it anew, this one does not.
+                // Another node may restart the task; this one does not.
                 None if *is_done => return Ok(()),
                 None => tracing::warn!(
                     %node,

@@ -1,6 +1,6 @@
 //! Rejects a request body or a query that the route's handler would ignore.
 //!
-//! The handler's extractors tell what it can read, so a route declares nothing and cannot get it wrong. axum shows them only as
+//! The handler's extractors show what it can read, so a route declares nothing and cannot get it wrong. axum exposes them only as
 //! the type parameter `T` of `Handler<T, S>`: a tuple of a marker and the extractors. This module reads that type's name; its
 //! test notices if the name changes. An extractor that is not known here is assumed to read the query.
 

@@ -8,7 +8,7 @@ use std::fmt;
 /// The most framing bytes around a chunk's data: extensions and trailers.
 const FRAMING_BYTES_MAX: usize = 16 << 10;
 
-/// The most trailers that a [`BodyDecoder`] keeps; of more it keeps none.
+/// The most trailers that a [`BodyDecoder`] keeps; if there are more, it keeps none.
 const TRAILERS_MAX: usize = 32;
 
 /// The chunked encoding is malformed or ambiguous.
@@ -314,7 +314,7 @@ mod tests {
     }
 
     proptest! {
-        /// Data come back whole whatever the chunks and the pieces in which they arrive.
+        /// Data round-trips however it is chunked and however reads split it.
         #[test]
         fn round_trip(chunks in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..40), 0..6), step in 1..50_usize) {
             let mut wire: Vec<u8> = chunks.iter().flat_map(|chunk| {

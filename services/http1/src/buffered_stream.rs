@@ -45,7 +45,7 @@ impl<S: AsyncRead + Unpin> BufferedStream<S> {
     /// Reads more bytes; false at end of file.
     ///
     /// # Errors
-    /// The connection's.
+    /// The connection's I/O error.
     pub async fn read(&mut self) -> io::Result<bool> {
         self.arrived.reserve(READ_BYTES);
         Ok(self.stream.read_buf(&mut self.arrived).await? > 0)

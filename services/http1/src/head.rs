@@ -4,7 +4,7 @@ use crate::headers::list_items;
 use std::borrow::Cow;
 use std::fmt;
 
-/// The largest length of a chunk or of a forwarded body. Readers with signed lengths would take more for a negative number.
+/// The largest length of a chunk or a forwarded body. Parsers with signed lengths would read a larger one as negative.
 pub(crate) const LENGTH_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// A header as it was sent.
@@ -49,12 +49,12 @@ pub enum Framing {
 pub struct Request<'h, 'b> {
     /// As it was sent: letter case matters.
     pub method: &'b str,
-    /// The path with its query; `*` where the server as a whole is asked. After [`read_as_proxy`](Self::read_as_proxy) the path
+    /// The path with its query; `*` for a server-wide request. After [`read_as_proxy`](Self::read_as_proxy) the path
     /// may be empty: see [`origin_form`](Self::origin_form).
     pub target: &'b str,
     /// The host, as `host` or `host:port`; empty if an HTTP/1.0 client sends none.
     pub host: &'b str,
-    /// Whether its sender knows HTTP/1.1.
+    /// Whether its sender supports HTTP/1.1.
     pub is_modern: bool,
     /// All headers, in their order.
     pub headers: &'h [Header<'b>],
@@ -165,7 +165,7 @@ impl<'b> ControlHeaders<'b> {
             if !is_proxied_response {
                 return Err(bad_request("a body has a length or chunks, not both"));
             }
-            // The chunks count (RFC 9112, 6.3), but the sender may see the end elsewhere.
+            // Chunked encoding takes precedence (RFC 9112, 6.3), but the sender may see the end elsewhere.
             control.closes = true;
         }
         Ok(control)

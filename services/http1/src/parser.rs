@@ -296,7 +296,7 @@ mod tests {
         assert!(Request::read(b"GET / HTTP/1.1\r\nHost: a\r\n", &mut header_slots()).unwrap().is_none());
     }
 
-    /// What two readers could take for different messages is refused.
+    /// A message that two parsers could interpret differently is rejected.
     #[test]
     fn nothing_is_smuggled() {
         for (headers, refusal) in [
@@ -374,7 +374,7 @@ mod tests {
             prop_assert!(!is_complete || (headers == reference.headers && Some(line?.1) == reference.path));
         }
 
-        /// Any bytes are a head, the beginning of one, or refused; and a head is read alike however it arrives.
+        /// Any input parses as a head, is incomplete, or is rejected; the result does not depend on how reads split it.
         #[test]
         fn any_bytes(parts in prop::collection::vec(
             "(GET|POST) /a? HTTP/1.[01]\r\n|Host: a\r\n|Content-Length: [0-9]{1,3}\r\n|Transfer-Encoding: chunked\r\n|\r\n|\n|.{0,9}", 0..8,

@@ -76,7 +76,7 @@ enum MapReduceCommand {
     Logs {
         /// The job's id or name, as `list` shows it
         id: String,
-        /// Only this task, as map/00007/1, with all its attempts
+        /// Show only this task, such as map/00007/1, with all its attempts
         task: Option<String>,
     },
     /// Emulate the `hadoop` command, for tools such as mrjob
@@ -91,7 +91,7 @@ struct RunArgs {
     /// Files, folders or patterns; space:NAME/PREFIX for keys, job:ID for an earlier job's output
     #[arg(long, short, required = true, num_args = 1.., value_name = "PATH")]
     input: Vec<String>,
-    /// The folder for the output: a new one, or an empty one
+    /// Output folder; must be new or empty
     #[arg(long, short, value_name = "FOLDER")]
     output: PathBuf,
     /// wordcount: convert words to lower case
@@ -109,28 +109,28 @@ struct RunArgs {
     /// The reducer's shell command; without one, the map output is the job's output
     #[arg(long, value_name = "COMMAND", conflicts_with = "function")]
     reduce: Option<String>,
-    /// How many reducers, each of which writes one file [default: by the input's size]
+    /// Number of reducers; each writes one file [default: based on the input size]
     #[arg(long, value_name = "COUNT")]
     reducers: Option<u32>,
     /// A file or folder to put into the programs' working directory; FILE#NAME gives it another name
     #[arg(long = "file", value_name = "FILE")]
     files: Vec<String>,
-    /// A variable of the programs' environment
+    /// Set an environment variable for the programs
     #[arg(long = "set", value_name = "NAME=VALUE")]
     variables: Vec<String>,
-    /// How many lines that make the mapper fail each task may skip
+    /// Maximum number of input lines that each task may skip because the mapper fails on them
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     skip_bad: u64,
     /// Exit with 1 if the job skipped files, lines or words; its output stays
     #[arg(long, conflicts_with = "detach")]
     strict: bool,
-    /// How long one attempt at a task may take: 10m, 1h
+    /// Timeout for one attempt at a task, such as 10m or 1h
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     timeout: Option<Duration>,
-    /// How much memory each task may use for sorting
+    /// Memory limit for sorting, per task
     #[arg(long, value_name = "BYTES", default_value = "256MiB", value_parser = parse_bytes)]
     memory: u64,
-    /// How much input each map task reads
+    /// Input size per map task
     #[arg(long, value_name = "BYTES", default_value = "64MiB", value_parser = parse_bytes)]
     split: u64,
     /// The job's name in lists

@@ -127,7 +127,7 @@ impl Coordinator {
             if record.end.is_some() {
                 return self.clean_up(id, &record, fence).await;
             }
-            // Before the tasks are read: a pause in between must not make them look slow.
+            // Read the time before the tasks: a pause in between must not make them look slow.
             let now_ms = self.store.time().await?.earliest_ms();
             let mut subscription = self.tasks.subscribe(&work);
             let orders = self.orders.look(&work).await?;

@@ -9,14 +9,15 @@ use std::fs;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use tokio::process::Child;
 
-/// The children whose exit status tokio waits for. Like the list of children itself, it is the whole process's.
+/// The children whose exit status tokio waits for. Global, because children belong to the whole process.
 static AWAITED: LazyLock<Mutex<HashSet<Pid>>> = LazyLock::new(Mutex::default);
 
 fn lock_awaited_children() -> MutexGuard<'static, HashSet<Pid>> {
     AWAITED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps a [`SupervisedProcess`](super::SupervisedProcess)'s reaper from taking a child's exit status, until dropped. Create it before the next `await` after the spawn.
+/// Until dropped, keeps the reaper of a [`SupervisedProcess`](super::SupervisedProcess) from taking a child's exit status.
+/// Create it before the next `await` after the spawn.
 pub struct AwaitedChild(Option<Pid>);
 
 impl AwaitedChild {
@@ -52,7 +53,7 @@ pub(super) struct ProcessStat {
 pub(super) struct DescendantTracker {
     /// Processes that are not the program's: a shell that ends in `exec flotilla` passes on its own children.
     unrelated: HashSet<Pid>,
-    /// This process's group, if the program has another. What the unrelated ones start later is in it.
+    /// This process's group, if the program has another. Later children of the unrelated processes are in it.
     unrelated_group: Option<Pid>,
 }
 
@@ -81,7 +82,7 @@ impl DescendantTracker {
                 has_reaped |= is_reaped;
                 !is_reaped && self.is_related(child)
             });
-            // One that was reaped may have left children, which the next round finds adopted.
+            // A reaped process may have left children, which the next round finds adopted.
             if !has_reaped || !remaining.is_empty() {
                 return remaining;
             }

@@ -41,7 +41,7 @@ pub fn signal_group(group: Pid, signal: Signal) {
     log_signal_error(kill_process_group(group, signal));
 }
 
-/// A process that has just exited cannot be signalled.
+/// Logs a failed signal. A failure is expected if the process has just exited.
 pub(super) fn log_signal_error(sent: rustix::io::Result<()>) {
     if let Err(error) = sent {
         tracing::debug!(%error, "a signal was not sent");

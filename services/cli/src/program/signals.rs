@@ -27,11 +27,11 @@ const TERMINATING: [Signal; 10] = [
 /// Signals by which operators tell a server to reopen its logs or to reload. A command that has no child yet ignores them.
 const NOTIFYING: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::IO];
 
-/// Signals that a terminal sends to the command and its child alike. Without a terminal, servers give them meanings of their own,
-/// and a command that stopped by one would lose its lock while the child runs on.
+/// Signals that a terminal sends to both the command and its child. Without a terminal, servers assign their own meanings to
+/// them, and a command that such a signal stopped would lose its lock while the child keeps running.
 const JOB_CONTROL: [Signal; 5] = [Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::CONT, Signal::WINCH];
 
-/// The signals to forward, caught from its creation on.
+/// Receives the signals to forward; catches them from its creation on.
 pub struct ForwardedSignals(Vec<(Signal, unix::Signal)>);
 
 impl ForwardedSignals {
@@ -69,7 +69,7 @@ impl ForwardedSignals {
     }
 }
 
-/// Whether `signal` asks every program to exit. SIGHUP and SIGQUIT do not: many reload by one, and Java prints its threads by the other.
+/// Whether `signal` always requests an exit. Not so SIGHUP (many programs reload) and SIGQUIT (Java dumps its threads).
 pub fn is_shutdown_request(signal: Signal) -> bool {
     matches!(signal, Signal::INT | Signal::TERM)
 }
@@ -79,7 +79,7 @@ pub(super) fn is_at_terminal() -> bool {
     std::io::stdin().is_terminal()
 }
 
-/// SIGPWR, SIGSTKFLT and the real-time signals. Like [`NOTIFYING`] ones, they mean what the child makes of them.
+/// SIGPWR, SIGSTKFLT and the real-time signals. As with [`NOTIFYING`], the child defines their meaning.
 #[cfg(target_os = "linux")]
 fn linux_signals() -> impl Iterator<Item = Signal> {
     use rustix_libc_wrappers::process::SignalExt;

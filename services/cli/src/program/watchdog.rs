@@ -1,4 +1,4 @@
-//! Ends the child if this process dies without a chance to do so, as by SIGKILL or for lack of memory.
+//! Terminates the child if this process dies abruptly, as by SIGKILL or the OOM killer.
 //!
 //! The watchdog is a shell that reads from a pipe, which the system closes when this process is gone. It is not another
 //! `flotilla`, so `killall flotilla` spares it.
@@ -10,7 +10,7 @@ use std::process::Stdio;
 use tokio::process::{Child, Command};
 
 /// `$1` is the child, and `$2` its process group as `kill` takes it, if it has one. Descendants in other groups are found in `/proc`.
-/// They have as long to exit as after a lost lock.
+/// They get the same grace period as after a lost lock.
 const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM
 read -r _
 tree() {

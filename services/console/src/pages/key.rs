@@ -11,7 +11,7 @@ use client::{Client, Error, FailureOutcome, Revision, Value, Version, WritePreco
 use maud::{Markup, html};
 use proto::{GroupId, shard_of};
 
-/// Longer values are shown in part and saved as files: a browser's form is no place for them.
+/// Longer values are shown truncated and offered as a download: they are too large for a form.
 const EDITED_BYTES_MAX: usize = 64_000;
 
 /// The label for a successful save.
@@ -250,7 +250,7 @@ impl KeyEditorPage<'_> {
         }
     }
 
-    /// A link to something about this key.
+    /// A link to a route for this key.
     fn link(&self, path: &str, more: &[(&str, &[u8])]) -> String {
         let key = [("key", self.key)];
         link_in_space(self.space, path, &key.iter().chain(more).copied().collect::<Vec<_>>())
@@ -400,7 +400,7 @@ mod tests {
         sheet.render(&ClusterView::default()).into_string()
     }
 
-    /// Whatever a value holds, the form holds the same and nothing becomes markup.
+    /// The form holds any value unchanged, and escapes markup in it.
     #[test]
     fn values_stay_text() {
         let page = view(Some(b"\n</textarea><script>alert(1)</script>"), None);

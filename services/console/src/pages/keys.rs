@@ -10,11 +10,11 @@ use proto::DEFAULT_SPACE;
 /// Keys on a page.
 const KEYS: u32 = 50;
 
-/// Letters of a key and of a value that are shown in the list.
+/// How many characters of a key and of a value the list shows.
 const KEY_LETTERS: usize = 80;
 const VALUE_LETTERS: usize = 120;
 
-/// How keys may be typed.
+/// The notations in which a user can enter a key.
 pub(crate) const NOTATIONS: [ByteNotation; 3] = [ByteNotation::Text, ByteNotation::Hex, ByteNotation::Base64];
 
 /// Renders the key list that `fields` request; `spaces` names all spaces.
@@ -102,7 +102,7 @@ fn render_empty_list(fields: &FormFields) -> Markup {
     }
 }
 
-/// A new key is written on its own page, as any other.
+/// The form only opens the new key's page, where the user enters its value.
 fn render_add_key_form(fields: &FormFields) -> Markup {
     html! {
         details.next {
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
     use client::{Record, Revision, Version};
 
-    /// Keys and values are text in the list whatever they hold, and each link leads to its key.
+    /// The list escapes all keys and values, and each link leads to its key.
     #[test]
     fn any_bytes_are_listed() {
         let record = |key: &'static [u8], value: &'static [u8]| Record {

@@ -9,7 +9,7 @@ use service_recipes::{Claim, claims};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// More than these of each kind are not listed.
+/// The maximum number of listed entries of each kind.
 const CLAIMS_MAX: usize = 100;
 
 fn format_ms(ms: u64) -> String {

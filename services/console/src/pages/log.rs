@@ -128,7 +128,7 @@ mod tests {
         assert!(page.find("panicked") < page.find("kvserver"), "the newest comes first");
     }
 
-    /// A filter goes by level and words, in either case.
+    /// A filter matches by level and by text, ignoring case.
     #[test]
     fn filters() {
         let line = entry(1, Level::WARN, "a node is SLOW");

@@ -58,7 +58,7 @@ impl ClockAnchor {
         (self.lease, self.ttl_ms) == (other.lease, other.ttl_ms)
     }
 
-    /// This anchor with its time of day moved: by the offset, or with the cluster time where that follows it.
+    /// Shifts the time of day: by changing the offset, or the cluster time itself if `follows_wall_time` is set.
     pub(super) fn with_wall_time_moved(self, by_ms: i64) -> Self {
         match self.follows_wall_time {
             true => Self { end_ms: self.end_ms.saturating_add_signed(by_ms), ..self },
@@ -98,7 +98,7 @@ impl AnchorStore {
         }
     }
 
-    /// The cluster time by the first of `addresses` that answers; `None` if the lease is gone.
+    /// The cluster time from the first of `addresses` that answers; `None` if the lease is gone.
     pub(super) async fn read(
         &self,
         anchor: ClockAnchor,

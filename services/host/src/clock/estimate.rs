@@ -16,7 +16,7 @@ pub(super) const VALIDITY: Duration = Duration::from_secs(5);
 /// How long a reading counts towards the upper bound.
 const HISTORY: Duration = Duration::from_secs(10);
 
-/// Of readings that follow each other more closely, only the first is kept.
+/// Of readings that are closer together than this, only the first is kept.
 const HISTORY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Cluster time never falls further behind a valid estimate. If it does, the clock was replaced, as by a restore.
@@ -39,7 +39,7 @@ pub(super) struct ClockReading {
 /// Combines recent readings into bounds on the current time.
 #[derive(Clone, Debug)]
 pub(super) struct TimeEstimate {
-    /// Of the last [`HISTORY`], the newest last.
+    /// The readings of the last [`HISTORY`], the newest last.
     readings: VecDeque<ClockReading>,
     /// The combined bounds.
     combined: ClockReading,
@@ -170,8 +170,8 @@ mod tests {
         assert!(time.latest_ms() - time.earliest_ms() < 10, "{time:?}");
     }
 
-    /// After replicated time has lost 3 s, a node that knows sets no deadline that has passed for one that does not know yet;
-    /// later its bounds are narrow again.
+    /// After replicated time falls back by 3 s, a node that has seen this sets no deadline that is already expired for a node
+    /// that has not; later its bounds are narrow again.
     #[test]
     fn a_setback_makes_nothing_expire_early() {
         let start = Instant::now();
@@ -189,7 +189,7 @@ mod tests {
         assert!(time.latest_ms() - time.earliest_ms() < 10, "{time:?}");
     }
 
-    /// When the offset makes up for a setback, the time of day goes on evenly and is never ahead.
+    /// When the offset compensates for a regression, the time of day advances evenly and is never ahead.
     #[test]
     fn a_setback_does_not_move_the_time_of_day() {
         let start = Instant::now();

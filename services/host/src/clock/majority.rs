@@ -1,13 +1,13 @@
 //! The time of day by most nodes' wall clocks. Pure: instants are arguments.
 //!
-//! A majority of all nodes says that it is no earlier than one time, and a majority that it is no later than another. While
-//! most clocks are right, the true time lies between the two. With all nodes answering that is the median. With one of three
-//! down and one wrong it is everything between the two clocks, and the time that was agreed before stays in force.
+//! The lower bound is a time that a majority of all nodes' clocks has reached, the upper one a time that a majority has not
+//! passed. While most clocks are right, the true time lies between the two. If all nodes answer, that is the median. With one of
+//! three down and one wrong, it is the whole range between the two clocks, and the previously agreed time stays in force.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A wall clock that differs from most nodes' by more is reported, in milliseconds.
+/// A wall clock is reported if it differs from most nodes' by more than this many milliseconds.
 pub const CLOCK_SKEW_MS_MAX: u64 = 1_000;
 
 /// Most clocks must agree within this many milliseconds before the agreed time steps.
@@ -33,7 +33,7 @@ pub(super) struct ClockPoll {
     pub(super) spread_ms: u64,
 }
 
-/// Follows the polls of one node, and holds a step of most clocks back until it has lasted.
+/// Tracks the agreed time across one node's polls; accepts a step of most clocks only once it has persisted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AgreedWallClock {
     /// The first poll of this process, narrowed by the later ones.
@@ -125,7 +125,7 @@ mod tests {
     const NOON_MS: u64 = 1_800_000_000_000;
     const DAY_MS: i64 = 86_400_000;
 
-    /// What `node_count` nodes say after `seconds`, of which those answer whose clocks are so far ahead.
+    /// A poll of `node_count` nodes after `seconds`, given how far ahead the clock of each responding node is.
     fn poll(start: Instant, seconds: u64, node_count: usize, offsets_ms: &[i64]) -> Option<ClockPoll> {
         let at = start + Duration::from_secs(seconds);
         let clock = |offset_ms: &i64| {

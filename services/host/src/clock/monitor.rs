@@ -36,10 +36,10 @@ pub struct NodeClock {
     pub skew_ms: i64,
 }
 
-/// Which answers a poll waits for, each until its timeout.
+/// Which responses a poll waits for, each until its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PollWait {
-    /// Those of a majority that agrees.
+    /// The responses of a majority that agrees.
     Majority,
     /// All responses, which also reveal the nodes' builds.
     All,
@@ -60,7 +60,7 @@ struct PollHistory {
     /// The cluster's nodes as they were last listed, this one first.
     nodes: Vec<Node>,
     agreed: AgreedWallClock,
-    /// What the last poll found, if the cluster's time of day may be corrected by it.
+    /// The last poll's result, if it may correct the cluster's time of day.
     confirmed: Option<WallTimeBounds>,
     /// The count of pauses when the last poll began; `None` before the first.
     pause_count: Option<u64>,
@@ -68,7 +68,7 @@ struct PollHistory {
 }
 
 impl ClockSkew {
-    /// By how many milliseconds the clock is at least ahead of most nodes'; negative if it is behind.
+    /// A lower bound on how far the clock is ahead of most nodes', in milliseconds; negative if it is behind.
     pub fn ms(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -106,7 +106,7 @@ impl ClockMonitor {
         self.state.lock().pause_count == Some(self.pauses.count())
     }
 
-    /// What the last poll found, if the cluster's time of day may be corrected by it.
+    /// The last poll's result, if it may correct the cluster's time of day.
     pub(super) fn confirmed_time(&self) -> Option<WallTimeBounds> {
         self.state.lock().confirmed
     }
@@ -131,8 +131,8 @@ impl ClockMonitor {
         self.state.lock().has_old_builds
     }
 
-    /// Asks the nodes for their clocks, and returns this node's skew if a majority has answered. A poll that a pause
-    /// interrupts counts for nothing.
+    /// Polls the nodes' clocks, and returns this node's skew if a majority has responded. Discards a poll that a pause
+    /// interrupts.
     pub(super) async fn poll(&self, wait: PollWait) -> Option<i64> {
         let pause_count = self.pauses.count();
         let poll = self.pauses.unless_paused(pause_count, self.query_nodes(wait)).await.ok()?;

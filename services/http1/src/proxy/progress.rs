@@ -1,4 +1,4 @@
-//! The timeout of an exchange. It counts silence, so a slow upload that still moves never times out.
+//! The timeout of an exchange. It measures inactivity, so a slow upload that makes progress never times out.
 
 use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};
@@ -12,17 +12,17 @@ pub(super) enum AwaitedPeer {
     Upstream,
 }
 
-/// When the request last moved, and who owes the next step. The upload writes it and the download reads it.
+/// When the request last made progress, and which peer it waits for. The upload writes it and the download reads it.
 #[derive(Debug, Default)]
 pub struct UploadProgress(Mutex<Option<(Instant, AwaitedPeer)>>);
 
 impl UploadProgress {
-    /// Records that the request has moved and now waits for `party`.
+    /// Records that the request has made progress and now waits for `party`.
     pub(super) fn record_progress(&self, party: AwaitedPeer) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), party));
     }
 
-    /// Waits for `limit` from `since` or from now, and further until the request has not moved for that long. Returns who is late.
+    /// Waits for `limit` from `since` or from now, extended while the request makes progress. Returns the peer that stalled.
     pub(super) async fn wait_for_stall(
         &self,
         since: Option<Instant>,
@@ -50,7 +50,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(10);
 
-    /// An upload may take many times the limit while it moves; the timeout then names the party that stopped.
+    /// An upload that makes progress may take many times the limit; the timeout then names the peer that stalled.
     #[tokio::test(start_paused = true)]
     async fn only_silence_times_out() {
         for party in [AwaitedPeer::Client, AwaitedPeer::Upstream] {

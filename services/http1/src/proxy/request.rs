@@ -46,7 +46,7 @@ pub struct ProxyRequest {
     pub framing: Framing,
     /// Whether the method is `HEAD`.
     pub is_head: bool,
-    /// What the head asks of the upstream connection.
+    /// How the request uses the upstream connection.
     pub mode: ConnectionMode,
     /// Whether the client waits for a 100 before it sends the body.
     pub expects_continue: bool,
@@ -56,7 +56,7 @@ pub struct ProxyRequest {
     pub(super) body_timeout: Duration,
 }
 
-/// What a forwarded request asks of the upstream connection.
+/// How a forwarded request uses the upstream connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionMode {
     /// The connection may carry further requests.

@@ -5,7 +5,7 @@ use crate::head::{Framing, Header, Request, Response};
 use crate::head_writer::HeadWriter;
 use crate::headers::HeaderFilter;
 
-/// What a client's request said about the response that it can read. The default ends the connection.
+/// The client's capabilities, from its request. The default closes the connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClientCapabilities {
     /// Whether it speaks HTTP/1.1, and so knows chunks.

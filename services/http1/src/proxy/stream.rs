@@ -19,7 +19,7 @@ pub struct BodyPart {
     pub trailers: Option<HeaderMap>,
 }
 
-/// The receiving end of a body. It is not asked again after the last part.
+/// The receiving end of a body. The proxy does not call it again after the last part.
 pub trait BodySource: Send {
     /// The part that has arrived already, which may be empty.
     fn buffered(&mut self) -> io::Result<BodyPart>;

@@ -43,8 +43,8 @@ impl<'a, S: BodySource> RequestBodyForwarder<'a, S> {
             && self.replay.as_ref().is_some_and(|(first, rest)| first.is_empty() && rest.is_empty())
     }
 
-    /// Sends the body from its start. An error is the client's. If the upstream takes no more, the upload just ends: the
-    /// upstream may have answered early, and reading its response tells.
+    /// Sends the body from its start. Only client failures are errors. If the upstream stops reading, the upload just ends: the
+    /// upstream may have responded early, which reading its response will show.
     pub async fn run(&mut self, sink: &mut impl BodySink) -> io::Result<()> {
         let (first, rest) = self.replay.as_ref().expect("a request is retried only while its body is kept");
         let data = if rest.is_empty() { first.clone() } else { [&first[..], &rest[..]].concat().into() };

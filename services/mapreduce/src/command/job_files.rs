@@ -49,7 +49,7 @@ impl JobFiles {
     }
 
     /// Adds the files that a command names by relative paths, and returns the command for the worker's shell. Call it after
-    /// `file`, so that the command can refer to those files by name or by their original paths.
+    /// `add_file`, so that the command can refer to those files by name or by their original paths.
     pub fn command(&mut self, command: &str) -> Result<String, Failure> {
         // A path with a space in it.
         if command.contains(char::is_whitespace)

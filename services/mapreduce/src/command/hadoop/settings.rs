@@ -79,7 +79,7 @@ const TUNING: &str = "yarn. memory java.opts ulimit vcores queue priority specul
 pub(super) struct HadoopSettings {
     /// Keyed by both the canonical name and the name as given. The last value wins.
     values: BTreeMap<String, String>,
-    /// What the user should know about settings that were accepted.
+    /// Notes for the user about accepted settings.
     pub(super) notes: Vec<String>,
 }
 
