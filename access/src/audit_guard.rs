@@ -21,7 +21,7 @@ pub struct AuditGuard<'a> {
 }
 
 impl<'a> AuditGuard<'a> {
-    /// Starts the entry for what `caller` is about to do.
+    /// Starts the entry for the action that `caller` is about to perform.
     pub fn new(authenticator: &'a Authenticator, caller: &Caller, what: String) -> Self {
         Self { authenticator, caller: caller.clone(), what: Mutex::new(what), status: UNANSWERED }
     }

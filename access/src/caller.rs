@@ -68,7 +68,7 @@ impl Caller {
     /// Refuses a caller who may not take a backup.
     ///
     /// # Errors
-    /// As [`check_permission`](Self::check_permission).
+    /// As [`may`](Self::may).
     pub fn may_back_up(&self) -> Result<(), Error> {
         let Self::Holder(holder) = self else { return self.may(Right::Admin, AccessTarget::Cluster) };
         match holder.grant.token_role() {

@@ -7,16 +7,16 @@ use crate::token::{NAME_BYTES_MAX, PREFIX};
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// What stands in the place of a secret.
+/// The placeholder that replaces a secret.
 const PLACEHOLDER: &str = "[redacted]";
 
-/// The shortest run that the node's log loses. Request ids, trace ids and UUIDs have 32 digits, and stay.
+/// The shortest run that is redacted from the node's log. Request ids, trace ids and UUIDs have 32 digits, and stay.
 const LOG_DIGITS_MIN: usize = 48;
 
-/// The shortest run that the audit log loses. Its entries carry no ids.
+/// The shortest run that is redacted from the audit log. Its entries carry no ids.
 const AUDIT_DIGITS_MIN: usize = 24;
 
-/// The shortest run that every log loses after `fl_name_`.
+/// The shortest run after `fl_name_` that is redacted from every log.
 const PREFIXED_DIGITS_MIN: usize = 8;
 
 /// A gap of one character never ends a run. Between two groups of `LONG_GROUP_DIGITS` or more, a gap of `WIDE_GAP_MAX` does not.
@@ -155,7 +155,7 @@ mod tests {
         text.bytes().map(|byte| format!("{percent}{byte:02X}")).collect()
     }
 
-    /// Every log loses a secret in each form that a paste can take, and keeps the text around it.
+    /// Redaction removes a secret in each form that a paste can take, and keeps the text around it.
     #[test]
     fn mangled_secrets_are_redacted() {
         for secret in secrets() {
@@ -186,7 +186,7 @@ mod tests {
         }
     }
 
-    /// The audit log also loses half a secret, and a secret without a mix of digits.
+    /// Audit redaction also removes half a secret, and a secret without a mix of digits.
     #[test]
     fn the_audit_log_is_stricter() {
         for pasted in secrets().map(|secret| secret[..24].to_owned()).chain(["0".repeat(64), "a".repeat(64)])

@@ -167,7 +167,7 @@ fn lock(stretch: &SharedIntervalStats) -> MutexGuard<'_, IntervalStats> {
 }
 
 /// Moves a shard back and forth and prints each move's cost, until done or `stop` yields a signal. Removes the keys
-/// afterwards unless they are to be kept.
+/// afterwards unless the user chose to keep them.
 ///
 /// # Errors
 /// The first operation that failed, a move that was refused or does not end, a cluster of one group.

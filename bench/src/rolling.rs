@@ -246,7 +246,7 @@ mod tests {
         Command::try_parse_from(arguments).map(|command| command.rolling)
     }
 
-    /// There are 50 clients unless told otherwise, and there is no way back without an older release.
+    /// The default is 50 clients, and a rollback needs an older release.
     #[test]
     fn arguments() {
         assert_eq!(parse(&[]).expect("good arguments").clients, 50);

@@ -389,7 +389,7 @@ mod tests {
         servers.stop_all(STOP_TIME).await.expect("nothing is left");
     }
 
-    /// What is waited for is not waited for without end, and its last word is told.
+    /// Polling times out, and the error includes the last failure.
     #[tokio::test(start_paused = true)]
     async fn waiting_is_bounded() {
         let logs = tempfile::tempdir().expect("a directory");

@@ -47,7 +47,7 @@ impl Timer for ThreadTimer {
 
 /// Wakes each waiter at its instant. A worker waits for one instant at a time, so alarms never outnumber workers.
 fn run_timer_thread(asked: &Receiver<WakeupRequest>) {
-    // The number tells alarms of the same moment apart.
+    // The number distinguishes alarms that are due at the same instant.
     let mut alarms: BTreeMap<(Instant, u64), oneshot::Sender<()>> = BTreeMap::new();
     let mut count = 0;
     loop {

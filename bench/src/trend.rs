@@ -7,7 +7,7 @@ use crate::plot::PlotLine;
 /// Figures within this factor of each other count as the same: runs of a few seconds differ by as much.
 const SAME: f64 = 1.25;
 
-/// The share of the logarithms' variance that a power of what is varied must account for, to be told.
+/// The minimum R² of the log-log fit for a trend to be reported as a power of the varied parameter.
 const FIT: f64 = 0.98;
 
 /// A power with an exponent this close to 1 or -1 is a proportion.
@@ -247,7 +247,7 @@ mod tests {
         describe_trends("clients", "/s", &[line]).expect("there are figures")
     }
 
-    /// Whatever the figures do is told, with the figures where it changes.
+    /// The summary describes every shape of trend, with the figures at which it changes.
     #[test]
     fn shapes() {
         for (points, expected) in [
@@ -309,7 +309,7 @@ mod tests {
         }
     }
 
-    /// Zeros have no logarithm, and are told all the same.
+    /// The summary also describes series with zeros, which have no logarithm.
     #[test]
     fn zeros() {
         assert_eq!(told(&[(1, 0.0), (4, 0.0)]), "From 1 to 4 clients, puts stayed at 0.000/s.");
@@ -327,7 +327,7 @@ mod tests {
         );
     }
 
-    /// Several lines share their sentence, whatever the order of the points, and what was not measured is not told.
+    /// Several lines share one sentence, whatever the order of the points, and it omits unmeasured figures.
     #[test]
     fn lines_share_a_sentence() {
         let line = |name: &str, points: &[(u64, f64)]| PlotLine {

@@ -277,7 +277,7 @@ mod tests {
         }
     }
 
-    /// A batch is as many puts as are said, values have the size that was asked for, and appends keep to keys of their own.
+    /// A batch has the configured number of puts, values have the configured size, and appends use separate keys.
     #[test]
     fn operations() {
         for operation in drawn(Workload::Batch) {

@@ -29,7 +29,7 @@ use traces::TraceContext;
 /// How often a call restarts under a new session before it fails.
 const RESTAMPS_MAX: u32 = 3;
 
-/// What all calls of a client share.
+/// The state that all calls of a client share.
 #[derive(Debug)]
 pub(crate) struct ClientCore {
     pub(crate) shared: Arc<ClientContext>,
@@ -252,7 +252,7 @@ impl<'c> RetryingCall<'c> {
                 return Err(fault_to_error(fault));
             }
             if fault.cause == FailureCause::UnknownPath {
-                // A node of a later build may know of it.
+                // A node with a later build may support the operation.
                 self.tried.add(&lane);
                 self.tried.include_silent();
                 if self.core.directory.has_untried(&self.tried) {
@@ -340,7 +340,7 @@ impl<'c> RetryingCall<'c> {
         tokio::time::sleep(wait.max(retry_after.unwrap_or_default())).await;
     }
 
-    /// The deadline has passed.
+    /// Ends the call because its deadline has passed.
     fn abort_at_deadline(&mut self) -> Error {
         if let Some(attempt) = self.current.take() {
             let sent = !attempt.withdraw();

@@ -51,7 +51,7 @@ pub struct Config {
     pub consistency: Consistency,
     /// The token and TLS settings presented to nodes. Default: none, which suffices if the cluster requires no token.
     pub credentials: Credentials,
-    /// Makes client ids, request ids and jitter repeatable. For simulations only: two clients of one seed would
+    /// Makes client ids, request ids and jitter repeatable. For simulations only: two clients with the same seed would
     /// share their sessions, and writes would be lost. Default: the operating system's randomness.
     pub seed: Option<u64>,
 }

@@ -138,7 +138,7 @@ impl fmt::Debug for Credentials {
 mod tests {
     use super::*;
 
-    /// A token is never shown, and what cannot be one is refused before it is sent.
+    /// `Debug` never shows a token, and the client rejects a malformed one before sending it.
     #[test]
     fn tokens_are_not_shown() {
         let credentials = Credentials::default().with_token("fl_a_0123").expect("a token");

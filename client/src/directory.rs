@@ -52,7 +52,7 @@ pub(crate) enum RoutingTarget {
 /// The lanes that a call has tried.
 #[derive(Debug, Default)]
 pub(crate) struct TriedNodes {
-    /// With how often; at most one entry for each node.
+    /// Each lane with its attempt count; at most one entry for each node.
     lanes: Vec<(Arc<NodeSendQueue>, u32)>,
     includes_silent: bool,
 }
@@ -92,19 +92,19 @@ struct RoutingView {
     peers: Vec<NodeRoute>,
     /// One entry for each group of the cluster.
     leaders: BTreeMap<GroupId, KnownLeader>,
-    /// When fetching the view beside a call was last started; paces that.
+    /// When the last background refresh started; rate-limits background refreshes.
     asked_at: Instant,
-    /// When fetching the view last ended, with or without success; paces those who wait for it.
+    /// When the last fetch ended, with or without success; rate-limits the fetches that callers wait for.
     tried_at: Instant,
     fetched_at: Instant,
     /// Whether the view has misrouted a call since it was fetched.
     staleness: ViewStaleness,
-    /// The pause before it is fetched again, in multiples of [`REFRESH_PAUSE`]: 1 after one that brought
-    /// something new, twice as much after each that brought nothing.
+    /// The delay before the next refresh, in multiples of [`REFRESH_PAUSE`]: 1 after a refresh that changed
+    /// the view, doubled after each that did not.
     pauses: u32,
 }
 
-/// How wrong a view was found to be.
+/// The evidence that a view is stale.
 #[derive(Clone, Debug, Default)]
 enum ViewStaleness {
     #[default]
@@ -167,7 +167,7 @@ impl NodeDirectory {
         }
     }
 
-    /// Begins with what the caller knows of the cluster.
+    /// Creates the directory from a cluster view that the caller already has.
     pub(crate) fn start(shared: Arc<ClientContext>, cluster: Cluster) -> Result<Self, Error> {
         let seeds = create_seed_lanes(&shared)?;
         let is_whole = !cluster.nodes.is_empty()
@@ -223,7 +223,7 @@ impl NodeDirectory {
         lane
     }
 
-    /// Whether some node that is not avoided has not been tried yet.
+    /// Whether an untried node remains, not counting avoided ones.
     pub(crate) fn has_untried(&self, tried: &TriedNodes) -> bool {
         let view = lock(&self.view);
         view.peers
@@ -231,7 +231,7 @@ impl NodeDirectory {
             .any(|peer| tried.attempt_count(&peer.lane) == 0 && !view.should_avoid(&peer.lane, tried))
     }
 
-    /// Whether calls pass over the node at `lane`.
+    /// Whether calls skip the node at `lane`.
     pub(crate) fn should_avoid(&self, lane: &NodeSendQueue) -> bool {
         lock(&self.view).should_avoid(lane, &TriedNodes::default())
     }
@@ -341,7 +341,7 @@ impl NodeDirectory {
         }
     }
 
-    /// Fetches the view in a task of its own, which holds `guard` until then.
+    /// Fetches the view in a separate task, which holds `guard` until the fetch ends.
     fn spawn_fetch(
         self: &Arc<Self>,
         guard: OwnedMutexGuard<()>,
@@ -394,7 +394,7 @@ impl NodeDirectory {
         cluster.map(|cluster| self.install_view(cluster)).ok_or(Error::Unavailable { attempts, last })
     }
 
-    /// A fetched view, unless it is of another cluster.
+    /// Rejects a fetched view that belongs to another cluster.
     fn check_same_cluster(&self, cluster: Cluster) -> Result<Cluster, AttemptFailure> {
         let ours = self.cluster();
         if (&cluster.name, cluster.shards) != (&ours.name, ours.shards) {
@@ -414,7 +414,7 @@ impl NodeDirectory {
 }
 
 impl RoutingView {
-    /// Makes `cluster` the view; lanes to nodes that stay are kept, with what waits on them.
+    /// Makes `cluster` the view. Nodes that remain keep their lanes and queued attempts.
     fn install_view(
         &mut self,
         cluster: Arc<Cluster>,
@@ -538,14 +538,14 @@ impl RoutingView {
     }
 }
 
-/// Each seed's address, and why it has not described the cluster; `None` while its first answer is awaited.
+/// Each seed's address and its last failure; `None` while its first request is in flight.
 type SeedFaults<'a> = Vec<(&'a str, Option<AttemptFailure>)>;
 
 fn known_faults<'a>(faults: &'a SeedFaults<'_>) -> impl Iterator<Item = &'a AttemptFailure> {
     faults.iter().filter_map(|(_, fault)| fault.as_ref())
 }
 
-/// The error if a seed has refused the client's token: asking again will not help.
+/// The error if a seed has rejected the client's token; a retry will not help.
 fn auth_error(faults: &SeedFaults<'_>) -> Option<Error> {
     let fault =
         known_faults(faults).find(|fault| matches!(fault.code, Code::Unauthorized | Code::Forbidden))?;
@@ -565,7 +565,7 @@ fn wrong_setting(faults: &SeedFaults<'_>) -> Option<&'static str> {
     })
 }
 
-/// The error when no seed has described the cluster. It names the wrong setting, if there is one.
+/// The error when no seed has returned the cluster view. It names the wrong setting, if there is one.
 fn connect_error(attempts: u32, faults: &SeedFaults<'_>) -> Error {
     let last = format_seed_faults(faults);
     match wrong_setting(faults) {
@@ -615,8 +615,8 @@ fn create_seed_lanes(shared: &Arc<ClientContext>) -> Result<Vec<Arc<NodeSendQueu
     Ok(seeds)
 }
 
-/// Fetches the view from the lanes that `next` yields, each as soon as another has answered or [`HEDGE_DELAY`] has passed. Returns the
-/// first view that `accept` takes.
+/// Fetches the view from the lanes that `next` yields, starting each once another has answered or [`HEDGE_DELAY`] has passed.
+/// Returns the first view that `accept` takes.
 async fn fetch_hedged(
     shared: &ClientContext,
     mut next: impl FnMut() -> Option<Arc<NodeSendQueue>>,

@@ -23,9 +23,9 @@ type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 #[derive(Default)]
 struct DnsCacheEntry {
-    /// What was found last.
+    /// The addresses from the last successful lookup.
     addresses: Vec<SocketAddr>,
-    /// While a thread looks the name up.
+    /// Set while a lookup is in flight.
     in_flight: Option<watch::Receiver<Option<DnsResult>>>,
 }
 
@@ -43,7 +43,7 @@ impl Default for DnsCache {
 }
 
 impl DnsCache {
-    /// Names that `look_up` finds; it may block.
+    /// A cache that resolves names with `look_up`, which may block.
     fn with_resolver(look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static) -> Self {
         Self { known: Arc::default(), look_up: Arc::new(look_up) }
     }
@@ -96,8 +96,8 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::mpsc;
 
-    /// A name server that does not answer takes one thread for a name, however often the client asks for it,
-    /// and delays no other name; what it said before still holds.
+    /// An unresponsive name server blocks one thread per name, however often the client resolves it,
+    /// and delays no other name; cached addresses stay valid.
     #[tokio::test]
     async fn a_dead_name_server_holds_up_one_name() {
         let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));

@@ -88,7 +88,7 @@ impl Error {
         Self::Unavailable { attempts: 1, last: last.into() }
     }
 
-    /// A reply that cannot be read says nothing of the request's outcome.
+    /// An undecodable reply leaves the request's outcome unknown.
     pub(crate) fn malformed_reply(why: impl std::fmt::Display) -> Self {
         Self::Indeterminate { attempts: 1, last: format!("answer is none: {why}") }
     }
@@ -108,7 +108,7 @@ impl proto::IntoError for Error {
         proto::Error { code, outcome, message }
     }
 
-    /// Repeating a write whose outcome is unknown would be another write.
+    /// A write with an unknown outcome is not retryable: the retry would be a second write.
     fn is_safe_to_repeat(&self) -> bool {
         self.outcome() == FailureOutcome::None
     }

@@ -1,6 +1,6 @@
-//! The retry loop for everything but the items of batches: it tries one node after another until one answers.
+//! The retry loop for everything except batch items: it tries one node after another until one answers.
 //!
-//! A request that may have taken effect is sent again only if its [`RetryPolicy`] policy allows that.
+//! It resends a request that may have taken effect only if its [`RetryPolicy`] allows that.
 
 use crate::directory::{RoutingTarget, TriedNodes};
 use crate::fault::{AttemptFailure, FailureCause};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Answered by every node whose process runs.
+/// Every running node answers this path.
 const LIVENESS_PATH: &str = "/healthz";
 
 /// How long a node may take to start a watch.
@@ -25,7 +25,7 @@ const LONG_POLL_GRACE: Duration = Duration::from_secs(10);
 /// The pause of a long poll after all nodes have failed.
 const LONG_POLL_PAUSE: Duration = Duration::from_millis(200);
 
-/// What the client does after an attempt that may have taken effect, and how long it waits for one.
+/// Whether the client retries an attempt that may have taken effect, and how long it waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
     /// A read that tries each node at most once.
@@ -34,7 +34,7 @@ pub(crate) enum RetryPolicy {
     LongPoll(Duration),
     /// Safe to retry: an unanswered attempt has no effect that matters to the caller.
     Safe,
-    /// As `Harmless`, with this attempt timeout in place of the configured one.
+    /// As `Safe`, with this attempt timeout in place of the configured one.
     SafeWithin(Duration),
     /// Two attempts have the effect of one. If none is answered, the outcome is unknown.
     Idempotent,

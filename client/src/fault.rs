@@ -22,7 +22,7 @@ pub(crate) struct AttemptFailure {
     pub(crate) outcome: FailureOutcome,
     /// Whether another attempt under the same stamp may succeed.
     pub(crate) retryable: bool,
-    /// The wait that the node asked for.
+    /// The retry delay that the node requested.
     pub(crate) retry_after: Option<Duration>,
     pub(crate) message: String,
     /// The node sent no response, or an unhealthy one, so other nodes are preferred.
@@ -39,9 +39,9 @@ pub(crate) enum FailureCause {
     Rejection,
     /// The node does not serve the path. One with a later build or more services may.
     UnknownPath,
-    /// The node serves the path, and what it names does not exist.
+    /// The node serves the path, but the resource does not exist.
     NotFound,
-    /// The batch or its answer was too large: fewer operations at once may pass.
+    /// The batch or its reply was too large; a smaller batch may succeed.
     Oversize,
     /// The response cannot be decoded.
     Malformed,
@@ -245,7 +245,7 @@ mod tests {
         })
     }
 
-    /// A refusal that explains itself is believed; the wait it asks for is bounded.
+    /// The client trusts a rejection with details, and caps its retry delay.
     #[test]
     fn explained_refusals() {
         let fault =

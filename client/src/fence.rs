@@ -19,7 +19,7 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// The holder's key, and what must hold of it.
+    /// The holder's key, and the precondition on it.
     pub(crate) fn condition(&self) -> (QualifiedKey<Space>, WritePrecondition) {
         let key = QualifiedKey { space: self.space.clone(), key: copy_to_bytes(&self.key) };
         (key, WritePrecondition::Exactly { version: Version(1), revision: Revision(self.token) })

@@ -1,4 +1,4 @@
-//! The failure detector: finds the node that hangs, so that requests leave it and later ones avoid it.
+//! The failure detector: finds hung nodes, so that requests in flight fail over and later ones avoid them.
 //!
 //! When a request gets no response, the detector probes its node. The node counts as *silent* only if it ignores the probe
 //! while another node answers one, so a slow request, a loaded cluster or a paused client silences no node. Only a request
@@ -37,7 +37,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How many other nodes are probed for comparison.
 const WITNESSES_MAX: usize = 2;
 
-/// What the nodes of one client share.
+/// The detector state that all nodes of one client share.
 #[derive(Debug)]
 pub(crate) struct FailureDetector {
     transport: Arc<dyn Transport>,
@@ -56,7 +56,7 @@ pub(crate) struct NodeHealth {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct NodeHealthState {
-    /// The last response or keep-alive, whatever it said.
+    /// When the last response or keep-alive arrived, whatever its status.
     answered_at: Option<Instant>,
     /// The last probe that found the node ready.
     ready_at: Option<Instant>,
@@ -130,7 +130,7 @@ impl NodeHealth {
         state.is_silent |= began.elapsed() >= self.detector.step && state.answered_at < Some(began);
     }
 
-    /// Whether to avoid the node. Asking starts the probe that may bring it back.
+    /// Whether to avoid the node. The call also starts a probe, which may find that the node has recovered.
     pub(crate) fn is_silent(self: &Arc<Self>) -> bool {
         let is_silent = self.state().is_silent;
         if is_silent {
@@ -151,7 +151,7 @@ impl NodeHealth {
         self.state().answered_at.is_none_or(|at| at.elapsed() > recent) && !self.other_nodes().is_empty()
     }
 
-    /// `answer`, unless the node turns out to be silent first.
+    /// Awaits `answer`, unless the detector finds the node silent first.
     pub(crate) async fn unless_silent<T, E: From<TransportError>>(
         self: &Arc<Self>,
         answer: impl Future<Output = Result<T, E>>,

@@ -24,13 +24,13 @@ use std::str::FromStr;
 use std::time::Duration;
 use traces::{TRACEPARENT, TRACESTATE, TraceContext};
 
-/// No answer may be longer: what [`proto::decode`] would refuse need not be read.
+/// The maximum response size: [`proto::decode`] would reject anything longer.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// How long an unused connection is kept.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// A piece of a response's body, or why the body broke off.
+/// A chunk of a response's body, or the error that interrupted it.
 type Chunk = Result<Bytes, TransportError>;
 
 /// A pool of HTTP connections to nodes. Every pool is a [`Transport`].
@@ -128,12 +128,12 @@ fn response_head(status: u16, headers: &HeaderMap) -> Response {
     }
 }
 
-/// A header's number, where it holds one.
+/// The value of a header, if it is a number.
 fn parse_numeric_header<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
     headers.get(name).and_then(|value| value.to_str().ok()?.parse().ok())
 }
 
-/// A failure to connect: the request was not sent. Only the innermost cause says more than that.
+/// A failure to connect: the request was not sent. Only the innermost cause adds useful detail.
 fn connect_failure(error: &(dyn Error + 'static)) -> TransportError {
     let why = format!("cannot connect: {}", error_chain(error).last().unwrap_or(error));
     let mut io_errors = error_chain(error).filter_map(|cause| cause.downcast_ref::<io::Error>());

@@ -47,7 +47,7 @@ const LINK_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 /// Upper bound on the transfer time, more than the largest batch needs.
 pub(crate) const TRANSFER_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Room for what an operation takes in a batch beside its key and value.
+/// The overhead of an operation in a batch, in addition to its key and value.
 const ITEM_OVERHEAD_BYTES: usize = 48;
 
 /// How long a batch in flight delays a smaller one: a few local round trips. After that, others need not wait for a slow
@@ -64,7 +64,7 @@ const YIELDS_MAX: usize = 8;
 const SUSPECT_MIN: Duration = Duration::from_millis(250);
 const SUSPECT_MAX: Duration = Duration::from_secs(5);
 
-/// What all lanes share.
+/// The state that all lanes share.
 #[derive(Debug)]
 pub(crate) struct ClientContext {
     pub(crate) config: Config,
@@ -83,7 +83,7 @@ pub(crate) struct ClientContext {
 #[derive(Debug)]
 pub(crate) struct CallAttempt {
     pub(crate) operation: Operation,
-    /// Where its keys are.
+    /// The space of its keys.
     pub(crate) space: Space,
     /// For writes.
     pub(crate) stamp: Option<SessionStamp>,
@@ -105,7 +105,7 @@ const TAKEN: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
 impl CallAttempt {
-    /// Claims it for a batch; false where its caller has withdrawn it.
+    /// Claims the attempt for a batch; false if its caller has withdrawn it.
     fn claim_for_batch(&self) -> bool {
         self.state.compare_exchange(WAITING, TAKEN, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
@@ -156,15 +156,15 @@ pub(crate) struct NodeSendQueue {
 #[derive(Debug)]
 struct SendQueueState {
     waiting: VecDeque<QueuedAttempt>,
-    /// Driver tasks, at most `batches_per_node`. The last one ends only under this lock and when nothing
-    /// waits, and an addition to `waiting` starts one where there is none: so nothing waits without a driver.
+    /// Sender tasks, at most `batches_per_node`. The last one exits only under this lock and with an empty queue, and
+    /// adding to `waiting` starts one if there is none, so a queued attempt always has a sender.
     drivers: usize,
-    /// Those of them that are about to take a batch.
+    /// The sender tasks that are about to take a batch.
     gathering: usize,
     /// Operations in the in-flight batches that still delay the next batch.
     ahead: usize,
-    /// How many operations the node took at once lately, `1..=batch_items_max`: halved when it finds a batch too
-    /// large, grown by one with each answer.
+    /// The adaptive batch size limit, `1..=batch_items_max`: halved when the node rejects a batch as too
+    /// large, raised by one with each reply.
     items_max: usize,
     /// Failures in a row.
     failures: u32,
@@ -189,7 +189,7 @@ impl NodeSendQueue {
         &self.address
     }
 
-    /// Whether the client is a part of this node.
+    /// Whether this node embeds the client.
     pub(crate) fn is_local(&self) -> bool {
         self.shared.local.as_ref().is_some_and(|local| local.address() == self.address)
     }
@@ -213,7 +213,7 @@ impl NodeSendQueue {
         receiver
     }
 
-    /// Reserves a driver if another batch may be sent and no driver is about to send one.
+    /// Reserves a sender task if another batch may be sent and no sender is about to send one.
     #[must_use = "start it once the lane's lock is released"]
     fn reserve_sender(self: &Arc<Self>, state: &mut SendQueueState) -> Option<BatchSender> {
         if !state.can_send_batch()
@@ -294,7 +294,7 @@ impl NodeSendQueue {
 
     fn dispatch_replies(&self, batch: Vec<QueuedAttempt>, answer: &EncodedBatchReply, request_id: u128) {
         self.shared.epoch.fetch_max(answer.epoch.map_or(0, |epoch| epoch.0), Ordering::Relaxed);
-        // A service's own node forwards whatever others lead, which says nothing of the client's view.
+        // The embedding node forwards operations for other leaders, so its forwarding does not show a stale view.
         let forwarded = answer.forwarded > 0 && self.shared.local.is_none();
         let answers = match proto::decode::<BatchReply<'_>>(&answer.reply) {
             Ok(reply) if reply.answers.len() == batch.len() => reply.answers,
@@ -330,7 +330,7 @@ impl NodeSendQueue {
     fn fail_batch(&self, batch: Vec<QueuedAttempt>, fault: AttemptFailure, request_id: u128) {
         let message = format!("{}: {}", self.address, fault.message);
         let mut fault = AttemptFailure { request_id: NonZeroU128::new(request_id), message, ..fault };
-        // A node refuses a whole batch for one forbidden key. Smaller batches bring the refusal to the call that named it.
+        // A node rejects a whole batch for one forbidden key. Smaller batches isolate the call that named it.
         if (fault.cause == FailureCause::Oversize || fault.code == Code::Forbidden) && batch.len() > 1 {
             lock(&self.state).items_max = (batch.len() / 2).max(1);
             fault.retryable = true;
@@ -368,7 +368,7 @@ struct BatchSender {
     stage: BatchSenderPhase,
 }
 
-/// A driver's phase, which the lane's counters track.
+/// A sender task's phase, which the lane's counters track.
 enum BatchSenderPhase {
     Gathering,
     /// Sending; `ahead` operations delay the next batch.
@@ -404,7 +404,7 @@ impl BatchSender {
         }
     }
 
-    /// The next batch; `None` ends this driver.
+    /// The next batch; `None` ends this sender task.
     fn take_batch(&mut self) -> Option<Vec<QueuedAttempt>> {
         let lane = self.lane.clone();
         let mut state = lock(&lane.state);
@@ -426,7 +426,7 @@ impl BatchSender {
         spawn_sender(next);
     }
 
-    /// Moves to `stage` and returns a new driver if another batch may now be sent.
+    /// Moves to `stage` and returns a new sender if another batch may now be sent.
     #[must_use = "start it once the lane's lock is released"]
     fn transition(&mut self, state: &mut SendQueueState, stage: BatchSenderPhase) -> Option<BatchSender> {
         std::mem::replace(&mut self.stage, stage).release_counts(state);
@@ -439,7 +439,7 @@ impl BatchSender {
     }
 }
 
-/// Starts a driver. Not under its lane's lock: a runtime that ends drops it at once, and then it takes that lock.
+/// Starts a sender task. Do not hold the lane's lock: a runtime that is shutting down drops the task at once, which takes it.
 fn spawn_sender(driver: Option<BatchSender>) {
     if let Some(driver) = driver {
         tokio::spawn(driver.run());
@@ -456,7 +456,7 @@ impl BatchSenderPhase {
     }
 }
 
-/// Releases the driver's slot even if its runtime shuts down.
+/// Releases the sender's slot even if its runtime shuts down.
 impl Drop for BatchSender {
     fn drop(&mut self) {
         let mut state = lock(&self.lane.state);
@@ -470,12 +470,12 @@ impl Drop for BatchSender {
     }
 }
 
-/// A batch as it fills.
+/// A batch that is being filled.
 struct PendingBatch {
     items: Vec<QueuedAttempt>,
     bytes_left: usize,
     items_left: usize,
-    /// That of the first read: a batch has one for all its reads.
+    /// The consistency of the first read, which applies to all reads of the batch.
     consistency: Option<Consistency>,
 }
 
@@ -505,7 +505,7 @@ impl PendingBatch {
     }
 }
 
-/// How long so many bytes may take to reach a node.
+/// The time allowed for sending this many bytes to a node.
 fn transfer_time(bytes: usize) -> Duration {
     Duration::from_millis(bytes as u64 * 1_000 / LINK_BYTES_PER_SECOND_MIN).min(TRANSFER_TIME_MAX)
 }
@@ -537,12 +537,12 @@ fn encode(batch: &[QueuedAttempt], request_id: u128, timeout: Duration) -> Bytes
 }
 
 impl ClientContext {
-    /// The longest that one answer of a node is waited for.
+    /// The longest wait for one reply from a node.
     pub(crate) fn answer_timeout(&self) -> Duration {
         self.config.attempt_timeout + ANSWER_GRACE
     }
 
-    /// The pause after so many attempts.
+    /// The backoff after this many attempts.
     pub(crate) fn backoff(&self, attempts: u32) -> Duration {
         self.random.backoff(attempts, self.config.backoff_min, self.config.backoff_max)
     }

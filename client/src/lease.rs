@@ -19,7 +19,7 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 /// A lease: granted by [`Client::lease`](crate::Client::lease).
 #[derive(Debug)]
 pub struct Lease {
-    /// In the default space, and without the trace of the grant: a lease may outlive that by far.
+    /// Uses the default space and omits the grant's trace, because a lease may far outlive that trace.
     client: Client,
     id: LeaseId,
     ttl: Duration,
@@ -70,7 +70,7 @@ impl Client {
     /// Reads a lease's remaining time through the node at `address`; `None` if the lease no longer exists or never did.
     ///
     /// # Errors
-    /// As [`open_if_complete`](Self::look).
+    /// As [`look`](Self::look).
     pub async fn lease_ttl(&self, address: &str, lease: LeaseId) -> Result<Option<LeaseTtl>, Error> {
         let lane = self.core.directory.lane_at(address).await?;
         let timing = AttemptTiming::new(self.options.deadline, Duration::ZERO, None);
@@ -120,7 +120,7 @@ impl Lease {
     ///
     /// # Errors
     /// [`Error::NotFound`] if the lease no longer exists. After any other error it remains valid until
-    /// [`deadline_from_now`](Self::until).
+    /// [`until`](Self::until).
     pub async fn keep_alive(&mut self) -> Result<(), Error> {
         let (client, began) = (&self.client, Instant::now());
         let deadline = client.options.deadline_from_now().min(self.until);

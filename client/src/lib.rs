@@ -29,8 +29,8 @@
 //! reply, the calls queued behind it go to another node.
 //!
 //! ## One request path
-//! Every method builds a [`proto::request::Request`] and reads its reply. A lane sends it: as it is to the [`LocalTransport`] of a
-//! client within a node, otherwise to the [`Transport`] in the HTTP form that `wire.rs` defines. Items of batches are retried under
+//! Every method builds a [`proto::request::Request`] and reads its reply. A lane passes it as is to the [`LocalTransport`] of an
+//! embedded client, or else to the [`Transport`] in the HTTP form that `wire.rs` defines. Batch items are retried under
 //! their stamps (`call.rs`), everything else by its retry policy (`failover.rs`). A new operation needs its method and its form.
 //!
 //! ## Nodes that hang

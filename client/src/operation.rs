@@ -5,14 +5,14 @@ use proto::request::item::{Operation as Item, Record};
 use proto::{Revision, Version, WritePrecondition};
 use std::time::Duration;
 
-/// What an operation costs in a batch beside its keys and values: stamp, tags and lengths, rounded up.
+/// The overhead of an operation in a batch, in addition to its keys and values: stamp, tags and lengths, rounded up.
 const OVERHEAD_BYTES: usize = 64;
 
 /// One operation of a batch. Clones share their bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation(pub(crate) OperationKind);
 
-/// The items that nodes build too, and the one that only clients send.
+/// The batch items that nodes also build, plus the reverse scan that only clients send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OperationKind {
     Item(Item),
@@ -99,7 +99,7 @@ impl Value {
 pub struct Written {
     /// The key's version after the write; 1 if the write created the key.
     pub version: Version,
-    /// The shard's revision after the removal.
+    /// The shard's revision after the write.
     pub revision: Revision,
     /// The value's length after the write, in bytes.
     pub length: u64,
@@ -123,7 +123,7 @@ pub enum Reply {
     Deleted(Deleted),
 }
 
-/// Any reply, including those that public batches cannot request. `Kept` holds a renewed lease's TTL.
+/// Any reply, including those that public batches cannot request. `LeaseRenewed` holds the lease's TTL.
 #[derive(Debug)]
 pub(crate) enum OperationReply {
     Item(Reply),
@@ -165,7 +165,7 @@ impl OperationReply {
     }
 }
 
-/// For the answers that [`OperationReply::from_wire`] has ruled out.
+/// Panics on a reply that [`OperationReply::from_wire`] has already ruled out.
 pub(crate) fn unexpected_reply(answer: &impl std::fmt::Debug) -> ! {
     unreachable!("an answer of another kind is a fault of its attempt: {answer:?}")
 }

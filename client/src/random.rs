@@ -1,4 +1,4 @@
-//! The client's only source of randomness: ids, jitter and the choice among equals. A seed makes it repeat.
+//! The client's only source of randomness: ids, jitter and tie-breaking. A seed makes it deterministic.
 
 use crate::sync::lock;
 use proto::ClientId;
@@ -18,7 +18,7 @@ impl ClientRng {
         }))
     }
 
-    /// A new session's name: 128 random bits, so that no two clients ever share one.
+    /// A new session's id: 128 random bits, so that no two clients ever share one.
     pub(crate) fn client_id(&self) -> ClientId {
         ClientId(lock(&self.0).random())
     }
@@ -32,7 +32,7 @@ impl ClientRng {
         usize::from(lock(&self.0).random::<u16>())
     }
 
-    /// A random part of `whole`.
+    /// A random fraction of `whole`.
     pub(crate) fn jitter(&self, whole: Duration) -> Duration {
         whole.mul_f64(lock(&self.0).random_range(0.0..=1.0))
     }

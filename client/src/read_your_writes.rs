@@ -31,7 +31,7 @@ struct WriteTrackerState {
 }
 
 impl WriteTracker {
-    /// One that begins with the writes of `tokens`.
+    /// A tracker that starts with the writes named by `tokens`.
     pub(crate) fn new(tokens: &str) -> Result<Self, Error> {
         let bad = || Error::rejected(Code::BadRequest, format!("no tokens of writes: {tokens:?}"));
         let mut marks = BTreeMap::new();
@@ -59,7 +59,7 @@ impl WriteTracker {
         }
     }
 
-    /// A transaction, or a write under the next number, has changed these shards.
+    /// Records that a transaction or a sequence write has changed these shards.
     pub(crate) fn record_transaction(&self, shards: impl IntoIterator<Item = ShardId>) {
         let WriteTrackerState { marks, transactions } = &mut *lock(&self.0);
         *transactions += 1;
@@ -102,7 +102,7 @@ mod tests {
         Some(WriteWatermark::Revision(Revision(number)))
     }
 
-    /// The latest write of each shard counts, whichever is told first, and is sent once.
+    /// The latest write of each shard counts, in whatever order writes are recorded, and its token is sent once.
     #[test]
     fn the_latest_write_counts() {
         let following = WriteTracker::new("7-12, 3-5,7-9,").unwrap();
@@ -115,7 +115,7 @@ mod tests {
         assert_eq!(latest_of_each_shard(std::iter::empty()), []);
     }
 
-    /// After a transaction only a write that began later says how far a replica must have come.
+    /// After a transaction, only a write that began later gives the revision that a replica must have applied.
     #[test]
     fn transactions_hide_revisions() {
         let following = WriteTracker::default();
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(following.watermark(SHARD), revision(6));
     }
 
-    /// What is no token is refused by name.
+    /// The error for a malformed token names it.
     #[test]
     fn other_texts_are_refused() {
         for bad in ["7-", "7:1"] {

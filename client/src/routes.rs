@@ -1,4 +1,4 @@
-//! Calls of HTTP routes that are no operations of the store: a node's status, and the routes of services.
+//! Calls to HTTP routes other than store operations: a node's status, and the routes of services.
 
 use crate::failover::RetryPolicy;
 use crate::fault::AttemptFailure;

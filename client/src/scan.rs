@@ -133,7 +133,7 @@ impl Scan {
         Ok(Some(page))
     }
 
-    /// A page that does not go on strictly after the last one would make the scan loop or lose keys.
+    /// A page that does not start strictly after the last one would make the scan loop or lose keys.
     fn is_in_order(&self, records: &[Record]) -> bool {
         let after = self.range.after.iter();
         let keys: Vec<&Bytes> = after.chain(records.iter().map(|record| &record.key)).collect();

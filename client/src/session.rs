@@ -5,7 +5,7 @@
 //! refused as expired, and answers are kept from the lowest open sequence up. It must never hand out a sequence
 //! twice, nor close one that may still be sent again.
 //!
-//! A session is **confirmed** by the first answer that only the replicated machine can have given. Until then
+//! The first reply that only the state machine can have given **confirms** a session. Until then
 //! the server may not know it, so a session that has closed sequences unconfirmed is superseded rather than
 //! continued: its next stamp would be refused.
 
@@ -47,7 +47,7 @@ impl SessionTable {
         Self((0..shards).map(|_| Mutex::new(None)).collect())
     }
 
-    /// Opens a write on `shard`, waiting while the session's window is full. The write is open until the ticket
+    /// Opens a write on `shard`, waiting while the session's window is full. The write is open until the guard
     /// is dropped.
     pub(crate) async fn open(&self, shard: ShardId, random: &ClientRng) -> OpenWriteGuard {
         loop {
@@ -104,7 +104,7 @@ impl Session {
         Self { client, window: Semaphore::new(WINDOW as usize), state: Mutex::new(state) }
     }
 
-    /// Whether new writes may be opened; once not, never again.
+    /// Whether the session accepts new writes. Once false, it stays false.
     fn accepts_writes(&self) -> bool {
         if lock(&self.state).server_would_accept() && !self.window.is_closed() {
             return true;
@@ -158,7 +158,7 @@ impl SessionWindow {
     }
 }
 
-/// One open write. Dropping it says that its answer is no longer awaited and that it will not be sent again:
+/// One open write. Dropping it means that the client neither awaits its reply nor resends it:
 /// only then may the lowest open sequence pass it.
 #[derive(Debug)]
 pub(crate) struct OpenWriteGuard {
@@ -173,20 +173,20 @@ impl OpenWriteGuard {
         self.stamp
     }
 
-    /// The replicated machine has answered this write: the server knows the session.
+    /// Records that the state machine has answered this write, so the server knows the session.
     pub(crate) fn confirm(&self) {
         let mut state = lock(&self.session.state);
         state.confirmed = state.confirmed.max(Some(self.opened_at));
     }
 
-    /// The server does not know the session any more: new writes begin a new one, and open ones see
+    /// Records that the server has lost the session: new writes start a new one, and open ones see
     /// [`is_lost`](Self::is_lost).
     pub(crate) fn mark_session_lost(&self) {
         lock(&self.session.state).lost = true;
         self.session.window.close();
     }
 
-    /// Whether the server was found not to know this write's session any more.
+    /// Whether the server has lost this write's session.
     pub(crate) fn is_lost(&self) -> bool {
         lock(&self.session.state).lost
     }
@@ -212,7 +212,7 @@ mod tests {
         (ticket.stamp.sequence.0, ticket.stamp.lowest_open.0)
     }
 
-    /// Sequences count from 1, and the lowest open one passes only what is closed.
+    /// Sequences count from 1, and the lowest open one advances only past closed ones.
     #[tokio::test]
     async fn lowest_open_follows_the_oldest_open_write() {
         let (table, random) = table();
@@ -245,7 +245,7 @@ mod tests {
         assert_eq!(numbers(&next), (u64::from(WINDOW) + 1, 2));
     }
 
-    /// A session that was never confirmed is not continued once a write of it was given up.
+    /// The client replaces an unconfirmed session once it has abandoned one of its writes.
     #[tokio::test]
     async fn an_unconfirmed_session_is_superseded() {
         let (table, random) = table();
@@ -276,7 +276,7 @@ mod tests {
         assert_eq!((third.sequence.0, third.lowest_open.0), (1, 1));
     }
 
-    /// Losing a session moves those who wait at its window to a new one and marks those inside.
+    /// Losing a session moves the callers that wait for its window to a new session, and marks its open writes as lost.
     #[tokio::test(start_paused = true)]
     async fn a_lost_session_lets_its_waiters_go() {
         let (table, random) = table();

@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Takes `mutex`. A poisoned one is taken all the same: every section leaves its data whole at every step, so a
-/// panic elsewhere on that thread says nothing about the data.
+/// Locks `mutex`, even if it is poisoned: every critical section keeps its data consistent at every step, so a
+/// panic elsewhere on that thread cannot have corrupted the data.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -25,7 +25,7 @@ pub trait TimeSource: fmt::Debug + Send + Sync + 'static {
     /// The time, if it is known without waiting.
     fn cached(&self) -> Option<ClusterTime>;
 
-    /// The time by a reading that begins after this call.
+    /// Reads the time with a request that starts after this call.
     fn fetch(&self) -> BoxFuture<'_, Result<ClusterTime, Error>>;
 }
 

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// A node sends data at least this often.
 const SILENCE_MAX: Duration = Duration::from_secs(40);
 
-/// The pause before another node is asked.
+/// The delay before the client tries another node.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The maximum encoded size of a message, in bytes.
@@ -101,7 +101,7 @@ impl fmt::Debug for Subscription {
     }
 }
 
-/// `pieces`, which end once their node is silent.
+/// Ends the stream `pieces` once its node is silent.
 fn until_silent(pieces: ChunkStream, health: Arc<NodeHealth>) -> ChunkStream {
     let (began, node) = (Instant::now(), health.clone());
     let pieces = pieces.inspect_ok(move |_| node.record_answer());
@@ -245,7 +245,7 @@ impl Subscription {
         query
     }
 
-    /// The node whose turn it is. Silent nodes are passed over, unless no other may serve topics.
+    /// The next node in turn. Skips silent nodes, unless no other may serve topics.
     async fn next_lane(&mut self, nodes: &[Node]) -> Option<Arc<NodeSendQueue>> {
         let directory = &self.client.core.directory;
         for node in nodes.iter().cycle().skip(self.turn % nodes.len().max(1)).take(nodes.len()) {

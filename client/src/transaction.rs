@@ -57,7 +57,7 @@ impl Client {
         Transaction { client: self.clone(), space, request, in_else_branch: false }
     }
 
-    /// Sends a transaction; whether its conditions held, and the whole reply.
+    /// Sends a transaction; returns whether its conditions held, and the whole reply.
     pub(crate) async fn commit(
         &self,
         transaction: request::Transaction,
@@ -162,7 +162,7 @@ impl Transaction {
         self.push_action(KeyAction::Put(key, copy_to_bytes(value), ttl_to_expiry(ttl)))
     }
 
-    /// Nothing is done, and the transaction fails with [`Code::LeaseEnded`](crate::Code), unless this lease is alive.
+    /// Requires a live lease; otherwise the transaction has no effect and fails with [`Code::LeaseEnded`](crate::Code).
     pub fn while_alive(mut self, lease: LeaseId) -> Self {
         self.request.leases.push(lease);
         self
@@ -187,7 +187,7 @@ pub(crate) fn ttl_to_expiry(ttl: Duration) -> KeyExpiry {
     KeyExpiry::For(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, LEASE_TTL_MS_MAX))
 }
 
-/// Explains how a node refuses a message whose extension its build does not know.
+/// Explains the rejection from a node whose build does not know the message's extension.
 fn explain_earlier_build(error: Error) -> Error {
     match error {
         Error::Rejected { code: code @ Code::BadRequest, message } if message.ends_with("stray bytes") => {

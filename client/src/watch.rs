@@ -92,7 +92,7 @@ pub struct Watch {
     in_flight: Option<InflightPoll>,
 }
 
-/// A request for what follows the watch's token. It outlives a dropped call of `next`, so that a caller with a short timeout
+/// A long poll for changes after the watch's token. It outlives a dropped call of `next`, so that a caller with a short timeout
 /// neither repeats the request nor restarts the wait for a keep-alive. The mutex only keeps [`Watch`] `Sync`.
 struct InflightPoll(Mutex<BoxFuture<'static, Result<request::WatchPollResult, Error>>>);
 
@@ -184,7 +184,7 @@ impl Watch {
 }
 
 impl Change {
-    /// A node shares a change among its watchers, so it may have a value that this one did not ask for.
+    /// A node shares a change among its watchers, so the change may carry a value that this watch did not request.
     fn new(change: &KeyChange, with_value: bool) -> Self {
         let KeyChange { shard, revision, key, deleted, version, value } = change.clone();
         let kind = if deleted { ChangeKind::Delete } else { ChangeKind::Put };

@@ -102,12 +102,12 @@ pub(crate) fn encode(request: &Request<'_>) -> EncodedHttpRequest {
     }
 }
 
-/// Bytes as a part of a URL.
+/// Percent-encodes bytes for a URL.
 pub(crate) fn url_escape(bytes: &(impl AsRef<[u8]> + ?Sized)) -> PercentEncode<'_> {
     percent_encode(bytes.as_ref(), NON_ALPHANUMERIC)
 }
 
-/// Tokens with commas between them.
+/// Joins tokens with commas.
 pub(crate) fn token_list(tokens: &[WriteToken]) -> String {
     tokens.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
@@ -328,7 +328,7 @@ mod tests {
         "groups":[{"id":1,"leader":null,"term":3,"replicas":[1,2]},{"id":2,"leader":2,"term":1,"replicas":[2]}],
         "shard_groups":[[2,3,2],[0,1,1]]}"#;
 
-    /// A description in any order becomes ordered data with one group for each shard.
+    /// Decoding sorts a cluster view and assigns one group to each shard.
     #[test]
     fn parses_what_nodes_answer() {
         let cluster = parse(GOOD.as_bytes()).expect("a good description");
@@ -341,7 +341,7 @@ mod tests {
         assert_eq!(parse(untold.as_bytes()).expect("a good description").epoch, 0);
     }
 
-    /// Limits are those that the node says, each the default where it does not.
+    /// The limits are those that the node reports, with defaults for the rest.
     #[test]
     fn limits_are_the_nodes() {
         let limits = |json: &str| parse(json.as_bytes()).expect("a good description").limits;
@@ -367,7 +367,7 @@ mod tests {
         }
     }
 
-    /// A space has paths of its own, `default` the released ones, and the writes that a batch must see follow its path.
+    /// A named space has its own paths, `default` keeps the released ones, and a batch's write tokens follow its path.
     #[test]
     fn spaces_and_tokens_make_paths() {
         let path = |space, tokens: &[&str]| {

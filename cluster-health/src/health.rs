@@ -47,11 +47,11 @@ pub struct GroupHealth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GroupState {
-    /// Its leader says that it serves, or a replica has just heard from a leader that gave no status.
+    /// Its leader reports that it serves, or a replica has recent contact with a leader that returned no status.
     Serving,
     /// Its leader lacks a recent quorum, is still recovering, or has no shards yet. Its node's `/readyz` says which.
     NotServing,
-    /// No node that answered leads it, or has just heard from one that does.
+    /// No responding node leads it or has recent contact with its leader.
     NoLeader,
 }
 
@@ -104,7 +104,7 @@ impl ClusterHealth {
 }
 
 impl ResourceShortage {
-    /// The worst that `status` reports.
+    /// The worst shortage that `status` reports.
     pub fn from_status(status: &NodeStatus) -> Option<Self> {
         if !status.refuses_data.is_empty() {
             return Some(Self::RefusesData(status.refuses_data.clone()));
@@ -117,7 +117,7 @@ impl ResourceShortage {
 type Views<'a> = BTreeMap<u64, &'a GroupStatus>;
 
 impl GroupHealth {
-    /// How recently a replica must have heard from a leader that gave no status itself, in ms: several heartbeats. A leader
+    /// The maximum age in ms of a replica's contact with a leader that returned no status: several heartbeats. A leader
     /// that has just died counts as alive for as long, which is less than an election takes.
     pub const INDIRECT_LEADER_AGE_MS_MAX: u64 = 1_000;
 
@@ -163,7 +163,7 @@ fn leader_of<'a>(views: &Views<'a>, term: u64) -> Option<(u64, &'a GroupStatus)>
     views.find(|(node, view)| view.role == Role::Leader && view.term == term && view.leader == Some(*node))
 }
 
-/// A leader that gave no status although a replica has just heard from it: behind a tunnel or NAT the nodes reach each
+/// A leader that returned no status but recently contacted a replica: behind a tunnel or NAT the nodes reach each
 /// other, and only some are reachable from outside.
 fn indirect_leader(views: &Views<'_>, term: u64) -> Option<u64> {
     let is_fresh = |view: &&&GroupStatus| {

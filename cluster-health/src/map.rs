@@ -22,7 +22,7 @@ pub struct MapJson {
     pub settings: SettingsJson,
     /// All nodes, by id.
     pub nodes: Vec<NodeJson>,
-    /// All groups of data, by id.
+    /// All data groups, by id.
     pub groups: Vec<GroupJson>,
     /// The controller's own group, once its leader has reported its members.
     #[serde(default)]
@@ -44,7 +44,7 @@ pub struct ShardMapJson {
     pub shard_runs: Vec<(u32, u32, u64, u64)>,
 }
 
-/// What operators set for the whole cluster.
+/// Cluster-wide settings that operators control.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SettingsJson {
     /// Whether shard moves are paused.
@@ -151,7 +151,7 @@ pub struct MovePlanJson {
     pub moves: Vec<PlannedMoveJson>,
 }
 
-/// A move that a change would bring about.
+/// A move that a change would cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedMoveJson {
     /// The shard.
@@ -280,7 +280,7 @@ mod tests {
     };
     use std::collections::BTreeMap;
 
-    /// The map's JSON is what operators' tools were built against.
+    /// The map's JSON keeps the format that operators' tools rely on.
     #[test]
     fn golden_map() {
         let run = |first, count, owner, target| ShardRange {

@@ -1,8 +1,8 @@
-//! Parses a node's page of metrics. Skips lines that are no samples, because other releases have other series.
+//! Parses a node's metrics page. Skips lines that are not samples, because other releases have other series.
 
 use std::time::Duration;
 
-/// Routes that inspect a cluster or stay open, and so are no load.
+/// Routes that inspect a cluster or stay open, and so do not count as load.
 const NO_LOAD: [&str; 6] =
     ["/v1/status", "/v1/cluster", "/v1/console", "/v1/services", "/v1/watch", "/v1/bus"];
 
@@ -73,12 +73,12 @@ impl Metrics {
         self.0.iter().filter(move |sample| sample.name == name)
     }
 
-    /// What all samples of a series add up to; none where the page has none.
+    /// The sum of all samples of a series; `None` if the page has none.
     pub fn sum(&self, name: &str) -> Option<f64> {
         self.samples(name).map(|sample| sample.value).reduce(|sum, value| sum + value)
     }
 
-    /// The latencies of the requests that work with keys or for a service.
+    /// The latencies of key/value and service requests.
     pub fn request_latencies(&self) -> Histogram {
         self.histogram("flotilla_http_request_seconds", |sample| {
             let route = sample.label("route");
@@ -114,7 +114,7 @@ impl Histogram {
         }
     }
 
-    /// Adds what another node counted.
+    /// Adds another node's counts.
     pub fn merge(&mut self, others: &Self) {
         others.0.iter().for_each(|(bound, count)| self.add(*bound, *count));
     }

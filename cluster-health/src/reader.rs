@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use crate::status::Role;
 
-    /// Members that are missing or unknown do no harm: nodes of several releases are read together.
+    /// Parsing tolerates missing and unknown fields, because a cluster may mix releases.
     #[test]
     fn reports_of_other_releases() {
         let status = r#"{"id":1,"cluster":"dev","later":[1],"groups":[{"id":1,"role":"witness","term":3}]}"#;

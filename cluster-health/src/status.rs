@@ -14,7 +14,7 @@ pub struct ClusterView {
     pub epoch: u64,
     /// The number of shards, fixed at bootstrap.
     pub shards: u32,
-    /// What this node accepts.
+    /// The size limits of this node.
     pub limits: ClusterLimits,
     /// The nodes, by id.
     pub nodes: Vec<ClusterNode>,
@@ -53,8 +53,8 @@ pub struct ClusterGroup {
     pub leader: Option<u64>,
     /// The Raft term.
     pub term: u64,
-    /// Whether the group serves, as far as this node knows; see [`GroupStatus::serving`]. Of a group of which it
-    /// has no replica it knows only whether it has heard of a leader.
+    /// Whether the group serves, as far as this node knows; see [`GroupStatus::serving`]. Without a replica of the group,
+    /// the node reports only whether it knows of a leader.
     #[schemars(
         description = "Whether the group serves, as far as this node knows: its replica has recovered and holds the group's \
                        shards, and a quorum confirmed the leader of late; without a replica, whether it has heard of a \
@@ -73,7 +73,7 @@ pub struct NodeStatus {
     pub id: u64,
     /// The cluster's name.
     pub cluster: String,
-    /// The release that runs.
+    /// The release that the node runs.
     #[serde(default)]
     pub version: String,
     /// Milliseconds since the node started.
@@ -99,7 +99,7 @@ pub struct NodeStatus {
     /// The moves that this node drives as the destination's leader, by shard.
     #[serde(default)]
     pub moves: Vec<MoveStatus>,
-    /// The last moves that ended here, the latest last.
+    /// The most recent moves that ended on this node, oldest first.
     #[serde(default)]
     pub ended_moves: Vec<EndedMoveStatus>,
     /// Leases that are alive in shards that this node leads, 100 at most of each group.
@@ -194,7 +194,7 @@ pub struct EndedMoveStatus {
     pub id: u64,
     /// Why the move was aborted; none if it succeeded.
     pub aborted: Option<String>,
-    /// Bytes that this node took in with the last copy.
+    /// Bytes that this node received in the last copy.
     pub copied_bytes: u64,
     /// How many copies this node had begun.
     pub copies: u32,
@@ -203,7 +203,7 @@ pub struct EndedMoveStatus {
     /// Microseconds from asking the source to freeze the shard until it was served here; none where this node did not
     /// see both.
     pub freeze_pause_us: Option<u64>,
-    /// How many microseconds ago that was; none where `freeze_pause_us` is.
+    /// Microseconds since this node began serving the shard; none if `freeze_pause_us` is none.
     pub served_us_ago: Option<u64>,
 }
 
@@ -243,7 +243,7 @@ pub struct GroupStatus {
     pub keys: u64,
     /// Bytes of keys and values.
     pub bytes: u64,
-    /// Client sessions that are remembered.
+    /// The number of stored client sessions.
     pub sessions: u64,
 }
 
@@ -289,7 +289,7 @@ pub struct SnapshotStatus {
 mod tests {
     use super::*;
 
-    /// The cluster's JSON is what clients were built against.
+    /// The cluster's JSON keeps the format that clients rely on.
     #[test]
     fn golden_cluster() {
         let view = ClusterView {

@@ -93,8 +93,8 @@ pub(crate) struct BackupArgs {
     /// Keep only this many dated backups, once the new one is complete
     #[arg(long, value_name = "COUNT", requires = "dated", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
-    /// Limit in bytes per second for copying from the nodes and for writing the folder [default: 16MiB, and more where keys
-    /// are written too fast for that]
+    /// Limit in bytes per second for copying from the nodes and for writing the folder [default: 16MiB, raised automatically
+    /// if writes outpace the copy]
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
     #[command(flatten)]
@@ -175,7 +175,7 @@ async fn back_up(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
         return Err(Failure::Usage("--since last is for --dated; ./last is a folder of that name".into()));
     }
     let named = args.since.as_deref().filter(|_| !is_since_last).map(BaseBackup::open_named).transpose()?;
-    // Before the cluster is asked, so that a folder that exists is reported at once.
+    // Before contacting the cluster, so that an existing folder is reported at once.
     let undated = (!args.dated).then(|| PartialBackup::new(folder)).transpose()?;
     let (source, shelf) = (SourceCluster::connect(&args.nodes).await?, BackupFolder::new(folder, args.keep));
     let (draft, position, base) = match undated {

@@ -42,7 +42,7 @@ const ROLLING_EXAMPLES: &str = "Examples:
 /// Timeout for the first connection to the cluster.
 const CONNECT_TIME: Duration = Duration::from_secs(10);
 
-/// Benchmark a running cluster (on temporary keys), or clusters started for the purpose
+/// Benchmark a running cluster (on temporary keys), or local clusters that the command starts
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct BenchArgs {

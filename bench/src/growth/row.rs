@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(json["recovery"]["answers_s"], 1.5);
     }
 
-    /// Each plot has a sentence that tells its figures, and a scale that shows them; what was not measured has no plot.
+    /// Each plot has a sentence that summarises its figures, and a scale that fits them; unmeasured figures have no plot.
     #[test]
     fn sentences() {
         for (&series, count) in ScalingSeries::value_variants().iter().zip([5, 5, 4, 4]) {

@@ -14,7 +14,7 @@ pub(super) const WRITE_HISTORY: Duration = Duration::from_secs(10);
 /// A move's cutover, as seen by the node that drove the move.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ShardCutover {
-    /// When the source was asked to stop serving the shard.
+    /// When the destination asked the source to stop serving the shard.
     pub(super) freeze_requested_at: Instant,
     /// When the destination began serving it.
     pub(super) served_at: Instant,
@@ -122,7 +122,7 @@ pub(super) async fn fetch_cutover(
     timeout(WRITE_HISTORY / 2, looking).await.ok().transpose()
 }
 
-/// How long the switch of a move took and how long ago it was, where a node's status tells.
+/// How long a move's cutover took and how long ago it was, if the node's status reports it.
 fn parse_cutover(status: &Value, shard: u32, epoch: u64) -> Option<(Duration, Duration)> {
     let ended = status["ended_moves"].as_array()?.iter().rev();
     let ended = ended

@@ -116,7 +116,7 @@ impl HttpApiDialect {
         }
     }
 
-    /// Linearizable, as both are unless asked otherwise.
+    /// A linearizable read, which is the default in both systems.
     fn get(self, key: &str) -> HttpRequestSpec {
         match self {
             Self::Flotilla => HttpRequestSpec::bytes(Method::GET, key, Bytes::new()),
@@ -153,7 +153,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    /// Each system is asked in its own words.
+    /// Each system gets requests in the format of its own API.
     #[test]
     fn dialects() {
         let put = HttpApiDialect::Flotilla.put("bench/1", b"v".into());

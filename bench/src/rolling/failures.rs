@@ -48,7 +48,7 @@ impl FailureLog {
 mod tests {
     use super::*;
 
-    /// All are counted, the first are told with when they came about, and without any all is well.
+    /// The log counts all failures and reports the first ones with their stage; an empty log passes.
     #[test]
     fn verdicts() {
         let mut all = FailureLog::default();

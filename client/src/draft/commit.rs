@@ -163,7 +163,7 @@ impl Draft {
         (!reliance.ranges.is_empty() || !reliance.claims.is_empty()).then(|| reliance.into())
     }
 
-    /// A refused commit does not say which condition failed, so the draft reads the caller's.
+    /// A rejected commit does not say which condition failed, so the draft reads the key of the caller's precondition.
     async fn check_precondition(&self, precondition: &Precondition) -> Result<(), Error> {
         precondition.check(self.fetch(&precondition.condition().0).await?.as_ref())
     }

@@ -46,7 +46,7 @@ impl Draft {
         })
     }
 
-    /// Reads the position of a sequence, unless the draft has.
+    /// Reads the position of a sequence, unless the draft has already read it.
     async fn load_position(&self, prefix: &Key) -> Result<(), Error> {
         if lock(&self.state).sequences.contains_key(prefix) {
             return Ok(());

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 pub(super) struct DraftState {
-    /// What each key was when it was first read.
+    /// The state of each key at its first read.
     pub(super) reads: BTreeMap<Key, Option<Value>>,
     pub(super) ranges: Vec<ScannedRange<Space>>,
     /// By prefix. `next` advances as the draft takes numbers.
@@ -27,12 +27,12 @@ pub(super) struct DraftState {
 #[derive(Clone, Debug)]
 pub(super) enum BufferedWrite {
     Put(Bytes, KeyExpiry),
-    /// The suffix of the stored value.
+    /// A suffix to append to the stored value.
     Append(Bytes),
     Delete,
 }
 
-/// A condition of the caller's. Unlike a conflict, its failure ends the transaction.
+/// A condition that the caller set. Unlike a conflict, its failure ends the transaction.
 #[derive(Clone, Debug)]
 pub(super) enum Precondition {
     Key(Key, WritePrecondition),

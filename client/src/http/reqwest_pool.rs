@@ -41,8 +41,8 @@ impl Http {
         self.client.request(method, self.credentials.url(address, path))
     }
 
-    /// Why a request to `address` was not answered. Only of one that changes nothing may it turn out afterwards that the node
-    /// could not even read it: a connection that has carried others before may break off for any reason.
+    /// Why a request to `address` got no response. Only a read or a failed connect can be diagnosed as a TLS mismatch, which
+    /// implies no effect: a reused connection may break for any reason after a write was sent.
     async fn diagnose_failure(&self, address: &str, is_read: bool, error: reqwest::Error) -> TransportError {
         if (is_read || error.is_connect())
             && let Some(misfit) = self.credentials.misfit(&self.client, address, &error).await

@@ -16,7 +16,7 @@ use traces::TraceContext;
 /// How long the client waits for one attempt.
 #[derive(Debug)]
 pub(crate) struct AttemptTiming {
-    /// When the node is to answer.
+    /// The deadline that the node receives.
     pub(crate) deadline: Instant,
     /// When the client stops waiting, from the start of the attempt.
     pub(crate) timeout: Duration,
@@ -25,12 +25,12 @@ pub(crate) struct AttemptTiming {
 }
 
 impl AttemptTiming {
-    /// Gives the node `time` from now, and waits `grace` longer to hear from it what became of the request.
+    /// Gives the node `time` from now, and waits `grace` longer for it to report the request's outcome.
     pub(crate) fn new(time: Duration, grace: Duration, wait: Option<AwaitedResponse>) -> Self {
         Self { deadline: Instant::now() + time, timeout: time + grace, wait }
     }
 
-    /// A node does not count as silent while a body may still be on its way.
+    /// Extends the wait, so that a node does not count as silent while a body may still be in transit.
     fn add_transfer_time(&mut self, body: &[u8]) {
         if let Some(AwaitedResponse::Reply { at_least }) = &mut self.wait {
             *at_least += transfer_time(body.len());
@@ -39,8 +39,8 @@ impl AttemptTiming {
 }
 
 impl NodeSendQueue {
-    /// Sends a request. A client within a node hands it to that node if the lane leads there, and every batch, too: the node forwards
-    /// what others lead. `when_slow` is called once if the reply takes longer than [`SLOW_BATCH_THRESHOLD`].
+    /// Sends a request. An embedded client hands its own node the requests for that node and all batches, which the node forwards
+    /// to their leaders. Calls `when_slow` once if the reply takes longer than [`SLOW_BATCH_THRESHOLD`].
     pub(crate) async fn send(
         &self,
         request: Request<'_>,
@@ -64,7 +64,7 @@ impl NodeSendQueue {
             .map_err(AttemptFailure::malformed)
     }
 
-    /// Calls a route that is no operation: a `POST` if there is a body, else a `GET`. Returns the body of the response.
+    /// Calls a route that is not a store operation: a `POST` if there is a body, else a `GET`. Returns the response body.
     pub(crate) async fn send_http(
         &self,
         path: &str,
@@ -107,8 +107,8 @@ impl NodeSendQueue {
         })
     }
 
-    /// Waits for `answer` and records what that shows of the node. An answer within [`SLOW_BATCH_THRESHOLD`], as nearly all are, takes one
-    /// timer: each timer wakes the thread that waits for the next.
+    /// Waits for `answer` and updates the node's health. Nearly all answers arrive within [`SLOW_BATCH_THRESHOLD`] and need only
+    /// one timer, which matters because each new timer wakes the timer thread.
     async fn await_response<T>(
         &self,
         mut answer: impl Future<Output = Result<T, AttemptFailure>> + Unpin,

@@ -1,4 +1,4 @@
-//! What all recipes use unless their caller says otherwise.
+//! The defaults that all recipes share.
 
 use crate::{Client, Consistency};
 use std::time::Duration;

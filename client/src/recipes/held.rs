@@ -97,7 +97,7 @@ impl Holder {
 pub(super) struct AcquireRequest {
     pub(super) key: String,
     pub(super) conditions: Vec<(String, WritePrecondition)>,
-    /// The queue that the taker leaves in the same transaction.
+    /// The wait queue that the acquirer leaves in the same transaction.
     pub(super) queue: Option<WaitQueue>,
 }
 
@@ -182,7 +182,7 @@ pub(super) async fn acquire<'a>(
         .await
 }
 
-/// Holds what `wait` takes with a lease near the key `near`. Starts again with a new lease if the lease is lost first.
+/// Holds the claim that `wait` acquires with a lease in the shard of `near`. Restarts with a new lease if it is lost first.
 pub(super) async fn acquire_with<F>(
     client: &Client,
     near: &str,
@@ -200,7 +200,7 @@ where
             () = keeper.lost() => continue,
         };
         return match taken {
-            // The answer waited through a pause of this process.
+            // A pause of this process delayed the reply.
             Ok(_) if keeper.is_lost() => continue,
             Ok(taken) => Ok(Held::new(client, keeper, taken)),
             Err(Error::Rejected { code: Code::LeaseEnded, .. }) => continue,

@@ -53,7 +53,7 @@ pub(super) struct LeaseRenewer {
 }
 
 impl LeaseRenewer {
-    /// A lease near a key.
+    /// Grants a lease in the shard of a key, and starts renewing it.
     pub(super) async fn start(client: &Client, key: &str, ttl: Duration) -> Result<Self, Error> {
         let lease = client.lease_near(key, ttl).await?;
         let (tell, outlook) = watch::channel(LeaseValidity::from_lease(&lease));
@@ -67,7 +67,7 @@ impl LeaseRenewer {
         self.lease
     }
 
-    /// The lease is lost, too, once `key` is no longer what it was at that revision.
+    /// Also treats the lease as lost once `key` changes after that revision.
     pub(super) fn guard_key(&self, key: String, revision: Revision) {
         self.rests.get_or_init(|| (key, revision));
     }
@@ -76,7 +76,7 @@ impl LeaseRenewer {
     pub(super) async fn lost(&mut self) {
         let mut outlook = self.outlook.clone();
         let mut announced = pin!(outlook.wait_for(|outlook| outlook.lost));
-        // An error says that the task is gone, and nothing keeps the lease alive.
+        // An error means that the renewal task has exited, so nothing renews the lease.
         poll_fn(
             |context| {
                 if self.is_lost() { Poll::Ready(()) } else { announced.as_mut().poll(context).map(drop) }
@@ -96,7 +96,7 @@ impl LeaseRenewer {
     /// Ends the lease.
     pub(super) async fn revoke(self) -> Result<(), Error> {
         let (tell, ended) = oneshot::channel();
-        // Where the task is gone, the lease was lost: it ends by itself.
+        // If the renewal task has exited, the lease was lost and expires by itself.
         match self.revoke.send(tell) {
             Ok(()) => ended.await.unwrap_or(Ok(())),
             Err(_) => Ok(()),

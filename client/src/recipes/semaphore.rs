@@ -53,7 +53,7 @@ impl Semaphore {
         WaitQueue::new(&self.prefix, self.prefix.clone())
     }
 
-    /// The keys of the places that are held. The waiters' keys sort after them and are not read to the end.
+    /// The keys of the held permits. The waiters' keys sort after them, so the scan stops early.
     async fn held_permits(&self) -> Result<Vec<Record>, Error> {
         let waiters = format!("{}{WAITERS}", self.prefix);
         let page_records = self.places.saturating_add(1).min(crate::PAGE_RECORDS);

@@ -26,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a waiter without a watch tries, and checks whether it has moved up.
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
 
-/// See the module.
+/// The waiters of one lock or semaphore, ordered by lease id.
 #[derive(Clone, Debug)]
 pub(super) struct WaitQueue {
     /// The prefix of the waiters' keys.

@@ -1,6 +1,6 @@
 //! When a waiter retries: after a change of the keys that it watches, and at an interval.
 //!
-//! The watch only shortens the wait. If a node refuses it (too many watches) or hangs with it, the interval still ends.
+//! The watch only shortens the wait. If a node rejects it (too many watches) or hangs, the interval still elapses.
 
 use crate::{Client, Error, Watch, WatchTarget};
 use futures_util::future::BoxFuture;
@@ -20,7 +20,7 @@ pub(super) enum Wakeup {
     Interval,
 }
 
-/// See the module. The watch starts with the first call of [`next`](Self::next).
+/// Wakes a waiter on key changes and at an interval. The watch starts with the first call of [`next`](Self::next).
 pub(super) struct Wakeups {
     /// Owns the request in flight, so that the end of an interval does not cancel it.
     changes: BoxStream<'static, ()>,

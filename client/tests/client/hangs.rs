@@ -62,7 +62,7 @@ impl Nodes {
         node
     }
 
-    /// The nodes that were asked for paths with `prefix`, in order.
+    /// The nodes that received requests for paths with `prefix`, in order.
     fn asked(&self, prefix: &str) -> Vec<u64> {
         let requests = lock(&self.requests);
         requests.iter().filter(|(_, path)| path.starts_with(prefix)).map(|(node, _)| *node).collect()

@@ -302,7 +302,7 @@ impl State {
         }
     }
 
-    /// The reply to a write or to a rejected item; `None` for a read that is to be executed.
+    /// The reply to a write or to a rejected item; `None` for a read, which the caller executes.
     fn decide(&mut self, node: u64, item: &Item<'_>) -> Option<OperationResult<'static>> {
         let (refused, forgotten) = (self.faults.item_refused, self.faults.item_forgotten);
         if let Some((group, leader)) = self.leader_of(&item.operation).filter(|_| !self.forwarding)

@@ -21,7 +21,7 @@ fn keys_of(pages: &[Page]) -> Vec<String> {
     records.map(|record| String::from_utf8(record.key.to_vec()).expect("tests write text")).collect()
 }
 
-/// Pages follow each other without gap or repetition, each within its bound, also when pages must be asked for
+/// Pages follow each other without gaps or duplicates, each within its limit, even if the client must request pages
 /// again.
 #[tokio::test(start_paused = true)]
 async fn pages_are_complete_and_in_order() {

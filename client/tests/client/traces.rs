@@ -78,7 +78,7 @@ async fn a_lease_outlives_its_trace() {
     assert_eq!(noting.heard(), []);
 }
 
-/// Of calls that leave together, the first that is told to anybody names the trace.
+/// A batch carries the trace of its first sampled call.
 #[tokio::test(start_paused = true)]
 async fn a_batch_has_one_trace() {
     let (client, noting) = Noting::connect().await;

@@ -48,7 +48,7 @@ async fn converse(said: &[u8]) -> bool {
         loop {
             let (mut stream, _) = listener.accept().await.expect("a listener accepts");
             let mut asked = [0; 1 << 10];
-            // A client that leaves before the end of the answer has heard enough.
+            // The client may disconnect before the end of the response.
             if let Ok(1..) = stream.read(&mut asked).await
                 && stream.write_all(said).await.is_ok()
             {

@@ -20,7 +20,7 @@ const STRIDE_BYTES: u64 = 1 << 20;
 
 type Sorted<T> = PeekableEntries<EntryMerger<SpoolRunReader<T>>>;
 
-/// What earlier backups hold.
+/// The entries of earlier backups.
 type Earlier = PeekableEntries<EntryMerger<PartReader>>;
 
 /// The cluster's key and byte counts.
@@ -30,7 +30,7 @@ pub(crate) struct BackupTotals {
     pub(crate) bytes: u64,
 }
 
-/// A group's copy, to be read.
+/// A reader of a group's copy.
 struct GroupSnapshotReader<'a> {
     time_ms: u64,
     keys: Sorted<(u64, Vec<u8>)>,
@@ -45,14 +45,14 @@ struct SnapshotEntryIter<'a> {
     owners: &'a [usize],
     taken_ms: u64,
     spaces: &'a KnownSpaces,
-    /// Where the next entry is looked for.
+    /// The position at which the search for the next entry starts.
     at: (BackupEntryKind, usize),
     total: BackupTotals,
 }
 
 impl<'a> SnapshotEntryIter<'a> {
     /// # Errors
-    /// Where the temporary files cannot be read.
+    /// If the temporary files cannot be read.
     fn new(copied: &'a mut ClusterSnapshot) -> Result<Self, Failure> {
         let ClusterSnapshot { groups, moment: SnapshotMetadata { owners, taken_ms, spaces, .. } } = copied;
         let groups = groups.iter_mut().map(|told| {
@@ -100,7 +100,7 @@ impl<'a> SnapshotEntryIter<'a> {
                 )),
                 Some(KeyExpiryCause::WithLease(lease)) => self.ttl_ms(lease).map(BackupKeyExpiry::Lease),
             };
-            // A key whose lease has ended is about to go.
+            // A key whose lease has ended is about to be deleted.
             if let (true, Some(stay)) = (self.space_exists(place.space)?, stay) {
                 self.total.keys += 1;
                 self.total.bytes += (place.key.len() + value.len()) as u64;
@@ -168,7 +168,7 @@ impl SortedEntrySource for SnapshotEntryIter<'_> {
 /// receives the bytes written since its last call.
 ///
 /// # Errors
-/// What cannot be read or written.
+/// If a read or write fails.
 pub(crate) async fn write_entries(
     copied: &mut ClusterSnapshot,
     earlier: &[Backup],

@@ -1,11 +1,11 @@
 //! Copies all groups while they accept writes, then pauses writes to reach one consistent state.
 //!
 //! ```text
-//!   groups   piece by piece, side by side, until little remains of each ◀──────────────┐
-//!            hold all writes up ─▶ the last pieces ─▶ let go ─▶ did all stand still? ──┘ no
+//!   groups   chunk by chunk, in parallel, until little remains of each ◀──────────────┐
+//!            pause writes ─▶ last chunks ─▶ resume ─▶ did all groups stay paused? ────┘ no
 //! ```
 //!
-//! A hold takes as long as a few commits, whatever the cluster's size.
+//! A pause takes as long as a few commits, whatever the cluster's size.
 
 use super::catch_up::CopyProgress;
 use super::error::BackupCopyError;
@@ -45,7 +45,7 @@ pub(crate) struct SnapshotMetadata {
     /// For each shard, the index of the group that served it.
     pub(crate) owners: Vec<usize>,
     pub(crate) taken_ms: u64,
-    /// The spaces, with their limits and what callers may do in them.
+    /// The spaces, with their limits and permissions.
     pub(crate) listed: Vec<SpaceJson>,
     /// The spaces as the groups know them, including dropped ones.
     pub(crate) spaces: KnownSpaces,

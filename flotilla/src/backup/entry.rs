@@ -13,7 +13,7 @@ const ENTRY_BYTES_MAX: u32 = 5 << 20;
 /// after an election.
 const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
-/// Where an entry stands in the order.
+/// An entry's position in the sort order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct EntrySortKey {
     pub(crate) kind: BackupEntryKind,
@@ -98,7 +98,7 @@ impl<T: Encodable> BackupEntry<T> {
     /// Reads the next entry; `None` at the end.
     ///
     /// # Errors
-    /// What is wrong with the bytes.
+    /// If the bytes are not a valid entry.
     pub(crate) fn read(from: &mut impl Read) -> Result<Option<Self>, String> {
         let cut_off = || "it is cut off".to_owned();
         let length = read_up_to(from, 4)?;

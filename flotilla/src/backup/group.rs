@@ -48,7 +48,7 @@ impl GroupSnapshot {
     /// An empty snapshot that spools to `folder`.
     ///
     /// # Errors
-    /// Where no files can be made there.
+    /// If files cannot be created there.
     pub(crate) fn new(folder: &Path) -> Result<Self, Failure> {
         Ok(Self {
             time_ms: 0,
@@ -143,9 +143,9 @@ pub(crate) struct GroupCopy {
     /// The node whose replica serves the copy.
     node: NodeId,
     copy: ShardCopyId,
-    /// The piece that comes next.
+    /// The next chunk to fetch.
     number: u64,
-    /// About how many bytes are to come.
+    /// Approximate bytes remaining.
     remaining: u64,
     last_request_at: Instant,
     health: CopyHealth,
@@ -176,7 +176,7 @@ impl GroupCopy {
     /// Begins the copy of a group at `node`.
     ///
     /// # Errors
-    /// Why it was not begun.
+    /// If the copy does not start.
     pub(super) async fn begin(
         client: &Client,
         (node, group): (NodeId, GroupId),

@@ -61,7 +61,7 @@ impl BackupFolder {
         Ok(BackupOrder::new(&dated.collect::<Vec<_>>(), &format_utc(now_ms, NAME)?))
     }
 
-    /// What is in the folder, by name in descending order.
+    /// The folder's entries, by name in descending order.
     fn names(&self) -> Result<Vec<String>, Failure> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.folder).map_err(|error| self.io_failure(&error))? {
@@ -76,7 +76,7 @@ impl BackupFolder {
         let most = CHAIN_MAX.min(self.keep.unwrap_or(CHAIN_DEFAULT) as usize);
         match timeline.newest()?.clone().locked_chain() {
             Ok(chain) => (chain.len() < most).then(|| BaseBackup::from_latest(chain)),
-            // The one after that builds on the whole one.
+            // Later backups build on this full backup.
             Err(why) => {
                 warn_full_backup(&why);
                 None
@@ -162,7 +162,7 @@ mod tests {
     use super::super::manifest::{BackupPosition, BaseBackupRef, Manifest, PartialBackup};
     use super::*;
 
-    /// Names are times, in whose order they sort; no other folder is ever taken for a backup to remove.
+    /// Names are timestamps and sort chronologically; retention never mistakes another folder for a backup.
     #[test]
     fn names_are_times() {
         assert_eq!(format_utc(1_798_000_000_000, NAME).expect("a time"), "2026-12-23T04-26-40Z");
@@ -188,7 +188,7 @@ mod tests {
         put_at(None, folder, name, since)
     }
 
-    /// Does what `backup --dated --keep` does when the clock shows `name`.
+    /// Simulates `backup --dated --keep` at the time `name`.
     fn take(folder: &Path, name: &str, keep: u32) {
         let shelf = BackupFolder::new(folder, Some(keep));
         let position = shelf.timeline(NOW_MS).expect("a folder").next_position();
@@ -221,8 +221,8 @@ mod tests {
         names
     }
 
-    /// The next backup builds on the latest, until as many as are kept do; one that is damaged, or builds on what is missing, makes
-    /// it a whole one, and no failure.
+    /// The next backup builds on the latest until the chain reaches `--keep`. If the latest is damaged or lacks an ancestor, the
+    /// next one is a full backup and does not fail.
     #[test]
     fn damage_makes_a_whole_backup() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -242,8 +242,8 @@ mod tests {
         assert_eq!(length(), Some(1), "the damage is past");
     }
 
-    /// The latest stay with all on which they build, and so does what any other backup in the folder needs; what is left of an
-    /// earlier removal goes.
+    /// Pruning keeps the latest backups, their ancestors, and the ancestors of any other backup in the folder. It deletes the
+    /// leftovers of an earlier removal.
     #[test]
     fn what_is_built_on_stays() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -259,8 +259,8 @@ mod tests {
         assert_eq!(names(path), [&day(2), &day(3), &day(4), &day(5), "before-the-move"]);
     }
 
-    /// A backup that another command reads, as a restore does, stays with those on which it builds until that
-    /// has ended.
+    /// Pruning keeps a backup and its ancestors while another command, such as a restore,
+    /// reads it.
     #[test]
     fn what_is_read_stays() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -277,7 +277,7 @@ mod tests {
         assert_eq!(names(path), [day(3)]);
     }
 
-    /// The backup that was just made stays, though the clock of an earlier one was ahead; and damaged ones take no good one's place.
+    /// Pruning keeps the new backup even if an earlier one is dated later, and damaged backups do not count towards `--keep`.
     #[test]
     fn the_new_backup_stays() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -293,7 +293,7 @@ mod tests {
         assert_eq!(names(path), [day(1), day(2), day(3), day(4)]);
     }
 
-    /// A backup whose clock was ahead or behind is the newest until the next one, and goes when its turn has come.
+    /// A backup taken with a wrong clock is the newest until the next one, and is pruned in the order taken.
     #[test]
     fn a_wrong_clock_does_not_change_the_order() {
         for wrong in [AHEAD, BEHIND] {
@@ -310,7 +310,7 @@ mod tests {
         }
     }
 
-    /// In a folder of an earlier build, a backup dated in the future is not built on and takes no other's place, and one dated
+    /// In a folder of an earlier build, a backup dated in the future is never a base and displaces no other, and one dated
     /// in the past is newer than its base.
     #[test]
     fn unnumbered_backups_with_wrong_dates_are_ordered() {
@@ -350,7 +350,7 @@ mod tests {
         assert_eq!(names(path), [day(2), day(3)]);
     }
 
-    /// Two backups that begin together keep each other, and a name that is taken is not used again.
+    /// Two concurrent backups do not prune each other, and a name that is taken is not reused.
     #[test]
     fn concurrent_backups_both_stay() {
         let folder = tempfile::tempdir().unwrap();
